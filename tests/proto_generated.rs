@@ -118,8 +118,9 @@ fn generate_json_schema() -> Result<String, std::fmt::Error> {
     writeln!(code, "use super::{{Enum, Field, Kind, Message, MethodMessages}};")?;
     let mut methods = String::new();
     for file in descriptors.file.iter().filter(of_gateway) {
-        let is_asked_for = |message: &&DescriptorProto| !STORED_RECORDS.contains(&message.name());
-        for message in file.message_type.iter().filter(is_asked_for) {
+        let is_used_in_rpcs =
+            |message: &&DescriptorProto| !STORED_RECORDS.contains(&message.name());
+        for message in file.message_type.iter().filter(is_used_in_rpcs) {
             write_message(&mut code, file.package(), message)?;
         }
         for named in &file.enum_type {
@@ -145,12 +146,12 @@ fn generate_json_schema() -> Result<String, std::fmt::Error> {
 
 /// Compares `code` with the committed file. If `UPDATE` is set, overwrites the file first.
 fn verify_committed(committed: &str, code: &str) {
-    let place = net_directory().join("src/etcd").join(committed);
+    let path = net_directory().join("src/etcd").join(committed);
     if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(&place, code).expect("the source tree can be written to");
+        std::fs::write(&path, code).expect("the source tree can be written to");
     }
-    let there = std::fs::read_to_string(&place).expect("the file is committed");
-    assert!(there == code, "{committed} differs from what net/proto gives; see the file's head");
+    let current = std::fs::read_to_string(&path).expect("the file is committed");
+    assert!(current == code, "{committed} differs from what net/proto gives; see the file's head");
 }
 
 #[test]

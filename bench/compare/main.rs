@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bench::affinity::{Cores, pin_to};
 use bench::error::{BenchError, io_error};
-use bench::floor::Gauge;
+use bench::floor::FloorProbe;
 use bench::load::{Operation, Pacing, Plan, Protocol};
 use bench::member::{Member, MemberOptions, Program};
 use bench::report::{self, median};
@@ -78,7 +78,7 @@ const CASES: [Case; 12] = [
 
 /// The results of one round, or the medians over all rounds.
 #[derive(Clone, Copy, Debug)]
-struct Figures {
+struct Summary {
     per_s: f64,
     p50_us: f64,
     p99_us: f64,
@@ -98,7 +98,7 @@ fn main() -> ExitCode {
 
 fn run(arguments: &Arguments) -> Result<(), BenchError> {
     let corestone = arguments.program.clone().map(Program::Corestone);
-    let corestone = corestone.map_or_else(Program::beside, Ok)?;
+    let corestone = corestone.map_or_else(Program::sibling, Ok)?;
     let etcd = arguments.etcd.clone().map(Program::Etcd);
     let mut table = format!(
         "{}. Member on one core, load on the rest; 16 B keys of 100,000, 256 B values; medians of \
@@ -108,7 +108,7 @@ fn run(arguments: &Arguments) -> Result<(), BenchError> {
         arguments.seconds
     );
     for case in CASES {
-        let mut rounds: [Vec<Figures>; 2] = [Vec::new(), Vec::new()];
+        let mut rounds: [Vec<Summary>; 2] = [Vec::new(), Vec::new()];
         for _ in 0..arguments.rounds {
             rounds[0].push(measure(arguments, case, &corestone)?);
             if let (Some(etcd), Protocol::Grpc) = (&etcd, case.protocol) {
@@ -128,7 +128,7 @@ fn run(arguments: &Arguments) -> Result<(), BenchError> {
     }
 }
 
-fn measure(arguments: &Arguments, case: Case, program: &Program) -> Result<Figures, BenchError> {
+fn measure(arguments: &Arguments, case: Case, program: &Program) -> Result<Summary, BenchError> {
     let cores = Cores::allowed()?;
     let options = MemberOptions {
         program: program.clone(),
@@ -146,7 +146,7 @@ fn measure(arguments: &Arguments, case: Case, program: &Program) -> Result<Figur
         protocol: case.protocol,
         addresses: vec![address],
         operation: case.operation,
-        workload: Workload::new("compare/", KEYS, [16, 256], KeyOrder::Drawn),
+        workload: Workload::new("compare/", KEYS, [16, 256], KeyOrder::Random),
         connections: case.connections,
         pacing: Pacing::Closed { outstanding: case.clients },
         calls: None,
@@ -161,15 +161,15 @@ fn measure(arguments: &Arguments, case: Case, program: &Program) -> Result<Figur
         };
         fill.start()?.join()?;
     }
-    let gauge = Gauge::new(&arguments.directory, cores.of_member(1), cores.of_load(1))?;
-    let floor = gauge.measure(FLOOR_SAMPLES)?;
+    let probe = FloorProbe::new(&arguments.directory, cores.of_member(1), cores.of_load(1))?;
+    let floor = probe.measure(FLOOR_SAMPLES)?;
     let windows = [Duration::from_secs(1), Duration::from_secs_f64(arguments.seconds)];
     let outcome = plan.run(windows, &[member.process()])?;
     if let Some(failure) = outcome.tally.failure {
         return Err(BenchError::Call(failure));
     }
     let us = |part| outcome.tally.latency(part).as_secs_f64() * 1e6;
-    Ok(Figures {
+    Ok(Summary {
         per_s: outcome.per_s(),
         p50_us: us(0.5),
         p99_us: us(0.99),
@@ -178,9 +178,9 @@ fn measure(arguments: &Arguments, case: Case, program: &Program) -> Result<Figur
     })
 }
 
-fn medians(rounds: &[Figures]) -> Option<Figures> {
-    let of = |figure: fn(&Figures) -> f64| median(rounds.iter().map(figure).collect());
-    (!rounds.is_empty()).then(|| Figures {
+fn medians(rounds: &[Summary]) -> Option<Summary> {
+    let of = |field: fn(&Summary) -> f64| median(rounds.iter().map(field).collect());
+    (!rounds.is_empty()).then(|| Summary {
         per_s: of(|round| round.per_s),
         p50_us: of(|round| round.p50_us),
         p99_us: of(|round| round.p99_us),
@@ -189,7 +189,7 @@ fn medians(rounds: &[Figures]) -> Option<Figures> {
     })
 }
 
-fn write_rows(table: &mut String, case: Case, ours: Figures, theirs: Option<Figures>) {
+fn write_rows(table: &mut String, case: Case, ours: Summary, theirs: Option<Summary>) {
     let title = format!(
         "{:?}, {:?}, {} calls on {}",
         case.operation, case.protocol, case.clients, case.connections
@@ -200,14 +200,14 @@ fn write_rows(table: &mut String, case: Case, ours: Figures, theirs: Option<Figu
         writeln!(table, "| {title} | {name} | {per_s} | {p50} | {p99} | {cpu} | {floor} |")
             .expect("a string takes everything");
     };
-    let mut figures = |name: &str, figures: Figures| {
-        let rest = [figures.p50_us, figures.p99_us, figures.cpu_us, figures.floor_us];
-        let rest = rest.map(|figure| format!("{figure:.1}"));
-        row(name, format!("{:.0}", figures.per_s), rest);
+    let mut summary = |name: &str, summary: Summary| {
+        let rest = [summary.p50_us, summary.p99_us, summary.cpu_us, summary.floor_us];
+        let rest = rest.map(|field| format!("{field:.1}"));
+        row(name, format!("{:.0}", summary.per_s), rest);
     };
-    figures("corestone", ours);
+    summary("corestone", ours);
     let Some(theirs) = theirs else { return };
-    figures("etcd", theirs);
+    summary("etcd", theirs);
     let ratio = |part: f64, whole: f64| format!("**{:.2} x**", part / whole);
     let rest = [
         ratio(theirs.p50_us, ours.p50_us),

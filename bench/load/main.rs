@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bench::affinity::{Cores, pin_to};
 use bench::error::BenchError;
-use bench::floor::{Floor, Gauge};
+use bench::floor::{Floor, FloorProbe};
 use bench::load::{Operation, Pacing, Plan, Protocol, Running};
 use bench::member::{Member, MemberOptions, Program};
 use bench::report::{self, median};
@@ -113,11 +113,12 @@ fn run(arguments: &Arguments) -> Result<String, BenchError> {
     }
     let has_floor = plan.pacing == Pacing::Closed { outstanding: 1 } && !arguments.no_floor;
     let (theirs, ours) = (cores.of_member(arguments.cores), cores.of_load(arguments.cores));
-    let gauge = has_floor.then(|| Gauge::new(&arguments.directory, theirs, ours)).transpose()?;
+    let probe =
+        has_floor.then(|| FloorProbe::new(&arguments.directory, theirs, ours)).transpose()?;
     let seconds = [arguments.warmup_seconds, arguments.seconds].map(Duration::from_secs_f64);
     let running = plan.start()?;
     let line = running.measure(seconds, process.as_slice()).and_then(|outcome| {
-        let floor = gauge.map(|gauge| against_floor(&running, &gauge)).transpose()?;
+        let floor = probe.map(|probe| against_floor(&running, &probe)).transpose()?;
         Ok(format!("{}: {}{}", title(arguments), report::line(&outcome), floor.unwrap_or_default()))
     });
     // If the load failed, report its error rather than the fact that it ended early.
@@ -129,10 +130,10 @@ fn run(arguments: &Arguments) -> Result<String, BenchError> {
 ///
 /// A shared disk's speed can change by half within seconds, so a floor measured before or after the
 /// load would not be comparable.
-fn against_floor(running: &Running, gauge: &Gauge<'_>) -> Result<String, BenchError> {
+fn against_floor(running: &Running, probe: &FloorProbe<'_>) -> Result<String, BenchError> {
     let mut turns = Vec::with_capacity(TURNS);
     for _ in 0..TURNS {
-        let floor = running.pause_for(|| gauge.measure(TURN_SAMPLES))?;
+        let floor = running.pause_for(|| probe.measure(TURN_SAMPLES))?;
         let tally = running.measure([Duration::ZERO, TURN_TIME], &[])?.tally;
         // A turn may complete no request if requests take longer than the turn.
         turns.extend((0 < tally.calls()).then(|| (tally.latency(0.5), floor)));
@@ -140,13 +141,13 @@ fn against_floor(running: &Running, gauge: &Gauge<'_>) -> Result<String, BenchEr
     if turns.is_empty() {
         return Err(BenchError::Call("no call was answered beside the floor".to_owned()));
     }
-    let figures = |of: fn(&Floor) -> Duration| {
+    let describe = |of: fn(&Floor) -> Duration| {
         let times = turns.iter().map(|(_, floor)| of(floor).as_secs_f64());
         let multiples = turns.iter().map(|(p50, floor)| p50.div_duration_f64(of(floor)));
         let time = Duration::from_secs_f64(median(times.collect()));
         format!("{} (p50 is {:.2} x)", report::us(time), median(multiples.collect()))
     };
-    let (floor, echo) = (figures(Floor::sum), figures(|floor| floor.writing_echo));
+    let (floor, echo) = (describe(Floor::sum), describe(|floor| floor.writing_echo));
     Ok(format!("; in turn with it: floor {floor}, an echo that writes {echo}"))
 }
 
@@ -155,7 +156,7 @@ fn maybe_start(arguments: &Arguments) -> Result<Option<Member>, BenchError> {
         return Ok(None);
     }
     let program = match (&arguments.program, &arguments.etcd) {
-        (None, None) => Program::beside()?,
+        (None, None) => Program::sibling()?,
         (Some(path), None) => Program::Corestone(path.clone()),
         (None, Some(path)) => Program::Etcd(path.clone()),
         (Some(_), Some(_)) => {
@@ -183,7 +184,7 @@ fn plan_of(arguments: &Arguments, address: String) -> Plan {
         protocol: arguments.protocol,
         addresses: vec![address],
         operation: arguments.operation,
-        workload: Workload::new("bench/", arguments.keys, sizes, KeyOrder::Drawn),
+        workload: Workload::new("bench/", arguments.keys, sizes, KeyOrder::Random),
         connections,
         pacing: arguments.rate.map_or(closed, |per_s| Pacing::Open { per_s }),
         calls: None,

@@ -46,7 +46,7 @@ impl Store {
         for _ in 0..keys {
             store.put();
         }
-        store.workload = store.workload.ordered(KeyOrder::Drawn);
+        store.workload = store.workload.ordered(KeyOrder::Random);
         store
     }
 

@@ -153,7 +153,7 @@ pub(crate) fn binary(criterion: &mut Criterion) {
     let hello = server.outbox().take_output(Vec::new());
     client.feed(&hello, &mut |_| {}).expect("the server speaks the protocol");
     let (key, value) = ([b'k'; KEY_SIZE_BYTES], [b'v'; VALUE_SIZE_BYTES]);
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     let mut group = criterion.benchmark_group("wire");
     group.throughput(Throughput::Elements(BATCH.into()));
     group.bench_function(format!("feed/{BATCH} puts"), |bencher| {
@@ -167,8 +167,8 @@ pub(crate) fn binary(criterion: &mut Criterion) {
                 let requests = client.take_output(Vec::new());
                 let begin = std::time::Instant::now();
                 let outcome = server.feed(&requests, &mut app);
-                answers.clear();
-                answers = server.outbox().take_output(std::mem::take(&mut answers));
+                responses.clear();
+                responses = server.outbox().take_output(std::mem::take(&mut responses));
                 elapsed += begin.elapsed();
                 assert_eq!(outcome, FeedOutcome::Drained);
             }

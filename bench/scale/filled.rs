@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use bench::affinity::{Cores, pin_to};
-use bench::calls::Caller;
+use bench::blocking::BlockingClient;
 use bench::error::BenchError;
 use bench::load::{Operation, Pacing, Plan, Protocol};
 use bench::member::{Member, MemberOptions};
@@ -23,7 +23,8 @@ pub(crate) fn measure_shuffled(
     measure_memory(&member, &workload)?;
     measure_count(&member, &workload)?;
     measure_restarts(&mut member, &workload)?;
-    let write_revisions = || write(&member, workload.ordered(KeyOrder::Drawn), arguments.revisions);
+    let write_revisions =
+        || write(&member, workload.ordered(KeyOrder::Random), arguments.revisions);
     steady::measure(arguments, &member, &workload, &write_revisions)?;
     member.stop()
 }
@@ -87,7 +88,7 @@ fn write(member: &Member, workload: Workload, count: u64) -> Result<(), BenchErr
 /// Measures resident memory before and after a compaction. All keys are read first, because a page
 /// counts as resident only once it has been touched.
 fn measure_memory(member: &Member, workload: &Workload) -> Result<(), BenchError> {
-    let mut caller = Caller::connect(&member.client_address())?;
+    let mut caller = BlockingClient::connect(&member.client_address())?;
     caller.read_everything()?;
     print_memory("before a compaction, everything read", member, workload)?;
     let revision = caller.put(b"mark", b"")?;
@@ -95,18 +96,18 @@ fn measure_memory(member: &Member, workload: &Workload) -> Result<(), BenchError
     caller.compact(revision)?;
     println!("compacted {revision} revisions in {}", ms(begin.elapsed()));
     let begin = Instant::now();
-    wait_for_rest(member)?;
+    wait_for_memory_to_settle(member)?;
     print_memory(&format!("{} after it", ms(begin.elapsed())), member, workload)?;
     caller.read_everything()?;
     print_memory("with everything read again", member, workload)
 }
 
 /// Waits until resident memory stops falling, which takes a few idle checkpoints.
-fn wait_for_rest(member: &Member) -> Result<(), BenchError> {
-    let deadline = Instant::now() + REST_MAX;
+fn wait_for_memory_to_settle(member: &Member) -> Result<(), BenchError> {
+    let deadline = Instant::now() + SETTLE_MAX;
     let (mut lowest, mut since) = (u64::MAX, Instant::now());
-    while since.elapsed() < REST && Instant::now() < deadline {
-        std::thread::sleep(REST_POLL);
+    while since.elapsed() < SETTLE && Instant::now() < deadline {
+        std::thread::sleep(SETTLE_POLL);
         let resident = member.memory()?.resident_bytes();
         if resident < lowest {
             (lowest, since) = (resident, Instant::now());
@@ -130,7 +131,7 @@ fn print_memory(when: &str, member: &Member, workload: &Workload) -> Result<(), 
 }
 
 fn measure_count(member: &Member, workload: &Workload) -> Result<(), BenchError> {
-    let mut caller = Caller::connect(&member.client_address())?;
+    let mut caller = BlockingClient::connect(&member.client_address())?;
     let mut times_ms = Vec::new();
     for _ in 0..COUNTS {
         let begin = Instant::now();
@@ -149,12 +150,12 @@ fn measure_restarts(member: &mut Member, workload: &Workload) -> Result<(), Benc
     let mut clean_ms = Vec::new();
     let mut killed_ms = Vec::new();
     for _ in 0..RESTARTS {
-        write(member, workload.ordered(KeyOrder::Drawn), WRITES_BEFORE_END)?;
+        write(member, workload.ordered(KeyOrder::Random), WRITES_BEFORE_STOP)?;
         let begin = Instant::now();
         member.stop()?;
         let stopping = begin.elapsed();
         clean_ms.push(member.restart()?.as_secs_f64() * 1e3);
-        write(member, workload.ordered(KeyOrder::Drawn), WRITES_BEFORE_END)?;
+        write(member, workload.ordered(KeyOrder::Random), WRITES_BEFORE_STOP)?;
         member.kill()?;
         killed_ms.push(member.restart()?.as_secs_f64() * 1e3);
         println!(
@@ -176,9 +177,9 @@ const COUNTS: usize = 21;
 const RESTARTS: usize = 3;
 
 /// The number of puts before each stop, so that the restart has entries to replay.
-const WRITES_BEFORE_END: u64 = 20_000;
+const WRITES_BEFORE_STOP: u64 = 20_000;
 
 /// Memory counts as settled once it has not fallen for this long.
-const REST: Duration = Duration::from_secs(4);
-const REST_MAX: Duration = Duration::from_secs(30);
-const REST_POLL: Duration = Duration::from_millis(100);
+const SETTLE: Duration = Duration::from_secs(4);
+const SETTLE_MAX: Duration = Duration::from_secs(30);
+const SETTLE_POLL: Duration = Duration::from_millis(100);

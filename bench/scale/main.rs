@@ -84,7 +84,7 @@ fn run(arguments: &Arguments) -> Result<(), BenchError> {
     let mut programs = Vec::new();
     if !arguments.etcd_only {
         let given = arguments.program.clone().map(Program::Corestone);
-        programs.push(given.map_or_else(Program::beside, Ok)?);
+        programs.push(given.map_or_else(Program::sibling, Ok)?);
     }
     programs.extend(arguments.etcd.clone().map(Program::Etcd));
     for program in programs {

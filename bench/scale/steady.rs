@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use bench::affinity::{Cores, pin_to};
-use bench::calls::Caller;
+use bench::blocking::BlockingClient;
 use bench::error::{BenchError, io_error};
 use bench::load::{Operation, Pacing, Plan, Protocol, Running};
 use bench::member::Member;
@@ -26,21 +26,21 @@ pub(crate) fn measure(
     let running = start(arguments, member)?;
     let steady = Steady { member, running };
     steady.warm_up();
-    steady.beside("nothing else", &mut |_caller| {
+    steady.during("nothing else", &mut |_caller| {
         std::thread::sleep(QUIET);
         Ok(String::new())
     })?;
     steady.measure_compactions(arguments.revisions, write_revisions)?;
     for (title, put) in [("128 big ranges", None), ("127 big ranges and a put", Some(&b"mark"[..]))]
     {
-        steady.beside(title, &mut |caller| {
+        steady.during(title, &mut |caller| {
             let count = if put.is_some() { 127 } else { 128 };
             let ranges = ranges(workload, count);
             let read = caller.read_ranges(ranges, arguments.range_keys, put)?;
             Ok(format!("{read} keys read"))
         })?;
     }
-    steady.beside("a deletion of everything", &mut |caller| {
+    steady.during("a deletion of everything", &mut |caller| {
         Ok(format!("{} keys deleted", caller.delete_everything()?))
     })?;
     let tally = steady.running.stop()?;
@@ -57,7 +57,7 @@ fn start(arguments: &Arguments, member: &Member) -> Result<Running, BenchError> 
         protocol: Protocol::Grpc,
         addresses: vec![member.client_address()],
         operation: Operation::Put,
-        workload: Workload::new("steady/", STEADY_KEYS, sizes, KeyOrder::Drawn),
+        workload: Workload::new("steady/", STEADY_KEYS, sizes, KeyOrder::Random),
         connections: 4,
         pacing: Pacing::Open { per_s: arguments.rate },
         calls: None,
@@ -95,9 +95,9 @@ impl Steady<'_> {
         let (mut quiet_ms, mut busy_ms) = (Vec::new(), Vec::new());
         for _ in 0..COMPACTIONS {
             write_revisions()?;
-            std::thread::sleep(REST);
-            let quiet = self.beside("nothing else", &mut |_caller| Ok(String::new()))?;
-            let busy = self.beside("a compaction", &mut |caller| {
+            std::thread::sleep(SETTLE);
+            let quiet = self.during("nothing else", &mut |_caller| Ok(String::new()))?;
+            let busy = self.during("a compaction", &mut |caller| {
                 let revision = caller.put(b"mark", b"")?;
                 caller.compact(revision)?;
                 Ok(format!("at revision {revision}"))
@@ -116,13 +116,13 @@ impl Steady<'_> {
 
     /// Runs `work`, then prints and returns the p99 put latency during it. The work runs on a
     /// low-priority thread, so that it does not delay the put client.
-    fn beside(
+    fn during(
         &self,
         title: &str,
-        work: &mut (dyn FnMut(&mut Caller) -> Result<String, BenchError> + Send),
+        work: &mut (dyn FnMut(&mut BlockingClient) -> Result<String, BenchError> + Send),
     ) -> Result<Duration, BenchError> {
         let address = self.member.client_address();
-        let mut caller = Caller::connect(&address)?;
+        let mut caller = BlockingClient::connect(&address)?;
         let steps_before = Buckets::fetch(&address, STEP_HISTOGRAM)?;
         let begin = self.running.begin_window();
         let done = std::thread::scope(|scope| {
@@ -135,7 +135,7 @@ impl Steady<'_> {
             worker.join().expect("the work reports errors, it does not panic")
         });
         let rest = WINDOW_MIN.saturating_sub(begin.elapsed());
-        std::thread::sleep(rest.max(ANSWERS));
+        std::thread::sleep(rest.max(DRAIN));
         let tally = self.running.end_window();
         let (text, elapsed) = done?;
         let steps = Buckets::fetch(&address, STEP_HISTOGRAM)?.since(&steps_before);
@@ -162,12 +162,12 @@ impl Steady<'_> {
 const STEP_HISTOGRAM: &str = "corestone_step_duration_seconds";
 const STEADY_KEYS: u64 = 10_000;
 /// Extra time after the work, so that the puts it delayed are still counted.
-const ANSWERS: Duration = Duration::from_millis(250);
+const DRAIN: Duration = Duration::from_millis(250);
 const WARM_UP: Duration = Duration::from_secs(2);
 const QUIET: Duration = Duration::from_secs(8);
 const COMPACTIONS: usize = 5;
 /// The pause after writing, during which checkpoints finish.
-const REST: Duration = Duration::from_secs(5);
+const SETTLE: Duration = Duration::from_secs(5);
 
 /// The shortest window, which holds enough puts for a p99.
 const WINDOW_MIN: Duration = Duration::from_secs(1);

@@ -28,7 +28,7 @@ pub(crate) async fn run(plan: &Plan, recorder: &Rc<Recorder>) -> Result<(), Benc
             }
         };
         let worker_first = connection * slots;
-        let caller = Caller {
+        let caller = Connection {
             operation: plan.operation,
             recorder: recorder.clone(),
             slots: (0..slots).map(|slot| Slot::new(worker_first + slot)).collect(),
@@ -58,7 +58,7 @@ impl Slot {
     }
 }
 
-struct Caller {
+struct Connection {
     operation: Operation,
     recorder: Rc<Recorder>,
     slots: Vec<Slot>,
@@ -68,26 +68,26 @@ struct Caller {
     key: Vec<u8>,
 }
 
-impl Caller {
+impl Connection {
     async fn run(
         mut self,
         mut pipeline: Pipeline,
         mut ticker: Option<Ticker>,
     ) -> Result<(), BenchError> {
         loop {
-            let goes_on = self.submit_due(&mut pipeline, ticker.is_none());
-            if !goes_on && pipeline.in_flight() == 0 {
+            let continues = self.submit_due(&mut pipeline, ticker.is_none());
+            if !continues && pipeline.in_flight() == 0 {
                 return Ok(());
             }
             let (slots, free) = (&mut self.slots, &mut self.free);
-            let noted = (&*self.recorder, self.operation);
+            let context = (&*self.recorder, self.operation);
             let mut on_completion =
-                |completion: Completion<'_>| on_answer(noted, slots, free, &completion);
+                |completion: Completion<'_>| on_response(context, slots, free, &completion);
             match &mut ticker {
-                Some(ticker) if goes_on && pipeline.in_flight() == 0 => {
+                Some(ticker) if continues && pipeline.in_flight() == 0 => {
                     ticker.tick(&mut self.backlog).await.map_err(io_error("waiting"))?;
                 }
-                Some(ticker) if goes_on => tokio::select! {
+                Some(ticker) if continues => tokio::select! {
                     driven = pipeline.drive(&mut on_completion) => drop(driven?),
                     ticked = ticker.tick(&mut self.backlog) => {
                         ticked.map_err(io_error("waiting"))?;
@@ -110,9 +110,9 @@ impl Caller {
             let due = match self.backlog.front() {
                 Some(due) => *due,
                 None if is_closed => Instant::now(),
-                None => return self.recorder.may_go_on(),
+                None => return self.recorder.may_continue(),
             };
-            if !self.recorder.maybe_begin() {
+            if !self.recorder.try_begin() {
                 return false;
             }
             self.backlog.pop_front();
@@ -120,7 +120,7 @@ impl Caller {
             self.slots[slot as usize].due = due;
             self.submit(pipeline, slot);
         }
-        self.recorder.may_go_on()
+        self.recorder.may_continue()
     }
 
     fn submit(&mut self, pipeline: &mut Pipeline, token: u64) {
@@ -153,7 +153,7 @@ impl Caller {
     }
 }
 
-fn on_answer(
+fn on_response(
     (recorder, operation): (&Recorder, Operation),
     slots: &mut [Slot],
     free: &mut Vec<u64>,

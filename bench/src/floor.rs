@@ -40,13 +40,13 @@ impl Floor {
 
 /// Measures the floor, using a fully written file and the same cores as the benchmark.
 #[derive(Debug)]
-pub struct Gauge<'a> {
+pub struct FloorProbe<'a> {
     file: File,
     member_cores: &'a [usize],
     load_cores: &'a [usize],
 }
 
-impl<'a> Gauge<'a> {
+impl<'a> FloorProbe<'a> {
     /// Creates an unnamed test file in `directory`.
     ///
     /// # Errors
@@ -55,9 +55,9 @@ impl<'a> Gauge<'a> {
         directory: &Path,
         member_cores: &'a [usize],
         load_cores: &'a [usize],
-    ) -> Result<Gauge<'a>, BenchError> {
+    ) -> Result<FloorProbe<'a>, BenchError> {
         let file = prepare_file(directory).map_err(io_error("preparing a file"))?;
-        Ok(Gauge { file, member_cores, load_cores })
+        Ok(FloorProbe { file, member_cores, load_cores })
     }
 
     /// Takes `samples` samples of each latency and returns the medians. Writes and the echo server

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::calls::{connect, range_of};
+use crate::blocking::{connect, range_of};
 use crate::error::{BenchError, io_error};
 use crate::load::{Operation, Pacing, Plan};
 use crate::proto::etcdserverpb::kv_client::KvClient;
@@ -40,7 +40,7 @@ async fn run_closed(
         let (recorder, operation) = (recorder.clone(), plan.operation);
         tasks.push(tokio::task::spawn_local(async move {
             let mut worker = Worker { client, recorder, number, revision: 0, key: Vec::new() };
-            while worker.recorder.maybe_begin() {
+            while worker.recorder.try_begin() {
                 worker.call(operation, Instant::now()).await;
             }
         }));
@@ -61,11 +61,11 @@ async fn run_open(
     let mut due = Vec::new();
     let mut tasks = tokio::task::JoinSet::new();
     let mut number = 0;
-    while recorder.may_go_on() {
+    while recorder.may_continue() {
         ticker.tick(&mut due).await.map_err(io_error("waiting"))?;
         while tasks.try_join_next().is_some() {}
         for due in due.drain(..) {
-            if !recorder.maybe_begin() {
+            if !recorder.try_begin() {
                 break;
             }
             if OPEN_IN_FLIGHT_MAX <= tasks.len() {
@@ -133,13 +133,13 @@ impl Worker {
             success: of(request_op::Request::RequestPut(put)),
             failure: of(request_op::Request::RequestRange(range)),
         };
-        let answer = self.client.txn(txn).await?.into_inner();
-        if answer.succeeded {
-            self.revision = answer.header.map_or(0, |header| header.revision);
+        let response = self.client.txn(txn).await?.into_inner();
+        if response.succeeded {
+            self.revision = response.header.map_or(0, |header| header.revision);
             return Ok(());
         }
         self.recorder.guard_failed();
-        let seen = answer.responses.iter().find_map(|response| match &response.response {
+        let seen = response.responses.iter().find_map(|response| match &response.response {
             Some(response_op::Response::ResponseRange(range)) => range.kvs.first(),
             _ => None,
         });

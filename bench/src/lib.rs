@@ -9,7 +9,7 @@
 
 pub mod affinity;
 mod binary;
-pub mod calls;
+pub mod blocking;
 pub mod error;
 pub mod floor;
 mod grpc;

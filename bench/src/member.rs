@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::affinity::{Cores, pin_to};
-use crate::calls::Caller;
+use crate::blocking::BlockingClient;
 use crate::error::{BenchError, io_error};
 use crate::metrics::fetch_number;
 
@@ -39,7 +39,7 @@ impl Program {
     ///
     /// # Errors
     /// If it does not exist.
-    pub fn beside() -> Result<Program, BenchError> {
+    pub fn sibling() -> Result<Program, BenchError> {
         let here = std::env::current_exe().map_err(io_error("finding this program"))?;
         let path = here.with_file_name("corestone");
         if path.exists() {
@@ -68,7 +68,7 @@ pub struct MemberOptions {
 pub struct Member {
     options: MemberOptions,
     data: TempDir,
-    seat: Seat,
+    identity: Identity,
     child: Child,
     /// The time from spawning the process to the first successful linearizable read.
     pub ready_after: Duration,
@@ -76,28 +76,28 @@ pub struct Member {
 
 /// A member's name, ports and initial cluster.
 #[derive(Clone, Debug)]
-struct Seat {
+struct Identity {
     name: String,
     /// The client, peer and binary-protocol ports.
     ports: [u16; 3],
     initial_cluster: String,
 }
 
-impl Seat {
+impl Identity {
     /// Allocates identities for the members of a new cluster.
-    fn of_cluster(size: usize) -> Result<Vec<Seat>, BenchError> {
+    fn of_cluster(size: usize) -> Result<Vec<Identity>, BenchError> {
         let ports = free_ports(size)?;
         let name = |number: usize| format!("m{number}");
         let all = ports.iter().enumerate();
         let all =
             all.map(|(number, ports)| format!("{}=http://127.0.0.1:{}", name(number), ports[1]));
         let initial_cluster = all.collect::<Vec<_>>().join(",");
-        let seat = |(number, ports)| Seat {
+        let identity = |(number, ports)| Identity {
             name: name(number),
             ports,
             initial_cluster: initial_cluster.clone(),
         };
-        Ok(ports.into_iter().enumerate().map(seat).collect())
+        Ok(ports.into_iter().enumerate().map(identity).collect())
     }
 }
 
@@ -135,8 +135,8 @@ impl Member {
     /// # Errors
     /// If the directory or the process cannot be created.
     pub fn launch(options: &MemberOptions) -> Result<Member, BenchError> {
-        let seat = Seat::of_cluster(1)?.remove(0);
-        Member::launch_at(options, seat)
+        let identity = Identity::of_cluster(1)?.remove(0);
+        Member::launch_at(options, identity)
     }
 
     /// Starts all members of a cluster on the same cores, and waits until each is ready.
@@ -145,9 +145,9 @@ impl Member {
     /// If a member is not ready within [`TIMEOUT`].
     pub fn start_cluster(options: &MemberOptions, size: usize) -> Result<Vec<Member>, BenchError> {
         let begin = Instant::now();
-        let seats = Seat::of_cluster(size)?.into_iter();
+        let identities = Identity::of_cluster(size)?.into_iter();
         let members: Result<Vec<_>, _> =
-            seats.map(|seat| Member::launch_at(options, seat)).collect();
+            identities.map(|identity| Member::launch_at(options, identity)).collect();
         let mut members = members?;
         for member in &mut members {
             member.wait_until_ready()?;
@@ -156,11 +156,11 @@ impl Member {
         Ok(members)
     }
 
-    fn launch_at(options: &MemberOptions, seat: Seat) -> Result<Member, BenchError> {
+    fn launch_at(options: &MemberOptions, identity: Identity) -> Result<Member, BenchError> {
         let data = TempDir::with_prefix_in("bench-", &options.directory)
             .map_err(io_error("making a data directory"))?;
-        let child = spawn(options, data.path(), &seat)?;
-        Ok(Member { options: options.clone(), data, seat, child, ready_after: Duration::ZERO })
+        let child = spawn(options, data.path(), &identity)?;
+        Ok(Member { options: options.clone(), data, identity, child, ready_after: Duration::ZERO })
     }
 
     /// Whether the member reports itself as leader.
@@ -190,7 +190,7 @@ impl Member {
     /// # Errors
     /// If the process cannot be spawned.
     pub fn relaunch(&mut self) -> Result<(), BenchError> {
-        self.child = spawn(&self.options, self.data.path(), &self.seat)?;
+        self.child = spawn(&self.options, self.data.path(), &self.identity)?;
         Ok(())
     }
 
@@ -236,13 +236,13 @@ impl Member {
 
     /// The `host:port` of the etcd API.
     pub fn client_address(&self) -> String {
-        format!("127.0.0.1:{}", self.seat.ports[0])
+        format!("127.0.0.1:{}", self.identity.ports[0])
     }
 
     /// The `host:port` of the binary protocol, or `None` for etcd.
     pub fn binary_address(&self) -> Option<String> {
         match self.options.program {
-            Program::Corestone(_) => Some(format!("127.0.0.1:{}", self.seat.ports[2])),
+            Program::Corestone(_) => Some(format!("127.0.0.1:{}", self.identity.ports[2])),
             Program::Etcd(_) => None,
         }
     }
@@ -290,11 +290,11 @@ impl Member {
         let begin = Instant::now();
         loop {
             let slice = Duration::from_secs(1);
-            match Caller::first_read(&self.client_address(), slice) {
+            match BlockingClient::first_read(&self.client_address(), slice) {
                 Ok(_) => return Ok(()),
                 Err(error) => {
                     let ended = self.child.try_wait().map_err(io_error("waiting"))?;
-                    if ended.is_some() || PATIENCE <= begin.elapsed() {
+                    if ended.is_some() || TIMEOUT <= begin.elapsed() {
                         return Err(BenchError::Member(format!("{error}: {}", self.log_tail())));
                     }
                 }
@@ -309,7 +309,7 @@ impl Member {
 /// If it does not within [`TIMEOUT`].
 pub fn wait_for(address: &str, name: &str, at_least: f64) -> Result<(), BenchError> {
     let begin = Instant::now();
-    while begin.elapsed() < PATIENCE {
+    while begin.elapsed() < TIMEOUT {
         // Ignore errors, because the member may still be starting.
         if fetch_number(address, name).is_ok_and(|value| Some(at_least) <= value) {
             return Ok(());
@@ -325,7 +325,7 @@ pub fn wait_for(address: &str, name: &str, at_least: f64) -> Result<(), BenchErr
 /// If there is no leader within [`TIMEOUT`].
 pub fn leader_of(members: &[Member]) -> Result<usize, BenchError> {
     let begin = Instant::now();
-    while begin.elapsed() < PATIENCE {
+    while begin.elapsed() < TIMEOUT {
         for (number, member) in members.iter().enumerate() {
             // Treat an unreachable member as a follower.
             if member.is_leader().unwrap_or(false) {
@@ -346,8 +346,8 @@ impl Drop for Member {
     }
 }
 
-fn spawn(options: &MemberOptions, data: &Path, seat: &Seat) -> Result<Child, BenchError> {
-    let [client, peer, binary] = seat.ports.map(|port| format!("http://127.0.0.1:{port}"));
+fn spawn(options: &MemberOptions, data: &Path, identity: &Identity) -> Result<Child, BenchError> {
+    let [client, peer, binary] = identity.ports.map(|port| format!("http://127.0.0.1:{port}"));
     let path = match &options.program {
         Program::Corestone(path) | Program::Etcd(path) => path,
     };
@@ -362,7 +362,7 @@ fn spawn(options: &MemberOptions, data: &Path, seat: &Seat) -> Result<Child, Ben
         .arg(data.join("data"))
         .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
         .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-        .args(["--name", &seat.name, "--initial-cluster", &seat.initial_cluster])
+        .args(["--name", &identity.name, "--initial-cluster", &identity.initial_cluster])
         .args(["--quota-backend-bytes", QUOTA_BYTES])
         .args(&options.flags)
         .stdin(Stdio::null())
@@ -432,7 +432,7 @@ fn free_ports(count: usize) -> Result<Vec<[u16; 3]>, BenchError> {
 }
 
 /// How long a member may take to become ready, even with a million keys.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 

@@ -76,8 +76,8 @@ impl Buckets {
 
     /// The upper bound, in milliseconds, of the bucket that holds the quantile `quantile`. It is
     /// infinite for the last bucket.
-    pub fn bound_ms(&self, part: f64) -> f64 {
-        let wanted = (self.count() as f64 * part).ceil() as u64;
+    pub fn bound_ms(&self, quantile: f64) -> f64 {
+        let wanted = (self.count() as f64 * quantile).ceil() as u64;
         let bound = self.below.iter().find(|(_, count)| wanted <= *count);
         bound.map_or(f64::INFINITY, |(bound, _)| bound * 1e3)
     }
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_are_of_what_was_added() {
+    fn quantiles_cover_only_new_observations() {
         let text = "# HELP t_seconds x\nt_seconds_bucket{le=\"0.001\"} 10\n\
                     t_seconds_bucket{le=\"0.002\"} 12\nt_seconds_bucket{le=\"+Inf\"} 12\n\
                     t_seconds_sum 1\nother_bucket{le=\"0.001\"} 7\n";

@@ -30,8 +30,8 @@ impl Tally {
     }
 
     /// The latency at `quantile`, such as 0.99.
-    pub fn latency(&self, part: f64) -> Duration {
-        Duration::from_nanos(self.latencies_ns.value_at_quantile(part))
+    pub fn latency(&self, quantile: f64) -> Duration {
+        Duration::from_nanos(self.latencies_ns.value_at_quantile(quantile))
     }
 
     /// The longest latency.
@@ -54,13 +54,13 @@ const LATENCY_NS_MAX: u64 = 600 * 1_000_000_000;
 /// The state shared between the load's thread and its owner.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
-    stops: AtomicBool,
+    is_stopped: AtomicBool,
     tally: Mutex<Tally>,
 }
 
 impl Shared {
     pub(crate) fn stop(&self) {
-        self.stops.store(true, Ordering::Relaxed);
+        self.is_stopped.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn take(&self) -> Tally {
@@ -87,13 +87,13 @@ impl Recorder {
     }
 
     /// Whether more requests may be sent.
-    pub(crate) fn may_go_on(&self) -> bool {
-        !self.shared.stops.load(Ordering::Relaxed) && self.remaining.get() != Some(0)
+    pub(crate) fn may_continue(&self) -> bool {
+        !self.shared.is_stopped.load(Ordering::Relaxed) && self.remaining.get() != Some(0)
     }
 
     /// Claims one request from the plan. Returns false if the load is stopped or finished.
-    pub(crate) fn maybe_begin(&self) -> bool {
-        if !self.may_go_on() {
+    pub(crate) fn try_begin(&self) -> bool {
+        if !self.may_continue() {
             return false;
         }
         self.remaining.set(self.remaining.get().map(|remaining| remaining - 1));

@@ -24,10 +24,10 @@ pub fn mib(size_bytes: u64) -> String {
 ///
 /// # Panics
 /// If `values` is empty.
-pub fn median(mut figures: Vec<f64>) -> f64 {
-    assert!(!figures.is_empty());
-    figures.sort_by(f64::total_cmp);
-    figures[figures.len() / 2]
+pub fn median(mut values: Vec<f64>) -> f64 {
+    assert!(!values.is_empty());
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
 }
 
 /// Formats the results of a load as one line.

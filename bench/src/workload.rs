@@ -11,7 +11,7 @@ pub enum KeyOrder {
     /// Each key once per pass, in pseudo-random order.
     Shuffled,
     /// A uniformly random key each time.
-    Drawn,
+    Random,
 }
 
 /// A set of keys, and a generator of values for them.
@@ -76,8 +76,8 @@ impl Workload {
     pub fn next_put(&mut self, key: &mut Vec<u8>) -> Bytes {
         let slot = self.next_slot();
         self.write_key(slot, key);
-        let room = (self.values.len() - self.value_size_bytes) as u64;
-        let begin = (self.random.next() % (room + 1)) as usize;
+        let offset_max = (self.values.len() - self.value_size_bytes) as u64;
+        let begin = (self.random.next() % (offset_max + 1)) as usize;
         self.values.slice(begin..begin + self.value_size_bytes)
     }
 
@@ -100,23 +100,23 @@ impl Workload {
     }
 
     fn next_slot(&mut self) -> u64 {
-        let turn = self.taken % self.keys;
+        let index = self.taken % self.keys;
         self.taken += 1;
         match self.order {
-            KeyOrder::Ascending => turn,
-            KeyOrder::Shuffled => shuffled(turn, self.keys),
-            KeyOrder::Drawn => self.random.next() % self.keys,
+            KeyOrder::Ascending => index,
+            KeyOrder::Shuffled => shuffled(index, self.keys),
+            KeyOrder::Random => self.random.next() % self.keys,
         }
     }
 }
 
 /// Maps `index` through a pseudo-random permutation of `0..count`, without a table. It applies a
 /// bijection on the next power of two until the result is below `count` (cycle walking).
-fn shuffled(turn: u64, count: u64) -> u64 {
-    assert!(turn < count);
+fn shuffled(index: u64, count: u64) -> u64 {
+    assert!(index < count);
     let bits = 64 - (count.max(2) - 1).leading_zeros();
     let mask = u64::MAX >> (64 - bits);
-    let mut at = turn;
+    let mut at = index;
     loop {
         for round in 0..3 {
             // Odd multiplication, addition and xor-shift are each bijective on `bits` bits.
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn shuffling_takes_each_key_once_and_out_of_order() {
         for count in [1, 2, 7, 64, 1000, 4097] {
-            let mut slots: Vec<u64> = (0..count).map(|turn| shuffled(turn, count)).collect();
+            let mut slots: Vec<u64> = (0..count).map(|index| shuffled(index, count)).collect();
             let neighbours = slots.windows(2).filter(|pair| pair[0] + 1 == pair[1]).count();
             assert!(neighbours as u64 <= 1 + count / 10, "{count}: {neighbours}");
             slots.sort_unstable();

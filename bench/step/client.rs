@@ -61,21 +61,21 @@ impl Client {
     }
 
     /// Consumes received bytes and returns the number of puts that they complete.
-    pub fn take_answers(&mut self, bytes: &[u8]) -> u64 {
-        let mut answers = 0;
+    pub fn take_responses(&mut self, bytes: &[u8]) -> u64 {
+        let mut responses = 0;
         match &mut self.protocol {
             Protocol::Binary(session) => {
                 let fed = session.feed(bytes, &mut |message| match message {
-                    Message::Response { .. } => answers += 1,
+                    Message::Response { .. } => responses += 1,
                     Message::Error { message, .. } => panic!("a put was refused: {message}"),
                     _ => {}
                 });
                 fed.expect("the shard speaks the protocol");
             }
-            Protocol::Grpc(http) => answers = http.take_answers(bytes, &mut self.output),
+            Protocol::Grpc(http) => responses = http.take_responses(bytes, &mut self.output),
         }
-        self.outstanding -= answers as usize;
-        answers
+        self.outstanding -= responses as usize;
+        responses
     }
 }
 
@@ -105,14 +105,14 @@ impl Http2 {
         push_frame(output, DATA, END_STREAM, stream, &[]);
     }
 
-    fn take_answers(&mut self, bytes: &[u8], output: &mut Vec<u8>) -> u64 {
+    fn take_responses(&mut self, bytes: &[u8], output: &mut Vec<u8>) -> u64 {
         self.received.extend_from_slice(bytes);
-        let (mut at, mut answers) = (0, 0);
+        let (mut at, mut responses) = (0, 0);
         while let Some((header, rest)) = self.received[at..].split_first_chunk::<9>() {
             let size = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
             let Some(payload) = rest.get(..size) else { break };
             match (header[3], header[4]) {
-                (HEADERS, flags) => answers += u64::from(flags & END_STREAM != 0),
+                (HEADERS, flags) => responses += u64::from(flags & END_STREAM != 0),
                 (SETTINGS | PING, 0) => push_frame(
                     output,
                     header[3],
@@ -129,7 +129,7 @@ impl Http2 {
             at += header.len() + size;
         }
         self.received.drain(..at);
-        answers
+        responses
     }
 }
 

@@ -10,12 +10,12 @@
 //! ```
 
 mod client;
-mod world;
+mod driver;
 
 use bench::workload::{KeyOrder, Workload};
 use client::Client;
+use driver::Driver;
 use shard::input::{ConnectionId, Input, ListenerKind};
-use world::World;
 
 /// The default number of requests in flight, over all connections.
 const CALLS: usize = 256;
@@ -37,17 +37,17 @@ fn main() {
     load.calls_each = CALLS / connections;
     load.run(keys);
     load.calls_each = calls / connections;
-    load.workload = load.workload.ordered(KeyOrder::Drawn);
-    load.world.is_measured = true;
+    load.workload = load.workload.ordered(KeyOrder::Random);
+    load.driver.is_measured = true;
     load.run(puts);
-    let World { steps, wal_writes, spent, .. } = load.world;
+    let Driver { steps, wal_writes, spent, .. } = load.driver;
     let nanoseconds = spent.as_nanos() as f64 / puts as f64;
     println!("{puts} puts: {nanoseconds:.0} ns a put, {steps} steps, {wal_writes} WAL writes");
 }
 
 /// A shard and its clients.
 struct Load {
-    world: World,
+    driver: Driver,
     clients: Vec<Client>,
     workload: Workload,
     key: Vec<u8>,
@@ -57,23 +57,23 @@ struct Load {
 
 impl Load {
     fn opened(is_grpc: bool, keys: u64, connections: usize) -> Load {
-        let mut world = World::serving();
-        let door = if is_grpc { ListenerKind::Client } else { ListenerKind::Binary };
+        let mut driver = Driver::serving();
+        let listener = if is_grpc { ListenerKind::Client } else { ListenerKind::Binary };
         let mut clients: Vec<Client> = (0..connections).map(|_| Client::new(is_grpc)).collect();
         for (number, client) in clients.iter_mut().enumerate() {
             let connection = ConnectionId(number as u64);
-            world.inputs.push(Input::Accepted { connection, listener: door });
-            world.inputs.push(Input::Received { connection, bytes: client.take_output() });
+            driver.inputs.push(Input::Accepted { connection, listener });
+            driver.inputs.push(Input::Received { connection, bytes: client.take_output() });
         }
         let sizes = [KEY_SIZE_BYTES, VALUE_SIZE_BYTES];
         let workload = Workload::new("step/", keys, sizes, KeyOrder::Shuffled);
-        Load { world, clients, workload, key: Vec::new(), calls_each: 1 }
+        Load { driver, clients, workload, key: Vec::new(), calls_each: 1 }
     }
 
     /// Runs `puts` puts to completion, keeping every connection's pipeline full.
     fn run(&mut self, puts: u64) {
-        let (mut made, mut answered) = (0, 0);
-        while answered < puts {
+        let (mut made, mut completed) = (0, 0);
+        while completed < puts {
             for (number, client) in self.clients.iter_mut().enumerate() {
                 while client.outstanding < self.calls_each && made < puts {
                     let value = self.workload.next_put(&mut self.key);
@@ -83,12 +83,12 @@ impl Load {
                 let bytes = client.take_output();
                 if !bytes.is_empty() {
                     let connection = ConnectionId(number as u64);
-                    self.world.inputs.push(Input::Received { connection, bytes });
+                    self.driver.inputs.push(Input::Received { connection, bytes });
                 }
             }
-            self.world.step();
-            for (connection, bytes) in self.world.sent.drain(..) {
-                answered += self.clients[connection.0 as usize].take_answers(&bytes);
+            self.driver.step();
+            for (connection, bytes) in self.driver.sent.drain(..) {
+                completed += self.clients[connection.0 as usize].take_responses(&bytes);
             }
         }
     }

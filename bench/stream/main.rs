@@ -15,10 +15,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bench::affinity::{Cores, pin_to};
-use bench::calls::Caller;
+use bench::blocking::BlockingClient;
 use bench::error::{BenchError, io_error};
 use bench::load::{Operation, Pacing, Plan, Protocol, Running, Tally};
-use bench::member::{Member, MemberOptions, PATIENCE, Program, leader_of, wait_for};
+use bench::member::{Member, MemberOptions, Program, TIMEOUT, leader_of, wait_for};
 use bench::metrics::{Buckets, fetch};
 use bench::report;
 use bench::workload::{KeyOrder, Workload};
@@ -83,7 +83,7 @@ struct Window {
 }
 
 /// Divides a running load into consecutive windows.
-struct Watch<'a> {
+struct WindowRecorder<'a> {
     load: &'a Running,
     leader: String,
     begin: Instant,
@@ -91,12 +91,12 @@ struct Watch<'a> {
     steps: Buckets,
 }
 
-impl<'a> Watch<'a> {
-    fn start(load: &'a Running, leader: &Member) -> Result<Watch<'a>, BenchError> {
+impl<'a> WindowRecorder<'a> {
+    fn start(load: &'a Running, leader: &Member) -> Result<WindowRecorder<'a>, BenchError> {
         let leader = leader.client_address();
         let wal = Buckets::fetch(&leader, WAL_SYNCS)?;
         let steps = Buckets::fetch(&leader, STEPS)?;
-        Ok(Watch { load, leader, begin: load.begin_window(), wal, steps })
+        Ok(WindowRecorder { load, leader, begin: load.begin_window(), wal, steps })
     }
 
     /// Ends the current window, starts the next one, and returns the results.
@@ -137,7 +137,7 @@ fn main() -> ExitCode {
 fn run(arguments: &Arguments) -> Result<(), BenchError> {
     let program = arguments.program.clone().map(Program::Corestone);
     let options = MemberOptions {
-        program: program.map_or_else(Program::beside, Ok)?,
+        program: program.map_or_else(Program::sibling, Ok)?,
         cores: arguments.cores,
         directory: arguments.directory.clone(),
         flags: arguments.flags.clone(),
@@ -184,16 +184,16 @@ fn measure(arguments: &Arguments, members: &mut [Member]) -> Result<Round, Bench
     let leader_address = members[leader].client_address();
     let load = start_load(arguments, &members[leader])?;
     std::thread::sleep(WARM_UP);
-    let mut watch = Watch::start(&load, &members[leader])?;
+    let mut windows = WindowRecorder::start(&load, &members[leader])?;
     std::thread::sleep(Duration::from_secs_f64(arguments.seconds));
-    let before = watch.cut()?;
+    let before = windows.cut()?;
     let sent_before = sum_of(&fetch(&leader_address)?, SENT_BYTES);
     let reader = Reader::start(receiver_address.clone())?;
     members[receiver].relaunch()?;
     wait_until_received(&receiver_address)?;
-    let streaming = watch.cut()?;
+    let streaming = windows.cut()?;
     members[receiver].wait_until_ready()?;
-    let installing = watch.cut()?;
+    let installing = windows.cut()?;
     let reads = reader.stop();
     let sent_bytes = sum_of(&fetch(&leader_address)?, SENT_BYTES) - sent_before;
     load.stop()?;
@@ -204,7 +204,7 @@ fn measure(arguments: &Arguments, members: &mut [Member]) -> Result<Round, Bench
 /// Waits until the member has received the complete snapshot, whether or not it is installed yet.
 fn wait_until_received(address: &str) -> Result<(), BenchError> {
     let begin = Instant::now();
-    while begin.elapsed() < PATIENCE {
+    while begin.elapsed() < TIMEOUT {
         // Ignore errors, because the member may still be starting.
         let text = fetch(address).unwrap_or_default();
         if 1.0 <= sum_of(&text, INSTALLING) + sum_of(&text, RECEIVED) {
@@ -238,7 +238,7 @@ fn start_load(arguments: &Arguments, leader: &Member) -> Result<Running, BenchEr
         protocol: Protocol::Grpc,
         addresses: vec![leader.client_address()],
         operation: Operation::Put,
-        workload: Workload::new("beside/", 10_000, [16, 256], KeyOrder::Drawn),
+        workload: Workload::new("beside/", 10_000, [16, 256], KeyOrder::Random),
         connections: 4,
         pacing: Pacing::Open { per_s: arguments.rate },
         calls: None,
@@ -248,27 +248,27 @@ fn start_load(arguments: &Arguments, leader: &Member) -> Result<Running, BenchEr
 
 /// A thread that reads one key repeatedly and records the latencies.
 struct Reader {
-    stops: Arc<AtomicBool>,
+    is_stopped: Arc<AtomicBool>,
     thread: JoinHandle<Reads>,
 }
 
 impl Reader {
     fn start(address: String) -> Result<Reader, BenchError> {
-        let stops = Arc::new(AtomicBool::new(false));
-        let theirs = stops.clone();
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let theirs = is_stopped.clone();
         let thread = std::thread::Builder::new()
             .name("reads".to_owned())
             .spawn(move || {
                 let mut reads = Reads::default();
                 while !theirs.load(Ordering::Relaxed) {
                     // Retry until the member accepts connections.
-                    let Ok(mut caller) = Caller::connect(&address) else {
+                    let Ok(mut caller) = BlockingClient::connect(&address) else {
                         std::thread::sleep(READ_INTERVAL);
                         continue;
                     };
                     while !theirs.load(Ordering::Relaxed) {
                         let begin = Instant::now();
-                        if caller.get_here(b"old/000000000000").is_err() {
+                        if caller.get_serializable(b"old/000000000000").is_err() {
                             break;
                         }
                         reads.latencies.push(begin.elapsed());
@@ -278,11 +278,11 @@ impl Reader {
                 reads
             })
             .map_err(io_error("starting the reads' thread"))?;
-        Ok(Reader { stops, thread })
+        Ok(Reader { is_stopped, thread })
     }
 
     fn stop(self) -> Reads {
-        self.stops.store(true, Ordering::Relaxed);
+        self.is_stopped.store(true, Ordering::Relaxed);
         self.thread.join().expect("it reports errors, it does not panic")
     }
 }

@@ -48,7 +48,7 @@ struct Arguments {
 
 /// The members that clients connect to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Through {
+enum Target {
     Leader,
     All,
 }
@@ -57,13 +57,13 @@ enum Through {
 #[derive(Clone, Copy, Debug)]
 struct Case {
     protocol: Protocol,
-    through: Through,
+    target: Target,
     clients: usize,
 }
 
 /// The results of one round, or the medians over all rounds.
 #[derive(Clone, Copy, Debug)]
-struct Figures {
+struct Summary {
     per_s: f64,
     p50_us: f64,
     p99_us: f64,
@@ -82,7 +82,7 @@ fn main() -> ExitCode {
 
 fn run(arguments: &Arguments) -> Result<(), BenchError> {
     let corestone = arguments.program.clone().map(Program::Corestone);
-    let corestone = corestone.map_or_else(Program::beside, Ok)?;
+    let corestone = corestone.map_or_else(Program::sibling, Ok)?;
     let etcd = arguments.etcd.clone().map(Program::Etcd);
     let mut table = format!(
         "{}. Three members on one core, load on the rest; puts, 16 B keys of {KEYS}, 256 B values; \
@@ -92,7 +92,7 @@ fn run(arguments: &Arguments) -> Result<(), BenchError> {
         arguments.seconds
     );
     for case in cases(&arguments.clients) {
-        let mut rounds: [Vec<Figures>; 2] = [Vec::new(), Vec::new()];
+        let mut rounds: [Vec<Summary>; 2] = [Vec::new(), Vec::new()];
         for round in 0..arguments.rounds as usize {
             rounds[0].push(measure(arguments, case, round, &corestone)?);
             if let (Some(etcd), Protocol::Grpc) = (&etcd, case.protocol) {
@@ -115,8 +115,8 @@ fn run(arguments: &Arguments) -> Result<(), BenchError> {
 fn cases(clients: &[usize]) -> Vec<Case> {
     let mut cases = Vec::new();
     for protocol in [Protocol::Grpc, Protocol::Binary] {
-        for through in [Through::Leader, Through::All] {
-            let case = |&clients: &usize| Case { protocol, through, clients };
+        for target in [Target::Leader, Target::All] {
+            let case = |&clients: &usize| Case { protocol, target, clients };
             cases.extend(clients.iter().map(case));
         }
     }
@@ -130,10 +130,10 @@ fn measure(
     case: Case,
     round: usize,
     program: &Program,
-) -> Result<Figures, BenchError> {
-    for _ in 0..TRIES_MAX {
-        if let Some(figures) = measure_once(arguments, case, round, program)? {
-            return Ok(figures);
+) -> Result<Summary, BenchError> {
+    for _ in 0..ATTEMPTS_MAX {
+        if let Some(summary) = measure_once(arguments, case, round, program)? {
+            return Ok(summary);
         }
     }
     Err(BenchError::Member("leadership never stayed for a round".to_owned()))
@@ -144,7 +144,7 @@ fn measure_once(
     case: Case,
     round: usize,
     program: &Program,
-) -> Result<Option<Figures>, BenchError> {
+) -> Result<Option<Summary>, BenchError> {
     let cores = Cores::allowed()?;
     let options = MemberOptions {
         program: program.clone(),
@@ -155,11 +155,11 @@ fn measure_once(
     let members = Member::start_cluster(&options, MEMBERS)?;
     pin_to(cores.of_load(1))?;
     let leader = leader_of(&members)?;
-    let loaded = match case.through {
-        Through::Leader => vec![&members[leader]],
+    let loaded = match case.target {
+        Target::Leader => vec![&members[leader]],
         // A single client uses only the first member, so rotate the order by round, starting with
         // the leader.
-        Through::All => (0..MEMBERS).map(|at| &members[(leader + round + at) % MEMBERS]).collect(),
+        Target::All => (0..MEMBERS).map(|at| &members[(leader + round + at) % MEMBERS]).collect(),
     };
     let address = |member: &Member| match case.protocol {
         Protocol::Grpc => member.client_address(),
@@ -174,7 +174,7 @@ fn measure_once(
         protocol: case.protocol,
         addresses,
         operation: Operation::Put,
-        workload: Workload::new("three/", KEYS, [16, 256], KeyOrder::Drawn),
+        workload: Workload::new("three/", KEYS, [16, 256], KeyOrder::Random),
         connections: connections.min(case.clients),
         pacing: Pacing::Closed { outstanding: case.clients },
         calls: None,
@@ -185,11 +185,11 @@ fn measure_once(
     if let Some(failure) = outcome.tally.failure {
         return Err(BenchError::Call(failure));
     }
-    if matches!(case.through, Through::Leader) && leader_of(&members)? != leader {
+    if matches!(case.target, Target::Leader) && leader_of(&members)? != leader {
         return Ok(None);
     }
     let us = |part| outcome.tally.latency(part).as_secs_f64() * 1e6;
-    Ok(Some(Figures {
+    Ok(Some(Summary {
         per_s: outcome.per_s(),
         p50_us: us(0.5),
         p99_us: us(0.99),
@@ -197,9 +197,9 @@ fn measure_once(
     }))
 }
 
-fn medians(rounds: &[Figures]) -> Option<Figures> {
-    let of = |figure: fn(&Figures) -> f64| median(rounds.iter().map(figure).collect());
-    (!rounds.is_empty()).then(|| Figures {
+fn medians(rounds: &[Summary]) -> Option<Summary> {
+    let of = |field: fn(&Summary) -> f64| median(rounds.iter().map(field).collect());
+    (!rounds.is_empty()).then(|| Summary {
         per_s: of(|round| round.per_s),
         p50_us: of(|round| round.p50_us),
         p99_us: of(|round| round.p99_us),
@@ -207,18 +207,18 @@ fn medians(rounds: &[Figures]) -> Option<Figures> {
     })
 }
 
-fn write_rows(table: &mut String, case: Case, ours: Figures, theirs: Option<Figures>) {
-    let through = match case.through {
-        Through::Leader => "the leader",
-        Through::All => "all members",
+fn write_rows(table: &mut String, case: Case, ours: Summary, theirs: Option<Summary>) {
+    let target = match case.target {
+        Target::Leader => "the leader",
+        Target::All => "all members",
     };
     let protocol = format!("{:?}", case.protocol).to_lowercase();
-    let title = format!("{protocol}, {} calls through {through}", case.clients);
-    let mut row = |name: &str, figures: Figures| {
+    let title = format!("{protocol}, {} calls through {target}", case.clients);
+    let mut row = |name: &str, summary: Summary| {
         writeln!(
             table,
             "| {title} | {name} | {:.0} | {:.0} | {:.0} | {:.1} |",
-            figures.per_s, figures.p50_us, figures.p99_us, figures.cpu_us
+            summary.per_s, summary.p50_us, summary.p99_us, summary.cpu_us
         )
         .expect("a string takes everything");
     };
@@ -238,7 +238,7 @@ fn write_rows(table: &mut String, case: Case, ours: Figures, theirs: Option<Figu
 
 const MEMBERS: usize = 3;
 /// The maximum number of attempts per round.
-const TRIES_MAX: usize = 5;
+const ATTEMPTS_MAX: usize = 5;
 const KEYS: u64 = 100_000;
 /// The maximum number of connections. There are never more connections than clients.
 const GRPC_CONNECTIONS: usize = 15;

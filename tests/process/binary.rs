@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_binary_is_the_message_with_an_executable() {
+    fn the_executable_is_found_in_cargo_messages() {
         let messages = r#"{"reason":"compiler-artifact","executable":null,"fresh":true}
             {"reason":"compiler-artifact","executable":"/t/debug/corestone","fresh":true}
             {"reason":"build-finished","success":true}"#;

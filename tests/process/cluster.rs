@@ -21,10 +21,10 @@ impl Cluster {
     pub fn start(program: &Program, size: usize, flags: &[&str]) -> Cluster {
         for _ in 0..PORT_ATTEMPTS_MAX {
             let mut cluster = Cluster::unstarted(program, size, flags);
-            match cluster.found() {
+            match cluster.bootstrap() {
                 Ok(()) => return cluster,
                 // Another process took a port after we found it free.
-                Err(StartError::Ended(log)) if log.contains("in use") => {}
+                Err(StartError::Exited(log)) if log.contains("in use") => {}
                 Err(error) => panic!("{program:?} did not found a cluster: {error:?}"),
             }
         }
@@ -36,26 +36,26 @@ impl Cluster {
     pub fn unstarted(program: &Program, size: usize, flags: &[&str]) -> Cluster {
         let members = (0..size).map(|index| {
             let mut member = Member::unstarted(program, flags);
-            member.change_name(&format!("m{index}"));
+            member.set_name(&format!("m{index}"));
             member
         });
         let flags: Vec<String> = flags.iter().map(|&flag| flag.to_owned()).collect();
         Cluster { program: program.clone(), flags, members: members.collect() }
     }
 
-    /// Calls [`Member::keep_in_memory`] on every member. Use it before [`Cluster::bootstrap`].
-    pub fn keep_in_memory(&mut self) {
-        self.members.iter_mut().for_each(Member::keep_in_memory);
+    /// Calls [`Member::use_tmpfs`] on every member. Use it before [`Cluster::bootstrap`].
+    pub fn use_tmpfs(&mut self) {
+        self.members.iter_mut().for_each(Member::use_tmpfs);
     }
 
     /// Starts all members for the first time and waits until they are ready.
     ///
     /// # Errors
     /// If a member exits or is not ready in time.
-    pub fn found(&mut self) -> Result<(), StartError> {
+    pub fn bootstrap(&mut self) -> Result<(), StartError> {
         let initial_cluster = initial_cluster(self.members.iter());
         for member in &mut self.members {
-            member.change_cluster(&initial_cluster, false);
+            member.set_initial_cluster(&initial_cluster, false);
             member.spawn();
         }
         self.members.iter_mut().try_for_each(Member::wait_until_ready)
@@ -65,8 +65,8 @@ impl Cluster {
     /// without waiting. The caller must already have added its peer URL with `MemberAdd`.
     pub fn join(&mut self, others: &[usize], mut joiner: Member) -> usize {
         let others = others.iter().map(|&other| &self.members[other]);
-        let told = initial_cluster(others.chain(std::iter::once(&joiner)));
-        joiner.change_cluster(&told, true);
+        let initial = initial_cluster(others.chain(std::iter::once(&joiner)));
+        joiner.set_initial_cluster(&initial, true);
         joiner.spawn();
         self.members.push(joiner);
         self.members.len() - 1
@@ -76,7 +76,7 @@ impl Cluster {
     pub fn candidate(&self) -> Member {
         let flags: Vec<&str> = self.flags.iter().map(String::as_str).collect();
         let mut member = Member::unstarted(&self.program, &flags);
-        member.change_name(&format!("m{}", self.members.len()));
+        member.set_name(&format!("m{}", self.members.len()));
         member
     }
 
@@ -109,7 +109,7 @@ impl Cluster {
 
 /// The value of `--initial-cluster` for these members.
 fn initial_cluster<'a>(members: impl Iterator<Item = &'a Member>) -> String {
-    members.map(Member::in_initial_cluster).collect::<Vec<_>>().join(",")
+    members.map(Member::initial_cluster_entry).collect::<Vec<_>>().join(",")
 }
 
 /// How many times a start is attempted when a chosen port turns out to be taken.
@@ -121,7 +121,7 @@ mod tests {
     use crate::process::IoDriver;
 
     #[test]
-    fn every_member_is_told_of_all() {
+    fn the_initial_cluster_lists_every_member() {
         let program = Program::Corestone(IoDriver::Portable);
         let cluster = Cluster::unstarted(&program, 3, &[]);
         let text = initial_cluster(cluster.members.iter());

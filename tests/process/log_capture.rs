@@ -61,8 +61,8 @@ impl LogCapture {
 
     /// Waits for a line that contains `text` and returns it. Returns `None` if the pipe closes or
     /// `timeout` expires first.
-    pub fn wait_for(&self, text: &str, patience: Duration) -> Option<String> {
-        let deadline = Instant::now() + patience;
+    pub fn wait_for(&self, text: &str, timeout: Duration) -> Option<String> {
+        let deadline = Instant::now() + timeout;
         let mut lines = self.lock();
         let mut seen = lines.dropped;
         loop {
@@ -81,9 +81,9 @@ impl LogCapture {
     }
 
     /// Returns the first `count` lines, or fewer if the pipe closes or `timeout` expires first.
-    pub fn wait_for_count(&self, count: usize, patience: Duration) -> Vec<String> {
+    pub fn wait_for_count(&self, count: usize, timeout: Duration) -> Vec<String> {
         let is_short = |lines: &mut Lines| lines.kept.len() < count && !lines.is_closed;
-        let waited = self.shared.1.wait_timeout_while(self.lock(), patience, is_short);
+        let waited = self.shared.1.wait_timeout_while(self.lock(), timeout, is_short);
         let lines = waited.unwrap_or_else(PoisonError::into_inner).0;
         lines.kept.iter().take(count).cloned().collect()
     }

@@ -46,13 +46,13 @@ pub enum Program {
 #[derive(Debug)]
 pub enum StartError {
     /// The process exited before it was ready. Holds the end of its log.
-    Ended(String),
+    Exited(String),
     /// The process was not ready within [`READY_TIMEOUT`]. Holds the end of its log.
     NotReady(String),
 }
 
 /// A hook that edits a member's command before it is spawned, for example to set resource limits.
-pub type Prepare = fn(&mut Command);
+pub type CommandHook = fn(&mut Command);
 
 /// A member's process, if started, and its data directory. Dropping it kills the process and
 /// removes the directory.
@@ -68,7 +68,7 @@ pub struct Member {
     initial_cluster: Option<String>,
     /// Whether the member starts with `--initial-cluster-state=existing`.
     is_joining: bool,
-    prepare: Option<Prepare>,
+    prepare: Option<CommandHook>,
     /// A corestone binary to run instead of this tree's.
     binary: Option<PathBuf>,
     /// `None` until the first start.
@@ -99,7 +99,7 @@ impl Member {
             attempts += 1;
             match Member::start_on_free_ports(program, flags) {
                 // Another process took a port after we found it free.
-                Err(StartError::Ended(log))
+                Err(StartError::Exited(log))
                     if log.contains("in use") && attempts < PORT_ATTEMPTS_MAX => {}
                 result => return result,
             }
@@ -136,34 +136,34 @@ impl Member {
     ///
     /// Tests that measure latency need this: a virtual machine's disk can stall every sync for half
     /// a second, and all members share that disk.
-    pub fn keep_in_memory(&mut self) {
+    pub fn use_tmpfs(&mut self) {
         assert!(self.child.is_none());
-        let free = rustix::fs::statvfs(MEMORY_FOLDER).map(|about| about.f_bavail * about.f_frsize);
-        if free.is_ok_and(|free_bytes| MEMORY_FREE_BYTES_MIN <= free_bytes)
-            && let Ok(directory) = TempDir::new_in(MEMORY_FOLDER)
+        let free = rustix::fs::statvfs(TMPFS_PATH).map(|about| about.f_bavail * about.f_frsize);
+        if free.is_ok_and(|free_bytes| TMPFS_FREE_BYTES_MIN <= free_bytes)
+            && let Ok(directory) = TempDir::new_in(TMPFS_PATH)
         {
             self.directory = directory;
         }
     }
 
     /// Sets the corestone binary for later starts. `None` selects this tree's.
-    pub fn change_binary(&mut self, binary: Option<&std::path::Path>) {
+    pub fn set_binary(&mut self, binary: Option<&std::path::Path>) {
         self.binary = binary.map(PathBuf::from);
     }
 
     /// Sets the member's name for later starts.
-    pub fn change_name(&mut self, name: &str) {
+    pub fn set_name(&mut self, name: &str) {
         name.clone_into(&mut self.name);
     }
 
     /// Makes later starts run in the network namespace `namespace` and listen on `host`.
-    pub fn change_network(&mut self, namespace: &str, host: &str) {
+    pub fn set_network(&mut self, namespace: &str, host: &str) {
         self.namespace = Some(namespace.to_owned());
         host.clone_into(&mut self.ports.host);
     }
 
     /// Sets `--initial-cluster` for later starts, and whether that cluster already exists.
-    pub fn change_cluster(&mut self, initial_cluster: &str, is_joining: bool) {
+    pub fn set_initial_cluster(&mut self, initial_cluster: &str, is_joining: bool) {
         self.initial_cluster = Some(initial_cluster.to_owned());
         self.is_joining = is_joining;
     }
@@ -189,17 +189,17 @@ impl Member {
     }
 
     /// The member's `name=peer-url` entry for `--initial-cluster`.
-    pub fn in_initial_cluster(&self) -> String {
+    pub fn initial_cluster_entry(&self) -> String {
         format!("{}={}", self.name, self.peer_url())
     }
 
     /// Sets the program for later starts.
-    pub fn change_program(&mut self, program: Program) {
+    pub fn set_program(&mut self, program: Program) {
         self.program = program;
     }
 
     /// Sets a hook that edits the finished command before each later start.
-    pub fn change_command(&mut self, prepare: Prepare) {
+    pub fn set_command_hook(&mut self, prepare: CommandHook) {
         self.prepare = Some(prepare);
     }
 
@@ -208,13 +208,13 @@ impl Member {
     /// # Errors
     /// If it exits first or is not ready in time.
     pub fn wait_until_ready(&mut self) -> Result<(), StartError> {
-        if self.log.wait_for(READY_LINE, READY_PATIENCE).is_some() {
+        if self.log.wait_for(READY_LINE, READY_TIMEOUT).is_some() {
             return Ok(());
         }
         // Standard error closes shortly before the exit status is available.
-        let has_ended = self.log.is_closed() && self.wait_until_ended(STOP_PATIENCE).is_some();
+        let has_exited = self.log.is_closed() && self.wait_for_exit(STOP_TIMEOUT).is_some();
         let log = self.log.tail(LINES_SHOWN);
-        Err(if has_ended { StartError::Ended(log) } else { StartError::NotReady(log) })
+        Err(if has_exited { StartError::Exited(log) } else { StartError::NotReady(log) })
     }
 
     /// The client URL.
@@ -262,8 +262,8 @@ impl Member {
     }
 
     /// Waits for the process to exit. Returns `None` if it is still running after `timeout`.
-    pub fn wait_until_ended(&mut self, patience: Duration) -> Option<ExitStatus> {
-        let deadline = Instant::now() + patience;
+    pub fn wait_for_exit(&mut self, timeout: Duration) -> Option<ExitStatus> {
+        let deadline = Instant::now() + timeout;
         let child = self.child.as_mut().expect("the member was started");
         loop {
             let status = child.try_wait().expect("a child can be waited for");
@@ -303,7 +303,7 @@ impl Member {
     /// If it does not exit within [`STOP_TIMEOUT`].
     pub fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
-        match self.wait_until_ended(STOP_PATIENCE) {
+        match self.wait_for_exit(STOP_TIMEOUT) {
             Some(status) => status,
             None => panic!("still running after SIGTERM:\n{}", self.log.tail(LINES_SHOWN)),
         }
@@ -366,7 +366,7 @@ impl Member {
             command.arg("--space-reserve-bytes=4194304");
         }
         let (client_url, peer_url) = (self.client_url(), self.peer_url());
-        let alone = self.in_initial_cluster();
+        let alone = self.initial_cluster_entry();
         let initial_cluster = self.initial_cluster.as_ref().unwrap_or(&alone);
         let state = if self.is_joining { "existing" } else { "new" };
         command
@@ -433,7 +433,7 @@ impl Ports {
 /// restarts. Each test process starts its search at a different port.
 fn listen() -> TcpListener {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    let begin = std::process::id().wrapping_mul(PORTS_OF_A_PROCESS);
+    let begin = std::process::id().wrapping_mul(PORTS_PER_PROCESS);
     let mut ports = (0..PORTS.len() as u32).map(|_| {
         let offset = begin.wrapping_add(NEXT.fetch_add(1, Relaxed)) % PORTS.len() as u32;
         PORTS.start + offset as u16
@@ -445,19 +445,19 @@ fn listen() -> TcpListener {
 /// The range that members' ports are taken from.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 /// Roughly how many ports one test process uses.
-const PORTS_OF_A_PROCESS: u32 = 499;
+const PORTS_PER_PROCESS: u32 = 499;
 /// What a member of either program logs when clients may connect.
 const READY_LINE: &str = "ready to serve client requests";
 /// The time allowed for a start, including recovery on a busy machine.
-const READY_PATIENCE: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time allowed for exiting after SIGTERM.
-const STOP_PATIENCE: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often to check whether a process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Linux's standard tmpfs mount.
-const MEMORY_FOLDER: &str = "/dev/shm";
+const TMPFS_PATH: &str = "/dev/shm";
 /// The free tmpfs space that a three-member test may need.
-const MEMORY_FREE_BYTES_MIN: u64 = 2 << 30;
+const TMPFS_FREE_BYTES_MIN: u64 = 2 << 30;
 /// How many times a start is attempted when a chosen port turns out to be taken.
 const PORT_ATTEMPTS_MAX: usize = 5;
 /// How many log lines a failure message shows.
@@ -468,9 +468,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_that_ends_at_once_is_told_from_one_that_serves() {
+    fn a_program_that_exits_at_once_is_reported_as_exited() {
         let program = Program::Etcd(PathBuf::from("/bin/false"));
         let error = Member::try_start(&program, &[]).err().unwrap();
-        assert!(matches!(error, StartError::Ended(_)), "{error:?}");
+        assert!(matches!(error, StartError::Exited(_)), "{error:?}");
     }
 }

@@ -26,7 +26,7 @@ impl Mount {
     }
 
     /// Mounts a tmpfs. `size` is in `mount`'s syntax, such as `400m`.
-    pub fn memory(size: &str, path: &Path) -> Option<Mount> {
+    pub fn tmpfs(size: &str, path: &Path) -> Option<Mount> {
         Mount::make(&["-t", "tmpfs", "-o", &format!("size={size}"), "corestone"], path)
     }
 

@@ -106,8 +106,8 @@ const RECORD_HEADER_BYTES: usize = 16;
 ///
 /// # Panics
 /// If it does not appear in time.
-pub fn wait_until_quiet(member: &Member) {
-    let deadline = Instant::now() + PATIENCE;
+pub fn wait_for_idle_frame(member: &Member) {
+    let deadline = Instant::now() + TIMEOUT;
     while newest_segment(member).1.last().unwrap().payload_size != 0 {
         assert!(Instant::now() < deadline, "a quiet log gets an empty frame");
         std::thread::yield_now();
@@ -115,4 +115,4 @@ pub fn wait_until_quiet(member: &Member) {
 }
 
 /// How long to wait for the empty frame on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,9 +5,9 @@ use std::process::{Command, Output};
 
 use ::tests::process::{Cluster, corestone_binary};
 
-use crate::ask::{insist, leader};
-use crate::read::list;
-use crate::{alone, three};
+use crate::fields::list;
+use crate::query::{leader, retry_rpc};
+use crate::{run_exclusively, three_members};
 
 const ALL: [usize; 3] = [0, 1, 2];
 
@@ -27,14 +27,14 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn status_and_health_of_the_cluster_are_asked_of_every_member() {
-    let _turn = alone();
-    let mut cluster = three();
+fn cluster_status_and_health_query_every_member() {
+    let _guard = run_exclusively();
+    let mut cluster = three_members();
     let leads = leader(&cluster, &ALL);
-    for asked in ALL {
-        let answer = ctl(&cluster, asked, &["endpoint", "status", "--cluster"]);
-        assert!(answer.status.success(), "{}", text(&answer.stderr));
-        let lines: Vec<String> = text(&answer.stdout).lines().map(str::to_owned).collect();
+    for endpoint in ALL {
+        let response = ctl(&cluster, endpoint, &["endpoint", "status", "--cluster"]);
+        assert!(response.status.success(), "{}", text(&response.stderr));
+        let lines: Vec<String> = text(&response.stdout).lines().map(str::to_owned).collect();
         assert_eq!(lines.len(), 3, "{lines:?}");
         for member in ALL {
             let begin = format!("http://{}, ", address(&cluster, member));
@@ -44,11 +44,11 @@ fn status_and_health_of_the_cluster_are_asked_of_every_member() {
             assert_eq!(columns[8], (member == leads).to_string(), "{line}");
         }
     }
-    let answer = ctl(&cluster, leads, &["endpoint", "health", "--cluster"]);
-    assert!(answer.status.success(), "{}", text(&answer.stderr));
-    assert_eq!(text(&answer.stdout).matches("is healthy").count(), 3);
+    let response = ctl(&cluster, leads, &["endpoint", "health", "--cluster"]);
+    assert!(response.status.success(), "{}", text(&response.stderr));
+    assert_eq!(text(&response.stdout).matches("is healthy").count(), 3);
     // The member list that etcd clients get does not include the binary-protocol URLs.
-    let members = insist(&cluster.client_url(0), "Cluster.MemberList", "linearizable: true");
+    let members = retry_rpc(&cluster.client_url(0), "Cluster.MemberList", "linearizable: true");
     let shown = format!("{:?}", list(&members, "members"));
     for member in ALL {
         assert!(!shown.contains(&address(&cluster, member)), "{shown}");
@@ -56,8 +56,12 @@ fn status_and_health_of_the_cluster_are_asked_of_every_member() {
     // A dead member is reported as an error, and the others are still listed.
     let gone = (leads + 1) % 3;
     cluster.member(gone).kill();
-    let answer = ctl(&cluster, leads, &["endpoint", "status", "--cluster"]);
-    assert_eq!(answer.status.code(), Some(1));
-    assert_eq!(text(&answer.stdout).lines().count(), 2, "{}", text(&answer.stdout));
-    assert!(text(&answer.stderr).contains(&address(&cluster, gone)), "{}", text(&answer.stderr));
+    let response = ctl(&cluster, leads, &["endpoint", "status", "--cluster"]);
+    assert_eq!(response.status.code(), Some(1));
+    assert_eq!(text(&response.stdout).lines().count(), 2, "{}", text(&response.stdout));
+    assert!(
+        text(&response.stderr).contains(&address(&cluster, gone)),
+        "{}",
+        text(&response.stderr)
+    );
 }

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use ::tests::process::Cluster;
 
-use crate::ask::{assert_equal, insist, leader, median, member_id, without};
-use crate::spray::{Spray, longest_gap};
-use crate::{alone, corestone};
+use crate::open_loop::{OpenLoopWriter, longest_gap};
+use crate::query::{assert_same_hash, leader, median, member_id, retry_rpc, without};
+use crate::{corestone, run_exclusively};
 
 const ALL: [usize; 3] = [0, 1, 2];
 const SLOW: usize = 0;
@@ -19,19 +19,19 @@ const SYNC_DELAY: Duration = Duration::from_millis(20);
 /// a quorum, so commits do not wait for it.
 #[test]
 fn a_member_with_a_slow_disk_does_not_slow_commits() {
-    let _turn = alone();
+    let _guard = run_exclusively();
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
     let flag = format!("--test-wal-sync-delay-ms={}", SYNC_DELAY.as_millis());
     cluster.member(SLOW).add_flag(&flag);
-    cluster.keep_in_memory();
-    cluster.found().unwrap();
+    cluster.use_tmpfs();
+    cluster.bootstrap().unwrap();
     for slow_leads in [false, true] {
         move_leader(&cluster, if slow_leads { SLOW } else { 1 });
         for through in ALL {
             let url = cluster.client_url(through);
             let puts = (0..PUTS).map(|number| {
                 let begin = Instant::now();
-                insist(&url, "KV.Put", &format!(r#"key: "k" value: "{number}""#));
+                retry_rpc(&url, "KV.Put", &format!(r#"key: "k" value: "{number}""#));
                 begin.elapsed()
             });
             let middle = median(puts.collect());
@@ -42,23 +42,23 @@ fn a_member_with_a_slow_disk_does_not_slow_commits() {
     }
     // The slow member must sync its vote, but that does not delay an election by much.
     move_leader(&cluster, 1);
-    let spray = Spray::start(&cluster.client_url(2));
-    spray.first_success(Instant::now());
+    let writer = OpenLoopWriter::start(&cluster.client_url(2));
+    writer.first_success(Instant::now());
     let begin = Instant::now();
     cluster.member(1).kill();
-    let stall = spray.first_success(begin);
-    spray.stop();
+    let stall = writer.first_success(begin);
+    writer.stop();
     println!("an election with a slow voter: {stall:?}");
     assert!(stall < Duration::from_millis(600), "{stall:?}");
     cluster.member(1).restart();
-    assert_equal(&cluster, &ALL);
+    assert_same_hash(&cluster, &ALL);
 }
 
 /// The leader's disk hangs for 5 s. The followers commit without it, and then one of them takes
 /// over.
 #[test]
 fn a_leader_whose_disk_hangs_hands_over_and_writes_pause_under_200_ms() {
-    let _turn = alone();
+    let _guard = run_exclusively();
     let folder = tempfile::TempDir::new().unwrap();
     let hang_file = |member: usize| folder.path().join(format!("hang-{member}"));
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
@@ -66,18 +66,18 @@ fn a_leader_whose_disk_hangs_hands_over_and_writes_pause_under_200_ms() {
         let flag = format!("--test-wal-hang-file={}", hang_file(member).display());
         cluster.member(member).add_flag(&flag);
     }
-    cluster.keep_in_memory();
-    cluster.found().unwrap();
+    cluster.use_tmpfs();
+    cluster.bootstrap().unwrap();
     let mut gaps = Vec::new();
     for _ in 0..ROUNDS {
         let old = leader(&cluster, &ALL);
-        let sprays: Vec<Spray> = without(&ALL, old)
+        let writers: Vec<OpenLoopWriter> = without(&ALL, old)
             .iter()
-            .map(|&other| Spray::start(&cluster.client_url(other)))
+            .map(|&other| OpenLoopWriter::start(&cluster.client_url(other)))
             .collect();
         let all_write = || {
-            for spray in &sprays {
-                spray.first_success(Instant::now());
+            for writer in &writers {
+                writer.first_success(Instant::now());
             }
         };
         all_write();
@@ -88,13 +88,13 @@ fn a_leader_whose_disk_hangs_hands_over_and_writes_pause_under_200_ms() {
         }
         let end = Instant::now();
         std::fs::remove_file(hang_file(old)).unwrap();
-        let shots = sprays.into_iter().map(Spray::stop);
-        let longest = shots.map(|shots| longest_gap(&shots, [begin, end])).max().unwrap();
+        let samples = writers.into_iter().map(OpenLoopWriter::stop);
+        let longest = samples.map(|samples| longest_gap(&samples, [begin, end])).max().unwrap();
         gaps.push(longest);
         assert_ne!(leader(&cluster, &without(&ALL, old)), old);
         // The old leader logs the reason.
         assert!(cluster.member(old).log().contains("the disk is stuck"));
-        assert_equal(&cluster, &ALL);
+        assert_same_hash(&cluster, &ALL);
     }
     println!("longest write gap when the leader's disk hangs for {HANG:?}: {gaps:?}");
     assert!(median(gaps.clone()) < Duration::from_millis(200), "{gaps:?}");
@@ -106,7 +106,7 @@ fn move_leader(cluster: &Cluster, to: usize) {
     if old != to {
         let target = member_id(&cluster.client_url(to));
         let target = format!("targetID: {target}");
-        insist(&cluster.client_url(old), "Maintenance.MoveLeader", &target);
+        retry_rpc(&cluster.client_url(old), "Maintenance.MoveLeader", &target);
     }
     assert_eq!(leader(cluster, &ALL), to);
 }

@@ -6,10 +6,10 @@ use std::process::Command;
 
 use ::tests::process::{Cluster, Member, corestone_binary};
 
-use crate::ask::{ask, assert_equal, insist, metric, wait_for_metric};
+use crate::fields::{list, number, text};
 use crate::load::{Load, verify};
-use crate::read::{list, number, text};
-use crate::{PATIENCE, alone, corestone};
+use crate::query::{assert_same_hash, metric, retry_rpc, rpc, wait_for_metric};
+use crate::{TIMEOUT, corestone, run_exclusively};
 
 const FORMAT_VERSIONS: [u64; 2] = [1, 2];
 const ALL: [usize; 3] = [0, 1, 2];
@@ -34,7 +34,7 @@ fn unpacked(format: u64) -> (Member, PathBuf) {
 
 /// Asserts that the member holds what `tests/fixtures/make.sh` wrote.
 fn assert_contents(url: &str) {
-    let all = insist(url, "KV.Range", r#"key: "a" range_end: "z""#);
+    let all = retry_rpc(url, "KV.Range", r#"key: "a" range_end: "z""#);
     let kvs = list(&all, "kvs");
     let found =
         kvs.iter().map(|kv| (text(kv, "key"), text(kv, "value"), number(kv, "mod_revision")));
@@ -48,10 +48,11 @@ fn assert_contents(url: &str) {
     let expected =
         expected.map(|(key, value, revision)| (key.to_owned(), value.to_owned(), revision));
     assert_eq!(found.collect::<Vec<_>>(), expected);
-    let lease = insist(url, "Lease.LeaseTimeToLive", &format!("ID: {}", number(&kvs[3], "lease")));
+    let lease =
+        retry_rpc(url, "Lease.LeaseTimeToLive", &format!("ID: {}", number(&kvs[3], "lease")));
     assert!((86_000..=86_400).contains(&number(&lease, "TTL")), "{lease:?}");
-    assert!(format!("{:?}", insist(url, "Auth.UserGet", r#"name: "ann""#)).contains("reader"));
-    let role = insist(url, "Auth.RoleGet", r#"role: "reader""#);
+    assert!(format!("{:?}", retry_rpc(url, "Auth.UserGet", r#"name: "ann""#)).contains("reader"));
+    let role = retry_rpc(url, "Auth.RoleGet", r#"role: "reader""#);
     assert_eq!(text(&list(&role, "perm")[0], "key"), "large");
 }
 
@@ -67,7 +68,7 @@ fn ctl(member: &Member, words: &[&str]) -> Result<String, String> {
 
 #[test]
 fn a_data_directory_of_every_format_opens_and_upgrades() {
-    let _turn = alone();
+    let _guard = run_exclusively();
     for format in FORMAT_VERSIONS {
         let (mut member, place) = unpacked(format);
         std::fs::rename(place.join("data"), member.data_directory()).unwrap();
@@ -76,9 +77,9 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
         member.restart();
         let urls = [member.client_url(), member.keyspace_url()];
         assert_contents(&urls[0]);
-        let history = insist(&urls[0], "KV.Range", r#"key: "deleted" revision: 6"#);
+        let history = retry_rpc(&urls[0], "KV.Range", r#"key: "deleted" revision: 6"#);
         assert_eq!(number(&history, "count"), 1);
-        assert!(ask(&urls[0], "KV.Range", r#"key: "compacted" revision: 2"#).is_err());
+        assert!(rpc(&urls[0], "KV.Range", r#"key: "compacted" revision: 2"#).is_err());
         // Opening does not raise the cluster version, and a new keyspace starts at the same
         // version.
         for url in &urls {
@@ -87,13 +88,13 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
         }
         // The previous release could not apply a value above 2 MiB.
         let large_put = format!(r#"key: "~" value: "{}""#, "x".repeat((2 << 20) + 1));
-        let refusal = ask(&urls[0], "KV.Put", &large_put).err().map(|status| format!("{status:?}"));
+        let refusal = rpc(&urls[0], "KV.Put", &large_put).err().map(|status| format!("{status:?}"));
         assert_eq!(refusal.is_some(), format == 1, "{refusal:?}");
         assert!(refusal.is_none_or(|text| text.contains("needs a newer cluster version")));
         let upgraded = ctl(&member, &["cluster", "upgrade"]).unwrap();
         assert!(upgraded.ends_with("is at cluster version 2\n"), "{upgraded}");
         urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, 2));
-        ask(&urls[0], "KV.Put", &large_put).unwrap();
+        rpc(&urls[0], "KV.Put", &large_put).unwrap();
         member.kill();
         member.restart();
         assert_contents(&urls[0]);
@@ -104,7 +105,7 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
 
 #[test]
 fn a_backup_of_every_format_restores() {
-    let _turn = alone();
+    let _guard = run_exclusively();
     for format in FORMAT_VERSIONS {
         let (mut member, place) = unpacked(format);
         let mut restore = Command::new(corestone_binary());
@@ -126,7 +127,7 @@ fn change_release(cluster: &mut Cluster, load: &Load, number: usize, binary: Opt
     } else {
         member.terminate();
     }
-    member.change_binary(binary);
+    member.set_binary(binary);
     load.wait_for_new(100);
     member.restart();
     load.wait_for_new(100);
@@ -137,12 +138,12 @@ fn a_cluster_of_the_previous_release_upgrades_member_by_member_under_load() {
     let Some(previous) = std::env::var_os("CORESTONE_TEST_PREVIOUS").map(PathBuf::from) else {
         return println!("skipped: CORESTONE_TEST_PREVIOUS does not name a build of release 0.1");
     };
-    let _turn = alone();
+    let _guard = run_exclusively();
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
-    ALL.iter().for_each(|number| cluster.member(*number).change_binary(Some(&previous)));
-    cluster.found().unwrap();
+    ALL.iter().for_each(|number| cluster.member(*number).set_binary(Some(&previous)));
+    cluster.bootstrap().unwrap();
     let urls: Vec<String> = ALL.iter().map(|number| cluster.client_url(*number)).collect();
-    insist(&urls[0], "Lease.LeaseGrant", "ID: 7 TTL: 600");
+    retry_rpc(&urls[0], "Lease.LeaseGrant", "ID: 7 TTL: 600");
     let load = Load::start(&urls, Vec::new());
     load.wait_for_new(100);
 
@@ -163,15 +164,15 @@ fn a_cluster_of_the_previous_release_upgrades_member_by_member_under_load() {
     // After the upgrade, the previous release refuses to start and leaves the directory intact.
     let member = cluster.member(1);
     member.kill();
-    member.change_binary(Some(&previous));
+    member.set_binary(Some(&previous));
     member.spawn();
-    assert!(member.wait_until_ended(PATIENCE).is_some_and(|status| !status.success()));
-    member.change_binary(None);
+    assert!(member.wait_for_exit(TIMEOUT).is_some_and(|status| !status.success()));
+    member.set_binary(None);
     member.restart();
     load.wait_for_new(100);
     verify(&cluster, &ALL, &load.stop());
-    assert_equal(&cluster, &ALL);
-    assert_eq!(number(&insist(&urls[1], "Lease.LeaseTimeToLive", "ID: 7"), "grantedTTL"), 600);
+    assert_same_hash(&cluster, &ALL);
+    assert_eq!(number(&retry_rpc(&urls[1], "Lease.LeaseTimeToLive", "ID: 7"), "grantedTTL"), 600);
     for member in cluster.members() {
         assert!(!member.log().contains("older than a peer remembers"));
     }

@@ -10,8 +10,8 @@ use ::tests::process::wal_frames::flip;
 use ::tests::process::{Cluster, Mount};
 use tonic::Code;
 
-use crate::ask::{ask, assert_equal, insist, member_id, metric, wait_for_metric};
-use crate::{PATIENCE, alone, corestone};
+use crate::query::{assert_same_hash, member_id, metric, retry_rpc, rpc, wait_for_metric};
+use crate::{TIMEOUT, corestone, run_exclusively};
 
 const ALL: [usize; 3] = [0, 1, 2];
 /// The initial disk size, the space reserve, and the size to which the disk is later grown.
@@ -24,12 +24,12 @@ const CHECKPOINTS: &str = "corestone_checkpoints_total";
 
 #[test]
 fn a_disk_that_runs_full_stops_writes_and_nothing_else() {
-    let _turn = alone();
+    let _guard = run_exclusively();
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[RESERVE]);
     let data = cluster.member(0).data_directory();
     std::fs::create_dir(&data).unwrap();
-    let Some(mount) = Mount::memory(DISK, &data) else { return };
-    cluster.found().unwrap();
+    let Some(mount) = Mount::tmpfs(DISK, &data) else { return };
+    cluster.bootstrap().unwrap();
     let urls: Vec<String> = ALL.iter().map(|&member| cluster.client_url(member)).collect();
     let written = fill(&urls);
     assert!(50 < written, "{written} values before the disk was full");
@@ -37,19 +37,19 @@ fn a_disk_that_runs_full_stops_writes_and_nothing_else() {
     assert!(log.contains("the member lives on its space reserve"), "{}", log.tail(20));
     let (full, other) = (member_id(&urls[0]), member_id(&urls[1]));
     assert_ne!(full, other);
-    let is_up = |url: &str| alarms(url).contains(&format!("{full}"));
+    let has_alarm = |url: &str| alarms(url).contains(&format!("{full}"));
     for url in &urls {
-        assert!(is_refused(url) && is_up(url));
-        let read = insist(url, "KV.Range", "key: 'full/' range_end: 'full0' count_only: true");
+        assert!(is_refused(url) && has_alarm(url));
+        let read = retry_rpc(url, "KV.Range", "key: 'full/' range_end: 'full0' count_only: true");
         assert!(format!("{read:?}").contains(&format!("I64({written})")), "{read:?}");
     }
     // Deletions are still accepted, because they are needed to free space.
-    insist(&urls[1], "KV.DeleteRange", "key: 'full/0000' range_end: 'full/0010'");
+    retry_rpc(&urls[1], "KV.DeleteRange", "key: 'full/0000' range_end: 'full/0010'");
     // An alarm that is disarmed while the disk is still full is raised again.
     let disarm = format!("action: DEACTIVATE memberID: {full} alarm: NOSPACE");
-    let answer = insist(&urls[2], "Maintenance.Alarm", &disarm);
-    assert!(format!("{answer:?}").contains(&format!("{full}")), "it was up: {answer:?}");
-    within_patience(|| is_up(&urls[2]));
+    let response = retry_rpc(&urls[2], "Maintenance.Alarm", &disarm);
+    assert!(format!("{response:?}").contains(&format!("{full}")), "it was up: {response:?}");
+    wait_until(|| has_alarm(&urls[2]));
     for member in ALL {
         assert!(cluster.member(member).is_running());
     }
@@ -58,31 +58,31 @@ fn a_disk_that_runs_full_stops_writes_and_nothing_else() {
     cluster.member(0).restart();
     assert!(is_refused(&urls[0]));
     mount.change(LARGER_DISK);
-    within_patience(|| cluster.member(0).log().contains("the space reserve is whole"));
-    insist(&urls[0], "Maintenance.Alarm", &disarm);
+    wait_until(|| cluster.member(0).log().contains("the space reserve is whole"));
+    retry_rpc(&urls[0], "Maintenance.Alarm", &disarm);
     for url in &urls {
-        insist(url, "KV.Put", "key: 'after' value: 'room'");
+        retry_rpc(url, "KV.Put", "key: 'after' value: 'room'");
     }
-    assert_equal(&cluster, &ALL);
+    assert_same_hash(&cluster, &ALL);
     drop(cluster);
     drop(mount);
 }
 
 #[test]
-fn a_broken_page_on_a_full_disk_is_repaired_with_what_is_held_back() {
-    let _turn = alone();
+fn a_corrupt_page_on_a_full_disk_is_repaired_using_the_reserve() {
+    let _guard = run_exclusively();
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[RESERVE]);
     let data = cluster.member(0).data_directory();
     std::fs::create_dir(&data).unwrap();
-    let Some(mount) = Mount::memory(DISK, &data) else { return };
+    let Some(mount) = Mount::tmpfs(DISK, &data) else { return };
     // Keep the WAL elsewhere, or it would free space before any page is read.
     let wal = data.with_file_name("wal");
     cluster.member(0).add_flag(&format!("--wal-dir={}", wal.display()));
-    cluster.found().unwrap();
+    cluster.bootstrap().unwrap();
     let url = cluster.client_url(0);
     let value = "v".repeat(20_000);
     for slot in 0..20 {
-        insist(&url, "KV.Put", &format!("key: 'broken/{slot}' value: '{value}'"));
+        retry_rpc(&url, "KV.Put", &format!("key: 'broken/{slot}' value: '{value}'"));
     }
     // The idle checkpoints move all values into the page file.
     wait_for_metric(&url, CHECKPOINTS, metric(&url, CHECKPOINTS) + 2);
@@ -96,9 +96,9 @@ fn a_broken_page_on_a_full_disk_is_repaired_with_what_is_held_back() {
     while rest.write_all(&[0; 4096]).is_ok() {}
     cluster.member(0).restart();
     let repaired = "a broken page was repaired from another member";
-    within_patience(|| cluster.member(0).log().contains(repaired));
+    wait_until(|| cluster.member(0).log().contains(repaired));
     let read = "key: 'broken/' range_end: 'broken0' serializable: true";
-    assert!(format!("{:?}", insist(&url, "KV.Range", read)).contains("I64(20)"));
+    assert!(format!("{:?}", retry_rpc(&url, "KV.Range", read)).contains("I64(20)"));
     assert!(cluster.member(0).is_running());
     drop(cluster);
     drop(mount);
@@ -109,7 +109,7 @@ fn fill(urls: &[String]) -> usize {
     let value = "v".repeat(VALUE_SIZE_BYTES);
     for slot in 0..VALUES_MAX {
         let put = format!("key: 'full/{slot:04}' value: '{value}'");
-        match ask(&urls[slot % urls.len()], "KV.Put", &put) {
+        match rpc(&urls[slot % urls.len()], "KV.Put", &put) {
             Ok(_) => {}
             Err(status) => {
                 assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}");
@@ -122,22 +122,22 @@ fn fill(urls: &[String]) -> usize {
 }
 
 fn is_refused(url: &str) -> bool {
-    let refused = ask(url, "KV.Put", "key: 'more' value: 'than fits'");
+    let refused = rpc(url, "KV.Put", "key: 'more' value: 'than fits'");
     refused.is_err_and(|status| status.code() == Code::ResourceExhausted)
 }
 
 fn alarms(url: &str) -> String {
-    format!("{:?}", insist(url, "Maintenance.Alarm", "action: GET"))
+    format!("{:?}", retry_rpc(url, "Maintenance.Alarm", "action: GET"))
 }
 
 /// Polls `condition` until it holds.
 ///
 /// # Panics
 /// If it does not hold within [`TIMEOUT`].
-fn within_patience(mut is_so: impl FnMut() -> bool) {
+fn wait_until(mut condition: impl FnMut() -> bool) {
     let begin = Instant::now();
-    while !is_so() {
-        assert!(begin.elapsed() < PATIENCE, "it did not come about");
+    while !condition() {
+        assert!(begin.elapsed() < TIMEOUT, "it did not come about");
         std::thread::sleep(Duration::from_millis(50));
     }
 }

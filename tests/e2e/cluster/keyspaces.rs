@@ -4,20 +4,20 @@ use std::time::{Duration, Instant};
 
 use ::tests::process::Cluster;
 
-use crate::ask::{RETRY_INTERVAL, insist, member_id, metric};
+use crate::fields::{list, number, text};
 use crate::load::{Load, verify_at};
-use crate::read::{list, number, text};
-use crate::{PATIENCE, alone, corestone};
+use crate::query::{RETRY_INTERVAL, member_id, metric, retry_rpc};
+use crate::{TIMEOUT, corestone, run_exclusively};
 
 const NAME: &str = "events";
 const WRITES: usize = 60;
 const LARGE_PUTS: usize = 35;
-const STOPPED_PATIENCE: Duration = Duration::from_secs(15);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 fn cluster_of(size: usize) -> Cluster {
     let mut cluster = Cluster::unstarted(&corestone(), size, &[]);
     (0..size).for_each(|member| cluster.member(member).add_keyspace(NAME));
-    cluster.found().unwrap();
+    cluster.bootstrap().unwrap();
     cluster
 }
 
@@ -26,20 +26,20 @@ fn urls(cluster: &Cluster, members: &[usize]) -> Vec<String> {
 }
 
 fn value_of(url: &str) -> Option<String> {
-    let found = insist(url, "KV.Range", r#"key: "shared""#);
+    let found = retry_rpc(url, "KV.Range", r#"key: "shared""#);
     list(&found, "kvs").first().map(|kv| text(kv, "value"))
 }
 
 #[test]
-fn a_keyspace_is_a_store_of_its_own_on_every_member() {
-    let _turn = alone();
+fn keyspaces_are_independent_on_every_member() {
+    let _guard = run_exclusively();
     let mut cluster = cluster_of(3);
     let keyspace = urls(&cluster, &[0, 1, 2]);
     for round in 1..=5 {
         let put = format!(r#"key: "shared" value: "{round}""#);
-        insist(&keyspace[round % 3], "KV.Put", &put);
+        retry_rpc(&keyspace[round % 3], "KV.Put", &put);
     }
-    insist(&cluster.client_url(0), "KV.Put", r#"key: "shared" value: "default""#);
+    retry_rpc(&cluster.client_url(0), "KV.Put", r#"key: "shared" value: "default""#);
     (0..3).for_each(|member| cluster.member(member).kill());
     (0..3).for_each(|member| cluster.member(member).spawn());
     for (member, own) in keyspace.iter().enumerate() {
@@ -47,7 +47,7 @@ fn a_keyspace_is_a_store_of_its_own_on_every_member() {
         assert_eq!(value_of(own).as_deref(), Some("5"), "through member {member}");
         assert_eq!(value_of(&default).as_deref(), Some("default"));
         let revision =
-            |url: &str| number(&insist(url, "KV.Range", r#"key: "a""#), "header.revision");
+            |url: &str| number(&retry_rpc(url, "KV.Range", r#"key: "a""#), "header.revision");
         assert_eq!((revision(own), revision(&default)), (6, 2));
         let current = "etcd_debugging_mvcc_current_revision";
         assert!(2 < metric(own, current) && metric(&default, current) <= 2, "each has its figures");
@@ -58,7 +58,7 @@ fn a_keyspace_is_a_store_of_its_own_on_every_member() {
 /// The cluster starts as one member, which gains the second keyspace at a restart.
 #[test]
 fn a_keyspace_follows_the_members_under_load() {
-    let _turn = alone();
+    let _guard = run_exclusively();
     let mut cluster = Cluster::start(&corestone(), 1, &[]);
     cluster.member(0).terminate();
     cluster.member(0).add_keyspace(NAME);
@@ -70,7 +70,7 @@ fn a_keyspace_follows_the_members_under_load() {
         let mut candidate = cluster.candidate();
         candidate.add_keyspace(NAME);
         let added = format!("peerURLs: {:?}", candidate.peer_url());
-        insist(&cluster.client_url(0), "Cluster.MemberAdd", &added);
+        retry_rpc(&cluster.client_url(0), "Cluster.MemberAdd", &added);
         let joiner = cluster.join(&present, candidate);
         cluster.member(joiner).wait_until_ready().unwrap();
         present.push(joiner);
@@ -78,11 +78,11 @@ fn a_keyspace_follows_the_members_under_load() {
         wait_for_members(&cluster, &present);
     }
     while 1 < present.len() {
-        let leaver = present.pop().unwrap();
-        let id = member_id(&cluster.client_url(leaver));
-        insist(&cluster.client_url(0), "Cluster.MemberRemove", &format!("ID: {id}"));
-        let member = cluster.member(leaver);
-        let ended = member.wait_until_ended(STOPPED_PATIENCE);
+        let removed = present.pop().unwrap();
+        let id = member_id(&cluster.client_url(removed));
+        retry_rpc(&cluster.client_url(0), "Cluster.MemberRemove", &format!("ID: {id}"));
+        let member = cluster.member(removed);
+        let ended = member.wait_for_exit(EXIT_TIMEOUT);
         assert!(ended.is_some(), "a removed member still runs:\n{}", member.log().tail(10));
         load.wait_for_new(WRITES);
         wait_for_members(&cluster, &present);
@@ -94,13 +94,13 @@ fn a_keyspace_follows_the_members_under_load() {
 /// An operator may stop a `--force-new-cluster` run as soon as it logs that it is ready. By then
 /// the other keyspace must have dropped its peers too, even if it has a long log to replay.
 #[test]
-fn a_keyspace_is_alone_when_a_forced_member_serves() {
-    let _turn = alone();
+fn every_keyspace_has_dropped_its_peers_when_a_forced_member_is_ready() {
+    let _guard = run_exclusively();
     let mut cluster = cluster_of(3);
     let keyspace = cluster.members()[0].keyspace_url();
     let large = "x".repeat(1_400_000);
     for key in 0..LARGE_PUTS {
-        insist(&keyspace, "KV.Put", &format!(r#"key: "{key}" value: "{large}""#));
+        retry_rpc(&keyspace, "KV.Put", &format!(r#"key: "{key}" value: "{large}""#));
     }
     (0..3).for_each(|member| cluster.member(member).kill());
     for is_forced in [true, false] {
@@ -112,7 +112,7 @@ fn a_keyspace_is_alone_when_a_forced_member_serves() {
         }
     }
     for url in [keyspace, cluster.client_url(0)] {
-        insist(&url, "KV.Put", r#"key: "shared" value: "alone""#);
+        retry_rpc(&url, "KV.Put", r#"key: "shared" value: "alone""#);
     }
 }
 
@@ -120,8 +120,8 @@ fn a_keyspace_is_alone_when_a_forced_member_serves() {
 fn wait_for_members(cluster: &Cluster, present: &[usize]) {
     let begin = Instant::now();
     for url in urls(cluster, present) {
-        while list(&insist(&url, "Cluster.MemberList", ""), "members").len() != present.len() {
-            assert!(begin.elapsed() < PATIENCE, "{url} does not follow");
+        while list(&retry_rpc(&url, "Cluster.MemberList", ""), "members").len() != present.len() {
+            assert!(begin.elapsed() < TIMEOUT, "{url} does not follow");
             std::thread::sleep(RETRY_INTERVAL);
         }
     }

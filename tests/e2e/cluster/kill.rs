@@ -2,9 +2,9 @@
 //! of them. Each acknowledged write must survive exactly once, revisions must never decrease, and
 //! all members must end with the same data.
 
-use crate::ask::{assert_equal, leader, without};
 use crate::load::{Load, verify};
-use crate::{alone, three};
+use crate::query::{assert_same_hash, leader, without};
+use crate::{run_exclusively, three_members};
 
 const ALL: [usize; 3] = [0, 1, 2];
 /// How many acknowledged writes, over all writers, to wait for between two kills.
@@ -12,8 +12,8 @@ const WRITES: usize = 150;
 
 #[test]
 fn kill_9_of_leader_follower_and_all_in_a_row_loses_nothing() {
-    let _turn = alone();
-    let mut cluster = three();
+    let _guard = run_exclusively();
+    let mut cluster = three_members();
     let urls: Vec<String> = ALL.iter().map(|&member| cluster.client_url(member)).collect();
     let load = Load::start(&urls, Vec::new());
     load.wait_for_new(WRITES);
@@ -50,5 +50,5 @@ fn kill_9_of_leader_follower_and_all_in_a_row_loses_nothing() {
     load.wait_for_new(WRITES);
     let records = load.stop();
     verify(&cluster, &ALL, &records);
-    assert_equal(&cluster, &ALL);
+    assert_same_hash(&cluster, &ALL);
 }

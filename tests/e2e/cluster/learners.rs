@@ -4,9 +4,9 @@
 use ::tests::process::Cluster;
 use tonic::Code;
 
-use crate::ask::{RETRY_INTERVAL, ask, insist, wait_for_metric};
-use crate::read::id;
-use crate::{PATIENCE, alone, corestone};
+use crate::fields::id;
+use crate::query::{RETRY_INTERVAL, retry_rpc, rpc, wait_for_metric};
+use crate::{TIMEOUT, corestone, run_exclusively};
 
 const TOO_MANY: &str = "etcdserver: too many learner members in cluster";
 const NOT_READY: &str =
@@ -15,27 +15,27 @@ const FAILURES: &str = "etcd_server_learner_promote_failures";
 
 fn add_learner(cluster: &Cluster, peer_url: &str) -> u64 {
     let text = format!("peerURLs: {peer_url:?} isLearner: true");
-    id(&insist(&cluster.client_url(0), "Cluster.MemberAdd", &text), "member.ID")
+    id(&retry_rpc(&cluster.client_url(0), "Cluster.MemberAdd", &text), "member.ID")
 }
 
 /// Retries the request until it fails with `FailedPrecondition`, and returns the message.
 fn refusal(url: &str, call: &str, text: &str) -> String {
     let begin = std::time::Instant::now();
     loop {
-        match ask(url, call, text) {
-            Ok(answer) => panic!("{call} {text} was done: {answer:?}"),
+        match rpc(url, call, text) {
+            Ok(response) => panic!("{call} {text} was done: {response:?}"),
             Err(status) if status.code() == Code::FailedPrecondition => {
                 return status.message().to_owned();
             }
-            Err(status) => assert!(begin.elapsed() < PATIENCE, "{status:?}"),
+            Err(status) => assert!(begin.elapsed() < TIMEOUT, "{status:?}"),
         }
         std::thread::sleep(RETRY_INTERVAL);
     }
 }
 
 #[test]
-fn learners_are_as_many_as_the_flag_allows() {
-    let _turn = alone();
+fn max_learners_limits_the_number_of_learners() {
+    let _guard = run_exclusively();
     for (flags, allowed) in [(&[][..], 1), (&["--max-learners=2"], 2)] {
         let cluster = Cluster::start(&corestone(), 1, flags);
         for n in 0..allowed {
@@ -49,10 +49,10 @@ fn learners_are_as_many_as_the_flag_allows() {
 
 #[test]
 fn promotions_are_refused_until_the_learner_has_caught_up_and_are_counted() {
-    let _turn = alone();
+    let _guard = run_exclusively();
     let mut cluster = Cluster::start(&corestone(), 1, &[]);
     let url = cluster.client_url(0);
-    insist(&url, "KV.Put", r#"key: "a" value: "1""#);
+    retry_rpc(&url, "KV.Put", r#"key: "a" value: "1""#);
     let candidate = cluster.candidate();
     let learner = add_learner(&cluster, &candidate.peer_url());
     let promote = format!("ID: {learner}");
@@ -61,8 +61,8 @@ fn promotions_are_refused_until_the_learner_has_caught_up_and_are_counted() {
     let joined = cluster.join(&[0], candidate);
     cluster.member(joined).wait_until_ready().unwrap();
     wait_for_metric(&cluster.client_url(joined), "etcd_server_is_learner", 1);
-    insist(&url, "Cluster.MemberPromote", &promote);
+    retry_rpc(&url, "Cluster.MemberPromote", &promote);
     wait_for_metric(&url, "etcd_server_learner_promote_successes", 1);
     // The promoted member is a voter, so this write needs its acknowledgement.
-    insist(&cluster.client_url(joined), "KV.Put", r#"key: "b" value: "2""#);
+    retry_rpc(&cluster.client_url(joined), "KV.Put", r#"key: "b" value: "2""#);
 }

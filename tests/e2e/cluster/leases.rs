@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::ask::{assert_equal, insist, leader, without};
 use crate::client::{Client, Method, Stream};
+use crate::fields::{is_set, list, number, text};
 use crate::load::{Load, verify};
-use crate::read::{is_set, list, number, text};
-use crate::{PATIENCE, alone, block_on, three, within};
+use crate::query::{assert_same_hash, leader, retry_rpc, without};
+use crate::{TIMEOUT, block_on, run_exclusively, three_members, with_timeout};
 
 const ALL: [usize; 3] = [0, 1, 2];
 const TTL_S: u64 = 3;
@@ -19,13 +19,13 @@ const EXPIRY_SLACK: Duration = Duration::from_secs(4);
 /// the keep-alives stop, it must expire, but not before its TTL.
 #[test]
 fn a_lease_is_kept_through_a_follower_across_a_change_of_the_leader() {
-    let _turn = alone();
-    let mut cluster = three();
+    let _guard = run_exclusively();
+    let mut cluster = three_members();
     let old = leader(&cluster, &ALL);
     let others = without(&ALL, old);
     let [url, other_url] = [cluster.client_url(others[0]), cluster.client_url(others[1])];
-    insist(&other_url, "Lease.LeaseGrant", &format!("ID: 77 TTL: {TTL_S}"));
-    insist(&url, "KV.Put", r#"key: "leased" value: "1" lease: 77"#);
+    retry_rpc(&other_url, "Lease.LeaseGrant", &format!("ID: 77 TTL: {TTL_S}"));
+    retry_rpc(&url, "KV.Put", r#"key: "leased" value: "1" lease: 77"#);
     let last_kept = block_on(async {
         let client = Client::lazy(&url);
         let mut stream = client.open(&Method::named("Lease.LeaseKeepAlive"), &Vec::new());
@@ -35,8 +35,8 @@ fn a_lease_is_kept_through_a_follower_across_a_change_of_the_leader() {
         while begin.elapsed() < 3 * Duration::from_secs(TTL_S) {
             let sent = Instant::now();
             stream.send("ID: 77").await;
-            let answer = within(stream.receive()).await.unwrap().unwrap();
-            assert_eq!(number(&answer, "TTL"), i64::try_from(TTL_S).unwrap(), "{answer:?}");
+            let response = with_timeout(stream.receive()).await.unwrap().unwrap();
+            assert_eq!(number(&response, "TTL"), i64::try_from(TTL_S).unwrap(), "{response:?}");
             last_kept = sent;
             if !is_killed {
                 cluster.member(old).kill();
@@ -46,9 +46,9 @@ fn a_lease_is_kept_through_a_follower_across_a_change_of_the_leader() {
         }
         last_kept
     });
-    let left = insist(&other_url, "Lease.LeaseTimeToLive", "ID: 77 keys: true");
+    let left = retry_rpc(&other_url, "Lease.LeaseTimeToLive", "ID: 77 keys: true");
     assert!((1..=i64::try_from(TTL_S).unwrap()).contains(&number(&left, "TTL")), "{left:?}");
-    let count = |url: &str| number(&insist(url, "KV.Range", r#"key: "leased""#), "count");
+    let count = |url: &str| number(&retry_rpc(url, "KV.Range", r#"key: "leased""#), "count");
     while count(&url) != 0 {
         assert!(last_kept.elapsed() < Duration::from_secs(TTL_S) + EXPIRY_SLACK, "never expires");
         std::thread::sleep(Duration::from_millis(20));
@@ -56,18 +56,18 @@ fn a_lease_is_kept_through_a_follower_across_a_change_of_the_leader() {
     let lived = last_kept.elapsed();
     println!("a lease of {TTL_S} s went {lived:?} after its last keep-alive");
     assert!(Duration::from_secs(TTL_S) <= lived, "expired {lived:?} after a keep-alive");
-    let left = insist(&other_url, "Lease.LeaseTimeToLive", "ID: 77");
+    let left = retry_rpc(&other_url, "Lease.LeaseTimeToLive", "ID: 77");
     assert_eq!(number(&left, "TTL"), -1);
     cluster.member(old).restart();
-    assert_equal(&cluster, &ALL);
+    assert_same_hash(&cluster, &ALL);
 }
 
 /// Watches on the followers see every event once and in order while the leader is killed and
 /// restarted.
 #[test]
-fn watches_at_followers_miss_nothing_when_leaders_go() {
-    let _turn = alone();
-    let mut cluster = three();
+fn watches_on_followers_miss_nothing_when_the_leader_is_killed() {
+    let _guard = run_exclusively();
+    let mut cluster = three_members();
     let urls: Vec<String> = ALL.iter().map(|&member| cluster.client_url(member)).collect();
     let load = Load::start(&urls, Vec::new());
     load.wait_for_new(50);
@@ -79,7 +79,7 @@ fn watches_at_followers_miss_nothing_when_leaders_go() {
         for &member in &others {
             let mut watch = Client::lazy(&urls[member]).open(&watch_method(), &Vec::new());
             watch.send(EVERYTHING).await;
-            let created = within(watch.receive()).await.unwrap().unwrap();
+            let created = with_timeout(watch.receive()).await.unwrap().unwrap();
             assert!(is_set(&created, "created"), "{created:?}");
             watches.push(watch);
         }
@@ -91,7 +91,7 @@ fn watches_at_followers_miss_nothing_when_leaders_go() {
     // Keep writing while the old leader catches up.
     load.wait_for_new(100);
     let records = load.stop();
-    let last = insist(&urls[old], "KV.Put", r#"key: "all/end" value: "end""#);
+    let last = retry_rpc(&urls[old], "KV.Put", r#"key: "all/end" value: "end""#);
     let last = number(&last, "header.revision");
     for (watch, member) in watches.iter_mut().zip(&others) {
         let seen = runtime.block_on(until(watch, last));
@@ -108,7 +108,7 @@ fn watches_at_followers_miss_nothing_when_leaders_go() {
         }
     }
     verify(&cluster, &ALL, &records);
-    assert_equal(&cluster, &ALL);
+    assert_same_hash(&cluster, &ALL);
 }
 
 /// Returns the key and value of each event up to revision `last`.
@@ -116,7 +116,7 @@ async fn until(watch: &mut Stream, last: i64) -> Vec<(String, String)> {
     let mut seen = Vec::new();
     let mut newest = 0;
     while newest < last {
-        let message = within(watch.receive()).await.unwrap().unwrap();
+        let message = with_timeout(watch.receive()).await.unwrap().unwrap();
         for event in &list(&message, "events") {
             // Each writer transaction puts exactly one watched key, so revisions strictly increase.
             let revision = number(event, "kv.mod_revision");
@@ -134,4 +134,4 @@ fn watch_method() -> Method {
 
 const EVERYTHING: &str = r#"create_request { key: "all/" range_end: "all0" start_revision: 1 }"#;
 
-const _: () = assert!(EXPIRY_SLACK.as_secs() < PATIENCE.as_secs());
+const _: () = assert!(EXPIRY_SLACK.as_secs() < TIMEOUT.as_secs());

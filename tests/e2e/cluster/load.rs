@@ -12,10 +12,10 @@ use std::time::Instant;
 
 use ::tests::process::Cluster;
 
-use crate::ask::{RETRY_INTERVAL, ask, insist};
 use crate::client::Client;
-use crate::read::{list, number, text, value};
-use crate::{PATIENCE, block_on, within};
+use crate::fields::{list, number, text, value};
+use crate::query::{RETRY_INTERVAL, retry_rpc, rpc};
+use crate::{TIMEOUT, block_on, with_timeout};
 
 /// The progress of one writer.
 #[derive(Clone, Debug, Default)]
@@ -33,7 +33,7 @@ pub struct Record {
 /// Running writers.
 pub struct Load {
     urls: Vec<String>,
-    is_over: Arc<AtomicBool>,
+    is_stopped: Arc<AtomicBool>,
     progress: mpsc::Receiver<()>,
     writers: Vec<JoinHandle<Record>>,
 }
@@ -41,17 +41,19 @@ pub struct Load {
 impl Load {
     /// Starts one writer per URL. Each continues from its record, or from 1 if `records` is empty.
     pub fn start(urls: &[String], records: Vec<Record>) -> Load {
-        let is_over = Arc::new(AtomicBool::new(false));
-        let (told, progress) = mpsc::channel();
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let (acknowledgements, progress) = mpsc::channel();
         let first = |writer| Record { writer, ..Record::default() };
         let records =
             if records.is_empty() { (0..urls.len()).map(first).collect() } else { records };
         assert_eq!(records.len(), urls.len());
         let writers = urls.iter().cloned().zip(records).map(|(url, record)| {
-            let (is_over, told) = (is_over.clone(), told.clone());
-            std::thread::spawn(move || block_on(write(&url, record, &is_over, &told)))
+            let (is_stopped, acknowledgements) = (is_stopped.clone(), acknowledgements.clone());
+            std::thread::spawn(move || {
+                block_on(write(&url, record, &is_stopped, &acknowledgements))
+            })
         });
-        Load { urls: urls.to_vec(), writers: writers.collect(), is_over, progress }
+        Load { urls: urls.to_vec(), writers: writers.collect(), is_stopped, progress }
     }
 
     /// Waits for `writes` more acknowledgements, over all writers.
@@ -60,7 +62,7 @@ impl Load {
     /// If no write is acknowledged for [`TIMEOUT`].
     pub fn wait_for(&self, writes: usize) {
         for _ in 0..writes {
-            if self.progress.recv_timeout(PATIENCE).is_err() {
+            if self.progress.recv_timeout(TIMEOUT).is_err() {
                 panic!("no writer gets on:\n{}", describe(&self.urls));
             }
         }
@@ -77,7 +79,7 @@ impl Load {
 
     /// Stops each writer once its current write is acknowledged.
     pub fn stop(self) -> Vec<Record> {
-        self.is_over.store(true, Ordering::Relaxed);
+        self.is_stopped.store(true, Ordering::Relaxed);
         self.writers.into_iter().map(|writer| writer.join().unwrap()).collect()
     }
 }
@@ -85,12 +87,12 @@ impl Load {
 /// Describes the status of each member, for a failure message.
 fn describe(urls: &[String]) -> String {
     let of = |url: &String| {
-        let status = ask(url, "Maintenance.Status", "").map(|status| {
+        let status = rpc(url, "Maintenance.Status", "").map(|status| {
             let field = |name| value(&status, name).to_string();
             let names = ["header.member_id", "leader", "raftTerm", "raftIndex", "raftAppliedIndex"];
             names.map(|name| format!("{name} {}", field(name))).join(", ")
         });
-        let read = ask(url, "KV.Range", r#"key: "any""#).map(|_| "answered");
+        let read = rpc(url, "KV.Range", r#"key: "any""#).map(|_| "answered");
         format!("{url}: {status:?}; a linearizable read: {read:?}")
     };
     urls.iter().map(of).collect::<Vec<_>>().join("\n")
@@ -99,13 +101,13 @@ fn describe(urls: &[String]) -> String {
 async fn write(
     url: &str,
     mut record: Record,
-    is_over: &AtomicBool,
+    is_stopped: &AtomicBool,
     progress: &mpsc::Sender<()>,
 ) -> Record {
     let client = Client::lazy(url);
     let writer = record.writer;
     record.errors.clear();
-    while !is_over.load(Ordering::Relaxed) {
+    while !is_stopped.load(Ordering::Relaxed) {
         let number = record.acknowledged + 1;
         let txn = format!(
             r#"compare {{ key: "all/{writer}/{number:06}" target: VERSION result: EQUAL }}
@@ -114,12 +116,12 @@ async fn write(
         );
         let begin = Instant::now();
         let revision = loop {
-            match within(client.ask("KV.Txn", &txn)).await {
-                Ok(answer) => break self::number(&answer, "header.revision"),
+            match with_timeout(client.rpc("KV.Txn", &txn)).await {
+                Ok(response) => break self::number(&response, "header.revision"),
                 Err(error) => record.errors.push(format!("{number}: {error:?}")),
             }
             // The writer's member may be down for a while, but not for this long.
-            assert!(begin.elapsed() < 2 * PATIENCE, "writer {writer}: {:?}", record.errors.last());
+            assert!(begin.elapsed() < 2 * TIMEOUT, "writer {writer}: {:?}", record.errors.last());
             tokio::time::sleep(RETRY_INTERVAL).await;
         };
         assert!(record.revision <= revision, "writer {writer}: {revision} after {record:?}");
@@ -148,7 +150,7 @@ pub fn verify_at(urls: &[String], records: &[Record]) {
         for record in records {
             let Record { writer, acknowledged, revision, .. } = *record;
             let all = format!(r#"key: "all/{writer}/" range_end: "all/{writer}0""#);
-            let all = insist(url, "KV.Range", &all);
+            let all = retry_rpc(url, "KV.Range", &all);
             let now = number(&all, "header.revision");
             assert!(revision <= now, "{url} went back from {revision} to {now}");
             let kvs = list(&all, "kvs");
@@ -158,7 +160,7 @@ pub fn verify_at(urls: &[String], records: &[Record]) {
                 assert_eq!(text(kv, "value"), (number_before + 1).to_string());
                 assert_eq!(number(kv, "version"), 1, "written twice");
             }
-            let last = insist(url, "KV.Range", &format!(r#"key: "last/{writer}""#));
+            let last = retry_rpc(url, "KV.Range", &format!(r#"key: "last/{writer}""#));
             let last = &list(&last, "kvs")[0];
             assert_eq!(text(last, "value"), acknowledged.to_string());
             assert_eq!(number(last, "version"), acknowledged, "a write done twice");

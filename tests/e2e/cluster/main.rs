@@ -6,30 +6,30 @@
 
 #![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
 
-mod ask;
 #[path = "../etcd/client.rs"]
 #[allow(dead_code, reason = "shared with the target that uses all of it")]
 mod client;
+mod corruption;
 mod ctl;
-mod damage;
 mod disaster;
 mod disks;
 mod failover;
+#[path = "../etcd/fields.rs"]
+#[allow(dead_code, reason = "shared with the target that uses all of it")]
+mod fields;
 mod formats;
 mod full_disk;
-mod growth;
 mod keyspaces;
 mod kill;
 mod learners;
 mod leases;
 mod load;
+mod membership;
+mod open_loop;
 mod partition;
 mod pause;
-#[path = "../etcd/read.rs"]
-#[allow(dead_code, reason = "shared with the target that uses all of it")]
-mod read;
-mod spray;
-mod transfer;
+mod query;
+mod snapshot;
 
 use std::future::Future;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -38,24 +38,24 @@ use std::time::Duration;
 use ::tests::process::{Cluster, IoDriver, Program};
 
 /// Serialises the tests, so that one test's processes do not distort another's timing.
-fn alone() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+fn run_exclusively() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn corestone() -> Program {
     Program::Corestone(IoDriver::Auto)
 }
 
-fn three() -> Cluster {
+fn three_members() -> Cluster {
     Cluster::start(&corestone(), 3, &[])
 }
 
 /// Starts three members on tmpfs, so that disk stalls do not affect measured times.
-fn three_in_memory() -> Cluster {
+fn three_members_on_tmpfs() -> Cluster {
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
-    cluster.keep_in_memory();
-    cluster.found().unwrap();
+    cluster.use_tmpfs();
+    cluster.bootstrap().unwrap();
     cluster
 }
 
@@ -71,9 +71,9 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 ///
 /// # Panics
 /// If it takes longer than [`TIMEOUT`].
-async fn within<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, work).await.expect("an answer in time")
+async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, work).await.expect("an answer in time")
 }
 
 /// How long to wait for one response on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,11 +9,11 @@ use std::time::Instant;
 
 use ::tests::process::Cluster;
 
-use crate::ask::{ask, assert_equal, insist, leader, without};
 use crate::client::{Client, Method};
+use crate::fields::{is_set, list, number, text};
 use crate::load::{Load, verify};
-use crate::read::{is_set, list, number, text};
-use crate::{alone, block_on, corestone, within};
+use crate::query::{assert_same_hash, leader, retry_rpc, rpc, without};
+use crate::{block_on, corestone, run_exclusively, with_timeout};
 
 const ALL: [usize; 3] = [0, 1, 2];
 
@@ -63,12 +63,12 @@ impl Network {
     }
 
     /// Drops all packets between `member` and the other members, in both directions.
-    fn cut_off(&self, member: usize) {
+    fn isolate(&self, member: usize) {
         for other in without(&ALL, member) {
             for [from, to] in [[member, other], [other, member]] {
                 let (space, host) = (self.namespace(from), self.host_of(to));
                 ip(&format!(
-                    "-n {space} neigh replace {host} lladdr {NOBODY} dev eth0 nud permanent"
+                    "-n {space} neigh replace {host} lladdr {UNUSED_MAC} dev eth0 nud permanent"
                 ))
                 .unwrap();
             }
@@ -111,7 +111,7 @@ fn ip(arguments: &str) -> Result<(), String> {
 /// closes streams that require a leader. After the partition heals, no write is lost.
 #[test]
 fn the_minority_of_a_partition_refuses_and_heals() {
-    let _turn = alone();
+    let _guard = run_exclusively();
     let network = match Network::new() {
         Ok(network) => network,
         Err(reason) => return println!("skipped: no network namespaces here: {}", reason.trim()),
@@ -119,72 +119,72 @@ fn the_minority_of_a_partition_refuses_and_heals() {
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
     for member in ALL {
         let (namespace, host) = (network.namespace(member), network.host_of(member));
-        cluster.member(member).change_network(&namespace, &host);
+        cluster.member(member).set_network(&namespace, &host);
     }
-    cluster.found().unwrap();
+    cluster.bootstrap().unwrap();
     let urls: Vec<String> = ALL.iter().map(|&member| cluster.client_url(member)).collect();
     let load = Load::start(&urls, Vec::new());
     for (round, leads) in [true, false].into_iter().enumerate() {
         load.wait_for_new(60);
         let old = leader(&cluster, &ALL);
-        let lonely = if leads { old } else { without(&ALL, old)[0] };
-        insist(&urls[lonely], "KV.Put", &format!(r#"key: "p" value: "before {round}""#));
+        let isolated = if leads { old } else { without(&ALL, old)[0] };
+        retry_rpc(&urls[isolated], "KV.Put", &format!(r#"key: "p" value: "before {round}""#));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let mut watches = runtime.block_on(async {
-            let client = Client::lazy(&urls[lonely]);
-            let leaderful = vec![("hasleader".to_owned(), "true".to_owned())];
+            let client = Client::lazy(&urls[isolated]);
+            let require_leader = vec![("hasleader".to_owned(), "true".to_owned())];
             let mut watches = Vec::new();
-            for metadata in [leaderful, Vec::new()] {
+            for metadata in [require_leader, Vec::new()] {
                 let mut watch = client.open(&Method::named("Watch.Watch"), &metadata);
                 watch.send(r#"create_request { key: "p" }"#).await;
-                let created = within(watch.receive()).await.unwrap().unwrap();
+                let created = with_timeout(watch.receive()).await.unwrap().unwrap();
                 assert!(is_set(&created, "created"));
                 watches.push(watch);
             }
             watches
         });
-        network.cut_off(lonely);
+        network.isolate(isolated);
         let begin = Instant::now();
-        let majority = without(&ALL, lonely);
+        let majority = without(&ALL, isolated);
         let after = format!(r#"key: "p" value: "after {round}""#);
-        let written = insist(&urls[majority[0]], "KV.Put", &after);
+        let written = retry_rpc(&urls[majority[0]], "KV.Put", &after);
         let written = number(&written, "header.revision");
         println!("cut off the leader: {leads}; the majority writes after {:?}", begin.elapsed());
 
-        assert_refuses(&urls[lonely], &format!("before {round}"));
+        assert_refuses(&urls[isolated], &format!("before {round}"));
         // The stream that requires a leader was closed; the other one stays open.
-        let cut = runtime.block_on(within(watches[0].receive())).unwrap().unwrap_err();
+        let cut = runtime.block_on(with_timeout(watches[0].receive())).unwrap().unwrap_err();
         assert_eq!(cut.message(), "etcdserver: no leader", "{cut:?}");
         assert_eq!(cut.code(), tonic::Code::Unavailable);
 
         network.heal();
-        let event = runtime.block_on(within(watches[1].receive())).unwrap().unwrap();
+        let event = runtime.block_on(with_timeout(watches[1].receive())).unwrap().unwrap();
         let event = &list(&event, "events")[0];
         assert_eq!(number(event, "kv.mod_revision"), written);
-        let read = insist(&urls[lonely], "KV.Range", r#"key: "p""#);
+        let read = retry_rpc(&urls[isolated], "KV.Range", r#"key: "p""#);
         assert_eq!(text(&list(&read, "kvs")[0], "value"), format!("after {round}"));
     }
     load.wait_for_new(60);
     let records = load.stop();
     verify(&cluster, &ALL, &records);
-    assert_equal(&cluster, &ALL);
+    assert_same_hash(&cluster, &ALL);
 }
 
 /// Asserts that a member without a quorum serves serializable reads and returns etcd's errors
 /// otherwise.
 fn assert_refuses(url: &str, value: &str) {
-    let local = ask(url, "KV.Range", r#"key: "p" serializable: true"#).unwrap();
+    let local = rpc(url, "KV.Range", r#"key: "p" serializable: true"#).unwrap();
     assert_eq!(text(&list(&local, "kvs")[0], "value"), value);
     let [put, read, watch] = block_on(async {
         let client = Client::lazy(url);
-        let leaderful = vec![("hasleader".to_owned(), "true".to_owned())];
-        let mut watch = client.open(&Method::named("Watch.Watch"), &leaderful);
-        let put = client.ask("KV.Put", r#"key: "q" value: "lost""#);
-        let read = client.ask("KV.Range", r#"key: "q""#);
-        let (put, read) = tokio::join!(within(put), within(read));
+        let require_leader = vec![("hasleader".to_owned(), "true".to_owned())];
+        let mut watch = client.open(&Method::named("Watch.Watch"), &require_leader);
+        let put = client.rpc("KV.Put", r#"key: "q" value: "lost""#);
+        let read = client.rpc("KV.Range", r#"key: "q""#);
+        let (put, read) = tokio::join!(with_timeout(put), with_timeout(read));
         // By now the member knows that it has no leader.
         watch.send(r#"create_request { key: "p" }"#).await;
-        let watch = within(watch.receive()).await.unwrap();
+        let watch = with_timeout(watch.receive()).await.unwrap();
         [put.unwrap_err(), read.unwrap_err(), watch.unwrap_err()]
     });
     for timed_out in [put, read] {
@@ -195,4 +195,4 @@ fn assert_refuses(url: &str, value: &str) {
 }
 
 /// A locally administered MAC address that no interface has.
-const NOBODY: &str = "02:00:00:00:00:99";
+const UNUSED_MAC: &str = "02:00:00:00:00:99";

@@ -21,7 +21,7 @@ pub struct Requests {
     /// Acknowledged deletions of missing keys, with the revision in the response.
     pub without_effect: Vec<(i64, Operation)>,
     /// Requests that were sent but got no response.
-    pub open: Vec<Operation>,
+    pub unacknowledged: Vec<Operation>,
 }
 
 /// The events of one revision: each key's new state, or `None` if it was deleted.
@@ -70,16 +70,21 @@ impl History {
     /// If a revision is unexplained or an acknowledged request is missing.
     pub fn extend(
         &mut self,
-        shown: BTreeMap<i64, Events>,
+        observed: BTreeMap<i64, Events>,
         mut requests: Requests,
         leases: &BTreeSet<i64>,
     ) {
         let acknowledged = requests.acknowledged.len();
-        for (revision, events) in shown {
+        for (revision, events) in observed {
             assert_eq!(revision, self.newest + 1, "a revision is missing");
             let operation = match requests.acknowledged.remove(&revision) {
                 Some(operation) => operation,
-                None => self.take_open(revision, &events, &mut requests.open, leases),
+                None => self.take_unacknowledged(
+                    revision,
+                    &events,
+                    &mut requests.unacknowledged,
+                    leases,
+                ),
             };
             let effect = operation.effect(&self.state);
             assert_eq!(
@@ -87,7 +92,7 @@ impl History {
                 effect_of(&events),
                 "revision {revision} does not show what was acknowledged with it: {operation:?}"
             );
-            self.check_columns(revision, &events);
+            self.check_metadata(revision, &events);
             apply(&mut self.state, &events);
             self.revisions.insert(revision, events);
             self.newest = revision;
@@ -108,15 +113,15 @@ impl History {
     }
 
     /// Removes and returns the unacknowledged request that explains a revision.
-    fn take_open(
+    fn take_unacknowledged(
         &self,
         revision: i64,
         events: &Events,
-        open: &mut Vec<Operation>,
+        unacknowledged: &mut Vec<Operation>,
         leases: &BTreeSet<i64>,
     ) -> Operation {
-        let shown = effect_of(events);
-        let fits = |operation: &Operation| operation.effect(&self.state) == shown;
+        let observed = effect_of(events);
+        let fits = |operation: &Operation| operation.effect(&self.state) == observed;
         // A revoke took effect only if its lease is gone. Prefer it to a deletion of the same key,
         // so that both requests are matched whichever was applied first.
         let is_revoke = |operation: &Operation| match operation {
@@ -124,12 +129,12 @@ impl History {
             Operation::Changes(_) => false,
         };
         let is_change = |operation: &Operation| matches!(operation, Operation::Changes(_));
-        let place = open
+        let place = unacknowledged
             .iter()
             .position(|operation| is_revoke(operation) && fits(operation))
-            .or_else(|| open.iter().position(|one| is_change(one) && fits(one)));
+            .or_else(|| unacknowledged.iter().position(|one| is_change(one) && fits(one)));
         match place {
-            Some(place) => open.swap_remove(place),
+            Some(place) => unacknowledged.swap_remove(place),
             None => panic!(
                 "revision {revision} shows what nobody asked for, or a part of a request: \
                  {events:?}"
@@ -138,7 +143,7 @@ impl History {
     }
 
     /// Checks that each key's revisions and version follow from its previous state.
-    fn check_columns(&self, revision: i64, events: &Events) {
+    fn check_metadata(&self, revision: i64, events: &Events) {
         for (key, state) in events {
             let Some(state) = state else { continue };
             let before = self.state.get(key);
@@ -165,17 +170,17 @@ fn effect_of(events: &Events) -> Effect {
 }
 
 /// Adds the events of a watch message to `observed`, checking their order.
-pub fn collect(message: &WatchMessage, shown: &mut BTreeMap<i64, Events>) {
+pub fn collect(message: &WatchMessage, observed: &mut BTreeMap<i64, Events>) {
     for event in message.events.iter() {
         let revision = event.kv.mod_revision;
         let state = match event.event_type {
             EventType::Put => Some(KeyState::of(&event.kv)),
             EventType::Delete => None,
         };
-        if let Some((newest, _)) = shown.last_key_value() {
+        if let Some((newest, _)) = observed.last_key_value() {
             assert!(*newest <= revision, "events out of order: {newest} before {revision}");
         }
-        let earlier = shown.entry(revision).or_default().insert(event.kv.key.to_vec(), state);
+        let earlier = observed.entry(revision).or_default().insert(event.kv.key.to_vec(), state);
         assert!(earlier.is_none(), "two events of {:?} at {revision}", event.kv.key);
     }
 }
@@ -190,7 +195,7 @@ mod tests {
         Change::Put { key, value, lease: 0 }
     }
 
-    fn shown(revision: i64, keys: &[(&str, &str)]) -> BTreeMap<i64, Events> {
+    fn observed(revision: i64, keys: &[(&str, &str)]) -> BTreeMap<i64, Events> {
         let state = |value: &str| {
             let value = crate::operation::ValueDigest::of(value.as_bytes());
             let (create_revision, mod_revision) = (revision, revision);
@@ -200,9 +205,9 @@ mod tests {
         BTreeMap::from([(revision, events.collect())])
     }
 
-    fn extended(shown: BTreeMap<i64, Events>, requests: Requests) -> bool {
+    fn extended(observed: BTreeMap<i64, Events>, requests: Requests) -> bool {
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            History::new().extend(shown, requests, &BTreeSet::new());
+            History::new().extend(observed, requests, &BTreeSet::new());
         }));
         outcome.is_ok()
     }
@@ -213,19 +218,19 @@ mod tests {
 
     #[test]
     fn half_a_transaction_and_lost_or_invented_writes_are_noticed() {
-        let open = || Requests { open: vec![both()], ..Requests::default() };
+        let unacknowledged = || Requests { unacknowledged: vec![both()], ..Requests::default() };
         let done = || {
             let acknowledged = BTreeMap::from([(2, both())]);
             Requests { acknowledged, ..Requests::default() }
         };
-        let whole = || shown(2, &[("a", "1"), ("b", "2")]);
-        assert!(extended(whole(), open()));
-        assert!(extended(BTreeMap::new(), open()));
+        let whole = || observed(2, &[("a", "1"), ("b", "2")]);
+        assert!(extended(whole(), unacknowledged()));
+        assert!(extended(BTreeMap::new(), unacknowledged()));
         assert!(extended(whole(), done()));
-        assert!(!extended(shown(2, &[("a", "1")]), open()), "half of it");
-        assert!(!extended(shown(2, &[("a", "1")]), done()), "half of it");
+        assert!(!extended(observed(2, &[("a", "1")]), unacknowledged()), "half of it");
+        assert!(!extended(observed(2, &[("a", "1")]), done()), "half of it");
         assert!(!extended(BTreeMap::new(), done()), "lost");
         assert!(!extended(whole(), Requests::default()), "nobody asked");
-        assert!(!extended(shown(3, &[("a", "1"), ("b", "2")]), open()), "a gap");
+        assert!(!extended(observed(3, &[("a", "1"), ("b", "2")]), unacknowledged()), "a gap");
     }
 }

@@ -24,12 +24,12 @@ pub struct Round {
     /// Each read's key, result and response revision.
     pub reads: Vec<(Vec<u8>, Option<KeyState>, i64)>,
     pub granted: BTreeSet<i64>,
-    pub grants_open: BTreeSet<i64>,
+    pub grants_pending: BTreeSet<i64>,
     /// Leases whose revoke got a response, whether or not the lease still existed.
     pub revoked: BTreeSet<i64>,
-    pub revokes_open: BTreeSet<i64>,
+    pub revokes_pending: BTreeSet<i64>,
     /// The revision of the compaction that was requested, and of the one that was acknowledged.
-    pub compaction_open: i64,
+    pub compaction_requested: i64,
     pub compacted: i64,
 }
 
@@ -48,7 +48,7 @@ pub struct Start {
 struct Shared {
     round: Mutex<Round>,
     leases: Mutex<Vec<i64>>,
-    is_over: AtomicBool,
+    is_stopped: AtomicBool,
     weight: Weight,
 }
 
@@ -57,7 +57,7 @@ pub async fn run(start: Start, random: &mut Random, life: Duration, kill: impl F
     let shared = Arc::new(Shared {
         round: Mutex::new(Round::default()),
         leases: Mutex::new(start.leases),
-        is_over: AtomicBool::new(false),
+        is_stopped: AtomicBool::new(false),
         weight: start.weight,
     });
     let mut tasks = JoinSet::new();
@@ -75,19 +75,19 @@ pub async fn run(start: Start, random: &mut Random, life: Duration, kill: impl F
         tasks.spawn(compact(client.clone(), Arc::clone(&shared), revision, pause));
     }
     tokio::time::sleep(life).await;
-    shared.is_over.store(true, Ordering::Relaxed);
+    shared.is_stopped.store(true, Ordering::Relaxed);
     kill();
     // Process responses that already arrived, then abandon tasks that still wait for the server.
     let drained = async { while tasks.join_next().await.is_some() {} };
-    let _ = tokio::time::timeout(DRAIN_PATIENCE, drained).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
     tasks.shutdown().await;
     let mut round = shared.round.lock().unwrap();
     std::mem::take(&mut round)
 }
 
 impl Shared {
-    fn is_over(&self) -> bool {
-        self.is_over.load(Ordering::Relaxed)
+    fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Relaxed)
     }
 
     fn round(&self) -> std::sync::MutexGuard<'_, Round> {
@@ -96,17 +96,17 @@ impl Shared {
 }
 
 /// Asserts that `error` was caused by the kill, and returns true.
-fn is_death(error: &Error, shared: &Shared) -> bool {
-    let is_broken = matches!(
+fn is_caused_by_kill(error: &Error, shared: &Shared) -> bool {
+    let is_disconnect = matches!(
         error,
         Error::Disconnected | Error::Timeout | Error::Unreachable { .. } | Error::Closed
     );
-    assert!(is_broken && shared.is_over(), "a call failed: {error:?}");
+    assert!(is_disconnect && shared.is_stopped(), "a call failed: {error:?}");
     true
 }
 
 async fn write(client: Client, shared: Arc<Shared>, mut random: Random) {
-    while !shared.is_over() {
+    while !shared.is_stopped() {
         let leases = shared.leases.lock().unwrap().clone();
         let outcome = match random.below(100) {
             0..2 => grant(&client, &shared, &mut random).await,
@@ -120,7 +120,7 @@ async fn write(client: Client, shared: Arc<Shared>, mut random: Random) {
             }
         };
         if let Err(error) = outcome
-            && is_death(&error, &shared)
+            && is_caused_by_kill(&error, &shared)
         {
             return;
         }
@@ -132,17 +132,17 @@ async fn change(client: &Client, shared: &Shared, operation: Operation) -> Resul
     let outcome = match changes.as_slice() {
         [Change::Put { key, value, lease }] => {
             let put = PutRequest { key, value, lease: *lease, ..PutRequest::default() };
-            client.put_with(put).await.map(|answer| (answer.header.revision, 1))
+            client.put_with(put).await.map(|response| (response.header.revision, 1))
         }
         [Change::Delete { key }] => {
             let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-            let answer = client.delete_range(delete).await;
-            answer.map(|answer| (answer.header.revision, answer.deleted))
+            let response = client.delete_range(delete).await;
+            response.map(|response| (response.header.revision, response.deleted))
         }
         changes => {
             let request: TxnRequest<'_> = transaction(changes);
-            let answer = client.txn(&Txn::from(request)).await;
-            answer.map(|answer| (answer.header.revision, changed(&answer.body)))
+            let response = client.txn(&Txn::from(request)).await;
+            response.map(|response| (response.header.revision, changed(&response.body)))
         }
     };
     match outcome {
@@ -155,7 +155,7 @@ async fn change(client: &Client, shared: &Shared, operation: Operation) -> Resul
         // The request was never sent, so it must have no effect.
         Err(error @ Error::Unreachable { .. }) => return Err(error),
         Err(error) => {
-            shared.round().requests.open.push(operation);
+            shared.round().requests.unacknowledged.push(operation);
             return Err(error);
         }
     }
@@ -163,9 +163,9 @@ async fn change(client: &Client, shared: &Shared, operation: Operation) -> Resul
 }
 
 /// The number of keys that a transaction changed.
-fn changed(answer: &corestone_client::TxnResponse) -> i64 {
+fn changed(response: &corestone_client::TxnResponse) -> i64 {
     use corestone_client::ResponseOp;
-    let changed = answer.responses.iter().map(|response| match response {
+    let changed = response.responses.iter().map(|response| match response {
         ResponseOp::Put(_) => 1,
         ResponseOp::DeleteRange(delete) => delete.deleted,
         ResponseOp::Range(_) | ResponseOp::Txn(_) => 0,
@@ -175,11 +175,11 @@ fn changed(answer: &corestone_client::TxnResponse) -> i64 {
 
 async fn grant(client: &Client, shared: &Shared, random: &mut Random) -> Result<(), Error> {
     let id = i64::try_from(1 + random.below(1 << 62)).unwrap();
-    shared.round().grants_open.insert(id);
+    shared.round().grants_pending.insert(id);
     let granted = client.lease_grant_with(id, LEASE_TTL_S).await?;
     assert_eq!((granted.id, granted.ttl_s), (id, LEASE_TTL_S));
     let mut round = shared.round();
-    round.grants_open.remove(&id);
+    round.grants_pending.remove(&id);
     round.granted.insert(id);
     shared.leases.lock().unwrap().push(id);
     Ok(())
@@ -187,28 +187,28 @@ async fn grant(client: &Client, shared: &Shared, random: &mut Random) -> Result<
 
 async fn revoke(client: &Client, shared: &Shared, lease: i64) -> Result<(), Error> {
     shared.leases.lock().unwrap().retain(|other| *other != lease);
-    shared.round().revokes_open.insert(lease);
+    shared.round().revokes_pending.insert(lease);
     let outcome = client.lease_revoke(lease).await;
     let mut round = shared.round();
     // A revoke creates a revision only if the lease had keys, so leave it to the history to match.
-    round.requests.open.push(Operation::Revoke { lease });
+    round.requests.unacknowledged.push(Operation::Revoke { lease });
     match outcome {
         Ok(_) => {}
         Err(Error::Status { message, .. }) if message == LEASE_NOT_FOUND => {}
         Err(error) => return Err(error),
     }
-    round.revokes_open.remove(&lease);
+    round.revokes_pending.remove(&lease);
     round.revoked.insert(lease);
     Ok(())
 }
 
 async fn read(client: Client, shared: Arc<Shared>, mut random: Random) {
-    while !shared.is_over() {
+    while !shared.is_stopped() {
         let key = format!("k/{:03}", random.below(150)).into_bytes();
         // The client retries a read that the kill interrupts, until the test aborts this task.
-        let Ok(answer) = client.get(&key).await else { return };
-        let state = answer.kvs.first().map(|kv| KeyState::of(&kv));
-        shared.round().reads.push((key, state, answer.header.revision));
+        let Ok(response) = client.get(&key).await else { return };
+        let state = response.kvs.first().map(|kv| KeyState::of(&kv));
+        shared.round().reads.push((key, state, response.header.revision));
     }
 }
 
@@ -222,10 +222,10 @@ async fn watch(client: Client, shared: Arc<Shared>, from: i64) {
 
 async fn compact(client: Client, shared: Arc<Shared>, revision: i64, pause: Duration) {
     tokio::time::sleep(pause).await;
-    shared.round().compaction_open = revision;
+    shared.round().compaction_requested = revision;
     match client.compact(revision).await {
         Ok(_) => shared.round().compacted = revision,
-        Err(error) => assert!(is_death(&error, &shared)),
+        Err(error) => assert!(is_caused_by_kill(&error, &shared)),
     }
 }
 
@@ -235,4 +235,4 @@ pub const LEASE_TTL_S: i64 = 3600;
 const CLIENTS: usize = 3;
 const WRITERS_PER_CLIENT: usize = 12;
 /// How long to wait for responses that were in transit at the kill.
-const DRAIN_PATIENCE: Duration = Duration::from_millis(100);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);

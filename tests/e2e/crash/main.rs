@@ -21,19 +21,19 @@ use corestone_client::Client;
 use load::{Round, Start};
 use operation::Weight;
 use random::Random;
-use recover::Known;
+use recover::Expected;
 
 #[test]
 fn fifty_kills_under_load_on_one_data_directory() {
     let mut random = Random::of_this_run("fifty kills");
     let drivers = drivers();
     let mut member = Member::unstarted(&drivers[0], &["--quota-backend-bytes=-1"]);
-    let mut known = Known::new();
+    let mut expected = Expected::new();
     let mut round = Round::default();
-    let (mut requests, mut open) = (0, 0);
+    let (mut requests, mut unacknowledged) = (0, 0);
     let (mut starting, mut checking) = (Duration::ZERO, Duration::ZERO);
     for kill in 0..KILLS {
-        member.change_program(drivers[kill % drivers.len()].clone());
+        member.set_program(drivers[kill % drivers.len()].clone());
         let began = Instant::now();
         member.restart();
         starting += began.elapsed();
@@ -45,19 +45,19 @@ fn fifty_kills_under_load_on_one_data_directory() {
             let endpoint = endpoint(&member);
             let client = Client::connect([endpoint.as_str()]).await.unwrap();
             let began = Instant::now();
-            known.check(&client, round, &mut random).await;
+            expected.check(&client, round, &mut random).await;
             checking += began.elapsed();
             let start = Start {
                 endpoint,
                 weight,
-                revision: known.history.newest(),
-                leases: known.leases.iter().copied().collect(),
-                compaction: compaction(&known, &mut random),
+                revision: expected.history.newest(),
+                leases: expected.leases.iter().copied().collect(),
+                compaction: compaction(&expected, &mut random),
             };
             load::run(start, &mut random, life, || member.kill()).await
         });
         requests += round.requests.acknowledged.len();
-        open += round.requests.open.len();
+        unacknowledged += round.requests.unacknowledged.len();
     }
     for is_clean in [false, true] {
         if is_clean {
@@ -66,13 +66,15 @@ fn fifty_kills_under_load_on_one_data_directory() {
         member.restart();
         round = block_on(async {
             let client = Client::connect([endpoint(&member)]).await.unwrap();
-            known.check(&client, round, &mut random).await;
-            known.check_whole_history(&client).await;
+            expected.check(&client, round, &mut random).await;
+            expected.check_whole_history(&client).await;
             Round::default()
         });
     }
-    let newest = known.history.newest();
-    println!("{KILLS} kills, {requests} requests acknowledged, {open} open, revision {newest}");
+    let newest = expected.history.newest();
+    println!(
+        "{KILLS} kills, {requests} requests acknowledged, {unacknowledged} open, revision {newest}"
+    );
     let pages = member.data_directory().join("default.pages");
     let pages_bytes = std::fs::metadata(pages).map_or(0, |file| file.len());
     println!("the page file has {pages_bytes} bytes: checkpoints were made if it is not empty");
@@ -82,9 +84,9 @@ fn fifty_kills_under_load_on_one_data_directory() {
 }
 
 /// Sometimes picks a revision to compact, leaving the last [`REVISIONS_KEPT`] for comparison.
-fn compaction(known: &Known, random: &mut Random) -> Option<i64> {
-    let first = known.compaction_open.max(1);
-    let last = known.history.newest() - REVISIONS_KEPT;
+fn compaction(expected: &Expected, random: &mut Random) -> Option<i64> {
+    let first = expected.compaction_requested.max(1);
+    let last = expected.history.newest() - REVISIONS_KEPT;
     if last <= first || !random.percent(30) {
         return None;
     }
@@ -93,7 +95,7 @@ fn compaction(known: &Known, random: &mut Random) -> Option<i64> {
 }
 
 #[test]
-fn a_start_killed_in_its_first_moments_comes_up_again() {
+fn a_member_killed_during_start_up_starts_again() {
     let mut random = Random::of_this_run("killed starts");
     let drivers = drivers();
     let began = Instant::now();
@@ -104,7 +106,7 @@ fn a_start_killed_in_its_first_moments_comes_up_again() {
         // Kill the starting process one to three times before letting it finish.
         for _ in 0..=random.below(3) {
             member.spawn();
-            std::thread::sleep(random.duration_below(FIRST_MOMENTS));
+            std::thread::sleep(random.duration_below(START_UP_WINDOW));
             before_ready += usize::from(!member.log().contains("ready to serve"));
             member.kill();
         }
@@ -124,7 +126,7 @@ fn a_start_killed_in_its_first_moments_comes_up_again() {
 /// Restarts the member, and retries once if another process briefly held one of its ports.
 fn try_restart(member: &mut Member) -> Result<(), StartError> {
     match member.try_restart() {
-        Err(StartError::Ended(log)) if log.contains("in use") => member.try_restart(),
+        Err(StartError::Exited(log)) if log.contains("in use") => member.try_restart(),
         outcome => outcome,
     }
 }
@@ -158,4 +160,4 @@ const LIFE_HEAVY_MAX: Duration = Duration::from_millis(500);
 /// How many recent revisions are never compacted.
 const REVISIONS_KEPT: i64 = 600;
 const STARTS: usize = 100;
-const FIRST_MOMENTS: Duration = Duration::from_millis(150);
+const START_UP_WINDOW: Duration = Duration::from_millis(150);

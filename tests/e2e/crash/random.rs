@@ -15,8 +15,8 @@ impl Random {
 
     /// The seed of this run: the one asked for, or a new one. Printed, so that it can be asked for.
     pub fn of_this_run(test: &str) -> Random {
-        let asked = std::env::var("CORESTONE_TEST_SEED").ok();
-        let seed = match asked {
+        let configured = std::env::var("CORESTONE_TEST_SEED").ok();
+        let seed = match configured {
             Some(text) => text.parse().expect("CORESTONE_TEST_SEED is a number"),
             None => {
                 let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();

@@ -12,19 +12,19 @@ use crate::operation::{KeyState, State};
 use crate::random::Random;
 
 /// The expected state of the store, carried from round to round.
-pub struct Known {
+pub struct Expected {
     pub history: History,
     pub leases: BTreeSet<i64>,
     /// The highest revision whose compaction was acknowledged.
     pub compacted: i64,
     /// The highest revision whose compaction was requested.
-    pub compaction_open: i64,
+    pub compaction_requested: i64,
 }
 
-impl Known {
-    pub fn new() -> Known {
+impl Expected {
+    pub fn new() -> Expected {
         let leases = BTreeSet::new();
-        Known { history: History::new(), leases, compacted: 0, compaction_open: 0 }
+        Expected { history: History::new(), leases, compacted: 0, compaction_requested: 0 }
     }
 
     /// Checks everything that the last round observed, and a random part of the earlier history.
@@ -36,13 +36,13 @@ impl Known {
         let current = read_all(client, 0).await;
         assert!(newest_before <= current.0, "revision {} after {newest_before}", current.0);
         self.compacted = self.compacted.max(round.compacted);
-        self.compaction_open = self.compaction_open.max(round.compaction_open);
+        self.compaction_requested = self.compaction_requested.max(round.compaction_requested);
         self.check_leases(client, &round).await;
 
         let from = self.old_revision(random);
-        let mut shown = watched(client, from, current.0).await;
-        let new = shown.split_off(&(newest_before + 1));
-        for (revision, events) in shown {
+        let mut observed = watched(client, from, current.0).await;
+        let new = observed.split_off(&(newest_before + 1));
+        for (revision, events) in observed {
             assert_eq!(Some(&events), self.history.events(revision), "at {revision}, once seen");
         }
         let (watched, reads) = (round.watched, round.reads);
@@ -76,7 +76,7 @@ impl Known {
     /// Picks a start revision for a watch that covers some old revisions and all new ones.
     fn old_revision(&self, random: &mut Random) -> i64 {
         let newest = self.history.newest();
-        let oldest = (self.compaction_open + 1).max(newest - OLD_REVISIONS_MAX).max(2);
+        let oldest = (self.compaction_requested + 1).max(newest - OLD_REVISIONS_MAX).max(2);
         let span = u64::try_from((newest + 1 - oldest).max(0)).unwrap();
         oldest + i64::try_from(random.below(span + 1)).unwrap()
     }
@@ -84,11 +84,11 @@ impl Known {
     /// Checks every revision that has not been compacted.
     pub async fn check_whole_history(&self, client: &Client) {
         let newest = self.history.newest();
-        let first = (self.compaction_open + 1).max(2);
-        let shown = watched(client, first, newest).await;
+        let first = (self.compaction_requested + 1).max(2);
+        let observed = watched(client, first, newest).await;
         let count = usize::try_from(newest + 1 - first).unwrap();
-        assert_eq!(shown.len(), count, "every revision has events");
-        for (revision, events) in shown {
+        assert_eq!(observed.len(), count, "every revision has events");
+        for (revision, events) in observed {
             assert_eq!(Some(&events), self.history.events(revision), "at {revision}");
         }
     }
@@ -97,12 +97,16 @@ impl Known {
         let found: BTreeSet<i64> = client.leases().await.unwrap().iter().copied().collect();
         let may_live = || self.leases.iter().chain(&round.granted);
         for lease in &found {
-            let is_known = may_live().any(|known| known == lease);
-            assert!(is_known || round.grants_open.contains(lease), "nobody asked for {lease}");
+            let is_expected = may_live().any(|expected| expected == lease);
+            assert!(
+                is_expected || round.grants_pending.contains(lease),
+                "nobody asked for {lease}"
+            );
             assert!(!round.revoked.contains(lease), "lease {lease} lives after its revoke");
         }
         for lease in may_live() {
-            let may_be_gone = round.revoked.contains(lease) || round.revokes_open.contains(lease);
+            let may_be_gone =
+                round.revoked.contains(lease) || round.revokes_pending.contains(lease);
             assert!(may_be_gone || found.contains(lease), "lease {lease} is lost");
         }
         self.leases = found;
@@ -117,18 +121,18 @@ impl Known {
                 attached.entry(state.lease).or_default().insert(key.clone());
             }
         }
-        for lease in self.leases.iter().rev().take(LEASES_ASKED) {
-            let answer = client.lease_keys(*lease).await.unwrap();
-            assert_eq!(answer.granted_ttl_s, LEASE_TTL_S);
-            assert!(0 < answer.ttl_s && answer.ttl_s <= LEASE_TTL_S, "{answer:?}");
-            let keys: BTreeSet<Vec<u8>> = answer.keys.iter().map(|key| key.to_vec()).collect();
+        for lease in self.leases.iter().rev().take(LEASES_CHECKED) {
+            let response = client.lease_keys(*lease).await.unwrap();
+            assert_eq!(response.granted_ttl_s, LEASE_TTL_S);
+            assert!(0 < response.ttl_s && response.ttl_s <= LEASE_TTL_S, "{response:?}");
+            let keys: BTreeSet<Vec<u8>> = response.keys.iter().map(|key| key.to_vec()).collect();
             assert_eq!(keys, attached.remove(lease).unwrap_or_default(), "keys of {lease}");
         }
     }
 
     /// Checks a read at a random past revision.
     async fn check_old_state(&self, client: &Client, random: &mut Random) {
-        let first = (self.compaction_open + 1).max(2);
+        let first = (self.compaction_requested + 1).max(2);
         let newest = self.history.newest();
         if newest < first {
             return;
@@ -166,16 +170,16 @@ async fn read_all(client: &Client, revision: i64) -> (i64, State) {
             revision,
             ..RangeRequest::default()
         };
-        let answer = client.range(range).await.unwrap();
+        let response = client.range(range).await.unwrap();
         if revision == 0 {
-            revision = answer.header.revision;
+            revision = response.header.revision;
         }
-        for kv in answer.kvs.iter() {
+        for kv in response.kvs.iter() {
             state.insert(kv.key.to_vec(), KeyState::of(&kv));
             key = kv.key.to_vec();
             key.push(0);
         }
-        if !answer.more {
+        if !response.more {
             return (revision, state);
         }
     }
@@ -183,25 +187,25 @@ async fn read_all(client: &Client, revision: i64) -> (i64, State) {
 
 /// The events from one revision to another.
 async fn watched(client: &Client, from: i64, to: i64) -> BTreeMap<i64, Events> {
-    let mut shown = BTreeMap::new();
+    let mut observed = BTreeMap::new();
     if to < from {
-        return shown;
+        return observed;
     }
     let mut stream = client.watch(WatchRequest::prefix("").from_revision(from)).await.unwrap();
-    while shown.last_key_value().is_none_or(|(newest, _)| *newest < to) {
-        let next = tokio::time::timeout(PATIENCE, stream.next()).await;
+    while observed.last_key_value().is_none_or(|(newest, _)| *newest < to) {
+        let next = tokio::time::timeout(TIMEOUT, stream.next()).await;
         let message = match next.expect("events of the past come at once") {
             Some(Ok(message)) => message,
             other => panic!("the watch from {from} ended before {to}: {other:?}"),
         };
-        collect(&message, &mut shown);
+        collect(&message, &mut observed);
     }
-    shown
+    observed
 }
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// How many old revisions are watched again after a restart, at most.
 const OLD_REVISIONS_MAX: i64 = 1000;
-const LEASES_ASKED: usize = 4;
+const LEASES_CHECKED: usize = 4;
 const PAGE_KEYS: i64 = 40;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);

@@ -6,10 +6,10 @@ use std::process::Command;
 use ::tests::process::{Cluster, IoDriver, Member, Program, etcd_binary};
 use tonic::{Code, Status};
 
-use crate::backup::{corestone_snapshot, etcdutl, flags_of, said_by, save};
+use crate::backup::{corestone_snapshot, etcdutl, restore_flags, save, stdout_of};
 use crate::block_on;
 use crate::client::{Client, Metadata, Method};
-use crate::read::text;
+use crate::fields::text;
 
 /// The requests that create the test users and then enable authentication.
 const USERS: [(&str, &str); 7] = [
@@ -25,22 +25,22 @@ const USERS: [(&str, &str); 7] = [
 /// Creates the users root and ann, grants ann the prefix `a`, and enables authentication.
 pub async fn enable(client: &Client) {
     for (method, request) in USERS {
-        client.ask(&format!("Auth.{method}"), request).await.unwrap();
+        client.rpc(&format!("Auth.{method}"), request).await.unwrap();
     }
 }
 
 /// Authenticates, and returns the request metadata that carries the token.
 pub async fn login(client: &Client, name: &str, password: &str) -> Result<Metadata, Status> {
     let request = format!("name: {name:?} password: {password:?}");
-    let answer = client.ask("Auth.Authenticate", &request).await?;
-    Ok(vec![("token".to_owned(), text(&answer, "token"))])
+    let response = client.rpc("Auth.Authenticate", &request).await?;
+    Ok(vec![("token".to_owned(), text(&response, "token"))])
 }
 
 /// Sends a request with the given credentials and returns its status code.
-pub async fn ask_as(client: &Client, who: &Metadata, method: &str, request: &str) -> Code {
+pub async fn rpc_as(client: &Client, credentials: &Metadata, method: &str, request: &str) -> Code {
     let method = Method::named(method);
-    let answer = client.call(&method, method.request(request), who).await;
-    answer.err().map_or(Code::Ok, |status| status.code())
+    let response = client.call(&method, method.request(request), credentials).await;
+    response.err().map_or(Code::Ok, |status| status.code())
 }
 
 /// A token issued by one member is valid on the others at once, and so is a change to the user's
@@ -59,19 +59,19 @@ pub fn check_cluster() {
             let ann = login(&clients[round % 3], "ann", "pw").await.unwrap();
             for client in clients.iter().cycle().skip(round % 3 + 1).take(3) {
                 let put = r#"key: "a" value: "1""#;
-                assert_eq!(ask_as(client, &ann, "KV.Put", put).await, Code::Ok);
-                assert_eq!(ask_as(client, &ann, "KV.Range", r#"key: "a""#).await, Code::Ok);
+                assert_eq!(rpc_as(client, &ann, "KV.Put", put).await, Code::Ok);
+                assert_eq!(rpc_as(client, &ann, "KV.Range", r#"key: "a""#).await, Code::Ok);
             }
             let revoke = r#"name: "ann" role: "r""#;
-            let told = &clients[(round + 1) % 3];
-            assert_eq!(ask_as(told, &root, "Auth.UserRevokeRole", revoke).await, Code::Ok);
+            let admin = &clients[(round + 1) % 3];
+            assert_eq!(rpc_as(admin, &root, "Auth.UserRevokeRole", revoke).await, Code::Ok);
             for client in &clients {
                 let denied = Code::PermissionDenied;
-                assert_eq!(ask_as(client, &ann, "KV.Put", r#"key: "a""#).await, denied);
-                assert_eq!(ask_as(client, &ann, "KV.Range", r#"key: "a""#).await, denied);
+                assert_eq!(rpc_as(client, &ann, "KV.Put", r#"key: "a""#).await, denied);
+                assert_eq!(rpc_as(client, &ann, "KV.Range", r#"key: "a""#).await, denied);
             }
             let grant = r#"user: "ann" role: "r""#;
-            assert_eq!(ask_as(told, &root, "Auth.UserGrantRole", grant).await, Code::Ok);
+            assert_eq!(rpc_as(admin, &root, "Auth.UserGrantRole", grant).await, Code::Ok);
         }
     });
 }
@@ -85,7 +85,7 @@ pub fn check_backup(program: &Program) {
         let client = Client::connect(&member.client_url()).await;
         enable(&client).await;
         let root = login(&client, "root", "top").await.unwrap();
-        assert_eq!(ask_as(&client, &root, "KV.Put", r#"key: "a" value: "1""#).await, Code::Ok);
+        assert_eq!(rpc_as(&client, &root, "KV.Put", r#"key: "a" value: "1""#).await, Code::Ok);
         std::fs::write(&file, save(&client, &root).await).unwrap();
     });
     let corestone = match program {
@@ -93,14 +93,14 @@ pub fn check_backup(program: &Program) {
         Program::Etcd(_) => Program::Corestone(IoDriver::Auto),
     };
     let mut restored = Member::unstarted(&corestone, &[]);
-    corestone_snapshot(&["restore"], &file, &flags_of(&restored));
+    corestone_snapshot(&["restore"], &file, &restore_flags(&restored));
     restored.restart();
     check_restored(&restored);
     let Some(tool) = etcdutl() else { return println!("skipped: no etcdutl beside etcd") };
     let etcd = Program::Etcd(etcd_binary().unwrap());
     let mut restored = Member::unstarted(&etcd, &[]);
-    let flags = flags_of(&restored);
-    said_by(Command::new(tool).args(["snapshot", "restore"]).args(flags).arg(&file));
+    let flags = restore_flags(&restored);
+    stdout_of(Command::new(tool).args(["snapshot", "restore"]).args(flags).arg(&file));
     restored.restart();
     check_restored(&restored);
 }
@@ -108,14 +108,14 @@ pub fn check_backup(program: &Program) {
 fn check_restored(member: &Member) {
     block_on(async {
         let client = Client::connect(&member.client_url()).await;
-        let nobody = Metadata::new();
+        let anonymous = Metadata::new();
         let get = r#"key: "a""#;
-        assert_eq!(ask_as(&client, &nobody, "KV.Range", get).await, Code::InvalidArgument);
+        assert_eq!(rpc_as(&client, &anonymous, "KV.Range", get).await, Code::InvalidArgument);
         assert_eq!(login(&client, "ann", "top").await.unwrap_err().code(), Code::InvalidArgument);
         let ann = login(&client, "ann", "pw").await.unwrap();
-        assert_eq!(ask_as(&client, &ann, "KV.Range", get).await, Code::Ok);
-        assert_eq!(ask_as(&client, &ann, "KV.Put", r#"key: "x""#).await, Code::PermissionDenied);
+        assert_eq!(rpc_as(&client, &ann, "KV.Range", get).await, Code::Ok);
+        assert_eq!(rpc_as(&client, &ann, "KV.Put", r#"key: "x""#).await, Code::PermissionDenied);
         let root = login(&client, "root", "top").await.unwrap();
-        assert_eq!(ask_as(&client, &root, "KV.Put", r#"key: "x""#).await, Code::Ok);
+        assert_eq!(rpc_as(&client, &root, "KV.Put", r#"key: "x""#).await, Code::Ok);
     });
 }

@@ -9,8 +9,8 @@ use prost_reflect::DynamicMessage;
 use tonic::Code;
 
 use crate::client::{Client, Metadata, Method, Stream};
-use crate::read::{list, number, text, value};
-use crate::{block_on, within};
+use crate::fields::{list, number, text, value};
+use crate::{block_on, with_timeout};
 
 const EVERYTHING: &str = r#"key: "\000" range_end: "\000""#;
 const KEYS: usize = 300;
@@ -31,7 +31,7 @@ pub fn check(program: &Program) {
         Program::Etcd(_) => Program::Corestone(IoDriver::Auto),
     };
     let mut restored = Member::unstarted(&corestone, &[]);
-    corestone_snapshot(&["restore"], &file, &flags_of(&restored));
+    corestone_snapshot(&["restore"], &file, &restore_flags(&restored));
     // The second start recovers from the restored member's own WAL.
     for _ in 0..2 {
         restored.restart();
@@ -48,34 +48,36 @@ pub fn check(program: &Program) {
         restored.terminate();
     }
     let Some(tool) = etcdutl() else { return println!("skipped: no etcdutl beside etcd") };
-    let status = |command: &mut Command| said_by(command.args(["snapshot", "status"]).arg(&file));
+    let status = |command: &mut Command| stdout_of(command.args(["snapshot", "status"]).arg(&file));
     assert_eq!(status(&mut Command::new(corestone_binary())), status(&mut Command::new(&tool)));
     let etcd = Program::Etcd(etcd_binary().unwrap());
     let mut restored = Member::unstarted(&etcd, &[]);
-    let flags = flags_of(&restored);
-    said_by(Command::new(&tool).args(["snapshot", "restore"]).args(flags).arg(&file));
+    let flags = restore_flags(&restored);
+    stdout_of(Command::new(&tool).args(["snapshot", "restore"]).args(flags).arg(&file));
     restored.restart();
     let after = block_on(async { State::of(&Client::connect(&restored.client_url()).await).await });
     assert_eq!((after.kvs, after.revision), (before.kvs, before.revision));
-    check_raised(&tool, &file, &corestone, before.revision);
+    check_bumped_revision(&tool, &file, &corestone, before.revision);
 }
 
 /// After `--bump-revision`, etcd permanently stores a revision record without a key. corestone must
 /// be able to restore a backup that contains it.
-fn check_raised(etcdutl: &Path, file: &Path, corestone: &Program, revision: i64) {
-    let mut raised = Member::unstarted(&Program::Etcd(etcd_binary().unwrap()), &[]);
+fn check_bumped_revision(etcdutl: &Path, file: &Path, corestone: &Program, revision: i64) {
+    let mut bumped = Member::unstarted(&Program::Etcd(etcd_binary().unwrap()), &[]);
     let flags = ["--bump-revision=1000", "--mark-compacted"];
     let mut restore = Command::new(etcdutl);
-    said_by(restore.args(["snapshot", "restore"]).args(flags_of(&raised)).args(flags).arg(file));
-    raised.restart();
+    stdout_of(
+        restore.args(["snapshot", "restore"]).args(restore_flags(&bumped)).args(flags).arg(file),
+    );
+    bumped.restart();
     let before = block_on(async {
-        let client = Client::connect(&raised.client_url()).await;
+        let client = Client::connect(&bumped.client_url()).await;
         std::fs::write(file, save(&client, &Metadata::new()).await).unwrap();
         State::of(&client).await
     });
     assert_eq!(before.revision, revision + 1_000, "counted from the last change, a deletion too");
     let mut restored = Member::unstarted(corestone, &[]);
-    corestone_snapshot(&["restore"], file, &flags_of(&restored));
+    corestone_snapshot(&["restore"], file, &restore_flags(&restored));
     restored.restart();
     let after = block_on(async { State::of(&Client::connect(&restored.client_url()).await).await });
     assert_eq!((after.kvs, after.revision), (before.kvs, before.revision));
@@ -96,14 +98,14 @@ pub fn check_cluster() {
         })
     };
     let mut cluster = Cluster::unstarted(&program, 3, &[]);
-    let names: Vec<_> = cluster.members().iter().map(Member::in_initial_cluster).collect();
+    let names: Vec<_> = cluster.members().iter().map(Member::initial_cluster_entry).collect();
     let all = format!("--initial-cluster={}", names.join(","));
     for member in cluster.members() {
-        let raised = ["--bump-revision=1000".to_owned(), "--mark-compacted".to_owned()];
-        let flags = [&flags_of(member)[..3], &raised, std::slice::from_ref(&all)].concat();
+        let bumped = ["--bump-revision=1000".to_owned(), "--mark-compacted".to_owned()];
+        let flags = [&restore_flags(member)[..3], &bumped, std::slice::from_ref(&all)].concat();
         corestone_snapshot(&["restore"], &file, &flags);
     }
-    cluster.found().unwrap();
+    cluster.bootstrap().unwrap();
     let mut hashes = Vec::new();
     for number in 0..3 {
         block_on(async {
@@ -113,14 +115,14 @@ pub fn check_cluster() {
             assert_eq!(after.revision, before.revision + 1_000);
             hashes.push(after.hash);
             let old = format!("key: \"a\" revision: {}", before.revision);
-            let old = client.ask("KV.Range", &old).await.unwrap_err();
+            let old = client.rpc("KV.Range", &old).await.unwrap_err();
             assert_eq!(old.message(), "etcdserver: mvcc: required revision has been compacted");
         });
     }
     assert!(hashes[0] == hashes[1] && hashes[1] == hashes[2]);
     block_on(async {
         let client = Client::connect(&cluster.client_url(0)).await;
-        let put = client.ask("KV.Put", r#"key: "a""#).await.unwrap();
+        let put = client.rpc("KV.Put", r#"key: "a""#).await.unwrap();
         assert_eq!(number(&put, "header.revision"), before.revision + 1_001);
     });
 }
@@ -142,15 +144,15 @@ pub fn check_mounted() {
     let mut restored = Member::unstarted(&program, &[&wal_flag]);
     let data = restored.data_directory();
     std::fs::create_dir(&data).unwrap();
-    let Some(_mount) = Mount::memory("400m", &data) else { return };
+    let Some(_mount) = Mount::tmpfs("400m", &data) else { return };
     std::fs::create_dir(data.join("lost+found")).unwrap();
-    let flags = [flags_of(&restored), vec![wal_flag]].concat();
+    let flags = [restore_flags(&restored), vec![wal_flag]].concat();
     // A restore that fails halfway must leave nothing that blocks the next one.
-    let broken = folder.path().join("broken.db");
+    let truncated = folder.path().join("broken.db");
     let text = std::fs::read(&file).unwrap();
-    std::fs::write(&broken, &text[..text.len() / 2]).unwrap();
+    std::fs::write(&truncated, &text[..text.len() / 2]).unwrap();
     let mut command = Command::new(corestone_binary());
-    let command = command.args(["snapshot", "restore", "--skip-hash-check"]).arg(&broken);
+    let command = command.args(["snapshot", "restore", "--skip-hash-check"]).arg(&truncated);
     assert!(!command.args(&flags).output().unwrap().status.success());
     corestone_snapshot(&["restore"], &file, &flags);
     restored.restart();
@@ -168,30 +170,34 @@ pub fn check_bounds() {
         let large = "x".repeat(1_000_000);
         for key in 0..20 {
             let put = format!("key: \"k{key}\" value: \"{large}\"");
-            client.ask("KV.Put", &put).await.unwrap();
+            client.rpc("KV.Put", &put).await.unwrap();
         }
         // Use one connection per backup, because an unread backup exhausts the flow-control window.
         let (mut clients, mut backups) = (Vec::new(), Vec::new());
         for _ in 0..4 {
             let client = Client::connect(&member.client_url()).await;
             let mut backup = begin(&client, &Metadata::new()).await;
-            within(backup.receive()).await.unwrap().unwrap();
+            with_timeout(backup.receive()).await.unwrap().unwrap();
             clients.push(client);
             backups.push(backup);
         }
-        let refused =
-            within(begin(&client, &Metadata::new()).await.receive()).await.unwrap().unwrap_err();
+        let refused = with_timeout(begin(&client, &Metadata::new()).await.receive())
+            .await
+            .unwrap()
+            .unwrap_err();
         assert_eq!(refused.code(), Code::ResourceExhausted);
         assert_eq!(refused.message(), "etcdserver: too many requests");
         drop(backups.pop());
         // The member sees the cancellation slightly later.
-        while within(begin(&client, &Metadata::new()).await.receive()).await.unwrap().is_err() {}
+        while with_timeout(begin(&client, &Metadata::new()).await.receive()).await.unwrap().is_err()
+        {
+        }
 
-        let put = client.ask("KV.Put", r#"key: "k0""#).await.unwrap();
+        let put = client.rpc("KV.Put", r#"key: "k0""#).await.unwrap();
         let compact = format!("revision: {} physical: true", number(&put, "header.revision"));
-        client.ask("KV.Compact", &compact).await.unwrap();
+        client.rpc("KV.Compact", &compact).await.unwrap();
         let ended = loop {
-            match within(backups[0].receive()).await {
+            match with_timeout(backups[0].receive()).await {
                 Some(Ok(_)) => {}
                 ended => break ended.unwrap().unwrap_err(),
             }
@@ -202,21 +208,21 @@ pub fn check_bounds() {
 
 /// Writes keys with several versions, deletes some, attaches some to a lease, and compacts.
 async fn fill(client: &Client) {
-    client.ask("Lease.LeaseGrant", "ID: 77 TTL: 600").await.unwrap();
+    client.rpc("Lease.LeaseGrant", "ID: 77 TTL: 600").await.unwrap();
     for turn in 0..3 {
         for key in 0..KEYS {
             // Some values are longer than a page.
             let value = "v".repeat(if key % 50 == turn { 10_000 } else { 10 + turn });
             let lease = if key % 7 == 0 { 77 } else { 0 };
             let put = format!(r#"key: "k{key:03}" value: "{value}" lease: {lease}"#);
-            client.ask("KV.Put", &put).await.unwrap();
+            client.rpc("KV.Put", &put).await.unwrap();
         }
-        client.ask("KV.DeleteRange", r#"key: "k1" range_end: "k2""#).await.unwrap();
+        client.rpc("KV.DeleteRange", r#"key: "k1" range_end: "k2""#).await.unwrap();
     }
-    client.ask("KV.Put", r#"key: "k150""#).await.unwrap();
+    client.rpc("KV.Put", r#"key: "k150""#).await.unwrap();
     let compact = format!("revision: {} physical: true", KEYS + 20);
-    client.ask("KV.Compact", &compact).await.unwrap();
-    client.ask("KV.DeleteRange", r#"key: "k299""#).await.unwrap();
+    client.rpc("KV.Compact", &compact).await.unwrap();
+    client.rpc("KV.DeleteRange", r#"key: "k299""#).await.unwrap();
 }
 
 /// The parts of a store's state that the tests compare.
@@ -229,9 +235,9 @@ struct State {
 
 impl State {
     async fn of(client: &Client) -> State {
-        let all = client.ask("KV.Range", EVERYTHING).await.unwrap();
-        let lease = client.ask("Lease.LeaseTimeToLive", "ID: 77 keys: true").await.unwrap();
-        let hash = client.ask("Maintenance.HashKV", "").await.unwrap();
+        let all = client.rpc("KV.Range", EVERYTHING).await.unwrap();
+        let lease = client.rpc("Lease.LeaseTimeToLive", "ID: 77 keys: true").await.unwrap();
+        let hash = client.rpc("Maintenance.HashKV", "").await.unwrap();
         State {
             kvs: list(&all, "kvs"),
             lease_keys: value(&lease, "keys").as_list().unwrap().len(),
@@ -253,7 +259,7 @@ pub async fn save(client: &Client, metadata: &Metadata) -> Vec<u8> {
     let mut stream = begin(client, metadata).await;
     let mut file = Vec::new();
     let mut sizes = Vec::new();
-    while let Some(piece) = within(stream.receive()).await {
+    while let Some(piece) = with_timeout(stream.receive()).await {
         let piece = piece.unwrap();
         file.extend_from_slice(value(&piece, "blob").as_bytes().unwrap());
         sizes.push(file.len() as i64 + number(&piece, "remaining_bytes"));
@@ -265,22 +271,22 @@ pub async fn save(client: &Client, metadata: &Metadata) -> Vec<u8> {
     file
 }
 
-pub fn flags_of(member: &Member) -> Vec<String> {
+pub fn restore_flags(member: &Member) -> Vec<String> {
     vec![
         format!("--data-dir={}", member.data_directory().display()),
         format!("--name={}", member.name()),
         format!("--initial-advertise-peer-urls={}", member.peer_url()),
-        format!("--initial-cluster={}", member.in_initial_cluster()),
+        format!("--initial-cluster={}", member.initial_cluster_entry()),
     ]
 }
 
 pub fn corestone_snapshot(words: &[&str], file: &Path, flags: &[String]) {
     let mut command = Command::new(corestone_binary());
-    said_by(command.arg("snapshot").args(words).arg(file).args(flags));
+    stdout_of(command.arg("snapshot").args(words).arg(file).args(flags));
 }
 
 /// Runs a command, asserts that it succeeds, and returns its standard output.
-pub fn said_by(command: &mut Command) -> String {
+pub fn stdout_of(command: &mut Command) -> String {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()

@@ -5,14 +5,15 @@ use std::process::Command;
 use ::tests::process::{Cluster, IoDriver, Member, Program, corestone_binary};
 use rcgen::ExtendedKeyUsagePurpose;
 
-use crate::auth::{ask_as, enable, login};
-use crate::authority::Authority;
+use crate::auth::{enable, login, rpc_as};
 use crate::block_on;
+use crate::ca::CertificateAuthority;
 use crate::client::Client;
 use crate::tls::free_port;
 
-const NOBODY: &str = "Error: etcdserver: user name is empty\n";
-const WRONG: &str = "Error: etcdserver: authentication failed, invalid user ID or password\n";
+const NO_USER: &str = "Error: etcdserver: user name is empty\n";
+const WRONG_PASSWORD: &str =
+    "Error: etcdserver: authentication failed, invalid user ID or password\n";
 const DENIED: &str = "Error: etcdserver: permission denied\n";
 
 /// Runs `corestone ctl` and returns its standard output followed by its standard error.
@@ -58,7 +59,7 @@ pub fn check_passwords() {
         assert!(refused.to_string().ends_with("etcdserver: permission denied"), "{refused}");
         let root = login(&by_grpc, "root", "top").await.unwrap();
         let change = r#"name: "ann" password: "new""#;
-        let changed = ask_as(&by_grpc, &root, "Auth.UserChangePassword", change).await;
+        let changed = rpc_as(&by_grpc, &root, "Auth.UserChangePassword", change).await;
         assert_eq!(changed, tonic::Code::Ok);
         // This member may apply the change slightly later.
         let gone = loop {
@@ -66,11 +67,11 @@ pub fn check_passwords() {
                 break error;
             }
         };
-        assert_eq!(format!("Error: {gone}\n"), WRONG);
+        assert_eq!(format!("Error: {gone}\n"), WRONG_PASSWORD);
     });
     for endpoint in &endpoints {
-        assert_eq!(ctl(endpoint, &["put", "a", "4"]), NOBODY);
-        assert_eq!(ctl(endpoint, &["--user=ann:pw", "put", "a", "4"]), WRONG);
+        assert_eq!(ctl(endpoint, &["put", "a", "4"]), NO_USER);
+        assert_eq!(ctl(endpoint, &["--user=ann:pw", "put", "a", "4"]), WRONG_PASSWORD);
         assert_eq!(ctl(endpoint, &["--user=ann:new", "put", "a", "4"]), "OK\n");
         assert_eq!(ctl(endpoint, &["--user=ann", "--password=new", "get", "a"]), "a\n4\n");
         assert_eq!(ctl(endpoint, &["--user=ann:new", "put", "b", "4"]), DENIED);
@@ -84,10 +85,10 @@ pub fn check_passwords() {
 /// The binary port refuses clients without a trusted certificate, and takes the user from the
 /// certificate's common name.
 pub fn check_certificates() {
-    let (ours, strangers) = (Authority::new(), Authority::new());
+    let (ours, untrusted) = (CertificateAuthority::new(), CertificateAuthority::new());
     ours.sign("server", ExtendedKeyUsagePurpose::ServerAuth);
     ours.sign("ann", ExtendedKeyUsagePurpose::ClientAuth);
-    strangers.sign("ann", ExtendedKeyUsagePurpose::ClientAuth);
+    untrusted.sign("ann", ExtendedKeyUsagePurpose::ClientAuth);
     let program = Program::Corestone(IoDriver::Auto);
     let mut member = Member::unstarted(&program, &["--bcrypt-cost=4", "--client-cert-auth"]);
     let port = free_port();
@@ -98,12 +99,12 @@ pub fn check_certificates() {
     member.spawn();
     member.wait_until_ready().unwrap();
     let endpoint = format!("https://127.0.0.1:{port}");
-    let flag = |name: &str, authority: &Authority, file: &str| {
-        format!("--{name}={}", authority.path(file).display())
+    let flag = |name: &str, ca: &CertificateAuthority, file: &str| {
+        format!("--{name}={}", ca.path(file).display())
     };
     let trust = flag("cacert", &ours, "ca.pem");
-    let as_ann = |authority: &Authority, words: &[&str]| {
-        let (cert, key) = (flag("cert", authority, "ann.pem"), flag("key", authority, "ann.key"));
+    let as_ann = |ca: &CertificateAuthority, words: &[&str]| {
+        let (cert, key) = (flag("cert", ca, "ann.pem"), flag("key", ca, "ann.key"));
         ctl(&endpoint, &[&[&trust[..], &cert, &key], words].concat())
     };
     assert_eq!(as_ann(&ours, &["put", "b", "1"]), "OK\n");
@@ -111,11 +112,11 @@ pub fn check_certificates() {
     assert_eq!(as_ann(&ours, &["put", "a", "1"]), "OK\n");
     assert_eq!(as_ann(&ours, &["put", "b", "2"]), DENIED);
     assert_eq!(as_ann(&ours, &["--user=root:top", "get", "b"]), "b\n1\n");
-    let impatient = "--command-timeout=500ms";
+    let short_timeout = "--command-timeout=500ms";
     for refused in [
-        ctl(&endpoint, &[&trust, impatient, "get", "a"]),
-        ctl(&endpoint, &[impatient, "get", "a"]),
-        as_ann(&strangers, &[impatient, "get", "a"]),
+        ctl(&endpoint, &[&trust, short_timeout, "get", "a"]),
+        ctl(&endpoint, &[short_timeout, "get", "a"]),
+        as_ann(&untrusted, &[short_timeout, "get", "a"]),
     ] {
         assert!(refused.starts_with("Error: no endpoint can be reached: "), "{refused}");
     }

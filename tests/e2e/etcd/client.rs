@@ -82,7 +82,7 @@ impl Client {
     /// Connects, or panics.
     pub async fn connect(url: &str) -> Client {
         let endpoint = Endpoint::from_shared(url.to_owned()).unwrap();
-        let channel = endpoint.connect_timeout(CONNECT_PATIENCE).connect().await.unwrap();
+        let channel = endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await.unwrap();
         Client { channel }
     }
 
@@ -90,7 +90,7 @@ impl Client {
     #[allow(dead_code, reason = "for tests of several members, which share this file")]
     pub fn lazy(url: &str) -> Client {
         let endpoint = Endpoint::from_shared(url.to_owned()).unwrap();
-        Client { channel: endpoint.connect_timeout(CONNECT_PATIENCE).connect_lazy() }
+        Client { channel: endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy() }
     }
 
     fn grpc(&self) -> Grpc<Channel> {
@@ -123,7 +123,7 @@ impl Client {
     }
 
     /// Calls the method `name` with a request in protobuf text format and no metadata.
-    pub async fn ask(&self, name: &str, text: &str) -> Result<DynamicMessage, Status> {
+    pub async fn rpc(&self, name: &str, text: &str) -> Result<DynamicMessage, Status> {
         let method = Method::named(name);
         let request = method.request(text);
         self.call(&method, request, &Metadata::new()).await
@@ -132,7 +132,7 @@ impl Client {
     /// A streaming call whose requests are sent one by one. Dropping it cancels the call.
     pub fn open(&self, method: &Method, metadata: &Metadata) -> Stream {
         let (requests, queue) = mpsc::channel(QUEUE_MESSAGES);
-        let (sink, answers) = mpsc::channel(QUEUE_MESSAGES);
+        let (sink, responses) = mpsc::channel(QUEUE_MESSAGES);
         let mut request = Request::new(ReceiverStream::new(queue));
         write_metadata(&mut request, metadata);
         let mut grpc = self.grpc();
@@ -159,7 +159,7 @@ impl Client {
                 }
             }
         });
-        Stream { method: method.clone(), requests: Some(requests), answers, task }
+        Stream { method: method.clone(), requests: Some(requests), responses, task }
     }
 }
 
@@ -167,7 +167,7 @@ impl Client {
 pub struct Stream {
     pub method: Method,
     requests: Option<mpsc::Sender<DynamicMessage>>,
-    answers: mpsc::Receiver<Result<DynamicMessage, Status>>,
+    responses: mpsc::Receiver<Result<DynamicMessage, Status>>,
     task: tokio::task::JoinHandle<()>,
 }
 
@@ -181,7 +181,7 @@ impl Stream {
 
     /// The next message; `None` when the server ended the call without an error.
     pub async fn receive(&mut self) -> Option<Result<DynamicMessage, Status>> {
-        self.answers.recv().await
+        self.responses.recv().await
     }
 
     /// Closes the request side of the stream.
@@ -254,4 +254,4 @@ impl Decoder for MessageDecoder {
 
 /// The capacity of a stream's queue in each direction.
 const QUEUE_MESSAGES: usize = 4;
-const CONNECT_PATIENCE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

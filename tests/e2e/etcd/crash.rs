@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ::tests::process::{Member, Program};
 
 use crate::client::Client;
-use crate::read::{list, number, text};
-use crate::{block_on, within};
+use crate::fields::{list, number, text};
+use crate::{block_on, with_timeout};
 
 /// Runs several rounds of concurrent writes, each ended by a kill and a restart.
 pub fn kill_under_load(program: &Program) {
@@ -17,21 +17,21 @@ pub fn kill_under_load(program: &Program) {
     let mut revision = 1;
     for round in 0..ROUNDS {
         let url = member.client_url();
-        let is_over = Arc::new(AtomicBool::new(false));
-        let (progress, told) = std::sync::mpsc::channel();
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let (progress, acknowledgements) = std::sync::mpsc::channel();
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
-                let (url, is_over) = (url.clone(), is_over.clone());
+                let (url, is_stopped) = (url.clone(), is_stopped.clone());
                 let (first, progress) = (acknowledged[writer] + 1, progress.clone());
-                std::thread::spawn(move || write(writer, first, &url, &is_over, &progress))
+                std::thread::spawn(move || write(writer, first, &url, &is_stopped, &progress))
             })
             .collect();
         // Kill after a different number of writes in each round.
         for _ in 0..WRITES_BEFORE_KILL + 37 * round {
-            told.recv().unwrap();
+            acknowledgements.recv().unwrap();
         }
         member.kill();
-        is_over.store(true, Ordering::Relaxed);
+        is_stopped.store(true, Ordering::Relaxed);
         let ends: Vec<(i64, i64)> = writers.into_iter().map(|one| one.join().unwrap()).collect();
         member.restart();
         for (writer, (number, at_revision)) in ends.into_iter().enumerate() {
@@ -48,7 +48,7 @@ fn write(
     writer: usize,
     first: i64,
     url: &str,
-    is_over: &AtomicBool,
+    is_stopped: &AtomicBool,
     progress: &std::sync::mpsc::Sender<()>,
 ) -> (i64, i64) {
     block_on(async {
@@ -61,12 +61,12 @@ fn write(
                    success {{ request_put {{ key: "all/{writer}/{number:06}" value: "{number}" }} }}
                    success {{ request_put {{ key: "pad/{writer}" value: "{padding}" }} }}"#
             );
-            match within(client.ask("KV.Txn", &txn)).await {
-                Ok(answer) => last = (number, self::number(&answer, "header.revision")),
+            match with_timeout(client.rpc("KV.Txn", &txn)).await {
+                Ok(response) => last = (number, self::number(&response, "header.revision")),
                 // The member was killed. This write may or may not have been applied.
                 Err(_) => break,
             }
-            if progress.send(()).is_err() || is_over.load(Ordering::Relaxed) {
+            if progress.send(()).is_err() || is_stopped.load(Ordering::Relaxed) {
                 break;
             }
         }
@@ -80,9 +80,9 @@ async fn verify(url: &str, acknowledged: &mut [i64], revision: i64) -> i64 {
     let client = Client::connect(url).await;
     let mut newest = 0;
     for (writer, acknowledged) in acknowledged.iter_mut().enumerate() {
-        let last = client.ask("KV.Range", &format!(r#"key: "last/{writer}""#)).await.unwrap();
+        let last = client.rpc("KV.Range", &format!(r#"key: "last/{writer}""#)).await.unwrap();
         let all = format!(r#"key: "all/{writer}/" range_end: "all/{writer}0""#);
-        let all = client.ask("KV.Range", &all).await.unwrap();
+        let all = client.rpc("KV.Range", &all).await.unwrap();
         let last = &list(&last, "kvs")[0];
         let last_number: i64 = text(last, "value").parse().unwrap();
         assert!(*acknowledged <= last_number, "writer {writer} lost {acknowledged}");
@@ -99,7 +99,7 @@ async fn verify(url: &str, acknowledged: &mut [i64], revision: i64) -> i64 {
         newest = newest.max(of_pair);
         *acknowledged = last_number;
     }
-    let now = client.ask("KV.Range", r#"key: "last/0""#).await.unwrap();
+    let now = client.rpc("KV.Range", r#"key: "last/0""#).await.unwrap();
     let now = number(&now, "header.revision");
     assert!(revision <= now, "the store went back from revision {revision} to {now}");
     assert_eq!(now, newest, "a revision that nobody made");

@@ -45,7 +45,7 @@ async fn compare(seed: u64, [corestone, etcd]: &[Member; 2]) {
     let mut history = Vec::new();
     for step in 0..STEPS {
         let request = requests.next(step);
-        let [ours, theirs] = answers(&mut runners, &request).await;
+        let [ours, theirs] = responses(&mut runners, &request).await;
         history.push(request);
         let shown = history.len().saturating_sub(REQUESTS_SHOWN);
         assert!(
@@ -55,7 +55,7 @@ async fn compare(seed: u64, [corestone, etcd]: &[Member; 2]) {
             ours.join("\n  "),
             theirs.join("\n  ")
         );
-        requests.learn(&theirs);
+        requests.observe(&theirs);
     }
     let [ours, theirs] = &runners;
     assert_eq!(ours.hash().await, theirs.hash().await, "seed {seed}: the hash of all versions");
@@ -64,13 +64,13 @@ async fn compare(seed: u64, [corestone, etcd]: &[Member; 2]) {
         r#"send w create_request {{ key: "\000" range_end: "\000" start_revision: $+{first} }}"#
     );
     for command in ["open w Watch.Watch".to_owned(), watch, "receive w".to_owned()] {
-        let [ours, theirs] = answers(&mut runners, &command).await;
+        let [ours, theirs] = responses(&mut runners, &command).await;
         assert_eq!(ours, theirs, "seed {seed}: {command}");
     }
     let sentinel = r#"KV.Put key: "~last" value: "1""#;
-    answers(&mut runners, sentinel).await;
+    responses(&mut runners, sentinel).await;
     let [ours, theirs] = &mut runners;
-    let (ours, theirs) = (told_history(ours).await, told_history(theirs).await);
+    let (ours, theirs) = (watched_history(ours).await, watched_history(theirs).await);
     let differs = ours.iter().zip(&theirs).position(|(one, other)| one != other);
     let at = differs.unwrap_or(ours.len().min(theirs.len()));
     assert!(
@@ -82,7 +82,7 @@ async fn compare(seed: u64, [corestone, etcd]: &[Member; 2]) {
 }
 
 /// Reads the events of the watch `w` up to the sentinel key, ignoring message boundaries.
-async fn told_history(runner: &mut Runner) -> Vec<String> {
+async fn watched_history(runner: &mut Runner) -> Vec<String> {
     let mut events = Vec::new();
     while events.len() < EVENTS_MAX {
         let more = runner.run("events w 1").await;
@@ -96,7 +96,7 @@ async fn told_history(runner: &mut Runner) -> Vec<String> {
     events
 }
 
-async fn answers([ours, theirs]: &mut [Runner; 2], command: &str) -> [Vec<String>; 2] {
+async fn responses([ours, theirs]: &mut [Runner; 2], command: &str) -> [Vec<String>; 2] {
     [ours.run(command).await, theirs.run(command).await]
 }
 
@@ -124,9 +124,9 @@ impl Requests {
     }
 
     /// Updates the current revision from a response header.
-    fn learn(&mut self, answer: &[String]) {
-        let told = answer.first().and_then(|line| line.strip_prefix("header: +"));
-        let number = told.and_then(|rest| rest.split(' ').next()).map(str::parse);
+    fn observe(&mut self, response: &[String]) {
+        let header = response.first().and_then(|line| line.strip_prefix("header: +"));
+        let number = header.and_then(|rest| rest.split(' ').next()).map(str::parse);
         if let Some(Ok(revision)) = number {
             self.revision = revision;
         }

@@ -14,8 +14,8 @@ use std::time::Duration;
 use ::tests::process::{Cluster, LogCapture, Member, Program, find_on_path};
 
 use crate::client::Client;
-use crate::print::without_ports;
-use crate::read::id;
+use crate::fields::id;
+use crate::normalize::without_ports;
 use crate::script::{Script, Step, conclude, script_path};
 
 /// Finds an etcdctl of the given release, in `CORESTONE_TEST_ETCDCTL` or on `PATH`.
@@ -59,7 +59,7 @@ pub fn check_each_of_three(release: &str, program: &Program) {
     let name = format!("etcdctl-{release}");
     let text = std::fs::read_to_string(script_path(&name)).unwrap();
     let mut script = Script::parse(&text);
-    script.leave_out(&["the member"]);
+    script.remove_cases(&["the member"]);
     let mut differences = Vec::new();
     for number in 0..3 {
         let cluster = Cluster::start(program, 3, &[]);
@@ -75,13 +75,13 @@ fn run_script(script: &mut Script, shell: &mut Shell, program: &Program) -> Vec<
     let mut differences = Vec::new();
     for case in script.cases_mut() {
         for step in case.steps {
-            let answer = shell.run(step);
+            let response = shell.run(step);
             let expected = step.expected(program);
-            if *expected != answer {
-                let found = format!("case {}, {}", case.name, step.difference(expected, &answer));
+            if *expected != response {
+                let found = format!("case {}, {}", case.name, step.difference(expected, &response));
                 differences.push(found);
             }
-            step.recorded = answer;
+            step.recorded = response;
         }
     }
     differences
@@ -101,7 +101,7 @@ impl Shell {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let endpoint = member.client_url();
         let status = runtime.block_on(async {
-            Client::connect(&endpoint).await.ask("Maintenance.Status", "").await.unwrap()
+            Client::connect(&endpoint).await.rpc("Maintenance.Status", "").await.unwrap()
         });
         let hexadecimal = |path: &str| format!("{:x}", id(&status, path));
         Shell {
@@ -190,19 +190,19 @@ fn run(
         .spawn()
         .unwrap();
     let output = LogCapture::start(child.stdout.take().unwrap());
-    let complaints = LogCapture::start(child.stderr.take().unwrap());
+    let stderr = LogCapture::start(child.stderr.take().unwrap());
     // Dropping the pipe ends the input. The write fails if the tool has already exited.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
-    let mut lines = output.wait_for_count(lines_wanted.unwrap_or(usize::MAX), PATIENCE);
+    let mut lines = output.wait_for_count(lines_wanted.unwrap_or(usize::MAX), TIMEOUT);
     if lines_wanted.is_some() {
         child.kill().unwrap();
         child.wait().unwrap();
         return lines;
     }
     // Both pipes close when the tool exits. If it hangs, it is killed below.
-    let complaints = complaints.wait_for_count(usize::MAX, PATIENCE);
+    let stderr = stderr.wait_for_count(usize::MAX, TIMEOUT);
     // Skip the tool's JSON log lines.
-    lines.extend(complaints.into_iter().filter(|line| !line.starts_with('{')));
+    lines.extend(stderr.into_iter().filter(|line| !line.starts_with('{')));
     let _ = child.kill();
     let status = child.wait().unwrap();
     if !status.success() {
@@ -239,4 +239,4 @@ fn measured_columns(line: &str) -> String {
 }
 
 /// How long to wait for a command's output.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);

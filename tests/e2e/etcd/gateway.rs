@@ -6,33 +6,33 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use crate::client::Client;
-use crate::read::list;
+use crate::fields::list;
 use crate::tls::free_port;
-use crate::{block_on, within};
+use crate::{block_on, with_timeout};
 
 /// An HTTP request whose response is read incrementally.
-struct Open {
+struct HttpStream {
     stream: BufReader<TcpStream>,
 }
 
-impl Open {
-    async fn post(member: &Member, path: &str, body: &str) -> Open {
-        Open::at(member.client_url().strip_prefix("http://").unwrap(), path, body).await
+impl HttpStream {
+    async fn post(member: &Member, path: &str, body: &str) -> HttpStream {
+        HttpStream::at(member.client_url().strip_prefix("http://").unwrap(), path, body).await
     }
 
-    async fn at(address: &str, path: &str, body: &str) -> Open {
+    async fn at(address: &str, path: &str, body: &str) -> HttpStream {
         let size = body.len();
         let request = format!(
             "POST {path} HTTP/1.1\r\nHost: {address}\r\nContent-Length: {size}\r\n\r\n{body}"
         );
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
-        Open { stream: BufReader::new(stream) }
+        HttpStream { stream: BufReader::new(stream) }
     }
 
     async fn line(&mut self) -> String {
         let mut line = String::new();
-        within(self.stream.read_line(&mut line)).await.unwrap();
+        with_timeout(self.stream.read_line(&mut line)).await.unwrap();
         line.trim_end().to_owned()
     }
 
@@ -47,7 +47,7 @@ impl Open {
         loop {
             let size = usize::from_str_radix(&self.line().await, 16).unwrap();
             let mut bytes = vec![0; size + 2];
-            within(self.stream.read_exact(&mut bytes)).await.unwrap();
+            with_timeout(self.stream.read_exact(&mut bytes)).await.unwrap();
             let text = String::from_utf8(bytes).unwrap().trim().to_owned();
             if !text.is_empty() {
                 return text;
@@ -57,11 +57,13 @@ impl Open {
 }
 
 /// `--enable-grpc-gateway=false` disables the gateway but not the health probes.
-pub fn switched_off(program: &Program) {
+pub fn disabled(program: &Program) {
     let member = Member::start(program, &["--enable-grpc-gateway=false"]);
     block_on(async {
-        assert!(Open::post(&member, "/v3/kv/range", "{}").await.line().await.contains(" 404 "));
-        assert!(Open::post(&member, "/health", "").await.line().await.contains(" 405 "));
+        assert!(
+            HttpStream::post(&member, "/v3/kv/range", "{}").await.line().await.contains(" 404 ")
+        );
+        assert!(HttpStream::post(&member, "/health", "").await.line().await.contains(" 405 "));
     });
 }
 
@@ -79,10 +81,10 @@ pub fn fields(program: &Program) {
         let late = post("watch", "Grpc-Timeout: 300m\r\n", watch).await;
         assert!(late.contains(r#""created":true"#), "{late}");
         assert!(late.contains("context deadline exceeded"), "{late}");
-        let answer = post("kv/range", "Grpc-Timeout: soon\r\n", GET).await;
+        let response = post("kv/range", "Grpc-Timeout: soon\r\n", GET).await;
         assert!(
-            answer.contains(" 400 ") && answer.contains("invalid grpc-timeout: soon"),
-            "{answer}"
+            response.contains(" 400 ") && response.contains("invalid grpc-timeout: soon"),
+            "{response}"
         );
 
         let many = "X-Field: of some proxy\r\n".repeat(200);
@@ -91,10 +93,10 @@ pub fn fields(program: &Program) {
             assert!(post("kv/range", &fields, GET).await.contains(" 200 OK"));
         }
 
-        let token = switch_auth_on(&member).await;
+        let token = enable_auth(&member).await;
         for name in ["Authorization", "Grpc-Metadata-Token", "Grpc-Metadata-Authorization"] {
-            let answer = post("kv/range", &format!("{name}: {token}\r\n"), GET).await;
-            assert!(answer.contains(" 200 OK"), "{name}: {answer}");
+            let response = post("kv/range", &format!("{name}: {token}\r\n"), GET).await;
+            assert!(response.contains(" 200 OK"), "{name}: {response}");
         }
         assert!(post("kv/range", "", GET).await.contains(" 400 "));
     });
@@ -104,11 +106,11 @@ pub fn fields(program: &Program) {
 pub async fn post(member: &Member, path: &str, fields: &str, body: &str) -> String {
     let head = format!("POST /v3/{path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n{fields}");
     let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
-    ask(member.client_url().strip_prefix("http://").unwrap(), &request).await
+    exchange(member.client_url().strip_prefix("http://").unwrap(), &request).await
 }
 
 /// Creates the root user, enables authentication, and returns root's token.
-pub async fn switch_auth_on(member: &Member) -> String {
+pub async fn enable_auth(member: &Member) -> String {
     let root = r#"{"name":"root","password":"pw"}"#;
     for (path, body) in [
         ("auth/user/add", root),
@@ -117,8 +119,8 @@ pub async fn switch_auth_on(member: &Member) -> String {
     ] {
         assert!(post(member, path, "", body).await.contains(" 200 OK"));
     }
-    let answer = post(member, "auth/authenticate", "", root).await;
-    answer.split_once(r#""token":"#).unwrap().1.split('"').nth(1).unwrap().to_owned()
+    let response = post(member, "auth/authenticate", "", root).await;
+    response.split_once(r#""token":"#).unwrap().1.split('"').nth(1).unwrap().to_owned()
 }
 
 /// A watch delivers every event, beyond its initial flow-control credit. Closing the connection
@@ -129,17 +131,17 @@ pub fn streams(program: &Program) {
     let member = Member::start(program, &[&metrics_url]);
     block_on(async {
         // The metrics port does not serve the gateway.
-        let mut put = Open::at(&format!("127.0.0.1:{port}"), "/v3/kv/put", "{}").await;
+        let mut put = HttpStream::at(&format!("127.0.0.1:{port}"), "/v3/kv/put", "{}").await;
         assert!(put.line().await.contains(" 404 "));
         let client = Client::connect(&member.client_url()).await;
         let create = r#"{"create_request":{"key":"YQ=="}}"#;
-        let mut watch = Open::post(&member, "/v3/watch", create).await;
+        let mut watch = HttpStream::post(&member, "/v3/watch", create).await;
         watch.head().await;
         assert!(watch.chunk().await.contains(r#""created":true"#));
         let value = "x".repeat(VALUE_SIZE_BYTES);
         let put = format!(r#"key: "a" value: "{value}""#);
         for _ in 0..PUTS {
-            client.ask("KV.Put", &put).await.unwrap();
+            client.exchange("KV.Put", &put).await.unwrap();
         }
         let mut events = 0;
         while events < PUTS {
@@ -149,65 +151,66 @@ pub fn streams(program: &Program) {
         drop(watch);
         let name =
             r#"etcd_server_client_requests_total{client_api_version="unknown",type="unary"}"#;
-        assert!(PUTS as u64 <= figure(&member, name).await);
+        assert!(PUTS as u64 <= metric(&member, name).await);
 
-        client.ask("Lease.LeaseGrant", "ID: 1 TTL: 100").await.unwrap();
-        client.ask("Lease.LeaseGrant", "ID: 2 TTL: 100").await.unwrap();
-        client.ask("Lock.Lock", r#"name: "l" lease: 1"#).await.unwrap();
-        let waits = Open::post(&member, "/v3/lock/lock", r#"{"name":"bA==","lease":"2"}"#).await;
-        keys_of_lock(&client, 2).await;
+        client.exchange("Lease.LeaseGrant", "ID: 1 TTL: 100").await.unwrap();
+        client.exchange("Lease.LeaseGrant", "ID: 2 TTL: 100").await.unwrap();
+        client.exchange("Lock.Lock", r#"name: "l" lease: 1"#).await.unwrap();
+        let waits =
+            HttpStream::post(&member, "/v3/lock/lock", r#"{"name":"bA==","lease":"2"}"#).await;
+        wait_for_lock_keys(&client, 2).await;
         drop(waits);
-        keys_of_lock(&client, 1).await;
+        wait_for_lock_keys(&client, 1).await;
         let name = "etcd_debugging_mvcc_watcher_total";
-        within(async { while figure(&member, name).await != 0 {} }).await;
+        with_timeout(async { while metric(&member, name).await != 0 {} }).await;
     });
 }
 
 /// Waits until `count` clients hold or wait for the lock.
-pub async fn keys_of_lock(client: &Client, count: usize) {
+pub async fn wait_for_lock_keys(client: &Client, count: usize) {
     let all = r#"key: "l/" range_end: "l0""#;
-    within(async {
-        while list(&client.ask("KV.Range", all).await.unwrap(), "kvs").len() != count {}
+    with_timeout(async {
+        while list(&client.exchange("KV.Range", all).await.unwrap(), "kvs").len() != count {}
     })
     .await;
 }
 
 /// A member that is waiting for its peers reports that it is live but not ready.
-pub fn lonely(program: &Program) {
+pub fn probes_without_peers(program: &Program) {
     let port = free_port();
     let address = format!("127.0.0.1:{port}");
     let metrics_url = format!("--listen-metrics-urls=http://{address}");
     let mut cluster = Cluster::unstarted(program, 3, &[&metrics_url]);
-    let all: Vec<_> = cluster.members().iter().map(Member::in_initial_cluster).collect();
-    cluster.member(0).change_cluster(&all.join(","), false);
+    let all: Vec<_> = cluster.members().iter().map(Member::initial_cluster_entry).collect();
+    cluster.member(0).set_initial_cluster(&all.join(","), false);
     cluster.member(0).spawn();
     block_on(async {
-        within(async { while TcpStream::connect(&address).await.is_err() {} }).await;
+        with_timeout(async { while TcpStream::connect(&address).await.is_err() {} }).await;
         for path in ["/livez", "/health?exclude=NOSPACE&serializable=true"] {
-            let answer = get(&address, path).await;
-            assert!(answer.starts_with("HTTP/1.1 200 "), "{path}: {answer}");
+            let response = get(&address, path).await;
+            assert!(response.starts_with("HTTP/1.1 200 "), "{path}: {response}");
         }
-        let answer = get(&address, "/readyz").await;
-        assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
+        let response = get(&address, "/readyz").await;
+        assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
         assert!(get(&address, "/metrics").await.contains("\netcd_server_has_leader 0\n"));
     });
 }
 
 async fn get(address: &str, path: &str) -> String {
-    ask(address, &format!("GET {path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n\r\n")).await
+    exchange(address, &format!("GET {path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n\r\n")).await
 }
 
 /// Sends a raw request and reads until the server closes the connection.
-async fn ask(address: &str, request: &str) -> String {
+async fn exchange(address: &str, request: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut text = String::new();
-    within(stream.read_to_string(&mut text)).await.unwrap();
+    with_timeout(stream.read_to_string(&mut text)).await.unwrap();
     text
 }
 
 /// The value of a metric. `name` includes the labels.
-pub async fn figure(member: &Member, name: &str) -> u64 {
+pub async fn metric(member: &Member, name: &str) -> u64 {
     let url = member.client_url();
     let text = get(url.strip_prefix("http://").unwrap(), "/metrics").await;
     text.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim().parse().unwrap()

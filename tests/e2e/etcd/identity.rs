@@ -4,15 +4,15 @@ use ::tests::process::{Cluster, Member, Program};
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256};
 use tonic::Code;
 
-use crate::auth::{ask_as, enable, login};
-use crate::authority::Authority;
+use crate::auth::{enable, login, rpc_as};
 use crate::block_on;
+use crate::ca::CertificateAuthority;
 use crate::client::{Client, Metadata};
 use crate::tls::{free_port, health, tunnel};
 
 /// A certificate's common name selects the user, and a revoked certificate is refused.
 pub fn by_certificate(program: &Program) {
-    let ours = Authority::new();
+    let ours = CertificateAuthority::new();
     ours.sign("server", ExtendedKeyUsagePurpose::ServerAuth);
     for name in ["root", "ann", "nobody", "thief", "late"] {
         ours.sign(name, ExtendedKeyUsagePurpose::ClientAuth);
@@ -41,25 +41,33 @@ pub fn by_certificate(program: &Program) {
         ours.revoke(&["thief", "late"]);
         assert_eq!(health(port, &late).await, "");
         enable(&Client::connect(&member.client_url()).await).await;
-        let unsaid = Metadata::new();
+        let no_token = Metadata::new();
         let (mine, others) = (r#"key: "a""#, r#"key: "x""#);
-        for (name, answers) in [
+        for (name, responses) in [
             ("root", [Code::Ok, Code::Ok]),
             ("ann", [Code::Ok, Code::PermissionDenied]),
             ("nobody", [Code::PermissionDenied, Code::PermissionDenied]),
         ] {
             let connector = ours.connector_for(Some(name), "h2");
             let client = Client::connect(&tunnel(port, connector).await).await;
-            for (key, answer) in [mine, others].into_iter().zip(answers) {
-                assert_eq!(ask_as(&client, &unsaid, "KV.Put", key).await, answer, "{name} {key}");
-                assert_eq!(ask_as(&client, &unsaid, "KV.Range", key).await, answer, "{name} {key}");
+            for (key, response) in [mine, others].into_iter().zip(responses) {
+                assert_eq!(
+                    rpc_as(&client, &no_token, "KV.Put", key).await,
+                    response,
+                    "{name} {key}"
+                );
+                assert_eq!(
+                    rpc_as(&client, &no_token, "KV.Range", key).await,
+                    response,
+                    "{name} {key}"
+                );
             }
             // A token takes precedence over the certificate.
             let root = login(&client, "root", "top").await.unwrap();
-            assert_eq!(ask_as(&client, &root, "KV.Put", others).await, Code::Ok);
+            assert_eq!(rpc_as(&client, &root, "KV.Put", others).await, Code::Ok);
         }
         let plain = Client::connect(&member.client_url()).await;
-        assert_eq!(ask_as(&plain, &unsaid, "KV.Put", mine).await, Code::InvalidArgument);
+        assert_eq!(rpc_as(&plain, &no_token, "KV.Put", mine).await, Code::InvalidArgument);
     });
 }
 
@@ -83,10 +91,10 @@ pub fn by_signed_token(program: &Program) {
         assert_eq!(ann[0].1.matches('.').count(), 2, "{ann:?}");
         for number in 0..3 {
             let client = Client::connect(&cluster.client_url(number)).await;
-            assert_eq!(ask_as(&client, &ann, "KV.Put", put).await, Code::Ok);
-            assert_eq!(ask_as(&client, &ann, "KV.Range", get).await, Code::Ok);
-            let stranger = vec![("token".to_owned(), ann[0].1.replace('.', ".e"))];
-            let refused = ask_as(&client, &stranger, "KV.Range", get).await;
+            assert_eq!(rpc_as(&client, &ann, "KV.Put", put).await, Code::Ok);
+            assert_eq!(rpc_as(&client, &ann, "KV.Range", get).await, Code::Ok);
+            let outsider = vec![("token".to_owned(), ann[0].1.replace('.', ".e"))];
+            let refused = rpc_as(&client, &outsider, "KV.Range", get).await;
             assert_eq!(refused, Code::Unauthenticated);
         }
         ann
@@ -95,16 +103,16 @@ pub fn by_signed_token(program: &Program) {
     cluster.member(1).restart();
     block_on(async {
         let client = Client::connect(&cluster.client_url(1)).await;
-        assert_eq!(ask_as(&client, &ann, "KV.Range", get).await, Code::Ok);
+        assert_eq!(rpc_as(&client, &ann, "KV.Range", get).await, Code::Ok);
         // corestone keeps accepting the token after unrelated auth changes; etcd requires a new
         // one.
         let root = login(&client, "root", "top").await.unwrap();
-        assert_eq!(ask_as(&client, &root, "Auth.RoleAdd", r#"name: "new""#).await, Code::Ok);
+        assert_eq!(rpc_as(&client, &root, "Auth.RoleAdd", r#"name: "new""#).await, Code::Ok);
         if let Program::Corestone(_) = program {
-            assert_eq!(ask_as(&client, &ann, "KV.Put", put).await, Code::Ok);
+            assert_eq!(rpc_as(&client, &ann, "KV.Put", put).await, Code::Ok);
         }
         let change = r#"name: "ann" password: "new""#;
-        assert_eq!(ask_as(&client, &root, "Auth.UserChangePassword", change).await, Code::Ok);
-        assert_eq!(ask_as(&client, &ann, "KV.Put", put).await, Code::InvalidArgument);
+        assert_eq!(rpc_as(&client, &root, "Auth.UserChangePassword", change).await, Code::Ok);
+        assert_eq!(rpc_as(&client, &ann, "KV.Put", put).await, Code::InvalidArgument);
     });
 }

@@ -10,10 +10,10 @@ use prost_reflect::Value;
 
 use crate::backup::save;
 use crate::client::{Client, Metadata, Method};
+use crate::fields::{list, number, value};
 use crate::gateway::post;
-use crate::read::{list, number, value};
 use crate::restored::restore;
-use crate::{PATIENCE, block_on, within};
+use crate::{TIMEOUT, block_on, with_timeout};
 
 const LIMIT: &str = "--max-request-bytes=10485760";
 /// Slightly under the limit, to allow for the rest of the request.
@@ -35,7 +35,7 @@ async fn put(client: &Client, key: &str, bytes: Vec<u8>) -> Result<i64, tonic::S
 }
 
 async fn get(client: &Client, key: &str) -> Vec<u8> {
-    let response = client.ask("KV.Range", &format!("key: {key:?}")).await.unwrap();
+    let response = client.rpc("KV.Range", &format!("key: {key:?}")).await.unwrap();
     value(&list(&response, "kvs")[0], "value").as_bytes().unwrap().to_vec()
 }
 
@@ -49,9 +49,9 @@ pub fn check(program: &Program) {
         let client = Client::connect(&member.client_url()).await;
         let mut watch = client.open(&Method::named("Watch.Watch"), &Metadata::new());
         watch.send(r#"create_request { key: "a" prev_kv: true }"#).await;
-        within(watch.receive()).await.unwrap().unwrap();
+        with_timeout(watch.receive()).await.unwrap().unwrap();
         put(&client, "a", large(1)).await.unwrap();
-        let first = within(watch.receive()).await.unwrap().unwrap();
+        let first = with_timeout(watch.receive()).await.unwrap().unwrap();
         assert!(value(&list(&first, "events")[0], "kv.value").as_bytes().unwrap() == &large(1));
         let refused = put(&client, "a", vec![0; (10 << 20) + 1]).await.unwrap_err();
         assert_eq!(refused.message(), "etcdserver: request is too large");
@@ -59,7 +59,7 @@ pub fn check(program: &Program) {
         let field = format!(r#""value":"{}""#, "YWJj".repeat(SIZE_BYTES / 3));
         let response = post(&member, "kv/put", "", &format!(r#"{{"key":"YQ==",{field}}}"#)).await;
         assert!(response.contains(" 200 OK"), "{response}");
-        let second = within(watch.receive()).await.unwrap().unwrap();
+        let second = with_timeout(watch.receive()).await.unwrap().unwrap();
         let event = &list(&second, "events")[0];
         assert!(value(event, "kv.value").as_bytes().unwrap() == &text);
         assert!(value(event, "prev_kv.value").as_bytes().unwrap() == &large(1));
@@ -83,12 +83,12 @@ pub fn check(program: &Program) {
 
 async fn check_binary_protocol(member: &Member) {
     let (host, port) = member.binary_address();
-    let options = Options { request_timeout: PATIENCE, ..Options::new([format!("{host}:{port}")]) };
+    let options = Options { request_timeout: TIMEOUT, ..Options::new([format!("{host}:{port}")]) };
     let client = corestone_client::Client::connect_with(options).await.unwrap();
     let mut watch = client.watch(WatchRequest::key("b")).await.unwrap();
     client.put("b", large(3)).await.unwrap();
     assert!(client.get("b").await.unwrap().kvs.iter().next().unwrap().value == large(3));
-    let message = within(watch.next()).await.unwrap().unwrap();
+    let message = with_timeout(watch.next()).await.unwrap().unwrap();
     assert!(message.events.iter().next().unwrap().kv.value == large(3));
 }
 
@@ -114,7 +114,7 @@ pub fn check_cluster() {
     (0..3).for_each(|number| check_values(&cluster.client_url(number)));
 
     let directories: Vec<_> = cluster.members().iter().map(Member::data_directory).collect();
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     for directory in &directories {
         let mut inspect = Command::new(corestone_binary());
         inspect.args(["inspect", "meta"]).arg(directory);
@@ -141,15 +141,15 @@ pub fn check_cluster() {
     block_on(async {
         let client = Client::connect(&cluster.client_url(1)).await;
         let add = format!("peerURLs: {:?}", candidate.peer_url());
-        client.ask("Cluster.MemberAdd", &add).await.unwrap();
+        client.rpc("Cluster.MemberAdd", &add).await.unwrap();
     });
     let joined = cluster.join(&[0, 1, 2], candidate);
     cluster.member(joined).wait_until_ready().unwrap();
-    assert!(cluster.members()[joined].log().wait_for("installed", PATIENCE).is_some());
+    assert!(cluster.members()[joined].log().wait_for("installed", TIMEOUT).is_some());
     check_values(&cluster.client_url(joined));
 }
 
 fn wait_for_repair(member: &Member) {
-    let line = member.log().wait_for("repaired", PATIENCE);
+    let line = member.log().wait_for("repaired", TIMEOUT);
     assert!(line.is_some(), "{}", member.log().tail(20));
 }

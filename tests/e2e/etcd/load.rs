@@ -7,24 +7,24 @@
 use ::tests::process::{Member, Program};
 
 use crate::client::{Client, Method, Stream};
-use crate::read::{is_set, list, number, text, value};
-use crate::{block_on, within};
+use crate::fields::{is_set, list, number, text, value};
+use crate::{block_on, with_timeout};
 
 /// `LeaseTimeToLive` returns all of a lease's keys in one response, however many there are.
 pub fn many_keys_of_a_lease(program: &Program) {
     let member = Member::start(program, &[]);
     block_on(async {
         let client = Client::connect(&member.client_url()).await;
-        client.ask("Lease.LeaseGrant", "ID: 7 TTL: 1000").await.unwrap();
+        client.rpc("Lease.LeaseGrant", "ID: 7 TTL: 1000").await.unwrap();
         for batch in 0..LEASE_KEYS / BATCH {
             let put = |index| {
                 let key = format!("{:064}", batch * BATCH + index);
                 format!(r#"success {{ request_put {{ key: "{key}" lease: 7 }} }}"#)
             };
             let puts: Vec<String> = (0..BATCH).map(put).collect();
-            client.ask("KV.Txn", &puts.join(" ")).await.unwrap();
+            client.rpc("KV.Txn", &puts.join(" ")).await.unwrap();
         }
-        let lease = client.ask("Lease.LeaseTimeToLive", "ID: 7 keys: true").await.unwrap();
+        let lease = client.rpc("Lease.LeaseTimeToLive", "ID: 7 keys: true").await.unwrap();
         assert_eq!(value(&lease, "keys").as_list().unwrap().len(), LEASE_KEYS);
     });
 }
@@ -51,7 +51,7 @@ pub fn slow_reader(program: &Program) {
         let mut seen = 0;
         let mut newest = 0;
         while seen < EVENTS {
-            let message = within(watch.receive()).await.unwrap().unwrap();
+            let message = with_timeout(watch.receive()).await.unwrap().unwrap();
             let events = list(&message, "events");
             let revision = number(events.first().unwrap(), "kv.mod_revision");
             assert!(newest < revision, "revision {revision} came again or was split");
@@ -75,12 +75,12 @@ pub fn fragments(program: &Program) {
         let value = "x".repeat(BIG_VALUE_BYTES);
         for index in 0..BIG_VALUES {
             let put = format!(r#"key: "big{index}" value: "{value}""#);
-            client.ask("KV.Put", &put).await.unwrap();
+            client.rpc("KV.Put", &put).await.unwrap();
         }
         // Each event carries the value that was deleted, all of one revision.
         let live = format!("{range} prev_kv: true fragment: true");
         let mut watch = created(&client, &live).await;
-        let deleted = client.ask("KV.DeleteRange", range).await.unwrap();
+        let deleted = client.rpc("KV.DeleteRange", range).await.unwrap();
         let revision = number(&deleted, "header.revision");
         assert!(1 < deletions(&mut watch).await);
         for allowed in [true, false] {
@@ -97,7 +97,7 @@ async fn deletions(watch: &mut Stream) -> usize {
     let mut seen = 0;
     let mut pieces = 0;
     while seen < BIG_VALUES {
-        let message = within(watch.receive()).await.unwrap().unwrap();
+        let message = with_timeout(watch.receive()).await.unwrap().unwrap();
         for event in list(&message, "events") {
             assert_eq!(text(&event, "kv.key"), format!("big{seen}"));
             assert_eq!(text(&event, "prev_kv.value").len(), BIG_VALUE_BYTES);
@@ -117,12 +117,12 @@ pub fn many_watches(program: &Program) {
         let mut watch = client.open(&Method::named("Watch.Watch"), &Vec::new());
         for index in 0..WATCHES {
             watch.send(&format!(r#"create_request {{ key: "k{index:03}" }}"#)).await;
-            let created = within(watch.receive()).await.unwrap().unwrap();
+            let created = with_timeout(watch.receive()).await.unwrap().unwrap();
             assert_eq!(number(&created, "watch_id"), index);
         }
         for index in (0..WATCHES).rev() {
-            client.ask("KV.Put", &format!(r#"key: "k{index:03}" value: "1""#)).await.unwrap();
-            let message = within(watch.receive()).await.unwrap().unwrap();
+            client.rpc("KV.Put", &format!(r#"key: "k{index:03}" value: "1""#)).await.unwrap();
+            let message = with_timeout(watch.receive()).await.unwrap().unwrap();
             assert_eq!(number(&message, "watch_id"), index);
             assert_eq!(list(&message, "events").len(), 1);
         }
@@ -133,7 +133,7 @@ pub fn many_watches(program: &Program) {
 pub async fn created(client: &Client, request: &str) -> Stream {
     let mut watch = client.open(&Method::named("Watch.Watch"), &Vec::new());
     watch.send(&format!("create_request {{ {request} }}")).await;
-    let created = within(watch.receive()).await.unwrap().unwrap();
+    let created = with_timeout(watch.receive()).await.unwrap().unwrap();
     assert!(is_set(&created, "created") && !is_set(&created, "canceled"), "{created:?}");
     watch
 }

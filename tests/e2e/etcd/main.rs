@@ -4,23 +4,23 @@
 #![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
 
 mod auth;
-mod authority;
 mod backup;
 mod binary;
+mod ca;
 mod client;
 mod crash;
 mod differential;
-mod endurance;
 mod etcdctl;
+mod fields;
 mod gateway;
 mod identity;
 mod large_values;
+mod lifecycle;
 mod load;
-mod print;
-mod read;
+mod normalize;
 mod restored;
 mod script;
-mod stopping;
+mod shutdown;
 mod tls;
 mod websocket;
 
@@ -67,33 +67,33 @@ tests! {
     fn gateway(program) { script::check("gateway", program) }
     fn gateway_fields(program) { gateway::fields(program) }
     fn gateway_streams(program) { gateway::streams(program) }
-    fn gateway_switched_off(program) { gateway::switched_off(program) }
-    fn probes_of_who_waits(program) { gateway::lonely(program) }
+    fn gateway_disabled(program) { gateway::disabled(program) }
+    fn probes_without_peers(program) { gateway::probes_without_peers(program) }
     fn http(program) { script::check("http", program) }
     fn identity_by_certificate(program) { identity::by_certificate(program) }
     fn identity_by_signed_token(program) { identity::by_signed_token(program) }
-    fn keep_alive(program) { endurance::keep_alive(program) }
+    fn keep_alive(program) { lifecycle::keep_alive(program) }
     fn kill_under_load(program) { crash::kill_under_load(program) }
     fn kubernetes(program) { script::check("kubernetes", program) }
     fn kv(program) { script::check("kv", program) }
     fn large_value(program) { large_values::check(program) }
-    fn late_lock(program) { endurance::late_lock(program) }
+    fn lock_timeout(program) { lifecycle::lock_timeout(program) }
     fn lease(program) { script::check("lease", program) }
     fn maintenance(program) { script::check("maintenance", program) }
-    fn lock_without_lease(program) { endurance::lock_without_lease(program) }
+    fn lock_without_lease(program) { lifecycle::lock_without_lease(program) }
     fn many_keys_of_a_lease(program) { load::many_keys_of_a_lease(program) }
     fn many_watches(program) { load::many_watches(program) }
-    fn oversized(program) { endurance::oversized(program) }
-    fn pause(program) { endurance::pause(program) }
-    fn progress_notices(program) { endurance::progress_notices(program) }
-    fn quota(program) { endurance::quota(program) }
-    fn restart(program) { endurance::restart(program) }
+    fn oversized(program) { lifecycle::oversized(program) }
+    fn pause(program) { lifecycle::pause(program) }
+    fn progress_notifications(program) { lifecycle::progress_notifications(program) }
+    fn quota(program) { lifecycle::quota(program) }
+    fn restart(program) { lifecycle::restart(program) }
     fn slow_reader(program) { load::slow_reader(program) }
-    fn stopping(program) { stopping::check(program) }
+    fn shutdown(program) { shutdown::check(program) }
     fn tls(program) { tls::check(program) }
-    fn tls_by_choice(program) { tls::check_choices(program) }
+    fn tls_options(program) { tls::check_options(program) }
     fn tls_of_peers(program) { tls::check_peers(program) }
-    fn tls_self_made(program) { tls::check_self_made(program) }
+    fn tls_self_signed(program) { tls::check_self_signed(program) }
     fn txn(program) { script::check("txn", program) }
     fn watch(program) { script::check("watch", program) }
     fn websocket_streams(program) { websocket::streams(program) }
@@ -142,22 +142,22 @@ mod three_members {
 }
 
 #[test]
-fn the_binary_protocol_asks_for_passwords() {
+fn the_binary_protocol_checks_passwords() {
     binary::check_passwords();
 }
 
 #[test]
-fn the_binary_protocol_asks_for_certificates() {
+fn the_binary_protocol_checks_certificates() {
     binary::check_certificates();
 }
 
 #[test]
-fn a_websocket_carries_single_calls_too() {
-    [portable()].into_iter().chain(uring()).for_each(|program| websocket::single_calls(&program));
+fn a_websocket_carries_unary_calls() {
+    [portable()].into_iter().chain(uring()).for_each(|program| websocket::unary_calls(&program));
 }
 
 #[test]
-fn a_cluster_is_made_from_a_backup() {
+fn a_cluster_is_restored_from_a_backup() {
     backup::check_cluster();
 }
 
@@ -177,17 +177,17 @@ fn large_values_are_replicated_repaired_and_sent_in_snapshots() {
 }
 
 #[test]
-fn a_member_is_made_on_a_disk_of_its_own() {
+fn a_backup_is_restored_onto_a_mount_point() {
     backup::check_mounted();
 }
 
 #[test]
-fn backups_that_nobody_reads_are_bounded() {
+fn unread_backups_are_bounded() {
     backup::check_bounds();
 }
 
 #[test]
-fn random_requests_are_answered_as_by_etcd() {
+fn random_requests_get_the_same_responses_as_from_etcd() {
     differential::check();
 }
 
@@ -228,14 +228,14 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 ///
 /// # Panics
 /// If it takes longer than [`TIMEOUT`].
-async fn within<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, work).await.expect("an answer in time")
+async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, work).await.expect("an answer in time")
 }
 
 /// How long to wait for one response on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn what_one_member_knows_of_users_all_know() {
+fn tokens_and_role_changes_take_effect_on_every_member() {
     auth::check_cluster();
 }

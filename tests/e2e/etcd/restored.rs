@@ -7,11 +7,11 @@ use std::process::Command;
 use ::tests::process::{IoDriver, Member, Program};
 use tonic::Code;
 
-use crate::auth::{ask_as, enable, login};
-use crate::backup::{corestone_snapshot, etcdutl, flags_of, said_by, save};
+use crate::auth::{enable, login, rpc_as};
+use crate::backup::{corestone_snapshot, etcdutl, restore_flags, save, stdout_of};
 use crate::client::{Client, Metadata, Method};
-use crate::read::{list, number, text, value};
-use crate::{block_on, real_etcd, within};
+use crate::fields::{list, number, text, value};
+use crate::{block_on, real_etcd, with_timeout};
 
 const CORESTONE: Program = Program::Corestone(IoDriver::Auto);
 
@@ -28,10 +28,10 @@ pub fn for_each_source(check: fn(&Program, &[Program])) {
 pub fn restore(program: &Program, file: &Path, flags: &[&str]) -> Member {
     let mut member = Member::unstarted(program, flags);
     match program {
-        Program::Corestone(_) => corestone_snapshot(&["restore"], file, &flags_of(&member)),
+        Program::Corestone(_) => corestone_snapshot(&["restore"], file, &restore_flags(&member)),
         Program::Etcd(_) => {
             let mut tool = Command::new(etcdutl().unwrap());
-            said_by(tool.args(["snapshot", "restore"]).args(flags_of(&member)).arg(file));
+            stdout_of(tool.args(["snapshot", "restore"]).args(restore_flags(&member)).arg(file));
         }
     }
     member.restart();
@@ -50,8 +50,8 @@ pub fn check_tokens(source: &Program, targets: &[Program]) {
         let client = Client::connect(&member.client_url()).await;
         // These changes leave only a higher auth revision behind.
         for _ in 0..5 {
-            client.ask("Auth.RoleAdd", r#"name: "past""#).await.unwrap();
-            client.ask("Auth.RoleDelete", r#"role: "past""#).await.unwrap();
+            client.rpc("Auth.RoleAdd", r#"name: "past""#).await.unwrap();
+            client.rpc("Auth.RoleDelete", r#"role: "past""#).await.unwrap();
         }
         enable(&client).await;
         let revoked = login(&client, "ann", "pw").await.unwrap();
@@ -64,7 +64,7 @@ pub fn check_tokens(source: &Program, targets: &[Program]) {
         let restored = restore(target, &file, &flags);
         block_on(async {
             let client = Client::connect(&restored.client_url()).await;
-            let read = async |token| ask_as(&client, token, "KV.Range", r#"key: "a""#).await;
+            let read = async |token| rpc_as(&client, token, "KV.Range", r#"key: "a""#).await;
             assert_eq!(auth_revision(&client).await, revision, "{source:?} to {target:?}");
             assert_eq!(read(&revoked).await, Code::InvalidArgument, "{source:?} to {target:?}");
             assert_eq!(read(&current).await, Code::Ok, "{source:?} to {target:?}");
@@ -77,7 +77,7 @@ pub fn check_tokens(source: &Program, targets: &[Program]) {
 async fn change_password(client: &Client, password: &str) {
     let root = login(client, "root", "top").await.unwrap();
     let change = format!("name: \"ann\" password: {password:?}");
-    assert_eq!(ask_as(client, &root, "Auth.UserChangePassword", &change).await, Code::Ok);
+    assert_eq!(rpc_as(client, &root, "Auth.UserChangePassword", &change).await, Code::Ok);
 }
 
 async fn auth_revision(client: &Client) -> i64 {
@@ -95,13 +95,13 @@ pub fn check_watch(source: &Program, targets: &[Program]) {
     let revision = block_on(async {
         let client = Client::connect(&member.client_url()).await;
         for key in ["a1", "a2", "kept", "z"] {
-            client.ask("KV.Put", &format!("key: {key:?}")).await.unwrap();
+            client.rpc("KV.Put", &format!("key: {key:?}")).await.unwrap();
         }
         let txn = r#"success { request_delete_range { key: "a" range_end: "b" } }
                      success { request_put { key: "m" } }
                      success { request_delete_range { key: "z" } }"#;
-        let revision = number(&client.ask("KV.Txn", txn).await.unwrap(), "header.revision");
-        client.ask("KV.Compact", &format!("revision: {revision} physical: true")).await.unwrap();
+        let revision = number(&client.rpc("KV.Txn", txn).await.unwrap(), "header.revision");
+        client.rpc("KV.Compact", &format!("revision: {revision} physical: true")).await.unwrap();
         std::fs::write(&file, save(&client, &Metadata::new()).await).unwrap();
         revision
     });
@@ -109,14 +109,14 @@ pub fn check_watch(source: &Program, targets: &[Program]) {
         let restored = restore(target, &file, &[]);
         block_on(async {
             let client = Client::connect(&restored.client_url()).await;
-            let put = client.ask("KV.Put", r#"key: "later""#).await.unwrap();
+            let put = client.rpc("KV.Put", r#"key: "later""#).await.unwrap();
             assert_eq!(number(&put, "header.revision"), revision + 1);
             let mut watch = client.open(&Method::named("Watch.Watch"), &Metadata::new());
             let range = r#"key: "\000" range_end: "\000""#;
             watch.send(&format!("create_request {{ {range} start_revision: {revision} }}")).await;
             let mut seen: Vec<String> = Vec::new();
             while seen.last().is_none_or(|last| last != "put later") {
-                let message = within(watch.receive()).await.unwrap().unwrap();
+                let message = with_timeout(watch.receive()).await.unwrap().unwrap();
                 assert_eq!(number(&message, "compact_revision"), 0);
                 seen.extend(list(&message, "events").iter().map(|event| {
                     let is_put = value(event, "type").as_enum_number() == Some(0);

@@ -14,22 +14,22 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::authority::Authority;
+use crate::ca::CertificateAuthority;
 use crate::client::Client;
 use crate::etcdctl::etcdctl_binary;
+use crate::fields::{list, text};
 use crate::load::created;
-use crate::read::{list, text};
-use crate::{PATIENCE, block_on, within};
+use crate::{TIMEOUT, block_on, with_timeout};
 
 /// Puts, gets, large values and watches work over TLS. A client without a trusted certificate is
 /// refused.
 pub fn check(program: &Program) {
-    let (ours, strangers) = (Authority::new(), Authority::new());
+    let (ours, untrusted) = (CertificateAuthority::new(), CertificateAuthority::new());
     ours.sign("server", ExtendedKeyUsagePurpose::ServerAuth);
     ours.sign("client", ExtendedKeyUsagePurpose::ClientAuth);
-    strangers.sign("client", ExtendedKeyUsagePurpose::ClientAuth);
-    std::fs::copy(strangers.path("client.pem"), ours.path("stranger.pem")).unwrap();
-    std::fs::copy(strangers.path("client.key"), ours.path("stranger.key")).unwrap();
+    untrusted.sign("client", ExtendedKeyUsagePurpose::ClientAuth);
+    std::fs::copy(untrusted.path("client.pem"), ours.path("stranger.pem")).unwrap();
+    std::fs::copy(untrusted.path("client.key"), ours.path("stranger.key")).unwrap();
     let port = free_port();
     let mut member = Member::unstarted(program, &[]);
     let urls = format!("{},https://127.0.0.1:{port}", member.client_url());
@@ -47,39 +47,47 @@ pub fn check(program: &Program) {
         for size_bytes in [1, 16_384, 1_000_000] {
             let value = "x".repeat(size_bytes);
             let put = format!(r#"key: "big" value: "{value}""#);
-            client.ask("KV.Put", &put).await.unwrap();
-            let range = client.ask("KV.Range", r#"key: "big""#).await.unwrap();
+            client.rpc("KV.Put", &put).await.unwrap();
+            let range = client.rpc("KV.Range", r#"key: "big""#).await.unwrap();
             assert_eq!(text(&list(&range, "kvs")[0], "value"), value);
-            let seen = within(watch.receive()).await.unwrap().unwrap();
+            let seen = with_timeout(watch.receive()).await.unwrap().unwrap();
             assert_eq!(text(&list(&seen, "events")[0], "kv.value"), value);
         }
         for noise in ["GET /health HTTP/1.1\r\nHost: m\r\n\r\n", &"\x16\x03\x01".repeat(30_000)] {
             let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
             // The server may close the connection before it has read everything.
             let _ = stream.write_all(noise.as_bytes()).await;
-            let _ = within(stream.read_to_end(&mut Vec::new())).await;
+            let _ = with_timeout(stream.read_to_end(&mut Vec::new())).await;
         }
         assert!(health(port, &ours.connector(Some("client"))).await.contains("200 OK"));
         assert_eq!(health(port, &ours.connector(None)).await, "");
         assert_eq!(health(port, &ours.connector(Some("stranger"))).await, "");
-        assert_eq!(health(port, &strangers.connector(Some("client"))).await, "");
+        assert_eq!(health(port, &untrusted.connector(Some("client"))).await, "");
     });
-    ask_by_etcdctl(&ours, port);
+    check_etcdctl(&ours, port);
     block_on(async {
         let connector = ours.connector(Some("client"));
-        assert_eq!(shown(port, &connector).await, ours.certificate("server"));
+        assert_eq!(server_certificate(port, &connector).await, ours.certificate("server"));
         ours.sign("server", ExtendedKeyUsagePurpose::ServerAuth);
-        assert_eq!(shown(port, &connector).await, ours.certificate("server"), "it was renewed");
+        assert_eq!(
+            server_certificate(port, &connector).await,
+            ours.certificate("server"),
+            "it was renewed"
+        );
         if let Program::Corestone(_) = program {
             let renewed = ours.certificate("server");
             std::fs::write(ours.path("server.pem"), "half a").unwrap();
-            assert_eq!(shown(port, &connector).await, renewed, "the file is being written");
+            assert_eq!(
+                server_certificate(port, &connector).await,
+                renewed,
+                "the file is being written"
+            );
         }
     });
 }
 
 /// The certificate that the member presents.
-async fn shown(port: u16, connector: &TlsConnector) -> CertificateDer<'static> {
+async fn server_certificate(port: u16, connector: &TlsConnector) -> CertificateDer<'static> {
     let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     let name = ServerName::try_from("127.0.0.1").unwrap();
     let stream = connector.connect(name, stream).await.unwrap();
@@ -87,14 +95,14 @@ async fn shown(port: u16, connector: &TlsConnector) -> CertificateDer<'static> {
     session.peer_certificates().unwrap()[0].clone().into_owned()
 }
 
-fn ask_by_etcdctl(authority: &Authority, port: u16) {
+fn check_etcdctl(ca: &CertificateAuthority, port: u16) {
     let Some(tool) = etcdctl_binary("3.7") else {
         return println!("skipped: no etcdctl 3.7 on the path, nor in CORESTONE_TEST_ETCDCTL");
     };
     let mut command = Command::new(tool);
     command.arg(format!("--endpoints=https://127.0.0.1:{port}"));
     for (flag, name) in [("cacert", "ca.pem"), ("cert", "client.pem"), ("key", "client.key")] {
-        command.arg(format!("--{flag}={}", authority.path(name).display()));
+        command.arg(format!("--{flag}={}", ca.path(name).display()));
     }
     let output = command.args(["put", "a", "1"]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "OK\n", "{output:?}");
@@ -102,16 +110,16 @@ fn ask_by_etcdctl(authority: &Authority, port: u16) {
 
 /// Returns the response to `GET /health`, or an empty string if the TLS connection is refused.
 pub async fn health(port: u16, connector: &TlsConnector) -> String {
-    let Ok(mut stream) = seal(port, connector).await else { return String::new() };
+    let Ok(mut stream) = connect_tls(port, connector).await else { return String::new() };
     let request = b"GET /health HTTP/1.1\r\nHost: m\r\nConnection: close\r\n\r\n";
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // The server may reject the certificate after the client's handshake has finished.
     let _ = stream.write_all(request).await;
-    let _ = within(stream.read_to_end(&mut answer)).await;
-    String::from_utf8(answer).unwrap()
+    let _ = with_timeout(stream.read_to_end(&mut response)).await;
+    String::from_utf8(response).unwrap()
 }
 
-async fn seal(port: u16, connector: &TlsConnector) -> std::io::Result<TlsStream<TcpStream>> {
+async fn connect_tls(port: u16, connector: &TlsConnector) -> std::io::Result<TlsStream<TcpStream>> {
     let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     connector.connect(ServerName::try_from("127.0.0.1").unwrap(), stream).await
 }
@@ -122,17 +130,17 @@ pub async fn tunnel(port: u16, connector: TlsConnector) -> String {
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
         while let Ok((mut plain, _)) = listener.accept().await {
-            let mut sealed = seal(port, &connector).await.unwrap();
+            let mut tls = connect_tls(port, &connector).await.unwrap();
             // Either side may close first.
-            tokio::spawn(async move { copy_bidirectional(&mut plain, &mut sealed).await.ok() });
+            tokio::spawn(async move { copy_bidirectional(&mut plain, &mut tls).await.ok() });
         }
     });
     url
 }
 
 /// Tests HTTP and HTTPS on one port, `--tls-min-version`, and the gateway over HTTP/2.
-pub fn check_choices(program: &Program) {
-    let ours = Authority::new();
+pub fn check_options(program: &Program) {
+    let ours = CertificateAuthority::new();
     ours.sign("server", ExtendedKeyUsagePurpose::ServerAuth);
     let port = free_port();
     let mut member = Member::unstarted(program, &["--tls-min-version=TLS1.3"]);
@@ -145,7 +153,7 @@ pub fn check_choices(program: &Program) {
     }
     // Hide the system's CA certificates, as in a minimal container. Serving clients does not need
     // them.
-    member.change_command(|command| {
+    member.set_command_hook(|command| {
         command.env("SSL_CERT_FILE", "/dev/null").env("SSL_CERT_DIR", "/nonexistent");
     });
     member.restart();
@@ -161,23 +169,23 @@ pub fn check_choices(program: &Program) {
             assert!(health(metrics_port, &connector).await.contains("200 OK"));
         }
         let client = Client::connect(&format!("http://127.0.0.1:{port}")).await;
-        client.ask("KV.Put", r#"key: "a" value: "1""#).await.unwrap();
+        client.rpc("KV.Put", r#"key: "a" value: "1""#).await.unwrap();
 
-        let sealed = seal(port, &ours.connector_for(None, "h2")).await.unwrap();
-        let (requests, connection) = h2::client::handshake(sealed).await.unwrap();
+        let tls = connect_tls(port, &ours.connector_for(None, "h2")).await.unwrap();
+        let (requests, connection) = h2::client::handshake(tls).await.unwrap();
         tokio::spawn(connection);
         let mut requests = requests.ready().await.unwrap();
         let url = format!("https://127.0.0.1:{port}/v3/kv/range");
         let request = http::Request::post(url).body(()).unwrap();
-        let (answer, mut body) = requests.send_request(request, false).unwrap();
+        let (response, mut body) = requests.send_request(request, false).unwrap();
         // Split the body across two DATA frames.
         body.send_data(Bytes::from_static(br#"{"key":"#), false).unwrap();
         body.send_data(Bytes::from_static(br#""YQ=="}"#), true).unwrap();
-        let answer = within(answer).await.unwrap();
-        assert_eq!(answer.status(), 200);
-        let mut body = answer.into_body();
+        let response = with_timeout(response).await.unwrap();
+        assert_eq!(response.status(), 200);
+        let mut body = response.into_body();
         let mut text = Vec::new();
-        while let Some(piece) = within(body.data()).await {
+        while let Some(piece) = with_timeout(body.data()).await {
             text.extend_from_slice(&piece.unwrap());
         }
         let text = String::from_utf8(text).unwrap();
@@ -186,23 +194,23 @@ pub fn check_choices(program: &Program) {
         let mut requests = requests.ready().await.unwrap();
         let url = format!("https://127.0.0.1:{port}/v3/kv/range");
         let request = http::Request::post(url).header("grpc-timeout", "soon").body(()).unwrap();
-        let (answer, _) = requests.send_request(request, true).unwrap();
-        assert_eq!(within(answer).await.unwrap().status(), 400);
+        let (response, _) = requests.send_request(request, true).unwrap();
+        assert_eq!(with_timeout(response).await.unwrap().status(), 400);
     });
 }
 
 /// Three members bootstrap a cluster with self-signed certificates, and a restart reuses them.
-pub fn check_self_made(program: &Program) {
+pub fn check_self_signed(program: &Program) {
     let mut cluster = Cluster::unstarted(program, 3, &["--auto-tls", "--peer-auto-tls"]);
-    let sealed = |url: String| url.replace("http://", "https://");
+    let tls = |url: String| url.replace("http://", "https://");
     let all: Vec<_> = cluster.members().iter().map(in_cluster).collect();
     for number in 0..3 {
         let member = cluster.member(number);
-        let (client_url, peer_url) = (sealed(member.client_url()), sealed(member.peer_url()));
+        let (client_url, peer_url) = (tls(member.client_url()), tls(member.peer_url()));
         member.add_flag(&format!("--listen-client-urls={client_url}"));
         member.add_flag(&format!("--listen-peer-urls={peer_url}"));
         member.add_flag(&format!("--initial-advertise-peer-urls={peer_url}"));
-        member.change_cluster(&all.join(","), false);
+        member.set_initial_cluster(&all.join(","), false);
         member.spawn();
     }
     for number in 0..3 {
@@ -213,15 +221,15 @@ pub fn check_self_made(program: &Program) {
     cluster.member(0).kill();
     cluster.member(0).restart();
     assert_eq!(std::fs::read(fixtures.join("client/cert.pem")).unwrap(), made);
-    let url = sealed(cluster.client_url(0));
+    let url = tls(cluster.client_url(0));
     let Some(tool) = etcdctl_binary("3.7") else {
         return println!("skipped: no etcdctl 3.7 on the path, nor in CORESTONE_TEST_ETCDCTL");
     };
-    for (flag, is_let_in) in [("--insecure-skip-tls-verify", true), ("--debug=false", false)] {
+    for (flag, is_accepted) in [("--insecure-skip-tls-verify", true), ("--debug=false", false)] {
         let mut command = Command::new(&tool);
         command.args(["--command-timeout=2s", &format!("--endpoints={url}"), flag]);
         let output = command.args(["put", "a", "1"]).output().unwrap();
-        assert_eq!(output.status.success(), is_let_in, "{output:?}");
+        assert_eq!(output.status.success(), is_accepted, "{output:?}");
     }
 }
 
@@ -233,69 +241,71 @@ pub fn free_port() -> u16 {
 /// Two members bootstrap a cluster over peer TLS and a third joins. A member with an untrusted
 /// certificate is refused.
 pub fn check_peers(program: &Program) {
-    let (ours, strangers) = (Authority::new(), Authority::new());
-    for authority in [&ours, &strangers] {
-        authority.sign_for_peers("peer");
+    let (ours, untrusted) = (CertificateAuthority::new(), CertificateAuthority::new());
+    for ca in [&ours, &untrusted] {
+        ca.sign_for_peers("peer");
     }
-    let mut founders = [sealed_member(program, "m0", &ours), sealed_member(program, "m1", &ours)];
-    let known = founders.each_ref().map(in_cluster).join(",");
-    for member in &mut founders {
-        member.change_cluster(&known, false);
+    let mut initial_members = [tls_member(program, "m0", &ours), tls_member(program, "m1", &ours)];
+    let known = initial_members.each_ref().map(in_cluster).join(",");
+    for member in &mut initial_members {
+        member.set_initial_cluster(&known, false);
         member.spawn();
     }
-    founders.iter_mut().for_each(|member| member.wait_until_ready().unwrap());
+    initial_members.iter_mut().for_each(|member| member.wait_until_ready().unwrap());
     let join = |member: &mut Member| {
         let all = format!("{known},{}", in_cluster(member));
-        member.change_cluster(&all, true);
+        member.set_initial_cluster(&all, true);
         member.spawn();
     };
-    let mut stranger = sealed_member(program, "m2", &strangers);
-    join(&mut stranger);
+    let mut outsider = tls_member(program, "m2", &untrusted);
+    join(&mut outsider);
     // It cannot fetch the member list.
-    let told = stranger.log().wait_for("failed to get cluster response", PATIENCE);
-    assert!(told.is_some(), "{}", stranger.log().tail(9));
-    stranger.kill();
+    let logged = outsider.log().wait_for("failed to get cluster response", TIMEOUT);
+    assert!(logged.is_some(), "{}", outsider.log().tail(9));
+    outsider.kill();
 
-    let mut third = sealed_member(program, "m2", &ours);
+    let mut third = tls_member(program, "m2", &ours);
     block_on(async {
-        let client = Client::connect(&founders[0].client_url()).await;
-        client.ask("KV.Put", r#"key: "a" value: "1""#).await.unwrap();
-        let add = format!("peerURLs: {:?}", sealed_url(&third));
-        client.ask("Cluster.MemberAdd", &add).await.unwrap();
+        let client = Client::connect(&initial_members[0].client_url()).await;
+        client.rpc("KV.Put", r#"key: "a" value: "1""#).await.unwrap();
+        let add = format!("peerURLs: {:?}", tls_peer_url(&third));
+        client.rpc("Cluster.MemberAdd", &add).await.unwrap();
     });
     join(&mut third);
     third.wait_until_ready().unwrap();
     // The cluster now survives the loss of an initial member.
-    founders[0].kill();
+    initial_members[0].kill();
     block_on(async {
         let client = Client::connect(&third.client_url()).await;
-        within(async { while client.ask("KV.Put", r#"key: "a" value: "2""#).await.is_err() {} })
-            .await;
-        let range = client.ask("KV.Range", r#"key: "a""#).await.unwrap();
+        with_timeout(async {
+            while client.rpc("KV.Put", r#"key: "a" value: "2""#).await.is_err() {}
+        })
+        .await;
+        let range = client.rpc("KV.Range", r#"key: "a""#).await.unwrap();
         assert_eq!(text(&list(&range, "kvs")[0], "value"), "2");
     });
 }
 
-fn sealed_url(member: &Member) -> String {
+fn tls_peer_url(member: &Member) -> String {
     member.peer_url().replace("http://", "https://")
 }
 
 fn in_cluster(member: &Member) -> String {
-    format!("{}={}", member.name(), sealed_url(member))
+    format!("{}={}", member.name(), tls_peer_url(member))
 }
 
 /// An unstarted member that uses certificates from `ca` for peer TLS.
-fn sealed_member(program: &Program, name: &str, authority: &Authority) -> Member {
+fn tls_member(program: &Program, name: &str, ca: &CertificateAuthority) -> Member {
     let mut member = Member::unstarted(program, &[]);
-    member.change_name(name);
-    let url = sealed_url(&member);
+    member.set_name(name);
+    let url = tls_peer_url(&member);
     member.add_flag(&format!("--listen-peer-urls={url}"));
     member.add_flag(&format!("--initial-advertise-peer-urls={url}"));
     member.add_flag("--peer-client-cert-auth");
     // The initial members have not been connected long enough to pass the strict check.
     member.add_flag("--strict-reconfig-check=false");
     for (flag, name) in [("cert", "peer.pem"), ("key", "peer.key"), ("trusted-ca", "ca.pem")] {
-        member.add_flag(&format!("--peer-{flag}-file={}", authority.path(name).display()));
+        member.add_flag(&format!("--peer-{flag}-file={}", ca.path(name).display()));
     }
     member
 }

@@ -7,8 +7,8 @@ use ::tests::process::{Member, Program};
 use tungstenite::{ClientRequestBuilder, Message, WebSocket};
 
 use crate::client::Client;
-use crate::gateway::{figure, keys_of_lock};
-use crate::{block_on, within};
+use crate::gateway::{metric, wait_for_lock_keys};
+use crate::{block_on, with_timeout};
 
 struct Socket(WebSocket<TcpStream>);
 
@@ -23,13 +23,13 @@ impl Socket {
         Socket(tungstenite::client(request, stream).unwrap().0)
     }
 
-    fn say(&mut self, text: &str) {
+    fn send(&mut self, text: &str) {
         self.0.send(Message::text(text)).unwrap();
     }
 
     /// Receives the next message, and asserts that it is one line of JSON that contains `part`.
     #[track_caller]
-    fn hears(&mut self, part: &str) -> String {
+    fn receive_containing(&mut self, part: &str) -> String {
         let Message::Text(text) = self.0.read().unwrap() else { panic!("no text") };
         assert!(text.contains(part) && text.ends_with('}') && !text.contains('\n'), "{text}");
         text.to_string()
@@ -44,55 +44,55 @@ pub fn streams(program: &Program) {
     block_on(async {
         let client = Client::connect(&member.client_url()).await;
         let mut watch = Socket::open(&member, "watch", &[]);
-        watch.say(CREATE);
-        watch.hears(r#""created":true"#);
+        watch.send(CREATE);
+        watch.receive_containing(r#""created":true"#);
         // Exceed a watch's initial flow-control credit.
         for size_bytes in [1].into_iter().chain([300_000; 20]) {
             let put = format!(r#"key: "a" value: "{}""#, "x".repeat(size_bytes));
-            client.ask("KV.Put", &put).await.unwrap();
-            assert!(size_bytes < watch.hears(r#""events""#).len());
+            client.rpc("KV.Put", &put).await.unwrap();
+            assert!(size_bytes < watch.receive_containing(r#""events""#).len());
         }
         watch.0.send(Message::Ping("there?".into())).unwrap();
         assert_eq!(watch.0.read().unwrap(), Message::Pong("there?".into()));
         // Exceed the number of requests that one HTTP body may hold.
         for id in 0..600 {
-            watch.say(&format!(r#"{{"cancel_request":{{"watch_id":{id}}}}}"#));
-            watch.hears(r#""canceled":true"#);
-            watch.say(CREATE);
-            watch.hears(r#""created":true"#);
+            watch.send(&format!(r#"{{"cancel_request":{{"watch_id":{id}}}}}"#));
+            watch.receive_containing(r#""canceled":true"#);
+            watch.send(CREATE);
+            watch.receive_containing(r#""created":true"#);
         }
         watch.0.close(None).unwrap();
         let name = "etcd_debugging_mvcc_watcher_total";
-        within(async { while figure(&member, name).await != 0 {} }).await;
+        with_timeout(async { while metric(&member, name).await != 0 {} }).await;
 
-        client.ask("Lease.LeaseGrant", "ID: 1 TTL: 100").await.unwrap();
+        client.rpc("Lease.LeaseGrant", "ID: 1 TTL: 100").await.unwrap();
         let mut keeper = Socket::open(&member, "lease/keepalive", &[]);
         for burst in [1, 1, 2_000] {
             (0..burst).for_each(|_| keeper.0.write(Message::text(r#"{"ID":1}"#)).unwrap());
             keeper.0.flush().unwrap();
-            (0..burst).for_each(|_| drop(keeper.hears(r#""TTL":"100""#)));
+            (0..burst).for_each(|_| drop(keeper.receive_containing(r#""TTL":"100""#)));
         }
-        Socket::open(&member, "nothing", &[]).hears("Not Found");
+        Socket::open(&member, "nothing", &[]).receive_containing("Not Found");
     });
 }
 
 /// A browser passes its token as a WebSocket subprotocol.
 pub fn tokens(program: &Program) {
     let member = Member::start(program, &[]);
-    let token = block_on(crate::gateway::switch_auth_on(&member));
-    for (subprotocols, is_let_in) in
+    let token = block_on(crate::gateway::enable_auth(&member));
+    for (subprotocols, is_accepted) in
         [(&[][..], false), (&["Bearer", "guessed.1"], false), (&["Bearer", &token], true)]
     {
         let mut watch = Socket::open(&member, "watch", subprotocols);
-        watch.say(CREATE);
-        let answer = watch.hears(r#""created":true"#);
-        assert_eq!(!answer.contains("cancel_reason"), is_let_in, "{answer}");
+        watch.send(CREATE);
+        let response = watch.receive_containing(r#""created":true"#);
+        assert_eq!(!response.contains("cancel_reason"), is_accepted, "{response}");
     }
 }
 
 /// Tests unary calls and malformed requests. etcd 3.7 responds to neither, because it waits for the
 /// end of the body.
-pub fn single_calls(program: &Program) {
+pub fn unary_calls(program: &Program) {
     let member = Member::start(program, &[]);
     for (path, request, part) in [
         ("lease/grant", r#"{"ID":1,"TTL":100}"#, r#""TTL":"100""#),
@@ -101,17 +101,17 @@ pub fn single_calls(program: &Program) {
         ("watch", "nonsense", r#""code":3"#),
     ] {
         let mut socket = Socket::open(&member, path, &[]);
-        socket.say(request);
-        socket.hears(part);
+        socket.send(request);
+        socket.receive_containing(part);
         assert!(socket.0.read().unwrap().is_close());
     }
     block_on(async {
         let client = Client::connect(&member.client_url()).await;
         let mut waits = Socket::open(&member, "lock/lock", &[]);
         // The second message is ignored, and must not hide the close frame that follows it.
-        (0..2).for_each(|_| waits.say(r#"{"name":"bA=="}"#));
-        keys_of_lock(&client, 2).await;
+        (0..2).for_each(|_| waits.send(r#"{"name":"bA=="}"#));
+        wait_for_lock_keys(&client, 2).await;
         waits.0.close(None).unwrap();
-        keys_of_lock(&client, 1).await;
+        wait_for_lock_keys(&client, 1).await;
     });
 }

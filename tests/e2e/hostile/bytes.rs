@@ -27,24 +27,29 @@ pub fn garbage(program: &Program) {
         // anything.
         let mut frame = text.to_vec();
         frame.resize(text.len().max(32), b'x');
-        let answer = answer_to(&binary_endpoint(&member), &frame);
-        assert!(contains(&answer, b"wire: "), "{:?} to {:?}", shown(&answer), shown(text));
+        let response = response_to(&binary_endpoint(&member), &frame);
+        assert!(contains(&response, b"wire: "), "{:?} to {:?}", shown(&response), shown(text));
     }
     // Closing with unread input may reset the connection and lose the response, so ignore it.
-    answer_to(&binary_endpoint(&member), &noise);
-    answer_to(&client_endpoint(&member), &noise);
+    response_to(&binary_endpoint(&member), &noise);
+    response_to(&client_endpoint(&member), &noise);
     // An HTTP/2 preface followed by random bytes.
     let wrong = [PREFACE, &noise[..1000]].concat();
-    let answer = answer_to(&client_endpoint(&member), &wrong);
-    assert!(is_go_away(&answer), "{:?}", shown(&answer));
+    let response = response_to(&client_endpoint(&member), &wrong);
+    assert!(is_go_away(&response), "{:?}", shown(&response));
     // A binary-protocol hello followed by random bytes.
     let wrong = [&hello(&ClientHello::default()), &noise[..1000]].concat();
-    let answer = answer_to(&binary_endpoint(&member), &wrong);
-    assert!(contains(&answer, b"wire: "), "{:?}", shown(&answer));
+    let response = response_to(&binary_endpoint(&member), &wrong);
+    assert!(contains(&response, b"wire: "), "{:?}", shown(&response));
     witness.check(&mut member);
     for text in texts {
-        let answer = answer_to(&client_endpoint(&member), text);
-        assert!(answer.starts_with(b"HTTP/1.1 400"), "{:?} to {:?}", shown(&answer), shown(text));
+        let response = response_to(&client_endpoint(&member), text);
+        assert!(
+            response.starts_with(b"HTTP/1.1 400"),
+            "{:?} to {:?}",
+            shown(&response),
+            shown(text)
+        );
     }
     witness.check(&mut member);
 }
@@ -57,19 +62,19 @@ pub fn oversized(program: &Program) {
     let mut bytes = PREFACE.to_vec();
     bytes.extend_from_slice(&[0, 0, 0, 4, 0, 0, 0, 0, 0]);
     bytes.extend_from_slice(&[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]);
-    let answer = answer_to(&client_endpoint(&member), &bytes);
-    assert!(is_go_away(&answer) && contains(&answer, &[0, 0, 0, 6]), "{:?}", shown(&answer));
+    let response = response_to(&client_endpoint(&member), &bytes);
+    assert!(is_go_away(&response) && contains(&response, &[0, 0, 0, 6]), "{:?}", shown(&response));
     // HTTP/1.1: a header without an end.
     let mut bytes = b"GET /health HTTP/1.1\r\nHost: x\r\nX: ".to_vec();
     bytes.resize(1 << 20, b'x');
-    let answer = answer_to(&client_endpoint(&member), &bytes);
-    let text = String::from_utf8_lossy(&answer);
-    assert!(text.starts_with("HTTP/1.1 4"), "{:?}", shown(&answer));
+    let response = response_to(&client_endpoint(&member), &bytes);
+    let text = String::from_utf8_lossy(&response);
+    assert!(text.starts_with("HTTP/1.1 4"), "{:?}", shown(&response));
     // The binary protocol: a valid header that announces a frame of 1 GiB.
     let mut bytes = hello(&ClientHello::default());
     bytes.extend_from_slice(&frame_header(1 << 30));
-    let answer = answer_to(&binary_endpoint(&member), &bytes);
-    assert!(contains(&answer, b"wire: "), "{:?}", shown(&answer));
+    let response = response_to(&binary_endpoint(&member), &bytes);
+    assert!(contains(&response, b"wire: "), "{:?}", shown(&response));
     witness.check(&mut member);
 }
 
@@ -90,43 +95,43 @@ pub fn wrong_versions(program: &Program) {
     let mut member = Member::start(program, &[]);
     let mut witness = Witness::start(&member);
     let future = ClientHello { version_min: 9, version_max: 12, ..ClientHello::default() };
-    let answer = answer_to(&binary_endpoint(&member), &hello(&future));
-    assert!(contains(&answer, b"version"), "{:?}", shown(&answer));
+    let response = response_to(&binary_endpoint(&member), &hello(&future));
+    assert!(contains(&response, b"version"), "{:?}", shown(&response));
     // Unknown HTTP versions on the client port.
     for line in ["GET /health HTTP/3.7\r\n\r\n", "PRI * HTTP/3.0\r\n\r\nSM\r\n\r\n"] {
-        let answer = answer_to(&client_endpoint(&member), line.as_bytes());
-        let text = String::from_utf8_lossy(&answer);
+        let response = response_to(&client_endpoint(&member), line.as_bytes());
+        let text = String::from_utf8_lossy(&response);
         let is_refused = text.starts_with("HTTP/1.1 4") || text.starts_with("HTTP/1.1 505");
-        assert!(is_refused || is_go_away(&answer), "{:?}", shown(&answer));
+        assert!(is_refused || is_go_away(&response), "{:?}", shown(&response));
     }
     witness.check(&mut member);
 }
 
 /// Sends `bytes`, and returns everything received until the server closes the connection.
-fn answer_to(endpoint: &str, bytes: &[u8]) -> Vec<u8> {
+fn response_to(endpoint: &str, bytes: &[u8]) -> Vec<u8> {
     let mut socket = dial(endpoint);
     let mut writer = socket.try_clone().unwrap();
     let bytes = bytes.to_vec();
     // The server may close the connection before it has read everything.
     let writing = std::thread::spawn(move || drop(writer.write_all(&bytes)));
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let mut chunk = [0; 4096];
     loop {
         match socket.read(&mut chunk) {
             Ok(0) => break,
-            Ok(size) => answer.extend_from_slice(&chunk[..size]),
+            Ok(size) => response.extend_from_slice(&chunk[..size]),
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => break,
-            Err(error) => panic!("not closed: {error}; so far {:?}", shown(&answer)),
+            Err(error) => panic!("not closed: {error}; so far {:?}", shown(&response)),
         }
     }
     let _ = socket.shutdown(std::net::Shutdown::Both);
     writing.join().unwrap();
-    answer
+    response
 }
 
 /// Whether the response contains a GOAWAY frame.
-fn is_go_away(answer: &[u8]) -> bool {
-    let mut rest = answer;
+fn is_go_away(response: &[u8]) -> bool {
+    let mut rest = response;
     while let [high, middle, low, kind, ..] = rest {
         if *kind == 7 {
             return true;

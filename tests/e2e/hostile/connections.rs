@@ -10,7 +10,7 @@ use api::wire::{ClientHello, ClientSession, Message, Request, WatchCreateRequest
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::witness::Witness;
-use crate::{PATIENCE, binary_endpoint, client_endpoint, dial};
+use crate::{TIMEOUT, binary_endpoint, client_endpoint, dial};
 
 /// Clients send part of a handshake and stop. The server closes half-closed connections at once and
 /// silent ones after a timeout, and other clients are unaffected.
@@ -19,40 +19,40 @@ pub fn half_open(program: &Program) {
     let mut witness = Witness::start(&member);
     let hello = ClientSession::new(&ClientHello::default()).output().to_vec();
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-    let doors = [
+    let listeners = [
         (client_endpoint(&member), [preface[..9].to_vec(), b"GET /hea".to_vec(), Vec::new()]),
         (binary_endpoint(&member), [hello[..9].to_vec(), hello[..40].to_vec(), Vec::new()]),
     ];
     let mut silent = Vec::new();
-    for (endpoint, beginnings) in &doors {
+    for (endpoint, beginnings) in &listeners {
         for beginning in beginnings {
             for _ in 0..HALF_OPEN_EACH {
                 let mut ended = dial(endpoint);
                 ended.write_all(beginning).unwrap();
                 ended.shutdown(Shutdown::Write).unwrap();
-                assert!(is_closed_in(&mut ended, PATIENCE), "{endpoint} keeps {beginning:?}");
+                assert!(is_closed_in(&mut ended, TIMEOUT), "{endpoint} keeps {beginning:?}");
                 let mut abandoned = dial(endpoint);
                 abandoned.write_all(beginning).unwrap();
                 silent.push((endpoint, beginning, abandoned));
             }
         }
         // A connection that is half-closed after a complete hello or preface is closed too.
-        let whole = if endpoint == &doors[0].0 { &preface } else { &hello };
+        let whole = if endpoint == &listeners[0].0 { &preface } else { &hello };
         let mut idle = dial(endpoint);
         idle.write_all(whole).unwrap();
         idle.shutdown(Shutdown::Write).unwrap();
-        assert!(is_closed_in(&mut idle, PATIENCE), "{endpoint} keeps one that has ended");
+        assert!(is_closed_in(&mut idle, TIMEOUT), "{endpoint} keeps one that has ended");
     }
     witness.check(&mut member);
     for (endpoint, beginning, mut socket) in silent {
         let text = beginning.escape_ascii();
-        assert!(is_closed_in(&mut socket, PATIENCE), "{endpoint} waits for ever after {text}");
+        assert!(is_closed_in(&mut socket, TIMEOUT), "{endpoint} waits for ever after {text}");
     }
     witness.check(&mut member);
 }
 
-fn is_closed_in(socket: &mut TcpStream, patience: Duration) -> bool {
-    let deadline = Instant::now() + patience;
+fn is_closed_in(socket: &mut TcpStream, timeout: Duration) -> bool {
+    let deadline = Instant::now() + timeout;
     let mut chunk = [0; 4096];
     while Instant::now() < deadline {
         socket.set_read_timeout(Some(deadline - Instant::now())).unwrap();
@@ -71,7 +71,7 @@ pub fn thousands(program: &Program) {
     // Run for one driver at a time, because both together would exceed the open-file limit.
     static ALONE: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _alone = ALONE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let count = CONNECTIONS.min(files_allowed().saturating_sub(FILES_OF_OTHERS));
+    let count = CONNECTIONS.min(files_allowed().saturating_sub(FILES_RESERVED));
     if count < CONNECTIONS {
         println!("only {count} connections: the limit of open files allows no more");
     }
@@ -102,7 +102,7 @@ pub fn thousands(program: &Program) {
 
 /// HTTP connections to the peer port use file descriptors but do not count as clients. The member
 /// keeps only the newest ones, and still serves new ones.
-pub fn strangers_at_the_peers_port(program: &Program) {
+pub fn http_clients_on_the_peer_port(program: &Program) {
     let mut member = Member::start(program, &[]);
     let mut witness = Witness::start(&member);
     let peers = member.peer_url().replace("http://", "");
@@ -113,18 +113,18 @@ pub fn strangers_at_the_peers_port(program: &Program) {
         socket.read_exact(&mut first).unwrap();
         assert_eq!(&first, b"HTTP/1.1 200");
     };
-    let mut idle: Vec<TcpStream> = (0..STRANGERS)
+    let mut idle: Vec<TcpStream> = (0..PEER_PORT_CLIENTS)
         .map(|_| {
             let mut socket = dial(&peers);
             greet(&mut socket);
             socket
         })
         .collect();
-    let kept = idle.split_off(STRANGERS - STRANGERS_KEPT);
+    let kept = idle.split_off(PEER_PORT_CLIENTS - PEER_PORT_CLIENTS_KEPT);
     for mut socket in idle {
-        assert!(is_closed_in(&mut socket, PATIENCE), "an old one is kept");
+        assert!(is_closed_in(&mut socket, TIMEOUT), "an old one is kept");
     }
-    assert_eq!(kept.len(), STRANGERS_KEPT);
+    assert_eq!(kept.len(), PEER_PORT_CLIENTS_KEPT);
     greet(&mut dial(&peers));
     witness.check(&mut member);
 }
@@ -207,9 +207,9 @@ fn resident_bytes(member: &Member) -> usize {
 
 const HALF_OPEN_EACH: usize = 20;
 const CONNECTIONS: usize = 10_000;
-const STRANGERS: usize = 100;
-const STRANGERS_KEPT: usize = 32;
-const FILES_OF_OTHERS: usize = 1500;
+const PEER_PORT_CLIENTS: usize = 100;
+const PEER_PORT_CLIENTS_KEPT: usize = 32;
+const FILES_RESERVED: usize = 1500;
 const BIG_EVENTS: usize = 300;
 const BIG_EVENT_BYTES: usize = 100_000;
 const QUEUED_BYTES_MAX: usize = 64 << 20;

@@ -28,7 +28,7 @@ pub fn tree(path: &Path) -> BTreeMap<String, (Vec<u8>, std::time::SystemTime)> {
 /// Asserts that the member refuses to start, and returns the end of its log.
 pub fn refused(member: &mut Member) -> String {
     match member.try_restart() {
-        Err(StartError::Ended(log)) => log,
+        Err(StartError::Exited(log)) => log,
         Err(StartError::NotReady(log)) => panic!("it neither started nor ended:\n{log}"),
         Ok(()) => panic!("it started:\n{}", member.log().tail(10)),
     }
@@ -84,7 +84,7 @@ fn a_foreign_directory_is_refused_and_left_untouched() {
 /// A missing WAL must not be treated as a first start, because it holds votes and acknowledged
 /// writes.
 #[test]
-fn a_wal_that_is_not_there_is_missed_before_anything_is_made() {
+fn a_missing_wal_is_detected_before_anything_is_created() {
     let folder = tempfile::TempDir::new().unwrap();
     let (wal, away) = (folder.path().join("wal"), folder.path().join("away"));
     let flag = format!("--wal-dir={}", wal.display());
@@ -143,8 +143,9 @@ fn a_kubeadm_manifest_without_its_certificates_is_refused_by_their_name() {
         "--experimental-initial-corrupt-check=true",
         "--experimental-watch-progress-notify-interval=5s",
     ];
-    for ages in [newer, older] {
-        let output = Command::new(corestone_binary()).args(manifest).args(ages).output().unwrap();
+    for version_flags in [newer, older] {
+        let output =
+            Command::new(corestone_binary()).args(manifest).args(version_flags).output().unwrap();
         let text = String::from_utf8_lossy(&output.stderr);
         assert!(!output.status.success(), "it started: {text}");
         let is_named = text.contains("/etc/kubernetes/pki/etcd/") && text.contains("TLS");

@@ -16,20 +16,20 @@ pub fn full(program: &Program) {
     let mut member = Member::unstarted(program, &["--quota-backend-bytes=-1", NO_RESERVE]);
     std::fs::create_dir(member.data_directory()).unwrap();
     let data = member.data_directory();
-    let Some(mount) = Mount::memory("160m", &data) else { return };
+    let Some(mount) = Mount::tmpfs("160m", &data) else { return };
     member.restart();
     let mut witness = Witness::start(&member);
     let error = witness.write_until_refused(&member, 3000, 100_000);
     match &error {
         Error::Status { message, .. } => {
             assert!(message.contains("space exceeded"), "{error:?}");
-            reads_or_ends_for_space(&mut member, &witness);
+            assert_reads_or_exit_for_space(&mut member, &witness);
         }
-        _ => ends_for_space(&mut member, &error),
+        _ => assert_exit_for_space(&mut member, &error),
     }
     // On the full disk, the member either starts or reports the lack of space.
     match member.try_restart() {
-        Ok(()) => reads_or_ends_for_space(&mut member, &witness),
+        Ok(()) => assert_reads_or_exit_for_space(&mut member, &witness),
         Err(error) => assert!(format!("{error:?}").contains("space"), "{error:?}"),
     }
     mount.change("remount,size=600m");
@@ -42,17 +42,17 @@ pub fn full(program: &Program) {
 
 /// Checks the witness's keys and kills the member. Without a reserve, a background write (a new
 /// segment or a checkpoint) may make the member exit at any time, which is accepted too.
-fn reads_or_ends_for_space(member: &mut Member, witness: &Witness) {
+fn assert_reads_or_exit_for_space(member: &mut Member, witness: &Witness) {
     match witness.try_reads(member) {
         Ok(()) => member.kill(),
-        Err(error) => ends_for_space(member, &error),
+        Err(error) => assert_exit_for_space(member, &error),
     }
 }
 
 /// Asserts that the client got `error` because the member exited for lack of space.
-fn ends_for_space(member: &mut Member, error: &Error) {
-    assert!(member.wait_until_ended(crate::PATIENCE).is_some(), "{error:?}");
-    let line = member.log().wait_for("the member ends", crate::PATIENCE);
+fn assert_exit_for_space(member: &mut Member, error: &Error) {
+    assert!(member.wait_for_exit(crate::TIMEOUT).is_some(), "{error:?}");
+    let line = member.log().wait_for("the member ends", crate::TIMEOUT);
     assert!(line.is_some_and(|line| line.contains("space")), "{}", member.log().tail(5));
 }
 

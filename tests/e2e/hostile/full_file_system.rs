@@ -9,7 +9,7 @@ use ::tests::process::{Member, Mount, Program};
 use corestone_client::Error;
 
 use crate::witness::Witness;
-use crate::{PATIENCE, post};
+use crate::{TIMEOUT, post};
 
 const DISK_BYTES: u64 = 512 << 20;
 /// 128 MiB, of which the next WAL segment may take 64.
@@ -41,7 +41,7 @@ pub fn check(program: &Program, file_system: &str) {
 
     std::fs::remove_file(&filler).unwrap();
     rustix::fs::syncfs(File::open(&data).unwrap()).unwrap();
-    let restored = member.log().wait_for("the space reserve is whole", PATIENCE);
+    let restored = member.log().wait_for("the space reserve is whole", TIMEOUT);
     assert!(restored.is_some(), "{}", member.log().tail(10));
     let raised = alarm(&member, r#"{"action":"GET"}"#);
     let id = raised.split(r#""memberID":""#).nth(1).and_then(|rest| rest.split('"').next());

@@ -13,7 +13,7 @@ use crate::witness::Witness;
 #[test]
 fn a_seccomp_filter_without_io_uring_is_lived_with() {
     let mut member = Member::unstarted(&Program::Corestone(IoDriver::Auto), &[]);
-    member.change_command(refuse_io_uring);
+    member.set_command_hook(refuse_io_uring);
     member.restart();
     assert!(member.log().contains(WARNING), "{}", member.log().tail(10));
     assert!(member.log().contains("seccomp"), "the line names the remedy");
@@ -23,15 +23,15 @@ fn a_seccomp_filter_without_io_uring_is_lived_with() {
     witness.check(&mut member);
     // With an explicit `--io-driver=uring`, there is no fallback.
     member.terminate();
-    member.change_program(Program::Corestone(IoDriver::Uring));
+    member.set_program(Program::Corestone(IoDriver::Uring));
     let log = crate::directory::refused(&mut member);
     assert!(log.contains("the driver cannot run"), "{log}");
 }
 
 #[test]
-fn little_lockable_memory_is_lived_with() {
+fn a_low_locked_memory_limit_is_tolerated() {
     let mut member = Member::unstarted(&Program::Corestone(IoDriver::Auto), &[]);
-    member.change_command(|command| lock_at_most(command, 64 << 10));
+    member.set_command_hook(|command| lock_at_most(command, 64 << 10));
     member.restart();
     let is_uring = member.log().contains(r#""io-driver":"uring""#);
     assert!(is_uring || member.log().contains(WARNING), "{}", member.log().tail(10));
@@ -46,9 +46,9 @@ fn little_lockable_memory_is_lived_with() {
 
 /// The first cores use up the locked-memory limit, so the others cannot create a ring.
 #[test]
-fn cores_that_are_refused_io_uring_go_without() {
+fn cores_that_are_refused_io_uring_use_the_portable_driver() {
     let mut member = Member::unstarted(&Program::Corestone(IoDriver::Auto), &["--cores=24"]);
-    member.change_command(|command| lock_at_most(command, 512 << 10));
+    member.set_command_hook(|command| lock_at_most(command, 512 << 10));
     member.restart();
     if !member.log().contains("io_uring is refused to a core: it runs on the portable driver") {
         println!("io_uring had all the memory it wanted here");

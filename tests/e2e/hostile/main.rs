@@ -6,14 +6,14 @@
 
 #![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
 
-#[allow(dead_code, reason = "the etcd tests use the rest")]
-#[path = "../etcd/authority.rs"]
-mod authority;
 mod bytes;
+#[allow(dead_code, reason = "the etcd tests use the rest")]
+#[path = "../etcd/ca.rs"]
+mod ca;
 mod certificates;
 mod connections;
-mod damaged_pages;
-mod damaged_wal;
+mod corrupt_pages;
+mod corrupt_wal;
 mod directory;
 mod disk;
 mod full_file_system;
@@ -52,7 +52,7 @@ macro_rules! tests {
 
 tests! {
     fn connections_by_the_thousand(program) { connections::thousands(program) }
-    fn damaged_pages(program) { damaged_pages::flipped_bytes(program) }
+    fn damaged_pages(program) { corrupt_pages::flipped_bytes(program) }
     fn full_disk(program) { disk::full(program) }
     fn full_btrfs(program) { full_file_system::check(program, "btrfs") }
     fn full_ext4(program) { full_file_system::check(program, "ext4") }
@@ -64,11 +64,11 @@ tests! {
     fn power_cut_under_fuse(program) { power_cut::check(program, power_cut::Layer::Fuse) }
     fn power_cut_under_overlayfs(program) { power_cut::check(program, power_cut::Layer::Overlay) }
     fn slow_reader_of_a_big_watch(program) { connections::slow_reader(program) }
-    fn strangers_at_the_peers_port(program) { connections::strangers_at_the_peers_port(program) }
-    fn wal_flipped_in_its_middle(program) { damaged_wal::middle(program) }
-    fn wal_torn_at_its_end(program) { damaged_wal::tail(program) }
+    fn http_clients_on_the_peer_port(program) { connections::http_clients_on_the_peer_port(program) }
+    fn wal_flipped_in_its_middle(program) { corrupt_wal::middle(program) }
+    fn wal_torn_at_its_end(program) { corrupt_wal::tail(program) }
     fn worker_threads(program) { threads::workers_are_not_pinned(program) }
-    fn writes_into_a_damaged_leaf(program) { damaged_pages::writes(program) }
+    fn writes_into_a_corrupt_leaf(program) { corrupt_pages::writes(program) }
     fn wrong_versions(program) { bytes::wrong_versions(program) }
 }
 
@@ -103,8 +103,8 @@ fn client_endpoint(member: &Member) -> String {
 /// Opens a connection with read and write timeouts.
 fn dial(endpoint: &str) -> TcpStream {
     let socket = TcpStream::connect(endpoint).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    socket.set_write_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.set_write_timeout(Some(TIMEOUT)).unwrap();
     socket
 }
 
@@ -137,4 +137,4 @@ fn enable_auth(url: &str, password: &str) {
 }
 
 /// How long to wait for one response on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use ::tests::process::{Member, Mount, Program};
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use crate::witness::{block_on, connect};
 
 /// The file system between the member and ext4.
@@ -128,7 +128,7 @@ impl Layered {
                 println!("skipped: fuse-overlayfs cannot mount here");
                 return None;
             }
-            assert!(began.elapsed() < PATIENCE, "fuse-overlayfs did not mount");
+            assert!(began.elapsed() < TIMEOUT, "fuse-overlayfs did not mount");
             std::thread::sleep(Duration::from_millis(5));
         }
         Some(layered)

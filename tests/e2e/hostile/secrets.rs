@@ -5,7 +5,7 @@ use std::process::Command;
 
 use ::tests::process::{Member, corestone_binary};
 
-use crate::{PATIENCE, enable_auth, portable, post};
+use crate::{TIMEOUT, enable_auth, portable, post};
 
 const SECRET: &str = "s3cr3t";
 
@@ -54,7 +54,7 @@ fn a_running_member_logs_no_secret() {
         &portable(),
         &["--log-level=debug", "--bcrypt-cost=4", slow, &advertised],
     );
-    member.change_command(|command| {
+    member.set_command_hook(|command| {
         command.env("ETCD_ROOT_PASSWORD", SECRET).env("ETCD_NAME", SECRET);
     });
     member.restart();
@@ -77,26 +77,26 @@ fn a_running_member_logs_no_secret() {
         assert!(!refused.contains(SECRET) && !refused.contains("8675309"), "{refused}");
     }
     member.terminate();
-    assert_eq!(member.log().wait_for(SECRET, PATIENCE), None);
+    assert_eq!(member.log().wait_for(SECRET, TIMEOUT), None);
     assert!(!member.log().contains(token));
     assert!(member.log().contains("ETCD_ROOT_PASSWORD"));
     assert!(member.log().contains("http://[redacted]@127.0.0.1:1"));
 }
 
 #[test]
-fn a_keyspace_without_authentication_draws_a_warning() {
+fn a_keyspace_without_authentication_causes_a_warning() {
     const WARNING: &str = "authentication is on in the default keyspace but off in this one";
     let mut member = Member::unstarted(&portable(), &["--bcrypt-cost=4"]);
     member.add_keyspace("events");
     let restart = |member: &mut Member| {
         member.restart();
-        member.log().wait_for("ready to serve clients of the keyspace", PATIENCE).unwrap();
+        member.log().wait_for("ready to serve clients of the keyspace", TIMEOUT).unwrap();
     };
     restart(&mut member);
     assert!(!member.log().contains(WARNING));
     enable_auth(&member.client_url(), SECRET);
     for _ in ["at once", "after a restart"] {
-        let line = member.log().wait_for(WARNING, PATIENCE).unwrap();
+        let line = member.log().wait_for(WARNING, TIMEOUT).unwrap();
         assert!(line.contains(r#""level":"warn""#) && line.contains(r#""keyspace":"events""#));
         member.terminate();
         restart(&mut member);
@@ -105,5 +105,5 @@ fn a_keyspace_without_authentication_draws_a_warning() {
     member.terminate();
     restart(&mut member);
     member.terminate();
-    assert_eq!(member.log().wait_for(WARNING, PATIENCE), None);
+    assert_eq!(member.log().wait_for(WARNING, TIMEOUT), None);
 }

@@ -66,7 +66,7 @@ fn members_with_the_same_data_dir_text_use_different_cpus() {
         let members = [(); 2].map(|()| {
             let mut member = Member::unstarted(&Program::Corestone(IoDriver::Auto), &[]);
             member.add_flag("--data-dir=data");
-            member.change_command(|command| {
+            member.set_command_hook(|command| {
                 // The first --data-dir is the harness's, in a directory of this member alone.
                 let mut flags = command.get_args().filter_map(|flag| flag.to_str());
                 let data = flags.find_map(|flag| flag.strip_prefix("--data-dir=")).unwrap();

@@ -4,7 +4,7 @@
 use ::tests::process::Member;
 use corestone_client::{Client, Error, Options};
 
-use crate::{PATIENCE, binary_endpoint};
+use crate::{TIMEOUT, binary_endpoint};
 
 /// A client that remembers what it wrote.
 pub struct Witness {
@@ -78,8 +78,8 @@ impl Witness {
         block_on(async {
             let client = try_connect(member).await?;
             for (key, value) in &self.written {
-                let answer = client.get(key).await?;
-                let found = answer.kvs.first().unwrap_or_else(|| panic!("{key} is lost"));
+                let response = client.get(key).await?;
+                let found = response.kvs.first().unwrap_or_else(|| panic!("{key} is lost"));
                 assert!(found.value == value, "{key} has another value");
             }
             Ok(())
@@ -94,8 +94,8 @@ impl Witness {
             let client = connect(member).await;
             for (key, value) in &self.written {
                 match client.get(key).await {
-                    Ok(answer) => {
-                        let found = answer.kvs.first().unwrap_or_else(|| panic!("{key} is lost"));
+                    Ok(response) => {
+                        let found = response.kvs.first().unwrap_or_else(|| panic!("{key} is lost"));
                         assert!(found.value == value, "{key} has another value");
                     }
                     Err(Error::Status { message, .. }) => refused.push(message),
@@ -123,7 +123,7 @@ pub async fn connect(member: &Member) -> Client {
 }
 
 async fn try_connect(member: &Member) -> Result<Client, Error> {
-    let options = Options { request_timeout: PATIENCE, ..Options::new([binary_endpoint(member)]) };
+    let options = Options { request_timeout: TIMEOUT, ..Options::new([binary_endpoint(member)]) };
     Client::connect_with(options).await
 }
 

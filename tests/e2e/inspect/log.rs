@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Instant;
 
 use ::tests::process::Member;
-use ::tests::process::wal_frames::wait_until_quiet;
+use ::tests::process::wal_frames::wait_for_idle_frame;
 use corestone_client::{Compare, PutRequest, Txn};
 
-use crate::{PATIENCE, Report, block_on, connect, inspect, start_with};
+use crate::{Report, TIMEOUT, block_on, connect, inspect, start_with};
 
 /// Returns the requests and the commit index in a report. Asserts that indexes are consecutive from
 /// `first_index`, terms never decrease, and the commit index comes last.
@@ -35,7 +35,7 @@ fn requests(report: &Report, first_index: u64) -> (Vec<&str>, u64) {
 }
 
 #[test]
-fn every_request_is_a_line_until_the_member_is_killed_and_after() {
+fn every_request_is_printed_before_and_after_a_kill() {
     let mut member = start_with(&["--log-retention=all"]);
     let granted_s = block_on(async {
         let client = connect(&member).await;
@@ -73,25 +73,25 @@ fn every_request_is_a_line_until_the_member_is_killed_and_after() {
         r#"{"lease_revoke":{"ID":"7"}}"#.to_owned(),
     ];
     let directory = member.data_directory();
-    assert_eq!(looked_at(&directory, 1).0, expected[..9]);
-    let deadline = Instant::now() + PATIENCE;
-    while looked_at(&directory, 1).0.len() < expected.len() {
+    assert_eq!(read_log(&directory, 1).0, expected[..9]);
+    let deadline = Instant::now() + TIMEOUT;
+    while read_log(&directory, 1).0.len() < expected.len() {
         assert!(Instant::now() < deadline, "a lease that nobody renews expires");
     }
-    wait_until_quiet(&member);
+    wait_for_idle_frame(&member);
     member.kill();
-    assert_eq!(looked_at(&directory, 1).0, expected);
+    assert_eq!(read_log(&directory, 1).0, expected);
     let text = inspect(&["log"], &directory).text;
     assert_eq!(inspect(&["log"], &directory).text, text, "nothing changes it");
     member.restart();
     member.terminate();
-    let (stopped, commit) = looked_at(&directory, 1);
+    let (stopped, commit) = read_log(&directory, 1);
     assert_eq!(stopped, expected);
     assert!(0 < commit, "the second run knew what the first had committed");
 }
 
 #[test]
-fn a_log_is_kept_whole_if_asked_for_and_cut_if_not() {
+fn the_log_is_truncated_unless_retention_is_all() {
     let mut rounds = 0;
     let mut bounded = start_with(&[]);
     while first_index(&inspect(&["log"], &bounded.data_directory())) == 1 {
@@ -107,7 +107,7 @@ fn a_log_is_kept_whole_if_asked_for_and_cut_if_not() {
     for _ in 0..rounds {
         checkpoint_and_restart(&mut whole);
     }
-    let (requests, commit) = looked_at(&whole.data_directory(), 1);
+    let (requests, commit) = read_log(&whole.data_directory(), 1);
     assert_eq!(requests.len(), rounds, "one put a round");
     assert!(requests.len() < commit as usize, "{commit}");
 }
@@ -117,7 +117,7 @@ fn checkpoint_and_restart(member: &mut Member) {
     block_on(async { connect(member).await.put("round", "1").await.unwrap() });
     let directory = member.data_directory();
     let last = inspect(&["log"], &directory).text.lines().count();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     // The number of entry lines is a lower bound for the newest index.
     while applied_index(&inspect(&["meta"], &directory).text) < last as u64 - 1 {
         assert!(Instant::now() < deadline, "a store that came to rest is checkpointed");
@@ -136,9 +136,9 @@ fn applied_index(meta: &str) -> u64 {
 }
 
 /// Inspects an intact log that starts at index `first`, and returns its requests and commit index.
-fn looked_at(directory: &Path, first: u64) -> (Vec<String>, u64) {
+fn read_log(directory: &Path, first: u64) -> (Vec<String>, u64) {
     let report = inspect(&["log"], directory);
-    assert_eq!((report.status, &report.notes[..]), (0, ""));
+    assert_eq!((report.status, &report.stderr[..]), (0, ""));
     let (left, commit) = requests(&report, first);
     (left.into_iter().map(str::to_owned).collect(), commit)
 }

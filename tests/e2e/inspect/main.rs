@@ -6,7 +6,7 @@
 
 #![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
 
-mod damage;
+mod corruption;
 mod files;
 mod log;
 mod salvage;
@@ -24,7 +24,7 @@ struct Report {
     status: i32,
     text: String,
     /// Standard error.
-    notes: String,
+    stderr: String,
 }
 
 /// Runs `corestone inspect WORDS... DIRECTORY`.
@@ -38,7 +38,7 @@ fn inspect(words: &[&str], directory: &Path) -> Report {
     Report {
         status: output.status.code().expect("no signal ended it"),
         text: String::from_utf8(output.stdout).unwrap(),
-        notes: String::from_utf8(output.stderr).unwrap(),
+        stderr: String::from_utf8(output.stderr).unwrap(),
     }
 }
 
@@ -61,7 +61,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 async fn connect(member: &Member) -> Client {
     let (host, port) = member.binary_address();
     let endpoint = format!("{host}:{port}");
-    let options = Options { request_timeout: PATIENCE, ..Options::new([endpoint]) };
+    let options = Options { request_timeout: TIMEOUT, ..Options::new([endpoint]) };
     Client::connect_with(options).await.unwrap()
 }
 
@@ -80,24 +80,24 @@ fn value_of(slot: usize, size_bytes: usize) -> Vec<u8> {
     mark.bytes().cycle().take(size_bytes).collect()
 }
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn what_is_no_data_directory_is_refused() {
+fn a_directory_that_is_not_a_data_directory_is_refused() {
     let empty = tempfile::tempdir().unwrap();
-    for question in ["meta", "wal", "pages", "log"] {
-        let report = inspect(&[question], empty.path());
-        assert_eq!(report.status, 2, "{question}: {report:?}");
-        assert!(report.notes.contains("no data directory"), "{report:?}");
+    for subcommand in ["meta", "wal", "pages", "log"] {
+        let report = inspect(&[subcommand], empty.path());
+        assert_eq!(report.status, 2, "{subcommand}: {report:?}");
+        assert!(report.stderr.contains("no data directory"), "{report:?}");
         assert_eq!(report.text, "");
-        assert_eq!(files::tree(empty.path()).len(), 0, "{question} made a file");
+        assert_eq!(files::tree(empty.path()).len(), 0, "{subcommand} made a file");
     }
     assert_eq!(inspect(&["nothing"], empty.path()).status, 2);
     assert_eq!(inspect(&["log", "too", "many"], empty.path()).status, 2);
 }
 
 #[test]
-fn a_young_member_is_told_in_full() {
+fn a_member_without_a_checkpoint_is_reported_in_full() {
     let mut member = start();
     block_on(async { connect(&member).await.put("foo", "bar").await.unwrap() });
     member.terminate();
@@ -125,21 +125,21 @@ fn a_young_member_is_told_in_full() {
 }
 
 #[test]
-fn a_running_member_is_whole_whenever_one_looks() {
+fn a_running_member_is_never_reported_as_corrupt() {
     let member = start();
     let directory = member.data_directory();
     let writer = std::thread::scope(|scope| {
         // Write enough that segments are filled, released, reused and deleted during the
         // inspections.
         let writer = scope.spawn(|| fill(&member, 2_500, 100_000));
-        let mut looks = 0;
-        while !writer.is_finished() || looks < 4 {
-            for question in ["meta", "wal", "pages", "log"] {
-                let report = inspect(&[question], &directory);
-                assert_eq!(report.status, 0, "{question}: {} {}", report.text, report.notes);
-                assert!(!report.text.contains("DAMAGED"), "{question}: {}", report.text);
+        let mut inspections = 0;
+        while !writer.is_finished() || inspections < 4 {
+            for subcommand in ["meta", "wal", "pages", "log"] {
+                let report = inspect(&[subcommand], &directory);
+                assert_eq!(report.status, 0, "{subcommand}: {} {}", report.text, report.stderr);
+                assert!(!report.text.contains("DAMAGED"), "{subcommand}: {}", report.text);
             }
-            looks += 1;
+            inspections += 1;
         }
         writer.join()
     });

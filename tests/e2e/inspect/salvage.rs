@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use ::tests::process::wal_frames::{flip, newest_segment, wait_until_quiet};
+use ::tests::process::wal_frames::{flip, newest_segment, wait_for_idle_frame};
 use ::tests::process::{IoDriver, Member, Program, corestone_binary};
 use api::{KeyValue, PutRequest, RangeRequest};
 use tempfile::TempDir;
 
-use crate::{PATIENCE, Report, block_on, connect, files, fill, inspect, start, start_with};
+use crate::{Report, TIMEOUT, block_on, connect, files, fill, inspect, start, start_with};
 
 const PROGRAM: Program = Program::Corestone(IoDriver::Portable);
 const PAGE_BYTES: usize = 4096;
@@ -37,7 +37,7 @@ fn snapshot_in(working_directory: &Path, words: &[&str], paths: &[&Path]) -> Rep
     Report {
         status: output.status.code().expect("no signal ended it"),
         text: String::from_utf8(output.stdout).unwrap(),
-        notes: String::from_utf8(output.stderr).unwrap(),
+        stderr: String::from_utf8(output.stderr).unwrap(),
     }
 }
 
@@ -54,11 +54,11 @@ fn salvage(member: &Member, flags: &[&str]) -> Salvaged {
 
 impl Salvaged {
     fn expect(self, status: i32, texts: &[&str]) -> Salvaged {
-        let Report { text, notes, .. } = &self.report;
-        assert_eq!(self.report.status, status, "{text}{notes}");
+        let Report { text, stderr, .. } = &self.report;
+        assert_eq!(self.report.status, status, "{text}{stderr}");
         assert_eq!(text.contains("lost: "), status == 1, "{text}");
         for part in texts {
-            assert!(text.contains(part) || notes.contains(part), "{part}: {text}{notes}");
+            assert!(text.contains(part) || stderr.contains(part), "{part}: {text}{stderr}");
         }
         self
     }
@@ -69,10 +69,10 @@ impl Salvaged {
             "restore",
             &format!("--data-dir={}", member.data_directory().display()),
             &format!("--initial-advertise-peer-urls={}", member.peer_url()),
-            &format!("--initial-cluster={}", member.in_initial_cluster()),
+            &format!("--initial-cluster={}", member.initial_cluster_entry()),
         ];
         let report = snapshot(&flags, &[&self.folder.path().join("backup.db")]);
-        assert_eq!((report.status, &report.notes[..]), (0, ""));
+        assert_eq!((report.status, &report.stderr[..]), (0, ""));
         member.restart();
         member
     }
@@ -135,7 +135,7 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 
 /// Kills a member and removes its checkpoints since `pages`, so that its last writes are in the log only.
 fn kill_and_keep(member: &mut Member, pages: &[u8]) {
-    wait_until_quiet(member);
+    wait_for_idle_frame(member);
     member.kill();
     std::fs::write(page_file(member), pages).unwrap();
 }
@@ -146,7 +146,7 @@ fn a_healthy_directory_gives_everything_that_was_acknowledged() {
     let folder = tempfile::tempdir().unwrap();
     let (directory, file) = (member.data_directory(), folder.path().join("backup.db"));
     let refused = snapshot(&["salvage"], &[&directory, &file]);
-    assert!(refused.status == 2 && refused.notes.contains("is running"), "{refused:?}");
+    assert!(refused.status == 2 && refused.stderr.contains("is running"), "{refused:?}");
     assert!(!file.exists());
 
     put(&member, b"key/000001", b"after the checkpoint");
@@ -167,7 +167,7 @@ fn a_healthy_directory_gives_everything_that_was_acknowledged() {
     ];
     for (paths, reason) in cases {
         let refused = snapshot(&["salvage"], paths);
-        assert!(refused.status == 2 && refused.notes.contains(reason), "{refused:?}");
+        assert!(refused.status == 2 && refused.stderr.contains(reason), "{refused:?}");
     }
     assert_eq!(std::fs::read(&file).unwrap(), b"an older backup");
 }
@@ -180,7 +180,7 @@ fn a_wal_directory_and_a_keyspace_are_named_by_flags() {
     member.add_keyspace("events");
     member.restart();
     put(&member, b"default", b"1");
-    member.log().wait_for("ready to serve clients of the keyspace", PATIENCE).unwrap();
+    member.log().wait_for("ready to serve clients of the keyspace", TIMEOUT).unwrap();
     put_by_gateway(&member.keyspace_url(), "ZXZlbnQ=");
     member.kill();
     let names = |salvaged: Salvaged| Vec::from_iter(salvaged.expect(0, &[]).keys().into_keys());
@@ -232,7 +232,7 @@ fn corrupt_pages_cost_nothing_while_the_log_reaches_back() {
     let mut member = start();
     fill_varied(&member);
     let keys = keys_of(&member);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let saved = format!(", {} keys", keys.len());
     while !inspect(&["pages"], &member.data_directory()).text.contains(&saved) {
         assert!(Instant::now() < deadline, "an idle member makes a checkpoint");

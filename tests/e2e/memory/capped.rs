@@ -5,9 +5,9 @@ use std::process::Command;
 
 use corestone_client::{Client, Options, RangeRequest};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
-use tests::process::{IoDriver, Member, Prepare, Program};
+use tests::process::{CommandHook, IoDriver, Member, Program};
 
-use crate::{MIB, PATIENCE};
+use crate::{MIB, TIMEOUT};
 
 /// The member's `--response-memory-bytes`.
 pub const BUDGET_BYTES: usize = 8 * MIB;
@@ -34,16 +34,16 @@ impl Capped {
     }
 
     /// Like [`Capped::start`], but lets `prepare` edit the member's command.
-    pub async fn start_with(flags: &[&str], prepare: Prepare) -> Capped {
+    pub async fn start_with(flags: &[&str], prepare: CommandHook) -> Capped {
         let budget = format!("--response-memory-bytes={BUDGET_BYTES}");
         let flags = [&[budget.as_str(), "--cores=1", "--pin=false"], flags].concat();
         Capped::start_only_with(&flags, prepare).await
     }
 
     /// Starts a member that has no other flags than these.
-    pub async fn start_only_with(flags: &[&str], prepare: Prepare) -> Capped {
+    pub async fn start_only_with(flags: &[&str], prepare: CommandHook) -> Capped {
         let mut member = Member::unstarted(&Program::Corestone(IoDriver::Auto), flags);
-        member.change_command(prepare);
+        member.set_command_hook(prepare);
         member.restart();
         let client = connect(&member).await;
         Capped { member, client, baseline_bytes: (0, 0) }
@@ -114,9 +114,9 @@ pub fn free_large_buffers(command: &mut Command) {
 pub async fn connect(member: &Member) -> Client {
     let (host, port) = member.binary_address();
     let options = Options {
-        request_timeout: PATIENCE,
-        connect_timeout: PATIENCE,
-        keep_alive_timeout: PATIENCE,
+        request_timeout: TIMEOUT,
+        connect_timeout: TIMEOUT,
+        keep_alive_timeout: TIMEOUT,
         ..Options::new([format!("{host}:{port}")])
     };
     Client::connect_with(options).await.unwrap()

@@ -5,7 +5,7 @@
 
 use std::process::{Command, Stdio};
 
-use tests::process::Prepare;
+use tests::process::CommandHook;
 
 use crate::block_on;
 use crate::capped::{Capped, GROWTH_BYTES_MAX, TOO_LARGE, assert_fails, free_large_buffers, list};
@@ -39,7 +39,7 @@ fn wrap(command: &mut Command, variables: [(&str, &str); 3]) {
     *command = wrapped;
 }
 
-fn check(variables: [(&str, &str); 3], prepare: Prepare) {
+fn check(variables: [(&str, &str); 3], prepare: CommandHook) {
     if !in_namespace(variables).arg("true").output().is_ok_and(|output| output.status.success()) {
         return println!("skipped: no mount namespace, or no {} is mounted", variables[0].1);
     }

@@ -10,7 +10,7 @@ use tungstenite::{Message, WebSocket};
 
 use crate::capped::{Capped, GROWTH_BYTES_MAX, TOO_LARGE, TOO_MANY, VALUE_BYTES};
 use crate::grpc::Grpc;
-use crate::{MIB, PATIENCE, block_on};
+use crate::{MIB, TIMEOUT, block_on};
 
 /// The key `k`, and all keys with that prefix.
 const KEY: &str = r#""key":"aw==""#;
@@ -18,7 +18,7 @@ const PREFIX: &str = r#""key":"aw==","range_end":"bA==""#;
 
 fn connect(capped: &Capped) -> TcpStream {
     let socket = TcpStream::connect(capped.address()).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket
 }
 

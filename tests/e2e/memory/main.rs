@@ -18,12 +18,12 @@ mod writes;
 use std::time::Duration;
 
 /// The longest wait for anything, on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const MIB: usize = 1 << 20;
 
 fn block_on(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async { tokio::time::timeout(2 * PATIENCE, test).await.unwrap() });
+    runtime.block_on(async { tokio::time::timeout(2 * TIMEOUT, test).await.unwrap() });
 }
 
 /// Runs the futures concurrently and returns their results in order.

@@ -11,7 +11,7 @@ use crate::capped::{
     connect, key, list,
 };
 use crate::grpc::Grpc;
-use crate::{MIB, PATIENCE, all, block_on};
+use crate::{MIB, TIMEOUT, all, block_on};
 
 fn by_value(limit: i64) -> RangeRequest<'static> {
     RangeRequest { sort_target: SortTarget::Value, sort_order: SortOrder::Descend, ..list(limit) }
@@ -108,7 +108,7 @@ fn a_client_that_stops_reading_loses_its_connection_and_others_are_served() {
         }
         calls[0].begun().await.unwrap();
         assert_eq!(capped.client.get("k").await.unwrap().kvs.first().unwrap().value.len(), MIB);
-        capped.member.log().wait_for("clients stopped reading", PATIENCE).unwrap();
+        capped.member.log().wait_for("clients stopped reading", TIMEOUT).unwrap();
         assert!(calls[499].next::<pb::RangeResponse>().await.is_err());
         capped.assert_grew_at_most(GROWTH_BYTES_MAX).await;
     });

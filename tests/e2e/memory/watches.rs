@@ -3,11 +3,11 @@
 
 use corestone_client::{DeleteRangeRequest, Error, WatchRequest};
 use net::etcd::proto::etcdserverpb::{self as pb, WatchCreateRequest, WatchResponse};
-use tests::process::Prepare;
+use tests::process::CommandHook;
 
 use crate::capped::{Capped, GROWTH_BYTES_MAX, free_large_buffers, key};
 use crate::grpc::{Call, Grpc};
-use crate::{MIB, PATIENCE, all, block_on};
+use crate::{MIB, TIMEOUT, all, block_on};
 
 fn watch_prefix() -> WatchCreateRequest {
     WatchCreateRequest { key: "k".into(), range_end: "l".into(), ..Default::default() }
@@ -54,7 +54,7 @@ fn what_the_allocator_keeps_of_freed_buffers_at_most_doubles_the_growth() {
 }
 
 /// Sends 170 MB of events to 120 watches of every kind.
-fn fan_out(prepare: Prepare, growth_bytes_max: usize) {
+fn fan_out(prepare: CommandHook, growth_bytes_max: usize) {
     const SIZES: [usize; 5] = [600_000, 1, 20_000, 600_001, 9_000];
     block_on(async {
         let mut capped = Capped::start_with(&["--cores=2"], prepare).await;
@@ -98,7 +98,7 @@ fn watches_that_are_not_read_do_not_stop_those_that_are() {
         capped.cap();
         capped.client.put("k", vec![7; MIB]).await.unwrap();
         assert_eq!(value_sizes(reader, 1).await, [MIB]);
-        capped.member.log().wait_for("clients stopped reading", PATIENCE).unwrap();
+        capped.member.log().wait_for("clients stopped reading", TIMEOUT).unwrap();
         capped.assert_grew_at_most(GROWTH_BYTES_MAX).await;
     });
 }

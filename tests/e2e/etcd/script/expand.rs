@@ -1,18 +1,18 @@
 //! Expands the placeholders in a script's request, such as `$+3` for a revision and `$member` for
 //! the member's ID.
 
-use crate::print::Frame;
+use crate::normalize::Normalizer;
 
 /// Expands `@3{...%...}` (three copies, in which `%` is 000, 001 and 002), `$x(5)`, `$+1` and
 /// `$member`.
 ///
 /// # Panics
 /// If a placeholder is malformed.
-pub fn expand(text: &str, frame: &Frame) -> String {
+pub fn expand(text: &str, normalizer: &Normalizer) -> String {
     let text = expand_copies(text);
     let text = expand_letters(&text);
-    let text = text.replace("$member", &frame.member_id.to_string());
-    expand_revisions(&text, frame.base_revision)
+    let text = text.replace("$member", &normalizer.member_id.to_string());
+    expand_revisions(&text, normalizer.base_revision)
 }
 
 fn expand_copies(text: &str) -> String {
@@ -61,9 +61,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_forms_are_written_out() {
-        let frame = Frame { member_id: 7, base_revision: 10, ..Frame::default() };
-        let long = |text| expand(text, &frame);
+    fn placeholders_are_expanded() {
+        let normalizer = Normalizer { member_id: 7, base_revision: 10, ..Normalizer::default() };
+        let long = |text| expand(text, &normalizer);
         assert_eq!(long("a @2{b { % }} c"), "a b { 000 } b { 001 }  c");
         assert_eq!(long("v: \"$x(3)\" r: $+2 s: $-1 m: $member"), "v: \"xxx\" r: 12 s: 9 m: 7");
     }

@@ -4,11 +4,11 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::print::{Frame, version, without_ports};
+use crate::normalize::{Normalizer, version, without_ports};
 
 /// Sends `METHOD /path [body]`, and returns the status, content type and normalised body on one
 /// line.
-pub async fn ask(url: &str, request: &str, frame: &Frame) -> String {
+pub async fn send(url: &str, request: &str, normalizer: &Normalizer) -> String {
     let address = url.strip_prefix("http://").unwrap();
     let mut parts = request.splitn(3, ' ');
     let (method, path) = (parts.next().unwrap(), parts.next().unwrap());
@@ -20,10 +20,10 @@ pub async fn ask(url: &str, request: &str, frame: &Frame) -> String {
     );
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(text.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.unwrap();
-    let answer = String::from_utf8_lossy(&answer);
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.unwrap();
+    let response = String::from_utf8_lossy(&response);
+    let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
     let mut lines = head.lines();
     let status = lines.next().unwrap_or("").split(' ').nth(1).unwrap_or("nothing");
     let header = |wanted: &str| {
@@ -35,36 +35,37 @@ pub async fn ask(url: &str, request: &str, frame: &Frame) -> String {
     let is_chunked = header("transfer-encoding").is_some_and(|coding| coding == "chunked");
     let body = if is_chunked { unchunked(body) } else { body.to_owned() };
     let kind = header("content-type").unwrap_or_default();
-    format!("{status} {kind} {}", normalised(body.trim_end(), frame)).trim_end().to_owned()
+    format!("{status} {kind} {}", normalised(body.trim_end(), normalizer)).trim_end().to_owned()
 }
 
 /// Decodes a chunked body.
 fn unchunked(body: &str) -> String {
-    let mut whole = String::new();
+    let mut decoded = String::new();
     let mut rest = body;
     while let Some((size, after)) = rest.split_once("\r\n") {
         let size = usize::from_str_radix(size.trim(), 16).unwrap_or(0);
         if size == 0 {
             break;
         }
-        whole.push_str(after.get(..size).unwrap_or(after));
+        decoded.push_str(after.get(..size).unwrap_or(after));
         rest = after.get(size + 2..).unwrap_or("");
     }
-    whole
+    decoded
 }
 
-fn normalised(body: &str, frame: &Frame) -> String {
+fn normalised(body: &str, normalizer: &Normalizer) -> String {
     // Depending on the build, Go's JSON encoder may add a space after commas, and its errors may
     // contain a non-breaking space.
     let mut text = without_ports(body)
         .replace(", \"", ",\"")
         .replace(", {", ",{")
         .replace('\u{a0}', " ")
-        .replace(&frame.cluster_id.to_string(), "CLUSTER")
-        .replace(&frame.member_id.to_string(), "MEMBER");
-    let told = |number: &str| format!("{:+}", number.parse().unwrap_or(-1) - frame.base_revision);
+        .replace(&normalizer.cluster_id.to_string(), "CLUSTER")
+        .replace(&normalizer.member_id.to_string(), "MEMBER");
+    let relative =
+        |number: &str| format!("{:+}", number.parse().unwrap_or(-1) - normalizer.base_revision);
     for label in ["revision", "create_revision", "mod_revision", "rev"] {
-        text = replaced(&text, label, told);
+        text = replaced(&text, label, relative);
     }
     if text.contains("grantedTTL") {
         // The remaining TTL varies.
@@ -81,13 +82,13 @@ fn normalised(body: &str, frame: &Frame) -> String {
 }
 
 /// Replaces each value of the string field `name` with the result of `replace`.
-fn replaced(text: &str, name: &str, tell: impl Fn(&str) -> String) -> String {
+fn replaced(text: &str, name: &str, replace: impl Fn(&str) -> String) -> String {
     let label = format!("\"{name}\":\"");
     let mut parts = text.split(&label);
     let mut out = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let (value, rest) = part.split_once('"').unwrap_or((part, ""));
-        out.push_str(&format!("{label}{}\"{rest}", tell(value)));
+        out.push_str(&format!("{label}{}\"{rest}", replace(value)));
     }
     out
 }
@@ -97,12 +98,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chunks_are_joined_and_numbers_told_from_the_base() {
+    fn chunks_are_joined_and_revisions_are_made_relative() {
         assert_eq!(unchunked("3\r\nabc\r\nA\r\n0123456789\r\n0\r\n\r\n"), "abc0123456789");
-        let frame = Frame { cluster_id: 11, member_id: 22, base_revision: 5, ..Frame::default() };
+        let normalizer =
+            Normalizer { cluster_id: 11, member_id: 22, base_revision: 5, ..Normalizer::default() };
         let body =
             r#"{"cluster_id":"11","revision":"7","raft_term":"3","kvs":[{"mod_revision":"6"}]}"#;
-        let told = r#"{"cluster_id":"CLUSTER","revision":"+2","raft_term":"some","kvs":[{"mod_revision":"+1"}]}"#;
-        assert_eq!(normalised(body, &frame), told);
+        let relative = r#"{"cluster_id":"CLUSTER","revision":"+2","raft_term":"some","kvs":[{"mod_revision":"+1"}]}"#;
+        assert_eq!(normalised(body, &normalizer), relative);
     }
 }

@@ -81,7 +81,7 @@ pub fn conclude(name: &str, program: &Program, script: &Script, differences: &[S
 pub fn check_each_of_three(name: &str, program: &Program, skipped: &[&str]) {
     let text = std::fs::read_to_string(script_path(name)).unwrap();
     let mut script = Script::parse(&text);
-    script.leave_out(skipped);
+    script.remove_cases(skipped);
     let flags: Vec<&str> = script.flags.iter().map(String::as_str).collect();
     let mut cluster = Cluster::start(program, 3, &flags);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -131,12 +131,16 @@ async fn run_case(
 ) -> Vec<String> {
     let mut differences = Vec::new();
     for step in case.steps {
-        let answer = runner.run(&step.command).await;
+        let response = runner.run(&step.command).await;
         let expected = step.expected(program);
-        if *expected != answer {
-            differences.push(format!("case {}, {}", case.name, step.difference(expected, &answer)));
+        if *expected != response {
+            differences.push(format!(
+                "case {}, {}",
+                case.name,
+                step.difference(expected, &response)
+            ));
         }
-        step.recorded = answer;
+        step.recorded = response;
         if !member.is_running() {
             let log = member.log().tail(12);
             differences.push(format!("case {}: the process ended:\n{log}", case.name));

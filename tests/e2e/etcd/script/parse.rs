@@ -16,7 +16,7 @@ pub struct Step {
     pub recorded: Vec<String>,
     /// The lines that explain why corestone differs, and corestone's response.
     reason: Vec<String>,
-    on_purpose: Option<Vec<String>>,
+    corestone_response: Option<Vec<String>>,
 }
 
 impl Step {
@@ -26,18 +26,18 @@ impl Step {
     }
 
     pub fn expected(&self, program: &Program) -> &Vec<String> {
-        match (program, &self.on_purpose) {
-            (Program::Corestone(_), Some(answer)) => answer,
+        match (program, &self.corestone_response) {
+            (Program::Corestone(_), Some(response)) => response,
             _ => &self.recorded,
         }
     }
 
-    pub fn difference(&self, expected: &[String], answer: &[String]) -> String {
+    pub fn difference(&self, expected: &[String], response: &[String]) -> String {
         let mut text = format!("line {}: {}\n", self.line, shortened(&self.command));
-        for line in expected.iter().filter(|line| !answer.contains(line)) {
+        for line in expected.iter().filter(|line| !response.contains(line)) {
             text.push_str(&format!("  - {}\n", shortened(line)));
         }
-        for line in answer.iter().filter(|line| !expected.contains(line)) {
+        for line in response.iter().filter(|line| !expected.contains(line)) {
             text.push_str(&format!("  + {}\n", shortened(line)));
         }
         text
@@ -103,7 +103,7 @@ impl Script {
     ///
     /// # Panics
     /// If a named case does not exist.
-    pub fn leave_out(&mut self, names: &[&str]) {
+    pub fn remove_cases(&mut self, names: &[&str]) {
         for wanted in names {
             let is_it = |item: &Item| matches!(item, Item::Case { name, .. } if name == wanted);
             assert!(self.items.iter().any(is_it), "no case {wanted}");
@@ -134,12 +134,15 @@ impl Script {
                 None => (name, false),
             };
             self.items.push(Item::Case { name: name.to_owned(), is_absolute });
-        } else if let Some(answer) = line.strip_prefix("!< ") {
-            self.last_step(number).on_purpose.get_or_insert_default().push(answer.to_owned());
+        } else if let Some(response) = line.strip_prefix("!< ") {
+            self.last_step(number)
+                .corestone_response
+                .get_or_insert_default()
+                .push(response.to_owned());
         } else if line.starts_with("! ") {
             self.last_step(number).reason.push(line.to_owned());
-        } else if let Some(answer) = line.strip_prefix("< ") {
-            self.last_step(number).recorded.push(answer.to_owned());
+        } else if let Some(response) = line.strip_prefix("< ") {
+            self.last_step(number).recorded.push(response.to_owned());
         } else if let Some(more) = line.strip_prefix("  ") {
             let step = self.last_step(number);
             step.command.push(' ');
@@ -179,10 +182,10 @@ impl Script {
                 Item::Case { name, .. } => line(&format!("== {name}")),
                 Item::Step(step) => {
                     step.source.iter().for_each(|source| line(source));
-                    step.recorded.iter().for_each(|answer| line(&format!("< {answer}")));
+                    step.recorded.iter().for_each(|response| line(&format!("< {response}")));
                     step.reason.iter().for_each(|reason| line(reason));
-                    let on_purpose = step.on_purpose.iter().flatten();
-                    on_purpose.for_each(|answer| line(&format!("!< {answer}")));
+                    let corestone_response = step.corestone_response.iter().flatten();
+                    corestone_response.for_each(|response| line(&format!("!< {response}")));
                 }
             }
         }
@@ -203,7 +206,7 @@ mod tests {
                     == three\nKV.Put key: \"c\"\n";
         let mut script = Script::parse(text);
         assert!(script.cases_mut()[0].is_absolute);
-        script.leave_out(&["two"]);
+        script.remove_cases(&["two"]);
         let cases = script.cases_mut();
         assert_eq!(cases.len(), 1);
         assert_eq!((cases[0].name.as_str(), cases[0].steps.len()), ("three", 1));

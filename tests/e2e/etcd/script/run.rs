@@ -9,14 +9,14 @@ use tokio::time::{Instant, timeout};
 use super::expand::expand;
 use super::http;
 use crate::client::{Client, Metadata, Method, Stream};
-use crate::print::{Frame, error_line};
-use crate::read::{id, list, number, value};
+use crate::fields::{id, list, number, value};
+use crate::normalize::{Normalizer, error_line};
 
 /// A connection to a member, with the streams and tokens that the script has created.
 pub struct Runner {
     url: String,
     client: Client,
-    frame: Frame,
+    normalizer: Normalizer,
     streams: BTreeMap<String, Stream>,
     /// Auth tokens by user name.
     tokens: BTreeMap<String, String>,
@@ -24,48 +24,48 @@ pub struct Runner {
 
 impl Runner {
     /// Connects to `member`. `is_multi_member` is true if its cluster has other members.
-    pub async fn connect(member: &Member, is_of_several: bool) -> Runner {
+    pub async fn connect(member: &Member, is_multi_member: bool) -> Runner {
         let client = Client::connect(&member.client_url()).await;
-        let status = client.ask("Maintenance.Status", "").await.unwrap();
-        let frame = Frame {
+        let status = client.rpc("Maintenance.Status", "").await.unwrap();
+        let normalizer = Normalizer {
             cluster_id: id(&status, "header.cluster_id"),
             member_id: id(&status, "header.member_id"),
             base_revision: 0,
-            is_of_several,
+            is_multi_member,
         };
         let (streams, tokens) = (BTreeMap::new(), BTreeMap::new());
-        Runner { url: member.client_url(), client, frame, streams, tokens }
+        Runner { url: member.client_url(), client, normalizer, streams, tokens }
     }
 
     /// Starts a case: closes all streams, removes all keys and leases, and resets the base
     /// revision.
     pub async fn begin(&mut self) {
         self.streams.clear();
-        let leases = self.client.ask("Lease.LeaseLeases", "").await;
+        let leases = self.client.rpc("Lease.LeaseLeases", "").await;
         for lease in leases.iter().flat_map(|leases| list(leases, "leases")) {
             let revoke = format!("ID: {}", number(&lease, "ID"));
             // It may have expired on its own meanwhile.
-            let _ = self.client.ask("Lease.LeaseRevoke", &revoke).await;
+            let _ = self.client.rpc("Lease.LeaseRevoke", &revoke).await;
         }
         let everything = r#"key: "\000" range_end: "\000""#;
-        match self.client.ask("KV.DeleteRange", everything).await {
-            Ok(answer) => self.frame.base_revision = number(&answer, "header.revision"),
+        match self.client.rpc("KV.DeleteRange", everything).await {
+            Ok(response) => self.normalizer.base_revision = number(&response, "header.revision"),
             Err(status) => eprintln!("the store was not emptied: {status:?}"),
         }
     }
 
     /// The `HashKV` value, which formatted responses omit.
     pub async fn hash(&self) -> u64 {
-        let answer = self.client.ask("Maintenance.HashKV", "").await.unwrap();
-        value(&answer, "hash").as_u32().unwrap().into()
+        let response = self.client.rpc("Maintenance.HashKV", "").await.unwrap();
+        value(&response, "hash").as_u32().unwrap().into()
     }
 
     /// Executes one command and returns the lines of its response.
     pub async fn run(&mut self, command: &str) -> Vec<String> {
-        let command = expand(command, &self.frame);
-        match timeout(PATIENCE, self.run_expanded(&command)).await {
+        let command = expand(command, &self.normalizer);
+        match timeout(TIMEOUT, self.run_expanded(&command)).await {
             Ok(lines) => lines,
-            Err(_) => vec![format!("no answer in {PATIENCE:?}")],
+            Err(_) => vec![format!("no answer in {TIMEOUT:?}")],
         }
     }
 
@@ -91,7 +91,7 @@ impl Runner {
             return self.call(word, rest, &metadata).await;
         }
         if word == "http" {
-            return vec![http::ask(&self.url, rest, &self.frame).await];
+            return vec![http::send(&self.url, rest, &self.normalizer).await];
         }
         let (name, rest) = rest.split_once(' ').unwrap_or((rest, ""));
         if word == "open" {
@@ -99,16 +99,16 @@ impl Runner {
             self.streams.insert(name.to_owned(), stream);
             return Vec::new();
         }
-        let frame = self.frame;
+        let normalizer = self.normalizer;
         let stream = self.streams.get_mut(name).unwrap_or_else(|| panic!("{command}: not open"));
         match word {
             "send" => stream.send(rest).await,
             "half-close" => stream.half_close(),
             "drop" => drop(self.streams.remove(name)),
-            "receive" => return receive(&frame, stream).await,
-            "events" => return events(&frame, stream, rest.parse().unwrap()).await,
-            "progress" => return progress(&frame, stream).await,
-            "end" => return end(&frame, stream).await,
+            "receive" => return receive(&normalizer, stream).await,
+            "events" => return events(&normalizer, stream, rest.parse().unwrap()).await,
+            "progress" => return progress(&normalizer, stream).await,
+            "end" => return end(&normalizer, stream).await,
             _ => panic!("{command}: no such call"),
         }
         Vec::new()
@@ -118,9 +118,9 @@ impl Runner {
     async fn login(&mut self, words: &str) -> String {
         let (name, password) = words.split_once(' ').unwrap();
         let request = format!("name: {name:?} password: {password:?}");
-        match self.client.ask("Auth.Authenticate", &request).await {
-            Ok(answer) => {
-                let token = value(&answer, "token").as_str().unwrap().to_owned();
+        match self.client.rpc("Auth.Authenticate", &request).await {
+            Ok(response) => {
+                let token = value(&response, "token").as_str().unwrap().to_owned();
                 self.tokens.insert(name.to_owned(), token);
                 "a token".to_owned()
             }
@@ -132,15 +132,15 @@ impl Runner {
         let method = Method::named(name);
         let request = method.request(text);
         match self.client.call(&method, request, metadata).await {
-            Ok(answer) => self.frame.lines(&answer),
+            Ok(response) => self.normalizer.lines(&response),
             Err(status) => vec![error_line(&status)],
         }
     }
 }
 
-async fn receive(frame: &Frame, stream: &mut Stream) -> Vec<String> {
+async fn receive(normalizer: &Normalizer, stream: &mut Stream) -> Vec<String> {
     match stream.receive().await {
-        Some(Ok(message)) => frame.lines(&message),
+        Some(Ok(message)) => normalizer.lines(&message),
         Some(Err(status)) => vec![error_line(&status)],
         None => vec!["end of the stream".to_owned()],
     }
@@ -148,7 +148,7 @@ async fn receive(frame: &Frame, stream: &mut Stream) -> Vec<String> {
 
 /// Receives `count` events, ignoring message boundaries. Also reports a revision that was split
 /// across messages, or a header whose revision is older than its events.
-async fn events(frame: &Frame, stream: &mut Stream, count: usize) -> Vec<String> {
+async fn events(normalizer: &Normalizer, stream: &mut Stream, count: usize) -> Vec<String> {
     let mut lines: Vec<(i64, String)> = Vec::new();
     let mut others = Vec::new();
     let mut newest: BTreeMap<i64, i64> = BTreeMap::new();
@@ -160,7 +160,7 @@ async fn events(frame: &Frame, stream: &mut Stream, count: usize) -> Vec<String>
         };
         let events = list(&message, "events");
         if events.is_empty() {
-            others.extend(frame.lines(&message));
+            others.extend(normalizer.lines(&message));
             continue;
         }
         let watch = number(&message, "watch_id");
@@ -174,7 +174,7 @@ async fn events(frame: &Frame, stream: &mut Stream, count: usize) -> Vec<String>
                 others.push("a header behind its events".to_owned());
             }
             newest.insert(watch, revision);
-            lines.push((watch, format!("watch {watch}: {}", frame.inline(event).trim_end())));
+            lines.push((watch, format!("watch {watch}: {}", normalizer.inline(event).trim_end())));
         }
     }
     lines.sort_by_key(|(watch, _)| *watch);
@@ -183,22 +183,22 @@ async fn events(frame: &Frame, stream: &mut Stream, count: usize) -> Vec<String>
 
 /// Repeats a progress request until it gets a response, because a member ignores it while a watch
 /// is catching up.
-async fn progress(frame: &Frame, stream: &mut Stream) -> Vec<String> {
-    let deadline = Instant::now() + PATIENCE;
+async fn progress(normalizer: &Normalizer, stream: &mut Stream) -> Vec<String> {
+    let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
         stream.send("progress_request { }").await;
-        if let Ok(lines) = timeout(PROGRESS_INTERVAL, receive(frame, stream)).await {
+        if let Ok(lines) = timeout(PROGRESS_INTERVAL, receive(normalizer, stream)).await {
             return lines;
         }
     }
     vec!["no progress".to_owned()]
 }
 
-async fn end(frame: &Frame, stream: &mut Stream) -> Vec<String> {
+async fn end(normalizer: &Normalizer, stream: &mut Stream) -> Vec<String> {
     let mut lines = Vec::new();
     loop {
         match stream.receive().await {
-            Some(Ok(message)) => lines.extend(frame.lines(&message)),
+            Some(Ok(message)) => lines.extend(normalizer.lines(&message)),
             Some(Err(status)) => lines.push(error_line(&status)),
             None => {
                 lines.push("end of the stream".to_owned());
@@ -209,6 +209,6 @@ async fn end(frame: &Frame, stream: &mut Stream) -> Vec<String> {
 }
 
 /// The time allowed for one command. It is long enough for a two-second lease to expire.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// The time between two progress requests.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);

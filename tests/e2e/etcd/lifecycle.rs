@@ -8,23 +8,23 @@ use ::tests::process::{Member, Program};
 use tonic::Code;
 
 use crate::client::{Client, Method};
+use crate::fields::{is_set, list, number, text};
 use crate::load::created;
-use crate::read::{is_set, list, number, text};
-use crate::{block_on, within};
+use crate::{block_on, with_timeout};
 
 /// Keys, revisions, leases and the compaction revision survive both SIGKILL and SIGTERM.
 pub fn restart(program: &Program) {
     let mut member = Member::start(program, &[]);
     let before = block_on(async {
         let client = Client::connect(&member.client_url()).await;
-        client.ask("Lease.LeaseGrant", "ID: 77 TTL: 600").await.unwrap();
+        client.rpc("Lease.LeaseGrant", "ID: 77 TTL: 600").await.unwrap();
         for index in 0..KEYS {
             let put = format!(r#"key: "k{index:03}" value: "{index}" lease: 77"#);
-            client.ask("KV.Put", &put).await.unwrap();
+            client.rpc("KV.Put", &put).await.unwrap();
         }
-        client.ask("KV.DeleteRange", r#"key: "k000" range_end: "k005""#).await.unwrap();
-        client.ask("KV.Compact", "revision: 20").await.unwrap();
-        client.ask("KV.Range", EVERYTHING).await.unwrap()
+        client.rpc("KV.DeleteRange", r#"key: "k000" range_end: "k005""#).await.unwrap();
+        client.rpc("KV.Compact", "revision: 20").await.unwrap();
+        client.rpc("KV.Range", EVERYTHING).await.unwrap()
     });
     for is_killed in [true, false] {
         if is_killed {
@@ -35,18 +35,18 @@ pub fn restart(program: &Program) {
         member.restart();
         block_on(async {
             let client = Client::connect(&member.client_url()).await;
-            let after = client.ask("KV.Range", EVERYTHING).await.unwrap();
+            let after = client.rpc("KV.Range", EVERYTHING).await.unwrap();
             assert_eq!(list(&before, "kvs"), list(&after, "kvs"));
             let revision = number(&before, "header.revision");
             assert_eq!(revision, number(&after, "header.revision"));
-            let lease = client.ask("Lease.LeaseTimeToLive", "ID: 77 keys: true").await.unwrap();
+            let lease = client.rpc("Lease.LeaseTimeToLive", "ID: 77 keys: true").await.unwrap();
             assert_eq!(number(&lease, "grantedTTL"), 600);
             assert!(590 <= number(&lease, "TTL"), "{lease:?}");
-            let old = client.ask("KV.Range", r#"key: "k010" revision: 19"#).await.unwrap_err();
+            let old = client.rpc("KV.Range", r#"key: "k010" revision: 19"#).await.unwrap_err();
             assert_eq!(old.message(), "etcdserver: mvcc: required revision has been compacted");
             // History from the compacted revision on can still be watched.
             let mut watch = created(&client, r#"key: "k" range_end: "l" start_revision: 20"#).await;
-            let message = within(watch.receive()).await.unwrap().unwrap();
+            let message = with_timeout(watch.receive()).await.unwrap().unwrap();
             let events = list(&message, "events");
             assert_eq!(number(&events[0], "kv.mod_revision"), 20);
         });
@@ -58,28 +58,28 @@ pub fn lock_without_lease(program: &Program) {
     let member = Member::start(program, &[]);
     block_on(async {
         let client = Client::connect(&member.client_url()).await;
-        let locked = client.ask("Lock.Lock", r#"name: "l""#).await.unwrap();
-        let leases = client.ask("Lease.LeaseLeases", "").await.unwrap();
+        let locked = client.rpc("Lock.Lock", r#"name: "l""#).await.unwrap();
+        let leases = client.rpc("Lease.LeaseLeases", "").await.unwrap();
         let id = number(&list(&leases, "leases")[0], "ID");
         assert_eq!(text(&locked, "key"), format!("l/{id:x}"));
-        let lease = client.ask("Lease.LeaseTimeToLive", &format!("ID: {id} keys: true")).await;
+        let lease = client.rpc("Lease.LeaseTimeToLive", &format!("ID: {id} keys: true")).await;
         let lease = lease.unwrap();
         assert_eq!(number(&lease, "grantedTTL"), 60);
-        client.ask("Lease.LeaseRevoke", &format!("ID: {id}")).await.unwrap();
-        let left = client.ask("KV.Range", EVERYTHING).await.unwrap();
+        client.rpc("Lease.LeaseRevoke", &format!("ID: {id}")).await.unwrap();
+        let left = client.rpc("KV.Range", EVERYTHING).await.unwrap();
         assert!(list(&left, "kvs").is_empty(), "{left:?}");
     });
 }
 
 /// A lock request that times out deletes its key.
-pub fn late_lock(program: &Program) {
+pub fn lock_timeout(program: &Program) {
     let member = Member::start(program, &[]);
     block_on(async {
         let client = Client::connect(&member.client_url()).await;
         for id in [1, 2] {
-            client.ask("Lease.LeaseGrant", &format!("ID: {id} TTL: 100")).await.unwrap();
+            client.rpc("Lease.LeaseGrant", &format!("ID: {id} TTL: 100")).await.unwrap();
         }
-        client.ask("Lock.Lock", r#"name: "l" lease: 1"#).await.unwrap();
+        client.rpc("Lock.Lock", r#"name: "l" lease: 1"#).await.unwrap();
         let mut watch = created(&client, r#"key: "l/2""#).await;
         let method = Method::named("Lock.Lock");
         let timeout = vec![("grpc-timeout".to_owned(), "300m".to_owned())];
@@ -88,7 +88,7 @@ pub fn late_lock(program: &Program) {
         client.call(&method, request, &timeout).await.unwrap_err();
         let mut is_there = Vec::new();
         while is_there.len() < 2 {
-            let seen = within(watch.receive()).await.unwrap().unwrap();
+            let seen = with_timeout(watch.receive()).await.unwrap().unwrap();
             let events = list(&seen, "events");
             is_there.extend(events.iter().map(|event| 0 < number(event, "kv.version")));
         }
@@ -106,7 +106,7 @@ pub fn quota(program: &Program) {
         let mut refused = None;
         for index in 0..QUOTA_PUTS_MAX {
             let put = format!(r#"key: "k{:02}" value: "{value}""#, index % 20);
-            if let Err(status) = client.ask("KV.Put", &put).await {
+            if let Err(status) = client.rpc("KV.Put", &put).await {
                 refused = Some(status);
                 break;
             }
@@ -117,15 +117,15 @@ pub fn quota(program: &Program) {
         // corestone starts refusing writes before the alarm has been committed.
         let alarmed = async {
             loop {
-                let answer = client.ask("Maintenance.Alarm", "").await.unwrap();
-                match list(&answer, "alarms").as_slice() {
+                let response = client.rpc("Maintenance.Alarm", "").await.unwrap();
+                match list(&response, "alarms").as_slice() {
                     [] => tokio::time::sleep(POLL_INTERVAL).await,
                     alarms => return alarms.len(),
                 }
             }
         };
-        assert_eq!(within(alarmed).await, 1);
-        let status = client.ask("Maintenance.Status", "").await.unwrap();
+        assert_eq!(with_timeout(alarmed).await, 1);
+        let status = client.rpc("Maintenance.Status", "").await.unwrap();
         assert_eq!(number(&status, "dbSizeQuota"), 16_777_216);
         let revision = number(&status, "header.revision");
         // Small writes and lease grants are refused too.
@@ -134,21 +134,21 @@ pub fn quota(program: &Program) {
             ("KV.Txn", r#"success { request_put { key: "a" } }"#),
             ("Lease.LeaseGrant", "TTL: 10"),
         ] {
-            let refused = client.ask(call, request).await.unwrap_err();
+            let refused = client.rpc(call, request).await.unwrap_err();
             assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded", "{call}");
         }
         // Requests that free space succeed, but the alarm stays until it is cleared.
-        client.ask("KV.DeleteRange", r#"key: "k" range_end: "l""#).await.unwrap();
+        client.rpc("KV.DeleteRange", r#"key: "k" range_end: "l""#).await.unwrap();
         client
-            .ask("KV.Compact", &format!("revision: {} physical: true", revision + 1))
+            .rpc("KV.Compact", &format!("revision: {} physical: true", revision + 1))
             .await
             .unwrap();
-        client.ask("Maintenance.Defragment", "").await.unwrap();
-        client.ask("KV.Put", r#"key: "a" value: "1""#).await.unwrap_err();
-        let member_id = crate::read::id(&status, "header.member_id");
+        client.rpc("Maintenance.Defragment", "").await.unwrap();
+        client.rpc("KV.Put", r#"key: "a" value: "1""#).await.unwrap_err();
+        let member_id = crate::fields::id(&status, "header.member_id");
         let clear = format!("action: DEACTIVATE memberID: {member_id} alarm: NOSPACE");
-        client.ask("Maintenance.Alarm", &clear).await.unwrap();
-        client.ask("KV.Put", r#"key: "a" value: "1""#).await.unwrap();
+        client.rpc("Maintenance.Alarm", &clear).await.unwrap();
+        client.rpc("KV.Put", r#"key: "a" value: "1""#).await.unwrap();
     });
 }
 
@@ -158,8 +158,8 @@ pub fn keep_alive(program: &Program) {
     let member = Member::start(program, &[]);
     block_on(async {
         let client = Client::connect(&member.client_url()).await;
-        client.ask("Lease.LeaseGrant", "ID: 5 TTL: 2").await.unwrap();
-        client.ask("KV.Put", r#"key: "a" lease: 5"#).await.unwrap();
+        client.rpc("Lease.LeaseGrant", "ID: 5 TTL: 2").await.unwrap();
+        client.rpc("KV.Put", r#"key: "a" lease: 5"#).await.unwrap();
         let mut watch = created(&client, r#"key: "a""#).await;
         let mut keeper = client.open(&Method::named("Lease.LeaseKeepAlive"), &Vec::new());
         let granted = Instant::now();
@@ -167,32 +167,34 @@ pub fn keep_alive(program: &Program) {
         while granted.elapsed() < Duration::from_secs(4) {
             renewed = Instant::now();
             keeper.send("ID: 5").await;
-            let answer = within(keeper.receive()).await.unwrap().unwrap();
-            assert_eq!(number(&answer, "TTL"), 2);
+            let response = with_timeout(keeper.receive()).await.unwrap().unwrap();
+            assert_eq!(number(&response, "TTL"), 2);
             let pause = tokio::time::timeout(Duration::from_millis(500), watch.receive()).await;
             assert!(pause.is_err(), "it ended while it was kept alive");
         }
-        let message = within(watch.receive()).await.unwrap().unwrap();
+        let message = with_timeout(watch.receive()).await.unwrap().unwrap();
         assert_eq!(list(&message, "events").len(), 1);
         assert!(Duration::from_secs(2) <= renewed.elapsed(), "{:?}", renewed.elapsed());
     });
 }
 
 /// An idle watch with `progress_notify` receives the store's revision at the configured interval.
-pub fn progress_notices(program: &Program) {
+pub fn progress_notifications(program: &Program) {
     let member = Member::start(program, &["--watch-progress-notify-interval=200ms"]);
     block_on(async {
         let client = Client::connect(&member.client_url()).await;
         let mut watch = created(&client, r#"key: "a" progress_notify: true"#).await;
         for expected in [2, 3] {
-            client.ask("KV.Put", r#"key: "another" value: "1""#).await.unwrap();
+            client.rpc("KV.Put", r#"key: "another" value: "1""#).await.unwrap();
             let mut revision = 0;
             while revision < expected {
-                let notice = within(watch.receive()).await.unwrap().unwrap();
-                assert_eq!(number(&notice, "watch_id"), 0);
-                assert!(list(&notice, "events").is_empty() && !is_set(&notice, "created"));
-                assert!(revision <= number(&notice, "header.revision"), "backwards");
-                revision = number(&notice, "header.revision");
+                let notification = with_timeout(watch.receive()).await.unwrap().unwrap();
+                assert_eq!(number(&notification, "watch_id"), 0);
+                assert!(
+                    list(&notification, "events").is_empty() && !is_set(&notification, "created")
+                );
+                assert!(revision <= number(&notification, "header.revision"), "backwards");
+                revision = number(&notification, "header.revision");
             }
             assert_eq!(revision, expected);
         }
@@ -206,13 +208,13 @@ pub fn pause(program: &Program) {
         let client = Client::connect(&member.client_url()).await;
         let mut watch = created(&client, r#"key: "a""#).await;
         member.pause();
-        let put = client.ask("KV.Put", r#"key: "a" value: "1""#);
+        let put = client.rpc("KV.Put", r#"key: "a" value: "1""#);
         let mut put = std::pin::pin!(put);
         let early = tokio::time::timeout(Duration::from_millis(300), put.as_mut()).await;
         assert!(early.is_err(), "a stopped process answered");
         member.resume();
-        within(put).await.unwrap();
-        let message = within(watch.receive()).await.unwrap().unwrap();
+        with_timeout(put).await.unwrap();
+        let message = with_timeout(watch.receive()).await.unwrap().unwrap();
         assert_eq!(text(&list(&message, "events")[0], "kv.value"), "1");
     });
 }
@@ -223,15 +225,15 @@ pub fn oversized(program: &Program) {
     block_on(async {
         let client = Client::connect(&member.client_url()).await;
         let value = "x".repeat(2 << 20);
-        let refused = client.ask("KV.Put", &format!(r#"key: "a" value: "{value}""#)).await;
+        let refused = client.rpc("KV.Put", &format!(r#"key: "a" value: "{value}""#)).await;
         let refused = refused.unwrap_err();
         assert_eq!(refused.code(), Code::ResourceExhausted, "{refused:?}");
         assert!(
             refused.message().contains("received message larger than max (2097160 vs. 2097152)"),
             "{refused:?}"
         );
-        let answer = client.ask("KV.Range", r#"key: "a""#).await.unwrap();
-        assert_eq!(number(&answer, "header.revision"), 1);
+        let response = client.rpc("KV.Range", r#"key: "a""#).await.unwrap();
+        assert_eq!(number(&response, "header.revision"), 1);
     });
 }
 

@@ -19,7 +19,7 @@ use shard::keyspace::Keyspace;
 use shard::{DEFAULT_GROUP, Shard};
 
 /// The shard, with its pending inputs and the measurements.
-pub struct World {
+pub struct Driver {
     shard: Shard<Pages>,
     now_us: u64,
     fx: Effects,
@@ -38,11 +38,11 @@ pub struct World {
     serves: bool,
 }
 
-impl World {
+impl Driver {
     /// Creates a one-member cluster and steps it until it is ready.
-    pub fn serving() -> World {
+    pub fn serving() -> Driver {
         let shard = Shard::open(config(), &NoSegments, Pages::default(), &[None, None], 0);
-        let mut world = World {
+        let mut driver = Driver {
             shard: shard.expect("nothing is there that could be damaged"),
             now_us: 0,
             fx: Effects::default(),
@@ -54,11 +54,11 @@ impl World {
             spent: Duration::ZERO,
             serves: false,
         };
-        while !world.serves {
-            world.now_us += BEGINNING_STEP_US;
-            world.step();
+        while !driver.serves {
+            driver.now_us += START_UP_STEP_US;
+            driver.step();
         }
-        world
+        driver
     }
 
     /// Runs one step and carries out its effects.
@@ -206,4 +206,4 @@ impl SegmentSource for NoSegments {
 
 /// The simulated time between two steps, under load and during start-up.
 const STEP_US: u64 = 20;
-const BEGINNING_STEP_US: u64 = 50_000;
+const START_UP_STEP_US: u64 = 50_000;

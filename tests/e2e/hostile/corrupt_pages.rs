@@ -3,7 +3,7 @@
 //!
 //! Source: docs/format/page.md.
 
-#[path = "damaged_cluster.rs"]
+#[path = "corrupt_cluster.rs"]
 mod cluster;
 
 use std::io::{Read, Write};
@@ -16,7 +16,7 @@ use ::tests::process::{Member, Program, StartError};
 use corestone_client::{DeleteRangeRequest, Error};
 use tempfile::TempDir;
 
-use crate::PATIENCE;
+use crate::TIMEOUT;
 use crate::witness::{Witness, block_on, connect};
 
 /// Flips bytes in leaf pages, in an overflow run, and in the newest meta page.
@@ -24,10 +24,10 @@ pub fn flipped_bytes(program: &Program) {
     let (mut member, witness) = checkpointed(program);
     let saved = Saved::of(&member);
     let path = member.data_directory().join("default.pages");
-    let whole = std::fs::read(&path).unwrap();
-    let leaves = places(&whole, |page| page[24] == 1 && holds(page, b"value-of-000003-"));
+    let intact = std::fs::read(&path).unwrap();
+    let leaves = pages_where(&intact, |page| page[24] == 1 && holds(page, b"value-of-000003-"));
     assert!(!leaves.is_empty(), "a key of the first ones stands in some leaf");
-    let run = places(&whole, |page| page.starts_with(b"value-of-000060-value-of-000060-"));
+    let run = pages_where(&intact, |page| page.starts_with(b"value-of-000060-value-of-000060-"));
     assert!(!run.is_empty(), "a large value stands in a run");
     for (what, pages) in [("leaves", leaves), ("a run", run)] {
         for page in &pages {
@@ -40,23 +40,23 @@ pub fn flipped_bytes(program: &Program) {
                 assert!(refused.len() < witness.count() / 2, "{} of {what}", refused.len());
                 assert!(refused.iter().all(|text| text.contains("corrupt")), "{refused:?}");
                 assert!(member.is_running(), "reads ended the process");
-                takes_other_writes(&mut member);
+                assert_other_writes_succeed(&mut member);
                 member.kill();
             }
-            Err(StartError::Ended(log)) => assert!(log.contains("page"), "{what}: {log}"),
+            Err(StartError::Exited(log)) => assert!(log.contains("page"), "{what}: {log}"),
             Err(StartError::NotReady(log)) => panic!("{what}: {log}"),
         }
         saved.restore(&member);
     }
     // Either the older meta page and the WAL recover everything, or the member refuses to start.
-    let newest = u64::from(meta_interval(&whole, 0) < meta_interval(&whole, 1));
+    let newest = u64::from(meta_interval(&intact, 0) < meta_interval(&intact, 1));
     flip(&path, newest * PAGE_BYTES + 100);
     match member.try_restart() {
         Ok(()) => {
             witness.check_reads(&member);
             member.kill();
         }
-        Err(StartError::Ended(log)) => assert!(log.contains("page"), "{log}"),
+        Err(StartError::Exited(log)) => assert!(log.contains("page"), "{log}"),
         Err(StartError::NotReady(log)) => panic!("{log}"),
     }
     saved.restore(&member);
@@ -96,7 +96,7 @@ fn copy_files(from: &Path, to: &Path) {
 }
 
 /// Asserts that a key far from the corrupt page can be written.
-fn takes_other_writes(member: &mut Member) {
+fn assert_other_writes_succeed(member: &mut Member) {
     block_on(async {
         let client = connect(member).await;
         client.put("zebra", "1").await.unwrap();
@@ -109,8 +109,8 @@ fn takes_other_writes(member: &mut Member) {
 pub fn writes(program: &Program) {
     let (mut member, witness) = checkpointed(program);
     let path = member.data_directory().join("default.pages");
-    let whole = std::fs::read(&path).unwrap();
-    for page in places(&whole, |page| page[24] == 1 && holds(page, b"value-of-000003-")) {
+    let intact = std::fs::read(&path).unwrap();
+    for page in pages_where(&intact, |page| page[24] == 1 && holds(page, b"value-of-000003-")) {
         flip(&path, page * PAGE_BYTES + 3000);
     }
     member.restart();
@@ -120,14 +120,14 @@ pub fn writes(program: &Program) {
     });
     assert!(member.is_running(), "a write ended the process: {}", member.log().tail(3));
     assert!(matches!(outcome, Err(Error::Status { .. })), "{outcome:?}");
-    takes_other_writes(&mut member);
+    assert_other_writes_succeed(&mut member);
     for range_end in [b"\0".as_slice(), b"witness/000900"] {
         let delete = DeleteRangeRequest { key: b"a", range_end, ..DeleteRangeRequest::default() };
         let outcome = block_on(async { connect(&member).await.delete_range(delete).await });
         assert!(member.is_running(), "a deletion ended the process: {}", member.log().tail(3));
         assert!(matches!(outcome, Err(Error::Status { .. })), "{outcome:?}");
     }
-    takes_other_writes(&mut member);
+    assert_other_writes_succeed(&mut member);
     member.kill();
     member.restart();
     assert!(!witness.refused_reads(&member).is_empty());
@@ -145,9 +145,9 @@ fn checkpointed(program: &Program) -> (Member, Witness) {
 }
 
 /// The numbers of the pages, other than the meta pages, that satisfy `predicate`.
-fn places(bytes: &[u8], is_so: impl Fn(&[u8]) -> bool) -> Vec<u64> {
+fn pages_where(bytes: &[u8], predicate: impl Fn(&[u8]) -> bool) -> Vec<u64> {
     let pages = bytes.chunks_exact(PAGE_BYTES as usize).enumerate().skip(2);
-    pages.filter(|(_, page)| is_so(page)).map(|(number, _)| number as u64).collect()
+    pages.filter(|(_, page)| predicate(page)).map(|(number, _)| number as u64).collect()
 }
 
 fn holds(page: &[u8], part: &[u8]) -> bool {
@@ -167,7 +167,7 @@ fn meta_interval(bytes: &[u8], slot: usize) -> u64 {
 
 fn wait_for_checkpoint(member: &Member) {
     let path = member.data_directory().join("default.pages");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let mut head = vec![0; 2 * PAGE_BYTES as usize];
         let file = std::fs::File::open(&path).unwrap();
@@ -187,23 +187,23 @@ fn running_with_pages() -> (Member, Witness, [Vec<u64>; 2]) {
     let member = Member::start(&crate::portable(), &[]);
     let mut witness = Witness::start(&member);
     witness.write(&member, 2, 20_000);
-    wait_until_at_rest(&member);
-    let whole = std::fs::read(member.data_directory().join("default.pages")).unwrap();
+    wait_for_idle_checkpoints(&member);
+    let intact = std::fs::read(member.data_directory().join("default.pages")).unwrap();
     let offsets = [b"value-of-000003-", b"value-of-000051-"].map(|mark| {
-        let pages = places(&whole, |page| holds(page, mark));
+        let pages = pages_where(&intact, |page| holds(page, mark));
         pages.into_iter().map(|page| page * PAGE_BYTES + 3_000).collect()
     });
     (member, witness, offsets)
 }
 
 /// Waits until every key is in the page file and no page of it is served from memory.
-fn wait_until_at_rest(member: &Member) {
+fn wait_for_idle_checkpoints(member: &Member) {
     let count = || {
         let metrics = http_get(member, "/metrics");
         let line = metrics.lines().find_map(|it| it.strip_prefix("corestone_checkpoints_total "));
         line.unwrap().parse::<u64>().unwrap()
     };
-    let (before, deadline) = (count(), Instant::now() + PATIENCE);
+    let (before, deadline) = (count(), Instant::now() + TIMEOUT);
     // An idle store makes three checkpoints, the first of them a second after the last write.
     while count() < (before + 1).max(3) {
         assert!(Instant::now() < deadline, "the store does not come to rest");
@@ -222,12 +222,12 @@ fn http_get(member: &Member, path: &str) -> String {
 fn assert_alarmed(member: &mut Member, cause: &str) {
     assert!(member.is_running(), "{}", member.log().tail(5));
     assert!(http_get(member, "/health").contains("ALARM CORRUPT"));
-    let line = member.log().wait_for("corestone snapshot salvage", PATIENCE).unwrap();
+    let line = member.log().wait_for("corestone snapshot salvage", TIMEOUT).unwrap();
     assert!(line.contains(cause), "{line}");
 }
 
 #[test]
-fn pages_that_rot_under_a_running_member_are_neither_served_nor_rewritten() {
+fn pages_corrupted_under_a_running_member_are_neither_served_nor_rewritten() {
     let (mut member, witness, offsets) = running_with_pages();
     let path = member.data_directory().join("default.pages");
     // Few enough reads that no page gets a copy in memory, which would still be right.
@@ -244,7 +244,7 @@ fn pages_that_rot_under_a_running_member_are_neither_served_nor_rewritten() {
 }
 
 #[test]
-fn a_run_that_rots_and_a_page_file_that_cannot_be_read_end_no_process() {
+fn a_corrupt_overflow_run_or_unreadable_page_file_does_not_crash_the_member() {
     let (mut member, witness, [_, run]) = running_with_pages();
     let path = member.data_directory().join("default.pages");
     witness.check_reads(&member);
@@ -255,5 +255,5 @@ fn a_run_that_rots_and_a_page_file_that_cannot_be_read_end_no_process() {
     let file = std::fs::File::options().write(true).open(&path).unwrap();
     file.set_len(2 * PAGE_BYTES).unwrap();
     assert!(1 < witness.refused_reads(&member).len());
-    assert!(member.log().wait_for("read error", PATIENCE).is_some() && member.is_running());
+    assert!(member.log().wait_for("read error", TIMEOUT).is_some() && member.is_running());
 }

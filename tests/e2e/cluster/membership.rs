@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use ::tests::process::{Cluster, Member};
 
-use crate::ask::{ask, assert_equal, insist, leader, member_id};
+use crate::fields::{id, list, number};
 use crate::load::{Load, verify};
-use crate::read::{id, list, number};
-use crate::{alone, corestone, three};
+use crate::query::{assert_same_hash, leader, member_id, retry_rpc, rpc};
+use crate::{corestone, run_exclusively, three_members};
 
 /// Clients write through the first member while four others are added and removed. The current
 /// leader is removed whenever it is not the first member.
 #[test]
 fn a_cluster_grows_to_five_and_shrinks_back_under_load() {
-    let _turn = alone();
+    let _guard = run_exclusively();
     let mut cluster = Cluster::start(&corestone(), 1, &[]);
     // The second member is added within the first second, before any idle checkpoint.
     let urls = vec![cluster.client_url(0); WRITERS];
@@ -27,16 +27,16 @@ fn a_cluster_grows_to_five_and_shrinks_back_under_load() {
         load.wait_for_new(WRITES);
         assert_eq!(member_count(&cluster, joiner), present.len());
     }
-    assert_equal(&cluster, &present);
+    assert_same_hash(&cluster, &present);
     // The first member stays and ends up as the leader.
     while 1 < present.len() {
         let leading = leader(&cluster, &present);
-        let leaver = if leading == 0 { present[1] } else { leading };
-        let leaver_id = member_id(&cluster.client_url(leaver));
-        insist(&cluster.client_url(0), "Cluster.MemberRemove", &format!("ID: {leaver_id}"));
-        present.retain(|&member| member != leaver);
+        let removed = if leading == 0 { present[1] } else { leading };
+        let removed_id = member_id(&cluster.client_url(removed));
+        retry_rpc(&cluster.client_url(0), "Cluster.MemberRemove", &format!("ID: {removed_id}"));
+        present.retain(|&member| member != removed);
         load.wait_for_new(WRITES);
-        assert_stopped(&mut cluster, leaver);
+        assert_stopped(&mut cluster, removed);
         assert_eq!(member_count(&cluster, 0), present.len());
     }
     let records = load.stop();
@@ -47,8 +47,8 @@ fn a_cluster_grows_to_five_and_shrinks_back_under_load() {
 /// old ID, and can only rejoin as a new member.
 #[test]
 fn a_member_that_lost_its_disk_comes_back_as_a_new_one() {
-    let _turn = alone();
-    let mut cluster = three();
+    let _guard = run_exclusively();
+    let mut cluster = three_members();
     let urls: Vec<String> = (0..3).map(|member| cluster.client_url(member)).collect();
     let load = Load::start(&urls[..2], Vec::new());
     load.wait_for_new(WRITES);
@@ -57,28 +57,28 @@ fn a_member_that_lost_its_disk_comes_back_as_a_new_one() {
     cluster.member(lost).kill();
     std::fs::remove_dir_all(cluster.member(lost).data_directory()).unwrap();
     cluster.member(lost).spawn();
-    let refusal = cluster.member(lost).log().wait_for(SECOND_BIRTH, REFUSED_PATIENCE);
+    let refusal = cluster.member(lost).log().wait_for(ALREADY_BOOTSTRAPPED, REFUSAL_TIMEOUT);
     assert!(refusal.is_some(), "{}", cluster.member(lost).log().tail(5));
-    let status = cluster.member(lost).wait_until_ended(REFUSED_PATIENCE);
+    let status = cluster.member(lost).wait_for_exit(REFUSAL_TIMEOUT);
     assert!(status.is_some_and(|status| !status.success()), "{status:?}");
     load.wait_for_new(WRITES);
 
-    insist(&urls[0], "Cluster.MemberRemove", &format!("ID: {lost_id}"));
+    retry_rpc(&urls[0], "Cluster.MemberRemove", &format!("ID: {lost_id}"));
     let joiner = add(&mut cluster, &[0, 1]);
     assert_ne!(member_id(&cluster.client_url(joiner)), lost_id);
     load.wait_for_new(WRITES);
     let records = load.stop();
     verify(&cluster, &[0, 1, joiner], &records);
-    assert_equal(&cluster, &[0, 1, joiner]);
+    assert_same_hash(&cluster, &[0, 1, joiner]);
 }
 
 /// Two of three members are lost. The survivor forces a new cluster with its data and adds members.
 #[test]
-fn a_cluster_that_was_forced_to_begin_anew_grows_again() {
-    let _turn = alone();
-    let mut cluster = three();
-    insist(&cluster.client_url(0), "KV.Put", r#"key: "kept" value: "1""#);
-    assert_equal(&cluster, &[0, 1, 2]);
+fn members_can_be_added_after_force_new_cluster() {
+    let _guard = run_exclusively();
+    let mut cluster = three_members();
+    retry_rpc(&cluster.client_url(0), "KV.Put", r#"key: "kept" value: "1""#);
+    assert_same_hash(&cluster, &[0, 1, 2]);
     (0..3).for_each(|member| cluster.member(member).kill());
     for is_forced in [true, false] {
         let survivor = cluster.member(0);
@@ -90,13 +90,13 @@ fn a_cluster_that_was_forced_to_begin_anew_grows_again() {
     cluster.member(0).restart();
     let second = add(&mut cluster, &[0]);
     let third = add(&mut cluster, &[0, second]);
-    insist(&cluster.client_url(third), "KV.Put", r#"key: "new" value: "2""#);
-    assert_equal(&cluster, &[0, second, third]);
-    let kept = insist(&cluster.client_url(third), "KV.Range", r#"key: "kept""#);
+    retry_rpc(&cluster.client_url(third), "KV.Put", r#"key: "new" value: "2""#);
+    assert_same_hash(&cluster, &[0, second, third]);
+    let kept = retry_rpc(&cluster.client_url(third), "KV.Range", r#"key: "kept""#);
     assert_eq!(number(&kept, "count"), 1);
     // A member of the old cluster cannot disturb the new one.
     cluster.member(1).spawn();
-    insist(&cluster.client_url(0), "KV.Put", r#"key: "new" value: "3""#);
+    retry_rpc(&cluster.client_url(0), "KV.Put", r#"key: "new" value: "3""#);
     assert_eq!(member_count(&cluster, third), 3);
 }
 
@@ -104,7 +104,7 @@ fn a_cluster_that_was_forced_to_begin_anew_grows_again() {
 fn add(cluster: &mut Cluster, present: &[usize]) -> usize {
     let candidate = cluster.candidate();
     let urls = format!("peerURLs: {:?}", candidate.peer_url());
-    let added = insist(&cluster.client_url(present[0]), "Cluster.MemberAdd", &urls);
+    let added = retry_rpc(&cluster.client_url(present[0]), "Cluster.MemberAdd", &urls);
     let joiner = cluster.join(present, candidate);
     cluster.member(joiner).wait_until_ready().unwrap();
     let wanted = id(&added, "member.ID");
@@ -113,7 +113,8 @@ fn add(cluster: &mut Cluster, present: &[usize]) -> usize {
 }
 
 fn member_count(cluster: &Cluster, through: usize) -> usize {
-    let members = insist(&cluster.client_url(through), "Cluster.MemberList", "linearizable: true");
+    let members =
+        retry_rpc(&cluster.client_url(through), "Cluster.MemberList", "linearizable: true");
     assert!(0 <= number(&members, "header.revision"));
     list(&members, "members").len()
 }
@@ -122,15 +123,15 @@ fn member_count(cluster: &Cluster, through: usize) -> usize {
 fn assert_stopped(cluster: &mut Cluster, removed: usize) {
     let url = cluster.client_url(removed);
     let member: &mut Member = cluster.member(removed);
-    let ended = member.wait_until_ended(STOPPED_PATIENCE);
+    let ended = member.wait_for_exit(EXIT_TIMEOUT);
     assert!(ended.is_some(), "a removed member still runs:\n{}", member.log().tail(10));
-    assert!(ask(&url, "KV.Put", r#"key: "late" value: "1""#).is_err());
+    assert!(rpc(&url, "KV.Put", r#"key: "late" value: "1""#).is_err());
 }
 
 const WRITERS: usize = 2;
 /// How many acknowledged writes to wait for between two membership changes.
 const WRITES: usize = 60;
 /// The error of a member that has no data but finds its ID in the running cluster.
-const SECOND_BIRTH: &str = "has already been bootstrapped";
-const REFUSED_PATIENCE: Duration = Duration::from_secs(10);
-const STOPPED_PATIENCE: Duration = Duration::from_secs(15);
+const ALREADY_BOOTSTRAPPED: &str = "has already been bootstrapped";
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(15);

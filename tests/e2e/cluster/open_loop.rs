@@ -11,34 +11,34 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::client::Client;
-use crate::{PATIENCE, block_on, within};
+use crate::{TIMEOUT, block_on, with_timeout};
 
 /// One completed put.
 #[derive(Clone, Debug)]
-pub struct Shot {
+pub struct Sample {
     pub sent: Instant,
-    pub answered: Instant,
+    pub completed: Instant,
     /// The error, if the put failed.
     pub error: Option<String>,
 }
 
 /// A running writer.
-pub struct Spray {
-    shots: Arc<Mutex<Vec<Shot>>>,
-    is_over: Arc<AtomicBool>,
+pub struct OpenLoopWriter {
+    samples: Arc<Mutex<Vec<Sample>>>,
+    is_stopped: Arc<AtomicBool>,
     thread: JoinHandle<()>,
 }
 
-impl Spray {
+impl OpenLoopWriter {
     /// Starts writing through the member at `url`.
-    pub fn start(url: &str) -> Spray {
-        let shots = Arc::new(Mutex::new(Vec::new()));
-        let is_over = Arc::new(AtomicBool::new(false));
-        let (url, theirs, over) = (url.to_owned(), shots.clone(), is_over.clone());
+    pub fn start(url: &str) -> OpenLoopWriter {
+        let samples = Arc::new(Mutex::new(Vec::new()));
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let (url, theirs, over) = (url.to_owned(), samples.clone(), is_stopped.clone());
         let thread = std::thread::spawn(move || {
             block_on(tokio::task::LocalSet::new().run_until(run(&url, &theirs, &over)));
         });
-        Spray { shots, is_over, thread }
+        OpenLoopWriter { samples, is_stopped, thread }
     }
 
     /// Waits until a put sent after `since` succeeds, and returns the time from `since` to its
@@ -48,29 +48,33 @@ impl Spray {
     /// If none succeeds within [`TIMEOUT`].
     pub fn first_success(&self, since: Instant) -> Duration {
         loop {
-            let shots = self.shots.lock().unwrap();
-            let found = shots.iter().filter(|shot| since <= shot.sent && shot.error.is_none());
-            if let Some(first) = found.map(|shot| shot.answered).min() {
+            let samples = self.samples.lock().unwrap();
+            let found =
+                samples.iter().filter(|sample| since <= sample.sent && sample.error.is_none());
+            if let Some(first) = found.map(|sample| sample.completed).min() {
                 return first - since;
             }
-            drop(shots);
-            assert!(since.elapsed() < PATIENCE, "no write succeeded");
+            drop(samples);
+            assert!(since.elapsed() < TIMEOUT, "no write succeeded");
             std::thread::sleep(INTERVAL);
         }
     }
 
     /// Stops the writer and returns the completed puts in order of completion.
-    pub fn stop(self) -> Vec<Shot> {
-        self.is_over.store(true, Ordering::Relaxed);
+    pub fn stop(self) -> Vec<Sample> {
+        self.is_stopped.store(true, Ordering::Relaxed);
         self.thread.join().unwrap();
-        self.shots.lock().unwrap().clone()
+        self.samples.lock().unwrap().clone()
     }
 }
 
 /// The longest time within `[begin, end]` in which no write succeeded.
-pub fn longest_gap(shots: &[Shot], [begin, end]: [Instant; 2]) -> Duration {
-    let mut successes: Vec<Instant> =
-        shots.iter().filter(|shot| shot.error.is_none()).map(|shot| shot.answered).collect();
+pub fn longest_gap(samples: &[Sample], [begin, end]: [Instant; 2]) -> Duration {
+    let mut successes: Vec<Instant> = samples
+        .iter()
+        .filter(|sample| sample.error.is_none())
+        .map(|sample| sample.completed)
+        .collect();
     successes.retain(|at| (begin..end).contains(at));
     successes.push(end);
     successes.sort();
@@ -83,26 +87,26 @@ pub fn longest_gap(shots: &[Shot], [begin, end]: [Instant; 2]) -> Duration {
     longest
 }
 
-async fn run(url: &str, shots: &Arc<Mutex<Vec<Shot>>>, is_over: &AtomicBool) {
+async fn run(url: &str, samples: &Arc<Mutex<Vec<Sample>>>, is_stopped: &AtomicBool) {
     let client = Rc::new(Client::lazy(url));
     let outstanding = Rc::new(());
     let mut clock = tokio::time::interval(INTERVAL);
     clock.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     for number in 0_u64.. {
         clock.tick().await;
-        if is_over.load(Ordering::Relaxed) {
+        if is_stopped.load(Ordering::Relaxed) {
             break;
         }
         if OUTSTANDING_MAX < Rc::strong_count(&outstanding) {
             continue;
         }
-        let (client, shots, held) = (client.clone(), shots.clone(), outstanding.clone());
+        let (client, samples, held) = (client.clone(), samples.clone(), outstanding.clone());
         tokio::task::spawn_local(async move {
             let sent = Instant::now();
             let put = format!(r#"key: "spray/{}" value: "{number}""#, number % KEYS);
-            let answer = within(client.ask("KV.Put", &put)).await;
-            let error = answer.err().map(|error| format!("{error:?}"));
-            shots.lock().unwrap().push(Shot { sent, answered: Instant::now(), error });
+            let response = with_timeout(client.rpc("KV.Put", &put)).await;
+            let error = response.err().map(|error| format!("{error:?}"));
+            samples.lock().unwrap().push(Sample { sent, completed: Instant::now(), error });
             drop(held);
         });
     }
@@ -115,4 +119,4 @@ const INTERVAL: Duration = Duration::from_millis(4);
 const OUTSTANDING_MAX: usize = 4000;
 const KEYS: u64 = 100;
 
-const _: () = assert!(8 * 250 <= OUTSTANDING_MAX && 8 <= PATIENCE.as_secs());
+const _: () = assert!(8 * 250 <= OUTSTANDING_MAX && 8 <= TIMEOUT.as_secs());

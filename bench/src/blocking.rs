@@ -27,37 +27,38 @@ pub(crate) fn range_of(key: Bytes, range_end: Bytes) -> RangeRequest {
 pub const EVERYTHING: [&[u8]; 2] = [b"\0", b"\0"];
 
 /// A blocking client. Its methods return an error if the RPC fails.
-pub struct Caller {
+pub struct BlockingClient {
     runtime: Runtime,
     client: KvClient<Channel>,
 }
 
-impl Caller {
+impl BlockingClient {
     /// Connects to `host:port`.
     ///
     /// # Errors
     /// If the connection fails.
-    pub fn connect(address: &str) -> Result<Caller, BenchError> {
+    pub fn connect(address: &str) -> Result<BlockingClient, BenchError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(io_error("building a runtime"))?;
         let channel = runtime.block_on(connect(address))?;
-        let client = KvClient::new(channel).max_decoding_message_size(ANSWER_SIZE_BYTES_MAX);
-        Ok(Caller { runtime, client })
+        let client = KvClient::new(channel).max_decoding_message_size(RESPONSE_SIZE_BYTES_MAX);
+        Ok(BlockingClient { runtime, client })
     }
 
     /// Reconnects until a linearizable read succeeds, and returns the time that took.
     ///
     /// # Errors
     /// The last error, if `timeout` expires first.
-    pub fn first_read(address: &str, patience: Duration) -> Result<Duration, BenchError> {
+    pub fn first_read(address: &str, timeout: Duration) -> Result<Duration, BenchError> {
         let begin = Instant::now();
         loop {
-            let answered = Caller::connect(address).and_then(|mut caller| caller.get(b"first"));
-            match answered {
+            let completed =
+                BlockingClient::connect(address).and_then(|mut caller| caller.get(b"first"));
+            match completed {
                 Ok(_) => return Ok(begin.elapsed()),
-                Err(error) if patience <= begin.elapsed() => return Err(error),
+                Err(error) if timeout <= begin.elapsed() => return Err(error),
                 Err(_) => std::thread::yield_now(),
             }
         }
@@ -66,7 +67,7 @@ impl Caller {
     /// Reads a key serializably, from the member's local state. Returns 1 if it exists, otherwise
     /// 0.
     #[allow(clippy::missing_errors_doc)]
-    pub fn get_here(&mut self, key: &[u8]) -> Result<i64, BenchError> {
+    pub fn get_serializable(&mut self, key: &[u8]) -> Result<i64, BenchError> {
         let range = range_of(Bytes::copy_from_slice(key), Bytes::new());
         let range = RangeRequest { serializable: true, ..range };
         Ok(self.runtime.block_on(self.client.range(range))?.into_inner().count)
@@ -105,9 +106,9 @@ impl Caller {
         let mut read = 0;
         loop {
             let range = RangeRequest { limit: SCAN_KEYS, ..range_of(key, range_end.clone()) };
-            let answer = self.runtime.block_on(self.client.range(range))?.into_inner();
-            read += answer.kvs.len();
-            let Some(last) = answer.kvs.last().filter(|_| answer.more) else { return Ok(read) };
+            let response = self.runtime.block_on(self.client.range(range))?.into_inner();
+            read += response.kvs.len();
+            let Some(last) = response.kvs.last().filter(|_| response.more) else { return Ok(read) };
             key = [&last.key[..], &[0]].concat().into();
         }
     }
@@ -148,8 +149,8 @@ impl Caller {
             success.push(RequestOp { request: Some(request_op::Request::RequestPut(put)) });
         }
         let txn = TxnRequest { success, ..TxnRequest::default() };
-        let answer = self.runtime.block_on(self.client.txn(txn))?.into_inner();
-        let kvs = answer.responses.iter().map(|response| match &response.response {
+        let response = self.runtime.block_on(self.client.txn(txn))?.into_inner();
+        let kvs = response.responses.iter().map(|response| match &response.response {
             Some(crate::proto::etcdserverpb::response_op::Response::ResponseRange(range)) => {
                 range.kvs.len()
             }
@@ -163,4 +164,4 @@ impl Caller {
 const SCAN_KEYS: i64 = 5000;
 
 /// The largest response that the client accepts.
-const ANSWER_SIZE_BYTES_MAX: usize = 1 << 30;
+const RESPONSE_SIZE_BYTES_MAX: usize = 1 << 30;

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::time::Instant;
 
 use ::tests::process::Member;
-use ::tests::process::wal_frames::{flip, newest_segment, wait_until_quiet};
+use ::tests::process::wal_frames::{flip, newest_segment, wait_for_idle_frame};
 
 use crate::files::tree;
-use crate::{PATIENCE, fill, inspect, start};
+use crate::{TIMEOUT, fill, inspect, start};
 
 /// A killed member with a checkpoint on its disk.
 fn checkpointed() -> Member {
@@ -17,30 +17,30 @@ fn checkpointed() -> Member {
     // Writing more than 64 MiB triggers a checkpoint.
     fill(&member, 900, 100_000);
     let directory = member.data_directory();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while inspect(&["pages"], &directory).text == "no checkpoint yet\n" {
         assert!(Instant::now() < deadline, "no checkpoint after 64 MiB");
     }
-    wait_until_quiet(&member);
+    wait_for_idle_frame(&member);
     member.kill();
     member
 }
 
 #[test]
-fn a_flipped_byte_of_any_page_is_named() {
+fn a_flipped_byte_in_any_kind_of_page_is_reported() {
     let member = checkpointed();
     let directory = member.data_directory();
     let path = directory.join("default.pages");
-    let whole = inspect(&["pages"], &directory);
-    assert_eq!(whole.status, 0, "{whole:?}");
-    let lines: Vec<&str> = whole.text.lines().collect();
-    assert!(lines[0].starts_with("checkpoint: interval "), "{whole:?}");
+    let intact = inspect(&["pages"], &directory);
+    assert_eq!(intact.status, 0, "{intact:?}");
+    let lines: Vec<&str> = intact.text.lines().collect();
+    assert!(lines[0].starts_with("checkpoint: interval "), "{intact:?}");
     for (line, name) in lines[1..6].iter().zip(["keys", "history", "system", "buried", "freelist"])
     {
-        assert!(line.starts_with(&format!("{name}: ")), "{whole:?}");
+        assert!(line.starts_with(&format!("{name}: ")), "{intact:?}");
     }
-    assert!(lines[6].starts_with("store: revision "), "{whole:?}");
-    assert_eq!(lines[7], "every page is whole, reached once and in order", "{whole:?}");
+    assert!(lines[6].starts_with("store: revision "), "{intact:?}");
+    assert_eq!(lines[7], "every page is whole, reached once and in order", "{intact:?}");
     let meta = inspect(&["meta"], &directory);
     assert_eq!(meta.status, 0, "{meta:?}");
     assert!(meta.text.contains("  keys: root ") && meta.text.contains("newest: slot "), "{meta:?}");
@@ -72,7 +72,7 @@ fn a_flipped_byte_of_any_page_is_named() {
         assert!(pages.iter().any(is_named), "{what} {pages:?}: {report:?}");
         std::fs::write(&path, &bytes).unwrap();
     }
-    assert_eq!(inspect(&["pages"], &directory).text, whole.text);
+    assert_eq!(inspect(&["pages"], &directory).text, intact.text);
     flipped_meta_pages(&directory, &path, &bytes);
 }
 
@@ -92,18 +92,18 @@ fn flipped_meta_pages(directory: &Path, path: &Path, bytes: &[u8]) {
 }
 
 #[test]
-fn a_wal_damaged_in_its_middle_is_told_from_a_torn_one() {
+fn a_corrupt_wal_is_distinguished_from_a_torn_one() {
     let mut member = start();
     fill(&member, 50, 200);
-    wait_until_quiet(&member);
+    wait_for_idle_frame(&member);
     member.kill();
     let directory = member.data_directory();
     let (segment, frames) = newest_segment(&member);
-    let whole = std::fs::read(&segment).unwrap();
+    let intact = std::fs::read(&segment).unwrap();
     let log = inspect(&["log"], &directory);
-    let is_whole = |text: &str| !text.contains("DAMAGED") && !text.contains("torn");
+    let is_intact = |text: &str| !text.contains("DAMAGED") && !text.contains("torn");
     let report = inspect(&["wal"], &directory);
-    assert!(report.status == 0 && is_whole(&report.text), "{report:?}");
+    assert!(report.status == 0 && is_intact(&report.text), "{report:?}");
 
     // Tear the last frame, which holds no acknowledged write.
     let last = frames.last().unwrap();
@@ -113,8 +113,8 @@ fn a_wal_damaged_in_its_middle_is_told_from_a_torn_one() {
     let torn = inspect(&["wal"], &directory);
     assert!(torn.status == 0 && !torn.text.contains("DAMAGED"), "{torn:?}");
     let cut = inspect(&["log"], &directory);
-    assert_eq!((cut.status, &cut.text, &cut.notes[..]), (0, &log.text, ""));
-    std::fs::write(&segment, &whole).unwrap();
+    assert_eq!((cut.status, &cut.text, &cut.stderr[..]), (0, &log.text, ""));
+    std::fs::write(&segment, &intact).unwrap();
 
     let with_payload: Vec<_> = frames.iter().filter(|one| one.has_entries).collect();
     let middle = with_payload[with_payload.len() / 2];
@@ -133,13 +133,13 @@ fn a_wal_damaged_in_its_middle_is_told_from_a_torn_one() {
     assert!(report.text.contains("    DAMAGED: entries "), "{report:?}");
     let holed = inspect(&["log"], &directory);
     assert_eq!(holed.status, 1, "{holed:?}");
-    assert!(holed.notes.contains("are lost"), "{holed:?}");
+    assert!(holed.stderr.contains("are lost"), "{holed:?}");
     // The output holds the surviving entries and nothing else.
     let left: Vec<&str> = holed.text.lines().collect();
     assert!(left.len() < log.text.lines().count());
     assert!(left.iter().all(|line| line.contains("commit") || log.text.contains(line)));
     assert_eq!(tree(&directory), before, "something was written");
-    std::fs::write(&segment, &whole).unwrap();
+    std::fs::write(&segment, &intact).unwrap();
 
     let file = std::fs::File::options().write(true).open(&segment).unwrap();
     file.set_len(middle.offset).unwrap();
@@ -150,7 +150,7 @@ fn a_wal_damaged_in_its_middle_is_told_from_a_torn_one() {
     let report = inspect(&["wal"], &directory);
     assert_eq!(report.status, 1, "{report:?}");
     assert!(report.text.contains("wal-0: DAMAGED: WAL segment"), "{report:?}");
-    file.write_all_at(&whole, 0).unwrap();
+    file.write_all_at(&intact, 0).unwrap();
     assert_eq!(inspect(&["log"], &directory).text, log.text);
 }
 

@@ -8,18 +8,18 @@ use tonic::Code;
 
 use crate::client::Client;
 use crate::load::created;
-use crate::{block_on, within};
+use crate::{block_on, with_timeout};
 
 /// Sends SIGTERM while writers are active and a watch is open.
 pub fn check(program: &Program) {
     let mut member = Member::start(program, &[]);
     let url = member.client_url();
-    let answered = AtomicU64::new(0);
+    let acknowledged = AtomicU64::new(0);
     std::thread::scope(|scope| {
         let writers: Vec<_> =
-            (0..WRITERS).map(|_| scope.spawn(|| block_on(write(&url, &answered)))).collect();
+            (0..WRITERS).map(|_| scope.spawn(|| block_on(write(&url, &acknowledged)))).collect();
         let watch = scope.spawn(|| block_on(watch(&url)));
-        while answered.load(Ordering::Relaxed) < WRITES_MIN {
+        while acknowledged.load(Ordering::Relaxed) < WRITES_MIN {
             std::thread::yield_now();
         }
         member.terminate();
@@ -33,11 +33,11 @@ pub fn check(program: &Program) {
 }
 
 /// Puts until one fails.
-async fn write(url: &str, answered: &AtomicU64) -> tonic::Status {
+async fn write(url: &str, acknowledged: &AtomicU64) -> tonic::Status {
     let client = Client::connect(url).await;
     loop {
-        match within(client.ask("KV.Put", r#"key: "a" value: "1""#)).await {
-            Ok(_) => answered.fetch_add(1, Ordering::Relaxed),
+        match with_timeout(client.rpc("KV.Put", r#"key: "a" value: "1""#)).await {
+            Ok(_) => acknowledged.fetch_add(1, Ordering::Relaxed),
             Err(end) => return end,
         };
     }
@@ -46,7 +46,7 @@ async fn write(url: &str, answered: &AtomicU64) -> tonic::Status {
 async fn watch(url: &str) -> tonic::Status {
     let client = Client::connect(url).await;
     let mut watch = created(&client, r#"key: "other""#).await;
-    within(watch.receive()).await.unwrap().unwrap_err()
+    with_timeout(watch.receive()).await.unwrap().unwrap_err()
 }
 
 const WRITERS: usize = 16;

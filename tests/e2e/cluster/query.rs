@@ -10,27 +10,27 @@ use prost_reflect::DynamicMessage;
 use tonic::Status;
 
 use crate::client::Client;
-use crate::read::{id, number, value};
-use crate::{PATIENCE, block_on, within};
+use crate::fields::{id, number, value};
+use crate::{TIMEOUT, block_on, with_timeout};
 
 /// Sends one request, given in protobuf text format, and waits up to [`TIMEOUT`] for the response.
 ///
 /// # Errors
 /// The status that the member returns.
-pub fn ask(url: &str, name: &str, text: &str) -> Result<DynamicMessage, Status> {
-    block_on(async { within(Client::lazy(url).ask(name, text)).await })
+pub fn rpc(url: &str, name: &str, text: &str) -> Result<DynamicMessage, Status> {
+    block_on(async { with_timeout(Client::lazy(url).rpc(name, text)).await })
 }
 
 /// Retries a request until it succeeds.
 ///
 /// # Panics
 /// If it does not succeed within [`TIMEOUT`].
-pub fn insist(url: &str, name: &str, text: &str) -> DynamicMessage {
+pub fn retry_rpc(url: &str, name: &str, text: &str) -> DynamicMessage {
     let begin = Instant::now();
     loop {
-        match ask(url, name, text) {
-            Ok(answer) => return answer,
-            Err(error) => assert!(begin.elapsed() < PATIENCE, "{name} {text}: {error:?}"),
+        match rpc(url, name, text) {
+            Ok(response) => return response,
+            Err(error) => assert!(begin.elapsed() < TIMEOUT, "{name} {text}: {error:?}"),
         }
         std::thread::sleep(RETRY_INTERVAL);
     }
@@ -38,7 +38,7 @@ pub fn insist(url: &str, name: &str, text: &str) -> DynamicMessage {
 
 /// A member's id.
 pub fn member_id(url: &str) -> u64 {
-    id(&insist(url, "Maintenance.Status", ""), "header.member_id")
+    id(&retry_rpc(url, "Maintenance.Status", ""), "header.member_id")
 }
 
 /// Returns the number of the member in `among` that reports itself as leader.
@@ -49,13 +49,13 @@ pub fn leader(cluster: &Cluster, among: &[usize]) -> usize {
     let begin = Instant::now();
     loop {
         let leads = |&&member: &&usize| {
-            let status = ask(&cluster.client_url(member), "Maintenance.Status", "");
+            let status = rpc(&cluster.client_url(member), "Maintenance.Status", "");
             status.is_ok_and(|status| id(&status, "leader") == id(&status, "header.member_id"))
         };
         if let Some(&leader) = among.iter().find(leads) {
             return leader;
         }
-        assert!(begin.elapsed() < PATIENCE, "nobody leads");
+        assert!(begin.elapsed() < TIMEOUT, "nobody leads");
         std::thread::sleep(RETRY_INTERVAL);
     }
 }
@@ -72,7 +72,7 @@ pub fn without(all: &[usize], one: usize) -> Vec<usize> {
 pub fn wait_for_metric(url: &str, name: &str, at_least: u64) {
     let begin = Instant::now();
     while metric(url, name) < at_least {
-        assert!(begin.elapsed() < PATIENCE, "{name} stays below {at_least}");
+        assert!(begin.elapsed() < TIMEOUT, "{name} stays below {at_least}");
         std::thread::sleep(RETRY_INTERVAL);
     }
 }
@@ -87,7 +87,7 @@ pub fn metric(url: &str, name: &str) -> u64 {
 fn metrics(url: &str) -> std::io::Result<String> {
     let address = url.trim_start_matches("http://");
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     write!(stream, "GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
@@ -99,19 +99,19 @@ fn metrics(url: &str) -> std::io::Result<String> {
 ///
 /// # Panics
 /// If the hashes differ.
-pub fn assert_equal(cluster: &Cluster, members: &[usize]) -> i64 {
+pub fn assert_same_hash(cluster: &Cluster, members: &[usize]) -> i64 {
     let newest = members.iter().map(|&member| {
-        let answer = insist(&cluster.client_url(member), "KV.Range", r#"key: "any""#);
-        number(&answer, "header.revision")
+        let response = retry_rpc(&cluster.client_url(member), "KV.Range", r#"key: "any""#);
+        number(&response, "header.revision")
     });
     let newest = newest.max().unwrap();
     let hashes = members.iter().map(|&member| {
         let url = cluster.client_url(member);
         // A linearizable read makes this member apply everything that the others have seen.
-        insist(&url, "KV.Range", r#"key: "any""#);
-        let answer = insist(&url, "Maintenance.HashKV", &format!("revision: {newest}"));
-        assert_eq!(number(&answer, "hash_revision"), newest);
-        value(&answer, "hash").as_u32().unwrap()
+        retry_rpc(&url, "KV.Range", r#"key: "any""#);
+        let response = retry_rpc(&url, "Maintenance.HashKV", &format!("revision: {newest}"));
+        assert_eq!(number(&response, "hash_revision"), newest);
+        value(&response, "hash").as_u32().unwrap()
     });
     let hashes: Vec<u32> = hashes.collect();
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{members:?} at {newest}: {hashes:?}");

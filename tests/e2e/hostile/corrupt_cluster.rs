@@ -8,15 +8,15 @@ use engine::page::layout::{checksum_page, header_mut};
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::choose_meta;
 
-use super::{PAGE_BYTES, flip, holds, http_get, places, wait_until_at_rest};
-use crate::PATIENCE;
+use super::{PAGE_BYTES, flip, holds, http_get, pages_where, wait_for_idle_checkpoints};
+use crate::TIMEOUT;
 use crate::witness::Witness;
 
 /// Gives a stopped member a checkpoint that is valid, but not the same as the others'.
 fn diverge(member: &Member) {
     let path = member.data_directory().join("default.pages");
-    let whole = std::fs::read(&path).unwrap();
-    let pages: Vec<&[u8]> = whole.chunks(PAGE_SIZE_BYTES).collect();
+    let intact = std::fs::read(&path).unwrap();
+    let pages: Vec<&[u8]> = intact.chunks(PAGE_SIZE_BYTES).collect();
     let mut meta = choose_meta(pages[0], pages[1]).unwrap().unwrap();
     let system = &mut meta.trees[2];
     let mut root = pages[system.root.0 as usize].to_vec();
@@ -28,24 +28,25 @@ fn diverge(member: &Member) {
 }
 
 #[test]
-fn a_member_repairs_a_page_that_rots_and_reseeds_a_store_that_differs() {
+fn a_member_repairs_a_corrupt_page_and_reseeds_a_diverged_store() {
     let mut cluster = Cluster::unstarted(&crate::portable(), 3, &[]);
-    cluster.keep_in_memory();
-    cluster.found().unwrap();
+    cluster.use_tmpfs();
+    cluster.bootstrap().unwrap();
     let mut witness = Witness::start(cluster.member(0));
     let member = cluster.member(2);
-    wait_until_at_rest(member);
+    wait_for_idle_checkpoints(member);
     let path = member.data_directory().join("default.pages");
-    for page in places(&std::fs::read(&path).unwrap(), |page| holds(page, b"value-of-000003-")) {
+    for page in pages_where(&std::fs::read(&path).unwrap(), |page| holds(page, b"value-of-000003-"))
+    {
         flip(&path, page * PAGE_BYTES + 3_000);
     }
     witness.check_reads(member);
-    assert!(member.log().wait_for("was repaired from another member", PATIENCE).is_some());
+    assert!(member.log().wait_for("was repaired from another member", TIMEOUT).is_some());
     member.kill();
     diverge(member);
     member.spawn();
     for line in ["re-seeding the store", "installed the state of the cluster"] {
-        assert!(member.log().wait_for(line, PATIENCE).is_some(), "{}", member.log().tail(20));
+        assert!(member.log().wait_for(line, TIMEOUT).is_some(), "{}", member.log().tail(20));
     }
     member.wait_until_ready().unwrap();
     for number in 0..3 {

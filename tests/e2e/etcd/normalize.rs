@@ -8,20 +8,20 @@ use std::fmt::Write;
 use prost_reflect::{DynamicMessage, FieldDescriptor, MapKey, ReflectMessage, Value};
 use tonic::{Code, Status};
 
-use crate::read::{id, number};
+use crate::fields::{id, number};
 
 /// The IDs and the revision that responses are printed relative to.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Frame {
+pub struct Normalizer {
     pub cluster_id: u64,
     pub member_id: u64,
     /// Revision of the store when the case began.
     pub base_revision: i64,
     /// Whether the cluster has several members, so that the leader may be another member.
-    pub is_of_several: bool,
+    pub is_multi_member: bool,
 }
 
-impl Frame {
+impl Normalizer {
     /// Formats a message as one line of scalar fields, followed by one line per nested message.
     pub fn lines(&self, message: &DynamicMessage) -> Vec<String> {
         let mut head = String::new();
@@ -107,14 +107,14 @@ impl Frame {
         let text = match (field.full_name(), value) {
             (name, Value::I64(revision)) if REVISIONS.contains(&name) => self.revision(*revision),
             (name, Value::U64(id)) if MEMBER_IDS.contains(&name) => {
-                let is_leader = name == LEADER && self.is_of_several && *id != 0;
+                let is_leader = name == LEADER && self.is_multi_member && *id != 0;
                 if *id == self.member_id || is_leader {
                     "this".to_owned()
                 } else {
                     format!("other {id:x}")
                 }
             }
-            (name, _) if MEASURES.contains(&name) => "some".to_owned(),
+            (name, _) if VARYING_FIELDS.contains(&name) => "some".to_owned(),
             (name, Value::String(text)) if VERSIONS.contains(&name) => version(text),
             ("etcdserverpb.LeaseTimeToLiveResponse.TTL", Value::I64(left)) => {
                 let granted = of.get_field_by_name("grantedTTL").and_then(|value| value.as_i64());
@@ -213,7 +213,7 @@ const LEADER: &str = "etcdserverpb.StatusResponse.leader";
 const MEMBER_IDS: [&str; 3] =
     ["etcdserverpb.Member.ID", LEADER, "etcdserverpb.AlarmMember.memberID"];
 /// Numbers of which only the presence is comparable.
-const MEASURES: [&str; 9] = [
+const VARYING_FIELDS: [&str; 9] = [
     "etcdserverpb.AuthStatusResponse.authRevision",
     "etcdserverpb.StatusResponse.dbSize",
     "etcdserverpb.StatusResponse.dbSizeInUse",

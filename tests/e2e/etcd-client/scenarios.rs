@@ -10,7 +10,7 @@ use etcd_client::{
 use etcd_client_tests::process::{IoDriver, Member, Program, etcd_binary};
 
 /// Runs a scenario against a fresh member of each program.
-async fn with_members<S>(story: impl Fn(Client) -> S)
+async fn with_members<S>(scenario: impl Fn(Client) -> S)
 where
     S: Future<Output = Result<(), Error>>,
 {
@@ -21,9 +21,9 @@ where
     }
     for program in programs {
         let member = Member::start(&program, &[]);
-        let options = ConnectOptions::new().with_require_leader(true).with_timeout(PATIENCE);
+        let options = ConnectOptions::new().with_require_leader(true).with_timeout(TIMEOUT);
         let client = Client::connect([member.client_url()], Some(options)).await.unwrap();
-        let ended = tokio::time::timeout(PATIENCE, story(client)).await;
+        let ended = tokio::time::timeout(TIMEOUT, scenario(client)).await;
         ended.expect("a story takes less").unwrap_or_else(|error| panic!("{program:?}: {error}"));
     }
 }
@@ -112,11 +112,11 @@ async fn registration() {
         let lease = client.lease_grant(60, Some(LeaseGrantOptions::new().with_id(4711))).await?;
         let with_lease = PutOptions::new().with_lease(lease.id());
         client.put("/services/one", "127.0.0.1", Some(with_lease)).await?;
-        let (mut keeper, mut answers) = client.lease_keep_alive(lease.id()).await?;
+        let (mut keeper, mut responses) = client.lease_keep_alive(lease.id()).await?;
         for _ in 0..3 {
             keeper.keep_alive().await?;
-            let answer = answers.message().await?.unwrap();
-            assert_eq!((answer.id(), answer.ttl()), (4711, 60));
+            let response = responses.message().await?.unwrap();
+            assert_eq!((response.id(), response.ttl()), (4711, 60));
         }
         let left = client.lease_time_to_live(lease.id(), None).await?;
         assert_eq!(left.granted_ttl(), 60);
@@ -191,4 +191,4 @@ fn assert_status(error: &Error, message: &str) {
 }
 
 /// The time allowed for one scenario.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);

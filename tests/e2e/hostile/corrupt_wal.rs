@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use ::tests::process::wal_frames::{Frame, flip, newest_segment, wait_until_quiet};
+use ::tests::process::wal_frames::{Frame, flip, newest_segment, wait_for_idle_frame};
 use ::tests::process::{Member, Program};
 
 use crate::directory::{refused, tree};
@@ -18,7 +18,7 @@ pub fn tail(program: &Program) {
     let mut member = Member::start(program, &[]);
     let mut witness = Witness::start(&member);
     for tear in [Tear::Zeros, Tear::Noise, Tear::Flip] {
-        wait_until_quiet(&member);
+        wait_for_idle_frame(&member);
         member.kill();
         let (segment, frames) = newest_segment(&member);
         let last = frames.last().unwrap();
@@ -60,13 +60,13 @@ impl Tear {
 pub fn middle(program: &Program) {
     let mut member = Member::start(program, &[]);
     let mut witness = Witness::start(&member);
-    wait_until_quiet(&member);
+    wait_for_idle_frame(&member);
     member.kill();
     let (segment, frames) = newest_segment(&member);
     let with_payload: Vec<&Frame> = frames.iter().filter(|one| one.has_entries).collect();
     let middle = with_payload[with_payload.len() / 2];
-    let whole = std::fs::read(&segment).unwrap();
-    let damages: [(&str, &dyn Fn()); 3] = [
+    let intact = std::fs::read(&segment).unwrap();
+    let corruptions: [(&str, &dyn Fn()); 3] = [
         ("a flipped byte in a payload", &|| {
             flip(&segment, middle.offset + middle.payload_offset + middle.payload_size / 2);
         }),
@@ -80,14 +80,14 @@ pub fn middle(program: &Program) {
             file.set_len(middle.offset).unwrap();
         }),
     ];
-    for (what, damage) in damages {
-        damage();
+    for (what, corrupt) in corruptions {
+        corrupt();
         let before = contents(&member);
         let log = refused(&mut member);
         let is_clear = log.contains("WAL") && log.contains(r#""level":"error""#);
         assert!(is_clear, "{what}: {log}");
         assert_eq!(contents(&member), before, "{what}: a refused start changed something");
-        std::fs::write(&segment, &whole).unwrap();
+        std::fs::write(&segment, &intact).unwrap();
     }
     member.restart();
     witness.check(&mut member);

@@ -18,27 +18,27 @@ use tempfile::TempDir;
 use tokio_rustls::TlsConnector;
 
 /// A CA, with a temporary directory for `ca.pem` and the files that it issues.
-pub struct Authority {
+pub struct CertificateAuthority {
     folder: TempDir,
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
-impl Authority {
-    pub fn new() -> Authority {
-        Authority::valid_until(SystemTime::now() + Duration::from_secs(86_400))
+impl CertificateAuthority {
+    pub fn new() -> CertificateAuthority {
+        CertificateAuthority::valid_until(SystemTime::now() + Duration::from_secs(86_400))
     }
 
     /// Creates a CA whose own certificate expires at `not_after`. The ones it issues stay valid
     /// longer.
-    pub fn valid_until(not_after: SystemTime) -> Authority {
+    pub fn valid_until(not_after: SystemTime) -> CertificateAuthority {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.not_after = not_after.into();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let authority = Authority { folder: TempDir::new().unwrap(), issuer };
-        std::fs::write(authority.path("ca.pem"), authority.issuer.pem()).unwrap();
-        authority
+        let ca = CertificateAuthority { folder: TempDir::new().unwrap(), issuer };
+        std::fs::write(ca.path("ca.pem"), ca.issuer.pem()).unwrap();
+        ca
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
