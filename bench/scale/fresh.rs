@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use api::random::Random;
 use bench::error::BenchError;
 use bench::member::{Member, MemberOptions, cpu_time_of};
 use bench::report::{median, mib};
-use bench::workload::SplitMix64;
 
 use crate::Arguments;
 
@@ -47,11 +47,11 @@ fn measure_idle(options: &MemberOptions) -> Result<(), BenchError> {
 /// Repeatedly kills a member at a random time in its first second, and restarts it on the same
 /// data.
 fn measure_kills(kills: u32, options: &MemberOptions) -> Result<(), BenchError> {
-    let mut random = SplitMix64 { state: 1 };
+    let mut random = Random::new(1);
     let (mut failed, mut slowest) = (0, Duration::ZERO);
     for number in 0..kills {
         let mut member = Member::launch(options)?;
-        let moment = Duration::from_micros(random.next() % 1_000_000);
+        let moment = Duration::from_micros(random.below(1_000_000));
         std::thread::sleep(moment);
         member.kill()?;
         match member.restart() {

@@ -1,32 +1,23 @@
 //! The error type of the benchmark programs. Any error ends the run with a one-line message.
 
-use std::{fmt, io};
+use std::io;
 
 /// Why a benchmark run failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum BenchError {
     /// An operating system call failed. The string names the operation.
+    #[error("{0}: {1}")]
     Io(&'static str, io::Error),
     /// A member did not start, exited, or did not reach the expected state.
+    #[error("member is not serving: {0}")]
     Member(String),
     /// A request failed.
+    #[error("request failed: {0}")]
     Call(String),
     /// The arguments are invalid.
+    #[error("{0}")]
     Usage(String),
 }
-
-impl fmt::Display for BenchError {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            BenchError::Io(what, error) => write!(formatter, "{what}: {error}"),
-            BenchError::Member(log) => write!(formatter, "the member did not serve: {log}"),
-            BenchError::Call(text) => write!(formatter, "a call failed: {text}"),
-            BenchError::Usage(text) => formatter.write_str(text),
-        }
-    }
-}
-
-impl std::error::Error for BenchError {}
 
 impl From<tonic::Status> for BenchError {
     fn from(status: tonic::Status) -> BenchError {

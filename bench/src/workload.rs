@@ -1,6 +1,7 @@
 //! Generates the benchmarks' keys and values. The sequence is deterministic, so every server and
 //! every run gets the same data.
 
+use api::random::Random;
 use bytes::Bytes;
 
 /// The order in which keys are used.
@@ -21,7 +22,7 @@ pub struct Workload {
     keys: u64,
     key_size_bytes: usize,
     order: KeyOrder,
-    random: SplitMix64,
+    random: Random,
     values: Bytes,
     value_size_bytes: usize,
     taken: u64,
@@ -41,9 +42,9 @@ impl Workload {
         let digits = key_size_bytes.saturating_sub(prefix.len());
         let digits_needed = 16 - (keys.max(2) - 1).leading_zeros() as usize / 4;
         assert!(digits_needed <= digits, "{keys} keys need {digits_needed} digits");
-        let mut random = SplitMix64 { state: 0x0c0e_57e5 };
+        let mut random = Random::new(0x0c0e_57e5);
         let noise = VALUE_NOISE_SIZE_BYTES.max(2 * value_size_bytes);
-        let values = (0..noise).map(|_| random.next() as u8).collect::<Vec<u8>>();
+        let values = (0..noise).map(|_| random.bits() as u8).collect::<Vec<u8>>();
         Workload {
             prefix: prefix.to_owned(),
             keys,
@@ -77,7 +78,7 @@ impl Workload {
         let slot = self.next_slot();
         self.write_key(slot, key);
         let offset_max = (self.values.len() - self.value_size_bytes) as u64;
-        let begin = (self.random.next() % (offset_max + 1)) as usize;
+        let begin = self.random.below(offset_max + 1) as usize;
         self.values.slice(begin..begin + self.value_size_bytes)
     }
 
@@ -105,7 +106,7 @@ impl Workload {
         match self.order {
             KeyOrder::Ascending => index,
             KeyOrder::Shuffled => shuffled(index, self.keys),
-            KeyOrder::Random => self.random.next() % self.keys,
+            KeyOrder::Random => self.random.below(self.keys),
         }
     }
 }
@@ -126,24 +127,6 @@ fn shuffled(index: u64, count: u64) -> u64 {
         if at < count {
             return at;
         }
-    }
-}
-
-/// A small seeded generator (Steele, Lea, Flood 2014).
-#[derive(Clone, Debug)]
-pub struct SplitMix64 {
-    /// Any value is a seed.
-    pub state: u64,
-}
-
-impl SplitMix64 {
-    /// The next 64 bits.
-    #[allow(clippy::should_implement_trait)]
-    pub fn next(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.state ^ (self.state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use crate::history::{Events, Requests, collect};
 use crate::operation::{Change, KeyState, Operation, Weight, transaction};
-use crate::random::Random;
+use crate::random::{Random, duration_below, fork};
 
 /// What the clients observed in one round.
 #[derive(Default)]
@@ -64,14 +64,14 @@ pub async fn run(start: Start, random: &mut Random, life: Duration, kill: impl F
     for _ in 0..CLIENTS {
         let client = Client::connect([start.endpoint.as_str()]).await.unwrap();
         for _ in 0..WRITERS_PER_CLIENT {
-            tasks.spawn(write(client.clone(), Arc::clone(&shared), random.fork()));
+            tasks.spawn(write(client.clone(), Arc::clone(&shared), fork(random)));
         }
-        tasks.spawn(read(client.clone(), Arc::clone(&shared), random.fork()));
+        tasks.spawn(read(client.clone(), Arc::clone(&shared), fork(random)));
     }
     let client = Client::connect([start.endpoint.as_str()]).await.unwrap();
     tasks.spawn(watch(client.clone(), Arc::clone(&shared), start.revision + 1));
     if let Some(revision) = start.compaction {
-        let pause = random.duration_below(life);
+        let pause = duration_below(random, life);
         tasks.spawn(compact(client.clone(), Arc::clone(&shared), revision, pause));
     }
     tokio::time::sleep(life).await;

@@ -20,12 +20,12 @@ use ::tests::process::{IoDriver, Member, Program, StartError};
 use corestone_client::Client;
 use load::{Round, Start};
 use operation::Weight;
-use random::Random;
+use random::{Random, chance, duration_below};
 use recover::Expected;
 
 #[test]
 fn fifty_kills_under_load_on_one_data_directory() {
-    let mut random = Random::of_this_run("fifty kills");
+    let mut random = random::for_this_run("fifty kills");
     let drivers = drivers();
     let mut member = Member::unstarted(&drivers[0], &["--quota-backend-bytes=-1"]);
     let mut expected = Expected::new();
@@ -39,8 +39,10 @@ fn fifty_kills_under_load_on_one_data_directory() {
         starting += began.elapsed();
         // Some rounds write enough to trigger a checkpoint.
         let weight = if kill % 20 == 7 { Weight::Heavy } else { Weight::Light };
-        let life =
-            random.duration_below(if weight == Weight::Heavy { LIFE_HEAVY_MAX } else { LIFE_MAX });
+        let life = duration_below(
+            &mut random,
+            if weight == Weight::Heavy { LIFE_HEAVY_MAX } else { LIFE_MAX },
+        );
         round = block_on(async {
             let endpoint = endpoint(&member);
             let client = Client::connect([endpoint.as_str()]).await.unwrap();
@@ -87,7 +89,7 @@ fn fifty_kills_under_load_on_one_data_directory() {
 fn compaction(expected: &Expected, random: &mut Random) -> Option<i64> {
     let first = expected.compaction_requested.max(1);
     let last = expected.history.newest() - REVISIONS_KEPT;
-    if last <= first || !random.percent(30) {
+    if last <= first || !chance(random, 30) {
         return None;
     }
     let span = u64::try_from(last - first).unwrap();
@@ -96,7 +98,7 @@ fn compaction(expected: &Expected, random: &mut Random) -> Option<i64> {
 
 #[test]
 fn a_member_killed_during_start_up_starts_again() {
-    let mut random = Random::of_this_run("killed starts");
+    let mut random = random::for_this_run("killed starts");
     let drivers = drivers();
     let began = Instant::now();
     let mut before_ready = 0;
@@ -106,7 +108,7 @@ fn a_member_killed_during_start_up_starts_again() {
         // Kill the starting process one to three times before letting it finish.
         for _ in 0..=random.below(3) {
             member.spawn();
-            std::thread::sleep(random.duration_below(START_UP_WINDOW));
+            std::thread::sleep(duration_below(&mut random, START_UP_WINDOW));
             before_ready += usize::from(!member.log().contains("ready to serve"));
             member.kill();
         }

@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hasher};
 
 use corestone_client::{DeleteRangeRequest, KeyValue, PutRequest, RequestOp, TxnRequest};
 
-use crate::random::Random;
+use crate::random::{Random, chance};
 
 /// A value, by size and hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Operation {
     /// A random request that changes keys of a small key space.
     pub fn random(random: &mut Random, weight: Weight, leases: &[i64]) -> Operation {
         let key = |random: &mut Random| format!("k/{:03}", random.below(KEYS)).into_bytes();
-        let changes = if random.percent(20) { 2 + random.below(4) } else { 1 };
+        let changes = if chance(random, 20) { 2 + random.below(4) } else { 1 };
         let first = key(random);
         let mut keys = vec![first];
         while (keys.len() as u64) < changes {
@@ -91,12 +91,12 @@ impl Operation {
             }
         }
         let change = |key| {
-            if random.percent(15) {
+            if chance(random, 15) {
                 return Change::Delete { key };
             }
             let lease = match leases {
                 [] => 0,
-                leases if random.percent(15) => leases[random.below(leases.len() as u64) as usize],
+                leases if chance(random, 15) => leases[random.below(leases.len() as u64) as usize],
                 _ => 0,
             };
             Change::Put { key, value: value(random, weight), lease }
@@ -144,7 +144,7 @@ pub fn transaction(changes: &[Change]) -> TxnRequest<'_> {
 /// A random value, from empty to many overflow pages long.
 fn value(random: &mut Random, weight: Weight) -> Vec<u8> {
     let size_max = match random.below(100) {
-        _ if weight == Weight::Heavy && random.percent(50) => VALUE_BYTES_MAX,
+        _ if weight == Weight::Heavy && chance(random, 50) => VALUE_BYTES_MAX,
         0..10 => 0,
         10..50 => 100,
         50..80 => 4_000,
@@ -154,7 +154,7 @@ fn value(random: &mut Random, weight: Weight) -> Vec<u8> {
     let size_bytes = random.below(size_max + 1) as usize;
     let mut bytes = Vec::with_capacity(size_bytes + 8);
     while bytes.len() < size_bytes {
-        bytes.extend_from_slice(&random.next().to_le_bytes());
+        bytes.extend_from_slice(&random.bits().to_le_bytes());
     }
     bytes.truncate(size_bytes);
     bytes

@@ -3,56 +3,32 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// SplitMix64.
-pub struct Random {
-    state: u64,
+pub use api::random::Random;
+
+/// Creates a generator from `CORESTONE_TEST_SEED`, or else from the clock, and prints the seed.
+pub fn for_this_run(test: &str) -> Random {
+    let seed = match std::env::var("CORESTONE_TEST_SEED") {
+        Ok(text) => text.parse().expect("CORESTONE_TEST_SEED is a number"),
+        Err(_) => {
+            let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+            u64::from(since.subsec_nanos()) ^ since.as_secs() << 32
+        }
+    };
+    println!("{test}: CORESTONE_TEST_SEED={seed}");
+    Random::new(seed)
 }
 
-impl Random {
-    pub fn new(seed: u64) -> Random {
-        Random { state: seed }
-    }
+/// Derives an independent generator for a task.
+pub fn fork(random: &mut Random) -> Random {
+    Random::new(random.bits())
+}
 
-    /// The seed of this run: the one asked for, or a new one. Printed, so that it can be asked for.
-    pub fn of_this_run(test: &str) -> Random {
-        let configured = std::env::var("CORESTONE_TEST_SEED").ok();
-        let seed = match configured {
-            Some(text) => text.parse().expect("CORESTONE_TEST_SEED is a number"),
-            None => {
-                let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-                u64::from(since.subsec_nanos()) ^ since.as_secs() << 32
-            }
-        };
-        println!("{test}: CORESTONE_TEST_SEED={seed}");
-        Random::new(seed)
-    }
+/// Returns true with a probability of `percent` in 100.
+pub fn chance(random: &mut Random, percent: u64) -> bool {
+    random.below(100) < percent
+}
 
-    /// An independent sequence.
-    pub fn fork(&mut self) -> Random {
-        Random::new(self.next())
-    }
-
-    pub fn next(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.state;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
-    }
-
-    /// Below `bound`, which is not 0.
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
-    }
-
-    /// True so many times in a hundred.
-    pub fn percent(&mut self, share: u64) -> bool {
-        self.below(100) < share
-    }
-
-    /// Up to and without `end`, in microseconds.
-    pub fn duration_below(&mut self, end: Duration) -> Duration {
-        let end_us = u64::try_from(end.as_micros()).unwrap();
-        Duration::from_micros(self.below(end_us))
-    }
+/// Returns a duration below `end`, with microsecond resolution.
+pub fn duration_below(random: &mut Random, end: Duration) -> Duration {
+    Duration::from_micros(random.below(u64::try_from(end.as_micros()).unwrap()))
 }
