@@ -6,7 +6,7 @@ use std::path::Path;
 fn main() {
     // Read the variable at run time, because the checkout may have moved since this script was
     // compiled.
-    let here = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the package is");
+    let here = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR");
     let protos = Path::new(&here).join("../net/proto");
     println!("cargo::rerun-if-changed={}", protos.display());
     let files = ["kv.proto", "auth.proto", "rpc.proto"];

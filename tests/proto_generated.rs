@@ -151,7 +151,7 @@ fn verify_committed(committed: &str, code: &str) {
         std::fs::write(&path, code).expect("the source tree can be written to");
     }
     let current = std::fs::read_to_string(&path).expect("the file is committed");
-    assert!(current == code, "{committed} differs from what net/proto gives; see the file's head");
+    assert!(current == code, "{committed} is out of date; rerun this test with UPDATE=1");
 }
 
 #[test]

@@ -18,7 +18,7 @@ use bench::workload::{KeyOrder, Workload};
 use clap::Parser;
 
 #[derive(Debug, Parser)]
-#[command(about = "Compares corestone with etcd, and prints a table in Markdown.")]
+#[command(about = "Runs the same loads on corestone and etcd, and prints a Markdown table.")]
 struct Arguments {
     /// Path of an etcd binary to compare with.
     #[arg(long)]
@@ -140,7 +140,7 @@ fn measure(arguments: &Arguments, case: Case, program: &Program) -> Result<Summa
     pin_to(cores.of_load(1))?;
     let address = match case.protocol {
         Protocol::Grpc => member.client_address(),
-        Protocol::Binary => member.binary_address().expect("corestone speaks it"),
+        Protocol::Binary => member.binary_address().expect("corestone has a binary port"),
     };
     let plan = Plan {
         protocol: case.protocol,
@@ -198,7 +198,7 @@ fn write_rows(table: &mut String, case: Case, ours: Summary, theirs: Option<Summ
     let mut row = |name: &str, per_s: String, rest: [String; 4]| {
         let [p50, p99, cpu, floor] = rest;
         writeln!(table, "| {title} | {name} | {per_s} | {p50} | {p99} | {cpu} | {floor} |")
-            .expect("a string takes everything");
+            .expect("writing to a String cannot fail");
     };
     let mut summary = |name: &str, summary: Summary| {
         let rest = [summary.p50_us, summary.p99_us, summary.cpu_us, summary.floor_us];

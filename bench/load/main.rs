@@ -19,7 +19,7 @@ use bench::workload::{KeyOrder, Workload};
 use clap::Parser;
 
 #[derive(Debug, Parser)]
-#[command(about = "Loads one member and prints what it did on one line.")]
+#[command(about = "Runs one load on one member, and prints throughput and latency.")]
 struct Arguments {
     /// Client protocol.
     #[arg(long, value_enum, default_value_t = Protocol::Grpc)]
@@ -96,12 +96,15 @@ fn run(arguments: &Arguments) -> Result<String, BenchError> {
     let member = maybe_start(arguments)?;
     pin_to(cores.of_load(arguments.cores))?;
     let (address, process) = match &member {
-        None => (arguments.address.clone().expect("without a member there is one"), arguments.pid),
+        None => (
+            arguments.address.clone().expect("--address is set if no member was started"),
+            arguments.pid,
+        ),
         Some(member) => {
             let address = match arguments.protocol {
                 Protocol::Grpc => member.client_address(),
                 Protocol::Binary => member.binary_address().ok_or_else(|| {
-                    BenchError::Usage("etcd does not speak the binary protocol".to_owned())
+                    BenchError::Usage("etcd has no binary protocol; use --protocol=grpc".to_owned())
                 })?,
             };
             (address, Some(member.process()))
@@ -139,7 +142,9 @@ fn against_floor(running: &Running, probe: &FloorProbe<'_>) -> Result<String, Be
         turns.extend((0 < tally.calls()).then(|| (tally.latency(0.5), floor)));
     }
     if turns.is_empty() {
-        return Err(BenchError::Call("no call was answered beside the floor".to_owned()));
+        return Err(BenchError::Call(
+            "no request completed while the floor was being measured".to_owned(),
+        ));
     }
     let describe = |of: fn(&Floor) -> Duration| {
         let times = turns.iter().map(|(_, floor)| of(floor).as_secs_f64());
@@ -160,7 +165,7 @@ fn maybe_start(arguments: &Arguments) -> Result<Option<Member>, BenchError> {
         (Some(path), None) => Program::Corestone(path.clone()),
         (None, Some(path)) => Program::Etcd(path.clone()),
         (Some(_), Some(_)) => {
-            return Err(BenchError::Usage("--program or --etcd, not both".to_owned()));
+            return Err(BenchError::Usage("pass either --program or --etcd, not both".to_owned()));
         }
     };
     let options = MemberOptions {

@@ -64,8 +64,8 @@ impl Store {
         let applied = self
             .engine
             .apply(index, 1, &self.entry, &mut budget, None)
-            .expect("heap pages are never damaged");
-        assert!(matches!(applied, Applied::Done(_)), "a put is no long entry");
+            .expect("heap pages are never corrupt");
+        assert!(matches!(applied, Applied::Done(_)), "a put is applied in one step");
         if self.engine.interval_is_full() {
             let plan = self.engine.end_interval();
             self.engine.store_mut().map_mut().write_plan(&plan);
@@ -82,7 +82,7 @@ impl Store {
             if left == 0 { SinkState::Full } else { SinkState::Ready }
         };
         let read = self.engine.history(from, i64::MAX, &mut budget, &mut sink);
-        match read.expect("heap pages are never damaged").expect("nothing was compacted") {
+        match read.expect("heap pages are never corrupt").expect("nothing was compacted") {
             HistoryProgress::More { next } => next,
             HistoryProgress::Done => Position::first_of(1),
         }
@@ -90,7 +90,7 @@ impl Store {
 
     fn get(&mut self) -> i64 {
         self.workload.next_key(&mut self.key);
-        let found = self.engine.get(&self.key, 0).expect("heap pages are never damaged");
+        let found = self.engine.get(&self.key, 0).expect("heap pages are never corrupt");
         let kv = found.expect("the newest revision is never compacted");
         kv.expect("every key was put").mod_revision
     }

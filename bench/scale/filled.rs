@@ -139,7 +139,9 @@ fn measure_count(member: &Member, workload: &Workload) -> Result<(), BenchError>
         times_ms.push(begin.elapsed().as_secs_f64() * 1e3);
         // The workload's keys plus the key `mark`.
         if count != workload.keys() as i64 + 1 {
-            return Err(BenchError::Call(format!("counted {count} keys")));
+            return Err(BenchError::Call(format!(
+                "the member holds an unexpected number of keys: {count}"
+            )));
         }
     }
     println!("count over everything: {:.3} ms", median(times_ms));

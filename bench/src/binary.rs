@@ -23,7 +23,7 @@ pub(crate) async fn run(plan: &Plan, recorder: &Rc<Recorder>) -> Result<(), Benc
             }
             Pacing::Open { per_s } => {
                 let rate = (per_s / plan.connections as u32).max(1);
-                let ticker = Ticker::new(rate).map_err(io_error("making a timer"))?;
+                let ticker = Ticker::new(rate).map_err(io_error("creating a timer"))?;
                 (OPEN_IN_FLIGHT_MAX, Some(ticker))
             }
         };

@@ -146,7 +146,7 @@ fn measure_single(file: &File, block: &[u8], samples: u64) -> std::io::Result<Ve
 
 fn write_durably(file: &File, block: &[u8], offset: u64) -> std::io::Result<()> {
     let written = pwritev2(file, &[IoSlice::new(block)], offset, ReadWriteFlags::DSYNC)?;
-    assert!(written == block.len(), "a block is written whole");
+    assert!(written == block.len(), "a direct block write is never short");
     Ok(())
 }
 

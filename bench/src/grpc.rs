@@ -46,7 +46,7 @@ async fn run_closed(
         }));
     }
     for task in tasks {
-        task.await.expect("a worker notes errors, it does not panic");
+        task.await.expect("a worker records errors, it does not panic");
     }
     Ok(())
 }
@@ -57,7 +57,7 @@ async fn run_open(
     clients: &[KvClient<Channel>],
     per_s: u32,
 ) -> Result<(), BenchError> {
-    let mut ticker = Ticker::new(per_s).map_err(io_error("making a timer"))?;
+    let mut ticker = Ticker::new(per_s).map_err(io_error("creating a timer"))?;
     let mut due = Vec::new();
     let mut tasks = tokio::task::JoinSet::new();
     let mut number = 0;
@@ -69,7 +69,7 @@ async fn run_open(
                 break;
             }
             if OPEN_IN_FLIGHT_MAX <= tasks.len() {
-                recorder.failed(&"too many calls without an answer");
+                recorder.failed(&"too many requests in flight; lower the rate");
                 continue;
             }
             number += 1;

@@ -128,7 +128,7 @@ impl Running {
         let elapsed = begin.elapsed();
         let cpu_after = cpu_time_of_all(processes)?;
         if self.thread.is_finished() {
-            return Err(BenchError::Call("the load ended before its window".to_owned()));
+            return Err(BenchError::Call("the load ended before the measurement did".to_owned()));
         }
         let member_cpu = (!processes.is_empty()).then(|| cpu_after - cpu_before);
         Ok(Outcome { elapsed, tally, member_cpu })
@@ -171,7 +171,9 @@ impl Plan {
             Pacing::Open { per_s } => per_s as usize,
         };
         if self.addresses.is_empty() || self.connections == 0 || calls < self.connections {
-            return Err(BenchError::Usage("give each connection at least one call".to_owned()));
+            return Err(BenchError::Usage(
+                "the clients or the rate must be at least the number of connections".to_owned(),
+            ));
         }
         let shared = Arc::new(Shared::default());
         let theirs = shared.clone();

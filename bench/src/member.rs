@@ -45,7 +45,8 @@ impl Program {
         if path.exists() {
             return Ok(Program::Corestone(path));
         }
-        let text = format!("{} is missing: cargo build --release -p corestone", path.display());
+        let text =
+            format!("{} is missing; run `cargo build --release -p corestone`", path.display());
         Err(BenchError::Usage(text))
     }
 }
@@ -158,7 +159,7 @@ impl Member {
 
     fn launch_at(options: &MemberOptions, identity: Identity) -> Result<Member, BenchError> {
         let data = TempDir::with_prefix_in("bench-", &options.directory)
-            .map_err(io_error("making a data directory"))?;
+            .map_err(io_error("creating a data directory"))?;
         let child = spawn(options, data.path(), &identity)?;
         Ok(Member { options: options.clone(), data, identity, child, ready_after: Duration::ZERO })
     }
@@ -226,7 +227,7 @@ impl Member {
     /// If the data cannot be copied.
     pub fn move_data(&mut self, directory: &Path) -> Result<(), BenchError> {
         let to = TempDir::with_prefix_in("bench-", directory)
-            .map_err(io_error("making a data directory"))?;
+            .map_err(io_error("creating a data directory"))?;
         copy_files(&self.data.path().join("data"), &to.path().join("data"))
             .map_err(io_error("moving the data directory"))?;
         let _ = std::fs::remove_file(self.data.path().with_extension("log"));
@@ -316,7 +317,7 @@ pub fn wait_for(address: &str, name: &str, at_least: f64) -> Result<(), BenchErr
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    Err(BenchError::Member(format!("{name} stays below {at_least}")))
+    Err(BenchError::Member(format!("metric {name} did not reach {at_least} in time")))
 }
 
 /// Waits until a member is the leader, and returns its index.
@@ -334,7 +335,7 @@ pub fn leader_of(members: &[Member]) -> Result<usize, BenchError> {
         }
         std::thread::yield_now();
     }
-    Err(BenchError::Member("none of them leads".to_owned()))
+    Err(BenchError::Member("no leader was elected in time".to_owned()))
 }
 
 impl Drop for Member {
@@ -384,7 +385,7 @@ fn spawn(options: &MemberOptions, data: &Path, identity: &Identity) -> Result<Ch
 /// If the process no longer exists.
 pub fn cpu_time_of(process: u32) -> Result<Duration, BenchError> {
     let text = read_to_string(format!("/proc/{process}/stat"))
-        .map_err(io_error("reading the member's processor time"))?;
+        .map_err(io_error("reading the member's CPU time"))?;
     // The command name in parentheses may contain spaces, so parse the fields after it.
     let fields = text.rsplit(')').next().unwrap_or("").split_whitespace();
     let ticks: u64 = fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();

@@ -43,7 +43,7 @@ impl Tally {
 impl Default for Tally {
     fn default() -> Tally {
         let latencies_ns = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3)
-            .expect("three digits of this range are allowed");
+            .expect("the histogram's bounds are valid");
         Tally { latencies_ns, failures: 0, failure: None, guards_failed: 0 }
     }
 }

@@ -41,7 +41,7 @@ impl Workload {
     ) -> Workload {
         let digits = key_size_bytes.saturating_sub(prefix.len());
         let digits_needed = 16 - (keys.max(2) - 1).leading_zeros() as usize / 4;
-        assert!(digits_needed <= digits, "{keys} keys need {digits_needed} digits");
+        assert!(digits_needed <= digits, "{keys} keys need {digits_needed} bytes after the prefix");
         let mut random = Random::new(0x0c0e_57e5);
         let noise = VALUE_NOISE_SIZE_BYTES.max(2 * value_size_bytes);
         let values = (0..noise).map(|_| random.bits() as u8).collect::<Vec<u8>>();

@@ -43,7 +43,7 @@ impl Driver {
     pub fn serving() -> Driver {
         let shard = Shard::open(config(), &NoSegments, Pages::default(), &[None, None], 0);
         let mut driver = Driver {
-            shard: shard.expect("nothing is there that could be damaged"),
+            shard: shard.expect("an empty store opens"),
             now_us: 0,
             fx: Effects::default(),
             inputs: Vec::new(),

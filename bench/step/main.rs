@@ -27,12 +27,13 @@ fn main() {
     let is_grpc = match args.next().as_deref() {
         None | Some("binary") => false,
         Some("grpc") => true,
-        Some(other) => panic!("{other}: binary or grpc"),
+        Some(other) => panic!("unknown protocol {other}; use binary or grpc"),
     };
-    let mut number = |or: u64| args.next().map_or(or, |text| text.parse().expect("a number"));
+    let mut number =
+        |or: u64| args.next().map_or(or, |text| text.parse().expect("the arguments are numbers"));
     let (keys, puts, connections) = (number(100_000), number(20_000), number(16) as usize);
     let calls = number(CALLS as u64) as usize;
-    assert!((1..=calls).contains(&connections), "a connection has a call");
+    assert!((1..=calls).contains(&connections), "CONNECTIONS must be between 1 and CALLS");
     let mut load = Load::opened(is_grpc, keys, connections);
     load.calls_each = CALLS / connections;
     load.run(keys);

@@ -25,7 +25,7 @@ use bench::workload::{KeyOrder, Workload};
 use clap::Parser;
 
 #[derive(Debug, Parser)]
-#[command(about = "Puts beside a state transfer, and prints a table in Markdown.")]
+#[command(about = "Measures put latency during a snapshot transfer, and prints a Markdown table.")]
 struct Arguments {
     /// Path of the corestone binary [default: the one next to this program].
     #[arg(long)]
@@ -212,7 +212,7 @@ fn wait_until_received(address: &str) -> Result<(), BenchError> {
         }
         std::thread::sleep(READ_INTERVAL);
     }
-    Err(BenchError::Member("it does not receive everything".to_owned()))
+    Err(BenchError::Member("the snapshot transfer did not finish in time".to_owned()))
 }
 
 /// Writes `keys` keys through the leader.
@@ -277,13 +277,13 @@ impl Reader {
                 }
                 reads
             })
-            .map_err(io_error("starting the reads' thread"))?;
+            .map_err(io_error("starting the reader thread"))?;
         Ok(Reader { is_stopped, thread })
     }
 
     fn stop(self) -> Reads {
         self.is_stopped.store(true, Ordering::Relaxed);
-        self.thread.join().expect("it reports errors, it does not panic")
+        self.thread.join().expect("the reader thread does not panic")
     }
 }
 
@@ -318,7 +318,7 @@ fn write_row(table: &mut String, round: &Round) {
             window.wal_ms,
             window.steps_ms
         )
-        .expect("a string takes everything");
+        .expect("writing to a String cannot fail");
     };
     let sent_mb = round.sent_bytes / 1e6;
     let rate = sent_mb / round.streaming.elapsed.as_secs_f64();
@@ -327,7 +327,7 @@ fn write_row(table: &mut String, round: &Round) {
     row("installing", &round.installing, "");
     let moved = if round.is_same_leader { "" } else { "leadership moved meanwhile" };
     writeln!(table, "| reads at the receiver | {reads} | {moved} | | | |")
-        .expect("a string takes everything");
+        .expect("writing to a String cannot fail");
 }
 
 const MEMBERS: usize = 3;

@@ -18,7 +18,7 @@ use bench::workload::{KeyOrder, Workload};
 use clap::Parser;
 
 #[derive(Debug, Parser)]
-#[command(about = "Loads three members on one core, and prints a table in Markdown.")]
+#[command(about = "Measures puts on three members that share a core, and prints a Markdown table.")]
 struct Arguments {
     /// Path of an etcd binary to compare with.
     #[arg(long)]
@@ -136,7 +136,7 @@ fn measure(
             return Ok(summary);
         }
     }
-    Err(BenchError::Member("leadership never stayed for a round".to_owned()))
+    Err(BenchError::Member("the leader changed during every attempt at a round".to_owned()))
 }
 
 fn measure_once(
@@ -163,7 +163,7 @@ fn measure_once(
     };
     let address = |member: &Member| match case.protocol {
         Protocol::Grpc => member.client_address(),
-        Protocol::Binary => member.binary_address().expect("corestone speaks it"),
+        Protocol::Binary => member.binary_address().expect("corestone has a binary port"),
     };
     let addresses = loaded.into_iter().map(address).collect();
     let connections = match case.protocol {
@@ -220,7 +220,7 @@ fn write_rows(table: &mut String, case: Case, ours: Summary, theirs: Option<Summ
             "| {title} | {name} | {:.0} | {:.0} | {:.0} | {:.1} |",
             summary.per_s, summary.p50_us, summary.p99_us, summary.cpu_us
         )
-        .expect("a string takes everything");
+        .expect("writing to a String cannot fail");
     };
     row("corestone", ours);
     let Some(theirs) = theirs else { return };
@@ -233,7 +233,7 @@ fn write_rows(table: &mut String, case: Case, ours: Summary, theirs: Option<Summ
         theirs.p99_us / ours.p99_us,
         theirs.cpu_us / ours.cpu_us
     )
-    .expect("a string takes everything");
+    .expect("writing to a String cannot fail");
 }
 
 const MEMBERS: usize = 3;

@@ -25,7 +25,7 @@ impl Cluster {
                 Ok(()) => return cluster,
                 // Another process took a port after we found it free.
                 Err(StartError::Exited(log)) if log.contains("in use") => {}
-                Err(error) => panic!("{program:?} did not found a cluster: {error:?}"),
+                Err(error) => panic!("{program:?} did not bootstrap a cluster: {error:?}"),
             }
         }
         panic!("no ports stayed free");

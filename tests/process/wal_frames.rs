@@ -2,7 +2,7 @@
 //!
 //! Source: docs/format/wal.md.
 
-#![allow(clippy::unwrap_used, reason = "all of it is for tests")]
+#![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -109,7 +109,7 @@ const RECORD_HEADER_BYTES: usize = 16;
 pub fn wait_for_idle_frame(member: &Member) {
     let deadline = Instant::now() + TIMEOUT;
     while newest_segment(member).1.last().unwrap().payload_size != 0 {
-        assert!(Instant::now() < deadline, "a quiet log gets an empty frame");
+        assert!(Instant::now() < deadline, "an idle WAL gets an empty frame");
         std::thread::yield_now();
     }
 }

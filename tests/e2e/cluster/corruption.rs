@@ -76,7 +76,7 @@ fn corrupt_pages_on_a_follower_and_on_a_leader_are_repaired_from_peers() {
         cluster.member(member).kill();
         let corrupted = corrupt_leaves(&mut cluster, member);
         assert!(10 < corrupted, "only {corrupted} pages");
-        assert!(!is_clean(&mut cluster, member), "inspect sees the damage");
+        assert!(!is_clean(&mut cluster, member), "inspect reports the corruption");
         cluster.member(member).spawn();
         cluster.member(member).wait_until_ready().unwrap();
         if leads {
@@ -96,7 +96,7 @@ fn corrupt_pages_on_a_follower_and_on_a_leader_are_repaired_from_peers() {
         assert!(cluster.member(member).is_running());
         wait_for_idle_frame(cluster.member(member));
         cluster.member(member).kill();
-        assert!(is_clean(&mut cluster, member), "the pages are whole on the disk");
+        assert!(is_clean(&mut cluster, member), "the repaired pages are on disk");
         cluster.member(member).spawn();
         cluster.member(member).wait_until_ready().unwrap();
     }

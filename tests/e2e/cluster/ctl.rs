@@ -38,7 +38,8 @@ fn cluster_status_and_health_query_every_member() {
         assert_eq!(lines.len(), 3, "{lines:?}");
         for member in ALL {
             let begin = format!("http://{}, ", address(&cluster, member));
-            let line = lines.iter().find(|line| line.starts_with(&begin)).expect("it is told of");
+            let line =
+                lines.iter().find(|line| line.starts_with(&begin)).expect("every member is listed");
             // Columns: endpoint, ID, version, storage version, sizes, quota, is leader, is learner.
             let columns: Vec<&str> = line.split(", ").collect();
             assert_eq!(columns[8], (member == leads).to_string(), "{line}");

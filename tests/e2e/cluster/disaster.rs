@@ -111,7 +111,7 @@ fn a_removed_member_can_be_forced_and_restarted() {
     let url = cluster.client_url(removed);
     retry_rpc(&url, "KV.Put", r#"key: "kept""#);
     retry_rpc(&url, "Cluster.MemberRemove", &format!("ID: {}", member_id(&url)));
-    cluster.member(removed).wait_for_exit(TIMEOUT).expect("a removed member ends");
+    cluster.member(removed).wait_for_exit(TIMEOUT).expect("a removed member exits");
     without(&ALL, removed).into_iter().for_each(|other| cluster.member(other).kill());
     let member = cluster.member(removed);
     for flag in ["--force-new-cluster=true", "--force-new-cluster=false"] {

@@ -48,7 +48,10 @@ fn a_disk_that_runs_full_stops_writes_and_nothing_else() {
     // An alarm that is disarmed while the disk is still full is raised again.
     let disarm = format!("action: DEACTIVATE memberID: {full} alarm: NOSPACE");
     let response = retry_rpc(&urls[2], "Maintenance.Alarm", &disarm);
-    assert!(format!("{response:?}").contains(&format!("{full}")), "it was up: {response:?}");
+    assert!(
+        format!("{response:?}").contains(&format!("{full}")),
+        "the alarm was raised: {response:?}"
+    );
     wait_until(|| has_alarm(&urls[2]));
     for member in ALL {
         assert!(cluster.member(member).is_running());
@@ -61,7 +64,7 @@ fn a_disk_that_runs_full_stops_writes_and_nothing_else() {
     wait_until(|| cluster.member(0).log().contains("the space reserve is whole"));
     retry_rpc(&urls[0], "Maintenance.Alarm", &disarm);
     for url in &urls {
-        retry_rpc(url, "KV.Put", "key: 'after' value: 'room'");
+        retry_rpc(url, "KV.Put", "key: 'after' value: '1'");
     }
     assert_same_hash(&cluster, &ALL);
     drop(cluster);
@@ -82,7 +85,7 @@ fn a_corrupt_page_on_a_full_disk_is_repaired_using_the_reserve() {
     let url = cluster.client_url(0);
     let value = "v".repeat(20_000);
     for slot in 0..20 {
-        retry_rpc(&url, "KV.Put", &format!("key: 'broken/{slot}' value: '{value}'"));
+        retry_rpc(&url, "KV.Put", &format!("key: 'corrupt/{slot}' value: '{value}'"));
     }
     // The idle checkpoints move all values into the page file.
     wait_for_metric(&url, CHECKPOINTS, metric(&url, CHECKPOINTS) + 2);
@@ -90,14 +93,14 @@ fn a_corrupt_page_on_a_full_disk_is_repaired_using_the_reserve() {
     let pages = data.join("default.pages");
     let bytes = std::fs::read(&pages).unwrap();
     let at = bytes.windows(3_000).position(|bytes| bytes.iter().all(|byte| *byte == b'v'));
-    flip(&pages, at.expect("values lie there as they are") as u64 + 1_000);
+    flip(&pages, at.expect("values are stored uncompressed") as u64 + 1_000);
     // The member tolerates a file of this name in its data directory.
     let mut rest = std::fs::File::create(data.join("lost+found")).unwrap();
     while rest.write_all(&[0; 4096]).is_ok() {}
     cluster.member(0).restart();
     let repaired = "a broken page was repaired from another member";
     wait_until(|| cluster.member(0).log().contains(repaired));
-    let read = "key: 'broken/' range_end: 'broken0' serializable: true";
+    let read = "key: 'corrupt/' range_end: 'corrupt0' serializable: true";
     assert!(format!("{:?}", retry_rpc(&url, "KV.Range", read)).contains("I64(20)"));
     assert!(cluster.member(0).is_running());
     drop(cluster);
@@ -118,7 +121,7 @@ fn fill(urls: &[String]) -> usize {
             }
         }
     }
-    panic!("{VALUES_MAX} values were all taken");
+    panic!("{VALUES_MAX} values were all accepted");
 }
 
 fn is_refused(url: &str) -> bool {
@@ -137,7 +140,7 @@ fn alarms(url: &str) -> String {
 fn wait_until(mut condition: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !condition() {
-        assert!(begin.elapsed() < TIMEOUT, "it did not come about");
+        assert!(begin.elapsed() < TIMEOUT, "the condition did not hold in time");
         std::thread::sleep(Duration::from_millis(50));
     }
 }

@@ -50,7 +50,10 @@ fn keyspaces_are_independent_on_every_member() {
             |url: &str| number(&retry_rpc(url, "KV.Range", r#"key: "a""#), "header.revision");
         assert_eq!((revision(own), revision(&default)), (6, 2));
         let current = "etcd_debugging_mvcc_current_revision";
-        assert!(2 < metric(own, current) && metric(&default, current) <= 2, "each has its figures");
+        assert!(
+            2 < metric(own, current) && metric(&default, current) <= 2,
+            "metrics are per keyspace"
+        );
     }
 }
 
@@ -121,7 +124,7 @@ fn wait_for_members(cluster: &Cluster, present: &[usize]) {
     let begin = Instant::now();
     for url in urls(cluster, present) {
         while list(&retry_rpc(&url, "Cluster.MemberList", ""), "members").len() != present.len() {
-            assert!(begin.elapsed() < TIMEOUT, "{url} does not follow");
+            assert!(begin.elapsed() < TIMEOUT, "{url} lists the wrong members");
             std::thread::sleep(RETRY_INTERVAL);
         }
     }

@@ -63,7 +63,7 @@ impl Load {
     pub fn wait_for(&self, writes: usize) {
         for _ in 0..writes {
             if self.progress.recv_timeout(TIMEOUT).is_err() {
-                panic!("no writer gets on:\n{}", describe(&self.urls));
+                panic!("no writer makes progress:\n{}", describe(&self.urls));
             }
         }
     }
@@ -92,7 +92,7 @@ fn describe(urls: &[String]) -> String {
             let names = ["header.member_id", "leader", "raftTerm", "raftIndex", "raftAppliedIndex"];
             names.map(|name| format!("{name} {}", field(name))).join(", ")
         });
-        let read = rpc(url, "KV.Range", r#"key: "any""#).map(|_| "answered");
+        let read = rpc(url, "KV.Range", r#"key: "any""#).map(|_| "succeeded");
         format!("{url}: {status:?}; a linearizable read: {read:?}")
     };
     urls.iter().map(of).collect::<Vec<_>>().join("\n")
@@ -163,7 +163,7 @@ pub fn verify_at(urls: &[String], records: &[Record]) {
             let last = retry_rpc(url, "KV.Range", &format!(r#"key: "last/{writer}""#));
             let last = &list(&last, "kvs")[0];
             assert_eq!(text(last, "value"), acknowledged.to_string());
-            assert_eq!(number(last, "version"), acknowledged, "a write done twice");
+            assert_eq!(number(last, "version"), acknowledged, "a write was applied twice");
         }
     }
 }

@@ -4,7 +4,7 @@
 //! The tests run one at a time (see [`run_exclusively`]), because some measure how long writes
 //! stall.
 
-#![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
+#![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
 #[path = "../etcd/client.rs"]
 #[allow(dead_code, reason = "shared with the target that uses all of it")]
@@ -72,7 +72,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 /// # Panics
 /// If it takes longer than [`TIMEOUT`].
 async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUT, work).await.expect("an answer in time")
+    tokio::time::timeout(TIMEOUT, work).await.expect("a response before the timeout")
 }
 
 /// How long to wait for one response on a busy machine.

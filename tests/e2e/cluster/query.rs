@@ -55,7 +55,7 @@ pub fn leader(cluster: &Cluster, among: &[usize]) -> usize {
         if let Some(&leader) = among.iter().find(leads) {
             return leader;
         }
-        assert!(begin.elapsed() < TIMEOUT, "nobody leads");
+        assert!(begin.elapsed() < TIMEOUT, "no leader was elected");
         std::thread::sleep(RETRY_INTERVAL);
     }
 }

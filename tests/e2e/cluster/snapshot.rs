@@ -41,7 +41,7 @@ fn a_lagging_member_catches_up_by_snapshot_while_clients_write() {
     outgrow_the_log(&urls[0], 0);
     cluster.member(lagging).restart();
     let log = cluster.members()[lagging].log();
-    assert!(log.wait_for(INSTALLED, LOG_TIMEOUT).is_some(), "it was sent the state");
+    assert!(log.wait_for(INSTALLED, LOG_TIMEOUT).is_some(), "it received a snapshot");
     load.wait_for_new(100);
     // Repeat, and kill the member during the snapshot transfer.
     cluster.member(lagging).kill();
@@ -66,7 +66,7 @@ fn a_member_without_its_disk_is_refused_and_comes_back_as_a_new_one() {
     cluster.member(lost).kill();
     std::fs::remove_dir_all(cluster.member(lost).data_directory()).unwrap();
     // A member that has forgotten its votes must not vote again.
-    assert!(cluster.member(lost).try_restart().is_err(), "a second birth is refused");
+    assert!(cluster.member(lost).try_restart().is_err(), "a wiped member must not start");
     retry_rpc(&url, "Cluster.MemberRemove", &format!("ID: {lost_id}"));
     let candidate = cluster.candidate();
     let peer_url = candidate.peer_url();

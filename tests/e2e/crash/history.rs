@@ -90,7 +90,7 @@ impl History {
             assert_eq!(
                 effect,
                 effect_of(&events),
-                "revision {revision} does not show what was acknowledged with it: {operation:?}"
+                "revision {revision} does not match its acknowledged request: {operation:?}"
             );
             self.check_metadata(revision, &events);
             apply(&mut self.state, &events);
@@ -106,7 +106,10 @@ impl History {
             self.newest
         );
         for (revision, operation) in &requests.without_effect {
-            assert!(*revision <= self.newest, "an answer knew revision {revision}: {operation:?}");
+            assert!(
+                *revision <= self.newest,
+                "a response had the lost revision {revision}: {operation:?}"
+            );
             let effect = operation.effect(&self.state_at(*revision));
             assert!(effect.is_empty(), "{operation:?} should have changed {effect:?}");
         }
@@ -136,7 +139,7 @@ impl History {
         match place {
             Some(place) => unacknowledged.swap_remove(place),
             None => panic!(
-                "revision {revision} shows what nobody asked for, or a part of a request: \
+                "revision {revision} matches no request, or only part of one: \
                  {events:?}"
             ),
         }
@@ -150,7 +153,11 @@ impl History {
             let create_revision = before.map_or(revision, |before| before.create_revision);
             let version = before.map_or(1, |before| before.version + 1);
             let found = (state.mod_revision, state.create_revision, state.version);
-            assert_eq!(found, (revision, create_revision, version), "columns of {key:?}");
+            assert_eq!(
+                found,
+                (revision, create_revision, version),
+                "revisions and version of {key:?}"
+            );
         }
     }
 }
@@ -223,14 +230,14 @@ mod tests {
             let acknowledged = BTreeMap::from([(2, both())]);
             Requests { acknowledged, ..Requests::default() }
         };
-        let whole = || observed(2, &[("a", "1"), ("b", "2")]);
-        assert!(extended(whole(), unacknowledged()));
+        let complete = || observed(2, &[("a", "1"), ("b", "2")]);
+        assert!(extended(complete(), unacknowledged()));
         assert!(extended(BTreeMap::new(), unacknowledged()));
-        assert!(extended(whole(), done()));
+        assert!(extended(complete(), done()));
         assert!(!extended(observed(2, &[("a", "1")]), unacknowledged()), "half of it");
         assert!(!extended(observed(2, &[("a", "1")]), done()), "half of it");
         assert!(!extended(BTreeMap::new(), done()), "lost");
-        assert!(!extended(whole(), Requests::default()), "nobody asked");
+        assert!(!extended(complete(), Requests::default()), "never requested");
         assert!(!extended(observed(3, &[("a", "1"), ("b", "2")]), unacknowledged()), "a gap");
     }
 }

@@ -128,7 +128,9 @@ async fn write(client: Client, shared: Arc<Shared>, mut random: Random) {
 }
 
 async fn change(client: &Client, shared: &Shared, operation: Operation) -> Result<(), Error> {
-    let Operation::Changes(changes) = &operation else { unreachable!("revokes go elsewhere") };
+    let Operation::Changes(changes) = &operation else {
+        unreachable!("revokes are sent by `revoke`")
+    };
     let outcome = match changes.as_slice() {
         [Change::Put { key, value, lease }] => {
             let put = PutRequest { key, value, lease: *lease, ..PutRequest::default() };

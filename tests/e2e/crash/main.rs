@@ -6,7 +6,7 @@
 //! - Revisions only increase, and history that a client has seen never changes.
 //! - Leases and their keys survive.
 
-#![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
+#![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
 mod history;
 mod load;

@@ -43,17 +43,17 @@ impl Expected {
         let mut observed = watched(client, from, current.0).await;
         let new = observed.split_off(&(newest_before + 1));
         for (revision, events) in observed {
-            assert_eq!(Some(&events), self.history.events(revision), "at {revision}, once seen");
+            assert_eq!(Some(&events), self.history.events(revision), "revision {revision} changed");
         }
         let (watched, reads) = (round.watched, round.reads);
         self.history.extend(new, round.requests, &self.leases);
-        assert_eq!(self.history.newest(), current.0, "the watch and the read");
-        assert_eq!(self.history.state(), &current.1, "the events and the read");
+        assert_eq!(self.history.newest(), current.0, "the watch and the read disagree");
+        assert_eq!(self.history.state(), &current.1, "the events and the read disagree");
         for (revision, events) in watched {
             assert_eq!(
                 Some(&events),
                 self.history.events(revision),
-                "a watch saw revision {revision} before the end"
+                "revision {revision} differs from what a watch saw before the kill"
             );
         }
         self.check_reads(reads);
@@ -65,7 +65,7 @@ impl Expected {
     /// Checks that every value that a read returned survived the crash.
     fn check_reads(&self, reads: Vec<(Vec<u8>, Option<KeyState>, i64)>) {
         for (key, state, revision) in reads {
-            assert!(revision <= self.history.newest(), "a read knew revision {revision}");
+            assert!(revision <= self.history.newest(), "a read had the lost revision {revision}");
             let Some(state) = state else { continue };
             let events = self.history.events(state.mod_revision);
             let written = events.and_then(|events| events.get(&key));
@@ -100,7 +100,7 @@ impl Expected {
             let is_expected = may_live().any(|expected| expected == lease);
             assert!(
                 is_expected || round.grants_pending.contains(lease),
-                "nobody asked for {lease}"
+                "lease {lease} was never requested"
             );
             assert!(!round.revoked.contains(lease), "lease {lease} lives after its revoke");
         }
@@ -194,7 +194,7 @@ async fn watched(client: &Client, from: i64, to: i64) -> BTreeMap<i64, Events> {
     let mut stream = client.watch(WatchRequest::prefix("").from_revision(from)).await.unwrap();
     while observed.last_key_value().is_none_or(|(newest, _)| *newest < to) {
         let next = tokio::time::timeout(TIMEOUT, stream.next()).await;
-        let message = match next.expect("events of the past come at once") {
+        let message = match next.expect("past events arrive without delay") {
             Some(Ok(message)) => message,
             other => panic!("the watch from {from} ended before {to}: {other:?}"),
         };

@@ -24,7 +24,9 @@ where
         let options = ConnectOptions::new().with_require_leader(true).with_timeout(TIMEOUT);
         let client = Client::connect([member.client_url()], Some(options)).await.unwrap();
         let ended = tokio::time::timeout(TIMEOUT, scenario(client)).await;
-        ended.expect("a story takes less").unwrap_or_else(|error| panic!("{program:?}: {error}"));
+        ended
+            .expect("the scenario finishes before the timeout")
+            .unwrap_or_else(|error| panic!("{program:?}: {error}"));
     }
 }
 

@@ -75,7 +75,7 @@ fn check_bumped_revision(etcdutl: &Path, file: &Path, corestone: &Program, revis
         std::fs::write(file, save(&client, &Metadata::new()).await).unwrap();
         State::of(&client).await
     });
-    assert_eq!(before.revision, revision + 1_000, "counted from the last change, a deletion too");
+    assert_eq!(before.revision, revision + 1_000, "the bump counts from the final deletion");
     let mut restored = Member::unstarted(corestone, &[]);
     corestone_snapshot(&["restore"], file, &restore_flags(&restored));
     restored.restart();
@@ -148,7 +148,7 @@ pub fn check_mounted() {
     std::fs::create_dir(data.join("lost+found")).unwrap();
     let flags = [restore_flags(&restored), vec![wal_flag]].concat();
     // A restore that fails halfway must leave nothing that blocks the next one.
-    let truncated = folder.path().join("broken.db");
+    let truncated = folder.path().join("truncated.db");
     let text = std::fs::read(&file).unwrap();
     std::fs::write(&truncated, &text[..text.len() / 2]).unwrap();
     let mut command = Command::new(corestone_binary());

@@ -115,11 +115,11 @@ impl Client {
             return Ok(grpc.unary(request, path, codec).await?.into_inner());
         }
         let mut stream = grpc.server_streaming(request, path, codec).await?.into_inner();
-        let mut whole = DynamicMessage::new(method.response.clone());
+        let mut merged = DynamicMessage::new(method.response.clone());
         while let Some(part) = stream.message().await? {
-            whole.merge(part.encode_to_vec().as_slice()).unwrap();
+            merged.merge(part.encode_to_vec().as_slice()).unwrap();
         }
-        Ok(whole)
+        Ok(merged)
     }
 
     /// Calls the method `name` with a request in protobuf text format and no metadata.

@@ -86,14 +86,18 @@ async fn verify(url: &str, acknowledged: &mut [i64], revision: i64) -> i64 {
         let last = &list(&last, "kvs")[0];
         let last_number: i64 = text(last, "value").parse().unwrap();
         assert!(*acknowledged <= last_number, "writer {writer} lost {acknowledged}");
-        assert!(last_number <= *acknowledged + 1, "writer {writer} wrote what it did not ask for");
+        assert!(last_number <= *acknowledged + 1, "writer {writer} has a write that it never sent");
         let kvs = list(&all, "kvs");
         assert_eq!(kvs.len(), usize::try_from(last_number).unwrap(), "writer {writer}");
         for (index, kv) in kvs.iter().enumerate() {
             assert_eq!(text(kv, "value"), (index + 1).to_string());
             assert_eq!(number(kv, "version"), 1);
         }
-        assert_eq!(number(last, "version"), last_number, "writer {writer}: a write done twice");
+        assert_eq!(
+            number(last, "version"),
+            last_number,
+            "writer {writer}: a write was applied twice"
+        );
         let of_pair = number(kvs.last().unwrap(), "mod_revision");
         assert_eq!(of_pair, number(last, "mod_revision"), "half a transaction");
         newest = newest.max(of_pair);
@@ -102,7 +106,7 @@ async fn verify(url: &str, acknowledged: &mut [i64], revision: i64) -> i64 {
     let now = client.rpc("KV.Range", r#"key: "last/0""#).await.unwrap();
     let now = number(&now, "header.revision");
     assert!(revision <= now, "the store went back from revision {revision} to {now}");
-    assert_eq!(now, newest, "a revision that nobody made");
+    assert_eq!(now, newest, "a revision that no writer created");
     now
 }
 

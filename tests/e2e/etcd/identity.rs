@@ -14,7 +14,7 @@ use crate::tls::{free_port, health, tunnel};
 pub fn by_certificate(program: &Program) {
     let ours = CertificateAuthority::new();
     ours.sign("server", ExtendedKeyUsagePurpose::ServerAuth);
-    for name in ["root", "ann", "nobody", "thief", "late"] {
+    for name in ["root", "ann", "unknown", "thief", "late"] {
         ours.sign(name, ExtendedKeyUsagePurpose::ClientAuth);
     }
     ours.revoke(&["thief"]);
@@ -46,7 +46,7 @@ pub fn by_certificate(program: &Program) {
         for (name, responses) in [
             ("root", [Code::Ok, Code::Ok]),
             ("ann", [Code::Ok, Code::PermissionDenied]),
-            ("nobody", [Code::PermissionDenied, Code::PermissionDenied]),
+            ("unknown", [Code::PermissionDenied, Code::PermissionDenied]),
         ] {
             let connector = ours.connector_for(Some(name), "h2");
             let client = Client::connect(&tunnel(port, connector).await).await;

@@ -111,7 +111,7 @@ pub fn quota(program: &Program) {
                 break;
             }
         }
-        let refused = refused.expect("a store of 16 MiB does not take 100 MB");
+        let refused = refused.expect("a 16 MiB quota refuses 100 MB");
         assert_eq!(refused.code(), Code::ResourceExhausted);
         assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded");
         // corestone starts refusing writes before the alarm has been committed.
@@ -170,7 +170,7 @@ pub fn keep_alive(program: &Program) {
             let response = with_timeout(keeper.receive()).await.unwrap().unwrap();
             assert_eq!(number(&response, "TTL"), 2);
             let pause = tokio::time::timeout(Duration::from_millis(500), watch.receive()).await;
-            assert!(pause.is_err(), "it ended while it was kept alive");
+            assert!(pause.is_err(), "the lease expired while it was kept alive");
         }
         let message = with_timeout(watch.receive()).await.unwrap().unwrap();
         assert_eq!(list(&message, "events").len(), 1);
@@ -193,7 +193,10 @@ pub fn progress_notifications(program: &Program) {
                 assert!(
                     list(&notification, "events").is_empty() && !is_set(&notification, "created")
                 );
-                assert!(revision <= number(&notification, "header.revision"), "backwards");
+                assert!(
+                    revision <= number(&notification, "header.revision"),
+                    "the revision decreased"
+                );
                 revision = number(&notification, "header.revision");
             }
             assert_eq!(revision, expected);
@@ -211,7 +214,7 @@ pub fn pause(program: &Program) {
         let put = client.rpc("KV.Put", r#"key: "a" value: "1""#);
         let mut put = std::pin::pin!(put);
         let early = tokio::time::timeout(Duration::from_millis(300), put.as_mut()).await;
-        assert!(early.is_err(), "a stopped process answered");
+        assert!(early.is_err(), "a paused process responded");
         member.resume();
         with_timeout(put).await.unwrap();
         let message = with_timeout(watch.receive()).await.unwrap().unwrap();

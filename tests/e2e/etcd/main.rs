@@ -1,7 +1,7 @@
 //! Tests etcd API compatibility against real processes. Most tests run three times with the same
 //! expected responses: on each of corestone's two I/O drivers, and on etcd if it is installed.
 
-#![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
+#![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
 mod auth;
 mod backup;
@@ -229,7 +229,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 /// # Panics
 /// If it takes longer than [`TIMEOUT`].
 async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUT, work).await.expect("an answer in time")
+    tokio::time::timeout(TIMEOUT, work).await.expect("a response before the timeout")
 }
 
 /// How long to wait for one response on a busy machine.

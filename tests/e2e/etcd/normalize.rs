@@ -38,7 +38,7 @@ impl Normalizer {
         std::iter::once(head.to_owned()).chain(inner).collect()
     }
 
-    /// A whole message on one line.
+    /// Formats a message on one line.
     pub fn inline(&self, message: &DynamicMessage) -> String {
         let mut line = String::new();
         for (field, value) in fields(message) {

@@ -25,7 +25,11 @@ pub fn check(program: &Program) {
         member.terminate();
         for writer in writers {
             let end = writer.join().unwrap();
-            assert_ne!(end.message(), "etcdserver: server stopped", "it was asked before it ended");
+            assert_ne!(
+                end.message(),
+                "etcdserver: server stopped",
+                "a write was accepted and then dropped"
+            );
         }
         // A client does not resume a watch that ended with `Cancelled` on another member.
         assert_ne!(watch.join().unwrap().code(), Code::Cancelled);

@@ -72,7 +72,7 @@ pub fn check(program: &Program) {
         assert_eq!(
             server_certificate(port, &connector).await,
             ours.certificate("server"),
-            "it was renewed"
+            "the certificate is reloaded"
         );
         if let Program::Corestone(_) = program {
             let renewed = ours.certificate("server");
@@ -80,7 +80,7 @@ pub fn check(program: &Program) {
             assert_eq!(
                 server_certificate(port, &connector).await,
                 renewed,
-                "the file is being written"
+                "a partial file is ignored"
             );
         }
     });

@@ -37,16 +37,16 @@ pub fn half_open(program: &Program) {
             }
         }
         // A connection that is half-closed after a complete hello or preface is closed too.
-        let whole = if endpoint == &listeners[0].0 { &preface } else { &hello };
+        let handshake = if endpoint == &listeners[0].0 { &preface } else { &hello };
         let mut idle = dial(endpoint);
-        idle.write_all(whole).unwrap();
+        idle.write_all(handshake).unwrap();
         idle.shutdown(Shutdown::Write).unwrap();
-        assert!(is_closed_in(&mut idle, TIMEOUT), "{endpoint} keeps one that has ended");
+        assert!(is_closed_in(&mut idle, TIMEOUT), "{endpoint} keeps a half-closed connection");
     }
     witness.check(&mut member);
     for (endpoint, beginning, mut socket) in silent {
         let text = beginning.escape_ascii();
-        assert!(is_closed_in(&mut socket, TIMEOUT), "{endpoint} waits for ever after {text}");
+        assert!(is_closed_in(&mut socket, TIMEOUT), "{endpoint} never times out after {text}");
     }
     witness.check(&mut member);
 }
@@ -122,7 +122,7 @@ pub fn http_clients_on_the_peer_port(program: &Program) {
         .collect();
     let kept = idle.split_off(PEER_PORT_CLIENTS - PEER_PORT_CLIENTS_KEPT);
     for mut socket in idle {
-        assert!(is_closed_in(&mut socket, TIMEOUT), "an old one is kept");
+        assert!(is_closed_in(&mut socket, TIMEOUT), "an old connection was not closed");
     }
     assert_eq!(kept.len(), PEER_PORT_CLIENTS_KEPT);
     greet(&mut dial(&peers));

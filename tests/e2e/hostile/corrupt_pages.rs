@@ -26,9 +26,9 @@ pub fn flipped_bytes(program: &Program) {
     let path = member.data_directory().join("default.pages");
     let intact = std::fs::read(&path).unwrap();
     let leaves = pages_where(&intact, |page| page[24] == 1 && holds(page, b"value-of-000003-"));
-    assert!(!leaves.is_empty(), "a key of the first ones stands in some leaf");
+    assert!(!leaves.is_empty(), "an early key is in some leaf");
     let run = pages_where(&intact, |page| page.starts_with(b"value-of-000060-value-of-000060-"));
-    assert!(!run.is_empty(), "a large value stands in a run");
+    assert!(!run.is_empty(), "a large value is in an overflow run");
     for (what, pages) in [("leaves", leaves), ("a run", run)] {
         for page in &pages {
             flip(&path, page * PAGE_BYTES + 3000);
@@ -36,7 +36,7 @@ pub fn flipped_bytes(program: &Program) {
         match member.try_restart() {
             Ok(()) => {
                 let refused = witness.refused_reads(&member);
-                assert!(!refused.is_empty(), "nobody noticed {what} {pages:?}");
+                assert!(!refused.is_empty(), "no read failed on corrupt {what} {pages:?}");
                 assert!(refused.len() < witness.count() / 2, "{} of {what}", refused.len());
                 assert!(refused.iter().all(|text| text.contains("corrupt")), "{refused:?}");
                 assert!(member.is_running(), "reads ended the process");
@@ -206,7 +206,7 @@ fn wait_for_idle_checkpoints(member: &Member) {
     let (before, deadline) = (count(), Instant::now() + TIMEOUT);
     // An idle store makes three checkpoints, the first of them a second after the last write.
     while count() < (before + 1).max(3) {
-        assert!(Instant::now() < deadline, "the store does not come to rest");
+        assert!(Instant::now() < deadline, "the idle checkpoints did not happen");
         std::thread::park_timeout(Duration::from_millis(20));
     }
 }

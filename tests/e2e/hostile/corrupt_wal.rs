@@ -22,7 +22,7 @@ pub fn tail(program: &Program) {
         member.kill();
         let (segment, frames) = newest_segment(&member);
         let last = frames.last().unwrap();
-        assert_eq!(last.payload_size, 0, "a quiet log ends with an empty frame");
+        assert_eq!(last.payload_size, 0, "an idle WAL ends with an empty frame");
         tear.apply(&segment, last);
         member.restart();
         witness.check(&mut member);

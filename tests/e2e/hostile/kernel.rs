@@ -51,7 +51,7 @@ fn cores_that_are_refused_io_uring_use_the_portable_driver() {
     member.set_command_hook(|command| lock_at_most(command, 512 << 10));
     member.restart();
     if !member.log().contains("io_uring is refused to a core: it runs on the portable driver") {
-        println!("io_uring had all the memory it wanted here");
+        println!("the locked-memory limit did not restrict io_uring here");
     }
     let mut witness = Witness::start(&member);
     member.kill();

@@ -4,7 +4,7 @@
 //! Each test checks that the fault produces a clear error, that the member keeps serving other
 //! clients or logs why it cannot, and that no acknowledged write is lost or altered.
 
-#![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
+#![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
 mod bytes;
 #[allow(dead_code, reason = "the etcd tests use the rest")]

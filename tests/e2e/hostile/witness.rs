@@ -53,7 +53,7 @@ impl Witness {
                     Err(error) => return error,
                 }
             }
-            panic!("{count} values of {value_bytes} bytes were all taken")
+            panic!("{count} values of {value_bytes} bytes were all accepted")
         })
     }
 

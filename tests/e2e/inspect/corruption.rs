@@ -107,7 +107,7 @@ fn a_corrupt_wal_is_distinguished_from_a_torn_one() {
 
     // Tear the last frame, which holds no acknowledged write.
     let last = frames.last().unwrap();
-    assert_eq!(last.payload_size, 0, "a quiet log ends with an empty frame");
+    assert_eq!(last.payload_size, 0, "an idle WAL ends with an empty frame");
     flip(&segment, last.offset + 40);
     flip(&segment, last.offset + last.size - 96 + 40);
     let torn = inspect(&["wal"], &directory);

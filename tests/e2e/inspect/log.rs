@@ -17,7 +17,7 @@ fn requests(report: &Report, first_index: u64) -> (Vec<&str>, u64) {
     let mut lines: Vec<&str> = report.text.lines().collect();
     let commit = lines.pop().expect("the commit index");
     let commit = commit.strip_prefix("{\"commit\":").and_then(|rest| rest.strip_suffix('}'));
-    let commit = commit.expect("the commit index stands last").parse().unwrap();
+    let commit = commit.expect("the last line is the commit index").parse().unwrap();
     let (mut index, mut term) = (first_index, 0_u64);
     for line in lines {
         let rest = line.strip_prefix(&format!("{{\"index\":{index},\"term\":"));
@@ -76,7 +76,7 @@ fn every_request_is_printed_before_and_after_a_kill() {
     assert_eq!(read_log(&directory, 1).0, expected[..9]);
     let deadline = Instant::now() + TIMEOUT;
     while read_log(&directory, 1).0.len() < expected.len() {
-        assert!(Instant::now() < deadline, "a lease that nobody renews expires");
+        assert!(Instant::now() < deadline, "a lease expires without keep-alives");
     }
     wait_for_idle_frame(&member);
     member.kill();
@@ -95,7 +95,7 @@ fn the_log_is_truncated_unless_retention_is_all() {
     let mut rounds = 0;
     let mut bounded = start_with(&[]);
     while first_index(&inspect(&["log"], &bounded.data_directory())) == 1 {
-        assert!(rounds < ROUNDS_MAX, "segments that two checkpoints made dispensable go");
+        assert!(rounds < ROUNDS_MAX, "old segments are released");
         checkpoint_and_restart(&mut bounded);
         rounds += 1;
     }
@@ -103,12 +103,12 @@ fn the_log_is_truncated_unless_retention_is_all() {
     assert!(wal.status == 0 && !wal.text.contains("DAMAGED"), "{}", wal.text);
     drop(bounded);
 
-    let mut whole = start_with(&["--log-retention=all"]);
+    let mut retained = start_with(&["--log-retention=all"]);
     for _ in 0..rounds {
-        checkpoint_and_restart(&mut whole);
+        checkpoint_and_restart(&mut retained);
     }
-    let (requests, commit) = read_log(&whole.data_directory(), 1);
-    assert_eq!(requests.len(), rounds, "one put a round");
+    let (requests, commit) = read_log(&retained.data_directory(), 1);
+    assert_eq!(requests.len(), rounds, "one put per round");
     assert!(requests.len() < commit as usize, "{commit}");
 }
 
@@ -120,7 +120,7 @@ fn checkpoint_and_restart(member: &mut Member) {
     let deadline = Instant::now() + TIMEOUT;
     // The number of entry lines is a lower bound for the newest index.
     while applied_index(&inspect(&["meta"], &directory).text) < last as u64 - 1 {
-        assert!(Instant::now() < deadline, "a store that came to rest is checkpointed");
+        assert!(Instant::now() < deadline, "an idle store is checkpointed");
     }
     member.kill();
     member.restart();

@@ -4,7 +4,7 @@
 //! The tests check that the report is right, that the exit status shows whether there is
 //! corruption, and that the command changes no file.
 
-#![allow(clippy::unwrap_used, reason = "all of it is test, and only test functions may by default")]
+#![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
 mod corruption;
 mod files;

@@ -110,7 +110,7 @@ fn a_revision_too_large_to_hold_cancels_only_the_watches_that_need_all_of_it() {
         capped.fill(200).await;
         let grpc = Grpc::connect(&capped.address()).await;
         let with_values = WatchCreateRequest { prev_kv: true, ..watch_prefix() };
-        let mut whole = grpc.watch(with_values.clone()).await;
+        let mut everything = grpc.watch(with_values.clone()).await;
         let keys_only = grpc.watch(watch_prefix()).await;
         let few = WatchCreateRequest { range_end: key(3).into(), ..with_values.clone() };
         let few = grpc.watch(few).await;
@@ -122,7 +122,7 @@ fn a_revision_too_large_to_hold_cancels_only_the_watches_that_need_all_of_it() {
 
         let delete = DeleteRangeRequest { key: b"k", range_end: b"l", prev_kv: false };
         let compact_revision = capped.client.delete_range(delete).await.unwrap().revision + 1;
-        let canceled: WatchResponse = whole.next().await.unwrap();
+        let canceled: WatchResponse = everything.next().await.unwrap();
         assert_eq!((canceled.canceled, canceled.compact_revision), (true, compact_revision));
         assert!(canceled.cancel_reason.contains("exceed the memory"), "{canceled:?}");
         assert_eq!(binary.next().await.unwrap(), Err(Error::Compacted { compact_revision }));

@@ -66,7 +66,7 @@ pub fn conclude(name: &str, program: &Program, script: &Script, differences: &[S
     }
     assert!(
         differences.is_empty(),
-        "{} answers of {program:?} differ from {}:\n{}",
+        "{} responses of {program:?} differ from {}:\n{}",
         differences.len(),
         path.display(),
         differences.join("\n")

@@ -65,7 +65,7 @@ impl Runner {
         let command = expand(command, &self.normalizer);
         match timeout(TIMEOUT, self.run_expanded(&command)).await {
             Ok(lines) => lines,
-            Err(_) => vec![format!("no answer in {TIMEOUT:?}")],
+            Err(_) => vec![format!("no response in {TIMEOUT:?}")],
         }
     }
 
