@@ -24,7 +24,7 @@ fn copy(from: &Path, to: &Path) {
     );
 }
 
-/// Stops a member for a copy of its directory, and starts it again.
+/// Stops a member, copies its data directory, and restarts it. Returns the path of the copy.
 fn take_copy(cluster: &mut Cluster, number: usize) -> PathBuf {
     let member = cluster.member(number);
     let saved = member.data_directory().with_file_name("copy");

@@ -232,7 +232,7 @@ async fn compact(client: Client, shared: Arc<Shared>, revision: i64, pause: Dura
 }
 
 const LEASE_NOT_FOUND: &str = "etcdserver: requested lease not found";
-/// Longer than the test.
+/// Long enough that no lease expires during the test.
 pub const LEASE_TTL_S: i64 = 3600;
 const CLIENTS: usize = 3;
 const WRITERS_PER_CLIENT: usize = 12;

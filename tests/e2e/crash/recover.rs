@@ -157,7 +157,7 @@ impl Expected {
     }
 }
 
-/// Every key at `revision` (0: now), and the revision of the store.
+/// Reads every key at `revision` (0 means the current one). Returns the revision read and the keys.
 async fn read_all(client: &Client, revision: i64) -> (i64, State) {
     let mut state = State::new();
     let mut revision = revision;

@@ -32,7 +32,7 @@ pub fn etcdctl_binary(release: &str) -> Option<PathBuf> {
 /// Runs the release's script against a fresh member of `program`.
 ///
 /// # Panics
-/// With all differences, when there are any.
+/// If any output differs. The message lists all differences.
 pub fn check(release: &str, program: &Program) {
     let Some(tool) = etcdctl_binary(release) else {
         println!("skipped: no etcdctl {release} on the path, nor in CORESTONE_TEST_ETCDCTL");

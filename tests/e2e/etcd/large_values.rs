@@ -118,7 +118,7 @@ pub fn check_cluster() {
     for directory in &directories {
         let mut inspect = Command::new(corestone_binary());
         inspect.args(["inspect", "meta"]).arg(directory);
-        // Two checkpoints with the values: then no WAL replay writes them again.
+        // Wait for two checkpoints with the values, so that WAL replay does not rewrite them.
         let with_values = format!("entries {VALUES}, weight {VALUES}");
         let mut checkpoints = || {
             let report = String::from_utf8(inspect.output().unwrap().stdout).unwrap();

@@ -142,7 +142,7 @@ impl Normalizer {
     }
 }
 
-/// An error of a call: its code as gRPC spells it, and the text that clients compare.
+/// Formats an error as its gRPC status code and its message, which clients match on.
 pub fn error_line(status: &Status) -> String {
     let code = match status.code() {
         Code::Cancelled => "CANCELED".to_owned(),
@@ -190,7 +190,7 @@ pub fn version(text: &str) -> String {
     if is_semantic { "semantic".to_owned() } else { format!("{text:?}") }
 }
 
-/// `127.0.0.1:1234` as `127.0.0.1:PORT`.
+/// Replaces the port in each `127.0.0.1:1234` with `PORT`.
 pub fn without_ports(text: &str) -> String {
     let mut parts = text.split("127.0.0.1:");
     let mut out = parts.next().unwrap_or_default().to_owned();
@@ -212,7 +212,7 @@ const REVISIONS: [&str; 6] = [
 const LEADER: &str = "etcdserverpb.StatusResponse.leader";
 const MEMBER_IDS: [&str; 3] =
     ["etcdserverpb.Member.ID", LEADER, "etcdserverpb.AlarmMember.memberID"];
-/// Numbers of which only the presence is comparable.
+/// Fields whose values vary, so that only their presence is compared.
 const VARYING_FIELDS: [&str; 9] = [
     "etcdserverpb.AuthStatusResponse.authRevision",
     "etcdserverpb.StatusResponse.dbSize",

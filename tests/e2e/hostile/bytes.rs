@@ -54,11 +54,11 @@ pub fn garbage(program: &Program) {
     witness.check(&mut member);
 }
 
-/// Frames that announce more than is allowed are refused by their header alone.
+/// A frame whose header announces an excessive size is refused before its body arrives.
 pub fn oversized(program: &Program) {
     let mut member = Member::start(program, &[]);
     let mut witness = Witness::start(&member);
-    // HTTP/2: settings, then a DATA frame of 16 MiB - 1 on stream 1: FRAME_SIZE_ERROR is 6.
+    // HTTP/2: SETTINGS, then a DATA frame of 16 MiB - 1 on stream 1. FRAME_SIZE_ERROR is 6.
     let mut bytes = PREFACE.to_vec();
     bytes.extend_from_slice(&[0, 0, 0, 4, 0, 0, 0, 0, 0]);
     bytes.extend_from_slice(&[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]);

@@ -182,7 +182,8 @@ fn wait_for_checkpoint(member: &Member) {
 
 const PAGE_BYTES: u64 = 4096;
 
-/// A member with all its keys in the page file, and the offsets of a value in a leaf and of one in a run.
+/// Returns a member whose keys are all in the page file, and the file offsets to corrupt: one set
+/// in leaf pages and one in an overflow run.
 fn running_with_pages() -> (Member, Witness, [Vec<u64>; 2]) {
     let member = Member::start(&crate::portable(), &[]);
     let mut witness = Witness::start(&member);
@@ -230,7 +231,7 @@ fn assert_alarmed(member: &mut Member, cause: &str) {
 fn pages_corrupted_under_a_running_member_are_neither_served_nor_rewritten() {
     let (mut member, witness, offsets) = running_with_pages();
     let path = member.data_directory().join("default.pages");
-    // Few enough reads that no page gets a copy in memory, which would still be right.
+    // Read only once, so that the page is not copied to memory, where it would stay intact.
     block_on(async { connect(&member).await.get("witness/000003").await.unwrap() });
     offsets.iter().flatten().for_each(|offset| flip(&path, *offset));
     let written = block_on(async { connect(&member).await.put("witness/000002", "new").await });

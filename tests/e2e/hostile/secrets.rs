@@ -12,7 +12,7 @@ const SECRET: &str = "s3cr3t";
 #[test]
 fn a_refused_start_shows_no_secret() {
     let base = tempfile::tempdir().unwrap();
-    // A key whose line breaks were lost on its way through a template.
+    // A key whose line breaks were stripped, for example by a template.
     let flat_key = format!("-----BEGIN PRIVATE KEY----- {SECRET} -----END PRIVATE KEY-----");
     std::fs::write(base.path().join("flat.key"), format!("{flat_key}\n")).unwrap();
     std::fs::write(base.path().join("config.yaml"), format!("discovery-password: {SECRET}"))

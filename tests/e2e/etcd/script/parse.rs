@@ -20,7 +20,7 @@ pub struct Step {
 }
 
 impl Step {
-    /// The lines as they were written, without the two spaces of a continued one.
+    /// The request's original lines, without the indentation of continuation lines.
     pub fn source(&self) -> impl Iterator<Item = &str> {
         self.source.iter().map(|line| line.strip_prefix("  ").unwrap_or(line))
     }
@@ -168,7 +168,7 @@ impl Script {
         }
     }
 
-    /// The script as text again.
+    /// Serialises the script.
     pub fn text(&self) -> String {
         let mut text = String::new();
         let mut line = |line: &str| {
