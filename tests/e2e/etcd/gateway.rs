@@ -141,7 +141,7 @@ pub fn streams(program: &Program) {
         let value = "x".repeat(VALUE_SIZE_BYTES);
         let put = format!(r#"key: "a" value: "{value}""#);
         for _ in 0..PUTS {
-            client.exchange("KV.Put", &put).await.unwrap();
+            client.rpc("KV.Put", &put).await.unwrap();
         }
         let mut events = 0;
         while events < PUTS {
@@ -153,9 +153,9 @@ pub fn streams(program: &Program) {
             r#"etcd_server_client_requests_total{client_api_version="unknown",type="unary"}"#;
         assert!(PUTS as u64 <= metric(&member, name).await);
 
-        client.exchange("Lease.LeaseGrant", "ID: 1 TTL: 100").await.unwrap();
-        client.exchange("Lease.LeaseGrant", "ID: 2 TTL: 100").await.unwrap();
-        client.exchange("Lock.Lock", r#"name: "l" lease: 1"#).await.unwrap();
+        client.rpc("Lease.LeaseGrant", "ID: 1 TTL: 100").await.unwrap();
+        client.rpc("Lease.LeaseGrant", "ID: 2 TTL: 100").await.unwrap();
+        client.rpc("Lock.Lock", r#"name: "l" lease: 1"#).await.unwrap();
         let waits =
             HttpStream::post(&member, "/v3/lock/lock", r#"{"name":"bA==","lease":"2"}"#).await;
         wait_for_lock_keys(&client, 2).await;
@@ -170,7 +170,7 @@ pub fn streams(program: &Program) {
 pub async fn wait_for_lock_keys(client: &Client, count: usize) {
     let all = r#"key: "l/" range_end: "l0""#;
     with_timeout(async {
-        while list(&client.exchange("KV.Range", all).await.unwrap(), "kvs").len() != count {}
+        while list(&client.rpc("KV.Range", all).await.unwrap(), "kvs").len() != count {}
     })
     .await;
 }
