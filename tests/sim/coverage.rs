@@ -6,6 +6,8 @@
 
 use std::fmt;
 
+use shard::io_policy::IoHint;
+
 /// A kind of event that is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
@@ -53,6 +55,11 @@ pub enum Counter {
     GrpcWatch,
     CallAbandoned,
     DeadlinePassed,
+    StepWait,
+    StepContinue,
+    StepWriteFirst,
+    StepBackpressure,
+    ReadPostponed,
 }
 
 /// The printed names of the counters, in the same order.
@@ -100,6 +107,11 @@ const NAMES: &[&str] = &[
     "watches over gRPC",
     "calls canceled",
     "deadlines exceeded",
+    "steps that wait",
+    "steps that continue",
+    "steps that write first",
+    "steps with backpressure",
+    "client reads postponed",
 ];
 
 /// The value of every counter.
@@ -123,6 +135,16 @@ impl Coverage {
     /// The value of a counter.
     pub fn count(&self, counter: Counter) -> u64 {
         self.counts[counter as usize]
+    }
+
+    /// Counts a step by the hint that it ended with.
+    pub fn on_hint(&mut self, hint: IoHint) {
+        self.add(match hint {
+            IoHint::Wait => Counter::StepWait,
+            IoHint::Continue => Counter::StepContinue,
+            IoHint::WriteFirst => Counter::StepWriteFirst,
+            IoHint::Backpressure => Counter::StepBackpressure,
+        });
     }
 
     /// Counts the event that a member's log line reports, if any.

@@ -3,7 +3,7 @@
 
 use tests::sim::coverage::{Counter, Coverage};
 use tests::sim::focus::Focus;
-use tests::sim::plan::Plan;
+use tests::sim::plan::{Plan, Shares};
 use tests::sim::run::run;
 use tests::sim::trace::Level;
 
@@ -27,6 +27,31 @@ fn seeds_of_one_member() {
 #[test]
 fn seeds_of_three_members() {
     smoke(3, 0..24);
+}
+
+/// Drawn plans have too few outstanding calls to fill a step, so this plan is written out.
+#[test]
+fn a_flood_of_writes_reaches_every_io_hint() {
+    let mut plan = Plan::steady(1, 1);
+    (plan.callers, plan.watchers, plan.pipeline) = (8, 0, 3_000);
+    (plan.think_us, plan.value_size_bytes_max) = ((0, 0), 20);
+    plan.shares = Shares { put: 1, read: 0, delete: 3, txn: 0, lease: 0, compact: 0, mistake: 0 };
+    // With this latency all callers connect at their first attempt, so their bursts arrive within
+    // a few steps of each other.
+    (plan.conditions.latency_us, plan.conditions.jitter_us) = (130_000, 8);
+    plan.sync_us = (100, 100);
+    (plan.fault_us, plan.calm_us) = (600_000, 800_000);
+    let report = run(plan, Level::Silent, false);
+    assert_eq!(report.violation, None);
+    for counter in [
+        Counter::StepWait,
+        Counter::StepContinue,
+        Counter::StepWriteFirst,
+        Counter::StepBackpressure,
+        Counter::ReadPostponed,
+    ] {
+        assert!(0 < report.coverage.count(counter), "no {counter:?}: {}", report.coverage);
+    }
 }
 
 #[test]

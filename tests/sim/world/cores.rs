@@ -5,15 +5,19 @@
 //! - Each connection belongs to one core, which its ID determines.
 //! - Messages from one core to another arrive in order, each after a random delay.
 //! - Pausing a process pauses all its cores.
+//! - A core follows the [`IoHint`] of its last step as the real driver does. Under backpressure it
+//!   receives no bytes from clients, while bytes from peers still arrive.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use engine::page::heap::HeapPages;
 use shard::Shard;
 use shard::call::Message;
-use shard::effect::Effects;
+use shard::effect::{Effect, Effects};
 use shard::input::{ConnectionId, CoreId, Input, ListenerKind};
+use shard::io_policy::IoHint;
 
+use super::network::LinkId;
 use super::queue::Event;
 use super::{World, effects};
 use crate::check::bounds::Bound;
@@ -33,6 +37,9 @@ pub struct Core {
     pub is_stopped: bool,
     /// The number of consecutive steps that each requested another step at once.
     consecutive_steps: usize,
+    /// The client connections whose bytes wait in their sockets until backpressure ends, each as a
+    /// link and its sending end.
+    unread: BTreeSet<(LinkId, usize)>,
 }
 
 impl Core {
@@ -45,6 +52,7 @@ impl Core {
             step_us: None,
             is_stopped: false,
             consecutive_steps: 0,
+            unread: BTreeSet::new(),
         }
     }
 }
@@ -91,7 +99,17 @@ pub(crate) fn step(world: &mut World, slot: usize, generation: u64, number: usiz
     }
     let mut effects = std::mem::take(&mut core.effects.list);
     let wake_us = core.effects.wake_at_us.map(|local_us| clock.world_us(local_us));
-    let steps_again = core.effects.hint != shard::io_policy::IoHint::Wait;
+    let hint = core.effects.hint;
+    world.coverage.on_hint(hint);
+    if hint == IoHint::WriteFirst {
+        send_after_wal_write(&mut effects);
+    }
+    if hint != IoHint::Backpressure {
+        while let Some((link, from_end)) = core.unread.pop_first() {
+            world.queue.push(now_us, Event::Arrives { link, from_end });
+        }
+    }
+    let steps_again = hint != IoHint::Wait;
     core.consecutive_steps = if steps_again { core.consecutive_steps + 1 } else { 0 };
     let consecutive_steps = core.consecutive_steps;
     let core_id = (number as u64) << 48 | (slot as u64) << 32;
@@ -111,6 +129,34 @@ pub(crate) fn step(world: &mut World, slot: usize, generation: u64, number: usiz
     if let Some(wake_us) = wake_us {
         wake_core(world, slot, number, wake_us.max(now_us + STEP_US));
     }
+}
+
+/// Moves the sends and closes that precede a step's WAL write to just after it.
+fn send_after_wal_write(effects: &mut [Effect]) {
+    if let Some(write) = effects.iter().position(|effect| matches!(effect, Effect::WalWrite(_))) {
+        effects[..=write]
+            .sort_by_key(|effect| matches!(effect, Effect::Transmit { .. } | Effect::Close { .. }));
+    }
+}
+
+/// Returns true if `connection` is a client's and its core is under backpressure. The bytes from
+/// `from_end` of `link` must then stay in the network, and arrive again when the backpressure ends.
+pub(crate) fn postpones_read(
+    world: &mut World,
+    slot: usize,
+    connection: ConnectionId,
+    link: LinkId,
+    from_end: usize,
+) -> bool {
+    let process = world.members[slot].process_mut();
+    let number = core_of(connection, process.cores.len());
+    let core = &mut process.cores[number];
+    if core.effects.hint != IoHint::Backpressure || !process.clients.contains(&connection) {
+        return false;
+    }
+    core.unread.insert((link, from_end));
+    world.coverage.add(Counter::ReadPostponed);
+    true
 }
 
 /// Schedules a step of every core of a process at `at_us` or earlier.

@@ -47,6 +47,13 @@ pub(crate) fn close(world: &mut World, slot: usize, connection: ConnectionId) {
 /// Delivers the bytes that are due in one direction of a link.
 pub(crate) fn arrive(world: &mut World, link: LinkId, from_end: usize) {
     let Some(ends) = world.network.ends(link) else { return };
+    let receiver = ends[1 - from_end];
+    if let Host::Member(slot) = receiver.host
+        && has_link(world, slot, receiver.connection, link)
+        && cores::postpones_read(world, slot, receiver.connection, link, from_end)
+    {
+        return;
+    }
     let now_us = world.now_us;
     let mut arrivals = std::mem::take(&mut world.arrivals);
     let queue = &mut world.queue;
@@ -133,6 +140,7 @@ pub(crate) fn break_link(world: &mut World, link: LinkId) {
                 if has_link(world, slot, end.connection, link) {
                     let process = world.members[slot].process.as_mut().expect("it has the link");
                     process.links.remove(&end.connection);
+                    process.clients.remove(&end.connection);
                     cores::deliver(world, slot, Input::Closed { connection: end.connection });
                 }
             }
@@ -151,6 +159,9 @@ pub(crate) fn break_link(world: &mut World, link: LinkId) {
 pub(crate) fn accept(world: &mut World, slot: usize, listener: Option<ListenerKind>) -> End {
     let connection = cores::next_connection(world, slot, listener);
     if let Some(listener) = listener {
+        if listener != ListenerKind::Peer {
+            world.members[slot].process_mut().clients.insert(connection);
+        }
         cores::deliver(world, slot, Input::Accepted { connection, listener });
     }
     End { host: Host::Member(slot), connection }

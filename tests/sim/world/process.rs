@@ -1,7 +1,7 @@
 //! The state of one member in a simulator run: its configuration, disk, clock and pending faults,
 //! and its process while it runs.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use engine::page::checkpoint::PageWrite;
 use engine::page::map::PAGE_SIZE_BYTES;
@@ -81,6 +81,8 @@ pub struct Process {
     pub mesh: Mesh,
     /// For each connection, its link and which end of the link this process has.
     pub links: BTreeMap<ConnectionId, (LinkId, usize)>,
+    /// The connections that were accepted by a listener other than the peers'.
+    pub clients: BTreeSet<ConnectionId>,
     /// The next connection's number.
     pub next_connection: u64,
     /// The WAL writes in flight.
@@ -161,6 +163,7 @@ impl Member {
             cores: std::iter::once(owner).chain(fronts).map(Core::new).collect(),
             mesh: Mesh::default(),
             links: BTreeMap::new(),
+            clients: BTreeSet::new(),
             next_connection: 1,
             wal_in_flight: VecDeque::new(),
             is_serving: false,
