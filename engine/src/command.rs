@@ -1,10 +1,15 @@
-//! The bytes of a log entry: a version byte, a kind, who proposed it, then the command's fields,
-//! little-endian, byte strings with a u32 length before them.
+//! The binary encoding of commands as Raft log entries.
 //!
-//! Laid out once at proposal; the same bytes are written, replicated and applied, so decoding
-//! borrows from them. Invariants: what `encode` wrote, `decode` reads back, and nothing follows it;
-//! any other bytes are refused with [`Malformed`], never by a panic.
-//! Source: this layout is our own; the meaning of the fields is etcd's.
+//! An entry is a version byte, a kind byte, the proposal ID and then the command's fields. Integers
+//! are little-endian, and byte strings have a `u32` length prefix. An entry is encoded once, when
+//! it is proposed; the same bytes are logged, replicated and applied, and decoding borrows from
+//! them.
+//!
+//! Invariants:
+//! - [`decode`] returns exactly what [`encode`] wrote, and accepts no trailing bytes.
+//! - Any other input is rejected with [`Malformed`] and never causes a panic.
+//!
+//! Source: `docs/format/command.md`.
 
 mod auth;
 
@@ -22,10 +27,10 @@ use crate::limits::{LEASE_RENEWALS_MAX, TXN_DEPTH_MAX};
 /// Version of the layout, the first byte of every entry.
 pub const COMMAND_VERSION: u8 = 1;
 
-/// Size of what stands before a command's own fields: version, kind, proposal id.
+/// Size of the header that precedes a command's fields: version, kind and proposal ID.
 pub const COMMAND_HEADER_SIZE_BYTES: usize = 26;
 
-/// What stands before a put's key: flags, lease and the key's size.
+/// Size of the put fields that precede the key: flags, lease and key length.
 const PUT_FIXED_SIZE_BYTES: usize = 13;
 
 const KIND_GENESIS: u8 = 1;
@@ -44,18 +49,18 @@ const KIND_MEMBER_ADD: u8 = 13;
 const KIND_MEMBER_REMOVE: u8 = 14;
 const KIND_MEMBER_PROMOTE: u8 = 15;
 const KIND_MEMBER_UPDATE: u8 = 16;
-/// A publish with URLs of the binary protocol; without them it keeps its older kind.
+/// A member publish with binary-protocol URLs. One without them uses the older kind.
 const KIND_MEMBER_PUBLISH_BINARY: u8 = 17;
-/// A genesis of a group whose large deletions bury trees; without them it keeps its older kind.
+/// A genesis that enables range tombstones. One without them uses the older kind.
 const KIND_GENESIS_RANGE_TOMBSTONES: u8 = 18;
 
 const KIND_AUTH: u8 = 19;
 const KIND_WITH_CALLER: u8 = 20;
-/// A genesis of a group whose events are bare, and whose large deletions may bury trees.
+/// A genesis that also enables bare events.
 const KIND_GENESIS_BARE_EVENTS: u8 = 21;
-/// The same of a group whose compactions take away what events at their revision replaced.
+/// A genesis that also lets compaction remove the versions replaced at the compact revision.
 const KIND_GENESIS_DROPS_REPLACED: u8 = 22;
-/// The same of a group whose jumps are sparse.
+/// A genesis that also enables sparse jumps.
 const KIND_GENESIS_SPARSE_JUMPS: u8 = 23;
 
 // Cluster version 2.
@@ -64,7 +69,7 @@ const KIND_LEASE_TICK: u8 = 25;
 const KIND_LEASE_RENEW: u8 = 26;
 const KIND_MEMBERS_RESET: u8 = 27;
 
-/// A founder's id and two sizes.
+/// A member ID and two lengths.
 const INITIAL_MEMBER_SIZE_BYTES_MIN: usize = 16;
 
 const OP_RANGE: u8 = 1;
@@ -72,18 +77,18 @@ const OP_PUT: u8 = 2;
 const OP_DELETE_RANGE: u8 = 3;
 const OP_TXN: u8 = 4;
 
-/// Why bytes are not a command.
+/// Why an entry cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
-    /// They end in the middle of a field.
+    /// The entry ends in the middle of a field.
     Truncated,
-    /// Something follows the last field.
+    /// Bytes follow the last field.
     TrailingBytes,
-    /// A layout this binary does not know.
+    /// The entry has a version that this binary does not know.
     Version(u8),
-    /// A command this binary does not know.
+    /// The entry has a kind that this binary does not know.
     Kind(u8),
-    /// A field with a value outside of its range, by name.
+    /// The named field has an invalid value.
     Field(&'static str),
     /// Transactions nested deeper than [`TXN_DEPTH_MAX`].
     TooDeep,
@@ -112,7 +117,7 @@ pub fn encode(command: &Command<'_>, proposal: ProposalId, out: &mut Vec<u8>) {
     assert!(out.len() >= start + COMMAND_HEADER_SIZE_BYTES);
 }
 
-/// The entry that `entry` becomes when its caller is named, with the same proposal id.
+/// Appends a copy of `entry` that also names its caller. The proposal ID stays the same.
 pub fn encode_with_caller(caller: &Caller<'_>, entry: &[u8], out: &mut Vec<u8>) {
     assert!(COMMAND_HEADER_SIZE_BYTES <= entry.len() && entry[1] != KIND_WITH_CALLER);
     out.extend_from_slice(&[COMMAND_VERSION, KIND_WITH_CALLER]);
@@ -207,10 +212,10 @@ fn put_initial_member(founder: &BootstrapMember<'_>, out: &mut Vec<u8>) {
     put_texts(&founder.peer_urls, out);
 }
 
-/// Appends the entry of a single put, the hot case, without a [`Command`] around it. It takes
-/// [`put_size_bytes`].
+/// Appends the entry of a single put without building a [`Command`]. This is the hot path. The
+/// entry takes [`put_size_bytes`].
 pub fn encode_put(put: &PutRequest<'_>, proposal: ProposalId, out: &mut impl BufMut) {
-    // What has a fixed size is put together first: each piece more would be another look for room.
+    // The fixed-size fields are assembled first, because each append checks the capacity.
     let mut head = [0; PUT_HEAD_SIZE_BYTES];
     (head[0], head[1]) = (COMMAND_VERSION, KIND_PUT);
     set_proposal_id(&mut head, proposal);
@@ -229,16 +234,16 @@ pub fn put_size_bytes(put: &PutRequest<'_>) -> usize {
     PUT_HEAD_SIZE_BYTES + put.key.len() + size_of::<u32>() + put.value.len()
 }
 
-/// What stands before the key of a single put: header, flags, lease, the key's size.
+/// Size of everything before the key of a single put: header, flags, lease and key length.
 const PUT_HEAD_SIZE_BYTES: usize = COMMAND_HEADER_SIZE_BYTES + PUT_FIXED_SIZE_BYTES;
 
-/// Who proposed the entry, without looking at the rest of it.
+/// Returns an entry's proposal ID without decoding the rest.
 pub fn proposal_id(entry: &[u8]) -> Result<ProposalId, Malformed> {
     let mut reader = Reader { rest: entry };
     take_header(&mut reader).map(|(_, proposal)| proposal)
 }
 
-/// The key of an entry that is a put, without looking at the rest of it.
+/// Returns the key if the entry is a put, without decoding the rest.
 pub fn put_key(entry: &[u8]) -> Option<&[u8]> {
     let (front, rest) = entry.split_first_chunk::<PUT_HEAD_SIZE_BYTES>()?;
     let is_put = front[0] == COMMAND_VERSION && front[1] == KIND_PUT;
@@ -246,7 +251,7 @@ pub fn put_key(entry: &[u8]) -> Option<&[u8]> {
     rest.get(..size as usize).filter(|_| is_put)
 }
 
-/// Whether an entry is a compaction, without looking at the rest of it.
+/// Whether an entry is a compaction. Does not decode the rest.
 pub fn is_compaction(entry: &[u8]) -> bool {
     let mut reader = Reader { rest: entry };
     let Ok((kind, _)) = take_header(&mut reader) else { return false };
@@ -258,11 +263,11 @@ pub fn is_compaction(entry: &[u8]) -> bool {
     kind == KIND_COMPACT || (kind == KIND_WITH_CALLER && inner() == Some(KIND_COMPACT))
 }
 
-/// Reads an entry. The command borrows from `entry`.
+/// Decodes an entry. The command borrows from `entry`.
 pub fn decode(entry: &[u8]) -> Result<(ProposalId, Command<'_>), Malformed> {
     let mut reader = Reader { rest: entry };
     let (kind, proposal) = take_header(&mut reader)?;
-    // Most entries are puts: they do not pass through the fields of all others.
+    // Fast path: most entries are puts.
     if let Some(put) = (kind == KIND_PUT).then(|| parse_single_put(reader.rest)).flatten() {
         return Ok((proposal, Command::Put(put)));
     }
@@ -349,7 +354,8 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
     })
 }
 
-/// None would be the other kind: an entry has one form.
+/// An empty list is malformed: such an entry must use the older kind, so that each command has one
+/// encoding.
 fn take_binary_urls<'a>(reader: &mut Reader<'a>) -> Result<Vec<&'a str>, Malformed> {
     match reader.texts("binary_urls")? {
         urls if urls.is_empty() => Err(Malformed::Field("binary_urls")),
@@ -412,25 +418,25 @@ fn kind_of(command: &Command<'_>) -> u8 {
     }
 }
 
-/// Whether an entry changes who votes or learns, and is to be proposed as such. Bytes that are no
-/// entry do not.
+/// Whether an entry changes the set of voters or learners and must be proposed as a Raft
+/// configuration change. False for bytes shorter than a header.
 pub fn changes_configuration(entry: &[u8]) -> bool {
     let kinds = [KIND_MEMBER_ADD, KIND_MEMBER_REMOVE, KIND_MEMBER_PROMOTE];
     COMMAND_HEADER_SIZE_BYTES <= entry.len() && kinds.contains(&entry[1])
 }
 
-/// Whether an entry ends an interval and changes nothing else.
+/// Whether an entry only ends the checkpoint interval.
 pub fn is_checkpoint(entry: &[u8]) -> bool {
     COMMAND_HEADER_SIZE_BYTES <= entry.len() && entry[1] == KIND_CHECKPOINT
 }
 
-/// Whether an entry only keeps the time of leases: a tick or a renewal.
+/// Whether an entry only maintains lease time: a tick or a renewal.
 pub fn is_lease_time(entry: &[u8]) -> bool {
     matches!(entry.get(1), Some(&(KIND_LEASE_TICK | KIND_LEASE_RENEW)))
 }
 
-/// Writes another proposal id over that of an entry, in place: who receives a request lays the
-/// entry out, who proposes it gives the id.
+/// Overwrites an entry's proposal ID. The session that receives a request encodes the entry, and
+/// the replica that proposes it assigns the ID.
 pub fn set_proposal_id(entry: &mut [u8], proposal: ProposalId) {
     assert!(COMMAND_HEADER_SIZE_BYTES <= entry.len());
     assert!(entry[0] == COMMAND_VERSION);
@@ -633,8 +639,8 @@ impl<'a> Reader<'a> {
         (0..count).map(|_| self.text(field)).collect()
     }
 
-    /// How many items of at least `item_size_bytes` follow; refused before any memory is taken
-    /// for items that cannot be there.
+    /// Reads the length of a list whose items take at least `item_size_bytes` each. A length that
+    /// the remaining bytes cannot hold is rejected before anything is allocated.
     fn count(&mut self, item_size_bytes: usize) -> Result<usize, Malformed> {
         let count = self.u32()? as usize;
         if count <= self.rest.len() / item_size_bytes {
@@ -676,7 +682,8 @@ fn take_put<'a>(reader: &mut Reader<'a>) -> Result<PutRequest<'a>, Malformed> {
     Ok(PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease })
 }
 
-/// As [`take_put`], of all that is left of an entry; `None` where something is wrong with it.
+/// A faster [`take_put`] for a put that fills the rest of the entry. Returns `None` if it is
+/// malformed.
 #[inline]
 fn parse_single_put(fields: &[u8]) -> Option<PutRequest<'_>> {
     let (front, rest) = fields.split_first_chunk::<PUT_FIXED_SIZE_BYTES>()?;
@@ -818,14 +825,14 @@ fn take_alarm<'a>(reader: &mut Reader<'a>) -> Result<Command<'a>, Malformed> {
     Ok(Command::Alarm { action, alarm, member_id: reader.u64()? })
 }
 
-/// An empty key never reaches the trees: it is refused before a proposal, and again here.
+/// An empty key must not reach the trees. It is rejected before the proposal and again here.
 fn check_key(key: &[u8]) -> Result<(), Malformed> {
     if key.is_empty() { Err(Malformed::Field("key")) } else { Ok(()) }
 }
 
-/// Result, target, two lengths, operand tag and its shortest form.
+/// Result, target, two lengths, the operand's tag and the shortest operand.
 const COMPARE_SIZE_BYTES_MIN: usize = 2 + 8 + 1 + 4;
-/// Kind, flags and two lengths: a delete.
+/// The shortest operation is a delete: kind, flags and two lengths.
 const OP_SIZE_BYTES_MIN: usize = 2 + 8;
 
 #[cfg(test)]

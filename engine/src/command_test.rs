@@ -1,4 +1,4 @@
-//! Round trips, golden bytes and refusals of the entry codec.
+//! Tests of the log entry codec: round trips, golden bytes and malformed input.
 
 use api::{Access, AuthChange};
 use proptest::prelude::*;

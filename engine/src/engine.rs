@@ -1,9 +1,17 @@
-//! The state machine of one group: entries of the log in, answers and events out.
+//! The replicated state machine of one Raft group: it applies log entries and produces responses
+//! and watch events.
 //!
-//! Deterministic: apply reads the entry and the replicated state only, so replicas at one applied
-//! index are equal page by page. Invariants: the published revision never goes back; the compact
-//! revision is at most the published one; a checkpoint's boundary never falls inside of an entry.
-//! Source: `docs/format/versions.md`; fact sheet of etcd's behaviour.
+//! Applying an entry reads only the entry and the replicated state, so replicas at the same applied
+//! index have identical pages. Long entries and long reads run in slices, each bounded by a
+//! [`WorkBudget`]. A revision is *published*, that is, visible to reads, when its entry has been
+//! applied completely.
+//!
+//! Invariants:
+//! - The published revision never decreases.
+//! - The compact revision is at most the published revision.
+//! - A checkpoint never contains part of an entry.
+//!
+//! Source: `docs/design/storage.md` and `docs/format/versions.md`.
 
 mod apply;
 mod changed_ranges;
@@ -43,11 +51,11 @@ use crate::page::meta::Meta;
 use crate::page::store::Store;
 use crate::tree::Tree;
 
-/// The store of one group.
+/// The key-value store of one Raft group.
 #[derive(Debug)]
 pub struct Engine<M> {
     trees: Trees<M>,
-    /// Published: what reads see.
+    /// The published revision, which reads see.
     revision: i64,
     compact_mark: Position,
     applied_index: u64,
@@ -56,20 +64,21 @@ pub struct Engine<M> {
     cluster_version: ClusterVersion,
     /// See [`crate::lease`].
     lease_clock_ms: u64,
-    /// Alarms that are up, as in the system tree; one or two a member.
+    /// The active alarms, mirrored from the system tree. There are at most two per member.
     alarms: Vec<(u64, AlarmType)>,
     auth: Auth,
     /// Bytes of entries applied since the interval began.
     interval_bytes: u64,
-    /// An entry asked for the end of the interval.
+    /// A `Checkpoint` entry has requested the end of the interval.
     checkpoint_requested: bool,
-    /// Whose proposals are answered with key-values; `None` is everyone's.
+    /// The member ID and incarnation whose proposals get responses with key-values; `None` means
+    /// all proposals.
     local_proposer: Option<(u64, u64)>,
-    /// The long entry under way.
+    /// The entry that is being applied in slices.
     long_entry: Option<LongEntry>,
 }
 
-/// A long entry between two slices.
+/// The state of a long entry between two slices.
 #[derive(Debug)]
 struct LongEntry {
     index: u64,
@@ -80,74 +89,76 @@ struct LongEntry {
     too_many_events: bool,
 }
 
-/// How far a long entry came.
+/// The progress of a long entry.
 #[derive(Debug)]
 enum Stage {
-    /// Evaluates the guards of a transaction.
+    /// Evaluating the guards of a transaction.
     Path(PathResolver),
-    /// Checks the operations on its path, from this one on.
+    /// Validating the operations of the chosen branches, starting at `slot`.
     Check { path: Vec<bool>, slot: usize },
-    /// Runs them.
+    /// Executing the operations.
     Ops { path: Vec<bool>, run: OpExecutor },
-    /// Deletes the keys of a lease.
+    /// Deleting the keys of a lease.
     Revoke { run: OpExecutor },
 }
 
-/// What came of an entry, or of one slice of it.
+/// The result of applying an entry, or one slice of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applied {
     /// The entry is applied and its revision published.
     Done(Outcome),
-    /// A long entry: call [`Engine::apply_more`] in the next step. Reads go on seeing the last
-    /// published revision.
+    /// The entry is long: call [`Engine::apply_more`] in the next step. Until it is done, reads see
+    /// the last published revision.
     More,
 }
 
 /// The outcome of an applied entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// Who proposed it.
+    /// The ID of the proposal.
     pub proposal: ProposalId,
-    /// The answer, the same on every replica.
+    /// The response, which is the same on every replica.
     pub response: Response,
-    /// Whether the list handed in got all events of the entry.
+    /// Whether the caller's event list received all events of the entry.
     pub events: EventsState,
-    /// Of an entry with too many events: the ranges that all of them lie in. `None` is anywhere.
+    /// For an entry with too many events: ranges that contain all changed keys. `None` means that
+    /// any key may have changed.
     pub changed_ranges: Option<Vec<KeyRange>>,
-    /// Of a transaction with long ranges: the whole answer, once they are read
-    /// ([`Engine::open_txn_step`]). `response` lacks them. Only where answers are wanted.
+    /// For a transaction with long ranges: the reads that remain. [`Engine::open_txn_step`]
+    /// finishes them and returns the full response, which `response` is not. Set only if a response
+    /// is wanted.
     pub open: Option<Box<OpenTxn>>,
     /// The charge for the key-values of the response. After an error the entry is applied in full, but
     /// `response` lacks key-values and must not be sent.
     pub memory: Result<Charge, OverBudget>,
-    /// What happened to the set of leases.
+    /// The lease that the entry granted or revoked.
     pub lease_change: Option<LeaseChange>,
-    /// Whether users, roles or whether they count may have changed.
+    /// Whether the authentication state may have changed.
     pub auth_changed: bool,
     /// Whether alarms may have changed.
     pub alarms_changed: bool,
-    /// The entry was one about members.
+    /// Whether the member list may have changed.
     pub members_changed: bool,
 }
 
 /// Whether a caller's list holds all events of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventsState {
-    /// All are there (or there were none).
+    /// The list has all events, or there were none.
     Complete,
-    /// They are more than `ENTRY_EVENTS_SIZE_BYTES_MAX`: the list got none of them, watchers read
-    /// history.
+    /// The events exceed `ENTRY_EVENTS_SIZE_BYTES_MAX` or come from a range tombstone. The list has
+    /// none of them, and watchers must read history.
     TooMany,
 }
 
-/// Why an entry could not be applied: this replica stops.
+/// Why an entry could not be applied. The replica cannot continue applying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApplyError {
-    /// A page is broken: repair it, open the checkpoint again and replay.
+    /// A page is corrupt: repair it, reopen the checkpoint and replay the log.
     Corruption(Corruption),
-    /// A committed entry that this binary cannot read.
+    /// This binary cannot decode a committed entry.
     Malformed(Malformed),
-    /// The group's first entry is not a `Genesis` this binary can serve.
+    /// The group's first entry is not a `Genesis` that this binary supports.
     Genesis,
 }
 
@@ -178,9 +189,9 @@ impl From<Malformed> for ApplyError {
 /// Why a checkpoint cannot be opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenError {
-    /// A page is broken.
+    /// A page is corrupt.
     Corruption(Corruption),
-    /// The state in the meta page is not one that this binary writes.
+    /// The group state in the meta page has an unknown format.
     State,
 }
 
@@ -204,16 +215,17 @@ impl From<Corruption> for OpenError {
     }
 }
 
-/// One slice of a read.
+/// The result of one slice of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step<T> {
-    /// The answer.
+    /// The read is complete.
     Done(T),
-    /// The budget is spent; go on in the next step.
+    /// The budget is spent; continue in the next step.
     More,
 }
 
-/// Where the removal behind the compact revision stands; the next `CompactStep` names it.
+/// The position up to which compaction has removed old versions. The next `CompactStep` must name
+/// it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
 pub struct CompactMark {
@@ -221,7 +233,7 @@ pub struct CompactMark {
     pub sub: i64,
 }
 
-/// What shapes pages, from the group's first entry.
+/// The parameters that determine page contents. The group's first log entry sets them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Genesis {
@@ -234,13 +246,13 @@ pub struct Genesis {
 }
 
 impl<M: PageMap> Engine<M> {
-    /// An empty store of `group`. Its first entry has to be `Genesis`.
+    /// Creates an empty store for `group`. Its first entry must be `Genesis`.
     pub fn create(map: M, group: u64) -> Engine<M> {
         let trees = Trees::new(Store::create(map, group), [Tree::EMPTY; 3], -1);
         Engine::new(trees, GroupState::fresh(), 0, Vec::new())
     }
 
-    /// The store as the checkpoint `meta` left it.
+    /// Opens the store at the checkpoint `meta`.
     pub fn open(map: M, meta: &Meta) -> Result<Engine<M>, OpenError> {
         let state = GroupState::decode(&meta.state).ok_or(OpenError::State)?;
         let mut trees = Trees::new(Store::open(map, meta)?, meta.trees, state.compact_revision);
@@ -252,23 +264,23 @@ impl<M: PageMap> Engine<M> {
         Ok(engine)
     }
 
-    /// Goes on from another checkpoint of the group, whose pages lie in the file by now: everything
-    /// applied since the last checkpoint is given up, and so is a long entry under way.
+    /// Switches to a newer checkpoint whose pages are already in the file, such as an installed
+    /// snapshot. Discards everything applied since the last checkpoint, including a long entry in
+    /// progress.
     ///
     /// # Errors
-    /// [`OpenError`]: the pages are not what the meta page says; nothing of the store may be used.
+    /// [`OpenError`] if the pages do not match the meta page. The store must not be used then.
     pub fn reopen(&mut self, meta: &Meta) -> Result<(), OpenError> {
         let durable = self.trees.store.durable_interval();
         assert!(durable < meta.interval, "a transfer brings something newer");
         self.restore(meta)
     }
 
-    /// Goes back to the newest durable checkpoint, `meta`, after applying an entry failed: what was
-    /// applied since is to be applied again, with the same outcome. Calling it again after an error
-    /// does no harm.
+    /// Returns to the newest durable checkpoint, `meta`, after an entry failed to apply. The caller
+    /// applies the later entries again, with the same outcomes. It is safe to retry after an error.
     ///
     /// # Errors
-    /// As [`Engine::reopen`].
+    /// As for [`Engine::reopen`].
     pub fn rewind(&mut self, meta: &Meta) -> Result<(), OpenError> {
         assert!(meta.interval == self.trees.store.durable_interval());
         self.restore(meta)
@@ -326,25 +338,26 @@ impl<M: PageMap> Engine<M> {
         }
     }
 
-    /// The store of pages, for its map, counters and holes.
+    /// The page store, for access to its map, counters and free runs.
     pub fn store(&self) -> &Store<M> {
         &self.trees.store
     }
 
-    /// For the tests of what stands below.
+    /// The trees, for the tests of the layers below.
     #[cfg(test)]
     pub(crate) fn trees(&self) -> &Trees<M> {
         &self.trees
     }
 
-    /// As [`Engine::store`], to write a plan into a map that lives on the heap.
+    /// The mutable page store, for writing a checkpoint plan into an in-memory map.
     pub fn store_mut(&mut self) -> &mut Store<M> {
         &mut self.trees.store
     }
 
     // ---- reads ----
 
-    /// The published state of one key at `revision` (0 or less: the newest), borrowed: the hot read.
+    /// Reads one key at `revision` (0 or less means the newest) without copying it. This is the hot
+    /// read path.
     pub fn get<'s>(
         &'s self,
         key: &'s [u8],
@@ -360,7 +373,7 @@ impl<M: PageMap> Engine<M> {
         }))
     }
 
-    /// A whole range in one go.
+    /// Reads a whole range in one call.
     pub fn range(
         &self,
         request: &RangeRequest<'_>,
@@ -377,9 +390,11 @@ impl<M: PageMap> Engine<M> {
         Ok(RangeRead::new(request, at, self.revision))
     }
 
-    /// Goes on with it. Overtaken by compaction, a read at the newest revision of which nothing was
-    /// taken yet starts again, any other is refused. The answer's revision is the store's when it
-    /// began.
+    /// Continues a range read.
+    ///
+    /// If compaction passes its revision, a read at the newest revision restarts unless it has
+    /// already returned a chunk; any other read is rejected. The response's revision is the store's
+    /// revision when the read began.
     pub fn range_step(
         &self,
         read: &mut RangeRead,
@@ -388,7 +403,7 @@ impl<M: PageMap> Engine<M> {
         read.step(&self.trees, self.revision, budget)
     }
 
-    /// A transaction of ranges only, in one go. A put or delete in it is the caller's error.
+    /// Runs a read-only transaction in one call. Panics if it reaches a put or a delete.
     pub fn txn_read(
         &self,
         txn: &TxnRequest<'_>,
@@ -397,12 +412,12 @@ impl<M: PageMap> Engine<M> {
         run_to_completion(|budget| self.txn_read_step(txn, &mut read, budget))
     }
 
-    /// Begins a transaction of ranges only that may take several steps.
+    /// Begins a read-only transaction that may take several steps.
     pub fn txn_read_start(&self) -> TxnRead {
         TxnRead::new(self.revision)
     }
 
-    /// Goes on with it; the same `txn` is handed in with every step.
+    /// Continues a read-only transaction. Pass the same `txn` in every step.
     pub fn txn_read_step(
         &self,
         txn: &TxnRequest<'_>,
@@ -412,8 +427,8 @@ impl<M: PageMap> Engine<M> {
         read.step(&self.trees, txn, self.revision, budget)
     }
 
-    /// Reads on for the answer of a transaction that is applied. Until it is done no compaction may be
-    /// applied: one that passes its revision refuses the rest.
+    /// Continues reading the response of an applied transaction. Do not apply a compaction until it
+    /// is done: one that passes its revision makes the rest fail.
     pub fn open_txn_step(
         &self,
         txn: &mut OpenTxn,
@@ -422,8 +437,9 @@ impl<M: PageMap> Engine<M> {
         txn.step(&self.trees, budget)
     }
 
-    /// Shows the published events from `from` to the end of main revision `to`, in order, with what
-    /// they replaced, if the sink wants them. Refused when `from` is before the compact revision.
+    /// Passes the published events from `from` through main revision `to` to `sink`, in order, with
+    /// the previous key-values if the sink wants them. Rejects a `from` before the compact
+    /// revision.
     pub fn history(
         &self,
         from: Position,
@@ -438,14 +454,16 @@ impl<M: PageMap> Engine<M> {
         history::scan(&self.trees, from, to.min(self.revision), budget, sink).map(Ok)
     }
 
-    /// Begins to read all key-values of the newest revision in the order in which they were written.
-    /// Keys of about `window_size_bytes_max` are held at a time, and all keys gone through for each.
+    /// Begins reading all key-values of the newest revision in the order in which they were
+    /// written. The read holds about `window_size_bytes_max` of keys at a time and scans all keys
+    /// once per window.
     pub fn versions_start(&self, window_size_bytes_max: usize) -> VersionsRead {
         VersionsRead::new(self.revision, self.revision, window_size_bytes_max)
     }
 
-    /// Goes on with it, until `sink` is full. Refused once its revision is compacted. After a broken
-    /// page it goes on where it stood.
+    /// Continues a versions read until the budget is spent or `sink` is full. The read is rejected
+    /// once its revision is compacted. After a corrupt page is repaired, it resumes where it
+    /// stopped.
     pub fn versions_step(
         &self,
         read: &mut VersionsRead,
@@ -465,7 +483,7 @@ impl<M: PageMap> Engine<M> {
         Ok(HashRead::new(revision, at, self.compact_revision()))
     }
 
-    /// Goes on with it; starts again by itself when a compaction moves the compact revision.
+    /// Continues HashKV. The hash restarts automatically if the compact revision moves.
     pub fn hash_step(
         &self,
         read: &mut HashRead,
@@ -474,7 +492,7 @@ impl<M: PageMap> Engine<M> {
         read.step(&self.trees, self.revision, budget)
     }
 
-    /// HashKV in one go.
+    /// Computes HashKV in one call.
     pub fn hash_kv(&self, revision: i64) -> Result<Result<KvHash, Reject>, Corruption> {
         match self.hash_start(revision) {
             Ok(mut read) => run_to_completion(|budget| self.hash_step(&mut read, budget)),
@@ -482,8 +500,8 @@ impl<M: PageMap> Engine<M> {
         }
     }
 
-    /// Reads on through all pages, about so many; true when every one was read and is sound. After a broken
-    /// page it goes on where it stood.
+    /// Scrubs about `pages_max` more pages. Returns true when every page has been verified. After a
+    /// corrupt page is repaired, the scrub resumes where it stopped.
     pub fn scrub_step(&self, scrub: &mut Scrub, pages_max: u32) -> Result<bool, Corruption> {
         scrub.step(&self.trees, self.revision, pages_max)
     }
@@ -506,7 +524,7 @@ impl<M: PageMap> Engine<M> {
         lease::ages(&self.trees.store, &self.trees.system, self.lease_clock_ms)
     }
 
-    /// Keys attached to a lease, in key order, shown to `sink`.
+    /// Passes the keys attached to a lease to `sink`, in key order.
     pub fn lease_keys(&self, id: i64, sink: &mut dyn FnMut(&[u8])) -> Result<(), Corruption> {
         let Trees { store, system, range_tombstones: buried, .. } = &self.trees;
         if id == 0 {
@@ -515,7 +533,7 @@ impl<M: PageMap> Engine<M> {
         if buried.is_empty() {
             return lease::for_each_key(store, system, id, sink);
         }
-        // What was buried is attached until that is compacted.
+        // Keys under a range tombstone stay attached until compaction, so filter them out.
         let mut checked = Ok(());
         lease::for_each_key(store, system, id, &mut |key| {
             if checked.is_ok() {
@@ -529,8 +547,10 @@ impl<M: PageMap> Engine<M> {
         checked
     }
 
-    /// The first key from `from` on that a lease holds. What was buried is attached until that is
-    /// compacted; after so many of those the next one is taken for held, rather than to go on for long.
+    /// Returns the first key at or after `from` that a lease holds.
+    ///
+    /// Keys under a range tombstone stay attached until compaction. To bound the work, at most
+    /// `STALE_ATTACHMENTS_SKIPPED_MAX` of them are skipped, and the next one counts as held.
     fn next_lease_key(&self, id: i64, from: &[u8]) -> Result<Option<Vec<u8>>, Corruption> {
         let Trees { store, system, range_tombstones: buried, .. } = &self.trees;
         if id == 0 {
@@ -550,7 +570,7 @@ impl<M: PageMap> Engine<M> {
         Ok(next.map(<[u8]>::to_vec))
     }
 
-    /// Whether the caller may read, or write, all keys of a lease.
+    /// Checks that the caller has the `wanted` access to every key of a lease.
     pub fn check_lease(
         &self,
         caller: Option<&Caller<'_>>,
@@ -561,17 +581,17 @@ impl<M: PageMap> Engine<M> {
         self.auth.check_lease(caller, wanted, id, &mut next_key)
     }
 
-    /// Alarms that are up, by member.
+    /// The active alarms, ordered by member.
     pub fn alarms(&self) -> &[(u64, AlarmType)] {
         &self.alarms
     }
 
-    /// Users, roles, and whether they count.
+    /// The authentication state.
     pub fn auth(&self) -> &Auth {
         &self.auth
     }
 
-    /// Members, by id; none before they were founded.
+    /// The members, ordered by ID. Empty before bootstrap.
     pub fn members(&self) -> Result<Vec<Member>, Corruption> {
         members::members(&self.trees.store, &self.trees.system)
     }
@@ -593,7 +613,7 @@ impl<M: PageMap> Engine<M> {
         self.trees.compact_revision
     }
 
-    /// What the next `CompactStep` is to name; `None` when nothing is left to remove.
+    /// The mark that the next `CompactStep` must name, or `None` if nothing is left to remove.
     pub fn compact_pending(&self) -> Option<CompactMark> {
         let Position { main, sub } = self.compact_mark;
         (self.compact_mark < compaction::end(&self.trees))
@@ -605,7 +625,7 @@ impl<M: PageMap> Engine<M> {
         self.applied_index
     }
 
-    /// Term of that entry.
+    /// Term of the last entry applied.
     pub fn applied_term(&self) -> u64 {
         self.applied_term
     }
@@ -620,7 +640,7 @@ impl<M: PageMap> Engine<M> {
         self.cluster_version
     }
 
-    /// Live keys; with a long entry under way, as it has left them so far.
+    /// The number of live keys, including the changes made so far by a long entry in progress.
     pub fn keys_count(&self) -> u64 {
         self.trees.keys.weight
     }
@@ -635,8 +655,8 @@ impl<M: PageMap> Engine<M> {
         self.trees.store.pages_in_use() * PAGE_SIZE_BYTES as u64
     }
 
-    /// Panics if an invariant of the whole store is broken. Slow: for simulations and tests, with no
-    /// entry under way.
+    /// Checks the invariants of the whole store and panics if one is violated. This is slow and
+    /// meant for simulations and tests. No entry may be in progress.
     pub fn verify(&self) -> Result<(), Corruption> {
         assert!(self.long_entry.is_none());
         assert!(self.compact_revision() <= self.revision);
@@ -655,7 +675,7 @@ impl<M: PageMap> Engine<M> {
             || u64::from(genesis.interval_pages_max) <= self.trees.store.dirty_pages()
     }
 
-    /// How much of the interval's room is used up, in thousandths.
+    /// How full the checkpoint interval is, in thousandths.
     pub fn interval_used_permille(&self) -> u64 {
         let Some(genesis) = self.genesis else { return 0 };
         let of = |used: u64, max: u64| used.saturating_mul(1_000) / max.max(1);
@@ -664,13 +684,14 @@ impl<M: PageMap> Engine<M> {
         bytes.max(pages).min(1_000)
     }
 
-    /// Whether the interval may end: the checkpoint of the last one is durable.
+    /// Whether the interval may end: no entry is in progress and the previous checkpoint is
+    /// durable.
     pub fn may_end_interval(&self) -> bool {
         self.long_entry.is_none() && self.trees.store.may_end_interval()
     }
 
-    /// Seals leaves ahead while an interval fills up, `pages_max` at most: what is left at its end, when
-    /// nothing is applied, are those that changed since.
+    /// Checksums up to `pages_max` leaves early while the interval fills up. At its end, when no
+    /// entries are applied, only the leaves that changed since then are left.
     pub fn checksum_ahead(&mut self, pages_max: usize) {
         if self.is_interval_late() {
             let late = self.interval_used_permille().saturating_sub(CHECKSUM_AHEAD_PERMILLE);
@@ -680,14 +701,14 @@ impl<M: PageMap> Engine<M> {
         }
     }
 
-    /// Whether no entry is under way and the interval has room for long, so that nothing is to be done for
-    /// its end: then it is not full, and nothing is sealed ahead.
+    /// Whether there is no checkpoint work to do: no entry is in progress, and the interval is far
+    /// enough from full that no leaves are checksummed early.
     pub fn is_idle(&self) -> bool {
         self.long_entry.is_none() && !self.checkpoint_requested && !self.is_interval_late()
     }
 
-    /// Whether so much of the interval's room is used up that leaves are sealed ahead. Asked several times a
-    /// step and mostly in vain, so without a division.
+    /// Whether the interval is full enough for leaves to be checksummed early. This is called
+    /// several times per step, so it avoids a division.
     fn is_interval_late(&self) -> bool {
         let Some(genesis) = self.genesis else { return false };
         let is_late = |used: u64, max: u64| {
@@ -697,9 +718,9 @@ impl<M: PageMap> Engine<M> {
             || is_late(self.trees.store.dirty_pages(), genesis.interval_pages_max.into())
     }
 
-    /// Seals up to `pages_max` pages of an interval that is full, so that its end is short: true when
-    /// all are, and [`Engine::end_interval`] may come. Nothing is applied in between. Panics unless
-    /// [`Engine::may_end_interval`].
+    /// Checksums up to `pages_max` pages of a full interval, so that [`Engine::end_interval`] is
+    /// quick. Returns true when all pages are done. No entry may be applied between the calls.
+    /// Panics unless [`Engine::may_end_interval`].
     pub fn checksum_some(&mut self, pages_max: u64) -> bool {
         assert!(self.may_end_interval());
         self.trees.close_history();
@@ -735,20 +756,20 @@ impl<M: PageMap> Engine<M> {
         plan
     }
 
-    /// The plan of `interval` is durable, meta page included.
+    /// Records that the checkpoint of `interval` is durable, including its meta page.
     pub fn checkpoint_durable(&mut self, interval: u64) {
         self.trees.store.checkpoint_durable(interval);
     }
 }
 
-/// From here on, of an interval's thousand parts, its leaves are sealed ahead. Sooner, more of them change
-/// again; later, more are left to do at once.
+/// Leaves are checksummed early once the interval is this full, in thousandths. An earlier start
+/// wastes work on leaves that change again; a later one leaves more to do at once.
 const CHECKSUM_AHEAD_PERMILLE: u64 = 600;
 
-/// The buried trees of a checkpoint.
+/// The range tombstones of a checkpoint.
 fn range_tombstones_of(state: &GroupState, meta: &Meta) -> Result<Vec<RangeTombstone>, OpenError> {
     let buried = state.range_tombstones.iter().zip(&meta.range_tombstones);
-    // What compaction is taking away may have nothing but tombstones left.
+    // Only a tree that compaction is already removing may be without live keys.
     let is_dead =
         |(revision, tree): (&i64, &Tree)| state.compact_revision <= *revision && tree.weight == 0;
     if state.range_tombstones.len() != meta.range_tombstones.len() || buried.clone().any(is_dead) {
@@ -757,7 +778,7 @@ fn range_tombstones_of(state: &GroupState, meta: &Meta) -> Result<Vec<RangeTombs
     Ok(buried.map(|(revision, keys)| RangeTombstone { revision: *revision, keys: *keys }).collect())
 }
 
-/// A read without a bound on its work.
+/// Runs a sliced read with an unlimited budget.
 fn run_to_completion<T>(
     mut step: impl FnMut(&mut WorkBudget) -> Result<Result<Step<T>, Reject>, Corruption>,
 ) -> Result<Result<T, Reject>, Corruption> {

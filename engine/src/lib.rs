@@ -1,10 +1,16 @@
-//! Storage of one group and the WAL of one shard, pure: it reads durable pages through
-//! [`page::map::PageMap`] and asks for writes by returning them.
+//! The storage engine: the state machine and page store of one Raft group, and the write-ahead log
+//! (WAL) of one shard.
 //!
-//! Floors, imports go down only: `engine` over `mvcc`, `lease`, `watch` over `tree` over `page`;
-//! `wal` stands beside them, `salvage` above `engine`.
-//! Invariant of absence: no terms, quorums, sockets, files, clock or threads in here; a Raft index
-//! is a plain `u64` position of the log.
+//! The crate does no I/O. It reads durable pages through [`page::map::PageMap`] and returns the
+//! writes that the caller must perform.
+//!
+//! The layers, from the top: [`engine`]; [`mvcc`], [`lease`], [`auth`] and [`watch`]; [`tree`];
+//! [`page`]. [`wal`] is independent of them, and [`snapshot`] and [`salvage`] build on them.
+//!
+//! Invariants:
+//! - Each layer imports only from its own layer and from those below it.
+//! - The crate uses no sockets, files, clocks or threads.
+//! - The crate has no consensus logic: Raft indexes and terms are plain numbers that it stores.
 #![forbid(unsafe_code)]
 
 pub mod auth;

@@ -1,36 +1,38 @@
-//! Bounds of the store, with their units. What shapes pages is replicated in the group's first
-//! entry and only checked against these.
+//! Size and work limits of the state machine.
 //!
-//! Invariant: the relations at the end hold at compile time.
+//! Parameters that determine page contents are replicated in the group's first entry and are only
+//! validated against these limits. A limit marked "part of the log's meaning" affects the result of
+//! applying an entry, so changing it needs a new cluster version.
 
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
 
-/// Transactions nested deeper are refused, before they are proposed: an entry that holds one cannot be
-/// read. Each level but the last takes at least one of the 128 operations that etcd allows by default.
+/// Deepest nesting of transactions. A deeper one is rejected before it is proposed, because its
+/// entry could not be decoded. Each level but the last uses at least one of the 128 operations that
+/// etcd allows by default.
 pub const TXN_DEPTH_MAX: usize = 128;
 
-/// Largest value that stands inline in a keys entry; a longer one has pages of its own. Up to 1,352
-/// bytes would fit into a leaf's cell behind an event with a long key, but from some 1,100 on
-/// copying costs more than a page.
+/// Largest value stored inline in the keys tree; a longer one goes to an overflow run. A history
+/// cell with a long key could hold up to 1,352 bytes, but above about 1,100 copying costs more than
+/// a page does.
 pub const VALUE_INLINE_BYTES_MAX: usize = 1_024;
 
-/// The same where events are not bare: there a record holds two values.
+/// The inline limit in groups with full (not bare) events, where a history record holds two values.
 pub const FULL_EVENT_VALUE_INLINE_BYTES_MAX: usize = 640;
 
-/// Largest key that stands inline in a history record; of a longer one the record borrows the run
-/// that the keys tree owns.
+/// Largest key stored inline in a history record. For a longer key, the record refers to the
+/// overflow run that the keys tree owns.
 pub const KEY_INLINE_BYTES_MAX: usize = 512;
 
-/// Longest key that may be put: behind the nine bytes that name its lease it is a key once more.
+/// Longest key that can be put. A lease attachment is a tree key of 9 bytes plus this key.
 pub const PUT_KEY_SIZE_BYTES_MAX: usize = KEY_SIZE_BYTES_MAX - 9;
 
-/// Names, keys and range ends of a change of users and roles, all together: they become keys of a tree.
+/// Largest total size of the names, keys and range ends in an auth change, which become tree keys.
 pub const AUTH_CHANGE_SIZE_BYTES_MAX: usize = 1 << 20;
 
-/// Keys of a lease that a search for one that is not buried passes over.
+/// Most attachments of keys under range tombstones that a search for a lease's next key skips.
 pub const STALE_ATTACHMENTS_SKIPPED_MAX: usize = 1_000;
 
-/// Largest TTL of a lease, etcd's.
+/// Largest TTL of a lease, as in etcd.
 pub const LEASE_TTL_S_MAX: i64 = 9_000_000_000;
 
 /// The most that one `LeaseTick` advances the lease clock. Part of the log's meaning.
@@ -39,12 +41,12 @@ pub const LEASE_TICK_MS_MAX: u32 = 1_500;
 /// Leases in one `LeaseRenew`. Part of the log's meaning: a longer entry is malformed.
 pub const LEASE_RENEWALS_MAX: usize = 1_024;
 
-/// Pages of history that one compaction step reads or frees, about: part of the log's meaning,
-/// since it decides which pages a step changes.
+/// Approximate number of history pages that one compaction step reads or frees. Part of the log's
+/// meaning, because it decides which pages a step changes.
 pub const COMPACT_STEP_PAGES_MAX: usize = 32;
 
-/// Events at the compact revision that one compaction step relieves of what they replaced: part of the log's
-/// meaning too.
+/// Events at the compact revision whose replaced versions one compaction step removes. Part of the
+/// log's meaning.
 pub const REPLACED_PER_STEP_MAX: u32 = 512;
 
 /// Work units of one slice of a long entry's apply; a unit is about one descent of a tree.
@@ -53,27 +55,28 @@ pub const APPLY_WORK_UNITS_MAX: u32 = 512;
 /// Work units of one slice of a long read.
 pub const READ_WORK_UNITS_MAX: u32 = 2048;
 
-/// Packed events of one entry that are handed out; a larger entry's watchers read history.
+/// Largest packed size of one entry's events that is returned to the caller. Watchers read the
+/// events of a larger entry from history.
 pub const ENTRY_EVENTS_SIZE_BYTES_MAX: usize = 4 << 20;
 
-/// Ranges that such an entry names for the watchers: each is looked up. Of an entry that changes more,
-/// all watchers read history.
+/// Most changed ranges reported for an entry with too many events; each costs a watcher lookup.
+/// With more ranges, all watchers read history.
 pub const CHANGED_RANGES_MAX: usize = 16;
 
 /// Keys, with their overhead, that a pass of HashKV holds at once.
 pub const HASH_WINDOW_KEYS_SIZE_BYTES_MAX: usize = 16 << 20;
 
-/// Changes of a key from one anchor of its chain to the next: a read goes back over fewer one by one. Part
-/// of the log's meaning.
+/// Changes of a key between two anchors of its version chain. A read steps back over fewer than
+/// this one at a time. Part of the log's meaning.
 pub const CHAIN_STRIDE: u32 = 8;
 
-/// In groups without anchors, changes of a key since the last compaction from which on its versions carry
-/// jumps: below, going back one by one is as cheap.
+/// In groups without sparse jumps, the chain depth from which versions carry jumps. Below it,
+/// stepping back one version at a time is as cheap.
 pub const CHAIN_JUMP_DEPTH_MIN: u32 = 4;
 
-/// Changes of a key after which its chain begins anew: their number has 32 bits, and a key that always
-/// changes before compaction reaches its newest version has no end of them.
+/// Depth at which a key's version chain restarts. The depth has 32 bits, and it would grow without
+/// bound for a key that always changes before compaction reaches its newest version.
 pub const CHAIN_DEPTH_MAX: u32 = 1 << 31;
 
-/// Bytes of a value that count as one work unit more.
+/// Bytes of a value that cost one extra work unit.
 pub const WORK_UNIT_SIZE_BYTES: usize = 16 << 10;

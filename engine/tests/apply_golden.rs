@@ -1,11 +1,14 @@
-//! What the entries of a log come to, page by page: it never changes.
+//! Golden test: applying the recorded logs must always produce the same revisions and the same
+//! pages.
 //!
-//! Members of two versions apply the same entries beside each other, and a member that was given another version applies
-//! again what it had answered behind its last checkpoint. So an entry that is taken, refused or laid out differently from what
-//! an earlier version made of it loses writes and tells stores apart. What is new is switched on by a cluster
-//! version (`Command::ClusterUpgrade`): then record another log, and leave those that are here as they are.
+//! Members of different releases apply the same entries side by side, and an upgraded member
+//! replays entries that it acknowledged after its last checkpoint. If a release accepts, rejects or
+//! stores an entry differently, writes are lost and replicas diverge. New behaviour must be enabled
+//! by a cluster version (`Command::ClusterUpgrade`): record a new log for it and leave the existing
+//! logs unchanged.
 //!
-//! `RECORD_LOGS=DIRECTORY cargo test -p corestone-engine --test apply_golden recorded` writes those of today.
+//! `RECORD_LOGS=DIRECTORY cargo test -p corestone-engine --test apply_golden can_be_recorded`
+//! records logs with the current code.
 #![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
 
 mod common;
@@ -21,11 +24,11 @@ use common::random::Pool;
 use common::{Random, Replica, genesis_with_range_tombstones, with_form};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Logs with the checksum of the pages that they come to.
+/// The logs, each with the checksum of the pages that it produces.
 const RECORDED: [(&[u8], u64); 4] = [
-    // Events hold what was put, as in the first groups.
+    // Full events, as in the oldest groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
-    // Events are bare, and compaction forgets what they replaced.
+    // Bare events, and compaction of replaced versions.
     (include_bytes!("../testdata/apply-2.log"), 0xd81b4d655e5bd928),
     // Jumps are sparse.
     (include_bytes!("../testdata/apply-3.log"), 0x83ab575e0698db6a),
@@ -70,7 +73,8 @@ fn a_log_can_be_recorded() {
     }
 }
 
-/// Random commands of all kinds, by callers who may do some of it, each with the revision that it led to.
+/// Records random commands of all kinds, from callers with varying permissions, each with its
+/// resulting revision.
 fn record(genesis: &Command<'_>, version: ClusterVersion, seed: u64) -> Vec<u8> {
     let mut random = Random::new(seed);
     let mut pool = Pool::new();
@@ -79,7 +83,7 @@ fn record(genesis: &Command<'_>, version: ClusterVersion, seed: u64) -> Vec<u8> 
     let mut replica = Replica::with_genesis(genesis, 100);
     replica.verifies = false;
     let mut revisions = vec![replica.engine.revision()];
-    // It tells the generator which numbers make sense.
+    // The generator takes plausible revisions and lease IDs from this model.
     let mut known = Naive::new();
     for step in 0..1_500 {
         known.revision = replica.engine.revision();
@@ -132,7 +136,8 @@ fn of_version_2(random: &mut Random) -> Command<'static> {
     }
 }
 
-/// So many changes of one key behind `revision` that it has jumps of all kinds, also to what is compacted.
+/// Enough changes of one key after `revision` to produce every kind of jump, including to compacted
+/// events.
 fn long_chain(revision: i64) -> Vec<Command<'static>> {
     let put = Command::Put(PutRequest { key: b"hot", value: b"v", ..PutRequest::default() });
     let mut commands = vec![put; 600];
@@ -140,7 +145,7 @@ fn long_chain(revision: i64) -> Vec<Command<'static>> {
     commands
 }
 
-/// What no client of etcd's sends: a range at a negative revision beside a put.
+/// A transaction that etcd's clients never send: a put and a range at a negative revision.
 fn odd_txn<'a>(random: &mut Random, pool: &'a Pool) -> Command<'a> {
     let key = random.pick(&pool.keys).as_slice();
     let put = RequestOp::Put(PutRequest { key, value: b"odd", ..PutRequest::default() });
@@ -170,7 +175,7 @@ fn change<'a>(random: &mut Random, pool: &'a Pool, may_enable: bool) -> AuthChan
     }
 }
 
-/// Each entry behind its size and the revision that it led to, all of it deflated.
+/// Encodes each entry after its size and resulting revision, and deflates the whole log.
 fn encode(entries: &[Vec<u8>], revisions: &[i64]) -> Vec<u8> {
     assert_eq!(entries.len(), revisions.len());
     let mut plain = Vec::new();

@@ -1,4 +1,5 @@
-//! Users, roles and permissions as entries of the log change them, and what they forbid.
+//! Tests that log entries change users, roles and permissions, and that permissions are enforced
+//! when entries are applied.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -11,7 +12,7 @@ use common::{Random, Replica};
 
 const HASH: &str = "hash";
 
-/// What the change is refused with.
+/// The rejection in a response, if any.
 fn reject_of(response: &Response) -> Option<Reject> {
     match response {
         Response::Rejected { reject, .. } => Some(*reject),
@@ -23,13 +24,13 @@ fn change(replica: &mut Replica, change: AuthChange<'_>) -> Option<Reject> {
     reject_of(&replica.apply(&Command::Auth(change)).response)
 }
 
-/// As `name`, by today's rules.
+/// Applies a command as the user `name`, with the current auth revision.
 fn call(replica: &mut Replica, name: &str, command: Command<'_>) -> Option<Reject> {
     let caller = Caller { name, revision: replica.engine.auth().revision() };
     reject_of(&replica.apply(&Command::AsUser { caller, command: Box::new(command) }).response)
 }
 
-/// Ann may write from `a` on and below `c`, and read `b`.
+/// A replica with authentication enabled, in which `ann` may write `[a, c)` and read `b`.
 fn with_auth_enabled() -> Replica {
     let mut replica = Replica::new(100);
     for name in ["root", "ann"] {
@@ -54,7 +55,7 @@ fn put<'a>(key: &'a [u8], lease: i64) -> Command<'a> {
 fn permissions_are_checked_when_the_entry_is_applied() {
     let mut replica = with_auth_enabled();
     let denied = Some(Reject::PermissionDenied);
-    // Whoever proposed these did not know that authentication is on.
+    // The proposer of these entries did not know that authentication is enabled.
     assert_eq!(reject_of(&replica.apply(&put(b"a", 0)).response), Some(Reject::UserEmpty));
     let old = Caller { name: "root", revision: replica.engine.auth().revision() - 1 };
     let outcome = replica.apply(&Command::AsUser { caller: old, command: Box::new(put(b"a", 0)) });
@@ -74,7 +75,7 @@ fn permissions_are_checked_when_the_entry_is_applied() {
     assert_eq!(call(&mut replica, "ann", txn(b"a")), denied, "the branch that does not run counts");
     assert_eq!(call(&mut replica, "ann", Command::Compact { revision: 2 }), denied);
     assert_eq!(call(&mut replica, "ann", Command::Auth(AuthChange::Disable)), denied);
-    // The store goes on with its own work.
+    // Internal commands need no caller.
     assert_eq!(reject_of(&replica.apply(&Command::Checkpoint).response), None);
 }
 
@@ -88,7 +89,7 @@ fn using_a_lease_needs_write_access_to_all_its_keys() {
     assert_eq!(call(&mut replica, "ann", put(b"a", 7)), denied);
     let revoke = |cause| Command::LeaseRevoke { id: 7, cause };
     assert_eq!(call(&mut replica, "ann", revoke(RevokeCause::Client)), denied);
-    // Time asks nobody.
+    // Expiry needs no permission.
     assert_eq!(reject_of(&replica.apply(&revoke(RevokeCause::Expired)).response), None);
 }
 
@@ -140,7 +141,7 @@ fn a_token_needs_the_current_password() {
     assert_eq!(reject_of(&refused), Some(Reject::AuthFailed));
 }
 
-/// Whatever was changed and wherever a run ended, the tree says what the memory knew.
+/// After any sequence of changes and checkpoints, the system tree must match the state in memory.
 #[test]
 fn users_and_roles_survive_a_restart() {
     for seed in 0..30 {

@@ -1,5 +1,6 @@
-//! Deletions of many keys that take them away as a tree: as quick as one of few, and as if each key
-//! had been deleted by itself. That answers, events and hashes are the same is `model.rs`'s.
+//! Tests of range tombstones: a deletion of many keys is as fast as a small one, and behaves as if
+//! each key had been deleted separately. `model.rs` checks that responses, events and hashes are
+//! the same.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -52,7 +53,7 @@ fn a_large_deletion_takes_one_slice_and_compaction_frees_it_in_steps() {
     assert!(replica.engine.store().dirty_pages() < 16);
     replica.engine.verify().unwrap();
 
-    // An old read finds all of it, and counts without looking at each.
+    // A read at the old revision finds all keys, and counts them without visiting each.
     let all = RangeRequest { key: b"k", range_end: b"l", ..RangeRequest::default() };
     let old = RangeRequest { revision: before, limit: 3, ..all };
     let mut read = replica.engine.range_start(&old).unwrap();
@@ -62,7 +63,7 @@ fn a_large_deletion_takes_one_slice_and_compaction_frees_it_in_steps() {
     assert_eq!((response.kvs.len(), response.count), (3, i64::from(KEYS)));
     assert_eq!(replica.engine.range(&all).unwrap().unwrap().count, 200);
 
-    // Keys that come back begin a new life.
+    // A key that is put again starts at version 1.
     replica.apply(&put(&name(5_000), 0));
     let back = name(5_000);
     let kv = replica.engine.get(&back, 0).unwrap().unwrap().unwrap();
@@ -70,7 +71,7 @@ fn a_large_deletion_takes_one_slice_and_compaction_frees_it_in_steps() {
     let kv = replica.engine.get(&back, before).unwrap().unwrap().unwrap();
     assert_eq!((kv.version, kv.create_revision), (1, 5_002));
 
-    // A watch that comes late hears of each, wherever its slices are cut.
+    // A late watch receives every deletion, however the scan is sliced.
     let mut from = Position::first_of(before + 1);
     let mut heard = Vec::new();
     loop {
@@ -89,7 +90,8 @@ fn a_large_deletion_takes_one_slice_and_compaction_frees_it_in_steps() {
     let want: Vec<_> = want.chain([(EventType::Put, name(5_000), false)]).collect();
     assert!(heard == want);
 
-    // A compaction to the deletion itself keeps it; one behind it takes it away in bounded steps.
+    // Compacting to the deletion's revision keeps the range tombstone. A later compaction frees it
+    // in bounded steps.
     let mut replica = replica.restarted(512);
     replica.compact(before + 1);
     assert_eq!(replica.engine.get(&back, before + 1), Ok(Ok(None)));
@@ -102,8 +104,8 @@ fn a_large_deletion_takes_one_slice_and_compaction_frees_it_in_steps() {
     assert!(replica.engine.in_use_size_bytes() < replica.engine.db_size_bytes() / 10);
 }
 
-/// Who deletes and compacts because the store is full wants the room at once, though the events of the
-/// deletion stay for watchers.
+/// An operator who deletes and compacts because the store is full needs the disk space at once,
+/// although the deletion's events stay for watchers.
 #[test]
 fn compacting_to_a_deletion_frees_its_disk_space() {
     let value = [7; 900];
@@ -140,7 +142,7 @@ fn compacting_to_a_deletion_frees_its_disk_space() {
         let (from, mut budget) = (Position::first_of(revision), WorkBudget::unlimited());
         replica.engine.history(from, revision, &mut budget, &mut sink).unwrap().unwrap();
         assert_eq!(heard, 4_000);
-        // The next one takes the events too.
+        // The next compaction removes the events too.
         replica.apply(&put(b"z", 0));
         replica.compact(revision + 1);
         replica.engine.verify().unwrap();
@@ -202,7 +204,7 @@ fn a_lease_no_longer_holds_keys_under_a_range_tombstone() {
     };
     assert_eq!((held(&replica, 7), held(&replica, 8)), (vec![name(1)], vec![name(2)]));
     let mut other = replica.restarted(512);
-    // One store forgets by compaction, the other by the end of the lease.
+    // One store drops the stale attachments by compaction, the other by the revoke.
     let revision = replica.engine.revision();
     replica.compact(revision);
     replica.engine.verify().unwrap();
@@ -240,7 +242,8 @@ fn at_the_range_tombstone_limit_a_deletion_goes_leaf_by_leaf() {
     assert_eq!(replica.apply(&delete(b"a", b"z")).events, EventsState::TooMany);
 }
 
-/// What is left of a buried tree while compaction takes it away may be keys that were deleted before.
+/// While compaction frees a range tombstone, the remaining part may contain only keys that were
+/// deleted earlier.
 #[test]
 fn a_member_restarts_after_any_compaction_step() {
     let mut replica = Replica::with_genesis(&genesis_with_range_tombstones(1_000), 512);

@@ -1,4 +1,4 @@
-//! The switch of the cluster version, and the entries that version 2 adds.
+//! Tests the upgrade of the cluster version, and the commands that version 2 adds.
 #![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
 
 mod common;

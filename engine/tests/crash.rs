@@ -1,7 +1,9 @@
-//! The WAL on a disk that fails: power cuts that keep any subset of the unsynced sectors, crashes
-//! of the process alone, torn, flipped, lost and misdirected writes, unreadable blocks. One test
-//! for each rule of the WAL, and worlds of random histories.
-//! Source: storage.md, WAL and "The simulator's part".
+//! Tests WAL recovery on a faulty simulated disk, with directed cases and random histories.
+//!
+//! The faults are power cuts that keep any subset of the unsynced sectors, process crashes,
+//! unreadable blocks, flipped bits, and torn, lost and misdirected writes.
+//!
+//! Source: `docs/format/wal.md`.
 
 #![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
 
@@ -93,7 +95,7 @@ fn every_prefix_of_a_write_is_a_torn_tail() {
 
 #[test]
 fn no_synced_block_is_written_again() {
-    // The device asserts it of every write; a world that recycles and restarts often makes many.
+    // The device asserts this on every write. Frequent recycling and restarts provide many writes.
     let mut world = World::new(1);
     for _ in 0..20 {
         run_until_crash(&mut world);
@@ -110,7 +112,7 @@ fn a_frame_is_valid_only_at_its_own_position() {
     let world = busy_world(2, 30);
     let end = world.writer.finished_position();
     let expected = Model::of(&recover(&world.device).unwrap());
-    // Every frame, copied behind the end of the log, is no continuation of it.
+    // A copy of any frame after the end of the log must not continue it.
     for frame in world.frames.clone() {
         if !world.device.files.contains_key(&frame.segment) {
             continue;
@@ -153,7 +155,7 @@ fn a_discarded_tail_never_comes_back() {
 
 #[test]
 fn a_frame_of_another_history_does_not_continue_the_chain() {
-    // An image of the disk was restored and went on differently: same log, run and position.
+    // A disk image was restored and then diverged: the log, run and position are the same.
     let mut one = busy_world(16, 2);
     let mut other = busy_world(16, 2);
     for (world, term) in [(&mut one, 70), (&mut other, 80)] {
@@ -203,11 +205,11 @@ fn a_lost_first_sector_is_recovered_from_the_frame_trailer() {
 fn a_frame_that_a_later_one_records_as_synced_is_no_torn_tail() {
     let mut world = busy_world(4, 12);
     let last = *world.frames.last().unwrap();
-    // Without a frame behind it, damage in the last frame cannot be told from a torn tail.
+    // Without a later frame, corruption of the last frame looks like a torn tail.
     let mut device = world.device.clone();
     wipe(&mut device.files.get_mut(&last.segment).unwrap()[..], last);
     assert_eq!(recover(&device).unwrap().gaps, []);
-    // An empty frame is enough to tell them apart.
+    // An empty frame is enough to distinguish them.
     assert!(world.writer.needs_sync_marker());
     world.submit_sync_marker();
     assert!(!world.writer.needs_sync_marker());
@@ -251,8 +253,8 @@ fn recovered_frames_are_synced_before_the_next_run_records_it() {
     std::mem::swap(&mut cache, &mut world.device);
     let recovered = world.recover_and_check();
     assert_eq!(recovered.end, world.writer.finished_position());
-    // The caller syncs what it read, so the claim in the next head is true; a power cut then
-    // costs nothing.
+    // The caller syncs what it recovered, so the next segment head is truthful and a power cut
+    // loses nothing.
     world.restart(&recovered);
     assert_eq!(world.writer.synced_position(), recovered.end);
     world.submit_all();
@@ -260,7 +262,7 @@ fn recovered_frames_are_synced_before_the_next_run_records_it() {
     let again = recover(&world.device).unwrap();
     assert_eq!(again.gaps, []);
     assert_eq!(Model::of(&again), world.model);
-    // Had it not synced, the claim makes the loss visible instead of hiding it.
+    // If the caller had not synced, the head's synced position would expose the loss.
     let mut unsynced = cache;
     unsynced.pending.clear();
     let head = recovered.start(RunNumber(2)).next_segment;
@@ -320,7 +322,7 @@ fn an_idle_group_does_not_pin_old_segments() {
     }
     let recovered = world.recover_and_check();
     assert_eq!(recovered.groups[&idle].entries.len(), entries.len());
-    // Who does not want them any more drops them.
+    // A checkpoint drops entries that are no longer needed.
     let last = world.model.groups[&idle].last;
     world.writer.append_checkpoint(idle, last);
     assert!(SegmentId(3) < recovered.segments[0].id);
@@ -332,7 +334,7 @@ fn a_group_that_moved_is_where_its_run_is_highest() {
     let group = old.model.groups.keys().next().copied().unwrap();
     let mut recovered = old.recover_and_check();
     let moved = recovered.groups.remove(&group).unwrap();
-    // The other WAL takes it over with the new run number, and only then the old one goes on.
+    // The new WAL takes the group with a higher run number before the old WAL continues.
     let mut new = World::new(10);
     let mut recovered_new = new.recover_and_check();
     recovered_new.run = recovered.run;
@@ -365,7 +367,7 @@ fn the_first_segment_is_small() {
     writer.segment_ready(first.id);
     assert!(writer.wants_segment().is_none());
     assert!(writer.finish_frame().is_some());
-    // The next one is asked for as soon as this one is begun.
+    // The next segment is requested as soon as this one is begun.
     let second = writer.wants_segment().unwrap();
     assert_eq!((second.id, second.size_bytes), (SegmentId(2), SEGMENT_SIZE_BYTES));
 }
@@ -397,11 +399,11 @@ fn wipe(file: &mut [u8], frame: FrameLocation) {
     file[frame.offset..frame.offset + frame.size].fill(0);
 }
 
-/// Damages a synced frame that is covered; says what was done.
+/// Corrupts a frame that a later one records as synced, and returns a description of the fault.
 fn corrupt_frame(world: &mut World, random: &mut Random) -> &'static str {
     let is_there = |frame: &&FrameLocation| world.device.files.contains_key(&frame.segment);
     let frames: Vec<FrameLocation> = world.frames.iter().filter(is_there).copied().collect();
-    // The last one is the cover.
+    // The last frame is the sync marker.
     let frame = frames[random.below(frames.len() as u64 - 1) as usize];
     let other = frames[random.below(frames.len() as u64) as usize];
     let other_bytes =
@@ -442,7 +444,7 @@ fn corrupt_frame(world: &mut World, random: &mut Random) -> &'static str {
     }
 }
 
-/// A group with damage: what is known is true, and what is not known is said.
+/// Checks a recovery with corruption: what it returns is correct, and what it lost is reported.
 fn check_corrupt(model: &Model, recovered: &Recovered, what: &str) {
     let all_named = recovered.gaps.iter().all(|gap| gap.has_directory);
     for (id, truth) in &model.groups {
@@ -516,7 +518,7 @@ fn corruption_in_the_middle_is_reported_and_nothing_is_lost_silently() {
             named += u64::from(recovered.gaps.iter().all(|gap| gap.has_directory));
             unknown += u64::from(recovered.gaps.iter().any(|gap| !gap.has_directory));
         }
-        // Damage is found again by the next start, and said again until it is mended.
+        // The next start finds and reports the same corruption, until it is repaired.
         let again = recover(&world.device).unwrap();
         assert_eq!(again.gaps, recovered.gaps, "{what}");
     }

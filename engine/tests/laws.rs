@@ -1,4 +1,4 @@
-//! Rules of replication.md and storage.md that need the engine alone: steps in the background.
+//! Tests that a compaction step is idempotent, so that a duplicate proposal is harmless.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! A store that is filled with the versions of another one, or of a backup.
+//! Tests loading a store with the versions of another store or of a backup.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -35,7 +35,7 @@ fn put(replica: &mut Replica, key: &[u8], value: &[u8]) {
 #[test]
 fn what_is_read_from_one_store_fills_another() {
     let mut replica = Replica::new(100);
-    // One value in three lies in pages of its own.
+    // One value in three is stored in an overflow run.
     let value = |slot: u32| vec![slot as u8; if slot.is_multiple_of(3) { 2_000 } else { 9 }];
     for slot in 0..400_u32 {
         put(&mut replica, &(slot % 150).wrapping_mul(0x9e37_79b1).to_be_bytes(), &value(slot));
@@ -55,7 +55,7 @@ fn what_is_read_from_one_store_fills_another() {
     }
     copy.engine.verify().unwrap();
     assert_eq!(copy.engine.range(&list).unwrap().unwrap(), listed);
-    // Life goes on from there.
+    // The loaded store accepts further commands.
     copy.engine.load_revision(500);
     copy.compact(500);
     copy.engine.verify().unwrap();

@@ -1,4 +1,5 @@
-//! Long entries in slices, old reads of hot keys, the cost of compaction, and hashes that etcd gave.
+//! Tests on large stores: long entries applied in slices, old reads of hot keys, and the cost of
+//! compaction. Also compares HashKV with hashes recorded from etcd.
 
 #![allow(clippy::unwrap_used)]
 
@@ -70,13 +71,13 @@ fn fifty_thousand_keys_are_deleted_in_slices_while_others_read() {
         prev_kvs: KvList::default(),
     };
     assert_eq!(outcome.response, Response::DeleteRange(want));
-    // More events than are handed out: watchers read them from history.
+    // There are too many events to return, so watchers read them from history.
     assert_eq!((outcome.events, replica.events.len()), (EventsState::TooMany, 0));
     assert!(KEYS / 512 <= replica.slices && reads + 1 == replica.slices);
     assert_eq!((replica.engine.revision(), replica.engine.keys_count()), (published + 1, 0));
     replica.engine.verify().unwrap();
 
-    // All of it goes by steps, and the space is there for others.
+    // Compaction removes everything in steps and frees the space.
     let steps = replica.compact(published + 1);
     assert!(10 < steps);
     replica.apply(&put(b"z", b""));
@@ -150,14 +151,14 @@ fn long_ranges_of_a_transaction_are_read_while_others_write() {
         let values: Vec<_> = answer.kvs.iter().take(2).map(|kv| kv.value).collect();
         assert_eq!(values, [&value[..], b"old"]);
     }
-    // Nobody sees later what stands between two changes.
+    // A range between two changes cannot be deferred, because that state is never published.
     let (slices, outcome) = apply(engine, &txn(vec![mark.clone(), range(), mark]));
     assert!(4 < slices && outcome.open.is_none(), "{slices}");
 }
 
 #[test]
 fn a_compaction_may_end_with_the_last_page_of_a_step() {
-    // Some of these revisions begin a leaf with a step's pages, to the last, below them.
+    // For some of these revisions, the leaves below them exactly fill one step's page budget.
     let value = [7; 600];
     for revision in 60..300 {
         let mut replica = Replica { verifies: false, ..Replica::new(4_096) };
@@ -253,7 +254,7 @@ fn a_transaction_of_many_large_deletions_is_one_revision() {
     assert_eq!((replica.engine.revision(), replica.engine.keys_count()), (2002, 0));
 }
 
-/// Pages on the heap that count what is read of them.
+/// An in-memory page map that counts reads.
 struct CountedPages {
     pages: HeapPages,
     reads: Cell<u64>,
@@ -428,8 +429,9 @@ fn etcd_store() -> Replica {
     replica
 }
 
-/// (revision asked for, hash) as etcd 3.7.1 answered after the same requests. Hashes at the compact
-/// revision itself are not here: etcd answers those from before the compaction.
+/// The pairs of requested revision and hash are what etcd 3.7.1 returned after the same requests.
+/// Hashes at the compact revision itself are omitted, because etcd returns the value from before
+/// the compaction.
 #[test]
 fn hashes_equal_etcds() {
     let check = |replica: &Replica, hashes: &[(i64, u32)]| {

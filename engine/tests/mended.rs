@@ -1,4 +1,5 @@
-//! What meets a broken page goes on when the page is mended, as if it had never been broken.
+//! Tests that reads, backups and applied entries that hit a corrupt page continue correctly once
+//! the page is repaired.
 
 #![allow(clippy::unwrap_used)]
 
@@ -15,7 +16,7 @@ use engine::page::heap::HeapPages;
 use engine::page::map::{Corruption, PAGE_SIZE_BYTES};
 use engine::page::meta::{Meta, choose_meta};
 
-/// Small and large values, long keys, versions behind the newest, what was compacted; all in pages.
+/// A checkpoint with small and large values, long keys, old versions and a pending compaction.
 fn store() -> (HeapPages, Meta) {
     let mut replica = Replica { verifies: false, ..Replica::new(512) };
     for round in 0..3_u8 {
@@ -44,7 +45,7 @@ fn alter(pages: &mut HeapPages, page: usize) {
     pages.bytes_mut()[page * PAGE_SIZE_BYTES + 2_000] ^= 1;
 }
 
-/// Whether a page is of the run that was found broken.
+/// Whether a page belongs to the run that was reported as corrupt.
 fn is_in(page: usize, corruption: &Corruption) -> bool {
     let first = corruption.page.0;
     (first..first + u64::from(corruption.count)).contains(&(page as u64))
@@ -54,7 +55,7 @@ fn page_numbers(pages: &HeapPages) -> std::ops::Range<usize> {
     2..pages.bytes().len() / PAGE_SIZE_BYTES
 }
 
-/// Stores that open although a page is broken.
+/// Stores that open although one page is corrupt.
 fn corrupt_stores() -> impl Iterator<Item = (usize, Engine<HeapPages>, Meta)> {
     let (pages, meta) = store();
     page_numbers(&pages).step_by(3).filter_map(move |page| {
@@ -64,7 +65,8 @@ fn corrupt_stores() -> impl Iterator<Item = (usize, Engine<HeapPages>, Meta)> {
     })
 }
 
-/// Takes slices of something until it is done; what meets the page is told once it is whole again.
+/// Runs slices until the work is done, and repairs `page` when a slice reports it. Returns the
+/// result and whether that happened.
 fn run<T>(
     engine: &mut Engine<HeapPages>,
     page: usize,
@@ -178,7 +180,7 @@ fn backups_resume_after_a_repair() {
     }
 }
 
-/// What a backup is made of: positions and keys.
+/// Reads the positions and keys that a backup would contain.
 fn versions(
     engine: &mut Engine<HeapPages>,
     page: usize,
@@ -196,7 +198,7 @@ fn versions(
     (shown, has_met)
 }
 
-/// Entries that change much, the removal behind the compact revision among them.
+/// Entries that change many pages, including a compaction step.
 fn entries(engine: &Engine<HeapPages>) -> Vec<Vec<u8>> {
     let mark = engine.compact_pending().expect("something is to be removed");
     let put = |key| PutRequest { key, value: b"new", ..PutRequest::default() };

@@ -1,5 +1,6 @@
-//! The engine against a naive store with its whole history, on random commands: answers, events,
-//! reads at every live revision, watches from every start, hashes, restarts, slices.
+//! Compares the engine with a naive reference store on random commands. It checks responses,
+//! events, reads at every revision, watches from every start revision and hashes, across restarts
+//! and slice sizes.
 
 #![allow(clippy::unwrap_used)]
 
@@ -69,7 +70,7 @@ fn expected_events(naive: &Naive, events: &[NaiveEvent]) -> EventList {
             Some(kv) => (EventType::Put, as_kv(&event.key, kv)),
             None => (EventType::Delete, gone),
         };
-        // What was there before the compact revision is told to nobody.
+        // Events at the compact revision have no previous value.
         let before = naive.before(event).filter(|_| naive.compacted < event.main);
         let prev_kv = before.map(|kv| as_kv(&event.key, kv));
         list.push(Event { event_type, kv, prev_kv });
@@ -173,7 +174,7 @@ fn run(seed: u64, commands: u64) -> Replica {
     let pool = Pool::new();
     let mut naive = Naive::new();
     let slices = [1, 3, 17, 1000];
-    // Of some groups every deletion of a range buries it, of some those of a few keys, of some none.
+    // Depending on the seed, range tombstones are used never, always, or from two or three keys on.
     let forms = [
         VersionLayout::FullEvents,
         VersionLayout::NEWEST,
@@ -189,7 +190,7 @@ fn run(seed: u64, commands: u64) -> Replica {
         let events_before = naive.events.len();
         let want = naive.apply(&command);
         let outcome = replica.apply_with(&command, |engine| {
-            // Between slices reads see the last published revision, by all ways to read.
+            // Between slices, every kind of read sees the last published revision.
             assert_eq!(engine.revision(), published);
             let state = &naive.states[published as usize];
             for key in &pool.keys {

@@ -1,4 +1,5 @@
-//! The page store by itself: meta pages, crashes in the middle of a checkpoint, space given back.
+//! Tests of the page store alone: choosing a meta page, crashing during a checkpoint, and reusing
+//! freed space.
 
 #![allow(clippy::unwrap_used)]
 
@@ -43,7 +44,7 @@ fn the_newest_valid_meta_page_is_chosen() {
     assert_eq!(choose_meta(&meta(6).encode(), &odd), Ok(Some(meta(6))));
     assert_eq!(choose_meta(&ZEROS, &odd), Ok(Some(meta(5))));
     assert_eq!(choose_meta(&even, &ZEROS), Ok(Some(meta(4))));
-    // In the other's slot it is not what was to be written there.
+    // A meta page in the wrong slot is corrupt.
     let broken = MetaCorrupt { slots: [SlotState::Corrupt, SlotState::NeverWritten] };
     assert_eq!(choose_meta(&odd, &ZEROS), Err(broken));
     assert_eq!(choose_meta(&odd[..100], &ZEROS), Err(broken));
@@ -258,7 +259,7 @@ fn counters_and_free_runs_are_accurate() {
     let (first, pages) = store.punchable_run(PageNumber(0)).unwrap();
     assert!(run.first() <= first && PUNCH_PAGES_MIN as u64 <= pages && pages <= 40);
     assert_eq!(store.punchable_run(PageNumber(first.0 + pages)), None);
-    // Taken and given back in one interval, pages are free at once.
+    // Pages allocated and freed in the same interval are free at once.
     let free = store.counters().pages_free;
     let again = store.write_run(&[8; 20 * PAGE_SIZE_BYTES]);
     assert!(run.first() <= again.first() && again.first().0 < run.first().0 + 40);

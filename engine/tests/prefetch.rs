@@ -1,4 +1,5 @@
-//! What looking ahead promises: a command that passed it meets no broken page when it is applied.
+//! Tests the guarantee of a preflight: a command that passed it hits no corrupt page when it is
+//! applied.
 
 #![allow(clippy::unwrap_used)]
 
@@ -17,7 +18,7 @@ use engine::page::meta::{Meta, choose_meta};
 
 const LEASE: i64 = 77;
 
-/// Small and large values, a long chain of versions, keys under a lease; all in pages.
+/// A checkpoint with small and large values, a long version chain, and leased keys.
 fn store() -> (HeapPages, Meta) {
     let mut replica = Replica { verifies: false, ..Replica::new(512) };
     replica.apply(&Command::LeaseGrant { id: LEASE, ttl_s: 100 });
@@ -82,7 +83,7 @@ fn all() -> RangeRequest<'static> {
     RangeRequest { key: b"\0", range_end: b"\0", ..RangeRequest::default() }
 }
 
-/// Whether a look in small slices finds nothing broken.
+/// Whether a preflight in small slices finds no corruption.
 fn passes_preflight(engine: &Engine<HeapPages>, entry: &[u8]) -> bool {
     let mut run = Preflight::default();
     let mut slices = 0;
@@ -135,11 +136,11 @@ fn a_command_that_passed_preflight_can_be_applied() {
     }
     assert!(refused.iter().all(|count| 0 < *count), "{refused:?}");
     assert!(passed.iter().all(|count| 0 < *count), "{passed:?}");
-    // All keys lie in the range of the first one, few near the key of the third.
+    // The first command covers all keys, and the third touches only a few pages.
     assert!(10 * refused[2] < refused[0], "{refused:?}");
 }
 
-/// A store of these keys in pages that tell what is read.
+/// A store with these keys, on a page map that records reads.
 fn watched_store(keys: impl Iterator<Item = Vec<u8>>) -> Engine<WatchedPages> {
     let mut engine = Engine::create(WatchedPages::default(), 7);
     apply_after_preflight(&mut engine, &GENESIS);
@@ -159,7 +160,7 @@ fn end_interval(engine: &mut Engine<WatchedPages>) {
     engine.checkpoint_durable(plan.interval);
 }
 
-/// Applies a command while nothing can be read but what looking ahead read.
+/// Applies a command while only the pages that its preflight read are readable.
 fn apply_after_preflight(engine: &mut Engine<WatchedPages>, command: &Command<'_>) {
     let mut entry = Vec::new();
     command::encode(command, ProposalId::default(), &mut entry);
@@ -173,7 +174,7 @@ fn apply_after_preflight(engine: &mut Engine<WatchedPages>, command: &Command<'_
     }
 }
 
-/// Keys that share so many bytes.
+/// A key with a common prefix of `shared` bytes.
 fn name(shared: usize, number: u64) -> Vec<u8> {
     [vec![b'k'; shared], format!("{number:05}").into_bytes()].concat()
 }
@@ -214,7 +215,7 @@ fn preflight_reads_every_long_separator_that_a_search_may_need() {
     let revoke = Command::LeaseRevoke { id: LEASE, cause: RevokeCause::Client };
     apply_after_preflight(&mut engine, &revoke);
     end_interval(&mut engine);
-    // Over branches that lie on the way to neither end.
+    // This range spans branches that are on the path to neither of its ends.
     let (key, range_end) = (name(600, 20), name(600, KEYS - 20));
     apply_after_preflight(&mut engine, &Command::DeleteRange(delete(&key, &range_end)));
 }

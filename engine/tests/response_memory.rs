@@ -1,4 +1,5 @@
-//! The memory budget decides what a response holds, and never what an entry writes.
+//! Tests that the response memory budget limits what a response holds, and never affects what an
+//! entry writes.
 
 #![allow(clippy::unwrap_used)]
 

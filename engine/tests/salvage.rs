@@ -1,4 +1,5 @@
-//! A store that is rebuilt from a checkpoint with a corrupt page, for each page in turn.
+//! Tests salvage by corrupting each page of a checkpoint in turn and rebuilding the store from the
+//! rest.
 #![allow(clippy::unwrap_used)]
 
 mod common;

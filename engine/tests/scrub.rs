@@ -1,4 +1,5 @@
-//! What a scrub promises: when it has come to its end, every page that is in use was read.
+//! Tests the guarantee of a scrub: when it finishes, every page in use has been verified, even if
+//! the store changed meanwhile.
 
 #![allow(clippy::unwrap_used)]
 
@@ -20,7 +21,7 @@ use engine::page::meta::{Meta, choose_meta};
 const LEASE: i64 = 77;
 const KEYS: u64 = 1_500;
 
-/// Pages on the heap that remember which of them were read, or written by this process.
+/// An in-memory page map that records which pages were read, or written by this process.
 struct KnownPages {
     pages: HeapPages,
     known: RefCell<BTreeSet<u64>>,
@@ -57,7 +58,7 @@ fn put(random: &mut Random) -> (Vec<u8>, Vec<u8>, i64) {
     (key_of(random.below(KEYS)), vec![size as u8; size], lease)
 }
 
-/// Short and long keys, small and large values, deletions that buried what they took.
+/// A checkpoint with short and long keys, small and large values, and range tombstones.
 fn store() -> (HeapPages, Meta) {
     let mut replica = Replica::with_genesis(&genesis_with_range_tombstones(30), 512);
     replica.verifies = false;
@@ -79,7 +80,7 @@ fn store() -> (HeapPages, Meta) {
     (pages, meta)
 }
 
-/// Scrubs to the end or to the first broken page.
+/// Scrubs to the end or to the first corrupt page.
 fn scrub<M: PageMap>(engine: &Engine<M>, scrub: &mut Scrub) -> Result<(), Corruption> {
     for _ in 0..100_000 {
         if engine.scrub_step(scrub, 5)? {
@@ -107,7 +108,7 @@ fn a_scrub_finds_every_corrupt_page_that_is_in_use() {
         let run_pages = corruption.page.0..corruption.page.0 + u64::from(corruption.count);
         assert!(run_pages.contains(&(page as u64)));
         broken += 1;
-        // It goes on from there when the page is mended.
+        // The scrub resumes once the page is repaired.
         engine.store_mut().map_mut().bytes_mut()[page * PAGE_SIZE_BYTES + 2_000] ^= 1;
         scrub(&engine, &mut run).unwrap();
     }
@@ -129,7 +130,7 @@ fn apply(engine: &mut Engine<KnownPages>, command: &Command<'_>) {
     }
 }
 
-/// One change of any kind: also those that move pages about without reading them.
+/// Applies one random change, which may move pages between trees without reading them.
 fn change(engine: &mut Engine<KnownPages>, random: &mut Random) {
     let first = key_of(random.below(KEYS));
     match random.below(100) {

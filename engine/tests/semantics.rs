@@ -1,5 +1,5 @@
-//! Directed tests of what clients can observe, one for each trap: fact sheet of etcd's behaviour,
-//! sections 1 to 7, 11 and 17.
+//! Directed tests of the etcd semantics that clients can observe: revisions, transactions, ranges,
+//! leases, compaction, alarms and membership.
 
 #![allow(clippy::unwrap_used)]
 
@@ -84,7 +84,7 @@ fn versions_and_revisions_across_deletion_and_recreation() {
     assert_eq!(replica.kv(b"k"), Some((b"v".to_vec(), 2, 3, 2, 0)));
     replica.apply(&Command::DeleteRange(delete(b"k", b"")));
     assert_eq!(replica.kv(b"k"), None);
-    // What changes nothing takes no revision.
+    // A command that changes no key creates no revision.
     let nothing = replica.apply(&Command::DeleteRange(delete(b"a", b"z")));
     let want = DeleteRangeResponse { revision: 4, ..DeleteRangeResponse::default() };
     assert_eq!(nothing.response, Response::DeleteRange(want));
@@ -353,7 +353,7 @@ fn a_sort_without_an_order_sorts_only_the_first_keys() {
     assert_eq!(read(limited), (b"cb".to_vec(), 4, true));
     assert_eq!(read(RangeRequest { limit: 1, ..by_value }), (b"b".to_vec(), 4, true));
     assert_eq!(read(RangeRequest { limit: 4, ..by_value }), (b"dcba".to_vec(), 4, false));
-    // All of them where an order is named, or where filters leave some out.
+    // With a sort order or a filter, all keys are sorted.
     let ascending = RangeRequest { sort_order: SortOrder::Ascend, ..limited };
     assert_eq!(read(ascending), (b"dc".to_vec(), 4, true));
     assert_eq!(read(RangeRequest { min_mod_revision: 1, ..limited }), (b"dc".to_vec(), 4, true));
@@ -582,7 +582,8 @@ fn a_read_under_way_keeps_its_revision_while_keys_change() {
     let Ok(Step::Done(response)) = step else { panic!("the read is done") };
     assert_eq!((response.kvs.len(), response.count, response.more), (20, 60, true));
     assert!(response.kvs.iter().all(|kv| kv.value == b"old"));
-    // Who lists and then watches from behind the revision told hears all that came meanwhile.
+    // A client that lists and then watches from the next revision receives every change made
+    // meanwhile.
     assert_eq!(response.revision, began);
     let step = replica.engine.range_step(&mut pinned, &mut WorkBudget::unlimited()).unwrap();
     let Ok(Step::Done(response)) = step else { panic!("the read is done") };
@@ -773,7 +774,7 @@ fn entries_that_cannot_be_applied_are_errors() {
     let truncated = Err(ApplyError::Malformed(Malformed::Truncated));
     let cut = &entry[..entry.len() - 1];
     assert_eq!(replica.engine.apply(2, 1, cut, &mut budget, None), truncated);
-    // Longer values than a leaf has room for, where an event holds one and where it holds two.
+    // These inline limits are too large for a leaf, with bare and with full events.
     for (value_inline_bytes_max, form) in
         [(1025, VersionLayout::BareEvents), (641, VersionLayout::FullEvents)]
     {

@@ -1,5 +1,6 @@
-//! State transfer between two stores while the sender goes on: random logs, restarts of the walk,
-//! pages that are gone, broken or come twice; at the end both are equal page by page.
+//! Tests sending a snapshot between two stores while the sender keeps applying entries. It covers
+//! random logs, restarted walks, and reused or corrupt pages. In the end both stores must have
+//! identical pages.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -20,7 +21,7 @@ use engine::wal::record::EntryId;
 
 const GROUP: u64 = 7;
 
-/// A side file.
+/// An in-memory staging file.
 #[derive(Clone, Default)]
 struct StagingFile(HeapPages);
 
@@ -49,7 +50,7 @@ fn meta_page(map: &HeapPages) -> Vec<u8> {
     map.meta_slots()[meta.slot() as usize].clone()
 }
 
-/// Copies what a directory names, as a driver does.
+/// Copies the pages that a manifest lists, as the driver does.
 fn install(directory: &Manifest, side: &StagingFile, map: &mut HeapPages) {
     for (first, count) in &directory.runs {
         let mut bytes = vec![0; *count as usize * PAGE_SIZE_BYTES];
@@ -60,8 +61,8 @@ fn install(directory: &Manifest, side: &StagingFile, map: &mut HeapPages) {
     map.write(&PageWrite { first: slot, bytes: directory.meta_page.clone().into() });
 }
 
-/// Asks for everything that the sink lacks; pages that are gone send it to the newest checkpoint.
-/// Returns how many pages were sent.
+/// Requests everything that the sink lacks, and switches to the newest checkpoint if a page is
+/// gone. Returns the number of pages sent.
 fn send_snapshot(
     sink: &mut Sink,
     side: &mut StagingFile,
@@ -102,7 +103,7 @@ fn send_snapshot(
     sent
 }
 
-/// What is damaged on the way changes nothing.
+/// Checks that a run corrupted in transit is rejected and changes nothing.
 fn try_corrupt(sink: &mut Sink, run: &RunRequest, bytes: &[u8], random: &mut Random) {
     if random.chance(10) {
         let mut broken = bytes.to_vec();
@@ -123,7 +124,7 @@ fn manifest_of(sink: &mut Sink) -> Manifest {
     Manifest { last, meta_page, runs: sink.runs().unwrap() }
 }
 
-/// Puts the received pages under a replica and replays the rest of the sender's log.
+/// Installs the received pages in a replica and replays the rest of the sender's log.
 fn take_over(own: &mut Replica, directory: &Manifest, side: &StagingFile, log: &[Vec<u8>]) {
     install(directory, side, own.engine.store_mut().map_mut());
     own.engine.reopen(&directory.meta()).unwrap();
@@ -151,7 +152,7 @@ fn a_snapshot_is_sent_while_the_store_changes() {
         sender.verifies = false;
         let before = random.below(300);
         run_some(&mut sender, &mut naive, &pool, random, before);
-        // Some receivers are newborn, others lag.
+        // Some receivers are empty, and others lag behind.
         let mut own = match random.chance(70) {
             true => sender.restarted(200),
             false => Replica::empty(200),
@@ -177,7 +178,7 @@ fn a_snapshot_is_sent_while_the_store_changes() {
         sender.apply(&Command::Checkpoint);
         own.apply(&Command::Checkpoint);
         own.engine.verify().unwrap();
-        // A meta page names the content of every page that is not free.
+        // The meta page's checksums cover every page in use.
         let pages = [&sender, &own].map(|replica| meta_page(replica.engine.store().map()));
         assert_eq!(pages[0], pages[1], "seed {seed}");
         assert_eq!(own.engine.hash_kv(0).unwrap(), sender.engine.hash_kv(0).unwrap());
@@ -269,14 +270,14 @@ fn only_an_intact_manifest_is_decoded() {
         damaged.0.bytes_mut()[at as usize] ^= 4;
         assert_eq!(decode(&damaged, named), None, "byte {at} was changed");
     }
-    // A start in another process goes on from the side file alone.
+    // After a restart, the install needs only the staging file.
     let mut map = HeapPages::new();
     install(&directory, &side, &mut map);
     let meta = newest_meta(&map).unwrap();
     let engine = Engine::open(map, &meta).unwrap();
     engine.verify().unwrap();
     assert_eq!(engine.hash_kv(0).unwrap(), sender.engine.hash_kv(0).unwrap());
-    // Nothing is lacking beside what was received: it is a page file already.
+    // Every page was received, so the staging file is already a valid page file.
     let meta = newest_meta(&side.0).unwrap();
     let engine = Engine::open(side.0, &meta).unwrap();
     engine.verify().unwrap();
@@ -296,7 +297,7 @@ fn an_invalid_checkpoint_is_refused() {
     let mut torn = page.clone();
     torn[2000] ^= 1;
     assert_eq!(sink.set_target(&torn, GROUP, 0), Err(SinkError::Meta));
-    // A meta page that is whole, but names another page as a root.
+    // A valid meta page with the wrong page as a root.
     let mut meta = newest_meta(map).unwrap();
     let [keys, history, _] = meta.trees;
     meta.trees[0].root = history.root;
@@ -332,13 +333,13 @@ fn pages_that_are_being_written_are_not_read() {
     assert!(source::read(map, &wanted, &[flight(page - 1, 1), flight(page + 1, 1)]).is_some());
     assert!(source::read(map, &wanted, &[flight(page, 1)]).is_none());
     assert!(source::read(map, &wanted, &[flight(page - 1, 2), flight(page + 1, 1)]).is_none());
-    // It may be on its way itself.
+    // The requested run may itself be in flight.
     let held = source::read(map, &wanted, &[]).unwrap();
     let on_its_way = PageWrite { first: root.root, bytes: held.clone().into() };
     assert_eq!(source::read(map, &wanted, std::slice::from_ref(&on_its_way)), Some(held));
     let elsewhere = RunRequest { first: PageNumber(page + 1), ..wanted };
     assert!(source::read(map, &elsewhere, &[on_its_way]).is_none());
-    // Nonsense is not held either.
+    // Invalid requests return nothing.
     let whole = map.bytes().len() / PAGE_SIZE_BYTES;
     for (first, count) in [(0, 1), (1, 1), (2, 0), (whole as u64, 1), (2, u32::MAX), (u64::MAX, 2)]
     {

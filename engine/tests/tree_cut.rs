@@ -1,6 +1,6 @@
-//! Ranges cut out of a tree as trees of their own, against ordered maps: what is left and what was
-//! taken are whole trees, over any number of cuts, changes and intervals; a cut reads what was warmed
-//! and costs little, however much it takes.
+//! Tests cutting ranges out of a B+tree, using ordered maps as the model. Both parts must be valid
+//! trees after any sequence of cuts, changes and checkpoints, and a cut must stay cheap however
+//! many entries it moves.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -51,7 +51,7 @@ impl World {
         }
     }
 
-    /// Ends an interval and goes on from its checkpoint.
+    /// Writes a checkpoint and reopens the store from it.
     fn reopen(&mut self) {
         let interval = self.store.interval();
         let plan = self.store.end_interval(&mut self.trees, interval, &[]);
@@ -83,7 +83,7 @@ impl World {
         }
     }
 
-    /// Takes the oldest cut away, a few leaves at a time.
+    /// Frees the oldest cut-out tree, a few leaves at a time.
     fn drop_oldest(&mut self, random: &mut Random) {
         let (mut tree, model) = (self.trees.remove(TREES), self.models.remove(TREES));
         let mut shown = Vec::new();
@@ -108,7 +108,7 @@ fn flags_of(value: &[u8]) -> EntryFlags {
     EntryFlags { has_weight: !value.len().is_multiple_of(3), visit: value.len().is_multiple_of(11) }
 }
 
-/// Keys of many lengths: separators are long at times, and so trees high.
+/// A key of varying length. Long separators make the trees high.
 fn key(random: &mut Random) -> Vec<u8> {
     let number = random.below(4_000);
     let mut own = Random::new(number);

@@ -1,7 +1,7 @@
-//! The trees against ordered maps: random changes, cursors both ways, trims, intervals, crashes and
-//! reopening; two replicas of one history must be equal byte by byte.
+//! Compares the B+tree with an ordered map under random changes, cursor movements, trims,
+//! checkpoints and restarts. Two replicas of the same history must be identical byte for byte.
 //!
-//! Every run is a function of its seed. Values may own overflow runs, as those of the store do.
+//! Every run is determined by its seed. Values may own overflow runs, as they do in the real store.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -16,12 +16,12 @@ use engine::page::store::Store;
 use engine::tree::verify::{VerifiedEntry, verify};
 use engine::tree::{EntryFlags, Tree, Trimmed};
 
-/// A replica: its store, its trees, and the checkpoint it would come back to.
+/// A store, its trees, and its checkpoint that is not durable yet.
 struct Replica {
     store: Store<HeapPages>,
     trees: [Tree; TREES],
     plan: Option<CheckpointPlan>,
-    /// Seals an interval's pages a few at a time; what comes of it is the same.
+    /// Whether to checksum an interval's pages a few at a time, which must not change the result.
     checksums_in_slices: bool,
 }
 
@@ -43,7 +43,7 @@ impl Replica {
         }
     }
 
-    /// Ends an interval; the plan stays on its way until `finish`.
+    /// Ends an interval. Its plan is not written until `finish`.
     fn end_interval(&mut self, applied_index: u64) {
         self.finish();
         if self.checksums_in_slices {
@@ -118,7 +118,7 @@ impl Random {
     }
 }
 
-/// What a run's keys and values are like.
+/// The distribution of keys, values and operations in a test run.
 #[derive(Clone, Copy, Debug)]
 struct Shape {
     keys: u64,
@@ -367,7 +367,7 @@ fn run_history(seed: u64, shape: Shape, steps: u64) -> u8 {
     }
     pair.end_interval();
     pair.check_equal();
-    // Empty the trees: nothing but the freelist may stay.
+    // Empty the trees: only the freelist may remain.
     for slot in 0..TREES {
         while let Some((key, entry)) = pair.models[slot].pop_last() {
             for replica in &mut pair.replicas {
@@ -499,7 +499,7 @@ fn appended_entries_leave_full_pages() {
         tree.insert(&mut replica.store, &number.to_be_bytes(), &[5; 100], EntryFlags::default())
             .unwrap();
     }
-    // 117 bytes an entry with its slot: 34 a leaf.
+    // An entry takes 117 bytes with its slot, so a leaf holds 34.
     let leaves = 20_000u64.div_ceil(34);
     let pages = replica.store.counters().pages_dirty;
     assert!(leaves <= pages && pages <= leaves + leaves / 40 + 3, "{pages} pages");
@@ -588,7 +588,7 @@ fn a_lost_write_is_found_although_the_old_page_is_intact() {
     replica.trees[0].insert(&mut replica.store, b"a", b"1", EntryFlags::default()).unwrap();
     replica.end_interval(1);
     replica.finish();
-    // The place of a page of interval 4 holds a whole page of interval 1.
+    // The page number of an interval-4 page still holds a valid page of interval 1.
     for interval in 2..=4 {
         replica.trees[0].insert(&mut replica.store, b"a", b"2", EntryFlags::default()).unwrap();
         replica.end_interval(interval);

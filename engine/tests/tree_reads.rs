@@ -1,4 +1,5 @@
-//! What the trees read: a change reads only what was warmed before, a trim no leaf without a flag.
+//! Tests which pages B+tree operations read: a change reads only what its preflight read, and a
+//! trim reads no leaf without a visit flag.
 
 #![allow(clippy::unwrap_used)]
 
@@ -108,7 +109,7 @@ fn a_trim_reads_no_leaf_without_a_flag() {
     assert_eq!(watched.1[0].entries, entries - 30_000);
     assert_eq!(shown, [flagged.to_be_bytes()]);
     assert!(30_000 / (pages_max as u64 * 18) <= rounds);
-    // The flagged leaf, the one with the key's place, and that one's neighbour.
+    // The flagged leaf, the leaf at the key's position, and that leaf's neighbour.
     assert!(watched.0.map().leaves_read() <= 3, "{} leaves", watched.0.map().leaves_read());
     verify(&watched.0, &watched.1, &mut |_, _| ()).unwrap();
 }

@@ -1,6 +1,7 @@
-//! The bytes of WAL format 1: what was written once stays readable, and nobody changes the layout
-//! unawares. The file holds every row of 16 bytes that is not zero.
-//! Source: docs/format/wal.md.
+//! Golden test of WAL format 1: existing logs must stay readable, and the layout must not change by
+//! accident. The golden file lists every 16-byte row that is not all zero.
+//!
+//! Source: `docs/format/wal.md`.
 #![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
 
 use std::fmt::Write;

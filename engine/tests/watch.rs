@@ -1,6 +1,6 @@
-//! The watch registry against a naive model: whatever clients and the store do, each watcher hears
-//! in order, once, of everything it wants, a revision at a time, and progress never runs ahead.
-//! Source: fact sheet of etcd's behaviour, sections 5.2 to 5.5 and traps 5, 6 and 22.
+//! Compares the watch registry with a naive model. Each watcher must receive every event that it
+//! wants exactly once, in order and in whole revisions, and progress notifications must never run
+//! ahead of the events.
 #![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
 
 use std::collections::BTreeMap;
@@ -170,7 +170,7 @@ impl World {
         let (revision, events) = self.commit();
         if self.random.below(20) == 0 {
             let ranges = ranges_of(&events);
-            // Now and then it is not known where they lie.
+            // Sometimes the changed ranges are unknown.
             let is_known = revision % 4 != 0;
             self.registry.publish_unlisted(revision, is_known.then_some(&ranges[..]));
             return;
@@ -275,7 +275,8 @@ impl World {
         self.history.iter().filter(|change| client.wants(change)).cloned().collect()
     }
 
-    /// Every watcher has heard of a prefix of what it wants, up to a revision's end.
+    /// Checks that every watcher has received a prefix of its events that ends at a revision
+    /// boundary.
     fn check_prefixes(&self) {
         for client in self.clients.values() {
             let wanted = self.wanted(client);
@@ -288,7 +289,7 @@ impl World {
     }
 }
 
-/// Ranges that some events lie in: of every second key more than itself.
+/// Ranges that contain the events. Every second range is wider than its key.
 fn ranges_of(events: &EventList) -> Vec<KeyRange> {
     let range = |(slot, event): (usize, Event<'_>)| {
         let range_end =
@@ -416,7 +417,7 @@ fn only_watchers_of_what_was_deleted_fall_behind() {
         (b"f", b"g", false),
         (b"e", b"\0", true),
         (b"f", b"\0", false),
-        // Of the second range.
+        // This key is in the second range.
         (b"0", b"", true),
     ];
     for (number, (key, range_end, _)) in watched.into_iter().enumerate() {
@@ -429,7 +430,7 @@ fn only_watchers_of_what_was_deleted_fall_behind() {
         let progress = registry.progress(WatchOwner(0, number as u64));
         assert_eq!(progress, (!is_behind).then_some(11), "{key:?} {range_end:?}");
     }
-    // The others hear of what comes next at once.
+    // The other watchers receive the next revision at once.
     let mut heard = Vec::new();
     registry.publish(12, &list(12, &["b", "d", "f"]), &mut |delivery| {
         heard.push((delivery.owner.1, delivery.slots.to_vec()));
@@ -563,7 +564,8 @@ fn a_watcher_without_credit_costs_no_memory_and_no_event() {
     assert_eq!(catch_up.position(), Position::first_of(2));
 }
 
-/// Looks for somebody to serve until there is nobody; says how often credit was asked for.
+/// Searches the queue until a watcher can be served or none is left. Returns the number of credit
+/// checks and whether one was found.
 fn search_queue(
     catch_up: &mut CatchUp,
     registry: &mut Registry,
@@ -597,11 +599,11 @@ fn watchers_without_credit_are_examined_once_and_not_in_every_step() {
         registry.publish(revision, &list(revision, &["a"]), &mut |_| panic!("all are behind"));
         assert_eq!(search_queue(&mut catch_up, &mut registry, None), (0, false));
     }
-    // The last of them has credit now: it is found, behind all the others.
+    // The last watcher now has credit, and is found after all the others.
     catch_up.on_credit();
     assert!(search_queue(&mut catch_up, &mut registry, Some(COUNT as u64 - 1)).1);
     assert_eq!(search_queue(&mut catch_up, &mut registry, None), (COUNT, false));
-    // So is one that comes anew, and one behind those that left.
+    // A new watcher is found too, and so is one queued after removed watchers.
     add(&mut registry, 77_777);
     assert!(search_queue(&mut catch_up, &mut registry, Some(77_777)).1);
     for id in &poor[..9_000] {

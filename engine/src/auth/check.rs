@@ -1,8 +1,10 @@
-//! What a caller needs for a command, and whether it has that.
+//! Permission checks: which access a command needs, and whether its caller has it.
 //!
-//! Invariants: both branches of a transaction are judged, whichever will run; keys that a lease holds
-//! count as written by who puts under it or revokes it.
-//! Source: fact sheet of etcd's behaviour, section 10; of its API, section 1.
+//! Invariants:
+//! - Both branches of a transaction are checked, regardless of which one will run.
+//! - A put under a lease, and a revoke of the lease, need write access to every key attached to it.
+//!
+//! Source: etcd's `server/etcdserver/apply/auth.go` and `server/auth/store.go`.
 
 use std::cell::OnceCell;
 
@@ -13,15 +15,16 @@ use api::{
 
 use super::{Auth, ROOT, User};
 
-/// The first key from one on that a lease holds.
+/// Given a lease ID and a key, returns the first key at or after it that is attached to the lease.
 pub(crate) type NextKey<'k, E> = dyn FnMut(i64, &[u8]) -> Result<Option<Vec<u8>>, E> + 'k;
 
-/// Whether a permission can be for this range: a key, and nothing, an open end, or an end behind it.
+/// Whether a permission may name this range: the key is not empty, and the end is empty (a single
+/// key), open, or greater than the key.
 pub fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == [0] || key < range_end)
 }
 
-/// The end of a range as it sorts: `None` is open. Right behind a single key nothing fits.
+/// The exclusive end of a range; `None` is unbounded. A single key ends at its immediate successor.
 fn end_of(key: &[u8], range_end: &[u8]) -> Option<Vec<u8>> {
     match range_end {
         [] => Some([key, &[0]].concat()),
@@ -30,14 +33,14 @@ fn end_of(key: &[u8], range_end: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// What a user may read and write, worked out when it is asked for first.
+/// The ranges that a user may read and write, computed on first use.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PermissionCache {
     reads: OnceCell<RangeSet>,
     writes: OnceCell<RangeSet>,
 }
 
-/// They follow from the roles.
+/// The cache is derived from the roles, so it takes no part in comparisons.
 impl PartialEq for PermissionCache {
     fn eq(&self, _: &PermissionCache) -> bool {
         true
@@ -46,7 +49,7 @@ impl PartialEq for PermissionCache {
 
 impl Eq for PermissionCache {}
 
-/// The keys that somebody may read, or write: ranges that neither touch nor overlap, ascending.
+/// A set of keys, as ascending ranges that neither touch nor overlap.
 #[derive(Clone, Debug)]
 struct RangeSet {
     ranges: Vec<(Vec<u8>, Option<Vec<u8>>)>,
@@ -66,7 +69,7 @@ impl RangeSet {
         let mut ranges: Vec<(Vec<u8>, Option<Vec<u8>>)> = Vec::new();
         for (start, end) in all {
             match ranges.last_mut() {
-                // An open one takes in all that follow.
+                // An unbounded range covers all later ones.
                 Some((_, None)) => break,
                 Some((_, Some(last))) if start <= *last => match end {
                     Some(end) => *last = end.max(std::mem::take(last)),
@@ -78,7 +81,7 @@ impl RangeSet {
         RangeSet { ranges }
     }
 
-    /// The end of the range in which a key lies, `None` if it lies in none.
+    /// The end of the range that contains `key`, or `None` if no range does.
     fn end_of_range_containing(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         let behind = self.ranges.partition_point(|(start, _)| start.as_slice() <= key);
         let (_, end) = self.ranges.get(behind.checked_sub(1)?)?;
@@ -96,11 +99,12 @@ impl RangeSet {
 }
 
 impl Auth {
-    /// The user behind a caller.
+    /// Looks up the caller's user.
     ///
     /// # Errors
-    /// Nobody said who calls, the user is gone, or it has got another password since the caller was
-    /// known as it. Other changes of the rules count as they are now.
+    /// The caller is anonymous, the user does not exist, or the password has changed since the
+    /// caller authenticated. Other auth changes do not invalidate a caller: the current permissions
+    /// apply.
     fn user_of(&self, caller: Option<&Caller<'_>>) -> Result<&User, Reject> {
         let caller = caller.ok_or(Reject::UserEmpty)?;
         let user = self.users.get(caller.name).ok_or(Reject::PermissionDenied)?;
@@ -110,18 +114,19 @@ impl Auth {
         Ok(user)
     }
 
-    /// Whether the caller is somebody. A certificate may name who is no user: that is enough here.
+    /// Checks that the caller is not anonymous. A name from a certificate passes even if no such
+    /// user exists.
     ///
     /// # Errors
-    /// etcd's reason why not.
+    /// The rejection that etcd returns.
     pub fn check_authenticated(&self, caller: Option<&Caller<'_>>) -> Result<(), Reject> {
         if self.is_enabled && caller.is_none() { Err(Reject::UserEmpty) } else { Ok(()) }
     }
 
-    /// Whether the caller may do what only root may.
+    /// Checks that the caller holds the root role.
     ///
     /// # Errors
-    /// etcd's reason why not.
+    /// The rejection that etcd returns.
     pub fn check_root(&self, caller: Option<&Caller<'_>>) -> Result<(), Reject> {
         if !self.is_enabled {
             return Ok(());
@@ -135,10 +140,10 @@ impl Auth {
         Err(Reject::PermissionDenied)
     }
 
-    /// Whether the caller may read, or write, everything in a range.
+    /// Checks that the caller has the `wanted` access to every key in a range.
     ///
     /// # Errors
-    /// etcd's reason why not.
+    /// The rejection that etcd returns.
     pub fn check_range(
         &self,
         caller: Option<&Caller<'_>>,
@@ -161,10 +166,11 @@ impl Auth {
         holding.get_or_init(|| RangeSet::of(self, user, wanted))
     }
 
-    /// Whether the caller may read, or write, all keys of a lease: one look for each range that holds some.
+    /// Checks that the caller has the `wanted` access to every key of a lease. This takes one
+    /// lookup per permitted range that contains such keys.
     ///
     /// # Errors
-    /// etcd's reason why not, or the error of `next_key`.
+    /// The rejection that etcd returns, or the error of `next_key`.
     pub(crate) fn check_lease<E>(
         &self,
         caller: Option<&Caller<'_>>,
@@ -181,7 +187,7 @@ impl Auth {
         let mut from: &[u8] = b"";
         let holding = match self.user_of(caller) {
             Ok(user) => self.permitted_ranges(user, wanted),
-            // A lease without keys is anybody's.
+            // Any caller may use a lease that has no keys.
             Err(reject) => return Ok(next_key(lease, from)?.map_or(Ok(()), |_| Err(reject))),
         };
         if let Some(None) = holding.end_of_range_containing(from) {
@@ -197,10 +203,10 @@ impl Auth {
         Ok(Ok(()))
     }
 
-    /// Whether the caller may have a command applied.
+    /// Checks that the caller may apply a command.
     ///
     /// # Errors
-    /// etcd's reason why not, or the error of `next_key`.
+    /// The rejection that etcd returns, or the error of `next_key`.
     pub(crate) fn check_command<E>(
         &self,
         caller: Option<&Caller<'_>>,
@@ -234,7 +240,7 @@ impl Auth {
             Command::Compact { .. } | Command::Alarm { .. } | Command::Auth(_) => {
                 self.check_root(caller)
             }
-            // Those of the members themselves, and those that are judged before they are proposed.
+            // The rest are internal commands, or are checked before they are proposed.
             _ => Ok(()),
         })
     }
@@ -258,10 +264,10 @@ impl Auth {
         self.check_range(caller, Access::Write, range)
     }
 
-    /// Whether the caller may have a transaction run, whatever its guards say.
+    /// Checks that the caller may run a transaction, whichever branch is taken.
     ///
     /// # Errors
-    /// etcd's reason why not.
+    /// The rejection that etcd returns.
     pub fn check_txn(
         &self,
         caller: Option<&Caller<'_>>,
@@ -395,7 +401,7 @@ mod tests {
         let ann = Caller { name: "ann", revision };
         assert_eq!(auth.check_root(Some(&ann)), Err(Reject::PermissionDenied));
         assert_eq!(auth.check_root(Some(&Caller { name: "root", revision })), Ok(()));
-        // Nobody is asked before it is on.
+        // Nothing is checked while authentication is disabled.
         assert_eq!(Auth::default().check_root(None), Ok(()));
     }
 

@@ -1,11 +1,15 @@
-//! Who may do what: users, roles and their permissions, as they are replicated.
+//! The replicated authentication state: users, roles and their permissions.
 //!
-//! All of it is held in memory and written through to the system tree, entry by entry. What a caller
-//! needs for a command is judged when the command is applied, by every replica alike: whoever proposed
-//! it may not have known the newest rules.
-//! Invariants: the memory is what the tree says; a refused change changes nothing; while
-//! authentication is on, there is a user root that holds the role root.
-//! Source: fact sheet of etcd's behaviour, section 10.
+//! The whole state is held in memory, and every change is written through to the system tree. Each
+//! replica checks a command's permissions when it applies the command, because the proposer may not
+//! have seen the latest changes.
+//!
+//! Invariants:
+//! - The state in memory equals the state in the system tree.
+//! - A rejected change modifies nothing.
+//! - While authentication is enabled, the user `root` exists and holds the role `root`.
+//!
+//! Source: etcd's `server/auth/store.go`.
 
 mod check;
 mod record;
@@ -18,26 +22,27 @@ use check::PermissionCache;
 pub use check::is_valid_range;
 pub(crate) use record::{Edit, reconcile_records};
 
-/// The user and the role that may do everything.
+/// The name of the user and of the role that have every permission.
 pub const ROOT: &str = "root";
 
 /// A user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
-    /// Of the password; empty for a user who has none.
+    /// The password's hash; empty for a user without a password.
     pub password_hash: String,
-    /// Who was known as this user before this revision is not it any more.
+    /// Tokens issued for this user before this auth revision are invalid.
     pub since: u64,
     /// Names of the roles held.
     pub roles: BTreeSet<String>,
     permissions: PermissionCache,
 }
 
-/// All that is known of authentication.
+/// The authentication state of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Auth {
     is_enabled: bool,
-    /// The revision at which it was last switched on or restored. No older token is valid.
+    /// The auth revision at which authentication was last enabled or restored. Older tokens are
+    /// invalid.
     enabled_since: u64,
     revision: u64,
     users: BTreeMap<String, User>,
@@ -57,12 +62,12 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Whether callers have to say who they are.
+    /// Whether callers must authenticate.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
     }
 
-    /// How often users and roles changed, from 1.
+    /// The auth revision. It starts at 1 and rises with each change of users or roles.
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -77,10 +82,10 @@ impl Auth {
         &self.roles
     }
 
-    /// Makes a change in memory, and says what it changes in the tree.
+    /// Applies a change in memory and returns the edits to write to the system tree.
     ///
     /// # Errors
-    /// etcd's reason why not; nothing was changed.
+    /// The rejection that etcd returns. Nothing was changed.
     pub(crate) fn change(&mut self, change: &AuthChange<'_>) -> Result<Vec<Edit>, Reject> {
         let revision = self.revision;
         let mut edits = match change {
@@ -146,7 +151,8 @@ impl Auth {
         Edit::State { is_enabled, enabled_since, revision }
     }
 
-    /// The password was compared elsewhere: with this hash, which has to be the user's still.
+    /// The password was verified against `password_hash` before the proposal. Checks that this is
+    /// still the user's hash.
     fn authenticate(&self, name: &str, password_hash: &str) -> Result<(), Reject> {
         if !self.is_enabled {
             return Err(Reject::AuthNotEnabled);
@@ -197,7 +203,7 @@ impl Auth {
                 edits
             }
             AuthChange::UserChangePassword { password_hash, .. } => {
-                // A user without a password keeps none.
+                // A user who was created without a password never gets one.
                 if !user.password_hash.is_empty() {
                     user.password_hash = password_hash.to_string();
                     user.since = self.revision + 1;

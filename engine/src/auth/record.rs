@@ -1,5 +1,7 @@
-//! The records of authentication in the system tree: each user, role, permission, and role of a user an
-//! entry of its own, so that none outgrows a page.
+//! Stores the authentication state in the system tree and loads it from there.
+//!
+//! Each user, role, permission and role grant is a separate tree entry, so that no entry outgrows a
+//! page.
 //!
 //! Source: `docs/format/versions.md`.
 
@@ -22,23 +24,23 @@ const GRANT_PREFIX: u8 = b'G';
 const ROLE_PREFIX: u8 = b'O';
 const PERMISSION_PREFIX: u8 = b'P';
 
-/// What a change does to the tree.
+/// One write to the system tree that results from an auth change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Edit {
-    /// Whether authentication is on, since when, and the newest revision.
+    /// Sets whether authentication is enabled, since when, and the current auth revision.
     State { is_enabled: bool, enabled_since: u64, revision: u64 },
-    /// A user, without its roles, or none any more.
+    /// Stores a user (without its roles), or deletes it if `user` is `None`.
     User { name: String, user: Option<User> },
-    /// A role, or none any more.
+    /// Creates or deletes a role.
     Role { role: String, exists: bool },
-    /// A user holds a role, or does not any more.
+    /// Grants a role to a user, or revokes it.
     Grant { name: String, role: String, exists: bool },
-    /// A role has a permission, or has it no more.
+    /// Sets a role's permission for a range, or deletes it if `access` is `None`.
     Permission { role: String, range: KeyRange, access: Option<Access> },
 }
 
 impl Edit {
-    /// Makes the change in the tree.
+    /// Writes the edit to the system tree.
     pub(crate) fn write<M: PageMap>(
         &self,
         store: &mut Store<M>,
@@ -123,7 +125,7 @@ pub(crate) fn reconcile_records(records: &mut BTreeMap<Vec<u8>, Vec<u8>>) {
     }
 }
 
-/// A prefix, parts with their sizes before them, and the last part as it is.
+/// Builds a tree key: the prefix, each part preceded by its length, then `last` without a length.
 fn key_of(prefix: u8, parts: &[&[u8]], last: &[u8]) -> Vec<u8> {
     let mut key = vec![prefix];
     for part in parts {
@@ -135,7 +137,7 @@ fn key_of(prefix: u8, parts: &[&[u8]], last: &[u8]) -> Vec<u8> {
     key
 }
 
-/// Takes a part off the front of a key.
+/// Takes one length-prefixed part off the front of a key.
 fn take_part<'k>(rest: &mut &'k [u8]) -> &'k [u8] {
     let (size, tail) = rest.split_first_chunk().expect("a part's size stands before it");
     let (part, tail) = tail.split_at(u32::from_be_bytes(*size) as usize);
@@ -154,7 +156,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 impl Auth {
-    /// What the tree says.
+    /// Loads the authentication state from the system tree.
     pub(crate) fn load<M: PageMap>(store: &Store<M>, system: &Tree) -> Result<Auth, Corruption> {
         let mut auth = Auth::default();
         let Some(state) = system.get(store, STATE_KEY)? else { return Ok(auth) };
@@ -187,7 +189,7 @@ impl Auth {
     }
 }
 
-/// Shows all entries behind a prefix, without it.
+/// Visits every entry whose key starts with `prefix`, passing the key without the prefix.
 fn for_each<M: PageMap>(
     store: &Store<M>,
     system: &Tree,

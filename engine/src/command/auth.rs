@@ -1,11 +1,14 @@
-//! The bytes of a change of users and roles: what it is, then its fields.
+//! The log encoding of a change to users and roles: a kind byte and three byte strings, of which
+//! the unused ones are empty.
+//!
+//! Source: `docs/format/command.md`.
 
 use api::{Access, AuthChange};
 
 use super::{Malformed, Reader, check_key, put_bytes};
 use crate::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
 
-/// Longest hash of a password; those of bcrypt have 60 bytes.
+/// Longest password hash. A bcrypt hash has 60 bytes.
 const PASSWORD_HASH_SIZE_BYTES_MAX: usize = 256;
 
 pub(super) fn put(change: &AuthChange<'_>, out: &mut Vec<u8>) {

@@ -1,8 +1,12 @@
-//! Apply: one entry of the log at a time, long ones in slices.
+//! Applies log entries to the store, one at a time. Long entries are applied in slices.
 //!
-//! Invariants: all checks of an entry run before its first change; its revision is published with
-//! its last slice; nothing here depends on how an entry is cut into slices, or on who answers.
-//! Source: fact sheet of etcd's behaviour, sections 1, 2, 4, 6, 7 and 11.
+//! Invariants:
+//! - All checks of an entry run before its first change.
+//! - An entry's revision is published with its last slice.
+//! - The resulting pages depend neither on how an entry is sliced nor on which member sends the
+//!   response.
+//!
+//! Source: etcd's `server/etcdserver/apply` and `server/etcdserver/txn`.
 
 use api::{
     AlarmAction, AlarmType, AuthChange, Caller, Charge, ClusterVersion, Command, EventList,
@@ -30,7 +34,7 @@ use crate::mvcc::{compaction, members, system};
 use crate::page::map::{Corruption, PAGE_SIZE_BYTES, PageMap};
 use crate::tree::PREFETCH_KEYS_MAX;
 
-/// Who calls, if the entry says so, and what for.
+/// Splits a command into its caller, if it names one, and the command proper.
 fn split_caller<'c, 'a>(command: &'c Command<'a>) -> (Option<&'c Caller<'a>>, &'c Command<'a>) {
     match command {
         Command::AsUser { caller, command } => (Some(caller), &**command),
@@ -39,9 +43,9 @@ fn split_caller<'c, 'a>(command: &'c Command<'a>) -> (Option<&'c Caller<'a>>, &'
 }
 
 impl<M: PageMap> Engine<M> {
-    /// Only proposals of this member's life get answers with key-values (prev_kv, ranges in write
-    /// transactions); in others they are left out. Without this call all get them. Pages do not
-    /// depend on it.
+    /// Includes key-values (`prev_kv`, and ranges in write transactions) only in the responses to
+    /// proposals from this member and incarnation. By default every response has them. Pages do not
+    /// depend on this setting.
     pub fn respond_only_to(&mut self, member_id: u64, incarnation: u64) {
         self.local_proposer = Some((member_id, incarnation));
     }
@@ -52,19 +56,19 @@ impl<M: PageMap> Engine<M> {
         self.trees.memory = memory;
     }
 
-    /// Whether a long entry is under way.
+    /// Whether a long entry is in progress.
     pub fn is_applying(&self) -> bool {
         self.long_entry.is_some()
     }
 
-    /// Moves past an entry that is not the state machine's (a configuration change).
+    /// Advances past an entry that is not for the state machine, such as a configuration change.
     pub fn skip(&mut self, index: u64, term: u64) {
         self.begin(index, term);
         (self.applied_index, self.applied_term) = (index, term);
     }
 
-    /// Reads what applying `entry` may read, so that apply does not meet a broken page. A malformed
-    /// entry names nothing.
+    /// Reads every page that applying `entry` may read, so that a corrupt page is found before the
+    /// entry is proposed. A malformed entry reads nothing.
     pub fn preflight(&self, entry: &[u8]) -> Result<(), Corruption> {
         let mut budget = WorkBudget::unlimited();
         let is_done = self.preflight_step(entry, &mut Preflight::default(), &mut budget)?;
@@ -72,7 +76,7 @@ impl<M: PageMap> Engine<M> {
         Ok(())
     }
 
-    /// One slice of [`Engine::prefetch`]; true when it is done. The same `entry` is handed in with
+    /// One slice of [`Engine::preflight`]. Returns true when it is done. Pass the same `entry` in
     /// every step.
     pub fn preflight_step(
         &self,
@@ -95,8 +99,8 @@ impl<M: PageMap> Engine<M> {
         }
     }
 
-    /// Fetches what the first of the entries that are to be applied next will read, so that applying
-    /// them does not wait for memory; says how many were looked at. Worth it for several at once.
+    /// Prefetches into the CPU cache what the first few of the next entries will read, and returns
+    /// how many entries it covered. This pays off only for several entries at once.
     pub fn prefetch<'e>(&mut self, entries: impl Iterator<Item = &'e [u8]>) -> usize {
         let mut keys: [&[u8]; PREFETCH_KEYS_MAX] = [&[]; PREFETCH_KEYS_MAX];
         let (mut looked_at, mut count) = (0, 0);
@@ -113,12 +117,13 @@ impl<M: PageMap> Engine<M> {
         looked_at
     }
 
-    /// Applies the entry at `index`, which is the one after [`Engine::applied_index`]. An empty entry
-    /// (a leader's first) only moves the index. Panics while a long entry is under way.
+    /// Applies the entry at `index`, which must follow [`Engine::applied_index`]. An empty entry (a
+    /// leader's first) only advances the index. Panics while a long entry is in progress.
     ///
-    /// `events`, if given, gets the entry's events appended: hand the same list to
-    /// [`Engine::apply_more`], with nothing taken out of it; they are complete with the last slice.
-    /// After an error the engine is in the middle of a change and must be opened again.
+    /// The entry's events are appended to `events`, if given. Pass the same list, unchanged, to
+    /// [`Engine::apply_more`]; the events are complete after the last slice.
+    ///
+    /// After an error the engine is partly modified and must be reopened.
     pub fn apply(
         &mut self,
         index: u64,
@@ -146,7 +151,7 @@ impl<M: PageMap> Engine<M> {
             outcome.response = self.rejected(reject);
             return Ok(self.finish(index, term, outcome));
         }
-        // With `?` the place of a stage would be copied for short commands too.
+        // Using `?` here would copy the space for a stage even for short commands.
         let mut stage = match self.start_command(command, &mut outcome, &mut feed, budget) {
             Ok(None) => return Ok(self.finish(index, term, outcome)),
             Ok(Some(stage)) => stage,
@@ -168,7 +173,7 @@ impl<M: PageMap> Engine<M> {
         }
     }
 
-    /// Goes on with the entry under way. Panics if there is none.
+    /// Continues the long entry in progress. Panics if there is none.
     pub fn apply_more(
         &mut self,
         budget: &mut WorkBudget,
@@ -229,7 +234,7 @@ impl<M: PageMap> Engine<M> {
         }
     }
 
-    /// Makes the changes of a run visible: one revision, or none if there was no change.
+    /// Publishes the executor's changes as one revision, or as none if nothing changed.
     fn publish(&mut self, run: &OpExecutor, context: WriteContext) -> i64 {
         let revision = run.revision(context);
         assert!(self.revision == context.revision && revision - self.revision <= 1);
@@ -237,8 +242,9 @@ impl<M: PageMap> Engine<M> {
         revision
     }
 
-    /// Applies short commands to their end; of long ones, makes the first checks and returns the
-    /// stage to go on from, boxed: it is large, and most commands have none.
+    /// Applies a short command completely. For a long command, runs the first checks and returns
+    /// the stage to continue from. The stage is boxed because it is large and most commands have
+    /// none.
     fn start_command(
         &mut self,
         command: &Command<'_>,
@@ -279,7 +285,8 @@ impl<M: PageMap> Engine<M> {
                 }
                 self.rejected(Reject::LeaseNotFound)
             }
-            // A leader that was deposed while it held its proposal has it sent to the next one.
+            // A deposed leader forwards its pending proposal to the next one, so a duplicate can
+            // occur.
             Command::Genesis { .. } if self.genesis.is_some() => self.done(),
             Command::Genesis { .. } => self.apply_genesis(command)?,
             Command::Compact { revision } => self.apply_compact(*revision),
@@ -297,7 +304,8 @@ impl<M: PageMap> Engine<M> {
                 self.cluster_version = self.cluster_version.max(*version);
                 self.done()
             }
-            // No member proposes these before the switch, and version 1 has no place for their effects.
+            // No member proposes these before the upgrade, and version 1 cannot store their
+            // effects.
             Command::LeaseTick { .. } | Command::LeaseRenew { .. } | Command::MembersReset(_)
                 if self.cluster_version < ClusterVersion::V2 =>
             {
@@ -335,7 +343,7 @@ impl<M: PageMap> Engine<M> {
         Ok(None)
     }
 
-    /// What the rules say against a command, now that it is its turn.
+    /// Checks a command against the permissions in force at its position in the log.
     fn auth_reject(
         &self,
         caller: Option<&Caller<'_>>,
@@ -360,7 +368,7 @@ impl<M: PageMap> Engine<M> {
             edit.write(store, system)?;
         }
         let AuthChange::Authenticate { name, nonce, .. } = change else { return Ok(self.done()) };
-        // The entry's index makes it one of its kind.
+        // The entry's index makes the token unique.
         let token = format!("{nonce}.{}", self.applied_index + 1);
         Ok(Response::Authenticated { revision: self.revision, name: name.to_string(), token })
     }
@@ -369,7 +377,7 @@ impl<M: PageMap> Engine<M> {
         self.genesis.map_or(0, |genesis| genesis.range_tombstone_keys_min)
     }
 
-    /// What an alarm forbids. CORRUPT stands above NOSPACE.
+    /// Rejects a command that an active alarm forbids. CORRUPT takes precedence over NOSPACE.
     fn alarm_reject(&self, command: &Command<'_>) -> Option<Reject> {
         let is_up = |wanted: AlarmType| self.alarms.iter().any(|(_, alarm)| *alarm == wanted);
         if self.alarms.is_empty() {
@@ -395,7 +403,7 @@ impl<M: PageMap> Engine<M> {
         (takes_space && is_up(AlarmType::NoSpace)).then_some(Reject::NoSpace)
     }
 
-    /// The checks of a change of members stand here again, on replicated state alone.
+    /// Applies a membership change. Its checks are repeated here, using only replicated state.
     #[cold]
     #[inline(never)]
     fn apply_member(&mut self, command: &Command<'_>) -> Result<Response, Corruption> {
@@ -484,7 +492,7 @@ impl<M: PageMap> Engine<M> {
         Ok(Response::Put(response))
     }
 
-    /// What the state before the entry says against a put.
+    /// Checks a put against the state before the entry.
     #[inline]
     fn check_put(&self, put: &PutRequest<'_>) -> Result<Option<Reject>, Corruption> {
         if put.lease != 0 && !put.ignore_lease && self.lease(put.lease)?.is_none() {
@@ -512,7 +520,8 @@ impl<M: PageMap> Engine<M> {
         if self.revision < revision {
             return self.rejected(Reject::FutureRevision);
         }
-        // Events at the last one are to go now, those that were relieved of what they replaced too.
+        // Events at the previous compact revision are now due for removal, so the mark moves back
+        // to them.
         self.compact_mark =
             self.compact_mark.min(Position::first_of(self.compact_revision().max(0)));
         self.trees.compact_revision = revision;
@@ -592,7 +601,7 @@ impl<M: PageMap> Engine<M> {
         Ok(Response::Alarm { revision: self.revision, touched })
     }
 
-    /// One slice of a long entry; true when it is done and published.
+    /// Applies one slice of a long entry. Returns true when the entry is done and published.
     fn advance(
         &mut self,
         command: &Command<'_>,
@@ -634,7 +643,7 @@ impl<M: PageMap> Engine<M> {
             outcome.events = EventsState::TooMany;
             outcome.changed_ranges = match stage {
                 Stage::Ops { path, .. } => changed_ranges(command, path),
-                // The keys of a lease lie anywhere.
+                // The keys of a lease are not confined to a range.
                 _ => None,
             };
         }

@@ -1,15 +1,17 @@
-//! Where the events of an entry lie that has too many for a list: who watches other keys need not read
-//! history for it.
+//! Computes the key ranges changed by an entry that has too many events to list. Watchers of other
+//! keys then need not read history for it.
 //!
-//! Invariant: every key that the entry changed lies in one of the ranges; not every key in them changed.
+//! Invariants:
+//! - Every key that the entry changed lies in one of the ranges. The ranges may also contain
+//!   unchanged keys.
 
 use api::{Command, KeyRange, RequestOp};
 
 use crate::limits::CHANGED_RANGES_MAX;
 use crate::mvcc::write::txn::flatten;
 
-/// The ranges that `command` names for its changes, if it does and they are few. `path` is the one that
-/// was taken through a transaction.
+/// The ranges that `command` may have changed, or `None` if they are unknown or too many. `path`
+/// holds the branches that a transaction took.
 pub(super) fn changed_ranges(command: &Command<'_>, path: &[bool]) -> Option<Vec<KeyRange>> {
     let ranges: Vec<KeyRange> = match command {
         Command::Put(put) => vec![(put.key.to_vec(), Vec::new())],

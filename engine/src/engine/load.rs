@@ -1,8 +1,10 @@
-//! Filling a new store from a backup or from a corrupt checkpoint, before anybody uses it.
+//! Fills a new store from a backup or a salvaged checkpoint, before it serves requests.
 //!
-//! Invariants: versions come in the order in which they were written, so the store's revision never
-//! goes back; nothing was compacted yet: what the backup compacted is compacted again behind it, by
-//! entries as always. Replicas that are filled alike have equal pages.
+//! Invariants:
+//! - Versions are loaded in the order in which they were written, so the revision never decreases.
+//! - Nothing is compacted while loading. A backup's compaction is repeated afterwards by ordinary
+//!   log entries.
+//! - Replicas that are loaded with the same input have identical pages.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +20,10 @@ use crate::page::map::{Corruption, PageMap};
 use crate::tree::EntryFlags;
 
 impl<M: PageMap> Engine<M> {
-    /// Writes a version as another store kept it: a put or a deletion. A deletion becomes an event even
-    /// if the key is not live, because the other store may have compacted what it deleted.
+    /// Writes a version from another store: a put or a deletion. A deletion becomes an event even
+    /// if the key is not live, because the other store may have compacted the deleted version.
     ///
-    /// Panics unless it is newer than all that came before it.
+    /// Panics unless the version is newer than all those loaded before.
     pub fn load(
         &mut self,
         at: Position,
@@ -41,8 +43,8 @@ impl<M: PageMap> Engine<M> {
         self.auth.restore_revision(revision).iter().try_for_each(|edit| edit.write(store, system))
     }
 
-    /// Raises the revision, where the last ones of a store left no version behind. A lower one than now
-    /// changes nothing.
+    /// Raises the revision to that of a source whose last revisions left no version. A lower
+    /// revision is ignored.
     pub fn load_revision(&mut self, revision: i64) {
         assert!(self.long_entry.is_none());
         self.revision = self.revision.max(revision);

@@ -1,13 +1,17 @@
-//! The replicated part of leases: records and attached keys, in the system tree. The leader decides when
-//! a lease has expired and proposes the revoke.
+//! The replicated part of leases: their records and attached keys in the system tree. The leader
+//! decides when a lease has expired and proposes the revoke.
 //!
-//! Since cluster version 2 a record also holds the time of the lease's last renewal on the *lease clock*,
-//! which only `LeaseTick` entries advance. The clock never runs faster than real time and stands still
-//! while the group has no leader, so the age of a lease on it is a lower bound of its real age.
+//! Since cluster version 2, a record also holds the time of the last renewal on the *lease clock*,
+//! which only `LeaseTick` entries advance. That clock never runs faster than real time and stops
+//! while the group has no leader, so a lease's age on it is a lower bound of its real age.
 //!
-//! Invariants: a live key with a lease is attached to it; what else is attached was buried by a
-//! deletion of many keys and is forgotten when that is compacted; a lease's keys stand in key order.
-//! Source: fact sheet of etcd's behaviour, section 7.
+//! Invariants:
+//! - Every live key with a lease is attached to that lease.
+//! - Any other attachment belongs to a key under a range tombstone, and is removed when the
+//!   tombstone is compacted.
+//! - A lease's attachments are stored in key order.
+//!
+//! Source: `docs/format/versions.md`.
 
 use crate::limits::{LEASE_TICK_MS_MAX, PUT_KEY_SIZE_BYTES_MAX};
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
@@ -15,21 +19,21 @@ use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
 
-/// A lease as it is replicated.
+/// The replicated record of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Its id, never 0.
+    /// The lease ID, never 0.
     pub id: i64,
-    /// What was granted, in seconds.
+    /// The granted TTL, in seconds.
     pub ttl_s: i64,
 }
 
 /// What an entry did to the set of leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
-    /// A new lease.
+    /// The lease was granted.
     Granted(Lease),
-    /// The lease is gone, its keys with it.
+    /// The lease was revoked and its keys were deleted.
     Revoked(i64),
 }
 
@@ -81,7 +85,7 @@ fn store_lease<M: PageMap>(
     system.insert(store, &lease_key(LEASE_PREFIX, lease.id), &value, EntryFlags::default())
 }
 
-/// Adds a lease that is not there. `clock_ms` is the lease clock, if the group has one.
+/// Adds a lease, which must not exist yet. `clock_ms` is the lease clock, if the group has one.
 pub(crate) fn grant<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
@@ -157,8 +161,8 @@ pub(crate) fn ages<M: PageMap>(
     Ok(leases)
 }
 
-/// Attaches a key to a lease that is there; returns whether it was attached, as it may be since
-/// before its burial.
+/// Attaches a key to an existing lease. Returns whether it was already attached, which happens if a
+/// range tombstone deleted the key earlier.
 pub(crate) fn attach<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
@@ -180,7 +184,7 @@ pub(crate) fn detach<M: PageMap>(
     Ok(())
 }
 
-/// Detaches a key that was buried, if the lease has not ended since.
+/// Detaches a key that a range tombstone deleted. The lease may have been revoked since.
 pub(crate) fn detach_if_attached<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
@@ -241,7 +245,7 @@ pub(crate) fn key_at_or_after<'s, M: PageMap>(
     Ok(cursor.key()?.strip_prefix(&prefix))
 }
 
-/// Shows the keys attached to a lease in key order.
+/// Passes the keys attached to a lease to `sink`, in key order.
 pub(crate) fn for_each_key<M: PageMap>(
     store: &Store<M>,
     system: &Tree,

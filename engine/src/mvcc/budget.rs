@@ -1,26 +1,28 @@
-//! Work in counted units, since there is no clock: about one unit a descent of a tree.
+//! Work budgets, which bound how long one call may run. The engine has no clock, so it counts work
+//! units; one unit is about one tree descent.
 //!
-//! Invariant: every call that takes a budget does some work, however little is left, so that
-//! calling again always comes to an end.
+//! Invariants:
+//! - Every call that takes a budget makes progress, however little is left, so repeated calls
+//!   always finish.
 
-/// What a call may still spend.
+/// The work units that a call may still spend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WorkBudget {
     units_left: u32,
 }
 
 impl WorkBudget {
-    /// A budget of so many units.
+    /// A budget of `units` work units.
     pub fn new(units: u32) -> WorkBudget {
         WorkBudget { units_left: units }
     }
 
-    /// More than any work needs.
+    /// A budget that is never spent.
     pub fn unlimited() -> WorkBudget {
         WorkBudget { units_left: u32::MAX }
     }
 
-    /// Takes `units` away.
+    /// Deducts `units`, stopping at zero.
     pub fn spend(&mut self, units: u32) {
         if self.units_left != u32::MAX {
             self.units_left = self.units_left.saturating_sub(units);

@@ -1,11 +1,18 @@
-//! The chain of a key's versions: how a new one is linked in, and how a read goes back over it.
+//! The version chain of a key: links a new version to older ones, and walks back to the version
+//! that an old read sees.
 //!
-//! Undo records lead back one change at a time. Jumps form a skew-binary list above them, so that n changes
-//! are gone back in O(log n) steps. Only *anchors*, every [`CHAIN_STRIDE`]th version, are in that list; a
-//! version between two jumps to the last one. So most changes read nothing of history, which is cold.
-//! In groups from before [`Form::SparseJumps`] every version is in the list.
-//! Invariants: a jump leads to an older event of the same key; it is followed only while that is newer than
-//! what is looked for, so never to what was compacted; no answer depends on which jumps there are.
+//! Undo records lead back one change at a time. On top of them, jumps form a skew-binary list, so
+//! going back n changes takes O(log n) steps. Only *anchors*, every [`CHAIN_STRIDE`]th version, are
+//! in that list; the versions in between jump to the last anchor. Most changes therefore read no
+//! history pages, which are rarely in the cache. In groups created before
+//! [`VersionLayout::SparseJumps`], every version is in the list.
+//!
+//! Invariants:
+//! - A jump leads to an older event of the same key.
+//! - A jump is followed only if its target is newer than the position sought, so it never leads to
+//!   a compacted event.
+//! - No response depends on which jumps exist.
+//!
 //! Source: `docs/format/versions.md`; Myers, An applicative random-access stack (1983).
 
 use api::VersionLayout;
@@ -16,9 +23,9 @@ use crate::limits::{CHAIN_DEPTH_MAX, CHAIN_JUMP_DEPTH_MIN, CHAIN_STRIDE};
 use crate::page::map::{Corruption, PageMap};
 
 impl<M: PageMap> Trees<M> {
-    /// The last version up to a position, starting from a newer one; `None` if the key was not live
-    /// then. The position is not before the compact revision, so every event stepped on is still
-    /// there: it is newer.
+    /// Walks back from `newest` to the last version at or before `last`. Returns `None` if the key
+    /// was not live then. `last` must not be before the compact revision, so every event on the way
+    /// still exists.
     pub(super) fn version_up_to<'s>(
         &'s self,
         newest: Version<'s>,
@@ -38,7 +45,7 @@ impl<M: PageMap> Trees<M> {
         Ok(Some(version).filter(|version| !version.is_tombstone()))
     }
 
-    /// The place of a new version behind `replaced`.
+    /// The chain fields of a new version that replaces `replaced`.
     #[inline]
     pub(super) fn chain_after(&self, replaced: Option<&Version<'_>>) -> Result<Chain, Corruption> {
         let Some(replaced) = replaced.filter(|version| self.continues_chain(version)) else {
@@ -56,14 +63,15 @@ impl<M: PageMap> Trees<M> {
         Ok(Chain { depth, jump, next_jump: None })
     }
 
-    /// The jump that a version's event repeats. Between anchors its undo record says as much.
+    /// The jump to store in a version's event. Between anchors none is needed, because the undo
+    /// record has it.
     #[inline]
     pub(super) fn jump_of_event(&self, chain: &Chain) -> Option<Link> {
         chain.jump.filter(|_| self.form < VersionLayout::SparseJumps || is_anchor(chain.depth))
     }
 
-    /// Reads what the next changes of a key will read of history, up to its next anchor: several may be on
-    /// their way. Answers the units of work that it took.
+    /// Reads the history that the changes of a key up to its next anchor will read, since several
+    /// may be in flight. Returns the work units spent.
     pub(super) fn preflight_chain(&self, newest: &Version<'_>) -> Result<u32, Corruption> {
         if self.form < VersionLayout::SparseJumps {
             let far = newest.chain.next_jump.filter(|far| self.compact_revision <= far.at.main);
@@ -72,15 +80,15 @@ impl<M: PageMap> Trees<M> {
         last_anchor(newest).map_or(Ok(0), |anchor| self.jump_of_anchor_after(anchor).map(|_| 1))
     }
 
-    /// Whether a version's chain goes on behind it. That of a key which is never at rest when compaction
-    /// passes has to end some time too: undo records lead on from the next one.
+    /// Whether the next version continues this version's chain. A chain ends when it is compacted
+    /// or reaches `CHAIN_DEPTH_MAX`; undo records still lead back across that point.
     #[inline]
     fn continues_chain(&self, version: &Version<'_>) -> bool {
         self.compact_revision <= version.at.main && version.chain.depth < CHAIN_DEPTH_MAX
     }
 
-    /// Where the anchor after this one jumps: here, or over the two stretches behind it. What was compacted
-    /// ends the way, since no read goes there.
+    /// The jump target of the anchor after `anchor`: either `anchor` itself, or the start of the
+    /// two spans before it. The search stops at a compacted event, since no read goes further.
     #[inline(never)]
     fn jump_of_anchor_after(&self, anchor: Link) -> Result<Option<Link>, Corruption> {
         assert!(is_anchor(anchor.depth));
@@ -96,8 +104,8 @@ impl<M: PageMap> Trees<M> {
         Ok(jump)
     }
 
-    /// Where every version is in the list: it jumps either to the one before it, or, when the two stretches
-    /// behind that one are equally long, over both of them.
+    /// The chain fields in groups without sparse jumps. A version jumps to its predecessor or, if
+    /// the two spans before the predecessor are equally long, over both.
     fn dense_chain_after(&self, replaced: &Version<'_>) -> Result<Chain, Corruption> {
         assert!(self.form < VersionLayout::SparseJumps);
         let before = replaced.chain;
@@ -115,20 +123,20 @@ impl<M: PageMap> Trees<M> {
     }
 }
 
-/// A chain's first version is none: keys that seldom change carry no jumps.
+/// The first version of a chain is not an anchor, so keys that rarely change carry no jumps.
 fn is_anchor(depth: u32) -> bool {
     0 < depth && depth.is_multiple_of(CHAIN_STRIDE)
 }
 
-/// The newest anchor up to a version.
+/// The newest anchor at or before a version.
 fn last_anchor(version: &Version<'_>) -> Option<Link> {
     let Chain { depth, jump, next_jump } = version.chain;
     assert!(next_jump.is_none());
     if is_anchor(depth) { Some(Link { at: version.at, depth }) } else { jump }
 }
 
-/// Where element `number` of a skew-binary list jumps: back by the last term of its sum of numbers 2^k - 1,
-/// each as large as can be.
+/// The jump target of element `number` in a skew-binary list. Write `number` greedily as a sum of
+/// terms 2^k - 1; the jump goes back by the last term.
 fn skew_binary_jump(number: u32) -> u32 {
     assert!(0 < number);
     let mut rest = number;

@@ -1,4 +1,5 @@
-//! What chains cost, counted in searches of history, and that they lead to every version.
+//! Tests that version chains lead to every version, and that reads and writes need few history
+//! lookups.
 
 use std::cell::Cell;
 
@@ -9,7 +10,7 @@ use crate::page::map::{Checksum, PageNumber};
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
 
-/// Counts the durable pages that are asked for.
+/// Counts reads of durable pages.
 struct CountingPages {
     pages: HeapPages,
     reads: Cell<u64>,
@@ -37,7 +38,7 @@ fn put(trees: &mut Trees<CountingPages>, main: i64) {
     assert!(trees.change(Position::first_of(main), b"k", change, &mut NullSink).unwrap());
 }
 
-/// Afterwards every page is read through the map.
+/// Writes a checkpoint, after which every page is read through the map.
 fn checkpoint(trees: &mut Trees<CountingPages>) {
     trees.close_history();
     let mut roots = trees.roots();
@@ -47,7 +48,7 @@ fn checkpoint(trees: &mut Trees<CountingPages>) {
     trees.store.checkpoint_durable(plan.interval);
 }
 
-/// Searches of history that `work` takes, given the newest version.
+/// Counts the history lookups of `work`, which is given the newest version.
 fn searches<'s>(trees: &'s Trees<CountingPages>, work: impl FnOnce(Version<'s>)) -> u64 {
     let newest = trees.newest(b"k").unwrap().unwrap();
     trees.store.map().reads.set(0);
@@ -107,7 +108,7 @@ fn a_key_may_change_more_often_than_its_chain_can_count() {
     for form in DENSE_AND_SPARSE {
         let mut trees = empty(form);
         (1..=20).for_each(|main| put(&mut trees, main));
-        // As if two thousand million changes had come before.
+        // Pretend that two billion changes came before.
         let newest = trees.newest(b"k").unwrap().unwrap();
         let chain = Chain { depth: CHAIN_DEPTH_MAX, jump: None, next_jump: None };
         let mut bytes = Vec::new();

@@ -1,9 +1,12 @@
-//! The members of the group in the system tree, and the ids of those that were removed.
+//! Stores the group's members, and the IDs of removed members, in the system tree.
 //!
-//! Invariants: an id is a member's or a removed one's, never both, and only [`reset`] brings a removed
-//! one back; no two members share a peer URL; a refused change changes nothing.
-//! Source: fact sheet of etcd's behaviour, section 11; replication.md, Membership;
-//! `docs/format/versions.md`.
+//! Invariants:
+//! - An ID belongs to a member or to a removed member, never both. Only [`reset`] brings a removed
+//!   ID back.
+//! - No two members share a peer URL.
+//! - A rejected change modifies nothing.
+//!
+//! Source: `docs/format/versions.md`.
 
 use api::{BootstrapMember, Member, Reject};
 
@@ -18,7 +21,7 @@ const REMOVED_PREFIX: u8 = b'R';
 /// Largest record of a member. A larger one is rejected at apply, so this is part of the log's meaning.
 const RECORD_SIZE_BYTES_MAX: usize = (2 << 20) + 4096;
 
-/// The group's first members. A second founding changes nothing.
+/// Stores the group's initial members. Does nothing if the group already has members.
 pub(crate) fn bootstrap<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
@@ -59,17 +62,17 @@ pub(crate) fn reset<M: PageMap>(
     Ok(Ok(()))
 }
 
-/// What a member tells of itself.
+/// The attributes that a member publishes about itself.
 pub(crate) struct MemberAttributes<'a> {
     /// Its name.
     pub name: &'a str,
     /// Where it serves etcd's API.
     pub client_urls: &'a [&'a str],
-    /// Where it speaks the binary protocol.
+    /// Where it serves the binary protocol.
     pub binary_urls: &'a [&'a str],
 }
 
-/// Keeps what a member tells of itself.
+/// Stores a member's published attributes.
 pub(crate) fn publish<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
@@ -85,7 +88,7 @@ pub(crate) fn publish<M: PageMap>(
     store_member(store, system, &member)
 }
 
-/// A member more.
+/// Adds a member.
 pub(crate) fn add<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
@@ -108,7 +111,7 @@ pub(crate) fn add<M: PageMap>(
     store_member(store, system, &member)
 }
 
-/// A member less, for ever.
+/// Removes a member and records its ID so that it is not reused.
 pub(crate) fn remove<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
@@ -131,7 +134,7 @@ pub(crate) fn remove<M: PageMap>(
     Ok(Ok(()))
 }
 
-/// A learner becomes a voter.
+/// Promotes a learner to a voter.
 pub(crate) fn promote<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
@@ -147,7 +150,7 @@ pub(crate) fn promote<M: PageMap>(
     store_member(store, system, &member)
 }
 
-/// A member is reached elsewhere.
+/// Changes a member's peer URLs.
 pub(crate) fn update<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
@@ -208,7 +211,7 @@ pub(crate) fn owned_run(key: &[u8], value: &[u8]) -> Option<RunRef> {
     }
 }
 
-/// Whether [`owned_run`] can read an entry that anybody may have made.
+/// Whether [`owned_run`] can safely decode an untrusted entry.
 pub(crate) fn check_owned_run(key: &[u8], value: &[u8]) -> bool {
     match (key, value) {
         ([MEMBER_PREFIX, ..], [flags, run @ ..]) if flags & IN_RUN != 0 => {
@@ -238,8 +241,8 @@ fn is_url_taken(members: &[Member], id: u64, peer_urls: &[&str]) -> bool {
     others.flat_map(|member| &member.peer_urls).any(|url| peer_urls.contains(&url.as_str()))
 }
 
-/// Writes a member's record: a byte of flags, then the texts or their run. Texts that no run could hold
-/// are refused.
+/// Writes a member's record: a flags byte, then the strings or a reference to their overflow run.
+/// Rejects a record larger than `RECORD_SIZE_BYTES_MAX`.
 fn store_member<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
@@ -282,7 +285,7 @@ fn decode<M: PageMap>(store: &Store<M>, id: u64, value: &[u8]) -> Result<Member,
         name: take_text(&mut rest),
         peer_urls: take_texts(&mut rest),
         client_urls: take_texts(&mut rest),
-        // A record from before there were any ends here.
+        // A record written before binary URLs existed ends here.
         binary_urls: if rest.is_empty() { Vec::new() } else { take_texts(&mut rest) },
         is_learner: flags & LEARNER != 0,
     };
@@ -330,7 +333,7 @@ fn take_texts(rest: &mut &[u8]) -> Vec<String> {
     (0..take_u32(rest)).map(|_| take_text(rest)).collect()
 }
 
-/// The texts lie in a run of their own.
+/// Flag: the strings are in an overflow run.
 const IN_RUN: u8 = 1;
-/// The member is a learner.
+/// Flag: the member is a learner.
 const LEARNER: u8 = 2;

@@ -1,10 +1,17 @@
-//! Versions of keys: what a change writes, what a read at a revision sees, what compaction takes
-//! away.
+//! Multi-version concurrency control (MVCC): stores every version of a key, reads at any revision,
+//! and compacts old versions.
 //!
-//! Three trees: `keys` (key to its newest version), `history` ((main, sub) to the event, with the
-//! version it replaced as an undo record) and `system` (leases, alarms, members). A read at R starts
-//! from the newest version and goes back by undo records, all of them newer than R and so never
-//! compacted. A deletion of many keys buries them as a tree of their own instead.
+//! A group has three trees:
+//! - `keys` maps each key to its newest version.
+//! - `history` maps each position (main revision, sub-revision) to its event, which holds the
+//!   replaced version as an undo record.
+//! - `system` holds leases, alarms, members and the authentication state.
+//!
+//! A read at revision R starts from the newest version and follows undo records back. Those records
+//! are all newer than R, so they cannot have been compacted. A deletion of many keys instead moves
+//! them into a separate tree, a *range tombstone*.
+//!
+//! Source: `docs/format/versions.md`.
 
 pub mod budget;
 pub(crate) mod chain;

@@ -1,11 +1,14 @@
-//! Reading everything that a store holds once, while it serves.
+//! Scrubbing: verifies every page of a store once, in the background, so that corruption is found
+//! before a request needs the page.
 //!
-//! A page that this process did not write may not be what its parent says. Who needs one finds that out,
-//! and so does a scrub, before anybody needs it. When it has come to its end, every page that the trees
-//! still have from before it began was read and was sound.
-//! Invariants: the trees may change between two steps in any way; the keys come first and the buried trees
-//! last, since what leaves the keys goes to history or is buried.
-//! Source: "scrubbing", as file systems and TigerBeetle's grid know it.
+//! Invariants:
+//! - When a scrub finishes, every page that was in use both at its start and at its end has been
+//!   verified.
+//! - The trees may change in any way between two steps.
+//! - The keys tree is scrubbed first and the range tombstones last, because data moves from the
+//!   keys tree to history or to a range tombstone, never back.
+//!
+//! Source: `docs/design/repair.md`.
 
 use super::trees::Trees;
 use super::verify::{HISTORY, KEYS, SYSTEM, owned_run};
@@ -13,37 +16,38 @@ use super::version::Position;
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::{ScrubBatch, Tree};
 
-/// A scrub under way.
+/// A scrub in progress.
 #[derive(Clone, Debug, Default)]
 pub struct Scrub {
     phase: Phase,
-    /// The key to go on from.
+    /// The key at which to continue.
     from: Vec<u8>,
-    /// The runs of the entries there are on their way from the disk.
+    /// Whether readahead was requested for the overflow runs of the entries at `from`.
     are_runs_prefetched: bool,
     pages: u64,
 }
 
-/// What is being read.
+/// The tree being scrubbed.
 #[derive(Clone, Copy, Debug, Default)]
 enum Phase {
     #[default]
     Keys,
-    /// Up to this revision: later events own what was read with the keys, or is new.
+    /// History up to this revision. Later events own only runs that are new or were read with the
+    /// keys.
     History(i64),
     System,
-    /// The oldest buried tree of this revision or a later one.
+    /// The oldest range tombstone at or after this revision.
     RangeTombstone(i64),
 }
 
 impl Scrub {
-    /// Pages read so far, without branches. Those of a run are read together.
+    /// Pages read so far, including those of overflow runs and excluding branches.
     pub fn pages(&self) -> u64 {
         self.pages
     }
 
-    /// Reads about `pages_max` pages, and has the next ones fetched from the disk; true when all is read. After
-    /// a broken page it goes on at the same place.
+    /// Reads about `pages_max` pages and requests readahead for the next ones. Returns true when
+    /// the scrub is complete. After a corrupt page, the next call retries the same position.
     pub(crate) fn step<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -81,12 +85,13 @@ impl Scrub {
         Ok(false)
     }
 
-    /// Whether all events are read that may own something unread.
+    /// Whether `from` is past all events that may own unverified runs.
     fn is_past_history_end(&self, from: &[u8]) -> bool {
         matches!(self.phase, Phase::History(end) if Position::last_of(end).to_key().as_slice() < from)
     }
 
-    /// The tree to read, by whose rules its values own runs, and what comes behind it; `None` at the end.
+    /// The tree to scrub, its kind (which decides how its values own runs) and the next phase.
+    /// `None` at the end.
     fn tree<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -101,7 +106,7 @@ impl Scrub {
                 let buried =
                     trees.range_tombstones.iter().find(|buried| revision <= buried.revision)?;
                 if revision < buried.revision {
-                    // The one that was being read is gone.
+                    // Compaction has removed the range tombstone that was being scrubbed.
                     self.phase = Phase::RangeTombstone(buried.revision);
                     self.from.clear();
                     self.are_runs_prefetched = false;

@@ -1,6 +1,7 @@
-//! Alarms in the system tree, and the state of the group in the meta page.
+//! Stores the alarms in the system tree, and encodes the group state (revisions, genesis and
+//! cluster version) that the meta page holds.
 //!
-//! Source: fact sheet of etcd's behaviour, section 13; `docs/format/versions.md`.
+//! Source: `docs/format/versions.md`.
 
 use api::{AlarmType, ClusterVersion, VersionLayout};
 
@@ -19,7 +20,7 @@ fn alarm_key(member_id: u64, alarm: AlarmType) -> [u8; 10] {
     key
 }
 
-/// Raises an alarm; whether it was down.
+/// Raises an alarm and returns whether it is new.
 pub(crate) fn raise_alarm<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
@@ -29,7 +30,7 @@ pub(crate) fn raise_alarm<M: PageMap>(
     Ok(!system.insert(store, &alarm_key(member_id, alarm), &[], EntryFlags::default())?)
 }
 
-/// Clears an alarm; whether it was up.
+/// Clears an alarm and returns whether it was active.
 pub(crate) fn clear_alarm<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
@@ -61,7 +62,7 @@ pub(crate) fn alarms<M: PageMap>(
     Ok(alarms)
 }
 
-/// What the meta page keeps of a group beside its trees.
+/// The state of a group that the meta page stores besides the tree roots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GroupState {
     pub(crate) revision: i64,
@@ -69,7 +70,7 @@ pub(crate) struct GroupState {
     pub(crate) compact_mark: Position,
     pub(crate) applied_term: u64,
     pub(crate) genesis: Option<Genesis>,
-    /// Revisions of the buried trees, in the order of their roots.
+    /// The revisions of the range tombstones, in the order of their roots.
     pub(crate) range_tombstones: Vec<i64>,
     pub(crate) cluster_version: ClusterVersion,
     /// The lease clock; 0 in cluster version 1.
@@ -77,7 +78,7 @@ pub(crate) struct GroupState {
 }
 
 impl GroupState {
-    /// A group of which nothing was applied.
+    /// The state of a group before its first entry.
     pub(crate) fn fresh() -> GroupState {
         GroupState {
             revision: 1,
@@ -132,7 +133,8 @@ impl GroupState {
         out
     }
 
-    /// Reads what a verified meta page holds; `None` if it is of another version.
+    /// Decodes the state from a verified meta page. Returns `None` for an unknown or inconsistent
+    /// format.
     pub(crate) fn decode(bytes: &[u8]) -> Option<GroupState> {
         fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
             let (head, tail) = rest.split_first_chunk()?;
@@ -193,16 +195,17 @@ impl GroupState {
     }
 }
 
-/// The second byte of the state: what the group's first entry says, from the oldest kind to the newest.
+/// The second byte of the state encodes the features that the genesis enabled. Each value includes
+/// the earlier ones.
 const NO_GENESIS: u8 = 0;
 const PLAIN: u8 = 1;
-/// Large deletions bury trees.
+/// Large deletions use range tombstones.
 const RANGE_TOMBSTONES: u8 = 2;
-/// Events are bare, and large deletions may bury trees.
+/// Events are bare.
 const BARE_EVENTS: u8 = 3;
-/// The same, and compactions take away what events at their revision replaced.
+/// Compaction removes the versions replaced at the compact revision.
 const DROPS_REPLACED: u8 = 4;
-/// The same, and jumps are sparse.
+/// Jumps are sparse.
 const SPARSE_JUMPS: u8 = 5;
 
 #[cfg(test)]

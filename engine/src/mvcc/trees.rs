@@ -1,9 +1,13 @@
-//! The three trees of a group and one change of one key in them.
+//! The trees of a group (keys, history, system and range tombstones), with the basic operations on
+//! them: reading one key and writing one new version.
 //!
-//! Invariants: `keys`, or a tree that a deletion buried, has an entry for every key that history speaks
-//! of; an event's position is its entry's position at that moment; a run belongs to exactly one keys entry or undo record; live
-//! entries weigh 1, tombstones 0.
-//! Source: the model in `tests/model.rs`.
+//! Invariants:
+//! - Every key that has an event in history has an entry in `keys` or in a range tombstone.
+//! - An event has the same position as the version that it wrote.
+//! - An overflow run is owned by exactly one keys entry or undo record.
+//! - In `keys`, live entries have weight 1 and tombstones have weight 0.
+//!
+//! Source: `docs/format/versions.md`.
 
 use api::{KeyValue, MemoryBudget, VersionLayout};
 
@@ -18,35 +22,35 @@ use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
 use crate::tree::{Edge, EntryFlags, Location, PathHint, Tree};
 
-/// The trees of a group with the store of their pages, and what bounds the versions in them.
+/// The trees of a group, their page store, and the parameters of their version format.
 #[derive(Debug)]
 pub(crate) struct Trees<M> {
     pub(crate) store: Store<M>,
-    /// Key to its newest version.
+    /// Maps each key to its newest version.
     pub(crate) keys: Tree,
-    /// Position to event. Its sums are those of [`Trees::whole_history`].
+    /// Maps each position to its event. Its entry count may lag; see [`Trees::settled_history`].
     pub(crate) history: Tree,
-    /// Where history goes on.
+    /// The cached path to the last leaf of `history`.
     pub(super) edge: Edge,
     /// Leases, attachments, alarms, members.
     pub(crate) system: Tree,
-    /// What deletions of many keys took away, oldest first.
+    /// The range tombstones, oldest first.
     pub(crate) range_tombstones: Vec<RangeTombstone>,
-    /// Events before this main revision may be gone. Invariant: no read goes below.
+    /// Events before this main revision may be gone, so no read goes below it.
     pub(crate) compact_revision: i64,
     /// Longest value kept inline, from the group's first entry.
     pub(crate) value_inline_bytes_max: usize,
-    /// How versions are kept, from there too.
+    /// The version layout, from the group's first entry.
     pub(crate) form: VersionLayout,
-    /// What responses may hold. Pages never depend on it.
+    /// The memory budget for responses. Pages never depend on it.
     pub(crate) memory: MemoryBudget,
-    /// Lent to the change that is under way.
+    /// Buffers that the change in progress takes and returns.
     pub(super) scratch: Option<Box<Scratch>>,
     pub(super) hint_queue: HintQueue,
     pub(super) hint_cache: HintCache,
 }
 
-/// Buffers of a change, reused.
+/// Buffers that are reused from change to change.
 #[derive(Debug, Default)]
 pub(super) struct Scratch {
     location: Location,
@@ -57,32 +61,34 @@ pub(super) struct Scratch {
     pub(super) cells: CellList,
 }
 
-/// What a change makes of a key.
+/// A change to one key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Change<'a> {
-    /// A put; `None` keeps what was there.
+    /// A put. `None` keeps the current value or lease.
     Put { value: Option<&'a [u8]>, lease: Option<i64> },
     /// A deletion of a live key.
     Delete,
-    /// A put with all that another store says of it.
+    /// A put from another store, with its create revision and version.
     Loaded(KeyValue<'a>),
     /// A deletion from a backup. The version that it deleted may have been compacted away.
     LoadedDeletion,
 }
 
-/// Where a change tells what it did.
+/// Receives the previous key-value and the event of each change.
 pub(crate) trait ChangeSink {
-    /// The key's state before, as the entry so far sees it, if there was one.
+    /// Whether the sink wants the key's previous state, including earlier changes of the same
+    /// entry.
     fn wants_previous(&self) -> bool;
-    /// As above; called before [`ChangeSink::on_change`], if wanted.
+    /// Receives the previous state, if it is wanted and the key was live. Called before
+    /// [`ChangeSink::on_event`].
     fn on_previous(&mut self, previous: KeyValue<'_>);
     /// Whether events are wanted.
     fn wants_event(&self) -> bool;
-    /// The event, with the state before the entry's revision.
+    /// Receives the event, with the key's state before the entry's revision.
     fn on_event(&mut self, kv: KeyValue<'_>, prev_kv: Option<KeyValue<'_>>, deleted: bool);
 }
 
-/// Nobody hears of a change: the store is being filled.
+/// A sink that discards everything, used while a store is being loaded.
 pub(crate) struct NullSink;
 
 impl ChangeSink for NullSink {
@@ -119,7 +125,7 @@ impl<M: PageMap> Trees<M> {
         }
     }
 
-    /// Takes over what the group's first entry says of versions.
+    /// Adopts the version format set by the group's first entry.
     pub(crate) fn configure(&mut self, genesis: &Genesis) {
         self.value_inline_bytes_max = genesis.value_inline_bytes_max as usize;
         assert!(self.value_inline_bytes_max <= VALUE_INLINE_BYTES_MAX);
@@ -132,25 +138,26 @@ impl<M: PageMap> Trees<M> {
         [self.keys, self.settled_history(), self.system].into_iter().chain(buried).collect()
     }
 
-    /// History with the sums of all its entries: it hears of new ones late.
+    /// The history tree with an exact entry count, including appends that its summaries do not
+    /// count yet.
     pub(crate) fn settled_history(&self) -> Tree {
         self.edge.settled(&self.history)
     }
 
-    /// Tells history's pages of all its entries. To be called before anything but an append changes
-    /// history, and before pages are sealed.
+    /// Brings the summaries of the history tree up to date. Call this before any change to history
+    /// other than an append, and before pages are checksummed.
     pub(crate) fn close_history(&mut self) {
         self.history.close_edge(&mut self.store, &mut self.edge);
     }
 
-    /// Goes on from the trees of a checkpoint.
+    /// Replaces the trees with those of a checkpoint.
     pub(crate) fn restore(&mut self, trees: [Tree; 3], buried: Vec<RangeTombstone>) {
         [self.keys, self.history, self.system] = trees;
         self.edge = Edge::default();
         self.range_tombstones = buried;
     }
 
-    /// Takes the contents of the roots over, which are sealed now.
+    /// Adopts the roots, which now have their checksums.
     pub(crate) fn adopt_roots(&mut self, roots: &[Tree]) {
         let buried = self.range_tombstones.iter_mut().map(|buried| &mut buried.keys);
         let trees = [&mut self.keys, &mut self.history, &mut self.system].into_iter().chain(buried);
@@ -162,7 +169,7 @@ impl<M: PageMap> Trees<M> {
 
     // ---- reads ----
 
-    /// The newest version of a key, tombstones too.
+    /// The newest version of a key, which may be a tombstone.
     pub(crate) fn newest(&self, key: &[u8]) -> Result<Option<Version<'_>>, Corruption> {
         Ok(self.keys.get(&self.store, key)?.map(Version::decode))
     }
@@ -222,9 +229,9 @@ impl<M: PageMap> Trees<M> {
         })
     }
 
-    /// What an event tells of the time before its main revision, starting from what it replaced: the
-    /// same key may have been changed before in that revision. Who creates a key tells nothing, even where
-    /// the revision deleted it first.
+    /// The key's state before main revision `main`, for an event's `prev_kv`. It walks back from
+    /// `replaced`, because the key may have changed earlier in the same revision. An event that
+    /// creates the key has none, even if the revision deleted the key first.
     pub(crate) fn before_event<'s>(
         &'s self,
         content: Option<&Content<'_>>,
@@ -241,7 +248,8 @@ impl<M: PageMap> Trees<M> {
         Ok(replaced.filter(|version| !version.is_tombstone()))
     }
 
-    /// Reads the pages that a change of `key`, with its lease, may read, and remembers the way to the key.
+    /// Reads the pages that a change of `key` and its lease may read, and caches the path to the
+    /// key.
     pub(crate) fn preflight_change(&self, key: &[u8], lease: i64) -> Result<(), Corruption> {
         let Trees { store, keys, history, edge, system, .. } = self;
         let mut trail = PathHint::default();
@@ -259,8 +267,8 @@ impl<M: PageMap> Trees<M> {
         Ok(())
     }
 
-    /// Reads what replacing `version` of `key` may read beside its leaf; answers the units of work
-    /// that it took.
+    /// Reads what replacing `version` of `key` may read besides its leaf. Returns the work units
+    /// spent.
     pub(crate) fn preflight_version(
         &self,
         key: &[u8],
@@ -307,7 +315,7 @@ impl<M: PageMap> Trees<M> {
         changed
     }
 
-    /// Changes `key` at its place, which `scratch` holds with what stands there.
+    /// Changes `key` at the location in `scratch`, which also holds the version stored there.
     fn change_at(
         &mut self,
         at: Position,
@@ -319,7 +327,7 @@ impl<M: PageMap> Trees<M> {
         let Scratch {
             location: place, replaced: undo, version: version_bytes, record: event, ..
         } = scratch;
-        // Lent from here on: a version is too long to be copied about.
+        // A `Version` is too large to copy cheaply, so it is borrowed from here on.
         let replaced = (!undo.is_empty()).then(|| Version::decode(undo));
         let replaced = replaced.as_ref();
         assert!(replaced.is_none_or(|version| version.at < at));
@@ -330,7 +338,7 @@ impl<M: PageMap> Trees<M> {
             Change::Delete | Change::LoadedDeletion => (None, None),
             Change::Put { value, lease } => {
                 let old = before.and_then(|version| version.content.as_ref());
-                // A value that is kept is copied: a run has one owner.
+                // A kept value is copied, because an overflow run has a single owner.
                 kept_value = match (value, old) {
                     (None, Some(old)) => self.value(old.value)?.to_vec(),
                     _ => Vec::new(),
@@ -383,7 +391,8 @@ impl<M: PageMap> Trees<M> {
         Ok(true)
     }
 
-    /// Shows the sink what is about to change.
+    /// Passes the previous key-value and the event of a change to the sink, before the change is
+    /// made.
     pub(super) fn notify_sink(
         &self,
         at: Position,
@@ -427,7 +436,7 @@ impl<M: PageMap> Trees<M> {
         }
     }
 
-    /// How history names a key whose keys entry is there.
+    /// The reference by which a history record names a key. The key must be in the keys tree.
     fn borrowed_key<'k>(&self, key: &'k [u8]) -> Result<KeyRef<'k>, Corruption> {
         if key.len() <= KEY_INLINE_BYTES_MAX {
             return Ok(KeyRef::Inline(key));

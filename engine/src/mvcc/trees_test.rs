@@ -1,3 +1,5 @@
+//! Tests that a deletion does not use a range tombstone when the keys tree is too high to be cut.
+
 use api::DeleteRangeRequest;
 
 use super::*;

@@ -1,7 +1,8 @@
-//! The check of a whole store: slow, for simulations and tests.
+//! A consistency check of a whole store. It is slow and meant for simulations and tests.
 //!
-//! Invariants checked: every page is reached once, so every run has one owner; what events borrow is
-//! owned; marks, attachments and positions agree with the versions.
+//! It checks that every page is reached exactly once, so that every overflow run has one owner;
+//! that every run an event refers to is owned; and that entry flags, lease attachments and
+//! positions agree with the versions.
 
 use std::collections::BTreeMap;
 
@@ -21,12 +22,13 @@ use crate::tree::{Tree, verify};
 /// Runs by their first page.
 type Runs = BTreeMap<u64, RunRef>;
 
-/// Places among the roots. Buried trees, behind them, are as that of the keys.
+/// Indexes of the trees among the roots. Range tombstones follow them and have the format of the
+/// keys tree.
 pub(crate) const KEYS: usize = 0;
 pub(crate) const HISTORY: usize = 1;
 pub(crate) const SYSTEM: usize = 2;
 
-/// Panics if an invariant is broken.
+/// Panics if an invariant is violated.
 pub(crate) fn verify<M: PageMap>(trees: &Trees<M>) -> Result<(), Corruption> {
     let mut owned = Runs::new();
     let open = (HISTORY, trees.edge.uncounted_entries());
@@ -55,12 +57,12 @@ pub(crate) fn verify<M: PageMap>(trees: &Trees<M>) -> Result<(), Corruption> {
     verify_history(trees, &owned, &long_keys, &newest)
 }
 
-/// Whether a tree, by its place among the roots, is that of the keys or a buried one.
+/// Whether the tree at this root index is the keys tree or a range tombstone.
 fn holds_versions(tree: usize) -> bool {
     tree != HISTORY && tree != SYSTEM
 }
 
-/// The run that the value of an entry of a tree owns; the key's first bytes are enough.
+/// The overflow run that an entry's value owns. A prefix of the key is enough.
 pub(crate) fn owned_run(tree: usize, key: &[u8], value: &[u8]) -> Option<RunRef> {
     match tree {
         HISTORY => Record::decode(value).undo.and_then(|version| version.run()),
@@ -69,10 +71,10 @@ pub(crate) fn owned_run(tree: usize, key: &[u8], value: &[u8]) -> Option<RunRef>
     }
 }
 
-/// As [`owned_run`], of a leaf's entry that anybody may have made.
+/// Like [`owned_run`], for an untrusted entry.
 ///
 /// # Errors
-/// [`Malformed`]: it is no entry of that tree.
+/// [`Malformed`] if the entry is not valid for that tree.
 pub(crate) fn check_owned_run(
     tree: usize,
     key: &[u8],
@@ -86,7 +88,8 @@ pub(crate) fn check_owned_run(
     if is_whole { Ok(owned_run(tree, key, value)) } else { Err(Malformed) }
 }
 
-/// Checks the keys of today or those of a burial, and adds the position of each one's newest version.
+/// Checks the keys tree or a range tombstone, and records the position of each key's newest
+/// version.
 fn verify_keys<M: PageMap>(
     trees: &Trees<M>,
     tree: &Tree,
@@ -112,7 +115,7 @@ fn verify_keys<M: PageMap>(
             let record = trees.record(version.at)?;
             assert!(trees.event_key(record.key)? == key);
         } else if version.is_tombstone() && burial.is_none() {
-            // It stays until the step that removes its event.
+            // A tombstone stays until the compaction step that removes its event.
             let event = trees.history.get(&trees.store, &version.at.to_key())?;
             assert!(event.is_some(), "a tombstone outlived its event");
         }
@@ -121,7 +124,8 @@ fn verify_keys<M: PageMap>(
     Ok(())
 }
 
-/// Live keys are attached to their leases, and nothing else is but what was buried.
+/// Checks that live keys are attached to their leases, and that any other attachment is of a key
+/// under a range tombstone.
 fn verify_attachments<M: PageMap>(trees: &Trees<M>) -> Result<(), Corruption> {
     let mut cursor = trees.keys.cursor(&trees.store);
     let mut on_entry = cursor.seek_first()?;

@@ -1,11 +1,15 @@
-//! Bytes of a version in the keys tree and of an event in the history tree.
+//! The encoding of versions in the keys tree and of events in the history tree.
 //!
-//! A keys entry is the newest version of a key. A history record is an event and, at its end, the
-//! bytes of the keys entry that it replaced: the undo record. What an event put stands in the keys
-//! entry or the next undo record, and in the event itself only in the first groups.
-//! Invariants: the run of a value is owned by the keys entry, then by the undo record that replaced
-//! it; the event itself, and the key of an event, only borrow. An encoded record with the longest
-//! inline key and values fits a leaf.
+//! A keys entry is the newest version of a key. A history record is an event followed by its undo
+//! record, which is the keys entry that the event replaced. In current groups events are *bare*:
+//! the value that a put wrote is stored only in the keys entry, and later in the next undo record.
+//! In the oldest groups the event repeats it.
+//!
+//! Invariants:
+//! - A value's overflow run is owned by the keys entry, and after a change by the undo record. An
+//!   event only refers to the runs of its key and value.
+//! - A record with the longest inline key and values fits in a leaf.
+//!
 //! Source: `docs/format/versions.md`.
 
 use crate::limits::{
@@ -14,7 +18,7 @@ use crate::limits::{
 use crate::page::layout::{RUN_REF_BYTES, RunRef};
 use crate::page::limits as page_limits;
 
-/// Names a version: the main revision, and the order of the change inside of it.
+/// Identifies a version: the main revision and the index of the change within it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     /// Main revision.
@@ -59,26 +63,27 @@ impl Position {
 /// A jump to an older event of the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// The event.
+    /// The position of the target event.
     pub at: Position,
-    /// Its place in the key's chain.
+    /// The depth of the target in the key's chain.
     pub depth: u32,
 }
 
 /// A version's place in its key's chain of uncompacted changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Chain {
-    /// Changes of the key before it that are still linked.
+    /// The number of earlier changes in the chain.
     pub depth: u32,
     /// An older event that may be jumped to.
     pub jump: Option<Link>,
-    /// The jump of that event, so that only every other change reads history; not where jumps are sparse.
+    /// The jump of the `jump` target, cached so that only every second change reads history. Unused
+    /// with sparse jumps.
     pub next_jump: Option<Link>,
 }
 
 impl Chain {
-    /// Where its jump's jump leads, if both go over equally many changes: a version behind it jumps
-    /// there at once.
+    /// The target of `next_jump`, if both jumps span the same number of changes. The next version
+    /// jumps there directly.
     pub fn equal_spans(&self) -> Option<Link> {
         let (near, far) = (self.jump?, self.next_jump?);
         assert!(far.depth < near.depth && near.depth < self.depth);
@@ -86,10 +91,10 @@ impl Chain {
     }
 }
 
-/// A value's bytes, or where they lie.
+/// A value's bytes, or a reference to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueRef<'a> {
-    /// In place.
+    /// Stored inline.
     Inline(&'a [u8]),
     /// In an overflow run.
     Run(RunRef),
@@ -98,9 +103,9 @@ pub enum ValueRef<'a> {
 /// What a put wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Content<'a> {
-    /// Revision that created the key's life.
+    /// The revision that created the key.
     pub create: i64,
-    /// Changes in this life, from 1.
+    /// The number of puts since the key was created, starting at 1.
     pub version: i64,
     /// The lease, or 0.
     pub lease: i64,
@@ -111,7 +116,7 @@ pub struct Content<'a> {
 /// A version of a key: a keys entry or an undo record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version<'a> {
-    /// Its name.
+    /// The version's position.
     pub at: Position,
     /// Its place in the key's chain.
     pub chain: Chain,
@@ -119,10 +124,10 @@ pub struct Version<'a> {
     pub content: Option<Content<'a>>,
 }
 
-/// A key's bytes, or where they lie.
+/// A key's bytes, or a reference to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyRef<'a> {
-    /// In place.
+    /// Stored inline.
     Inline(&'a [u8]),
     /// In the run that the keys tree owns.
     Run(RunRef),
@@ -139,8 +144,8 @@ pub struct Record<'a> {
     pub jump: Option<Link>,
     /// Whether the key was deleted.
     pub is_deletion: bool,
-    /// What was put, in groups whose events are not bare; else it stands in the keys entry, then in
-    /// the undo record of the event that replaced it.
+    /// What was put, in groups with full events. For a bare event it is `None`, and the content is
+    /// in the keys entry or in the undo record of the key's next event.
     pub content: Option<Content<'a>>,
     /// The keys entry that it replaced.
     pub undo: Option<Version<'a>>,
@@ -156,14 +161,14 @@ const UNDO: u8 = 64;
 const BARE: u8 = 128;
 
 impl<'a> Version<'a> {
-    /// Writes the version over `out`. Inlined: a version that is made to be written need not be laid out
-    /// in memory first.
+    /// Encodes the version into `out`, replacing its contents. Inlined so that a version built only
+    /// to be encoded need not be materialised in memory.
     #[inline(always)]
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.clear();
         let next_jump = self.chain.next_jump.map_or(0, |_| NEXT_JUMP);
         out.push(content_flags(&self.content) | jump_flag(self.chain.jump) | next_jump);
-        // Its own place is laid out as a link to it is.
+        // The version's own position and depth are encoded like a link.
         put_link(Link { at: self.at, depth: self.chain.depth }, out);
         if let Some(link) = self.chain.jump {
             put_link(link, out);
@@ -201,8 +206,8 @@ impl<'a> Version<'a> {
         Version { at, chain: Chain { depth, jump, next_jump }, content }
     }
 
-    /// Whether an encoded version keeps the jump of its jump; without it there are no
-    /// [`Chain::equal_stretches`].
+    /// Whether an encoded version has a `next_jump`, without which [`Chain::equal_spans`] is
+    /// `None`.
     #[inline]
     pub fn has_next_jump(bytes: &[u8]) -> bool {
         bytes.first().is_some_and(|flags| flags & NEXT_JUMP != 0)
@@ -213,7 +218,7 @@ impl<'a> Version<'a> {
         self.content.is_none()
     }
 
-    /// The run that whoever holds this version owns.
+    /// The overflow run of the value, owned by the entry that stores this version.
     pub fn run(&self) -> Option<RunRef> {
         match self.content {
             Some(Content { value: ValueRef::Run(run), .. }) => Some(run),
@@ -223,13 +228,15 @@ impl<'a> Version<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// Writes the event over `out`; `undo` is the encoded keys entry that it replaced, or empty.
+    /// Encodes the event into `out`, replacing its contents. `undo` is the encoded version that it
+    /// replaced, or empty.
     pub fn encode(&self, undo: &[u8], out: &mut Vec<u8>) {
         self.encode_before(undo, out);
         out.extend_from_slice(undo);
     }
 
-    /// As [`Record::encode`], without `undo`, which is to follow. Inlined as [`Version::encode`] is.
+    /// Like [`Record::encode`], but leaves it to the caller to append `undo`. Inlined for the same
+    /// reason as [`Version::encode`].
     #[inline(always)]
     pub fn encode_before(&self, undo: &[u8], out: &mut Vec<u8>) {
         out.clear();
@@ -282,8 +289,8 @@ impl<'a> Record<'a> {
         Record { key, depth, jump, is_deletion: flags & TOMBSTONE != 0, content, undo }
     }
 
-    /// Whether removal by whole subtrees must see this event: it may end a key's entry, or its undo
-    /// record owns a run.
+    /// Whether compaction must read this event instead of freeing its leaf unread: it may remove a
+    /// key's entry, or its undo record owns a run.
     pub fn needs_visit(tombstone: bool, replaced: Option<&Version<'_>>) -> bool {
         tombstone || replaced.is_some_and(|version| version.run().is_some())
     }
@@ -303,7 +310,7 @@ fn jump_flag(jump: Option<Link>) -> u8 {
     jump.map_or(0, |_| JUMP)
 }
 
-/// Position and depth, appended at once: each piece would ask for room.
+/// Appends position and depth together, because each append checks the capacity.
 #[inline]
 fn put_link(link: Link, out: &mut Vec<u8>) {
     let (main, sub, depth) = (link.at.main as u64, link.at.sub, link.depth);
@@ -327,19 +334,19 @@ fn put_short(bytes: &[u8], size_bytes_max: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// Whether bytes that anybody may have made are a version's.
+/// Whether untrusted bytes are a valid encoded version.
 pub fn check_version(bytes: &[u8]) -> bool {
     let mut unread = Validator { rest: bytes };
     unread.version().is_some() && unread.rest.is_empty()
 }
 
-/// Whether bytes that anybody may have made are a record's.
+/// Whether untrusted bytes are a valid encoded record.
 pub fn check_record(bytes: &[u8]) -> bool {
     let mut unread = Validator { rest: bytes };
     unread.record().is_some() && unread.rest.is_empty()
 }
 
-/// As [`Fields`], of bytes that were not made here: `None` where some are missing.
+/// Skips over the fields of untrusted bytes. Its methods return `None` if the bytes are invalid.
 struct Validator<'a> {
     rest: &'a [u8],
 }
@@ -396,8 +403,8 @@ impl Validator<'_> {
     }
 }
 
-/// Fields of a record of our own making: its page was verified, so a short one is a broken
-/// invariant.
+/// Reads the fields of a trusted record. Its page was verified, so a truncated record is a bug and
+/// panics.
 struct Fields<'a> {
     rest: &'a [u8],
 }
@@ -454,11 +461,11 @@ impl<'a> Fields<'a> {
 
 const LINK_SIZE_BYTES: usize = POSITION_SIZE_BYTES + 4;
 const CONTENT_SIZE_BYTES: usize = 24;
-/// A version without its value.
+/// The largest size of a version, excluding its value.
 const VERSION_FIXED_BYTES: usize =
     1 + POSITION_SIZE_BYTES + 4 + 2 * LINK_SIZE_BYTES + CONTENT_SIZE_BYTES;
 const VERSION_SIZE_BYTES_MAX: usize = VERSION_FIXED_BYTES + VALUE_INLINE_BYTES_MAX;
-/// A bare record without what it replaced.
+/// The largest size of a bare record, excluding its undo record.
 const RECORD_FIXED_BYTES: usize = 1 + 2 + KEY_INLINE_BYTES_MAX + 4 + LINK_SIZE_BYTES;
 const RECORD_SIZE_BYTES_MAX: usize = RECORD_FIXED_BYTES + VERSION_SIZE_BYTES_MAX;
 const FULL_RECORD_SIZE_BYTES_MAX: usize = RECORD_FIXED_BYTES
@@ -528,7 +535,7 @@ mod tests {
         }
     }
 
-    /// Bytes that are cut or altered are refused, or can be read.
+    /// Checks that truncated or altered bytes are either rejected or decode without a panic.
     fn check_cut(bytes: &[u8], has_value: bool, is_record: bool) {
         for size in 0..bytes.len() {
             let is_inline_cut = if is_record {

@@ -1,11 +1,14 @@
-//! Images of pages that are not durable yet.
+//! Holds the in-memory images of pages that are not durable yet.
 //!
-//! Pages that are being changed have a table of their own, of a word a page: every step down a tree looks
-//! there, so it is to stay in the caches. The memory of single pages is kept for the next interval, as much
-//! as the last one used: a store at rest keeps next to none.
-//! Invariants: an image is open or sealed, never both; one of the current interval has one owner and may be
-//! changed, which opens it again; one of an earlier interval is shared with its checkpoint's plan and never
-//! changes.
+//! An image is *open* while it is being modified, and *checksummed* once its checksum is known.
+//! Open images have their own table with one word per page, which stays in the CPU cache because
+//! every tree descent consults it. The buffers of released pages are reused, but only as many are
+//! kept as the last checkpoint interval needed, so an idle store keeps almost none.
+//!
+//! Invariants:
+//! - An image is either open or checksummed, never both.
+//! - An image of the current interval has one owner and may be modified, which reopens it.
+//! - An image of an earlier interval is shared with its checkpoint plan and never changes.
 
 use std::hint::black_box;
 
@@ -21,28 +24,28 @@ pub(super) struct Arena {
     open: PageTable<Box<[u8; PAGE_SIZE_BYTES]>, OPEN_CHUNK_PAGES>,
     checksummed: PageTable<Checksummed, CHECKSUMMED_CHUNK_PAGES>,
     bytes: u64,
-    /// Seals that a change undid since an interval last ended.
+    /// Checksums invalidated by a later change during the current interval.
     checksums_invalidated: usize,
-    /// Memory of pages that were let go.
+    /// Buffers of released pages, kept for reuse.
     spare: Vec<Memory>,
-    /// New pages for which the allocator holds memory ready.
+    /// The number of new pages for which the allocator already has memory.
     reserved_pages: usize,
 }
 
 #[derive(Debug)]
 struct Checksummed {
     memory: Memory,
-    /// What its parent keeps of the content.
+    /// The checksum that the parent stores.
     checksum: Checksum,
 }
 
-/// Where the bytes of an image lie.
+/// The buffer of an image.
 #[derive(Debug)]
 enum Memory {
-    /// One of the current interval. To ask at each change whether somebody shares it would be an atomic
-    /// exchange, which waits for all writes before it.
+    /// An image of the current interval. It is not reference-counted, because checking for sharing
+    /// on each change would need an atomic operation that waits for all earlier writes.
     Owned(Box<[u8]>),
-    /// One of an earlier interval.
+    /// An image of an earlier interval.
     Shared(PageBytes),
 }
 
@@ -66,19 +69,19 @@ impl Arena {
         }
     }
 
-    /// Asks for the memory that [`Arena::image`] will read first.
+    /// Prefetches the table slot that [`Arena::image`] reads first.
     #[inline]
     pub fn prefetch_slot(&self, page: PageNumber) {
         self.open.prefetch(page);
     }
 
-    /// Whether there is an image at `page` without a seal.
+    /// Whether `page` has an image without a checksum.
     #[inline]
     pub fn is_open(&self, page: PageNumber) -> bool {
         self.open.get(page).is_some()
     }
 
-    /// Whether there is an image at `page`, of the current interval.
+    /// Whether `page` has an image of the current interval.
     #[inline]
     pub fn is_dirty(&self, page: PageNumber) -> bool {
         self.is_open(page)
@@ -88,13 +91,13 @@ impl Arena {
                 .is_some_and(|image| matches!(image.memory, Memory::Owned(_)))
     }
 
-    /// Checksum of a sealed image's content.
+    /// The checksum of the image at `page`, if it has one.
     #[inline]
     pub fn checksum_of(&self, page: PageNumber) -> Option<Checksum> {
         self.checksummed.get(page).map(|image| image.checksum)
     }
 
-    /// Seals the open image at `page` by what `seal` does with it.
+    /// Computes the checksum of the open image at `page` with the given function, and stores it.
     pub fn set_checksum(
         &mut self,
         page: PageNumber,
@@ -106,7 +109,7 @@ impl Arena {
         seal
     }
 
-    /// The image at `page`, one of the current interval, to change it.
+    /// The mutable image of a page of the current interval. This invalidates its checksum.
     #[inline(always)]
     pub fn image_mut(&mut self, page: PageNumber) -> &mut [u8] {
         if !self.is_open(page) {
@@ -125,12 +128,12 @@ impl Arena {
         self.checksums_invalidated += 1;
     }
 
-    /// How often a change undid a seal in the current interval.
+    /// How many checksums were invalidated by a later change in the current interval.
     pub fn checksums_invalidated(&self) -> usize {
         self.checksums_invalidated
     }
 
-    /// Shares the image at `page` with the plan of the current interval, which ends.
+    /// Shares the image at `page` with the checkpoint plan of the interval that is ending.
     pub fn share(&mut self, page: PageNumber) -> Option<PageBytes> {
         assert!(!self.is_open(page), "all is sealed when an interval ends");
         self.checksums_invalidated = 0;
@@ -141,7 +144,8 @@ impl Arena {
         Some(shared)
     }
 
-    /// Puts an image of the current interval in; there was none at its number. A run comes sealed.
+    /// Adds an image of the current interval at an unused page number. An overflow run must come
+    /// with its checksum.
     pub fn insert(&mut self, page: PageNumber, bytes: Box<[u8]>, seal: Option<Checksum>) {
         assert!(bytes.len().is_multiple_of(PAGE_SIZE_BYTES));
         assert!(self.image(page).is_none(), "a page in use was allocated");
@@ -154,7 +158,7 @@ impl Arena {
         }
     }
 
-    /// Lets an image go and returns its size.
+    /// Removes an image and returns its size.
     pub fn remove(&mut self, page: PageNumber) -> usize {
         let memory = match self.open.remove(page) {
             Some(bytes) => Memory::Owned(bytes),
@@ -168,7 +172,7 @@ impl Arena {
         size_bytes
     }
 
-    /// Asks for the ends of the memory that is taken next: a new page's header and first cell go there.
+    /// Prefetches both ends of the next spare buffer, where a new page's header and first cell go.
     pub fn prefetch_spare(&self) {
         if let Some(memory) = self.spare.last() {
             prefetch_at(memory.bytes(), 0);
@@ -177,11 +181,11 @@ impl Arena {
         }
     }
 
-    /// Memory for one page, with any content, if some was kept.
+    /// Takes a spare page buffer, if there is one. Its content is arbitrary.
     pub fn take_spare(&mut self) -> Option<Box<[u8]>> {
         let spare = self.spare.pop().and_then(|memory| match memory {
             Memory::Owned(page) => Some(page),
-            // What a plan still shares is not ours yet: it is let go.
+            // A buffer that a plan still shares cannot be reused, so it is dropped.
             Memory::Shared(page) => {
                 page.is_unique().then(|| Vec::<u8>::from(page).into_boxed_slice())
             }
@@ -192,8 +196,9 @@ impl Arena {
         spare
     }
 
-    /// A thread's heap grows by what is missing, which for pages is one at a time, each by a call of
-    /// the system. What was taken and given back stays with the heap: so it grows in strides.
+    /// Makes the allocator grow its heap in strides. A thread's heap grows only by what is missing,
+    /// which would be one system call per page; memory that is allocated and freed again stays in
+    /// the heap.
     fn reserve_heap(&mut self) {
         if self.reserved_pages == 0 {
             self.reserved_pages = STRIDE_PAGES;
@@ -204,7 +209,7 @@ impl Arena {
         self.reserved_pages -= 1;
     }
 
-    /// Gives back the memory of all but so many pages.
+    /// Frees all but `pages_max` spare buffers.
     pub fn keep_spare(&mut self, pages_max: usize) {
         self.spare.truncate(pages_max);
         self.spare.shrink_to(pages_max);
@@ -216,17 +221,19 @@ impl Arena {
     }
 }
 
-/// New pages for which memory is had at once: below what allocators give straight back (128 KiB).
+/// Pages reserved at once. This stays below 128 KiB, from which allocators return freed memory to
+/// the system.
 const STRIDE_PAGES: usize = 28;
-/// What the allocator adds to a page.
+/// The allocator's overhead per page.
 const ALLOCATED_BYTES: usize = 16;
 
-/// Pages of one chunk of each table, some 2 KiB: few, since the pages of an interval may lie far apart.
+/// Pages per table chunk, which makes a chunk about 2 KiB. Chunks are small because an interval's
+/// pages may be far apart.
 const OPEN_CHUNK_PAGES: usize = 256;
 const CHECKSUMMED_CHUNK_PAGES: usize = 32;
 
-/// A cell of middling size.
+/// The size of a typical cell.
 const FIRST_CELL_BYTES: usize = 384;
 
-/// Memory of single pages that is kept: an interval's and some more, 128 MiB.
+/// The most spare page buffers: a little more than one interval needs, 128 MiB.
 const SPARE_PAGES_MAX: usize = 32 << 10;

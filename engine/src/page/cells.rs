@@ -1,4 +1,5 @@
-//! Cells on their way between pages: one growing buffer, reused from change to change.
+//! A reusable buffer of encoded cells (leaf entries or branch children), used to move cells between
+//! tree pages.
 
 use super::layout::SLOT_BYTES;
 use super::node::{BranchCell, LeafCell, StoredKey};
@@ -11,7 +12,7 @@ pub struct CellList {
 }
 
 impl CellList {
-    /// Forgets the cells, keeps the buffer.
+    /// Removes all cells and keeps the allocation.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.ends.clear();
@@ -22,7 +23,7 @@ impl CellList {
         self.ends.len()
     }
 
-    /// Whether there is none.
+    /// Whether the list is empty.
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
@@ -36,13 +37,13 @@ impl CellList {
         &self.bytes[self.start(slot)..self.ends[slot]]
     }
 
-    /// What cells `from..to` take in a page, slots included.
+    /// The space that cells `from..to` take in a page, including their slots.
     pub fn size_bytes(&self, from: usize, to: usize) -> usize {
         assert!(from <= to && to <= self.len());
         self.start(to) - self.start(from) + SLOT_BYTES * (to - from)
     }
 
-    /// Adds a cell as it is.
+    /// Appends an encoded cell.
     pub fn push(&mut self, cell: &[u8]) {
         self.bytes.extend_from_slice(cell);
         self.ends.push(self.bytes.len());
@@ -55,7 +56,7 @@ impl CellList {
         }
     }
 
-    /// Gives a child without a key one; the cells after it move on.
+    /// Sets the key of a branch cell that has none, shifting the later cells.
     pub fn replace_branch_key(&mut self, slot: usize, key: StoredKey<'_>) {
         let start = self.start(slot);
         let end = self.ends[slot];
@@ -72,7 +73,7 @@ impl CellList {
         self.ends[slot..].iter_mut().for_each(|end| *end += grown);
     }
 
-    /// Adds an entry.
+    /// Appends a leaf cell.
     pub fn push_leaf(&mut self, cell: &LeafCell<'_>) {
         let start = self.bytes.len();
         self.bytes.resize(start + cell.size_bytes(), 0);
@@ -80,7 +81,7 @@ impl CellList {
         self.ends.push(self.bytes.len());
     }
 
-    /// Adds a child.
+    /// Appends a branch cell.
     pub fn push_branch(&mut self, cell: &BranchCell<'_>) {
         let start = self.bytes.len();
         self.bytes.resize(start + cell.size_bytes(), 0);

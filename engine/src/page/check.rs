@@ -1,10 +1,16 @@
-//! Pages that somebody else wrote: whether a tree's page can be read at all.
+//! Validates the structure of an untrusted tree page, so that [`Node`] can read it without
+//! panicking.
 //!
-//! A checksum says that bytes are those that a parent names, not that they are a page: a member with
-//! a fault, or one that lies, can name anything. So what comes from another member, and what
-//! `inspect` is given, passes here before [`Node`] trusts its offsets. Invariant: every cell of a
-//! page that passed lies within the heap, the cells and the garbage fill it, and all keys begin with
-//! the prefix; the order of keys, heads and sums are not looked at.
+//! A matching checksum proves only that the bytes are the ones the parent refers to. A faulty or
+//! malicious member can still send a malformed page with a correct checksum. Pages from other
+//! members and pages given to `inspect` are therefore checked here first. Key order, key heads and
+//! summaries are not checked.
+//!
+//! Invariants:
+//! - In a page that passes, every cell lies within the heap, and the cells and the garbage add up
+//!   to the heap's size.
+//! - All keys of such a page begin with its prefix.
+//!
 //! Source: `docs/format/page.md`.
 
 use super::layout::{
@@ -15,20 +21,20 @@ use super::limits::{KEY_INLINE_BYTES_MAX, PREFIX_BYTES_MAX, VALUE_INLINE_BYTES_M
 use super::map::PAGE_SIZE_BYTES;
 use super::node::{BRANCH_KEY_AT, BRANCH_LONG, BRANCH_VISIT, FLAG_LONG, Node};
 
-/// A page whose bytes are none of a tree.
+/// The bytes are not a valid tree page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
-/// A cell, as far as it has to be known here.
+/// The parts of a cell that validation needs.
 struct Cell<'p> {
     key: &'p [u8],
     size_bytes: usize,
 }
 
-/// Reads a tree's page that may be anything.
+/// Validates an untrusted tree page.
 ///
 /// # Errors
-/// [`Malformed`]: it is no page that could be read.
+/// [`Malformed`] if the page cannot be read safely.
 pub fn check_node(page: &[u8]) -> Result<Node<'_>, Malformed> {
     if page.len() != PAGE_SIZE_BYTES {
         return Err(Malformed);
@@ -36,7 +42,7 @@ pub fn check_node(page: &[u8]) -> Result<Node<'_>, Malformed> {
     is_readable(page).filter(|is| *is).map(|_| Node::new(page)).ok_or(Malformed)
 }
 
-/// `None` where bytes are missing.
+/// Returns `None` if a cell is truncated.
 fn is_readable(page: &[u8]) -> Option<bool> {
     let header = header(page);
     let is_leaf = header.kind == PageKind::Leaf as u8 && header.level == 0;
@@ -64,7 +70,7 @@ fn is_readable(page: &[u8]) -> Option<bool> {
         used_bytes += cell.size_bytes;
         if is_branch && slot == 0 {
             if cell.size_bytes != BRANCH_CELL_FIXED_BYTES {
-                // The first child's key stands for everything below the second.
+                // The first child has no key: it covers everything below the second.
                 return Some(false);
             }
             continue;
@@ -95,7 +101,7 @@ fn branch_cell(bytes: &[u8]) -> Option<Cell<'_>> {
     Some(Cell { key, size_bytes: BRANCH_CELL_FIXED_BYTES + key_size + run_size })
 }
 
-/// The bytes of a key that stand in its cell, and the size of the reference to its run.
+/// The inline bytes of a key, and the size of the reference to its overflow run.
 fn checked_key(bytes: &[u8], key_size: usize, is_long: bool) -> Option<(&[u8], usize)> {
     let (key, rest) = bytes.split_at_checked(key_size)?;
     if KEY_INLINE_BYTES_MAX < key_size {
@@ -159,7 +165,7 @@ mod tests {
         page
     }
 
-    /// Everything that a reader does with a page that passed.
+    /// Performs every read operation on a page that passed validation.
     fn read_all(node: Node<'_>) {
         assert!(node.used_bytes() <= PAGE_SIZE_BYTES - PAGE_HEADER_BYTES);
         node.summary();

@@ -1,29 +1,34 @@
-//! What the end of an interval asks to be written.
+//! The checkpoint plan: the writes that make one interval's changes durable.
 //!
-//! The caller's duty, in this order: all of `writes` (any order, any cutting), a sync of the page
-//! file, `meta` at page `meta_slot`, a sync; then `Store::checkpoint_durable(interval)`. Nothing of
-//! it may be written after a later plan was begun. A failed sync ends the process.
+//! The caller must do the following, in this order:
+//! 1. Write all of `writes`, in any order and in pieces of any size.
+//! 2. Sync the page file.
+//! 3. Write `meta` at page `meta_slot`, and sync again.
+//! 4. Call `Store::checkpoint_durable(interval)`.
+//!
+//! No part of a plan may be written after a later plan has begun. A failed sync must end the
+//! process.
 
 use super::map::PageNumber;
 
-/// Whole pages that do not change any more, shared by all who write or read them.
+/// Immutable whole pages, shared between their writers and readers.
 pub type PageBytes = bytes::Bytes;
 
 /// Contiguous pages to write.
 #[derive(Clone, Debug)]
 pub struct PageWrite {
-    /// Number of the first page; its place in the file is that many pages from the start.
+    /// The number of the first page, which is also its offset in the file, in pages.
     pub first: PageNumber,
     /// Whole pages.
     pub bytes: PageBytes,
 }
 
-/// One checkpoint: the sealed pages of an interval and the meta page that names them.
+/// One checkpoint: the pages changed in an interval, and the meta page that refers to them.
 #[derive(Clone, Debug)]
 pub struct CheckpointPlan {
     /// The interval that ended.
     pub interval: u64,
-    /// Position of the log that it holds.
+    /// The last log index that the checkpoint includes.
     pub applied_index: u64,
     /// Length the page file needs, in pages, before anything is written.
     pub page_count: u64,

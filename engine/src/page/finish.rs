@@ -1,11 +1,16 @@
-//! The end of an interval: checksums bottom-up, the freelist's pages, the meta page; and the way
-//! back at open.
+//! Turns a finished checkpoint interval into a checkpoint plan: checksums the dirty pages bottom-up
+//! and builds the freelist pages and the meta page. It also reads the freelist back when a
+//! checkpoint is opened.
 //!
-//! A page is sealed when its checksums are known. Leaves that are not expected to change again may be
-//! sealed ahead; the rest is sealed when the interval ends, in as many calls as the caller likes, between
-//! which nothing changes. There each page gets the seals of its children.
-//! Invariants: every page of the interval is reached exactly once from the trees, or is a run; a
-//! sealed page names only sealed pages; only leaves are sealed ahead.
+//! Leaves that are unlikely to change again may be checksummed early. The other pages are
+//! checksummed when the interval ends, over any number of calls, and each parent then receives its
+//! children's checksums.
+//!
+//! Invariants:
+//! - Every dirty page is reached exactly once from the tree roots, or is part of an overflow run.
+//! - A checksummed page refers only to checksummed pages.
+//! - Only leaves are checksummed early.
+//! - No page changes between the first checksumming call and the end of the interval.
 
 use zerocopy::little_endian::{U16, U64};
 use zerocopy::{FromBytes, IntoBytes};
@@ -23,14 +28,14 @@ use super::meta::{Meta, Tree};
 use super::node::{Node, set_child_checksum, zero_free_space};
 use super::store::Store;
 
-/// Seals a tree's page. Between its slots and its cells there may be bytes of a page that had the
-/// memory before: they are cleared here, when little room is left, and not when it is allocated.
+/// Checksums a tree page. Its free space may hold bytes from the buffer's previous use. They are
+/// zeroed here and not at allocation, because by now little free space is left.
 pub(super) fn checksum_node(page: &mut [u8]) -> Checksum {
     zero_free_space(page);
     checksum_page(page)
 }
 
-/// Makes a copied page's header that of a new page.
+/// Gives a copied page its new number and interval, and clears its checksum.
 pub(super) fn renew_header(page: &mut [u8], number: PageNumber, birth: u64) {
     let header = header_mut(page);
     header.checksum = U64::new(0);
@@ -38,24 +43,24 @@ pub(super) fn renew_header(page: &mut [u8], number: PageNumber, birth: u64) {
     header.birth = U64::new(birth);
 }
 
-/// How far the sealing of an interval's pages came. Pages are sealed children first.
+/// The progress of checksumming an interval's pages, children first.
 #[derive(Debug, Default)]
 pub(super) struct ChecksumProgress {
-    /// Contents of the roots of the trees that are sealed.
+    /// The root checksums of the finished trees.
     roots: Vec<Checksum>,
-    /// The way to the page that comes next: in each branch the child that comes next.
+    /// The path to the next page, with the next child's slot in each branch.
     path: Vec<(PageNumber, usize)>,
     /// Pages that are done.
     pages_done: u64,
-    /// What that took, in parts of a page's checksums.
+    /// The work so far; checksumming one page counts as `CHECKSUM_WORK`.
     work: u64,
 }
 
-/// Parts of work that a page's checksums take, where to name a leaf that was sealed ahead takes one.
+/// The cost of checksumming a page, relative to copying an early leaf checksum into its parent.
 const CHECKSUM_WORK: u64 = 8;
 
-/// Seals up to `pages_max` pages; true when all of the interval are sealed. Nothing of the interval
-/// may change from the first call on.
+/// Checksums up to `pages_max` pages and returns true when all dirty pages are done. No page may
+/// change after the first call.
 pub(super) fn checksum_some<M: PageMap>(
     store: &mut Store<M>,
     trees: &[Tree],
@@ -86,7 +91,8 @@ pub(super) fn checksum_some<M: PageMap>(
     is_done
 }
 
-/// Goes on to the next child of the page at the end of the way, or seals that page.
+/// Descends to the next dirty child of the last page on the path or, if there is none, checksums
+/// that page.
 fn checksum_next<M: PageMap>(store: &mut Store<M>, sealing: &mut ChecksumProgress) {
     let (page, from) = *sealing.path.last().expect("the way ends at a page");
     let node = Node::new(store.dirty_image(page));
@@ -133,7 +139,7 @@ fn checksum_next<M: PageMap>(store: &mut Store<M>, sealing: &mut ChecksumProgres
     }
 }
 
-/// Seals what is not sealed yet and begins the next interval's bookkeeping; see
+/// Checksums the remaining pages, builds the plan and resets the state for the next interval; see
 /// [`Store::end_interval`].
 pub(super) fn end_interval<M: PageMap>(
     store: &mut Store<M>,
@@ -186,7 +192,7 @@ fn share_dirty<M: PageMap>(store: &mut Store<M>) -> Vec<PageWrite> {
     let mut pages = 0;
     assert!(store.in_flight.is_empty());
     for &first in &dirty {
-        // Freed since, if it is not there.
+        // A page without an image was freed after its allocation.
         let Some(bytes) = store.arena.share(first) else { continue };
         pages += (bytes.len() / PAGE_SIZE_BYTES) as u64;
         store.in_flight.push(first);
@@ -201,7 +207,8 @@ fn share_dirty<M: PageMap>(store: &mut Store<M>) -> Vec<PageWrite> {
     writes
 }
 
-/// Builds and seals the freelist's pages of this interval; returns the pending list's first.
+/// Builds and checksums the freelist pages that changed in this interval. Returns the first page of
+/// the pending list.
 fn write_freelist(freelist: &mut Freelist, interval: u64, writes: &mut Vec<PageWrite>) -> PageRef {
     let pending = write_pending_list(freelist, interval, writes);
     for bitmap in freelist.bitmaps.iter_mut().filter(|bitmap| bitmap.touched) {
@@ -231,7 +238,8 @@ fn write_freelist(freelist: &mut Freelist, interval: u64, writes: &mut Vec<PageW
     pending
 }
 
-/// The list of freed pages, last page first because each names the next.
+/// Builds the list of freed pages, last page first, because each page holds the checksum of the
+/// next.
 fn write_pending_list(freelist: &Freelist, interval: u64, writes: &mut Vec<PageWrite>) -> PageRef {
     let mut next = PageRef::NONE;
     for (slot, &page) in freelist.list_pages.iter().enumerate().rev() {
@@ -329,7 +337,7 @@ fn read_pending<M: PageMap>(
     Ok(())
 }
 
-/// What follows the header of a freelist page, which the map verified against its parent.
+/// Reads and verifies a freelist page, and returns the bytes after its header.
 fn read_content<M: PageMap>(map: &M, place: PageRef, kind: PageKind) -> Result<&[u8], Corruption> {
     let page = map.pages(place.page(), 1, place.checksum())?;
     let header = header(page);

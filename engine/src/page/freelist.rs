@@ -1,16 +1,20 @@
-//! Which pages are free, which will be, and which is taken next.
+//! The page allocator: tracks which pages are free or about to become free, and chooses the next
+//! one to use.
 //!
-//! One bit a page (1 is free) in bitmap pages, named by index pages, named by the meta page. They
-//! are copy-on-write like any page: the first bit that changes in an interval gives its bitmap page
-//! (and that one's index page) a new number at once. So the end of an interval changes no bit for
-//! the freelist's own sake and there is no fixed point to look for: taking the new number may touch
-//! further bitmap pages, but each at most once an interval. The list of freed pages is the only
-//! thing allocated at the end; it is given pages until it fits.
+//! Bitmap pages hold one bit per page (1 is free). Index pages refer to the bitmap pages, and the
+//! meta page refers to the index pages. These pages are copy-on-write too: the first bit that
+//! changes in an interval immediately gives its bitmap page and index page new numbers. That may
+//! touch further bitmap pages, but each at most once per interval, so ending an interval needs no
+//! fixed-point iteration. Only the list of freed pages is allocated at the end of an interval.
 //!
-//! Invariants: a page is in exactly one state: used, free (bit), or pending; pages freed in
-//! interval k are pending in k and k + 1 and taken in k + 2 at the earliest; the lowest number is
-//! taken first, a run within one bitmap page or else at the file's end. What is taken is a function
-//! of the sequence of calls alone: hints only skip what cannot be taken.
+//! Invariants:
+//! - A page is in exactly one state: used, free or pending.
+//! - A checkpointed page that is freed in interval k is pending in k and k + 1, and is reused in k
+//!   + 2 at the earliest.
+//! - The lowest free number is allocated first. A run comes from within one bitmap page, or else
+//!   from the end of the file.
+//! - Allocation depends only on the sequence of calls. Hints only skip pages that cannot be
+//!   allocated.
 
 use super::layout::{PAGE_CONTENT_BYTES, PageRef};
 use super::limits::{BITMAP_PAGES, INDEX_BITMAPS, META_INDEXES_MAX, PAGES_MAX, RUN_PAGES_MAX};
@@ -32,10 +36,10 @@ pub(super) struct Extent {
     pub pages: u64,
 }
 
-/// Bits of [`BITMAP_PAGES`] pages.
+/// The free bits of [`BITMAP_PAGES`] pages.
 #[derive(Debug)]
 pub(super) struct Bitmap {
-    /// Where it was sealed last, and when touched since, its new number.
+    /// The page in the last checkpoint or, once touched, its new number.
     pub reference: PageRef,
     /// Whether it has a number of this interval.
     pub touched: bool,
@@ -65,7 +69,7 @@ pub(super) struct Freelist {
     pub pending: Vec<Extent>,
     /// Freed in the last interval: sorted, joined.
     pub pending_before: Vec<Extent>,
-    /// Pages in both lists: asked for at every write.
+    /// The number of pages in both lists, cached because every write reads it.
     pub pending_pages: u64,
     /// Pages that hold `pending_before` in the last checkpoint.
     pub list_pages: Vec<PageNumber>,
@@ -74,12 +78,12 @@ pub(super) struct Freelist {
 }
 
 impl Bitmap {
-    /// All used.
+    /// A bitmap in which all pages are used.
     fn new() -> Bitmap {
         Bitmap::with_words(PageRef::NONE, Box::new([0; BITMAP_WORDS]))
     }
 
-    /// As sealed at `place`.
+    /// A bitmap loaded from a checkpoint.
     pub fn with_words(place: PageRef, words: Box<[u64; BITMAP_WORDS]>) -> Bitmap {
         let free = words.iter().map(|word| word.count_ones() as u64).sum();
         Bitmap {
@@ -104,7 +108,8 @@ impl Bitmap {
         self.word_hint as u64 * 64 + bit
     }
 
-    /// The lowest run of `pages` free bits at or after bit `from`.
+    /// The lowest run of `pages` free bits at or after bit `from`. If there is none, the error is
+    /// the length of the longest run.
     fn run_from(&self, from: u64, pages: u64) -> Result<u64, u64> {
         let mut longest = 0;
         let mut bit = from;
@@ -134,7 +139,7 @@ impl Bitmap {
         Some(slot as u64 * 64 + word.trailing_zeros() as u64)
     }
 
-    /// Changes `pages` bits from `start`, all of which are the other way.
+    /// Sets `pages` bits from `start` to `free`. All of them must have the opposite value.
     fn flip(&mut self, start: u64, pages: u64, free: bool) {
         assert!(start + pages <= BITMAP_PAGES);
         for bit in start..start + pages {
@@ -154,7 +159,7 @@ impl Bitmap {
 }
 
 impl Freelist {
-    /// Of a file with the two meta pages only.
+    /// The freelist of a file that has only the two meta pages.
     pub fn new() -> Freelist {
         let mut freelist = Freelist::default();
         freelist.take_at_end(2);
@@ -173,7 +178,7 @@ impl Freelist {
                 return self.take_at_end(1);
             }
             if !self.bitmaps[slot].touched {
-                // It takes a page itself, maybe the one just found: look again.
+                // Touching allocates a page, possibly the one just found, so search again.
                 self.touch(slot);
                 continue;
             }
@@ -248,14 +253,14 @@ impl Freelist {
         }
     }
 
-    /// Gives back pages that a checkpoint reaches: they are pending.
+    /// Frees pages that a checkpoint still refers to. They become pending.
     pub fn free_later(&mut self, first: PageNumber, pages: u32) {
         assert!(2 <= first.0 && first.0 + pages as u64 <= self.page_count);
         self.pending.push(Extent { first: first.0, pages: pages as u64 });
         self.pending_pages += pages as u64;
     }
 
-    /// Gives back pages taken in this interval.
+    /// Frees pages allocated in this interval. They can be reused at once.
     pub fn free_now(&mut self, first: PageNumber, pages: u32) {
         assert!(2 <= first.0 && first.0 + pages as u64 <= self.page_count);
         let extent = Extent { first: first.0, pages: pages as u64 };
@@ -279,8 +284,8 @@ impl Freelist {
         }
     }
 
-    /// Ends the interval. What was freed in the one before becomes free, but only after the last
-    /// page of this interval was taken: the older meta page still reaches it.
+    /// Ends the interval. Pages freed in the previous interval become free, but only after this
+    /// interval's last allocation, because the older meta page still refers to them.
     pub fn end_interval(&mut self) {
         for page in std::mem::take(&mut self.list_pages) {
             self.free_later(page, 1);
@@ -303,7 +308,7 @@ impl Freelist {
         std::mem::swap(&mut self.pending, &mut self.pending_before);
     }
 
-    /// Pages freed and not free yet.
+    /// The number of pages that were freed but cannot be reused yet.
     pub fn pages_pending(&self) -> u64 {
         self.pending_pages
     }
@@ -315,7 +320,7 @@ impl Freelist {
         (bitmaps + indexes) as u64
     }
 
-    /// Shows free and pending pages and the freelist's own.
+    /// Visits the free pages, the pending pages and the freelist's own pages.
     pub fn for_each_page(&self, show: &mut dyn FnMut(PageNumber, u64)) {
         for (slot, bitmap) in self.bitmaps.iter().enumerate() {
             let mut bit = 0;
@@ -354,7 +359,7 @@ impl Freelist {
     }
 }
 
-/// Cuts an extent where bitmap pages meet.
+/// Splits an extent at the boundaries between bitmap pages.
 fn parts(extent: Extent) -> impl Iterator<Item = Extent> {
     let end = extent.first + extent.pages;
     let mut first = extent.first;

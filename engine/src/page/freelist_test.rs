@@ -1,4 +1,5 @@
-//! The freelist against a plain model of its laws, over files of several bitmap and index pages.
+//! Tests the page allocator against a simple model, including files that need several bitmap and
+//! index pages.
 
 use std::collections::BTreeMap;
 
@@ -6,14 +7,14 @@ use super::freelist::{Extent, Freelist};
 use super::limits::{BITMAP_PAGES, INDEX_BITMAPS, PUNCH_PAGES_MIN, RUN_PAGES_MAX};
 use super::map::PageNumber;
 
-/// Ends an interval as sealing does: what was touched has its place now.
+/// Ends an interval and clears the touched flags, as writing a checkpoint does.
 fn end_interval(freelist: &mut Freelist) {
     freelist.end_interval();
     freelist.bitmaps.iter_mut().for_each(|bitmap| bitmap.touched = false);
     freelist.indexes.iter_mut().for_each(|index| index.touched = false);
 }
 
-/// Every page of the file is shown once, or is one of `used`.
+/// Checks that every page of the file is either visited once by the freelist or is in `used`.
 fn verify_states(freelist: &Freelist, used: &BTreeMap<u64, Used>) {
     let mut pages: Vec<Extent> = vec![Extent { first: 0, pages: 2 }];
     freelist.for_each_page(&mut |first, count| pages.push(Extent { first: first.0, pages: count }));
@@ -143,7 +144,8 @@ fn a_run_across_two_bitmap_pages_is_reused() {
     end_interval(&mut freelist);
     end_interval(&mut freelist);
     assert_eq!(freelist.free, 20);
-    // Within one bitmap page ten of its pages lie together, two of which the freelist takes itself.
+    // Ten of the run's pages are in the first bitmap page, and the freelist takes two of them for
+    // itself.
     assert_eq!(freelist.take_run(8).0, run.0 + 2);
     assert_eq!(freelist.free_run(PageNumber(0), u64::from(PUNCH_PAGES_MIN)), None);
 }

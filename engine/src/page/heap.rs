@@ -1,7 +1,10 @@
-//! A page file on the heap, for tests and the simulator.
+//! An in-memory page file, for tests and the simulator.
 //!
-//! Invariant: what is read was verified since it last changed, whoever changed it; a run that was
-//! found to be what one parent says is nothing that another parent may rely on.
+//! It caches successful verifications to keep tests fast.
+//!
+//! Invariants:
+//! - Every page returned has been verified since it last changed.
+//! - A cached verification applies only to the same checksum and run length.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -15,26 +18,26 @@ pub struct HeapPages {
     bytes: Vec<u8>,
     /// Pages that cannot be read until they are written again.
     unreadable: BTreeSet<u64>,
-    /// Changes are numbered.
+    /// The number of changes so far, which serves as a logical clock.
     changes: u64,
-    /// The last one that may have been anywhere.
+    /// The time of the last change that may have affected any page.
     changed: u64,
-    /// By page: the last one of its own, and what was found when the run that it begins was read
-    /// last. Pages behind the end of this were not looked at.
+    /// For each page, the time of its last change and the last verification of the run that starts
+    /// there. Pages beyond the end of this list have no cached verification.
     verifications: Vec<(u64, Cell<Option<Verification>>)>,
 }
 
-/// A run was found to be what a parent said.
+/// A successful verification of a run.
 #[derive(Clone, Copy, Debug)]
 struct Verification {
     expected: Checksum,
     count: u32,
-    /// The last change before.
+    /// The time of the verification.
     change: u64,
 }
 
 impl HeapPages {
-    /// A file of no length.
+    /// An empty file.
     pub fn new() -> HeapPages {
         HeapPages::default()
     }
@@ -72,7 +75,7 @@ impl HeapPages {
         self.verifications[first..first + count].iter_mut().for_each(|look| look.0 = self.changes);
     }
 
-    /// Whether a run was found to be that, and has not changed since.
+    /// Whether the run was verified against `expected` and has not changed since.
     fn is_verified(&self, first: usize, count: usize, expected: Checksum) -> bool {
         let Some(look) = self.verifications.get(first).and_then(|(_, look)| look.get()) else {
             return false;
@@ -101,7 +104,7 @@ impl HeapPages {
         }
     }
 
-    /// From now on a page cannot be read, until it is written again.
+    /// Makes reads of a page fail until it is written again.
     pub fn make_unreadable(&mut self, page: PageNumber) {
         self.unreadable.insert(page.0);
     }
@@ -157,7 +160,7 @@ impl PageMap for HeapPages {
     }
 }
 
-/// A file that is looked at and not written.
+/// A read-only view of the file.
 impl PageMap for &HeapPages {
     fn pages(
         &self,

@@ -1,7 +1,11 @@
-//! Bytes of a page's header and of the references that name pages: `docs/format/page.md`.
+//! The on-disk layout of page headers, page references and overflow-run references.
 //!
-//! Invariants: integers are little-endian; reserved bytes are zero; a page's own checksum covers
-//! everything after itself, a reference's checksum covers whole pages.
+//! Invariants:
+//! - Integers are little-endian, and reserved bytes are zero.
+//! - The checksum in a page's header covers the rest of the page.
+//! - The checksum in a reference covers whole pages.
+//!
+//! Source: `docs/format/page.md`.
 
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -12,7 +16,7 @@ use super::map::{Checksum, PAGE_SIZE_BYTES, PageNumber, checksum};
 /// Size of the header of a tree or freelist page.
 pub const PAGE_HEADER_BYTES: usize = 72;
 
-/// What a header leaves of a page.
+/// The bytes of a page after its header.
 pub const PAGE_CONTENT_BYTES: usize = PAGE_SIZE_BYTES - PAGE_HEADER_BYTES;
 
 /// Size of an encoded [`RunRef`].
@@ -35,7 +39,7 @@ pub enum PageKind {
     Leaf = 1,
     /// Children of a tree's page.
     Branch = 2,
-    /// One bit a page: 1 is free.
+    /// One bit per page: 1 is free.
     Bitmap = 3,
     /// References to bitmap pages.
     Index = 4,
@@ -47,7 +51,7 @@ pub enum PageKind {
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 pub struct PageHeader {
-    /// xxh3 of all bytes after this field; zero until the page is sealed.
+    /// xxh3 of all bytes after this field; zero until the page is checksummed.
     pub checksum: U64,
     /// The page's own number.
     pub page: U64,
@@ -63,17 +67,18 @@ pub struct PageHeader {
     pub heap_start: U16,
     /// Bytes of removed cells above `heap_start`.
     pub garbage: U16,
-    /// Bytes that all keys of a tree page begin with; their heads are what follows.
+    /// The length of the prefix that all keys of a tree page share. A key's head is the two bytes
+    /// after it.
     pub prefix_size: u8,
     /// Zero.
     pub reserved_more: [u8; 7],
-    /// For a key id, a nonce and a tag.
+    /// Reserved for encryption: a key ID, a nonce and a tag.
     pub reserved: [u8; 32],
 }
 
 const _: () = assert!(size_of::<PageHeader>() == PAGE_HEADER_BYTES);
 
-/// Names a page and its content, as a parent does.
+/// A reference to a page: its number and the checksum of its content.
 #[derive(
     Clone,
     Copy,
@@ -99,7 +104,7 @@ impl PageRef {
     /// No page.
     pub const NONE: PageRef = PageRef { page: U64::ZERO, checksum: U64::ZERO };
 
-    /// Names `page` with content `checksum`.
+    /// A reference to `page` with the given checksum.
     pub fn new(page: PageNumber, checksum: Checksum) -> PageRef {
         PageRef { page: U64::new(page.0), checksum: U64::new(checksum.0) }
     }
@@ -109,20 +114,20 @@ impl PageRef {
         PageNumber(self.page.get())
     }
 
-    /// Its content.
+    /// The checksum of the page.
     pub fn checksum(&self) -> Checksum {
         Checksum(self.checksum.get())
     }
 
-    /// Whether it names no page.
+    /// Whether this is [`PageRef::NONE`].
     pub fn is_none(&self) -> bool {
         self.page.get() == 0
     }
 }
 
-/// Names an overflow run: contiguous pages that hold one byte string, zeros up to the page's end.
+/// A reference to an overflow run: contiguous pages that hold one byte string, padded with zeros.
 ///
-/// The encoding is 24 bytes and may stand anywhere in an entry's value.
+/// The encoding takes 24 bytes and may appear anywhere in an entry's value.
 #[derive(
     Clone,
     Copy,
@@ -147,7 +152,7 @@ pub struct RunRef {
 const _: () = assert!(size_of::<RunRef>() == RUN_REF_BYTES);
 
 impl RunRef {
-    /// Names the run of `size_bytes` from `first` whose pages have `checksum`.
+    /// A reference to the run of `size_bytes` that starts at `first` and has the given checksum.
     pub fn new(first: PageNumber, size_bytes: usize, checksum: Checksum) -> RunRef {
         assert!(size_bytes <= RUN_SIZE_BYTES_MAX);
         let pages = size_bytes.div_ceil(PAGE_SIZE_BYTES).max(1) as u32;
@@ -186,7 +191,8 @@ impl RunRef {
         bytes
     }
 
-    /// Reads an encoding; `None` unless it is one of [`RUN_REF_BYTES`] with a length that agrees.
+    /// Decodes a reference. Returns `None` unless `bytes` is [`RUN_REF_BYTES`] long and its two
+    /// lengths agree.
     pub fn decode(bytes: &[u8]) -> Option<RunRef> {
         let run = RunRef::read_from_bytes(bytes).ok()?;
         let agrees = run.size_bytes() <= RUN_SIZE_BYTES_MAX
@@ -207,7 +213,7 @@ pub fn header_mut(page: &mut [u8]) -> &mut PageHeader {
     header
 }
 
-/// Writes a fresh header into a page of zeros.
+/// Initialises a page's header, which must be zeroed.
 pub fn start_page(page: &mut [u8], number: PageNumber, birth: u64, kind: PageKind, level: u8) {
     assert!(page.len() == PAGE_SIZE_BYTES);
     let header = header_mut(page);
@@ -218,7 +224,7 @@ pub fn start_page(page: &mut [u8], number: PageNumber, birth: u64, kind: PageKin
     header.heap_start = U16::new(PAGE_SIZE_BYTES as u16);
 }
 
-/// Writes the page's own checksum and returns the one its parent keeps.
+/// Writes the checksum in the page's header, and returns the checksum that its parent stores.
 pub fn checksum_page(page: &mut [u8]) -> Checksum {
     assert!(page.len() == PAGE_SIZE_BYTES);
     let own = checksum(&page[8..]);

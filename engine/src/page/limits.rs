@@ -1,7 +1,9 @@
-//! Bounds of pages, of the page store and of the trees, with their units and relations.
+//! Size limits of pages, the page store and the trees. Compile-time assertions check the relations
+//! between them.
 //!
-//! Invariant: what shapes pages stands here as constants; a change of any of them is a change of
-//! the page format and needs a version switch of the group.
+//! Invariants:
+//! - These constants determine page contents. Changing one changes the page format and needs a new
+//!   cluster version.
 
 use super::layout::{BRANCH_CELL_FIXED_BYTES, PAGE_CONTENT_BYTES, RUN_REF_BYTES, SLOT_BYTES};
 use super::map::PAGE_SIZE_BYTES;
@@ -12,37 +14,38 @@ pub const PAGE_FORMAT_VERSION: u32 = 1;
 /// Trees of a group: keys, history, system.
 pub const TREES: usize = 3;
 
-/// Trees of keys that single deletions took away, in a meta page: a deletion that would need one more
-/// goes leaf by leaf.
+/// The most range tombstones in a meta page. At this limit, a large deletion goes leaf by leaf.
 pub const RANGE_TOMBSTONES_MAX: usize = 32;
 
 /// Levels of a tree, leaves included.
 pub const TREE_HEIGHT_MAX: usize = 24;
 
-/// Levels up to which ranges are cut out of a tree: a cut leaves pages with little in them, so it may add
-/// a level where few entries are. The levels above are for what inserts add, who fill half of each page.
+/// Ranges are cut only out of trees lower than this. A cut leaves sparse pages, so it may add a
+/// level even to a small tree. The levels above are reserved for inserts, which leave pages at
+/// least half full.
 pub const CUT_HEIGHT_MAX: usize = 16;
 
 /// Longest key of any tree.
 pub const KEY_SIZE_BYTES_MAX: usize = 2 << 20;
 
-/// A key up to this long stands whole in its page; a longer one is a prefix and an overflow run.
+/// A key up to this length is stored inline. A longer one is stored as an inline prefix and an
+/// overflow run.
 pub const KEY_INLINE_BYTES_MAX: usize = 512;
 
-/// What of a long key stands in its page.
+/// The length of a long key's inline prefix.
 pub const LONG_KEY_PREFIX_BYTES: usize = 64;
 
-/// Longest value that a caller may give a key: what its owner adds fits beside it into a run.
+/// The longest value of a key. An overflow run holds it together with its owner's header.
 pub const VALUE_SIZE_BYTES_MAX: usize = 16 << 20;
 
 /// Longest value while the cluster version is 1: members of that version cannot store a longer one.
 pub const VALUE_SIZE_BYTES_MAX_OF_V1: usize = 2 << 20;
 
-/// Longest prefix that a page's keys are known to share: a key's head follows it and must stand in
-/// the page even when the key is long.
+/// The longest shared key prefix that a page records. The two bytes of a key's head follow it and
+/// must be inline even for a long key.
 pub const PREFIX_BYTES_MAX: usize = LONG_KEY_PREFIX_BYTES - 2;
 
-/// Longest value an entry may hold; a longer one is the caller's overflow run.
+/// The longest value in a tree entry. The caller stores a longer one in an overflow run.
 pub const VALUE_INLINE_BYTES_MAX: usize = 1_960;
 
 /// Longest overflow run: the longest value with up to a page of its owner's own header.
@@ -51,13 +54,13 @@ pub const RUN_SIZE_BYTES_MAX: usize = VALUE_SIZE_BYTES_MAX + PAGE_SIZE_BYTES;
 /// Pages of the longest overflow run.
 pub const RUN_PAGES_MAX: u32 = (RUN_SIZE_BYTES_MAX / PAGE_SIZE_BYTES) as u32;
 
-/// The caller's own bytes in a meta page.
+/// The size limit of the caller's state in a meta page.
 pub const META_STATE_BYTES_MAX: usize = 1_024;
 
-/// Shortest free run worth a hole in the file: 64 KiB.
+/// The shortest free run for which a hole is punched in the file: 64 KiB.
 pub const PUNCH_PAGES_MIN: u32 = 16;
 
-/// Pages one bitmap page of the freelist tells about.
+/// The number of pages that one bitmap page of the freelist covers.
 pub const BITMAP_PAGES: u64 = (PAGE_CONTENT_BYTES * 8) as u64;
 
 /// Bitmap pages below one index page of the freelist.
@@ -72,7 +75,7 @@ pub const PAGES_MAX: u64 = BITMAP_PAGES * INDEX_BITMAPS as u64 * META_INDEXES_MA
 /// Bytes of content below which a page tries to merge with a neighbour.
 pub const MERGE_BELOW_BYTES: usize = PAGE_CONTENT_BYTES * 2 / 5;
 
-/// A neighbour with this much room takes over cells before a full page splits.
+/// A neighbour with this much free space takes over cells before a full page splits.
 pub const SPREAD_FREE_BYTES_MIN: usize = PAGE_CONTENT_BYTES / 5;
 
 const _: () = {

@@ -1,7 +1,11 @@
-//! The only seam between the trees and memory: where a page's durable bytes come from.
+//! [`PageMap`], the interface through which the engine reads durable pages, and the basic types for
+//! page numbers, checksums and corruption.
 //!
-//! Invariants: what is returned was verified against `expected` by that very call (or `Err`), because
-//! a page may go bad at any time; no reference outlives a step; a run is contiguous.
+//! Invariants:
+//! - Every call verifies the bytes that it returns against the expected checksum, because a page
+//!   can become corrupt at any time.
+//! - No reference to a page outlives a step.
+//! - The pages of a run are contiguous in memory.
 
 use std::fmt;
 
@@ -16,16 +20,16 @@ pub struct PageNumber(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checksum(pub u64);
 
-/// A page whose bytes are not what its parent says, or cannot be read.
+/// A page or run that does not match the checksum in its parent, or cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Corruption {
-    /// First page of the broken run.
+    /// The first page of the corrupt run.
     pub page: PageNumber,
-    /// Pages in it.
+    /// The number of pages in the run.
     pub count: u32,
-    /// What the parent says.
+    /// The checksum in the parent.
     pub expected: Checksum,
-    /// What was found; `None` when it could not be read.
+    /// The actual checksum; `None` if the pages could not be read.
     pub found: Option<Checksum>,
 }
 
@@ -58,8 +62,8 @@ pub trait PageMap {
     fn pages(&self, first: PageNumber, count: u32, expected: Checksum)
     -> Result<&[u8], Corruption>;
 
-    /// A verified copy of `count` pages from `first`, for a reader that will not need them again: a
-    /// transfer to another member, or a scrub.
+    /// A verified copy of `count` pages from `first`, for a reader that will not need them again,
+    /// such as a snapshot or a scrub.
     fn read_copy(
         &self,
         first: PageNumber,
@@ -75,12 +79,13 @@ pub trait PageMap {
     /// The pages were written and synced. Only maps that observe a store act on this.
     fn wrote(&self, _first: PageNumber, _count: u32) {}
 
-    /// The pages are free for every checkpoint: the memory that shows them may go.
+    /// A hint that no checkpoint uses the pages any more, so their memory may be released.
     fn release(&self, _first: PageNumber, _count: u64) {}
 
-    /// The pages will be read soon: they may be fetched meanwhile.
+    /// A hint that the pages will be read soon, so the map may start readahead.
     fn will_need(&self, _first: PageNumber, _count: u64) {}
 
-    /// A whole state was put in place of the pages: another file may lie behind the map by now.
+    /// Called before a checkpoint is reopened. Installing a snapshot may have replaced the file
+    /// behind the map.
     fn refresh(&mut self) {}
 }

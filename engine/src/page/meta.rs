@@ -1,7 +1,11 @@
-//! The two meta pages: the roots of a checkpoint, and how the newest one is found.
+//! The two meta pages at the start of a page file. Each describes one checkpoint by its tree roots
+//! and freelist; the newer valid one is current.
 //!
-//! Invariants: the checkpoint of interval k is in slot k mod 2, so writing one never touches the
-//! other; a meta page is written after every page it reaches is synced.
+//! Invariants:
+//! - The checkpoint of interval k is in slot k mod 2, so writing one meta page never touches the
+//!   other.
+//! - A meta page is written only after every page that it refers to is synced.
+//!
 //! Source: `docs/format/page.md`.
 
 use std::fmt;
@@ -16,40 +20,41 @@ use super::limits::{
 };
 use super::map::{Checksum, PAGE_SIZE_BYTES, PageNumber, checksum};
 
-/// A tree of a group: its root and what is below it. A small value that its owner keeps and the
-/// meta page stores; the operations are in [`crate::tree`].
+/// The root and totals of one B+tree. This small value is stored in the meta page; the operations
+/// on it are in [`crate::tree`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tree {
     /// The root page; 0 while the tree is empty.
     pub root: PageNumber,
-    /// Content of the root at the last seal; of no meaning while the root is dirty.
+    /// The checksum of the root at the last checkpoint; meaningless while the root is dirty.
     pub checksum: Checksum,
     /// Levels, leaves included; 0 while the tree is empty.
     pub height: u8,
-    /// Whether an entry below has its visit flag.
+    /// Whether any entry has its visit flag set.
     pub visit: bool,
-    /// Entries below.
+    /// The number of entries.
     pub entries: u64,
-    /// Sum of their weights.
+    /// The sum of the entries' weights.
     pub weight: u64,
 }
 
-/// What a meta page says: one checkpoint of a group.
+/// The decoded contents of a meta page: one checkpoint of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Meta {
     /// The group whose pages these are.
     pub group: u64,
     /// The interval that this checkpoint ended, from 1.
     pub interval: u64,
-    /// Position of the log up to which the pages hold its effects.
+    /// The last log index that the checkpoint includes.
     pub applied_index: u64,
     /// Pages of the file, the two meta pages and free ones included.
     pub page_count: u64,
     /// The trees: keys, history, system.
     pub trees: [Tree; TREES],
-    /// Trees of keys that deletions took away, oldest first; at most `BURIED_TREES_MAX`, none empty.
+    /// The trees of the range tombstones, oldest first. There are at most `RANGE_TOMBSTONES_MAX`,
+    /// and none is empty.
     pub range_tombstones: Vec<Tree>,
-    /// The caller's own bytes.
+    /// The caller's state, opaque here.
     pub state: Vec<u8>,
     /// First page of the list of what was freed in `interval`.
     pub pending: PageRef,
@@ -62,16 +67,16 @@ pub struct Meta {
 pub enum SlotState {
     /// Zeros only.
     NeverWritten,
-    /// A whole meta page.
+    /// A valid meta page.
     Valid,
-    /// Neither: torn, altered, of another format, or of the other slot.
+    /// Torn, altered, in an unknown format, or meant for the other slot.
     Corrupt,
 }
 
 /// No meta page can be read although one was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MetaCorrupt {
-    /// What the two slots hold; at least one is broken and none is valid.
+    /// The states of the two slots. At least one is corrupt and neither is valid.
     pub slots: [SlotState; 2],
 }
 
@@ -81,12 +86,13 @@ impl fmt::Display for MetaCorrupt {
     }
 }
 
-/// Picks the newest valid of the two slots (pages 0 and 1).
+/// Picks the newer valid meta page from the two slots (pages 0 and 1). Returns `Ok(None)` if
+/// neither was ever written.
 ///
-/// `Ok(None)` when neither was ever written. One broken slot beside a valid one is what a crash in
-/// the middle of a checkpoint leaves, and costs nothing: the log is kept from the older one on. A
-/// broken one beside one never written may be a first checkpoint that was torn: the caller may
-/// start again only if its log begins at the first entry.
+/// A crash during a checkpoint can leave one corrupt slot next to a valid one. That loses nothing,
+/// because the log is kept from the older checkpoint on. A corrupt slot next to an unwritten one
+/// may be a torn first checkpoint: the caller may start from an empty store only if its log begins
+/// at the first entry.
 pub fn choose_meta(slot_0: &[u8], slot_1: &[u8]) -> Result<Option<Meta>, MetaCorrupt> {
     let metas = [check_meta(slot_0, 0), check_meta(slot_1, 1)];
     let slots = [slot_state(slot_0, &metas[0]), slot_state(slot_1, &metas[1])];
@@ -105,7 +111,7 @@ fn slot_state(slot: &[u8], meta: &Option<Meta>) -> SlotState {
     }
 }
 
-/// Reads one slot; `None` if it is not a whole meta page of that slot.
+/// Decodes one slot. Returns `None` unless it holds a valid meta page for that slot.
 pub fn check_meta(slot: &[u8], slot_number: u64) -> Option<Meta> {
     let page = MetaPage::ref_from_bytes(slot).ok()?;
     let whole = page.magic.get() == META_MAGIC
@@ -140,12 +146,12 @@ pub fn check_meta(slot: &[u8], slot_number: u64) -> Option<Meta> {
 }
 
 impl Meta {
-    /// The slot (and page number) where this meta page lies.
+    /// The slot, which is also the page number, of this meta page.
     pub fn slot(&self) -> u64 {
         self.interval % 2
     }
 
-    /// All trees: keys, history, system, then the buried ones.
+    /// All trees: keys, history, system, then the range tombstones.
     pub fn roots(&self) -> impl Iterator<Item = &Tree> {
         self.trees.iter().chain(&self.range_tombstones)
     }

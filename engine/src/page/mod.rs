@@ -1,8 +1,10 @@
-//! Fixed-size pages: layout, checksums, allocation, and the seam to memory.
+//! The page store: fixed-size copy-on-write pages, with their layout, checksums, allocation and
+//! checkpoints.
 //!
-//! A [`store::Store`] holds the pages of one group's file: durable ones through a [`map::PageMap`],
-//! changed ones in an arena until the checkpoint that writes them is durable. What the pages hold
-//! is the business of [`crate::tree`].
+//! Changes are grouped into checkpoint *intervals*, each of which ends with one checkpoint. A
+//! [`store::Store`] reads durable pages through a [`map::PageMap`], and keeps modified pages in
+//! memory until their checkpoint is durable. Data too large for a page goes to an overflow *run* of
+//! contiguous pages. [`crate::tree`] builds B+trees from these pages.
 
 mod arena;
 pub(crate) mod cache;

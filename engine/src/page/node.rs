@@ -1,12 +1,18 @@
-//! A tree's page: a slotted page of cells, leaf entries or branch children.
+//! Reads and modifies one B+tree page: a slotted page whose cells are leaf entries or branch
+//! children.
 //!
-//! After the header stand slots, in key order: a cell's offset and its key's *head*, the two bytes
-//! after the prefix that all keys of the page share. Most comparisons of a search end at the head
-//! and never touch the cell. Cells grow down from the page's end. A cell's bytes do not depend on
-//! where it lies, so that cells move between pages as they are. The first cell of a branch has an
-//! empty key: it stands for "less than the next", and neither prefix nor head speak of it.
-//! Invariants: a page read here was verified against its parent's checksum or was made here, so its
-//! offsets are trusted; count, `heap_start` and `garbage` say exactly what is free.
+//! The slots follow the header, in key order. Each holds a cell's offset and its key's *head*, the
+//! two bytes after the prefix that all keys of the page share. Most comparisons in a search are
+//! decided by the head and never touch the cell. Cells grow down from the end of the page. Their
+//! encoding is position-independent, so they move between pages unchanged. The first cell of a
+//! branch has an empty key, which means "less than the next key" and is ignored for the prefix and
+//! the heads.
+//!
+//! Invariants:
+//! - A page read here was either verified against its parent's checksum or built here, so its
+//!   offsets are trusted.
+//! - `count`, `heap_start` and `garbage` account exactly for the free space.
+//!
 //! Source: `docs/format/page.md`.
 
 use zerocopy::little_endian::U16;
@@ -20,31 +26,31 @@ use super::layout::{
 use super::limits::PREFIX_BYTES_MAX;
 use super::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 
-/// Where the key of a cell ends, mostly.
+/// The offset in a cell at which a typical key ends.
 const CELL_FRONT_BYTES: usize = 48;
 
-/// What an entry adds to its branches' sums.
+/// The flags of an entry, which are aggregated in the summaries of the branches above it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EntryFlags {
-    /// Weight 1 instead of 0.
+    /// Whether the entry has weight 1 instead of 0.
     pub has_weight: bool,
-    /// A removal of whole subtrees must see this entry.
+    /// Whether a trim must read this entry instead of freeing its leaf unread.
     pub visit: bool,
 }
 
-/// What lies in a range or below a page.
+/// The totals of the entries in a key range or subtree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Entries.
+    /// The number of entries.
     pub entries: u64,
     /// Sum of their weights.
     pub weight: u64,
-    /// Whether any has its visit flag, or a long key.
+    /// Whether any entry has its visit flag set, or has a long key.
     pub visit: bool,
 }
 
 impl Summary {
-    /// Adds what lies elsewhere.
+    /// Adds the totals of another range.
     pub fn add(&mut self, other: Summary) {
         self.entries += other.entries;
         self.weight += other.weight;
@@ -65,13 +71,13 @@ impl StoredKey<'_> {
     /// The key of a branch's first cell.
     pub const EMPTY: StoredKey<'static> = StoredKey { inline: &[], run: None };
 
-    /// Whether it is `key`, all of which stands in the cell.
+    /// Whether the stored key is entirely inline and equals `key`.
     #[inline]
     pub fn is_short(&self, key: &[u8]) -> bool {
         self.run.is_none() && self.inline == key
     }
 
-    /// What it takes in a cell.
+    /// The space that the key takes in a cell.
     #[inline]
     pub fn size_bytes(&self) -> usize {
         self.inline.len() + if self.run.is_some() { RUN_REF_BYTES } else { 0 }
@@ -85,21 +91,21 @@ pub struct LeafCell<'p> {
     pub key: StoredKey<'p>,
     /// Its value.
     pub value: &'p [u8],
-    /// Its mark.
+    /// Its flags.
     pub flags: EntryFlags,
 }
 
 /// A child, borrowed from a page or a list of cells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BranchCell<'p> {
-    /// At or below every key of the child and above every key of the one before; empty in the
-    /// first.
+    /// The separator: at most every key of this child, and greater than every key of the previous
+    /// one. It is empty in the first cell.
     pub key: StoredKey<'p>,
     /// The child's page.
     pub child: PageNumber,
-    /// Its content; 0 while it is dirty.
+    /// The child's checksum; 0 while the child is dirty.
     pub checksum: Checksum,
-    /// What is below it.
+    /// The totals of the child's subtree.
     pub summary: Summary,
 }
 
@@ -133,7 +139,7 @@ impl<'p> LeafCell<'p> {
         bytes[value_start..].copy_from_slice(self.value);
     }
 
-    /// What it adds to its branches.
+    /// The entry's contribution to the summaries above it.
     pub fn summary(&self) -> Summary {
         let visit = self.flags.visit || self.key.run.is_some();
         Summary { entries: 1, weight: self.flags.has_weight as u64, visit }
@@ -178,7 +184,7 @@ impl<'p> BranchCell<'p> {
     }
 }
 
-/// A page of a tree, to read.
+/// A read-only view of a tree page.
 #[derive(Clone, Copy, Debug)]
 pub struct Node<'p> {
     page: &'p [u8; PAGE_SIZE_BYTES],
@@ -245,8 +251,8 @@ impl<'p> Node<'p> {
         u16::from_le_bytes([low, high]) as usize
     }
 
-    /// Where a cell begins, and its first bytes: a cell is looked at so often that its bounds are
-    /// checked once.
+    /// The offset of a cell and its first `N` bytes. Cells are read so often that the bounds are
+    /// checked only once.
     #[inline(always)]
     fn front<const N: usize>(&self, slot: usize) -> (usize, &'p [u8; N]) {
         let start = self.cell_start(slot);
@@ -254,7 +260,7 @@ impl<'p> Node<'p> {
         (start, front.expect("a cell is whole"))
     }
 
-    /// Asks for the memory of a cell's beginning, if there is such a cell.
+    /// Prefetches the start of a cell, if the slot exists.
     #[inline(always)]
     pub fn prefetch_cell(&self, slot: usize) {
         if slot < self.count() {
@@ -264,7 +270,7 @@ impl<'p> Node<'p> {
         }
     }
 
-    /// Asks for the memory that a new cell of `size_bytes` would take.
+    /// Prefetches the memory that a new cell of `size_bytes` would occupy.
     #[inline]
     pub fn prefetch_free_space(&self, size_bytes: usize) {
         let end = header(self.page).heap_start.get() as usize;
@@ -277,13 +283,13 @@ impl<'p> Node<'p> {
         Node::head_in(self.slot(slot))
     }
 
-    /// The size of [`Node::prefix`], where there is any key.
+    /// The length of [`Node::prefix`], if the page has any key.
     #[inline]
     pub fn prefix_size(&self) -> usize {
         header(self.page).prefix_size as usize
     }
 
-    /// What all keys begin with; those of a branch from its second cell on.
+    /// The prefix that all keys share, ignoring the first cell of a branch.
     #[inline]
     pub fn prefix(&self) -> &'p [u8] {
         let size = self.prefix_size();
@@ -308,7 +314,8 @@ impl<'p> Node<'p> {
         parse_key(rest, read_u16(cell, 0), cell[4] & FLAG_LONG != 0).0
     }
 
-    /// Where a cell's key begins, how much of it stands there, and whether all of it lies in a run.
+    /// The offset and length of a cell's inline key, and whether the full key is in an overflow
+    /// run.
     #[inline(always)]
     fn key_extent(&self, slot: usize, is_leaf: bool) -> (usize, usize, bool) {
         if is_leaf {
@@ -321,16 +328,16 @@ impl<'p> Node<'p> {
         (start + BRANCH_CELL_FIXED_BYTES, size, word & BRANCH_LONG != 0)
     }
 
-    /// What of a cell's key stands in the cell, and whether all of it lies in a run. The caller
-    /// knows the kind of the page.
+    /// The inline part of a cell's key, and whether the full key is in an overflow run. The caller
+    /// passes the kind of the page.
     #[inline(always)]
     pub fn inline_key(&self, slot: usize, is_leaf: bool) -> (&'p [u8], bool) {
         let (start, size, is_long) = self.key_extent(slot, is_leaf);
         (&self.page[start..start + size], is_long)
     }
 
-    /// A cell's key as [`word_of`] reads one, with the number of its bytes behind the prefix.
-    /// `None` where the key lies in a run, or stands too near the page's end to be read at once.
+    /// The [`word_of`] a cell's key, and the key's length after the prefix. Returns `None` if the
+    /// key is in an overflow run, or too close to the end of the page for an 8-byte load.
     #[inline(always)]
     pub fn key_word(&self, slot: usize, is_leaf: bool, prefix_size: usize) -> Option<(u64, usize)> {
         let (start, size, is_long) = self.key_extent(slot, is_leaf);
@@ -338,7 +345,7 @@ impl<'p> Node<'p> {
         let at = start + prefix_size;
         let word: &[u8; 8] = self.page.get(at..at + 8).and_then(|word| word.first_chunk())?;
         let word = u64::from_be_bytes(*word);
-        // What follows the key is not the key's.
+        // Mask out the bytes after the key.
         let word = if rest_size < 8 { word & !(u64::MAX >> (8 * rest_size)) } else { word };
         Some((word, rest_size))
     }
@@ -362,14 +369,14 @@ impl<'p> Node<'p> {
         BranchCell::parse(&self.page[self.cell_start(slot)..])
     }
 
-    /// The child of a branch's cell and its content.
+    /// The page number and checksum of a branch's child.
     #[inline]
     pub fn child(&self, slot: usize) -> (PageNumber, Checksum) {
         let (_, cell) = self.front::<BRANCH_CELL_FIXED_BYTES>(slot);
         (PageNumber(read_u48(cell, 0)), Checksum(read_u64(cell, 6)))
     }
 
-    /// Whether anything below a branch's child has its visit flag, or a long key.
+    /// Whether any entry below a branch's child has its visit flag set, or has a long key.
     #[inline]
     pub fn has_visit(&self, slot: usize) -> bool {
         let (_, cell) = self.front::<BRANCH_CELL_FIXED_BYTES>(slot);
@@ -397,7 +404,7 @@ impl<'p> Node<'p> {
         fixed + if is_long { RUN_REF_BYTES } else { 0 }
     }
 
-    /// What lies in the cells before `slot`.
+    /// The totals of the cells before `slot`.
     pub fn summary_before(&self, slot: usize) -> Summary {
         assert!(slot <= self.count());
         let mut sum = Summary::default();
@@ -414,13 +421,13 @@ impl<'p> Node<'p> {
         sum
     }
 
-    /// What lies in or below the page.
+    /// The totals of the page's subtree.
     pub fn summary(&self) -> Summary {
         self.summary_before(self.count())
     }
 }
 
-/// Puts an entry in at `slot`; false if the page is too full.
+/// Inserts an entry at `slot`. Returns false if the page is too full.
 pub fn maybe_insert_leaf(page: &mut [u8], slot: usize, cell: &LeafCell<'_>) -> bool {
     let Some(bytes) = maybe_open_cell(page, slot, cell.size_bytes()) else { return false };
     cell.write(bytes);
@@ -428,7 +435,8 @@ pub fn maybe_insert_leaf(page: &mut [u8], slot: usize, cell: &LeafCell<'_>) -> b
     true
 }
 
-/// As [`maybe_insert_leaf`], with `more` behind the value: what is long is copied once.
+/// Like [`maybe_insert_leaf`], with `more` appended to the value. This avoids concatenating a long
+/// value first.
 pub fn maybe_insert_joined(page: &mut [u8], slot: usize, cell: &LeafCell<'_>, more: &[u8]) -> bool {
     let size = cell.size_bytes();
     let Some(bytes) = maybe_open_cell(page, slot, size + more.len()) else { return false };
@@ -440,7 +448,7 @@ pub fn maybe_insert_joined(page: &mut [u8], slot: usize, cell: &LeafCell<'_>, mo
     true
 }
 
-/// Puts a cell in as it is; false if the page is too full.
+/// Inserts an encoded cell at `slot`. Returns false if the page is too full.
 pub fn maybe_insert_bytes(page: &mut [u8], slot: usize, cell: &[u8]) -> bool {
     let Some(bytes) = maybe_open_cell(page, slot, cell.len()) else { return false };
     bytes.copy_from_slice(cell);
@@ -450,7 +458,7 @@ pub fn maybe_insert_bytes(page: &mut [u8], slot: usize, cell: &[u8]) -> bool {
     true
 }
 
-/// Puts a branch's first child in, without its key; there is room.
+/// Inserts a branch's first child, without its key. The page must have space for it.
 pub fn insert_first_child(page: &mut [u8], cell: &BranchCell<'_>) {
     let cell = BranchCell { key: StoredKey::EMPTY, ..*cell };
     let bytes = maybe_open_cell(page, 0, cell.size_bytes());
@@ -458,8 +466,8 @@ pub fn insert_first_child(page: &mut [u8], cell: &BranchCell<'_>) {
     index_key(page, 0, &[]);
 }
 
-/// Fills a page of cleared cells with `cells` in key order, all of which fit. The first cell of a
-/// branch comes without its key.
+/// Fills an empty page with `cells[from..to]`, which must fit. The first cell of a branch loses its
+/// key.
 pub fn fill_cells(page: &mut [u8], cells: &CellList, from: usize, to: usize) {
     assert!(header(page).count.get() == 0 && from < to && to <= cells.len());
     let is_branch = 0 < header(page).level;
@@ -510,7 +518,7 @@ fn set_prefix(page: &mut [u8], prefix_size: usize) {
     }
 }
 
-/// Makes room for a cell of `size_bytes` at `slot` and returns its bytes.
+/// Allocates a cell of `size_bytes` at `slot` and returns its bytes.
 #[inline(always)]
 fn maybe_open_cell(page: &mut [u8], slot: usize, size_bytes: usize) -> Option<&mut [u8]> {
     let node = Node::new(page);
@@ -536,8 +544,8 @@ fn maybe_open_cell(page: &mut [u8], slot: usize, size_bytes: usize) -> Option<&m
     Some(&mut page[start..start + size_bytes])
 }
 
-/// Sets the head of `key`, which was just put in at `slot`, and shortens the page's prefix if the key
-/// does not share it.
+/// Sets the head of `key`, which was just inserted at `slot`, and shortens the page's prefix if the
+/// key does not share it.
 fn index_key(page: &mut [u8], slot: usize, key: &[u8]) {
     let node = Node::new(page);
     let is_leaf = node.level() == 0;
@@ -552,7 +560,7 @@ fn index_key(page: &mut [u8], slot: usize, key: &[u8]) {
         key.len().min(PREFIX_BYTES_MAX)
     } else {
         let other = node.inline_key(other, is_leaf).0;
-        // A word more than the prefix, so that words are all that is compared.
+        // Include one word beyond the prefix, so that only whole words are compared.
         common_prefix(&other[..other.len().min(before + 8)], key).min(before)
     };
     if prefix_size == before {
@@ -563,7 +571,7 @@ fn index_key(page: &mut [u8], slot: usize, key: &[u8]) {
     set_prefix(page, prefix_size);
 }
 
-/// How many bytes two keys begin with that are the same.
+/// The length of the common prefix of two keys.
 #[inline]
 pub fn common_prefix(one: &[u8], other: &[u8]) -> usize {
     let (words, other_words) = (one.as_chunks::<8>().0, other.as_chunks::<8>().0);
@@ -586,9 +594,9 @@ pub fn head_of(key: &[u8], prefix_size: usize) -> u16 {
     (byte(prefix_size) << 8) | byte(prefix_size + 1)
 }
 
-/// The first eight bytes of a key after its page's prefix, with zeros after its end, as a number: of
-/// two keys with the prefix the smaller one never has a greater word; equal words decide nothing. Its
-/// upper bytes are the head.
+/// The first eight bytes of a key after its page's prefix, padded with zeros, as a big-endian
+/// number. Of two keys with that prefix, the smaller never has the greater word; equal words decide
+/// nothing. The two high bytes are the head.
 #[inline]
 pub fn word_of(key: &[u8], prefix_size: usize) -> u64 {
     let rest = key.get(prefix_size..).unwrap_or_default();
@@ -628,7 +636,7 @@ pub fn remove_cell(page: &mut [u8], slot: usize) {
     }
 }
 
-/// Removes all cells, to put others in at once: [`clear_room`] must follow.
+/// Removes all cells so that the page can be refilled. [`zero_free_space`] must follow.
 pub fn clear_cells(page: &mut [u8]) {
     let header = header_mut(page);
     header.count = U16::new(0);
@@ -637,7 +645,7 @@ pub fn clear_cells(page: &mut [u8]) {
     header.prefix_size = 0;
 }
 
-/// Clears what lies between slots and cells.
+/// Zeroes the gap between the slots and the cells.
 pub fn zero_free_space(page: &mut [u8]) {
     let (count, start) = (header(page).count.get(), header(page).heap_start.get());
     page[PAGE_HEADER_BYTES + SLOT_BYTES * count as usize..start as usize].fill(0);
@@ -661,7 +669,7 @@ fn defragment(page: &mut [u8]) {
     zero_free_space(page);
 }
 
-/// Replaces value and mark of an entry by a value of the same length.
+/// Overwrites an entry's flags and value. The new value must have the same length.
 pub fn overwrite_entry(page: &mut [u8], slot: usize, value: &[u8], mark: EntryFlags) {
     let node = Node::new(page);
     let start = node.cell_start(slot);
@@ -673,20 +681,20 @@ pub fn overwrite_entry(page: &mut [u8], slot: usize, value: &[u8], mark: EntryFl
     page[start + 4] = flags;
 }
 
-/// Names another page, not sealed yet, as the child of a branch's cell.
+/// Points a branch cell at a dirty page, which has no checksum yet.
 pub fn replace_child(page: &mut [u8], slot: usize, child: PageNumber) {
     let start = Node::new(page).cell_start(slot);
     write_u48(page, start, child.0);
     write_u64(page, start + 6, 0);
 }
 
-/// Puts the content of a sealed child into a branch's cell.
+/// Stores a child's checksum in its branch cell.
 pub fn set_child_checksum(page: &mut [u8], slot: usize, checksum: Checksum) {
     let start = Node::new(page).cell_start(slot);
     write_u64(page, start + 6, checksum.0);
 }
 
-/// Puts what is below a child into a branch's cell.
+/// Stores a child's summary in its branch cell.
 pub fn replace_summary(page: &mut [u8], slot: usize, summary: Summary) {
     let start = Node::new(page).cell_start(slot);
     write_u48(page, start + BRANCH_ENTRIES_AT, summary.entries);
@@ -696,7 +704,7 @@ pub fn replace_summary(page: &mut [u8], slot: usize, summary: Summary) {
     write_u16(page, start + BRANCH_KEY_AT, word | visit);
 }
 
-/// Adds to what is below a child of a branch, whose visit flag stays as it is.
+/// Adds to the entry count and weight in a branch cell. The visit flag does not change.
 #[inline]
 pub fn adjust_summary(page: &mut [u8], slot: usize, entries: i64, weight: i64) {
     let start = Node::new(page).cell_start(slot);

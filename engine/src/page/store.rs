@@ -1,13 +1,18 @@
-//! The pages of one group's file: copy-on-write once an interval, allocation, checkpoints.
+//! The page store of one group: reads, copy-on-write, allocation and checkpoints.
 //!
-//! A durable page is read through the [`PageMap`], which verifies it on every read, or from a verified
-//! copy. A page made in this interval, or in the last one while its
-//! checkpoint is not durable, is read from its image in the arena. A page of an earlier
-//! interval is never changed: it is touched (copied to a new number) first.
-//! Invariants: the pages of this interval hang together, a page of this interval has a parent of
-//! this interval; one checkpoint at most is on its way to the disk; what is allocated is a function
-//! of the sequence of calls, so that replicas that apply one log have the same pages.
-//! Source: `docs/format/page.md`; the shape is that of LMDB's copy-on-write pages.
+//! A page is *dirty* if it was allocated in the current checkpoint interval. Only dirty pages are
+//! modified; any other page is first *touched*, that is, copied to a new page number. Dirty pages,
+//! and those of a checkpoint that is not durable yet, are read from the in-memory arena. Durable
+//! pages are read through the [`PageMap`], which verifies them on every read, or from a verified
+//! copy.
+//!
+//! Invariants:
+//! - The parent of a dirty page is dirty.
+//! - At most one checkpoint is being written at a time.
+//! - Allocation depends only on the sequence of calls, so replicas that apply the same log have
+//!   identical pages.
+//!
+//! Source: `docs/format/page.md` and `docs/design/storage.md`.
 
 use super::arena::Arena;
 use super::cells::CellList;
@@ -28,38 +33,38 @@ pub struct Store<M> {
     verified: VerifiedPages,
     pub(super) group: u64,
     pub(super) interval: u64,
-    /// The last interval whose checkpoint is durable; the current one or the one before is next.
+    /// The last interval whose checkpoint is durable. It is one or two before the current interval.
     pub(super) durable: u64,
     pub(super) arena: Arena,
     pub(super) freelist: Freelist,
     /// First pages allocated in this interval, in order; some were freed since.
     pub(super) dirty: Vec<PageNumber>,
-    /// Pages of trees among them that are still in use, and pages of runs.
+    /// The number of dirty tree pages and dirty overflow pages that are still in use.
     pub(super) dirty_tree_pages: u64,
     pub(super) dirty_run_pages: u64,
-    /// So many of them were looked at, to be sealed ahead.
+    /// How many entries of `dirty` were considered for early checksumming.
     pub(super) dirty_seen: usize,
-    /// The sealing of this interval's pages, once begun.
+    /// The progress of checksumming this interval's pages, once that has begun.
     pub(super) checksum_progress: Option<ChecksumProgress>,
     /// Images that the last plan shares.
     pub(super) in_flight: Vec<PageNumber>,
-    /// Images that a durable checkpoint has on disk: they are let go little by little.
+    /// Images that are now durable. They are released gradually.
     to_release: Vec<PageNumber>,
     /// Buffers of the trees' operations, kept so that they are not allocated for each.
     pub(crate) scratch: [CellList; 2],
 }
 
-/// Sizes of a store.
+/// Page counts and memory use of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreCounters {
     /// Pages of the file, meta pages and free ones included.
     pub pages: u64,
-    /// Pages that may be taken now.
+    /// Pages that can be allocated now.
     pub pages_free: u64,
-    /// Pages freed in the last two intervals, not yet to be taken.
+    /// Pages freed in the last two intervals, which cannot be reused yet.
     pub pages_pending: u64,
-    /// Pages of this interval in use, the freelist's own included: what its end will write, but for
-    /// the list of freed pages. The same on every replica that applied the same log.
+    /// Dirty pages, including the freelist's: what the next checkpoint will write, apart from the
+    /// list of freed pages. It is the same on every replica that applied the same log.
     pub pages_dirty: u64,
     /// Bytes of page images in the arena.
     pub arena_bytes: u64,
@@ -102,12 +107,12 @@ impl<M: PageMap> Store<M> {
         self.group
     }
 
-    /// Durable pages.
+    /// The map of durable pages.
     pub fn map(&self) -> &M {
         &self.map
     }
 
-    /// Durable pages, to write a plan into a map that lives on the heap.
+    /// The mutable map, for writing a checkpoint plan into an in-memory file.
     pub fn map_mut(&mut self) -> &mut M {
         self.verified.clear();
         &mut self.map
@@ -136,11 +141,11 @@ impl<M: PageMap> Store<M> {
         self.durable
     }
 
-    /// Goes on from another checkpoint of the same group, whose pages lie in the file by now, or
-    /// from the newest durable one again. What was changed since the last one is given up.
+    /// Switches to another checkpoint of the same group whose pages are already in the file, or
+    /// back to the newest durable one. Discards all changes since the last checkpoint.
     ///
     /// # Errors
-    /// A page of the freelist, or a root, is not what its parent says: the store stays as it was.
+    /// A root or a freelist page is corrupt. The store is then unchanged.
     pub fn reopen(&mut self, meta: &Meta) -> Result<(), Corruption> {
         assert!(meta.group == self.group);
         assert!(self.durable <= meta.interval, "what is durable is not given up");
@@ -190,20 +195,20 @@ impl<M: PageMap> Store<M> {
         Ok(())
     }
 
-    /// Asks for the memory in which [`Store::page`] will look this page up.
+    /// Prefetches the arena slot in which [`Store::page`] will look up this page.
     #[inline]
     pub(crate) fn prefetch_slot(&self, page: PageNumber) {
         self.arena.prefetch_slot(page);
     }
 
-    /// Whether the page (or the run that begins there) is of this interval.
+    /// Whether the page, or the run that starts there, was allocated in this interval.
     #[inline]
     pub fn is_dirty(&self, page: PageNumber) -> bool {
         self.arena.is_dirty(page)
     }
 
-    /// Makes the page this interval's own and returns its number: the same one if it is already,
-    /// else that of a copy (the original is freed).
+    /// Makes a page writable and returns its number. A dirty page keeps its number; any other is
+    /// copied, and the original is freed.
     pub fn touch(
         &mut self,
         page: PageNumber,
@@ -241,21 +246,21 @@ impl<M: PageMap> Store<M> {
         Ok(copy)
     }
 
-    /// A tree's page of this interval, to change it in place: its seal, if it has one, is gone.
+    /// The mutable image of a dirty tree page. This invalidates its checksum, if it has one.
     #[inline]
     pub fn image_mut(&mut self, page: PageNumber) -> &mut [u8] {
         assert!(self.checksum_progress.is_none(), "nothing changes while an interval is sealed");
         self.arena.image_mut(page)
     }
 
-    /// A page of this interval, to read it.
+    /// The image of a dirty page.
     #[inline]
     pub fn dirty_image(&self, page: PageNumber) -> &[u8] {
         self.arena.image(page).expect("a page of this interval has an image")
     }
 
-    /// Seals a leaf of this interval ahead of the interval's end, if it is not sealed. To be called when
-    /// the leaf is not expected to change again: a change undoes it.
+    /// Checksums a dirty leaf before the interval ends, unless it already has a checksum. Call this
+    /// when the leaf is unlikely to change again, since a change wastes the work.
     pub(crate) fn checksum_leaf(&mut self, page: PageNumber) {
         if self.arena.checksum_of(page).is_some() {
             return;
@@ -266,9 +271,10 @@ impl<M: PageMap> Store<M> {
         });
     }
 
-    /// Seals leaves of this interval ahead, in the order in which they became its own, until so many
-    /// thousandths of its pages were looked at, or `pages_max` of them now. It gives up for the interval where
-    /// changes have undone a quarter of that: few leaves are changed over and over.
+    /// Checksums dirty leaves early, in allocation order. It stops after `pages_max` pages, or when
+    /// `due_permille` thousandths of the dirty pages have been considered. It gives up for the
+    /// interval once changes have invalidated a quarter of that work, which means that many leaves
+    /// change repeatedly.
     pub fn checksum_ahead(&mut self, due_permille: u64, pages_max: usize) {
         assert!(due_permille <= 1_000);
         let is_in_vain =
@@ -281,7 +287,7 @@ impl<M: PageMap> Store<M> {
         while self.dirty_seen < end {
             let page = self.dirty[self.dirty_seen];
             self.dirty_seen += 1;
-            // It may have been given back since.
+            // The page may have been freed since its allocation.
             let is_open = self.arena.is_open(page);
             if is_open && super::layout::header(self.dirty_image(page)).level == 0 {
                 self.checksum_leaf(page);
@@ -289,12 +295,12 @@ impl<M: PageMap> Store<M> {
         }
     }
 
-    /// A fresh page with its header.
+    /// Allocates a page and initialises its header.
     pub fn allocate(&mut self, kind: PageKind, level: u8) -> PageNumber {
         let page = self.freelist.take_one();
         let spare = self.arena.take_spare();
         let mut image = spare.unwrap_or_else(|| zeros(PAGE_SIZE_BYTES));
-        // The rest is cleared when the page is sealed, as far as nothing was written there.
+        // The unused rest of the page is zeroed when it is checksummed.
         image[..PAGE_HEADER_BYTES].fill(0);
         start_page(&mut image, page, self.interval, kind, level);
         self.insert(page, image, None);
@@ -310,7 +316,7 @@ impl<M: PageMap> Store<M> {
         self.dirty.push(first);
     }
 
-    /// Gives a page back: at once if it is of this interval, else for the interval after the next.
+    /// Frees a page. A dirty page can be reused at once, any other two intervals later.
     pub fn free(&mut self, page: PageNumber) {
         if self.is_dirty(page) {
             self.dirty_tree_pages -= 1;
@@ -367,7 +373,7 @@ impl<M: PageMap> Store<M> {
         Ok(&pages[..run.size_bytes()])
     }
 
-    /// Gives a run's pages back, by the rule of [`Store::free`]; reads nothing.
+    /// Frees a run without reading it, by the same rule as [`Store::free`].
     pub fn free_run(&mut self, run: &RunRef) {
         if self.is_dirty(run.first()) {
             self.dirty_run_pages -= run.pages() as u64;
@@ -380,17 +386,18 @@ impl<M: PageMap> Store<M> {
         self.durable + 1 == self.interval
     }
 
-    /// Seals up to `pages_max` pages of the interval, so that its end is short; true when all are.
-    /// From the first call to [`Store::end_interval`] nothing may be changed.
+    /// Checksums up to `pages_max` dirty pages, so that [`Store::end_interval`] is quick. Returns
+    /// true when all are done. Nothing may change between the first call and the end of the
+    /// interval.
     pub fn checksum_some(&mut self, trees: &[Tree], pages_max: u64) -> bool {
         finish::checksum_some(self, trees, pages_max)
     }
 
-    /// Ends the interval: seals its pages bottom-up, puts the roots' checksums into `trees`, and
-    /// returns what is to be written. The next interval begins at once.
+    /// Ends the interval: checksums the dirty pages bottom-up, stores the root checksums in
+    /// `trees`, and returns the writes to perform. The next interval begins at once.
     ///
-    /// `trees` are all trees of the group, as in [`Meta::roots`]; `applied_index` and `state` (up to
-    /// `META_STATE_BYTES_MAX`) are kept in the meta page. Panics unless
+    /// `trees` are all trees of the group, in the order of [`Meta::roots`]. `applied_index` and
+    /// `state` (up to `META_STATE_BYTES_MAX`) are stored in the meta page. Panics unless
     /// [`Store::may_end_interval`].
     pub fn end_interval(
         &mut self,
@@ -408,7 +415,8 @@ impl<M: PageMap> Store<M> {
         plan
     }
 
-    /// The plan of `interval` is on disk, its meta page too: the arena lets its images go.
+    /// Records that the checkpoint of `interval` is durable, including its meta page, and starts
+    /// releasing its images.
     pub fn checkpoint_durable(&mut self, interval: u64) {
         assert!(interval + 1 == self.interval && self.durable + 1 == interval);
         self.durable = interval;
@@ -420,8 +428,8 @@ impl<M: PageMap> Store<M> {
         self.release_images(RELEASED_AT_ONCE);
     }
 
-    /// Lets go of up to `pages_max` images that are on disk. A store that is changed lets them go by
-    /// and by: all at once would be a long step.
+    /// Releases up to `pages_max` durable images. This is spread over later allocations, because
+    /// releasing all at once would make one step slow.
     fn release_images(&mut self, pages_max: usize) {
         for _ in 0..pages_max.min(self.to_release.len()) {
             let page = self.to_release.pop().expect("as many as there are");
@@ -430,7 +438,7 @@ impl<M: PageMap> Store<M> {
         }
     }
 
-    /// Sizes.
+    /// The store's page counts and memory use.
     pub fn counters(&self) -> StoreCounters {
         StoreCounters {
             pages: self.freelist.page_count,
@@ -446,30 +454,30 @@ impl<M: PageMap> Store<M> {
         self.freelist.page_count
     }
 
-    /// Pages that are neither free nor will be. Every write is held against the quota by it: all of
-    /// [`Store::counters`] would be the slower the larger the store is.
+    /// Pages that are neither free nor pending. Every write checks this against the quota, so it
+    /// avoids [`Store::counters`], whose cost grows with the store.
     pub fn pages_in_use(&self) -> u64 {
         self.freelist.page_count - (self.freelist.free + self.freelist.pages_pending())
     }
 
-    /// Pages of this interval in use, without the freelist's: cheap, for the interval's bound.
+    /// The number of dirty pages, excluding the freelist's. This is cheap enough to check against
+    /// the interval's limit.
     pub fn dirty_pages(&self) -> u64 {
         self.dirty_tree_pages + self.dirty_run_pages
     }
 
-    /// Pages of trees that are of this interval.
+    /// The number of dirty tree pages.
     pub(crate) fn dirty_tree_page_count(&self) -> u64 {
         self.dirty_tree_pages
     }
 
-    /// Shows every page that is neither a meta page, nor in a tree, nor in a run.
+    /// Visits every page that is not a meta page and belongs to no tree or run.
     pub(crate) fn for_each_other_page(&self, show: &mut dyn FnMut(PageNumber, u64)) {
         self.freelist.for_each_page(show);
     }
 
-    /// Next free run at or after `from` that neither meta page reaches, however short: its memory is
-    /// let go. A run of `PUNCH_PAGES_MIN` pages and more is worth a hole in the file too; see
-    /// [`Store::punchable_run`].
+    /// Finds the next free run at or after `from` that neither meta page refers to, and releases
+    /// its memory. For runs that are worth a hole in the file, see [`Store::punchable_run`].
     pub fn release_free_run(&self, from: PageNumber) -> Option<(PageNumber, u64)> {
         if !self.may_end_interval() {
             return None;
@@ -479,9 +487,9 @@ impl<M: PageMap> Store<M> {
         Some((first, pages))
     }
 
-    /// Next free run of at least `PUNCH_PAGES_MIN` pages at or after `from` that neither meta page
-    /// reaches; `None` at the end, or while a checkpoint is not durable. A hole must be punched
-    /// before anything of the next plan is written: its pages may be taken at any time.
+    /// The next free run of at least `PUNCH_PAGES_MIN` pages at or after `from` that neither meta
+    /// page refers to. Returns `None` at the end, or while a checkpoint is being written. Punch the
+    /// hole before writing any of the next plan, because the pages may be allocated at any time.
     pub fn punchable_run(&self, from: PageNumber) -> Option<(PageNumber, u64)> {
         if !self.may_end_interval() {
             return None;
@@ -506,13 +514,14 @@ fn check_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, Corrup
     Ok(freelist)
 }
 
-/// Sealing ahead is judged by so many pages at least: the first ones of an interval are the hottest.
+/// Early checksumming is judged on at least this many pages, because the first pages of an interval
+/// are the hottest.
 const AHEAD_SAMPLE_PAGES: usize = 2_048;
 
-/// Images of a durable checkpoint that are let go at once.
+/// Images released as soon as their checkpoint is durable.
 const RELEASED_AT_ONCE: usize = 4096;
 
-/// And with every new page.
+/// Further images released with each page allocation.
 const RELEASED_PER_PAGE: usize = 4;
 
 /// A buffer of zeros.

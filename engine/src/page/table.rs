@@ -1,11 +1,12 @@
-//! Something for some of a file's pages, found by page number in two reads.
+//! A sparse two-level table indexed by page number. A lookup takes two memory reads.
 //!
-//! Invariant: a chunk counts its entries, and exists only while it has any.
+//! Invariants:
+//! - A chunk is allocated only while it has at least one entry.
 
 use super::cache::prefetch_at;
 use super::map::PageNumber;
 
-/// Entries by page number, in chunks of `PAGES` neighbours.
+/// A map from page numbers to `T`, in chunks of `PAGES` consecutive pages.
 #[derive(Debug)]
 pub(super) struct PageTable<T, const PAGES: usize> {
     chunks: Vec<Option<Box<Chunk<T, PAGES>>>>,
@@ -31,14 +32,14 @@ impl<T, const PAGES: usize> PageTable<T, PAGES> {
         self.chunks.get(number)?.as_deref()?.entries[slot].as_ref()
     }
 
-    /// The same, to change it.
+    /// The mutable entry of `page`.
     #[inline(always)]
     pub fn get_mut(&mut self, page: PageNumber) -> Option<&mut T> {
         let (number, slot) = Self::locate(page);
         self.chunks.get_mut(number)?.as_deref_mut()?.entries[slot].as_mut()
     }
 
-    /// Asks for the memory that [`PageTable::get`] will read.
+    /// Prefetches the slot that [`PageTable::get`] will read.
     #[inline(always)]
     pub fn prefetch(&self, page: PageNumber) {
         let (number, slot) = Self::locate(page);
@@ -47,7 +48,7 @@ impl<T, const PAGES: usize> PageTable<T, PAGES> {
         }
     }
 
-    /// Gives `page` an entry; it had none.
+    /// Inserts the entry of `page`, which must have none.
     pub fn insert(&mut self, page: PageNumber, entry: T) {
         let (number, slot) = Self::locate(page);
         if self.chunks.len() <= number {
@@ -74,7 +75,7 @@ impl<T, const PAGES: usize> PageTable<T, PAGES> {
         Some(entry)
     }
 
-    /// The chunk of a page, and its place there.
+    /// The chunk number of a page, and its index in that chunk.
     #[inline(always)]
     fn locate(page: PageNumber) -> (usize, usize) {
         (page.0 as usize / PAGES, page.0 as usize % PAGES)

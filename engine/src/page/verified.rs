@@ -1,9 +1,13 @@
-//! Verified copies of frequently read pages, so that a hot page is not checksummed on every read.
+//! A cache of verified copies of frequently read pages, so that a hot page is not checksummed on
+//! every read.
 //!
 //! The kernel may drop a mapped page and read it from the disk again at any time, so a verification
 //! of mapped bytes holds for one use only. A private copy stays valid. Copies are keyed by page
 //! number and checksum and therefore never need invalidation.
-//! Invariants: a copy was verified after it was made; there are at most `SLOTS` copies (16 MiB).
+//!
+//! Invariants:
+//! - Every copy was verified after it was made.
+//! - There are at most `SLOTS` copies (16 MiB).
 
 use std::cell::{Cell, OnceCell, RefCell};
 

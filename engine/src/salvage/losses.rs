@@ -1,4 +1,5 @@
-//! What a rebuilt store lacks, and which log entries can still be applied to it.
+//! Records what a salvaged store has lost, and decides which log entries can still be applied to it
+//! safely.
 
 use std::collections::BTreeSet;
 

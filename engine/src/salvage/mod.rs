@@ -1,9 +1,11 @@
-//! Rebuilds a store from the readable pages of a corrupt checkpoint.
+//! Salvage: rebuilds a store from the readable pages of a corrupt checkpoint.
 //!
-//! The live keys and the system records are copied into an empty store. History, buried trees and the
-//! freelist are not read, so corruption in them costs nothing. [`Losses`] says what could not be
-//! copied, and whether a log entry would have had another outcome with it.
-//! Invariant: only bytes that match their parent's checksum are copied.
+//! The live keys and the system records are copied into an empty store. History, range tombstones
+//! and the freelist are not read, so corruption in them loses nothing. [`Losses`] reports what
+//! could not be copied, and whether that could change the outcome of a log entry.
+//!
+//! Invariants:
+//! - Only bytes that match their parent's checksum are copied.
 
 mod losses;
 mod walk;

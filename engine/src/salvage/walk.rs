@@ -1,4 +1,4 @@
-//! A walk through a tree that continues behind corrupt pages and says which keys they held.
+//! Traverses a tree past its corrupt pages, and reports the key ranges that those pages held.
 
 use crate::page::layout::RunRef;
 use crate::page::map::{Checksum, Corruption, PageMap, PageNumber};
@@ -43,7 +43,7 @@ pub(super) struct CellLocation {
     pub slot: usize,
 }
 
-/// Takes the key, value and place of an entry.
+/// Receives the key, value and location of an entry.
 type Visit<'v> = dyn FnMut(&[u8], &[u8], CellLocation) + 'v;
 
 /// Visits the readable entries of `tree` in key order and returns the gaps. `count` says how many of

@@ -1,9 +1,16 @@
-//! What a page names: its children, and what each of them has to be.
+//! Validates a page received in a snapshot and extracts its links, that is, the child pages and
+//! overflow runs that it refers to.
 //!
-//! Invariants: a link carries the checksum that its parent says, so a page that passed it is what
-//! the sender's meta page names, which may still be anything: it is checked to be of the kind, the
-//! level and the number that its parent needs, to be readable, and to name what lies within the
-//! file. Source: `docs/format/{page,versions}.md`.
+//! A matching checksum proves only that a page is the one the sender's meta page leads to, and the
+//! sender is not trusted.
+//!
+//! Invariants:
+//! - A link carries the checksum stored in the parent.
+//! - An accepted page has the kind, level and page number that its parent requires, and is
+//!   structurally valid.
+//! - All links of an accepted page lie within the file.
+//!
+//! Source: `docs/format/page.md` and `docs/format/versions.md`.
 
 use zerocopy::FromBytes;
 
@@ -15,40 +22,40 @@ use crate::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use crate::page::meta::Meta;
 use crate::page::node::{Node, StoredKey};
 
-/// A page, or a run of them, with the content that its parent names.
+/// A request for a page or a run of pages with a given checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunRequest {
     /// Its first page.
     pub first: PageNumber,
-    /// Pages in it, at least 1.
+    /// The number of pages, at least 1.
     pub count: u32,
     /// xxh3 of all its bytes.
     pub checksum: Checksum,
 }
 
-/// What a page is for.
+/// The role that a parent expects a page to have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PageRole {
     /// A page of one of the trees.
     Tree { tree: u8, level: u8 },
-    /// Bytes only.
+    /// An overflow run, which has no structure.
     Run,
-    /// A page of the freelist that names so many bitmaps.
+    /// A freelist index page that refers to this many bitmap pages.
     Index { bitmaps: u16 },
-    /// One bit a page.
+    /// A freelist bitmap page.
     Bitmap,
-    /// A page of the list of what was freed.
+    /// A page of the list of freed pages.
     Pending,
 }
 
-/// A page that is reached, and what it has to be.
+/// A reference to a page or run, with the role that it must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Link {
     pub request: RunRequest,
     pub role: PageRole,
 }
 
-/// A page that passed its checksum, but is not what its place needs, or names what cannot be.
+/// A page matches its checksum but does not fit its role, or has an invalid link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct InvalidPage;
 
@@ -63,7 +70,7 @@ impl Link {
         Link { request: wanted, role: PageRole::Run }
     }
 
-    /// Whether it lies within a file of so many pages.
+    /// Whether the target lies within a file of `page_count` pages.
     fn is_within(&self, page_count: u64) -> bool {
         let RunRequest { first, count, .. } = self.request;
         2 <= first.0
@@ -73,12 +80,13 @@ impl Link {
             && u64::from(count) <= page_count - first.0
     }
 
-    /// The interval in which the page was made; a run does not say.
+    /// The interval in which the page was allocated; `None` for an overflow run, which has no
+    /// header.
     pub fn birth(&self, bytes: &[u8]) -> Option<u64> {
         (self.role != PageRole::Run).then(|| header(bytes).birth.get())
     }
 
-    /// What the page names. `bytes` passed the link's checksum.
+    /// Validates the page and returns its links. `bytes` must match this link's checksum.
     pub fn children(&self, bytes: &[u8], page_count: u64) -> Result<Vec<Link>, InvalidPage> {
         assert!(bytes.len() == self.request.count as usize * PAGE_SIZE_BYTES);
         let mut links = Vec::new();
@@ -123,7 +131,7 @@ impl Link {
     }
 }
 
-/// What a meta page names: the roots of the trees and of the freelist.
+/// The links of a meta page: the roots of the trees and of the freelist.
 pub(super) fn roots(meta: &Meta) -> Result<Vec<Link>, InvalidPage> {
     let mut links = Vec::new();
     for (tree, root) in meta.roots().enumerate() {
@@ -199,7 +207,7 @@ mod tests {
         page
     }
 
-    /// A leaf that is one to the page, with values that are no tree's.
+    /// A structurally valid leaf with arbitrary values.
     fn leaf(values: &[Vec<u8>]) -> Vec<u8> {
         let mut page = page(PageKind::Leaf, 0);
         for (slot, value) in values.iter().enumerate() {

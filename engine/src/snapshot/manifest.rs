@@ -1,12 +1,17 @@
-//! What a side file says about itself: which checkpoint its pages make, and where they belong.
+//! The manifest of a staging file, in which a received snapshot is kept until it is installed. It
+//! says which checkpoint the file holds and which pages were received.
 //!
-//! Pages 0 and 1 are those of a page file: the checkpoint's meta page in its slot, zeros in the
-//! other. Behind the last page of the checkpoint lie a header and the list of the runs that were
-//! received. So a side file to which the pages that were not received are added is a page file, as
-//! it lies there. The directory is written and synced with the pages, before the record in the WAL
-//! that names it by its checksum: a crash in the middle of an install finds everything it needs to
-//! begin it again. Invariants: integers are little-endian; what is read back was checked as a whole.
-//! Source: storage.md, State transfer 1.
+//! Pages 0 and 1 are laid out as in a page file: the checkpoint's meta page is in its slot, and the
+//! other slot is zero. A header and the list of received runs follow the checkpoint's last page.
+//! Adding the pages that were not received therefore turns a staging file into a valid page file.
+//!
+//! Invariants:
+//! - The manifest is synced together with the pages, before the WAL record that names it by
+//!   checksum. After a crash, an install can therefore start again.
+//! - A decoded manifest has passed a checksum over all of its content.
+//! - Integers are little-endian.
+//!
+//! Source: `docs/format/side.md`.
 
 use zerocopy::little_endian::U64;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -16,7 +21,7 @@ use crate::page::map::{PAGE_SIZE_BYTES, checksum};
 use crate::page::meta::{Meta, check_meta};
 use crate::wal::record::{EntryId, Install};
 
-/// A side file's own description.
+/// The description of a staging file's contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// The last entry that the checkpoint holds.
@@ -28,9 +33,9 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// The pages to write into the side file, each with the number of its place.
+    /// The pages to write into the staging file, each with its page number.
     ///
-    /// Panics if the meta page is none.
+    /// Panics if `meta_page` is invalid.
     pub fn encode(&self) -> Vec<(u64, PageBytes)> {
         let meta = self.meta();
         let mut header = Header {
@@ -53,21 +58,22 @@ impl Manifest {
         vec![(0, slots.into()), (meta.page_count, tail.into())]
     }
 
-    /// Names what is to be installed in the WAL.
+    /// The WAL record that identifies this snapshot.
     pub fn install(&self) -> Install {
         Install { last: self.last, checksum: self.checksum() }
     }
 
-    /// The checkpoint's meta page, read.
+    /// The decoded meta page.
     ///
-    /// Panics if it is none.
+    /// Panics if `meta_page` is invalid.
     pub fn meta(&self) -> Meta {
         let meta = (0..2).find_map(|slot| check_meta(&self.meta_page, slot));
         meta.expect("a directory is made of a meta page that was checked")
     }
 
-    /// Reads a side file back; `read` fills whole pages from a page number on and says whether it
-    /// could. `None` if it is not the one that `install` names.
+    /// Reads the manifest of a staging file. `read` fills a buffer with whole pages from a page
+    /// number on, and returns whether it succeeded. Returns `None` unless the manifest is the one
+    /// that `install` names.
     pub fn decode(
         install: Install,
         read: &mut dyn FnMut(u64, &mut [u8]) -> bool,
@@ -120,7 +126,7 @@ impl Manifest {
     }
 }
 
-/// First bytes behind the checkpoint's pages.
+/// The first bytes after the checkpoint's pages.
 #[derive(Clone, Copy, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 struct Header {

@@ -1,10 +1,12 @@
-//! State transfer between two page files of one group: pages are named by number and checksum.
+//! Snapshots: copies a checkpoint from one member's page file to another's, requesting pages by
+//! number and checksum.
 //!
-//! The sender answers from its page file ([`source`]); the receiver walks the tree of a checkpoint,
-//! asks for what it lacks and keeps it in a side file ([`sink`]); what lies in the side file is
-//! listed there too, so that a crash in the middle of the copying can be mended ([`directory`]).
-//! Replicas are equal page by page at one log position, so a page that the receiver has already
-//! is not sent. Source: storage.md, State transfer; architecture.md, section 6.
+//! The receiver ([`sink`]) walks the checkpoint from its meta page, requests the pages that it
+//! lacks, and stores them in a staging file. The sender ([`source`]) serves them from its page
+//! file. The staging file has a [`manifest`], so that an install can resume after a crash. Replicas
+//! have identical pages at the same log index, so pages that the receiver already has are not sent.
+//!
+//! Source: `docs/design/replication.md`.
 
 mod link;
 pub mod manifest;

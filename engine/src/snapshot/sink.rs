@@ -1,11 +1,15 @@
-//! The receiver: walks the pages of a checkpoint, says which it lacks, and takes them in.
+//! The receiving side of a snapshot: walks the target checkpoint, lists the missing pages, and
+//! validates them as they arrive.
 //!
-//! Invariants: a page is taken only with the checksum that its parent names, and what it names is
-//! looked at before the walk is complete; the walk goes depth first, so what waits is bounded by the
-//! height of the trees; a page of the receiver's own file that is as old as its own durable
-//! checkpoint stands for all that is below it, since a page is never changed once it is sealed and
-//! replicas are equal page by page; what was received for an earlier target is kept, and counts
-//! where the new target names the same content. Source: storage.md, State transfer 1.
+//! Invariants:
+//! - A page is accepted only if it matches its parent's checksum, and the walk is complete only
+//!   when all its links have been followed.
+//! - The walk is depth-first, so the number of pending links is bounded in proportion to the height
+//!   of the trees.
+//! - A matching local page that is no newer than the receiver's durable checkpoint vouches for its
+//!   whole subtree, because written pages never change and replicas have identical pages.
+//! - Pages received for an earlier target are kept, and are reused if the new target has the same
+//!   content there.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -16,14 +20,14 @@ use crate::page::limits::RUN_PAGES_MAX;
 use crate::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
 use crate::page::meta::{Meta, check_meta};
 
-/// Why a transfer cannot go on from what was sent.
+/// Why received snapshot data was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SinkError {
-    /// Not a meta page of this group.
+    /// The meta page is invalid or belongs to another group.
     Meta,
-    /// A page has other bytes than its parent says.
+    /// A page does not match the checksum in its parent.
     ChecksumMismatch(PageNumber),
-    /// A page is not what its place needs, or two parents name it.
+    /// A page was not requested, does not fit its role, or has two parents.
     InvalidPage(PageNumber),
 }
 
@@ -43,27 +47,27 @@ impl fmt::Display for SinkError {
 
 impl std::error::Error for SinkError {}
 
-/// A run in the side file.
+/// A run in the staging file.
 #[derive(Debug)]
 struct StagedRun {
     request: RunRequest,
     children: Box<[Link]>,
 }
 
-/// What a receiver has of a checkpoint, and what it lacks.
+/// Tracks which pages of a target checkpoint the receiver has, and which it lacks.
 #[derive(Debug, Default)]
 pub struct Sink {
     target: Option<Target>,
-    /// What lies in the side file, by first page.
+    /// The runs in the staging file, by first page.
     staged: BTreeMap<u64, StagedRun>,
-    /// Reached and not looked at yet; the next one last. Children go in backwards: what was written
-    /// side by side is asked for, read, sent and written in that order.
+    /// Links still to examine, the next one last. Children are pushed in reverse, so that adjacent
+    /// pages are requested, read and written in file order.
     stack: Vec<Link>,
-    /// Lacking, to be asked for.
+    /// Missing runs that have not been requested yet.
     missing: VecDeque<Link>,
-    /// Asked for, by first page.
+    /// Requested runs, by first page.
     requested: BTreeMap<u64, Link>,
-    /// What of the side file the target reaches: first page and count.
+    /// The staged runs that the target refers to, as first page and count.
     reached: Vec<(u64, u64)>,
     reached_pages: u64,
 }
@@ -72,16 +76,18 @@ pub struct Sink {
 struct Target {
     meta: Meta,
     page: Vec<u8>,
-    /// The newest checkpoint that is whole in the receiver's own file; 0 is none.
+    /// The interval of the newest complete checkpoint in the receiver's page file; 0 if there is
+    /// none.
     local_interval: u64,
 }
 
 impl Sink {
-    /// Begins the walk of a checkpoint, from its meta page. The receiver's own file is whole up to
-    /// `own_interval` (0: nothing of it counts), and does not change until the walk is complete.
+    /// Begins the walk of the checkpoint with meta page `page`. The receiver's page file must be
+    /// complete up to `local_interval` (0 ignores the file), and must not change until the walk is
+    /// complete.
     ///
     /// # Errors
-    /// [`TransferError::Meta`], [`TransferError::Misplaced`]: what was aimed at before stays.
+    /// [`SinkError::Meta`]. The previous target is kept.
     pub fn set_target(
         &mut self,
         page: &[u8],
@@ -100,21 +106,21 @@ impl Sink {
         Ok(())
     }
 
-    /// The checkpoint aimed at.
+    /// The target checkpoint.
     pub fn meta(&self) -> Option<&Meta> {
         self.target.as_ref().map(|target| &target.meta)
     }
 
-    /// Its meta page.
+    /// The encoded meta page of the target.
     pub fn meta_page(&self) -> Option<&[u8]> {
         self.target.as_ref().map(|target| target.page.as_slice())
     }
 
-    /// Looks at up to `pages_max` pages that were reached; false when there is nothing to look at
-    /// for now, because all is done or because enough is lacking.
+    /// Examines up to `pages_max` links. Returns false if there is nothing more to examine for now,
+    /// because no links are left or enough runs are waiting to be requested.
     ///
     /// # Errors
-    /// A page of the own file is not what its place needs.
+    /// A local page does not fit its role, or the target refers to a page more than once.
     pub fn walk<M: PageMap>(&mut self, own: &M, pages_max: usize) -> Result<bool, SinkError> {
         let Some(target) = &self.target else { return Ok(false) };
         for _ in 0..pages_max {
@@ -141,8 +147,8 @@ impl Sink {
         Ok(!self.stack.is_empty() && self.missing.len() < MISSING_MAX)
     }
 
-    /// Takes what is to be asked for: one run at least if there is any, then while it is no more
-    /// than `pages_max` pages and `runs_max` runs. Each is asked for once.
+    /// Appends missing runs to `out`, up to `pages_max` pages and `runs_max` runs, and returns the
+    /// number of pages. The first run may exceed `pages_max`. Each run is returned once.
     pub fn take_requests(
         &mut self,
         pages_max: u32,
@@ -163,15 +169,16 @@ impl Sink {
         pages
     }
 
-    /// Whether a run is awaited.
+    /// Whether the run at `first` was requested and has not arrived.
     pub fn is_requested(&self, first: PageNumber) -> bool {
         self.requested.contains_key(&first.0)
     }
 
-    /// Takes a run in that was asked for: from now on it counts as lying in the side file.
+    /// Accepts a requested run. The caller must write it to the staging file.
     ///
     /// # Errors
-    /// It is not what was asked for; nothing changes, and it is not asked for again by itself.
+    /// The bytes are not the requested run. Nothing changes, and the run is not requested again
+    /// automatically.
     pub fn receive(&mut self, first: PageNumber, bytes: &[u8]) -> Result<(), SinkError> {
         let (Some(target), Some(link)) = (&self.target, self.requested.get(&first.0).copied())
         else {
@@ -187,12 +194,12 @@ impl Sink {
         self.requested.remove(&first.0);
         self.displace(link.request);
         self.staged.insert(first.0, StagedRun { request: link.request, children: children.into() });
-        // Looked at again in the walk, which finds it held.
+        // The walk revisits the link, finds it staged and follows its children.
         self.stack.push(link);
         Ok(())
     }
 
-    /// What lay in the side file where a run is written now is gone.
+    /// Forgets the staged runs that a new run overwrites.
     fn displace(&mut self, wanted: RunRequest) {
         let (first, end) = (wanted.first.0, wanted.first.0 + u64::from(wanted.count));
         let from = first.saturating_sub(u64::from(RUN_PAGES_MAX));
@@ -209,17 +216,17 @@ impl Sink {
         }
     }
 
-    /// Whether everything that the target reaches is held here.
+    /// Whether the receiver has every page of the target.
     pub fn is_complete(&self) -> bool {
         let waits =
             !self.stack.is_empty() || !self.missing.is_empty() || !self.requested.is_empty();
         self.target.is_some() && !waits
     }
 
-    /// The runs of the side file that belong to the target, ascending and joined.
+    /// The staged runs that belong to the target, ascending, with adjacent ones merged.
     ///
     /// # Errors
-    /// Two parents name one page: it is no checkpoint.
+    /// Two parents refer to the same page, so the checkpoint is invalid.
     pub fn runs(&mut self) -> Result<Vec<(u64, u64)>, SinkError> {
         assert!(self.is_complete());
         self.reached.sort_unstable();
@@ -236,14 +243,14 @@ impl Sink {
         Ok(runs)
     }
 
-    /// Runs in the side file, those of earlier targets too.
+    /// The number of runs in the staging file, including those of earlier targets.
     pub fn staged_count(&self) -> usize {
         self.staged.len()
     }
 }
 
-/// What is below a page that the own file holds: nothing to look at if all of it is there too;
-/// `None` if the page itself is not.
+/// Looks for a page in the local page file. Returns `None` if it is missing, and otherwise the
+/// links that still need examining, which are none if its whole subtree is present.
 fn local_children<M: PageMap>(
     own: &M,
     link: &Link,
@@ -258,10 +265,10 @@ fn local_children<M: PageMap>(
     if link.role == PageRole::Run || link.birth(&bytes).is_some_and(is_old) {
         return Ok(Some(Vec::new()));
     }
-    // Of a checkpoint that was never completed here: what is below it may be missing.
+    // The page is from a checkpoint that was never completed here, so its children may be missing.
     let children = link.children(&bytes, target.meta.page_count);
     children.map(Some).map_err(|_| SinkError::InvalidPage(first))
 }
 
-/// Runs that may wait to be asked for; the walk stops there.
+/// The walk pauses when this many runs are waiting to be requested.
 const MISSING_MAX: usize = 1024;

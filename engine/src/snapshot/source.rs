@@ -1,18 +1,21 @@
-//! The sender: pages out of a page file, in the state that is asked for or not at all.
+//! The sending side of a snapshot: reads requested pages from the page file.
 //!
-//! A checkpoint's pages stay as they are while it is the newest durable one and for two intervals
-//! after that: what the next one frees is pending in it and in the one behind it. So a receiver that
-//! is told of the newest checkpoint has at least two intervals for it, and is told of a newer one
-//! when a page has gone. Invariant: what is handed out has the checksum that was asked for.
+//! A checkpoint's pages stay unchanged while it is the newest durable one and for two more
+//! intervals, because freed pages are pending for that long. A receiver therefore has at least two
+//! intervals to fetch a checkpoint. If a page has been reused by then, the receiver is given a
+//! newer target.
+//!
+//! Invariants:
+//! - The bytes returned always match the requested checksum.
 
 use super::RunRequest;
 use crate::page::checkpoint::PageWrite;
 use crate::page::limits::RUN_PAGES_MAX;
 use crate::page::map::{PAGE_SIZE_BYTES, PageMap, checksum};
 
-/// The bytes of a run with the content that is asked for; `None` if the file does not hold it (any
-/// more). `in_flight` are the pages that are being written now, by ascending number: the file is not
-/// read there, whatever it held before, but what is on its way may be what is asked for.
+/// Returns the requested run, or `None` if the file does not hold that content. `in_flight` lists
+/// the writes in progress, by ascending page number. The file is never read where they apply, but
+/// one of them may be the requested run.
 pub fn read<M: PageMap>(map: &M, wanted: &RunRequest, in_flight: &[PageWrite]) -> Option<Vec<u8>> {
     let RunRequest { first, count, .. } = *wanted;
     if first.0 < 2 || count == 0 || RUN_PAGES_MAX < count {

@@ -1,11 +1,15 @@
-//! Adding entries behind all others, many to one leaf.
+//! A fast path for appending entries at the right edge of a B+tree.
 //!
-//! History grows by nothing else, an entry for each change of a key. So its owner keeps the way to the
-//! last leaf, the [`Edge`], from one entry to the next, and the sums above that leaf hear of its entries
-//! when it is full or the edge is closed.
-//! Invariants: while an edge is open the tree is changed by appends along it alone, and no interval
-//! ends. All sums above the last leaf, the tree's own among them, lack the same entries of that leaf,
-//! none of which weighs; their visit flags are exact at all times.
+//! The history tree grows only this way, by one entry per change. Its owner caches the path to the
+//! last leaf in an [`Edge`]. The summaries above that leaf are updated only when the leaf is full
+//! or the edge is closed.
+//!
+//! Invariants:
+//! - While an edge is open, the tree changes only by appends along it, and the checkpoint interval
+//!   does not end.
+//! - All summaries above the last leaf, including the tree's own, omit the same entries of that
+//!   leaf, all of which have weight 0.
+//! - The visit flags of those summaries are always exact.
 
 use super::change::{Delta, VisitDelta, leaf_depth};
 use super::regroup::Edit;
@@ -19,40 +23,40 @@ use crate::page::node::{
 };
 use crate::page::store::Store;
 
-/// The way to the last leaf of a tree that is appended to, whose pages are this interval's own.
+/// The cached path to the last leaf of a tree. All pages on it are dirty.
 #[derive(Debug, Default)]
 pub(crate) struct Edge {
-    /// Without height while the edge is closed: then the tree is one like any other.
+    /// The path, whose height is 0 while the edge is closed.
     path: Path,
-    /// Entries of the leaf that the sums above it lack.
+    /// Entries of the last leaf that the summaries above it do not count yet.
     uncounted_entries: u64,
-    /// The sums above it are known to have the visit flag: one more such entry changes none.
+    /// Whether the summaries above the leaf are known to have the visit flag set already.
     is_flagged: bool,
 }
 
 impl Edge {
-    /// Whether the way is known. All pages on it are this interval's own, so the next append meets no
-    /// broken one.
+    /// Whether the path is cached. Its pages are in memory, so the next append cannot hit a corrupt
+    /// page.
     pub(crate) fn is_open(&self) -> bool {
         self.path.height != 0
     }
 
-    /// Entries of the tree that its sums lack.
+    /// The number of entries that the tree's summaries do not count yet.
     pub(crate) fn uncounted_entries(&self) -> u64 {
         self.uncounted_entries
     }
 
-    /// The tree as its own sums are to be.
+    /// A copy of `tree` with an exact entry count.
     pub(crate) fn settled(&self, tree: &Tree) -> Tree {
         Tree { entries: tree.entries + self.uncounted_entries, ..*tree }
     }
 }
 
 impl Tree {
-    /// Inserts an entry behind all others. `key` is above every other, and at most
-    /// `KEY_INLINE_BYTES_MAX` long, as all of the tree's keys are.
+    /// Appends an entry. `key` must be greater than all other keys, and all keys of the tree must
+    /// be at most `KEY_INLINE_BYTES_MAX` long.
     ///
-    /// A full leaf stays as it is and the entry gets one of its own: no cell moves.
+    /// If the last leaf is full, the entry gets a new leaf and no cells move.
     pub fn append<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
@@ -66,7 +70,7 @@ impl Tree {
         Ok(())
     }
 
-    /// As [`Tree::append`], of a value in two parts, along an edge that stays open.
+    /// Like [`append`], but takes the value in two parts and leaves the edge open.
     pub(crate) fn append_along<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
@@ -95,7 +99,8 @@ impl Tree {
         if !maybe_insert_joined(image, count, &cell, more) {
             return self.append_leaf(store, edge, &cell, more);
         }
-        // The next one is likely to be as long, and nobody has touched that memory for an interval.
+        // The next entry is likely to have a similar size, and that memory has been unused for an
+        // interval.
         Node::new(image).prefetch_free_space(cell.size_bytes() + more.len());
         if mark.has_weight || (mark.visit && !edge.is_flagged) {
             let delta = Delta::between(Summary::default(), cell.summary());
@@ -107,8 +112,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Makes the sums exact. To be called before anything but an append changes the tree, and before
-    /// its pages are sealed.
+    /// Brings the summaries up to date and closes the edge. Call this before any change other than
+    /// an append, and before the tree's pages are checksummed.
     pub(crate) fn close_edge<M: PageMap>(&mut self, store: &mut Store<M>, edge: &mut Edge) {
         if edge.is_open() {
             self.count_appended(store, edge);
@@ -116,7 +121,7 @@ impl Tree {
         }
     }
 
-    /// Tells the sums above the last leaf of the entries that they lack.
+    /// Adds the uncounted entries to the summaries above the last leaf.
     fn count_appended<M: PageMap>(&mut self, store: &mut Store<M>, edge: &Edge) {
         if 0 < edge.uncounted_entries {
             let entries = edge.uncounted_entries as i64;
@@ -125,7 +130,7 @@ impl Tree {
         }
     }
 
-    /// Goes to the last leaf and makes the pages on the way this interval's own.
+    /// Descends to the last leaf and makes the pages on the path dirty.
     #[inline(never)]
     fn open_edge<M: PageMap>(
         &mut self,
@@ -140,7 +145,7 @@ impl Tree {
         opened
     }
 
-    /// Gives an entry a leaf of its own behind the last one, which is full; the edge is closed then.
+    /// Puts an entry into a new leaf after the full last one, and closes the edge.
     #[inline(never)]
     fn append_leaf<M: PageMap>(
         &mut self,
@@ -158,7 +163,7 @@ impl Tree {
         let fits = maybe_insert_joined(store.image_mut(page), 0, cell, more);
         assert!(fits, "an empty page has room");
         Node::new(store.dirty_image(page)).prefetch_free_space(cell.size_bytes() + more.len());
-        // It stays as it is until it is trimmed, and it is in the processor's cache now.
+        // The full leaf will not change until it is trimmed, and it is in the CPU cache now.
         store.checksum_leaf(leaf);
         let mut given = std::mem::take(&mut store.scratch[0]);
         given.clear();
@@ -191,8 +196,8 @@ mod tests {
         store.checkpoint_durable(plan.interval);
     }
 
-    /// Entries with all marks, over several leaves, intervals and trims: the pages are those of a tree
-    /// whose sums are never late.
+    /// Uses all flag combinations over several leaves, intervals and trims. The pages must equal
+    /// those of a tree whose summaries are always exact.
     #[test]
     fn an_open_edge_produces_the_same_pages() {
         let mut stores = [1, 1].map(|group| Store::create(HeapPages::new(), group));

@@ -1,10 +1,13 @@
-//! Inserting, replacing and removing one entry.
+//! Inserts, replaces and removes single entries of a B+tree.
 //!
-//! Everything on the way down is read before the first change. The pages on the way are touched
-//! from the root down, so that a page of this interval always has a parent of this interval; sums
-//! in the branches are corrected from the leaf up.
-//! Invariants: a branch's sums are exact, the visit flag too (but see `append`); an insert or removal
-//! that cannot be done inside its leaf goes on in `regroup`.
+//! A change first reads the whole path to its leaf. It then copies the pages on the path from the
+//! root down, edits the leaf, and updates the summaries from the leaf up. If the leaf overflows or
+//! becomes underfull, `regroup` takes over.
+//!
+//! Invariants:
+//! - The parent of a dirty page is dirty.
+//! - The summaries in the branches, including their visit flags, are exact, except along an open
+//!   edge (see `append`).
 
 use super::regroup::Edit;
 use super::search::{Location, Path, Step, descend};
@@ -22,7 +25,7 @@ use crate::page::node::{
 };
 use crate::page::store::Store;
 
-/// What a change of a page means for the sums above it.
+/// How a change to a page affects the summaries above it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Delta {
     pub entries: i64,
@@ -30,19 +33,19 @@ pub(super) struct Delta {
     pub visit: VisitDelta,
 }
 
-/// What a change of a page means for the visit flags above it.
+/// How a change to a page affects the visit flags above it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum VisitDelta {
-    /// Nothing.
+    /// The flags do not change.
     Same,
-    /// There is one below now.
+    /// The subtree now has a flagged entry.
     Set,
-    /// There may be one less: the page must be asked.
+    /// The subtree may have lost its last flagged entry, so the flag must be recomputed.
     Recompute,
 }
 
 impl Delta {
-    /// From what a page held to what it holds instead.
+    /// The difference between two summaries.
     pub fn between(before: Summary, after: Summary) -> Delta {
         let visit = match (before.visit, after.visit) {
             (false, true) => VisitDelta::Set,
@@ -60,7 +63,8 @@ impl Delta {
         self.entries == 0 && self.weight == 0 && self.visit == VisitDelta::Same
     }
 
-    /// Corrects the sum of a page whose own cells say `visit`; what is left for the page above.
+    /// Applies the delta to a page's summary, and reduces it to what the parent still needs.
+    /// `visit` recomputes the flag from the page's cells.
     fn correct(&mut self, sum: Summary, visit: impl FnOnce() -> bool) -> Summary {
         let after = Summary {
             entries: sum.entries.checked_add_signed(self.entries).expect("sums are exact"),
@@ -94,8 +98,8 @@ impl Tree {
         self.insert_at(store, &mut place, key, value, mark)
     }
 
-    /// As [`Tree::insert`], at the place that [`Tree::locate`] found for `key` in this tree, which
-    /// has not changed since; the place does not hold afterwards.
+    /// Like [`Tree::insert`], at the location that [`Tree::locate`] found for `key`. The tree must
+    /// not have changed since, and the location is invalid afterwards.
     pub fn insert_at<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
@@ -167,8 +171,8 @@ impl Tree {
         self.apply(store, path, edit, given, delta)
     }
 
-    /// Replaces entries from `place` on, all in one leaf, by as many cells with the same keys and
-    /// visit flags; together they weigh by `weight_change` more.
+    /// Replaces consecutive entries of one leaf, starting at `location`, with `cells`, which have
+    /// the same keys and visit flags. Their total weight changes by `weight_change`.
     pub(crate) fn replace_run<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
@@ -220,7 +224,8 @@ impl Tree {
         Ok(true)
     }
 
-    /// Settles a leaf that lost cells, joining it with a neighbour if it became low.
+    /// Updates the tree after a leaf lost cells, merging the leaf with a neighbour if it is
+    /// underfull.
     pub(super) fn merge_underfull<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
@@ -233,21 +238,21 @@ impl Tree {
         self.apply(store, path, edit, given, delta)
     }
 
-    /// Makes the pages of the way this interval's own, from the root down.
+    /// Makes the pages on the path dirty, from the root down.
     #[inline(always)]
     pub(super) fn touch_path<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
         path: &mut Path,
     ) -> Result<(), Corruption> {
-        // Then its parents are too.
+        // The ancestors of a dirty page are dirty too.
         if store.is_dirty(path.leaf().page) {
             return Ok(());
         }
         self.touch_pages(store, path)
     }
 
-    /// The rest of [`Tree::touch_path`], once an interval for each page.
+    /// The slow path of [`Tree::touch_path`], taken once per interval for each leaf.
     #[inline(never)]
     fn touch_pages<M: PageMap>(
         &mut self,
@@ -274,7 +279,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Corrects the sums above the page at `depth`, and the tree's own.
+    /// Applies `delta` to the summaries above the page at `depth`, including the tree's own.
     #[inline(always)]
     pub(super) fn update_summaries<M: PageMap>(
         &mut self,
@@ -283,13 +288,13 @@ impl Tree {
         depth: usize,
         delta: Delta,
     ) {
-        // A value in place of another mostly changes none.
+        // Replacing a value usually changes no summary.
         if !delta.is_zero() {
             self.update_ancestors(store, path, depth, delta);
         }
     }
 
-    /// The rest of [`Tree::settle`], where there is something to correct.
+    /// The slow path of [`Tree::update_summaries`], for a delta that is not zero.
     pub(super) fn update_ancestors<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
@@ -319,7 +324,7 @@ impl Tree {
         self.update_root_summary(store, delta);
     }
 
-    /// Corrects the tree's own sums; its root is this interval's own.
+    /// Applies `delta` to the tree's own summary. The root must be dirty.
     #[inline]
     pub(super) fn update_root_summary<M: PageMap>(
         &mut self,

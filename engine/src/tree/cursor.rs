@@ -1,8 +1,10 @@
-//! A place in a tree that moves both ways, borrowing from the pages.
+//! A cursor that moves forwards and backwards over the entries of a B+tree.
 //!
-//! Invariants: it lives no longer than a step and sees the tree as it was when it was made; it
-//! holds the pages from the root to its leaf and allocates nothing. A long key is borrowed from its
-//! run.
+//! Invariants:
+//! - A cursor borrows the store, so it sees the tree as it was at its creation and lives no longer
+//!   than a step.
+//! - A cursor holds the pages from the root to its leaf and allocates nothing. Keys and values are
+//!   borrowed from pages or overflow runs.
 
 use std::cmp::Ordering;
 
@@ -14,12 +16,12 @@ use crate::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumbe
 use crate::page::node::{LeafCell, Node};
 use crate::page::store::Store;
 
-/// A place in a tree: on an entry, or off the tree.
+/// A position in a tree: either on an entry, or off the tree.
 #[derive(Debug)]
 pub struct Cursor<'s, M> {
     store: &'s Store<M>,
     tree: Tree,
-    /// From the root (0) to the leaf (`height - 1`); of no meaning off the tree.
+    /// The path from the root (0) to the leaf (`height - 1`); meaningless off the tree.
     steps: [CursorStep<'s>; TREE_HEIGHT_MAX],
     on_entry: bool,
 }
@@ -30,7 +32,7 @@ struct CursorStep<'s> {
     slot: usize,
 }
 
-/// Which way a cursor goes down or on.
+/// The direction in which a cursor descends or moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Direction {
     Left,
@@ -115,7 +117,7 @@ impl<'s, M: PageMap> Cursor<'s, M> {
         let leaf = self.steps[self.height() - 1];
         self.on_entry = true;
         if leaf.slot == Node::new(leaf.page).count() {
-            // The last entry of this leaf is below: step over from it.
+            // All entries of this leaf are smaller, so step forward from its last one.
             self.steps[self.height() - 1].slot -= 1;
             return self.next();
         }
@@ -133,8 +135,8 @@ impl<'s, M: PageMap> Cursor<'s, M> {
         if found { Ok(true) } else { self.prev() }
     }
 
-    /// Goes to the entry that weighs and has a weight of `before` in front of it; false if there is
-    /// none.
+    /// Goes to the weighted entry that has a total weight of `before` in front of it; false if
+    /// there is none.
     pub fn seek_weight(&mut self, before: u64) -> Result<bool, Corruption> {
         self.on_entry = false;
         if self.tree.weight <= before {
@@ -180,7 +182,7 @@ impl<'s, M: PageMap> Cursor<'s, M> {
     fn step(&mut self, way: Direction) -> Result<bool, Corruption> {
         assert!(self.on_entry, "a cursor off the tree must seek");
         let height = self.height();
-        // Until it stands again, an error must not leave it half way.
+        // If a read fails, the cursor must be off the tree and not half moved.
         self.on_entry = false;
         for depth in (0..height).rev() {
             let step = self.steps[depth];
@@ -202,7 +204,7 @@ impl<'s, M: PageMap> Cursor<'s, M> {
         Ok(false)
     }
 
-    /// Whether it stands on an entry.
+    /// Whether the cursor is on an entry.
     pub fn is_on_entry(&self) -> bool {
         self.on_entry
     }
@@ -219,7 +221,7 @@ impl<'s, M: PageMap> Cursor<'s, M> {
         Node::new(leaf.page).leaf_cell(leaf.slot)
     }
 
-    /// The entry's key, whole. Panics off the tree.
+    /// The entry's full key. Panics off the tree.
     pub fn key(&self) -> Result<&'s [u8], Corruption> {
         full_key(self.store, self.entry().key)
     }
@@ -229,7 +231,7 @@ impl<'s, M: PageMap> Cursor<'s, M> {
         compare(self.store, self.entry().key, key)
     }
 
-    /// The run that holds a long key, for those that borrow it; `None` for a short one.
+    /// The overflow run of a long key; `None` for an inline key.
     pub fn key_run(&self) -> Option<RunRef> {
         self.entry().key.run
     }
@@ -239,11 +241,11 @@ impl<'s, M: PageMap> Cursor<'s, M> {
         self.entry().value
     }
 
-    /// The entry's mark. Panics off the tree.
+    /// The entry's flags. Panics off the tree.
     pub fn flags(&self) -> EntryFlags {
         self.entry().flags
     }
 }
 
-/// What a cursor holds where it never was.
+/// The placeholder for unused steps of a path.
 static NO_PAGE: [u8; PAGE_SIZE_BYTES] = [0; PAGE_SIZE_BYTES];

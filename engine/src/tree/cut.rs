@@ -1,11 +1,14 @@
-//! Taking a range out of a tree as a tree of its own, however many entries it has.
+//! Cuts a key range out of a B+tree and returns it as a separate tree, at a cost that does not
+//! depend on the number of entries.
 //!
-//! Two ways down, to the first entry that goes and to the first that stays behind it, are split page by
-//! page; everything between them moves by its root alone. What is left on both sides is joined again:
-//! the lower tree becomes a child on the edge of the higher one, and of two high ones that are equally
-//! high the roots become one. So the work is that of a few changes.
-//! Invariant: a page on the edge of a cut may be low, but is never empty.
-//! Source: split and join of balanced trees (Knuth, volume 3, 6.2.3).
+//! The pages on the paths to both ends of the range are split; the subtrees between them move
+//! without being read. The two remaining parts are then joined: the lower tree becomes a child on
+//! the edge of the higher one, and equally high trees get a common root.
+//!
+//! Invariants:
+//! - A page on the edge of a cut may be underfull, but is never empty.
+//!
+//! Source: splitting and concatenation of balanced trees (Knuth, volume 3, 6.2.3).
 
 use super::change::Delta;
 use super::regroup::Edit;
@@ -35,7 +38,8 @@ impl Tree {
         let mut taken = self.split_off(store, start)?;
         if let Some(end) = end {
             let behind = taken.split_off(store, end)?;
-            // Above all that is before the range, and at most the first key behind it.
+            // The separator is greater than all keys before the range, and at most the first key
+            // after it.
             let separator = &end[..common_prefix(start, end) + 1];
             self.join(store, behind, separator)?;
         }
@@ -45,7 +49,7 @@ impl Tree {
         Ok(taken)
     }
 
-    /// Reads every page that [`Tree::cut_range`] may read.
+    /// Reads every page that [`cut_range`] may read.
     pub fn preflight_cut<M: PageMap>(
         &self,
         store: &Store<M>,
@@ -54,7 +58,7 @@ impl Tree {
     ) -> Result<(), Corruption> {
         for key in [Some(start), end].into_iter().flatten() {
             self.preflight(store, key)?;
-            // The edges of what is left are those of its neighbours.
+            // The entries next to the range become the edges of the remaining parts.
             let mut cursor = self.cursor(store);
             if cursor.seek_at_or_before(key)? && cursor.key()? == key {
                 cursor.prev()?;
@@ -70,7 +74,7 @@ impl Tree {
         Summary { entries: self.entries, weight: self.weight, visit: self.visit }
     }
 
-    /// Takes the entries from `key` on.
+    /// Moves the entries at or after `key` into a new tree.
     fn split_off<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
@@ -110,7 +114,8 @@ impl Tree {
         Ok(taken)
     }
 
-    /// Puts a tree behind this one. `separator` is above every key here, and at or below all there.
+    /// Appends the tree `right` to `tree`. `separator` is greater than every key of `tree`, and at
+    /// most the first key of `right`.
     fn join<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
@@ -159,7 +164,7 @@ impl Tree {
         self.apply(store, &mut path, edit, given, delta)
     }
 
-    /// As [`Tree::join`], for trees of the same height.
+    /// Like [`join`], for trees of the same height.
     fn join_equal<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
@@ -181,8 +186,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Moves the children of the other root, which is as high, behind those of this one, if one page
-    /// holds them all.
+    /// Appends the children of the root of `right` to the root of `tree`, if they fit in one page.
+    /// The trees have the same height.
     fn maybe_merge_roots<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
@@ -210,22 +215,22 @@ impl Tree {
         Ok(true)
     }
 
-    /// The cell of a branch over this tree.
+    /// A branch cell that refers to the root of `tree`.
     fn as_child<'k, M: PageMap>(&self, store: &Store<M>, key: StoredKey<'k>) -> BranchCell<'k> {
         let checksum = if store.is_dirty(self.root) { Checksum(0) } else { self.checksum };
         BranchCell { key, child: self.root, checksum, summary: self.summary() }
     }
 }
 
-/// Trees of this height and more get no new root while one page holds the children of both. Every other
-/// cut raised the tree by a level, however little was left of it. A lower one still rises: its pages
-/// stay those that members with an older program make of the same log.
+/// From this height on, a join merges two roots that fit in one page instead of adding a level.
+/// Otherwise every second cut could add a level, however small the tree. Lower trees still grow, so
+/// that their pages equal those that older releases build from the same log.
 const MERGED_HEIGHT_MIN: u8 = 15;
 
 const _: () = assert!((MERGED_HEIGHT_MIN as usize) < CUT_HEIGHT_MAX);
 
-/// Moves the cells from `from` on, behind the page `first` that the split below made, to a page of
-/// their own; `None` if there are none.
+/// Moves the cells at or after `from` to a new page, preceded by the child `first` that the split
+/// one level down produced. Returns `None` if the new page would be empty.
 fn split_page<M: PageMap>(
     store: &mut Store<M>,
     page: PageNumber,
@@ -260,7 +265,8 @@ fn split_page<M: PageMap>(
     Some(taken)
 }
 
-/// Corrects the last cell of a branch, whose child was split, or takes it away if nothing is left.
+/// Updates the last cell of a branch after its child was split, or removes the cell if the child is
+/// now empty.
 fn update_split_child<M: PageMap>(
     store: &mut Store<M>,
     branch: PageNumber,

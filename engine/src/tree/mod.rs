@@ -1,13 +1,16 @@
-//! B+tree over pages: ordered entries with weights and flags summed up in the branches.
+//! A copy-on-write B+tree with byte-string keys.
 //!
-//! A [`Tree`] is a small value; every operation takes the store of its pages. Entries are {key,
-//! value, mark}; keys are ordered as byte strings. After an operation that changes the tree
-//! returned `Corruption`, the tree and the store may be in the middle of a change and must be
-//! opened again from their checkpoint. [`Tree::warm`] reads beforehand what a change of a key may
-//! read, so that the change itself cannot fail.
+//! Each entry has a value and two flags: a weight of 0 or 1, and a *visit* flag that makes bulk
+//! removal read the entry. Every branch stores a [`Summary`] of each child (entry count, total
+//! weight, any visit flag), so ranges can be counted in logarithmic time.
 //!
-//! Floors: `change`, `append`, `cut` and `trim` find what is to be changed (`search`) and change a
-//! page; `regroup` moves cells between pages where one is too full or too empty.
+//! A [`Tree`] is a small value, and every operation takes the [`Store`] that holds its pages. If a
+//! modifying operation returns `Corruption`, the tree and the store may be partly modified and must
+//! be reopened from their checkpoint. To avoid that, [`Tree::preflight`] reads in advance every
+//! page that a change may need.
+//!
+//! `search` finds entries. `change`, [`append`], [`cut`] and [`trim`] modify pages, and `regroup`
+//! splits and merges pages that are too full or too empty.
 
 mod append;
 mod change;
@@ -44,7 +47,7 @@ impl Tree {
         weight: 0,
     };
 
-    /// A cursor that stands nowhere yet.
+    /// Creates a cursor that is not positioned yet.
     pub fn cursor<'s, M: PageMap>(&self, store: &'s Store<M>) -> Cursor<'s, M> {
         Cursor::new(store, *self)
     }

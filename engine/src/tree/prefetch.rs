@@ -1,13 +1,15 @@
-//! Fetching what the next changes will read, many keys side by side.
+//! Prefetches the B+tree paths of several keys into the CPU cache at once.
 //!
-//! On its way down a change waits for memory about a dozen times, since each place is known only
-//! from the one before it. Here several keys go down together, each one page in turn, so that the
-//! processor fetches for all of them at once and the changes then find everything near.
-//! Where a look ahead has left a trail to a key, it is followed instead of a search.
-//! Invariants: nothing is changed and nothing is decided here; a page that is not what its parent
-//! says ends the way of its key, and the change itself will meet it if it is on its way; a change
-//! follows a trail only where that ends at the very key, so that one that is out of date costs time
-//! and nothing else.
+//! A single descent stalls on memory about a dozen times, because each address depends on the
+//! previous read. Here several keys descend together, one level at a time, so that their cache
+//! misses overlap. The slots found are recorded as a [`PathHint`], which the later change follows
+//! instead of searching.
+//!
+//! Invariants:
+//! - Prefetching changes nothing and affects no result.
+//! - A corrupt page ends the prefetch of its keys silently. The change reports it, if it needs the
+//!   page.
+//! - A hint is used only if it ends at exactly the key sought, so a stale hint costs only time.
 
 use super::Tree;
 use super::search::{Heads, Location, Step, search_branch_by, search_leaf, search_leaf_by};
@@ -16,19 +18,19 @@ use crate::page::map::PageMap;
 use crate::page::node::Node;
 use crate::page::store::Store;
 
-/// Keys that go side by side: more would push each other out of the nearest cache.
+/// The most keys prefetched together. More would evict each other from the L1 cache.
 pub const PREFETCH_KEYS_MAX: usize = 16;
 
-/// The slots on the way down to an entry, so that it need not be searched for again.
+/// The slot at each level of the path to an entry, which saves a second search.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PathHint {
     slots: [u16; HINT_LEVELS_MAX],
-    /// Height of the tree then; 0 where there is no way, or it is too long.
+    /// The tree's height when the path was recorded; 0 if there is no path or it is too long.
     levels: u8,
 }
 
 impl PathHint {
-    /// One step down.
+    /// Records the slot taken at `depth`.
     #[inline]
     pub(super) fn record(&mut self, depth: usize, slot: usize) {
         if let Some(noted) = self.slots.get_mut(depth) {
@@ -36,13 +38,13 @@ impl PathHint {
         }
     }
 
-    /// All steps down a tree of this height are noted.
+    /// Marks the path as complete, for a tree of this height.
     #[inline]
     pub(super) fn end(&mut self, height: u8) {
         self.levels = if usize::from(height) <= HINT_LEVELS_MAX { height } else { 0 };
     }
 
-    /// The slot that it says, if it is one through a tree of this height.
+    /// The recorded slot at `depth`, if the hint is for a tree of this height.
     #[inline]
     fn slot(&self, height: u8, depth: usize) -> Option<usize> {
         (self.levels == height).then(|| usize::from(self.slots[depth]))
@@ -50,9 +52,9 @@ impl PathHint {
 }
 
 impl Tree {
-    /// Fetches the ways to up to [`APPROACH_KEYS_MAX`] keys, by their trails where there are any; answers
-    /// the values of those that it finds, and leaves a trail to each. A trail that is out of date may
-    /// lead astray: its key is not found then.
+    /// Prefetches the paths to up to [`PREFETCH_KEYS_MAX`] keys, following their hints where they
+    /// exist. Returns the values found and records a hint for each. A stale hint may cause its key
+    /// not to be found.
     pub(crate) fn prefetch_paths<'s, M: PageMap>(
         &self,
         store: &'s Store<M>,
@@ -101,7 +103,7 @@ impl Tree {
             trail.levels = 0;
             let Some(leaf) = pages[number] else { continue };
             let Some((slot, value)) = value_of(store, leaf, key, known, heads[number]) else {
-                // A new key is compared with the first one, for the prefix that all share.
+                // An insert compares the new key with the first one to update the shared prefix.
                 leaf.prefetch_cell(0);
                 leaf.prefetch_free_space(VALUE_BYTES);
                 continue;
@@ -114,7 +116,7 @@ impl Tree {
         values
     }
 
-    /// Looks at the heads in each key's page, and fetches the cells that they lead to.
+    /// Searches the key heads in each key's page, and prefetches the candidate cells.
     #[inline]
     fn prefetch_cells(
         &self,
@@ -138,7 +140,7 @@ impl Tree {
         heads
     }
 
-    /// As [`Tree::locate`], where `trail` still leads to `key` itself.
+    /// Like [`Tree::locate`], but follows `hint`. Returns `None` unless that still leads to `key`.
     #[inline]
     pub(crate) fn locate_by_hint<'s, M: PageMap>(
         &self,
@@ -155,7 +157,7 @@ impl Tree {
         (path.height, path.found, path.right_edge) = (leaf_depth + 1, true, true);
         let (mut page, mut checksum) = (self.root, self.checksum);
         for depth in 0..=leaf_depth {
-            // A page that is broken is met, and told, on the ordinary way.
+            // The ordinary search will find and report a corrupt page.
             let node = Node::new(store.page(page, checksum).ok()?);
             assert!(node.level() as usize == leaf_depth - depth);
             let (slot, count) = (trail.slots[depth] as usize, node.count());
@@ -174,7 +176,8 @@ impl Tree {
     }
 }
 
-/// The child in which `key` belongs: at the `known` slot, if there is one, else where `heads` lead.
+/// The slot of the child that covers `key`: the `known` slot if there is one, otherwise the result
+/// of a search by `heads`.
 #[inline]
 fn child_slot<M: PageMap>(
     store: &Store<M>,
@@ -189,7 +192,7 @@ fn child_slot<M: PageMap>(
     }
 }
 
-/// The value of `key`, which may stand at the `known` slot, else where `heads` lead.
+/// The slot and value of `key`. Tries the `known` slot first, or searches by `heads`.
 #[inline]
 fn value_of<'s, M: PageMap>(
     store: &'s Store<M>,
@@ -206,12 +209,13 @@ fn value_of<'s, M: PageMap>(
     is_found.then(|| (slot, leaf.leaf_cell(slot).value))
 }
 
-/// Levels of a trail; higher trees have none.
+/// The most levels in a hint. Higher trees get no hints.
 const HINT_LEVELS_MAX: usize = 8;
-/// Header and slots of a page of middling entries: where a search begins.
+/// The header and slots of a typical page, where a search begins.
 const BRANCH_FRONT_BYTES: usize = 448;
 const LEAF_FRONT_BYTES: usize = 128;
-/// A value that is copied when it is replaced; the rest of a longer one comes by itself.
+/// Bytes of a value to prefetch, since replacing it copies it. The hardware prefetches the rest of
+/// a longer one.
 const VALUE_BYTES: usize = 512;
 
 #[cfg(test)]
@@ -250,7 +254,7 @@ mod tests {
                         assert_eq!(format!("{place:?}"), format!("{other:?}"));
                     }
                 }
-                // The trails lead there again.
+                // The recorded hints lead to the same values.
                 assert_eq!(tree.prefetch_paths(&store, &keys, &mut trails), values);
                 let values = tree.prefetch_paths(&store, &keys[..3], &mut trails);
                 assert_eq!(values[3..], [None; PREFETCH_KEYS_MAX - 3]);
@@ -259,8 +263,8 @@ mod tests {
         }
     }
 
-    /// Entries come and go, pages split and join between the approach and the change: what a trail
-    /// finds is what a search finds, or nothing.
+    /// Entries and pages change between the prefetch and the lookup. A hint must find either what a
+    /// search finds or nothing.
     #[test]
     fn a_stale_hint_is_not_followed() {
         let mut store = Store::create(HeapPages::new(), 1);
@@ -300,7 +304,7 @@ mod tests {
         assert!(1_000 < followed && 1_000 < refused, "{followed} and {refused}");
     }
 
-    /// Every seventh is a long one, whose run decides.
+    /// Every seventh key is long, so comparing it needs its overflow run.
     fn key_of(number: usize) -> Vec<u8> {
         let mut key = format!("{:08}", number * 7919 % 100_003).into_bytes();
         if number.is_multiple_of(7) {

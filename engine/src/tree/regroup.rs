@@ -1,15 +1,19 @@
-//! Splitting, spreading and joining pages: one algorithm for leaves and branches.
+//! Rebalances B+tree pages by splitting, redistributing and merging. One algorithm serves both
+//! leaves and branches.
 //!
-//! The cells of one page, or of it and a neighbour, are gathered in order with the change among
-//! them, cut into one to three groups, and written back; their parent's cells for them are replaced
-//! by new ones, which is the same kind of change one level up. So nothing here can fail half way
-//! for lack of room: a separator that grew makes its branch regroup in turn.
+//! The cells of a page, and possibly of one neighbour, are gathered in order with the edit applied,
+//! divided into one to three pages, and written back. The parent's cells for those pages are then
+//! replaced, which is the same kind of edit one level up. No step can fail for lack of space: if a
+//! separator grows too much, the parent is regrouped in turn.
 //!
-//! A full page first looks for room in a neighbour (which keeps pages fuller than splitting at
-//! once), then splits; at the right edge an appended cell gets a page of its own and the full one
-//! stays full. A low page joins a neighbour if both fit into nine tenths of a page.
-//! Invariants: a separator is the shortest that separates two leaves; a separator's run moves with
-//! it, and is freed when it is cut anew.
+//! A full page first moves cells to a neighbour, which keeps pages fuller than splitting does, and
+//! splits otherwise. At the right edge, an appended cell gets a new page and the full page stays
+//! full. An underfull page merges with a neighbour if both fit in nine tenths of a page.
+//!
+//! Invariants:
+//! - A separator is the shortest key that separates two leaves.
+//! - A separator's overflow run moves with it, and is freed when the separator is recomputed.
+//!
 //! Source: B*-trees (Knuth, volume 3, 6.2.4).
 
 use super::Tree;
@@ -28,7 +32,8 @@ use crate::page::node::{
 };
 use crate::page::store::Store;
 
-/// Cells `at..at + drop` of the page at `depth` of a way are replaced by given ones.
+/// Replaces cells `at..at + drop` of the page at `depth` of a path. The new cells are passed
+/// separately.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Edit {
     pub depth: usize,
@@ -41,12 +46,12 @@ pub(super) struct Edit {
 struct Group {
     first: usize,
     count: usize,
-    /// Which of them is the page on the way.
+    /// The index within the group of the page on the path.
     edited: usize,
     cut: Cut,
 }
 
-/// How gathered cells are cut.
+/// How to divide the gathered cells into pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cut {
     /// Into one page.
@@ -55,11 +60,11 @@ enum Cut {
     Even,
     /// Into two of about equal size, or three.
     Split,
-    /// The last cell apart.
+    /// The last cell goes to a page of its own.
     Append,
 }
 
-/// Ends of the groups that cells were cut into.
+/// The end index of each page's share of the gathered cells.
 #[derive(Clone, Copy, Debug)]
 struct Cuts {
     ends: [usize; 3],
@@ -67,8 +72,8 @@ struct Cuts {
 }
 
 impl Tree {
-    /// Carries out `edit` with the cells `given`, regrouping upwards as far as it takes; then
-    /// corrects the sums above by `delta`.
+    /// Carries out `edit` with the cells `given`, regroups upwards as far as needed, and applies
+    /// `delta` to the summaries above.
     pub(super) fn apply<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
@@ -108,7 +113,8 @@ impl Tree {
                     given.clear();
                     continue;
                 }
-                // A young page at the right edge is not low: nothing was taken from it.
+                // Only a page that lost cells is merged. A new page at the right edge is small but
+                // growing.
                 let shrank = edit.depth + 1 == path.height || given.len() < edit.drop;
                 let low = shrank && used < MERGE_BELOW_BYTES;
                 let group = if low { choose_join(store, path, edit.depth)? } else { None };
@@ -117,7 +123,7 @@ impl Tree {
                     return Ok(());
                 };
                 given.clear();
-                // The edit is done: nothing is dropped or given while gathering.
+                // The edit is already applied, so gather without it.
                 gather(store, path, edit.depth, group, None, given, gathered)?;
                 let cuts = cut(gathered, group.cut).expect("a join was measured before");
                 self.write_back(store, path, edit.depth, group, cuts, given, gathered)?;
@@ -169,8 +175,8 @@ impl Tree {
         Ok(group)
     }
 
-    /// Writes gathered cells to the group's pages, and more or fewer of them as `cuts` say; leaves
-    /// the parent's cells for them in `parents`.
+    /// Writes the gathered cells back, allocating or freeing pages as `cuts` requires. Leaves the
+    /// parent's new cells in `parents`.
     #[allow(clippy::too_many_arguments)]
     fn write_back<M: PageMap>(
         &mut self,
@@ -221,7 +227,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Puts a branch over what the root was cut into.
+    /// Adds a new root with `cells` as its children.
     pub(super) fn raise_root<M: PageMap>(&mut self, store: &mut Store<M>, cells: &CellList) {
         assert!(2 <= cells.len() && (self.height as usize) < TREE_HEIGHT_MAX);
         self.root = store.allocate(PageKind::Branch, self.height);
@@ -229,7 +235,7 @@ impl Tree {
         push_cells(store.image_mut(self.root), cells);
     }
 
-    /// Takes away roots with a single child, and an empty leaf.
+    /// Removes roots that have a single child, and a root that is empty.
     pub(super) fn lower_root<M: PageMap>(&mut self, store: &mut Store<M>) {
         while 0 < self.height && store.is_dirty(self.root) {
             let node = Node::new(store.image_mut(self.root));
@@ -252,7 +258,7 @@ impl Tree {
     }
 }
 
-/// Does an edit inside its page if there is room.
+/// Applies an edit within its page. Returns false if it does not fit.
 fn maybe_edit_page<M: PageMap>(
     store: &mut Store<M>,
     page: PageNumber,
@@ -286,7 +292,7 @@ fn maybe_edit_page<M: PageMap>(
     true
 }
 
-/// The first cell of a branch has no separator.
+/// Removes the separator of a branch's first cell.
 fn clear_first_key<M: PageMap>(store: &mut Store<M>, page: PageNumber) {
     let image = store.image_mut(page);
     let before = Node::new(image).branch_cell(0);
@@ -300,7 +306,7 @@ fn clear_first_key<M: PageMap>(store: &mut Store<M>, page: PageNumber) {
     }
 }
 
-/// Frees an empty page; the edit that takes it out of its parent.
+/// Frees an empty page and returns the edit that removes it from its parent.
 fn drop_page<M: PageMap>(store: &mut Store<M>, path: &Path, depth: usize) -> Edit {
     let parent = path.steps[depth - 1];
     store.free(path.steps[depth].page);
@@ -346,7 +352,7 @@ fn neighbours<M: PageMap>(
     Ok(found)
 }
 
-/// The group of a full page and the emptier of its neighbours, if that has room worth the work.
+/// Pairs a full page with its emptier neighbour, if that has enough free space to be worth it.
 fn choose_spread<M: PageMap>(
     store: &mut Store<M>,
     path: &Path,
@@ -371,7 +377,8 @@ fn choose_spread<M: PageMap>(
     Ok(emptier.map(|(slot, _)| pair(mine, slot, Cut::Even)))
 }
 
-/// The group of a low page and a neighbour: to join them, or to even them out if it is very low.
+/// Pairs an underfull page with a neighbour: to merge them or, if the page is nearly empty, to even
+/// them out.
 fn choose_join<M: PageMap>(
     store: &mut Store<M>,
     path: &Path,
@@ -388,7 +395,7 @@ fn choose_join<M: PageMap>(
     if EVEN_BELOW_BYTES <= used {
         return Ok(None);
     }
-    // Both neighbours are well filled: what is taken from one leaves neither low.
+    // Both neighbours are well filled, so evening out leaves neither page underfull.
     Ok(emptier
         .filter(|(_, other)| used + other <= 2 * PAGE_CONTENT_BYTES - EVEN_BELOW_BYTES)
         .map(|(slot, _)| pair(mine, slot, Cut::Split)))
@@ -399,7 +406,7 @@ fn pair(mine: usize, other: usize, cut: Cut) -> Group {
     Group { first, count: 2, edited: mine - first, cut }
 }
 
-/// Gathers the cells of a group in order; with an edit, `given` instead of what it drops.
+/// Gathers the cells of a group in order. With an edit, `given` replaces the cells that it drops.
 fn gather<M: PageMap>(
     store: &Store<M>,
     path: &Path,
@@ -429,7 +436,8 @@ fn gather<M: PageMap>(
             gathered.push_list(given);
         }
         if 0 < node.level() && 0 < member {
-            // In the middle of a page the first child needs its separator, which the parent has.
+            // The neighbour's first child is no longer first, so it needs its separator from the
+            // parent.
             let parent = Node::new(store.page(path.steps[depth - 1].page, Checksum(0))?);
             gathered.replace_branch_key(first, parent.branch_key(group.first + member));
         }
@@ -437,7 +445,7 @@ fn gather<M: PageMap>(
     Ok(())
 }
 
-/// A page of a group and its content.
+/// The page number and checksum of a member of a group.
 fn member_page<M: PageMap>(
     store: &Store<M>,
     path: &Path,
@@ -452,7 +460,7 @@ fn member_page<M: PageMap>(
     Ok(parent.child(group.first + member))
 }
 
-/// A page of a group, made this interval's own. Its parent's cell will be replaced.
+/// Makes a member of a group dirty. The caller replaces its cell in the parent.
 fn touch_member<M: PageMap>(
     store: &mut Store<M>,
     path: &Path,
@@ -464,7 +472,7 @@ fn touch_member<M: PageMap>(
     store.touch(page, checksum)
 }
 
-/// Where to cut; `None` if it cannot be cut that way.
+/// Chooses where to divide the cells. Returns `None` if they do not fit in the requested manner.
 fn cut(cells: &CellList, way: Cut) -> Option<Cuts> {
     let count = cells.len();
     let fits = |from, to| cells.size_bytes(from, to) <= PAGE_CONTENT_BYTES;
@@ -487,8 +495,8 @@ fn cut(cells: &CellList, way: Cut) -> Option<Cuts> {
     }
 }
 
-/// Writes cells `from..to` to a page; a branch's first cell has lost its key to the parent, if it had
-/// one.
+/// Replaces a page's cells with `cells[from..to]`. The key of a branch's first cell has moved to
+/// the parent.
 fn fill_page<M: PageMap>(
     store: &mut Store<M>,
     page: PageNumber,
@@ -556,10 +564,10 @@ fn push_separated<M: PageMap>(
     Ok(())
 }
 
-/// Two pages that fit this are joined: the rest is room for what comes next.
+/// Two pages are merged if together they fit in this size, which leaves space for later inserts.
 const JOIN_BYTES_MAX: usize = PAGE_CONTENT_BYTES * 9 / 10;
 
-/// A page that cannot join takes cells from a neighbour below this.
+/// Below this size, a page that cannot be merged takes cells from a neighbour.
 const EVEN_BELOW_BYTES: usize = PAGE_CONTENT_BYTES / 5;
 
 const _: () = assert!(EVEN_BELOW_BYTES < MERGE_BELOW_BYTES);

@@ -1,7 +1,10 @@
-//! Reading the pages of a tree in key order, a piece at a time, while it changes between the pieces.
+//! Verifies the pages of one B+tree in key order, a batch at a time. The tree may change between
+//! batches.
 //!
-//! Invariant: when the last piece was read, every page and run that the tree still has from before the
-//! first one was read: what changed meanwhile was made anew, and nothing moves against the key order.
+//! Invariants:
+//! - After the last batch, every page and overflow run that the tree has kept since before the
+//!   first batch has been verified. This holds because changed pages are newly written, and entries
+//!   never move against the key order.
 
 use super::Tree;
 use super::search::{full_key, search_branch, search_leaf};
@@ -10,23 +13,24 @@ use crate::page::map::{Corruption, PageMap};
 use crate::page::node::Node;
 use crate::page::store::Store;
 
-/// Tells the run that a value owns, by its key and itself.
+/// Returns the overflow run that a value owns, given the entry's key and value.
 pub(crate) type OwnedRun<'f> = &'f dyn Fn(&[u8], &[u8]) -> Option<RunRef>;
 
-/// What is read at once.
+/// The limits and progress of one batch.
 pub(crate) struct ScrubBatch<'f> {
     pub owned_run: OwnedRun<'f>,
-    /// It ends when as many are read, or a run more.
+    /// The batch ends after this many pages. It may exceed that by one run.
     pub pages_max: u64,
     /// Leaves and pages of runs that were read.
     pub pages: u64,
-    /// The runs that come first were fetched from the disk: no others are read.
+    /// Whether readahead was requested for the next runs. Runs are read only after that.
     pub are_runs_prefetched: bool,
 }
 
 impl Tree {
-    /// Reads on from the entry at or after `from`, no further than one page above the leaves goes; answers the
-    /// key to go on from, or `None` at the end. It is `from` again where runs had to be fetched first.
+    /// Verifies pages from the entry at or after `from`, staying below one parent of leaves.
+    /// Returns the key to continue from, or `None` at the end. It returns `from` again if it only
+    /// requested readahead.
     pub(crate) fn scrub<M: PageMap>(
         &self,
         store: &Store<M>,
@@ -36,7 +40,7 @@ impl Tree {
         if self.height == 0 {
             return Ok(None);
         }
-        // Where the page that was gone by last ends.
+        // The upper bound of the current subtree.
         let mut end = None;
         let (mut page, mut checksum) = (self.root, self.checksum);
         for level in (1..self.height).rev() {
@@ -58,8 +62,8 @@ impl Tree {
         scrub_leaf(store, Node::new(store.scrub_page(page, checksum)?), from, piece)
     }
 
-    /// Has the leaves fetched that [`Tree::scrub`] will read next, so that it does not wait for the disk. A
-    /// broken page on the way there is its to meet.
+    /// Requests readahead for the leaves that [`ScrubBatch::scrub`] will read next, so that it does
+    /// not wait for the disk. Corrupt pages are left for the scrub to report.
     pub(crate) fn prefetch_scrub<M: PageMap>(&self, store: &Store<M>, from: &[u8], leaves: usize) {
         let (mut page, mut checksum) = (self.root, self.checksum);
         for level in (1..self.height).rev() {
@@ -84,7 +88,8 @@ fn scrub_separators<M: PageMap>(store: &Store<M>, branch: Node<'_>) -> Result<()
     Ok(())
 }
 
-/// Reads the leaves of a branch from `slot` on; answers where it stopped, or `None` behind the last.
+/// Verifies the leaves of a branch from `slot` on. Returns the key at which it stopped, or `None`
+/// after the last leaf.
 fn scrub_leaves<M: PageMap>(
     store: &Store<M>,
     branch: Node<'_>,
@@ -109,7 +114,8 @@ fn scrub_leaves<M: PageMap>(
     Ok(None)
 }
 
-/// Reads the runs of a leaf's entries from `from` on; answers where it stopped, if before the end.
+/// Verifies the runs of a leaf's entries from `from` on. Returns the key at which it stopped, or
+/// `None` after the last entry.
 fn scrub_leaf<M: PageMap>(
     store: &Store<M>,
     leaf: Node<'_>,
@@ -138,7 +144,7 @@ fn runs_of(leaf: Node<'_>, slot: usize, owned_run: OwnedRun<'_>) -> impl Iterato
     [cell.key.run, owned_run(cell.key.inline, cell.value)].into_iter().flatten()
 }
 
-/// Has the runs fetched that are read next, so that the reader does not wait for the disk.
+/// Requests readahead for the next runs, so that the scrub does not wait for the disk.
 fn prefetch_runs<M: PageMap>(
     store: &Store<M>,
     leaf: Node<'_>,

@@ -1,6 +1,8 @@
-//! Comparing with stored keys, and the way from a root to an entry.
+//! B+tree lookups: key comparison, binary search within a page, descent from the root, range
+//! totals, and the preflight of a change.
 //!
-//! Invariant: a long key's prefix decides unless it ties; only then is its run read.
+//! Invariants:
+//! - A long key is compared by its inline prefix first. Its overflow run is read only on a tie.
 
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;
@@ -12,29 +14,29 @@ use crate::page::map::{Corruption, PageMap, PageNumber};
 use crate::page::node::{Node, StoredKey, word_of};
 use crate::page::store::Store;
 
-/// One page of a way down.
+/// One level of a path.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Step {
     pub page: PageNumber,
-    /// In a branch the child gone to; in the leaf the entry, or where it would stand.
+    /// In a branch, the child taken. In a leaf, the entry's slot or its insertion point.
     pub slot: usize,
 }
 
-/// Where a key stands or belongs; holds until the tree changes. Filled in where it lies: it is too
-/// long to be moved about.
+/// Where a key is or would be inserted, valid until the tree changes. It is filled through a
+/// reference because it is too large to move cheaply.
 #[derive(Clone, Debug, Default)]
 pub struct Location {
     pub(super) path: Path,
 }
 
 impl Location {
-    /// The entry's place in its leaf.
+    /// The entry's slot in its leaf.
     pub fn slot(&self) -> usize {
         self.path.leaf().slot
     }
 }
 
-/// The way from a root to an entry's place: `steps[0]` is the root, `steps[height - 1]` the leaf.
+/// The path from the root to an entry: `steps[0]` is the root and `steps[height - 1]` the leaf.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Path {
     pub steps: [Step; TREE_HEIGHT_MAX],
@@ -68,10 +70,10 @@ pub(super) fn compare<M: PageMap>(
     }
 }
 
-/// As `one.cmp(other)`, without a call: keys differ within a few words.
+/// Equivalent to `one.cmp(other)`, but inlined, because keys usually differ within a few words.
 #[inline]
 pub(super) fn compare_bytes(mut one: &[u8], mut other: &[u8]) -> Ordering {
-    // Of two that are equally long, the last words decide when those before them do not.
+    // For keys of equal length, the overlapping last words decide if the earlier words tie.
     let last = match (one.last_chunk::<8>(), other.last_chunk::<8>()) {
         (Some(word), Some(other_word)) if one.len() == other.len() => Some((word, other_word)),
         _ => None,
@@ -95,7 +97,7 @@ pub(super) fn compare_bytes(mut one: &[u8], mut other: &[u8]) -> Ordering {
     one.len().cmp(&other.len())
 }
 
-/// All of a stored key.
+/// The full bytes of a stored key.
 pub(super) fn full_key<'s, M: PageMap>(
     store: &'s Store<M>,
     stored: StoredKey<'s>,
@@ -106,7 +108,8 @@ pub(super) fn full_key<'s, M: PageMap>(
     }
 }
 
-/// How far the heads of a page's cells lead to a key: which cells may be it, and what decides among them.
+/// The result of searching a page's key heads: the candidate slots `low..high`, and the word of the
+/// key that decides among them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Heads {
     word: u64,
@@ -115,17 +118,17 @@ pub(super) struct Heads {
 }
 
 impl Heads {
-    /// Looks at the cells from `first` on, of which there may be none.
+    /// Searches the heads of the cells from `first` on, of which there may be none.
     #[inline(always)]
     pub fn of(node: Node<'_>, first: usize, key: &[u8]) -> Heads {
-        // As if `key` began with what all keys of the page share. Whether it does is looked at in the
-        // cell where the search ends, whose memory is needed anyway.
+        // Assume that `key` has the page's prefix. That is checked later against the cell where the
+        // search ends, which must be loaded anyway.
         let word = word_of(key, node.prefix_size());
         let (low, high) = same_heads(node.slots(), first, (word >> 48) as u16);
         Heads { word, low, high }
     }
 
-    /// Asks for the memory of the cells that the search will look at, or the first of them.
+    /// Prefetches the first cells that the search will compare.
     #[inline(always)]
     pub fn prefetch_cells(&self, node: Node<'_>) {
         if self.high - self.low <= 1 {
@@ -137,8 +140,8 @@ impl Heads {
     }
 }
 
-/// The first cell from `first` on that is at or after `key`, and whether it is `key`, by the `heads` of
-/// the same cells.
+/// Finds the first cell from `first` on whose key is at or after `key`, and whether it equals
+/// `key`. `heads` must be for the same cells.
 #[inline]
 fn search<const IS_LEAF: bool, M: PageMap>(
     store: &Store<M>,
@@ -156,7 +159,7 @@ fn search<const IS_LEAF: bool, M: PageMap>(
     let mut found = false;
     while low < high {
         let middle = (low + high) / 2;
-        // Keys with one head mostly differ within the word that it begins.
+        // Keys with the same head usually differ within their first word.
         let is_below = match node.key_word(middle, IS_LEAF, prefix_size) {
             Some((other, _)) if other != word => other < word,
             tied => {
@@ -172,8 +175,8 @@ fn search<const IS_LEAF: bool, M: PageMap>(
                 order == Ordering::Less
             }
         };
-        // Which half it is cannot be foretold: no jump is tried, and searches that follow each other
-        // overlap.
+        // This branch is unpredictable. Conditional moves avoid mispredictions and let consecutive
+        // searches overlap.
         low = select_unpredictable(is_below, middle + 1, low);
         high = select_unpredictable(is_below, high, middle);
     }
@@ -189,9 +192,9 @@ fn search<const IS_LEAF: bool, M: PageMap>(
     })
 }
 
-/// The slots from `first` on that have this head: where it would stand, twice, if there is none. Heads
-/// ascend and mostly decide alone; that they are searched first, without a jump that is hard to foretell,
-/// leaves one cell to look at, or none.
+/// The range of slots from `first` on that have this head; an empty range at the insertion point if
+/// there are none. Heads are sorted and usually decide alone, so this branch-free search leaves at
+/// most one cell to compare in most cases.
 #[inline(always)]
 fn same_heads(slots: &[[u8; SLOT_BYTES]], first: usize, head: u16) -> (usize, usize) {
     let low = first + slots[first..].partition_point(|slot| Node::head_in(*slot) < head);
@@ -203,8 +206,8 @@ fn same_heads(slots: &[[u8; SLOT_BYTES]], first: usize, head: u16) -> (usize, us
     (low, low + slots[low..].partition_point(|slot| Node::head_in(*slot) == head))
 }
 
-/// How the key of a cell compares with `key`, as if that began with the page's prefix. Out of the way
-/// of the search, which seldom needs it.
+/// Compares a cell's key with `key`, assuming that `key` has the page's prefix. Not inlined,
+/// because the search rarely needs it.
 #[inline(never)]
 fn compare_cell<M: PageMap>(
     store: &Store<M>,
@@ -231,7 +234,7 @@ pub(super) fn search_leaf<M: PageMap>(
     search_leaf_by(store, leaf, key, Heads::of(leaf, 0, key))
 }
 
-/// As [`search_leaf`], where the heads were looked at before.
+/// Like [`search_leaf`], with the heads already searched.
 #[inline]
 pub(super) fn search_leaf_by<M: PageMap>(
     store: &Store<M>,
@@ -253,7 +256,7 @@ pub(super) fn search_branch<M: PageMap>(
     search_branch_by(store, branch, key, Heads::of(branch, 1, key))
 }
 
-/// As [`search_branch`], where the heads were looked at before.
+/// Like [`search_branch`], with the heads already searched.
 #[inline]
 pub(super) fn search_branch_by<M: PageMap>(
     store: &Store<M>,
@@ -265,7 +268,7 @@ pub(super) fn search_branch_by<M: PageMap>(
     Ok(if found { slot } else { slot - 1 })
 }
 
-/// Goes down to where an entry after all others belongs. The tree is not empty.
+/// Descends to the position after the last entry. The tree must not be empty.
 pub(super) fn descend_right<M: PageMap>(
     tree: &Tree,
     store: &Store<M>,
@@ -289,7 +292,8 @@ pub(super) fn descend_right<M: PageMap>(
     Ok(())
 }
 
-/// Goes down to where `key` is or belongs, and answers the leaf. The tree is not empty.
+/// Descends to where `key` is or would be inserted, and returns the leaf. The tree must not be
+/// empty.
 #[inline]
 pub(super) fn descend<'s, M: PageMap>(
     tree: &Tree,
@@ -319,7 +323,7 @@ pub(super) fn descend<'s, M: PageMap>(
 }
 
 impl Tree {
-    /// Finds the place of `key`, for [`Tree::insert_at`], and its value if it is there.
+    /// Finds the location of `key` for [`Tree::insert_at`], and returns its value if it exists.
     pub fn locate<'s, M: PageMap>(
         &self,
         store: &'s Store<M>,
@@ -335,7 +339,7 @@ impl Tree {
         Ok(path.found.then(|| leaf.leaf_cell(path.leaf().slot).value))
     }
 
-    /// Finds the place of `key`, which is there, and the page of its leaf.
+    /// Finds the location of `key`, which must exist, and returns its leaf.
     pub(crate) fn locate_leaf<'s, M: PageMap>(
         &self,
         store: &'s Store<M>,
@@ -347,7 +351,7 @@ impl Tree {
         Ok(leaf.bytes())
     }
 
-    /// All of a key of this tree as a cell holds it.
+    /// The full bytes of a key stored in this tree.
     pub(crate) fn full_key<'s, M: PageMap>(
         &self,
         store: &'s Store<M>,
@@ -375,7 +379,7 @@ impl Tree {
         Ok(None)
     }
 
-    /// What lies below `key`.
+    /// The totals of the entries before `key`.
     fn summary_below<M: PageMap>(
         &self,
         store: &Store<M>,
@@ -398,8 +402,8 @@ impl Tree {
         Ok(sum)
     }
 
-    /// What lies in `[start, end)`; `None` is without end. O(log entries). The flag is whether any
-    /// page it had to sum up has one; ask it of whole trees only.
+    /// The totals of the entries in `[start, end)`, in O(log n); `None` is unbounded. The visit
+    /// flag may include entries before `start`.
     pub fn range_summary<M: PageMap>(
         &self,
         store: &Store<M>,
@@ -446,8 +450,8 @@ impl Tree {
         Ok(self.range_summary(store, start, end)?.weight)
     }
 
-    /// Reads every page that an insert or removal of `key` may read, and returns its value if it is
-    /// there. Neighbours are only verified: their bytes are not looked at, but for long keys.
+    /// Reads every page that an insert or removal of `key` may read, and returns its value if it
+    /// exists. Neighbouring pages are only verified, apart from reading their long keys.
     pub fn preflight<'s, M: PageMap>(
         &self,
         store: &'s Store<M>,
@@ -456,7 +460,7 @@ impl Tree {
         self.preflight_with_hint(store, key, &mut PathHint::default())
     }
 
-    /// As [`Tree::warm`], with a trail to the key if it is there.
+    /// Like [`Tree::preflight`], and records the path to the key if it exists.
     pub(crate) fn preflight_with_hint<'s, M: PageMap>(
         &self,
         store: &'s Store<M>,
@@ -466,7 +470,7 @@ impl Tree {
         if self.height == 0 {
             return Ok(None);
         }
-        // A shorter one never ties with a long separator.
+        // A shorter key never ties with the prefix of a long separator.
         let may_tie = LONG_KEY_PREFIX_BYTES < key.len();
         let (mut page, mut checksum) = (self.root, self.checksum);
         for level in (1..self.height).rev() {
@@ -484,7 +488,7 @@ impl Tree {
                 if may_tie && 1 < level {
                     preflight_separators(store, Node::new(child))?;
                 }
-                // The flag stands for long keys too.
+                // The visit flag is also set for long keys.
                 if level == 1 && node.has_visit(near) {
                     preflight_long_keys(store, Node::new(child))?;
                 }
@@ -522,7 +526,7 @@ fn preflight_separators<M: PageMap>(store: &Store<M>, branch: Node<'_>) -> Resul
     Ok(())
 }
 
-/// Reads the runs of a leaf's long keys: a separator may have to be cut from them.
+/// Reads the runs of a leaf's long keys, from which a new separator may have to be computed.
 fn preflight_long_keys<M: PageMap>(store: &Store<M>, leaf: Node<'_>) -> Result<(), Corruption> {
     for slot in 0..leaf.count() {
         full_key(store, leaf.leaf_key(slot))?;
@@ -534,7 +538,8 @@ fn preflight_long_keys<M: PageMap>(store: &Store<M>, leaf: Node<'_>) -> Result<(
 mod tests {
     use super::*;
 
-    /// Keys of few different bytes, zeros among them: what a word says of two of them is so.
+    /// Uses keys with few distinct bytes, including zero. Whenever two words differ, they must
+    /// order as their keys do.
     #[test]
     fn words_sort_like_keys() {
         for prefix in [b"".as_slice(), b"pre", b"a prefix of all"] {

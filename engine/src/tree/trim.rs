@@ -1,9 +1,13 @@
-//! Removing what lies below a key from the left edge, in bounded pieces.
+//! Removes entries from the left edge of a B+tree, a bounded number of pages at a time. Compaction
+//! uses it.
 //!
-//! One round works on the leftmost branch over leaves: its children below the key go together,
-//! unread unless their visit flag is set. What is left is one leaf that holds the key's place.
-//! Invariant: everything a round needs is read, and flagged entries are shown, before its first
-//! change (but for neighbours that a shrunken page joins).
+//! Each round works on the leftmost parent of leaves. Its children that lie entirely below the key
+//! are freed together, without being read unless their visit flag is set. Finally, the leaf that
+//! contains the key's position is trimmed entry by entry.
+//!
+//! Invariants:
+//! - A round reads all the pages it needs, and passes flagged entries to the caller, before its
+//!   first change. The exception is a neighbour that an underfull page merges with.
 
 use std::cmp::Ordering;
 
@@ -18,7 +22,7 @@ use crate::page::map::{Checksum, Corruption, PageMap, PageNumber};
 use crate::page::node::{Node, remove_cell};
 use crate::page::store::Store;
 
-/// How far a bounded removal came.
+/// The progress of a bounded removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trimmed {
     /// Nothing below the key is left.
@@ -28,10 +32,11 @@ pub enum Trimmed {
 }
 
 impl Tree {
-    /// Removes entries below `key` from the left edge, freeing or reading about `pages_max` pages.
-    /// Entries with the visit flag (and only they) are shown to `on_flagged` (key, value) in order,
-    /// before they go; leaves without one are freed unread. Runs of long keys are freed here, runs
-    /// named by values are the caller's.
+    /// Removes entries below `key`, freeing or reading about `pages_max` pages.
+    ///
+    /// The key and value of each entry with the visit flag are passed to `on_flagged`, in order,
+    /// before the entry is removed. Leaves without such entries are freed unread. This frees the
+    /// runs of long keys; the caller frees the runs that values refer to.
     pub fn trim_before<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
@@ -59,7 +64,7 @@ impl Tree {
         Ok(Trimmed::Done)
     }
 
-    /// Reads every page that [`Tree::trim_before`] may read, and shows the entries that it shows.
+    /// Reads every page that [`trim_before`] may read, and reports the same entries.
     pub fn preflight_trim_before<M: PageMap>(
         &self,
         store: &Store<M>,
@@ -74,9 +79,9 @@ impl Tree {
         Ok(())
     }
 
-    /// Removes up to `leaves_max` leaves from the left edge, whatever they hold, and shows each entry
-    /// (key, value) before it goes; returns how many went. Runs of long keys are freed here, runs
-    /// named by values are the caller's.
+    /// Removes up to `leaves_max` leaves from the left edge and returns the number of entries
+    /// removed. Each key and value is passed to `on_entry` first. This frees the runs of long keys;
+    /// the caller frees the runs that values refer to.
     pub fn take_leaves<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
@@ -103,7 +108,7 @@ impl Tree {
         Ok(before - self.entries)
     }
 
-    /// Reads every page that [`Tree::take_leaves`] may read, and shows the entries that it shows.
+    /// Reads every page that [`take_leaves`] may read, and reports the same entries.
     pub fn preflight_take_leaves<M: PageMap>(
         &self,
         store: &Store<M>,
@@ -123,7 +128,7 @@ impl Tree {
         }
     }
 
-    /// The way to the first leaf, which itself is not read.
+    /// The path to the first leaf. The leaf itself is not read.
     pub(super) fn left_edge<M: PageMap>(&self, store: &Store<M>) -> Result<Path, Corruption> {
         let height = self.height as usize;
         let mut path = Path {
@@ -157,8 +162,8 @@ impl Tree {
         if slot + 1 < branch.count() {
             return Ok(slot);
         }
-        // The last child ends where the next branch begins: its separator is the first that a
-        // higher branch has.
+        // The last child ends where the next branch begins, at the first separator of the nearest
+        // ancestor that has one.
         for depth in (0..path.height - 2).rev() {
             let node = self.edge_node(store, path, depth)?;
             if 1 < node.count() {
@@ -203,7 +208,7 @@ impl Tree {
             }
         }
         let gone = branch.summary_before(leaves);
-        // The way ends at the branch: the first leaf need not be touched to be freed.
+        // End the path at the branch, because a leaf need not be copied to be freed.
         path.height = depth + 1;
         self.touch_path(store, path)?;
         path.height = depth + 2;
@@ -222,7 +227,7 @@ impl Tree {
         self.apply(store, path, edit, given, delta)
     }
 
-    /// Removes what is below `key` from the first leaf, which holds the key's place.
+    /// Removes the entries below `key` from the first leaf.
     fn trim_leaf<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
@@ -244,13 +249,13 @@ impl Tree {
             remove_cell(store.image_mut(page), 0);
         }
         key_runs.iter().for_each(|run| store.free_run(run));
-        // What is left may have a visit flag of its own: ask.
+        // The remaining entries may be flagged too; the delta makes the flag be recomputed.
         let delta = Delta::between(gone, Summary::default());
         self.merge_underfull(store, path, delta)
     }
 }
 
-/// A removal from the left edge that changes nothing.
+/// A dry run of a trim, which only reads.
 struct TrimPreflight<'l, M> {
     store: &'l Store<M>,
     key: &'l [u8],
@@ -260,7 +265,7 @@ struct TrimPreflight<'l, M> {
 }
 
 impl<M: PageMap> TrimPreflight<'_, M> {
-    /// Reads what is removed below a page; false when that is all.
+    /// Reads what the trim would read in a subtree. Returns false if the trim ends there.
     fn visit(
         &mut self,
         page: PageNumber,
@@ -279,7 +284,8 @@ impl<M: PageMap> TrimPreflight<'_, M> {
         for slot in 0..node.count() {
             let cell = node.branch_cell(slot);
             if !goes_on || last < slot || (level == 1 && self.leaves_left == 0) {
-                // What is left of the page before may join this one, or it is the first one left.
+                // This page becomes the first one, or the rest of the previous page may merge with
+                // it.
                 store.page(cell.child, cell.checksum)?;
                 return Ok(false);
             }
@@ -295,7 +301,7 @@ impl<M: PageMap> TrimPreflight<'_, M> {
     }
 }
 
-/// Reads the first leaves below a page, and of what follows them what may join the edge.
+/// Reads the first leaves of a subtree, and the following pages that the new edge may merge with.
 fn preflight_edge<M: PageMap>(
     store: &Store<M>,
     (page, checksum): (PageNumber, Checksum),
@@ -318,7 +324,7 @@ fn preflight_edge<M: PageMap>(
     Ok(())
 }
 
-/// Which entries are shown before they go.
+/// Which entries are passed to the caller before their removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Visited {
     /// Those with the visit flag.
@@ -326,7 +332,8 @@ enum Visited {
     All,
 }
 
-/// Shows a leaf's first `count` entries, as far as they are wanted, and notes the runs of long keys.
+/// Passes the wanted ones among a leaf's first `count` entries to `on_entry`, and collects the runs
+/// of long keys.
 fn visit_entries<M: PageMap>(
     store: &Store<M>,
     leaf: Node<'_>,

@@ -1,7 +1,7 @@
-//! The whole structure, checked: for tests, the simulator and an operator's command.
+//! A structural check of all trees in a store, for tests and the simulator.
 //!
-//! Unreadable pages are errors; a broken invariant panics, since only this program can have made
-//! it: every page passed its parent's checksum.
+//! An unreadable page is returned as an error. A violated invariant panics: every page has matched
+//! its parent's checksum, so the cause must be a bug in this program.
 
 use super::search::full_key;
 use super::{EntryFlags, Summary, Tree};
@@ -10,7 +10,7 @@ use crate::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumbe
 use crate::page::node::{Node, StoredKey, head_of};
 use crate::page::store::Store;
 
-/// One bit a page: whether it was reached.
+/// One bit per page, set when the page is reached.
 #[derive(Debug)]
 struct Reached {
     words: Vec<u64>,
@@ -32,23 +32,25 @@ impl Reached {
     }
 }
 
-/// An entry as [`verify`] shows it.
+/// An entry as [`verify`] passes it to its callback.
 #[derive(Clone, Copy, Debug)]
 pub struct VerifiedEntry<'s> {
-    /// Which of the trees.
+    /// The index of its tree.
     pub tree: usize,
-    /// Its key, whole.
+    /// Its full key.
     pub key: &'s [u8],
     /// Its value.
     pub value: &'s [u8],
-    /// Its mark.
+    /// Its flags.
     pub flags: EntryFlags,
 }
 
-/// Checks order, separators, sums, flags and headers of all `trees` of a store, and that each page
-/// of the file is reached exactly once: from the trees, as a run, as free, as pending or as a page
-/// of the freelist. `runs` tells for each entry which overflow runs its value owns; those are read
-/// too. Returns the number of entries. O(pages).
+/// Checks the key order, separators, summaries, flags and headers of all `trees`. Also checks that
+/// each page of the file is reached exactly once: as a tree page, in a run, as free, as pending or
+/// as a freelist page.
+///
+/// `runs` lists the overflow runs that an entry's value owns, which are read too. Returns the
+/// number of entries. Takes O(pages).
 pub fn verify<M: PageMap>(
     store: &Store<M>,
     trees: &[Tree],
@@ -57,8 +59,8 @@ pub fn verify<M: PageMap>(
     verify_open(store, trees, (0, 0), runs)
 }
 
-/// As [`verify`], while the edge of a tree is open (see `append`): the sums above its last leaf lack
-/// so many entries. The tree's own sums are handed in whole.
+/// Like [`verify`], while the tree at index `open_tree` has an open edge (see `append`) with
+/// `uncounted_entries`. The totals in `trees` must be exact.
 pub(crate) fn verify_open<M: PageMap>(
     store: &Store<M>,
     trees: &[Tree],
@@ -103,7 +105,7 @@ struct Walk<'s, 'f, M> {
     store: &'s Store<M>,
     reached: Reached,
     tree: usize,
-    /// Entries that the sums on its right edge lack.
+    /// Entries that the summaries on the current tree's right edge do not count yet.
     uncounted_entries: u64,
     dirty_tree_pages: u64,
     last_key: Option<&'s [u8]>,

@@ -1,8 +1,10 @@
-//! Puts the groups together from records, segment heads, and what is left of damaged frames.
+//! Rebuilds each group's log during WAL recovery, from records, segment heads and the surviving
+//! parts of corrupt frames.
 //!
-//! Invariants: entries are sorted by index and lie behind the checkpoint; an entry that a lost
-//! frame may have displaced is not handed on. By Raft only entries above the commit index can have
-//! been, so that is how much an unreadable frame costs.
+//! Invariants:
+//! - A group's entries are sorted by index and come after its checkpoint, unless history is kept.
+//! - An entry that a lost frame may have overwritten is discarded. Raft overwrites only entries
+//!   above the commit index, so an unreadable frame costs only those.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,35 +18,36 @@ use super::record::{EntryId, EntryRecord, Install, Record, check_record};
 use super::recovered::{RecoverError, RecoveredEntry, RecoveredGroup};
 use super::scan::Frame;
 
-/// The log's meaning as of the frames seen so far.
+/// The state of the log after the frames seen so far.
 #[derive(Default)]
 pub(crate) struct Assembly {
     pub groups: BTreeMap<GroupId, RecoveredGroup>,
     pub metadata: BTreeMap<u64, Vec<u8>>,
     pub has_lost_metadata: bool,
-    /// Whole frames, and the records in them.
+    /// The number of intact frames, and of the records in them.
     pub frames: u64,
     pub records: u64,
-    /// Entries that a checkpoint made dispensable are kept.
+    /// Whether to keep entries that a checkpoint already covers.
     keeps_history: bool,
-    /// Something unknown is lost since the last head: a group seen first now may be an old one.
+    /// Unknown frames were lost since the last segment head, so a group that looks new may be an
+    /// old one.
     is_list_lost: bool,
 }
 
 impl Assembly {
-    /// One that keeps what a checkpoint made dispensable.
+    /// An assembly that also keeps the entries that a checkpoint covers.
     pub(crate) fn with_history() -> Assembly {
         Assembly { keeps_history: true, ..Assembly::default() }
     }
 
-    /// A frame of which nothing is lost.
+    /// Applies an intact frame.
     pub(crate) fn on_frame(&mut self, frame: &Frame) -> Result<(), RecoverError> {
         let position = frame.header.position();
         self.frames += 1;
         if frame.header.has_flag(FLAG_SEGMENT_HEAD) {
             let lines = frame.lines().expect("a head is whole only with its directory");
             self.on_head(lines, frame.header.run())?;
-            // Its payload repeats every note: whatever was lost before it said nothing newer.
+            // A segment head repeats all metadata records, so earlier losses no longer matter.
             self.has_lost_metadata = false;
         }
         let payload = frame.payload.as_ref().expect("the frame is whole");
@@ -61,7 +64,7 @@ impl Assembly {
         Ok(())
     }
 
-    /// A frame whose payload is lost but whose directory tells what it said.
+    /// Applies a frame whose payload is lost, using its directory.
     pub(crate) fn on_lost_payload(&mut self, frame: &Frame) -> Result<(), RecoverError> {
         let run = frame.header.run();
         let lines = frame.lines().expect("the caller looked");
@@ -95,7 +98,7 @@ impl Assembly {
         Ok(())
     }
 
-    /// Frames of which nothing is left: any of them may have said anything of any group.
+    /// Handles frames that are lost entirely. They may have changed any group.
     pub(crate) fn on_unknown_loss(&mut self) {
         self.has_lost_metadata = true;
         self.is_list_lost = true;
@@ -107,7 +110,8 @@ impl Assembly {
         }
     }
 
-    /// The whole state of every group; who is not named has left.
+    /// Applies a segment head, which has the full state of every group. Groups that it omits have
+    /// left.
     fn on_head(&mut self, lines: &[DirectoryLine], run: RunNumber) -> Result<(), RecoverError> {
         let lines: Vec<GroupDirectory> = lines.iter().map(DirectoryLine::directory).collect();
         let named: BTreeSet<GroupId> = lines.iter().map(|line| line.group).collect();
@@ -197,8 +201,8 @@ fn recovered(entry: EntryRecord<'_>, payload: &Bytes) -> RecoveredEntry {
 impl RecoveredGroup {
     fn on_append(&mut self, entry: RecoveredEntry, segment: SegmentId) {
         if entry.index <= self.state.checkpoint.index {
-            // No log goes back behind its checkpoint: the group left and came again, and the frame
-            // that said so is lost.
+            // A log never goes back before its checkpoint. The group must have left and returned,
+            // and the frame that recorded this is lost.
             let RecoveredGroup { run, keeps_history, .. } = *self;
             let is_hard_state_lost = true;
             *self = RecoveredGroup { run, keeps_history, is_hard_state_lost, ..Default::default() };
@@ -248,14 +252,15 @@ impl RecoveredGroup {
         self.is_last_lost = false;
     }
 
-    /// Whoever wrote this knew the hard state and the end of the log.
+    /// Clears the corruption flags: the writer of this record knew the hard state and the end of
+    /// the log.
     fn on_repaired(&mut self) {
         self.is_hard_state_lost = false;
         self.is_last_lost = false;
         self.state.is_corrupt = false;
     }
 
-    /// Hard state and checkpoint of a directory line.
+    /// Applies the hard state and checkpoint of a directory line.
     fn on_states(&mut self, line: &GroupDirectory) {
         if let Some(hard_state) = line.hard_state {
             self.state.hard_state = hard_state;
@@ -266,7 +271,7 @@ impl RecoveredGroup {
         }
     }
 
-    /// Drops the entries at `first` and behind it.
+    /// Drops the entries at or after `first`.
     pub(super) fn truncate(&mut self, first: u64) {
         while self.entries.back().is_some_and(|entry| first <= entry.index) {
             self.entries.pop_back();
@@ -274,7 +279,8 @@ impl RecoveredGroup {
         self.state.truncate(first);
     }
 
-    /// Draws the conclusions at the chain's end: what is missing, and whether the group may vote.
+    /// At the end of recovery, determines which entries are missing and whether the group's state
+    /// is corrupt.
     pub(crate) fn conclude(&mut self) {
         self.state.is_corrupt |= self.is_hard_state_lost || self.is_last_lost;
         self.state.last = self.state.last.max(self.state.checkpoint);
@@ -292,7 +298,7 @@ impl RecoveredGroup {
     }
 }
 
-/// How far a chain was followed.
+/// The end of the chain of frames followed so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ChainEnd {
     pub position: WalPosition,

@@ -1,7 +1,8 @@
-//! Bytes for direct I/O: aligned to a block in memory, a whole number of blocks long when sealed.
+//! A growable byte buffer that is block-aligned in memory, as direct I/O requires.
 //!
-//! Invariants: what lies between the length and the capacity is never handed out; the memory is
-//! kept when the buffer is cleared, so a running log allocates nothing.
+//! Invariants:
+//! - Bytes beyond the length are never exposed.
+//! - Clearing the buffer keeps its memory, so the WAL allocates nothing in a steady state.
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
@@ -23,7 +24,7 @@ pub struct WalBuffer {
 }
 
 impl WalBuffer {
-    /// An empty one; allocates nothing.
+    /// An empty buffer. It allocates nothing.
     pub fn new() -> WalBuffer {
         WalBuffer::default()
     }
@@ -45,12 +46,12 @@ impl WalBuffer {
         self.blocks.capacity() * BLOCK_SIZE_BYTES
     }
 
-    /// Forgets the content, keeps the memory.
+    /// Empties the buffer and keeps its memory.
     pub fn clear(&mut self) {
         self.size_bytes = 0;
     }
 
-    /// Makes it `size_bytes` long; what is new is zero.
+    /// Sets the length to `size_bytes`. Added bytes are zero.
     pub fn resize(&mut self, size_bytes: usize) {
         let old = self.size_bytes;
         self.reserve(size_bytes);
@@ -81,18 +82,19 @@ impl WalBuffer {
         self.reserve(end);
         self.size_bytes = end;
         let bytes = self.blocks.as_mut_bytes();
-        // A whole word, of which the data then covers what is not padding: that needs no call.
+        // Zero the whole last word and let the data overwrite part of it. That avoids a `memset`
+        // call.
         bytes[end - 8..end].fill(0);
         bytes[start..data_start].copy_from_slice(head);
         bytes[data_start..data_end].copy_from_slice(data);
     }
 
-    /// What it holds.
+    /// The contents.
     pub fn as_bytes(&self) -> &[u8] {
         &self.blocks.as_bytes()[..self.size_bytes]
     }
 
-    /// What it holds, to be changed.
+    /// The mutable contents.
     pub fn as_mut_bytes(&mut self) -> &mut [u8] {
         &mut self.blocks.as_mut_bytes()[..self.size_bytes]
     }

@@ -1,13 +1,18 @@
-//! The unit of integrity: one frame is one sealed buffer and one device write.
+//! The WAL frame: a checksummed batch of records that is written with one device write.
 //!
-//! Layout: header, directory, reserved zeros up to the payload, payload, zeros, directory again,
-//! header again as the last bytes of the last block. So either end alone tells what the frame held.
-//! Invariants: a frame starts and ends at a block; its header's checksum, seeded with the log's
-//! identity, covers its position, its run, the checksum of the frame before it, what was known
-//! synced when it was sealed, and the checksums of directory and payload. Hence a frame of a
-//! segment's earlier life, a misdirected one or one of a tail that was cut never verifies where it
-//! lies in the chain.
-//! Source: storage.md, WAL rules 1, 2, 3 and 5; replication.md, Damage.
+//! A frame consists of a header, a directory, padding, the payload of records, more padding, and
+//! then copies of the directory and the header. The *directory* has one line per group that
+//! summarises the payload, so either end of a frame is enough to know what it held.
+//!
+//! Invariants:
+//! - A frame starts and ends at a block boundary.
+//! - The header's checksum is seeded with the log's ID. It covers the frame's position and run
+//!   number, the previous frame's checksum, the position known to be synced, and the checksums of
+//!   the directory and the payload.
+//! - Therefore a leftover frame in a recycled segment, a misdirected write or a frame of a
+//!   discarded tail is never accepted as part of the chain.
+//!
+//! Source: `docs/format/wal.md`.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use zerocopy::little_endian::{U16, U32, U64};
@@ -17,13 +22,13 @@ use super::limits::{BLOCK_SIZE_BYTES, GROUPS_MAX, INDEX_MAX, SEGMENT_SIZE_BYTES_
 use super::position::{GroupId, LogId, RunNumber, WalPosition};
 use super::record::{EntryId, HardState, Install};
 
-/// Stands at both ends of a frame.
+/// The header, stored at both ends of a frame.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned,
 )]
 #[repr(C)]
 pub(crate) struct FrameHeader {
-    /// Over the rest of the header; the value that the next frame repeats.
+    /// The checksum of the rest of the header. The next frame repeats it.
     checksum: U64,
     magic: U32,
     version: U16,
@@ -49,13 +54,14 @@ const _: () = assert!(size_of::<FrameHeader>() == HEADER_SIZE_BYTES);
 const MAGIC: u32 = u32::from_le_bytes(*b"WALF");
 const VERSION: u16 = 1;
 
-/// The first frame of a segment: its directory holds every group's whole state.
+/// Marks the first frame of a segment, whose directory holds the full state of every group.
 pub(crate) const FLAG_SEGMENT_HEAD: u16 = 1;
-/// The payload holds notes.
+/// The payload holds metadata records.
 pub(crate) const FLAG_METADATA: u16 = 2;
 const FLAGS_KNOWN: u16 = FLAG_SEGMENT_HEAD | FLAG_METADATA;
 
-/// What a frame holds of one group: enough to vote by when the payload is lost.
+/// The encoded summary of a frame for one group. It is enough for the group to vote safely if the
+/// payload is lost.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned,
 )]
@@ -80,17 +86,18 @@ pub(crate) struct DirectoryLine {
 pub(crate) const LINE_SIZE_BYTES: usize = 112;
 const _: () = assert!(size_of::<DirectoryLine>() == LINE_SIZE_BYTES);
 
-/// A directory line in the words of the log. In a segment's head it is the group's whole state and
-/// `entries` the extent of its log; elsewhere it is what the frame changes.
+/// A decoded directory line. In a segment head it is the group's full state, and `entries` is the
+/// extent of its log. In other frames it describes what the frame changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupDirectory {
     /// The group.
     pub group: GroupId,
-    /// Entries appended, from the lowest index that the frame (re)writes to the log's end.
+    /// The first and last entry appended. The first is the lowest index that the frame writes, and
+    /// the last is the new end of the log.
     pub entries: Option<(EntryId, EntryId)>,
     /// The hard state after the frame.
     pub hard_state: Option<HardState>,
-    /// The checkpoint behind which the log is needed.
+    /// The checkpoint. Only later entries are needed.
     pub checkpoint: Option<EntryId>,
     /// The log was replaced by this install before `entries`.
     pub install: Option<Install>,
@@ -98,11 +105,12 @@ pub struct GroupDirectory {
     pub is_installed: bool,
     /// The group left this WAL.
     pub is_gone: bool,
-    /// The frame holds entries written again.
+    /// The frame holds rewritten entries.
     pub has_rewrites: bool,
-    /// In a segment's head: hard state and end of the log are what recovery could find.
+    /// In a segment head: the hard state and the end of the log may be stale, because recovery lost
+    /// frames.
     pub is_corrupt: bool,
-    /// What recovery could not find was restored.
+    /// What recovery lost has been restored.
     pub is_repaired: bool,
 }
 
@@ -118,7 +126,7 @@ const IS_REPAIRED: u64 = 256;
 const LINE_FLAGS_KNOWN: u64 = 511;
 
 impl GroupDirectory {
-    /// A group of which nothing is said yet.
+    /// An empty line for `group`.
     pub(crate) fn new(group: GroupId) -> GroupDirectory {
         GroupDirectory { group, ..GroupDirectory::default() }
     }
@@ -162,7 +170,7 @@ impl GroupDirectory {
 }
 
 impl DirectoryLine {
-    /// The line in the words of the log.
+    /// Decodes the line.
     pub(crate) fn directory(&self) -> GroupDirectory {
         let flags = self.flags.get();
         let id = |index: U64, term: U64| EntryId { index: index.get(), term: term.get() };
@@ -200,7 +208,7 @@ impl DirectoryLine {
     }
 }
 
-/// What binds a frame to its place: handed to [`seal_frame`].
+/// The header fields that tie a frame to its position in the log; an argument of [`finish_frame`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FrameBinding {
     pub log_id: LogId,
@@ -212,10 +220,10 @@ pub(crate) struct FrameBinding {
     pub flags: u16,
 }
 
-/// Where the payload begins when the directory is small; a frame with more groups moves it.
+/// The payload's offset when the directory is small. A larger directory moves the payload.
 pub(crate) const PAYLOAD_OFFSET_BYTES: usize = 512;
 
-/// Where the payload begins behind a directory of `count` lines.
+/// The payload's offset after a directory of `count` lines.
 pub(crate) fn payload_offset_bytes(count: usize) -> usize {
     assert!(count <= GROUPS_MAX);
     (HEADER_SIZE_BYTES + count * LINE_SIZE_BYTES).max(PAYLOAD_OFFSET_BYTES)
@@ -228,7 +236,8 @@ pub(crate) fn frame_size_bytes(directory_count: usize, payload_size_bytes: usize
         .next_multiple_of(BLOCK_SIZE_BYTES)
 }
 
-/// Fills both ends of `frame`, whose payload lies at its place already; returns the chain value.
+/// Writes the header and directory at both ends of `frame`, whose payload is already at its offset.
+/// Returns the header's checksum.
 pub(crate) fn finish_frame(
     frame: &mut [u8],
     binding: &FrameBinding,
@@ -279,19 +288,19 @@ fn size_field(size: usize) -> U32 {
     U32::new(u32::try_from(size).expect("a frame is smaller than a segment"))
 }
 
-/// Why bytes are no header.
+/// Why bytes are not a usable frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoFrame {
     /// Zeros, payload, an old frame that was partly overwritten.
     Garbage,
-    /// A good header of a format that this program does not write: every version keeps magic,
-    /// checksum, version and position where they are.
+    /// A valid header of another format version. Every version keeps the magic number, checksum,
+    /// version and position at the same offsets.
     OtherVersion { version: u16, position: WalPosition },
 }
 
 impl FrameHeader {
-    /// A header whose checksum and own relations hold. It proves what it says of itself; whether it
-    /// belongs where it was found is for the caller to compare.
+    /// Decodes a header and checks its checksum and internal consistency. The caller must check
+    /// that it belongs where it was found.
     pub(crate) fn check(bytes: &[u8]) -> Result<FrameHeader, NoFrame> {
         let Ok((header, _)) = FrameHeader::read_from_prefix(bytes) else {
             return Err(NoFrame::Garbage);
@@ -322,7 +331,7 @@ impl FrameHeader {
         xxh3_64_with_seed(&self.as_bytes()[8..], self.log_id.get())
     }
 
-    /// What the next frame repeats.
+    /// The checksum that the next frame repeats.
     pub(crate) fn chain(&self) -> u64 {
         self.checksum.get()
     }
@@ -347,7 +356,7 @@ impl FrameHeader {
         WalPosition(self.previous_end.get())
     }
 
-    /// Position known synced when the frame was sealed.
+    /// The position that was known to be synced when the frame was finished.
     pub(crate) fn synced(&self) -> WalPosition {
         WalPosition(self.synced.get())
     }
@@ -364,7 +373,8 @@ impl FrameHeader {
         self.directory_count.get() as usize * LINE_SIZE_BYTES
     }
 
-    /// The lines of a directory that is what the header says; `None` if it is not.
+    /// The directory's lines, or `None` if they do not match the header's checksum or are
+    /// inconsistent.
     pub(crate) fn check_directory<'a>(&self, bytes: &'a [u8]) -> Option<&'a [DirectoryLine]> {
         let bytes = bytes.get(..self.directory_size_bytes())?;
         let found = xxh3_64_with_seed(bytes, self.log_id.get());
@@ -375,7 +385,7 @@ impl FrameHeader {
         lines.iter().all(DirectoryLine::is_sane).then_some(lines)
     }
 
-    /// The payload's place in `frame`, if it is what the header says.
+    /// The payload's range in `frame`, or `None` if it does not match the header's checksum.
     pub(crate) fn check_payload(&self, frame: &[u8]) -> Option<std::ops::Range<usize>> {
         let start = self.payload_offset_bytes.get() as usize;
         let range = start..start + self.payload_size_bytes.get() as usize;

@@ -1,8 +1,11 @@
-//! What the writer knows of one group: enough for a segment's head, and where its entries lie.
+//! The WAL writer's state for one Raft group: what a segment head must repeat, and which segments
+//! hold the group's entries.
 //!
-//! Invariants: spans are sorted by index and disjoint; a span says in which segment the newest
-//! writing of its entries lies; the state is that of the frames sealed so far, never of pending
-//! ones, so that a head claims nothing that a crash could take away.
+//! Invariants:
+//! - Spans are sorted by index and disjoint.
+//! - A span names the segment that holds the newest copy of its entries.
+//! - The state reflects only finished frames, never pending ones, so a segment head contains
+//!   nothing that a crash could undo.
 
 use super::frame::GroupDirectory;
 use super::position::{GroupId, SegmentId};
@@ -17,21 +20,21 @@ pub struct Span {
     pub segment: SegmentId,
 }
 
-/// One group as of the last sealed frame.
+/// The state of one group as of the last finished frame.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
-    /// Whole hard state.
+    /// The Raft hard state.
     pub hard_state: HardState,
-    /// Recovery could not read all that was synced of this group: hard state and end of the log
-    /// may be older ones. Stays until the caller says that it is mended.
+    /// Recovery could not read everything that was synced for this group, so the hard state and the
+    /// end of the log may be stale. The flag stays set until the caller records a repair.
     pub is_corrupt: bool,
-    /// The log is needed behind this entry only.
+    /// Only entries after this one are needed.
     pub checkpoint: EntryId,
-    /// An install whose copying is not known durable.
+    /// A snapshot install that is not known to be durable yet.
     pub install: Option<Install>,
     /// End of the log; the checkpoint when it is empty.
     pub last: EntryId,
-    /// Where the entries are.
+    /// The segments that hold the entries.
     pub(crate) spans: Vec<Span>,
 }
 
@@ -50,7 +53,7 @@ impl GroupState {
         }
     }
 
-    /// Takes over what a frame sealed into `segment` says of this group.
+    /// Applies the directory line of a frame that was finished in `segment`.
     pub(crate) fn absorb(
         &mut self,
         line: &GroupDirectory,
@@ -106,7 +109,7 @@ impl GroupState {
             .map(move |span| (span.first.max(behind + 1), span.last))
     }
 
-    /// Drops what lies at `first` and behind it.
+    /// Drops the indexes at or after `first` from the spans.
     pub(crate) fn truncate(&mut self, first: u64) {
         while let Some(span) = self.spans.last_mut() {
             if span.last < first {
@@ -120,7 +123,7 @@ impl GroupState {
         }
     }
 
-    /// Puts a span in, over what was said of its indexes before.
+    /// Inserts a span, replacing the overlapping parts of older ones.
     pub(crate) fn place(&mut self, new: Span) {
         assert!(new.first <= new.last);
         if let Some(last) = self.spans.last_mut()

@@ -1,10 +1,12 @@
-//! Bounds of the WAL, with their units and relations.
+//! Size and count limits of the write-ahead log. Compile-time assertions check the relations
+//! between them.
 
 /// Unit of writing: every frame starts at a multiple of it and is padded to one, so that no block
 /// that was synced is ever written again.
 pub const BLOCK_SIZE_BYTES: usize = 4096;
 
-/// Size of the first segment of a run: pre-writing it must not hold up a start.
+/// The size of the first segment after a start. It is small so that preallocating it does not delay
+/// the start.
 pub const SEGMENT_FIRST_SIZE_BYTES: u64 = 4 << 20;
 
 /// Size of every other segment.
@@ -13,35 +15,37 @@ pub const SEGMENT_SIZE_BYTES: u64 = 64 << 20;
 /// Largest segment file that recovery accepts.
 pub const SEGMENT_SIZE_BYTES_MAX: u64 = 1 << 30;
 
-/// Segments kept at a time. When they are used up no new one is asked for, frames wait, and
-/// `is_full` stops proposals until something is released.
+/// The most segments kept at a time. At this limit no new segment is requested, frames wait, and
+/// `is_full` stops proposals until a segment is released.
 pub const SEGMENTS_MAX: usize = 256;
 
-/// A start that finds more writes entries of the oldest ones again.
+/// If a start finds more segments than this, it rewrites the entries of the oldest ones so that
+/// they can be released.
 pub const SEGMENTS_IDLE_MAX: usize = SEGMENTS_MAX / 8;
 
-/// Bytes of entries that a start writes again, but for the last of them: what intervals leave of a log is
-/// gone through before so many starts have begun [`SEGMENTS_MAX`] segments.
+/// The most entry bytes that one start rewrites, plus one entry. That is enough to rewrite the log
+/// that two checkpoint intervals retain before repeated starts have used [`SEGMENTS_MAX`] segments.
 pub const REWRITTEN_BYTES_MAX: usize = 2 << 20;
 
 /// Records are added to a frame until it holds this much; the next one opens a new frame.
 pub const FRAME_PAYLOAD_BYTES_TARGET: usize = 1 << 20;
 
-/// Largest data of one entry; it has a frame to itself.
+/// The largest entry. An entry this large gets a frame to itself.
 pub const ENTRY_DATA_BYTES_MAX: usize = 32 << 20;
 
-/// Bytes waiting to be sealed past which `is_full` is true.
+/// Pending bytes from which `is_full` is true.
 pub const PENDING_BYTES_MAX: usize = 64 << 20;
 
-/// Bytes waiting to be sealed that no caller reaches who asks `is_full` before each step.
+/// The hard limit on pending bytes. A caller that checks `is_full` before each step never reaches
+/// it.
 pub const PENDING_BYTES_CEILING: usize = 4 * PENDING_BYTES_MAX;
 
-/// Groups that share one WAL.
+/// The most groups that the format allows in one WAL.
 pub const GROUPS_MAX: usize = 4096;
 
-/// Notes kept, and the size of one.
+/// The most metadata records kept.
 pub const METADATA_RECORDS_MAX: usize = 1024;
-/// Largest value of a note.
+/// The largest value of a metadata record.
 pub const METADATA_VALUE_BYTES_MAX: usize = 256;
 
 /// Buffers kept for reuse.
@@ -50,13 +54,14 @@ pub const SPARE_BUFFERS_MAX: usize = 4;
 /// A spare buffer larger than this is given back to the allocator.
 pub const SPARE_BUFFER_BYTES_MAX: usize = 4 << 20;
 
-/// Largest index that is accepted; so many entries nobody writes.
+/// The largest accepted log index, far beyond any real log.
 pub const INDEX_MAX: u64 = 1 << 62;
 
-/// Upper bound of a segment's first frame: every group at both ends, every note.
+/// An upper bound on a segment's first frame, which holds every group's line at both ends and every
+/// metadata record.
 pub const HEAD_SIZE_BYTES_MAX: u64 = 2 << 20;
 
-/// Files that recovery looks at: kept ones, and some prepared or left over.
+/// The most files that recovery accepts: the kept segments, and some prepared or left over.
 pub const SEGMENT_FILES_MAX: usize = 2 * SEGMENTS_MAX;
 
 /// Recovery reads ahead by this much.

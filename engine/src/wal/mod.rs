@@ -1,8 +1,14 @@
-//! The write-ahead log of one shard, shared by all its groups: format, writer, recovery.
+//! The write-ahead log (WAL): its format, its writer and crash recovery.
 //!
-//! Floors: `writer` and `recovery` over `frame` over `record`; nothing here touches a file. The
-//! bytes are described in docs/format/wal.md.
-//! Source: storage.md, WAL.
+//! The log is a sequence of *segment* files. A segment holds checksummed [`frame`]s, each of which
+//! contains [`record`]s such as Raft entries and hard states. Each start of the process is a new
+//! *run* and begins a new segment. [`writer`] produces frames and [`recovery`] reads them back;
+//! neither touches a file.
+//!
+//! Each WAL holds the log of a single Raft group. Records still name their group, and the code
+//! handles several, so that the format would allow groups to share a WAL.
+//!
+//! Source: `docs/format/wal.md`.
 
 mod assembly;
 pub mod buffer;

@@ -1,7 +1,10 @@
-//! A frame being filled: records laid out behind room for the header, and the directory to be.
+//! A WAL frame under construction: its records, encoded after space reserved for the header, and
+//! its future directory.
 //!
-//! Invariants: lines are sorted by group; the payload starts at its usual place until sealing finds
-//! that the directory needs more room.
+//! Invariants:
+//! - Directory lines are sorted by group.
+//! - The payload starts at the default offset. It moves only when the frame is finished, if the
+//!   directory needs more space.
 
 use super::buffer::WalBuffer;
 use super::frame::{
@@ -11,15 +14,15 @@ use super::frame::{
 use super::position::GroupId;
 use super::record::{EntryId, EntryRecord, Record};
 
-/// What a pending frame says of one group.
+/// The changes that a pending frame makes to one group.
 #[derive(Debug, Default)]
 pub(crate) struct PendingGroup {
     pub line: GroupDirectory,
-    /// Index ranges of entries written again, in the order of writing.
+    /// The index ranges of rewritten entries, in the order of writing.
     pub rewritten: Vec<(u64, u64)>,
 }
 
-/// A frame that is not sealed yet.
+/// A frame that is not finished yet.
 #[derive(Debug, Default)]
 pub(crate) struct PendingFrame {
     pub buffer: WalBuffer,
@@ -42,12 +45,12 @@ impl PendingFrame {
         self.buffer.size_bytes().saturating_sub(PAYLOAD_OFFSET_BYTES)
     }
 
-    /// Size of the frame if it were sealed now.
+    /// The size of the frame if it were finished now.
     pub(crate) fn frame_size_bytes(&self) -> usize {
         frame_size_bytes(self.groups.len(), self.payload_size_bytes())
     }
 
-    /// Adds the record of an appended entry, as most are.
+    /// Adds an appended entry. This is the fast path for the most common record.
     #[inline]
     pub(crate) fn append(&mut self, entry: &EntryRecord<'_>) {
         self.begin_payload();
@@ -121,7 +124,7 @@ impl PendingFrame {
         &mut self.groups[slot]
     }
 
-    /// Once for each group of a frame.
+    /// The slow path, taken once per group and frame.
     #[cold]
     fn insert_group(&mut self, slot: usize, group: GroupId) -> usize {
         let line = GroupDirectory::new(group);
@@ -129,8 +132,8 @@ impl PendingFrame {
         slot
     }
 
-    /// Makes the buffer the frame that `binding` describes, with `directory` at both ends; returns
-    /// the chain value.
+    /// Turns the buffer into a complete frame, with a header built from `binding` and with
+    /// `directory` at both ends. Returns the header's checksum.
     pub(crate) fn finish(&mut self, binding: &FrameBinding, directory: &[GroupDirectory]) -> u64 {
         let payload_size = self.payload_size_bytes();
         self.buffer.resize(PAYLOAD_OFFSET_BYTES + payload_size);
@@ -145,7 +148,7 @@ impl PendingFrame {
     }
 }
 
-/// What an append displaces need not be found again.
+/// Drops the rewritten ranges that an append at `index` overwrites.
 fn cut_rewritten(rewritten: &mut Vec<(u64, u64)>, index: u64) {
     for range in rewritten.iter_mut() {
         range.1 = range.1.min(index - 1);

@@ -1,20 +1,22 @@
-//! Where a frame lies: segments, positions of the endless stream, and who wrote it.
+//! Identifiers in the write-ahead log: groups, logs, runs, segments and byte positions.
 //!
-//! Invariants: a segment id is used once in the life of a log, so a position is never reused;
-//! positions grow in the order of writing.
+//! Invariants:
+//! - A segment ID is used only once in the life of a log, so a position is never reused.
+//! - Positions increase in the order of writing.
 
 use std::fmt;
 
-/// Names one replicated log among those that share a WAL.
+/// Identifies the Raft group that a record belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId(pub u64);
 
-/// Random identity of one WAL, drawn when it is created and known to no client: it seeds every
-/// checksum, so neither a segment of another log nor a crafted value passes for a frame.
+/// The random ID of one WAL, chosen at its creation and never revealed to clients. It seeds every
+/// checksum, so neither a segment of another log nor a crafted value can pass as a frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogId(pub u64);
 
-/// Counts the starts of the member, from 1; one higher at each start than in any of its WALs.
+/// Counts the starts of the member, from 1. Each start uses a number higher than any in the
+/// member's WALs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RunNumber(pub u64);
 
@@ -30,13 +32,13 @@ impl SegmentId {
     }
 }
 
-/// A byte of the WAL's stream: the segment in the high half, the offset in it in the low half. So
-/// it is unique for ever and ordered, though not dense.
+/// A byte position in the WAL: the segment ID in the high half and the offset in the low half.
+/// Positions are unique and ordered, but not contiguous.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WalPosition(pub u64);
 
 impl WalPosition {
-    /// Before everything.
+    /// The position before all segments.
     pub const START: WalPosition = WalPosition(0);
 
     /// The byte at `offset_bytes` of `segment`.
@@ -67,7 +69,8 @@ impl fmt::Display for WalPosition {
 const OFFSET_BITS: u32 = 32;
 /// Highest segment number that a position can name.
 pub(crate) const SEGMENT_ID_MAX: u64 = (1 << (64 - OFFSET_BITS)) - 1;
-/// Highest one that recovery accepts: what goes on from it has room for its whole life.
+/// The highest segment number that recovery accepts, which leaves enough numbers for the rest of
+/// the log's life.
 pub(crate) const SEGMENT_ID_RECOVERED_MAX: u64 = SEGMENT_ID_MAX / 2;
 
 #[cfg(test)]

@@ -1,8 +1,13 @@
-//! The unit of meaning: what one record says, and its bytes.
+//! The records stored in WAL frames, and their encoding.
 //!
-//! Layout: [`RecordHeader`], a body of `size_bytes`, zeros up to a multiple of 8. Bodies of fixed
-//! size are little-endian `u64`s. Invariants: what the writer lays out is what `check_record`
-//! accepts; anything else is [`Malformed`], never a panic.
+//! A record is a header, a body, and zero padding to a multiple of 8 bytes. Fixed-size bodies
+//! consist of little-endian `u64`s.
+//!
+//! Invariants:
+//! - `check_record` accepts exactly what the writer encodes.
+//! - Any other input is rejected with [`Malformed`] and never causes a panic.
+//!
+//! Source: `docs/format/wal.md`.
 
 use std::fmt;
 
@@ -13,12 +18,12 @@ use super::buffer::WalBuffer;
 use super::limits::{ENTRY_DATA_BYTES_MAX, INDEX_MAX, METADATA_VALUE_BYTES_MAX};
 use super::position::GroupId;
 
-/// The durable state of a voter, beside its entries.
+/// The Raft state that must be durable besides the log entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// Highest term seen.
     pub term: u64,
-    /// Who got the vote in that term; 0 is nobody.
+    /// The member voted for in that term, or 0 for none.
     pub vote: u64,
     /// Highest index known committed.
     pub commit: u64,
@@ -33,16 +38,16 @@ pub struct EntryId {
     pub term: u64,
 }
 
-/// A checkpoint received from a peer that is being copied into place.
+/// A snapshot received from a peer that is being installed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Install {
-    /// The last entry that the checkpoint holds; the log goes on behind it.
+    /// The last entry that the snapshot includes. The log continues after it.
     pub last: EntryId,
-    /// Names the received pages: the checksum of the checkpoint's root.
+    /// The checksum of the staging file's manifest, which identifies the received pages.
     pub checksum: u64,
 }
 
-/// One entry as it is written: data is laid out once, by who proposes it.
+/// A log entry to write. Its data was encoded by the proposer and is opaque here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct EntryRecord<'a> {
@@ -54,31 +59,32 @@ pub struct EntryRecord<'a> {
     pub data: &'a [u8],
 }
 
-/// What a record says.
+/// A decoded WAL record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Record<'a> {
-    /// An entry added to the log's end; what the log had at its index and behind it is gone.
+    /// An appended entry. It replaces any entries at or after its index.
     Append(EntryRecord<'a>),
-    /// An entry that is in the log already, written again so that an older segment can go; it
-    /// displaces nothing.
+    /// A copy of an entry that is already in the log, written so that an older segment can be
+    /// released. It replaces nothing.
     Rewrite(EntryRecord<'a>),
     /// The group's whole hard state.
     HardState(GroupId, HardState),
-    /// Entries up to this one are in durable pages twice over, and recovery does not need them.
+    /// Both durable checkpoints include the entries up to this one, so recovery does not need them.
     Checkpoint(GroupId, EntryId),
-    /// The log is replaced by a received checkpoint; the copying may have to be done again.
+    /// A received snapshot replaces the log. The install may have to be repeated after a crash.
     Install(GroupId, Install),
-    /// The copying of the last install is durable.
+    /// The last snapshot install is durable.
     Installed(GroupId),
-    /// What recovery could not find of the group is restored.
+    /// What recovery lost of the group has been restored.
     Repaired(GroupId),
     /// The group left this WAL.
     Leave(GroupId),
-    /// A small value of the caller's under a key of its own; the newest counts, an empty one is none.
+    /// A small key-value pair of the caller's. The newest value of a key wins, and an empty value
+    /// deletes it.
     Metadata(u64, &'a [u8]),
 }
 
-/// Bytes that no writer of this format laid out.
+/// The bytes are not a valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed {
     /// What is wrong.
@@ -91,7 +97,7 @@ impl fmt::Display for Malformed {
     }
 }
 
-/// Stands before each record's body.
+/// The header that precedes each record's body.
 #[derive(Clone, Copy, Debug, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
 pub(crate) struct RecordHeader {
@@ -99,17 +105,17 @@ pub(crate) struct RecordHeader {
     entry_kind: u8,
     reserved: U16,
     size_bytes: U32,
-    /// The group, or a note's key.
+    /// The group, or the key of a metadata record.
     subject: U64,
 }
 
 pub(crate) const RECORD_HEADER_SIZE_BYTES: usize = 16;
 const _: () = assert!(size_of::<RecordHeader>() == RECORD_HEADER_SIZE_BYTES);
 
-/// Index and term stand before an entry's data.
+/// The index and term that precede an entry's data.
 const ENTRY_PREFIX_SIZE_BYTES: usize = 16;
 
-/// All that stands before an entry's data.
+/// Everything that precedes an entry's data.
 #[derive(Clone, Copy, Debug, IntoBytes, Immutable)]
 #[repr(C)]
 struct EntryHead {
@@ -131,13 +137,13 @@ const KIND_METADATA: u8 = 8;
 const KIND_REPAIRED: u8 = 9;
 
 impl EntryRecord<'_> {
-    /// Size of its record's layout, padding included.
+    /// The encoded size of the entry's record, including padding.
     #[inline]
     pub(crate) fn size_bytes(&self) -> usize {
         RECORD_HEADER_SIZE_BYTES + (ENTRY_PREFIX_SIZE_BYTES + self.data.len()).next_multiple_of(8)
     }
 
-    /// Lays it out at the buffer's end, as [`Record::Append`] does.
+    /// Appends the entry to `buffer` as a [`Record::Append`].
     #[inline]
     pub(crate) fn encode_append(&self, buffer: &mut WalBuffer) {
         encode_entry(buffer, KIND_APPEND, self);
@@ -145,7 +151,7 @@ impl EntryRecord<'_> {
 }
 
 impl Record<'_> {
-    /// Size of its layout, padding included.
+    /// The encoded size, including padding.
     pub(crate) fn size_bytes(&self) -> usize {
         let body = match self {
             Record::Append(entry) | Record::Rewrite(entry) => return entry.size_bytes(),
@@ -157,7 +163,7 @@ impl Record<'_> {
         RECORD_HEADER_SIZE_BYTES + body.next_multiple_of(8)
     }
 
-    /// Lays it out at the buffer's end.
+    /// Appends the encoded record to `buffer`.
     pub(crate) fn encode(&self, buffer: &mut WalBuffer) {
         let start = buffer.size_bytes();
         match *self {
@@ -219,7 +225,7 @@ fn encode_words<const N: usize>(buffer: &mut WalBuffer, kind: u8, group: GroupId
     buffer.extend_from_slice(words.map(U64::new).as_bytes());
 }
 
-/// The first record of `bytes` and the size of its layout.
+/// Decodes the first record of `bytes` and returns it with its encoded size.
 pub(crate) fn check_record(bytes: &[u8]) -> Result<(Record<'_>, usize), Malformed> {
     let Ok((header, rest)) = RecordHeader::ref_from_prefix(bytes) else {
         return Err(Malformed { reason: "record header cut short" });

@@ -1,8 +1,9 @@
-//! What recovery hands over: the groups' states and entries, what is missing of them, and where
-//! the next run goes on.
+//! The result of WAL recovery: each group's state and entries, what was lost, and where the next
+//! run continues.
 //!
-//! Rule for the caller (storage.md, WAL rule 4): what was read may not be durable yet. Every
-//! segment is synced before anything recovered is counted, answered, or written behind.
+//! Recovered data may have been read from the page cache and may not be durable yet. The caller
+//! must sync every segment before it acknowledges recovered entries, responds based on them or
+//! writes after them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -26,35 +27,35 @@ pub struct RecoveredEntry {
     pub data: Bytes,
 }
 
-/// A damaged place in the middle of the log: it was synced, and is not readable any more.
+/// A corrupt stretch in the middle of the log: it was synced but can no longer be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
     /// Where the chain breaks.
     pub from: WalPosition,
-    /// Where it goes on.
+    /// Where the chain resumes.
     pub to: WalPosition,
     /// Whether one of the directories survived, so that it is known what is missing.
     pub has_directory: bool,
 }
 
-/// One group's log behind its checkpoint.
+/// One group's log after its checkpoint.
 #[derive(Clone, Debug, Default)]
 pub struct RecoveredGroup {
-    /// Last run in which this WAL spoke of the group; among several WALs the highest one wins.
+    /// The last run that wrote a record of the group. If several WALs have the group, the highest
+    /// run wins.
     pub run: RunNumber,
-    /// Hard state, checkpoint, install and end of the log, as far as the log says.
+    /// The hard state, checkpoint, pending install and end of the log.
     ///
-    /// Where `is_damaged` is set, a frame was lost with both its directories: the replica does not
-    /// vote before every other voter told its term. A missing entry that a peer brings is written
-    /// by `rewrite_entry`, which displaces nothing; `append_mended` ends the damage.
+    /// If `is_corrupt` is set, a frame was lost with both its directories, and the replica must not
+    /// vote until it has learned every other voter's term. Missing entries fetched from a peer are
+    /// written with `rewrite_entry`, and `append_repaired` clears the flag.
     pub state: GroupState,
-    /// Entries behind the checkpoint in the order of their indexes, with holes where `missing`
-    /// says so.
+    /// The entries after the checkpoint, by index, with holes at the ranges in `missing`.
     pub entries: VecDeque<RecoveredEntry>,
-    /// Index ranges behind the checkpoint that were synced once and are lost: to be fetched from
-    /// peers before the replica campaigns or serves past them.
+    /// Index ranges after the checkpoint that were synced and are now lost. The replica must fetch
+    /// them from peers before it campaigns or serves past them.
     pub missing: Vec<(u64, u64)>,
-    /// Entries that a checkpoint made dispensable are kept.
+    /// Whether to keep entries that a checkpoint already covers.
     pub(crate) keeps_history: bool,
     /// A frame that may have held a hard state is lost, and no later one was found.
     pub(crate) is_hard_state_lost: bool,
@@ -68,8 +69,8 @@ impl RecoveredGroup {
         self.missing.is_empty() && !self.state.is_corrupt
     }
 
-    /// The log was being replaced from `first` up to `last` when the process ended. Whose entries lie there
-    /// is not known: all of them are missing.
+    /// Marks the entries from `first` through `last` as missing. They were being replaced when the
+    /// process ended, so it is unknown which version the log holds.
     pub fn mark_replaced_missing(&mut self, first: u64, last: EntryId) {
         let first = first.max(self.state.checkpoint.index + 1);
         if last.index < first {
@@ -85,7 +86,7 @@ impl RecoveredGroup {
     }
 }
 
-/// What a WAL holds.
+/// The recovered contents of a WAL.
 #[derive(Clone, Debug)]
 pub struct Recovered {
     /// The log's identity.
@@ -94,29 +95,29 @@ pub struct Recovered {
     pub run: RunNumber,
     /// End of the last good frame.
     pub end: WalPosition,
-    /// Chain value of that frame.
+    /// The header checksum of that frame.
     pub chain: u64,
-    /// Segment files found, oldest first, those that were never begun too.
+    /// The segment files found, oldest first, including unused ones.
     pub segments: Vec<SegmentFile>,
     /// The groups.
     pub groups: BTreeMap<GroupId, RecoveredGroup>,
-    /// The caller's notes.
+    /// The caller's metadata records.
     pub metadata: BTreeMap<u64, Vec<u8>>,
-    /// Notes may be missing: a damaged frame held some.
+    /// Whether metadata records may be missing, because a corrupt frame held some.
     pub has_lost_metadata: bool,
-    /// Whole frames of the chain, and the records in them.
+    /// The number of intact frames in the chain.
     pub frames: u64,
-    /// See `frames`.
+    /// The number of records in those frames.
     pub records: u64,
-    /// Damage; empty after a clean stop and after a torn tail.
+    /// The corrupt stretches. Empty after a clean stop or a torn tail.
     pub gaps: Vec<Gap>,
-    /// Whether unsynced frames behind `end` were cut off.
+    /// Whether unsynced frames after `end` were discarded.
     pub has_torn_tail: bool,
 }
 
 impl Recovered {
-    /// Where run `run` goes on, and the entries to start from. Groups that go on elsewhere are to
-    /// be taken out of `groups` before, those that come in are written by the new run.
+    /// The state from which a writer continues as run `run`. First remove from `groups` any group
+    /// that continues in another WAL.
     pub fn start(&self, run: RunNumber) -> Start {
         assert!(self.run < run);
         let last = self.segments.last().map_or(SegmentId(0), |file| file.id);
@@ -140,9 +141,9 @@ impl Recovered {
         }
     }
 
-    /// What keeps the oldest of `segments` from being released, where there are many: each start begins one,
-    /// and a group at rest, or without a quorum, makes no checkpoint that would let any of them go. A
-    /// start writes some of it only; the next ones go on.
+    /// The entries to rewrite so that the oldest of too many `segments` can be released. Each start
+    /// begins a segment, and a group that is idle or has no quorum makes no checkpoint that would
+    /// release one. One start rewrites a bounded amount, and later starts continue.
     fn rewritten(&self, segments: &[SegmentFile]) -> Vec<(GroupId, RecoveredEntry)> {
         let mut rewritten = Vec::new();
         let mut size_bytes = 0;
@@ -168,23 +169,23 @@ impl Recovered {
 /// Why a WAL cannot be recovered at all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoverError {
-    /// No segment begins or ends with a frame: not a WAL, or all of it is lost.
+    /// No segment has a readable frame: this is not a WAL, or all of it is lost.
     NoFrames,
-    /// Segments of different logs lie together.
+    /// The segments belong to different logs.
     MixedLogs(LogId, LogId),
     /// A file's size is zero, not a multiple of the block, or too large.
     BadSegmentSize(SegmentFile),
-    /// A file's number is zero, too high, or there twice.
+    /// A file's number is zero, too high, or a duplicate.
     BadSegmentId(SegmentId),
     /// More files than a writer keeps.
     TooManySegments(usize),
     /// More groups than a writer accepts.
     TooManyGroups,
-    /// More notes than a writer accepts.
+    /// More metadata records than a writer accepts.
     TooManyMetadataRecords,
-    /// Written by a program with another format.
+    /// The WAL has another format version.
     OtherVersion(u16),
-    /// The frame is whole, but a record in it makes no sense.
+    /// A frame is intact but contains an invalid record.
     Malformed(WalPosition, Malformed),
 }
 
@@ -215,7 +216,7 @@ impl fmt::Display for RecoverError {
 impl std::error::Error for RecoverError {}
 
 impl RecoveredGroup {
-    /// The last entry the log speaks of, lost or not: what the replica votes by.
+    /// The last entry of the log, even if its data is lost. The replica votes by it.
     pub fn last(&self) -> EntryId {
         self.state.last
     }
@@ -237,11 +238,11 @@ mod tests {
         group.mark_replaced_missing(10, last);
         assert_eq!(group.entries.iter().map(|entry| entry.index).max(), Some(9));
         assert_eq!((&group.missing[..], group.state.last), (&[(10, 20)][..], last));
-        // A hole in front of it stays what it is, up to there.
+        // An earlier hole is kept, up to the start of the replaced range.
         group.missing = vec![(3, 12)];
         group.mark_replaced_missing(10, last);
         assert_eq!(group.missing, [(3, 9), (10, 20)]);
-        // What a checkpoint holds is not in question.
+        // Entries that a checkpoint covers are never missing.
         group.state.checkpoint = last;
         group.missing.clear();
         group.mark_replaced_missing(10, last);

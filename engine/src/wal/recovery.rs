@@ -1,13 +1,16 @@
-//! Recovery: follows the chain of frames through the segments and decides where it ends.
+//! WAL recovery: follows the chain of frames through the segments and decides where the log ends.
 //!
-//! Where a frame is not whole, what later frames say was synced decides: beyond the break, it is a
-//! corrupt middle, which is reported as a gap and passed by; else it is a torn tail, and everything
-//! from there on was never acknowledged. A valid frame behind the break proves nothing, because any
-//! subset of unsynced sectors survives a power cut.
-//! Each head says where the frame before it ended, so the heads, read from the newest to the
-//! oldest, say which part of each segment counts: a tail that an earlier start cut off is never
-//! entered, however whole it looks by now.
-//! Source: storage.md, WAL rules 2, 3 and 5; replication.md, Damage.
+//! When a frame is unreadable, later frames decide what that means. If one of them records the
+//! frame as synced, it is corruption, which is reported as a gap and skipped. Otherwise it is a
+//! torn tail, and nothing from there on was ever acknowledged. A valid frame after the break proves
+//! nothing by itself, because any subset of the unsynced sectors can survive a power cut.
+//!
+//! Invariants:
+//! - A tail that an earlier start discarded is never read again, however valid it looks. Each
+//!   segment head records where the previous frame ended, which bounds the valid part of the
+//!   segment before it.
+//!
+//! Source: `docs/format/wal.md` and `docs/design/repair.md`.
 
 use super::assembly::{Assembly, ChainEnd};
 use super::frame::{FLAG_SEGMENT_HEAD, FrameHeader};
@@ -17,13 +20,13 @@ use super::scan::{Frame, Scanner};
 use super::source::SegmentSource;
 use super::writer::SegmentFile;
 
-/// Reads a whole WAL. It changes nothing: run again, it finds the same.
+/// Reads a whole WAL. It writes nothing, so repeating it gives the same result.
 pub fn recover<S: SegmentSource>(source: &S) -> Result<Recovered, RecoverError> {
     recover_with(source, Assembly::default())
 }
 
-/// As [`recover`], and hands over the entries at and behind a checkpoint too, as far as the segments
-/// that are left hold them: for who looks at a log, not for who goes on with it.
+/// Like [`recover`], but also returns the entries that a checkpoint covers, as far as the remaining
+/// segments hold them. This is for inspecting a log, not for continuing it.
 pub fn recover_history<S: SegmentSource>(source: &S) -> Result<Recovered, RecoverError> {
     recover_with(source, Assembly::with_history())
 }
@@ -36,7 +39,7 @@ fn recover_with<S: SegmentSource>(
     let has_head = heads[0].has_flag(FLAG_SEGMENT_HEAD);
     let stops = match has_head {
         true => find_chain_segments(&scanner.files, &heads),
-        // The walk meets the lost head as a gap.
+        // The walk reports the lost segment head as a gap.
         false => vec![ChainSegment { segment: heads[0].position().segment(), content_end: None }],
     };
     let first = WalPosition::new(stops[0].segment, 0);
@@ -54,7 +57,7 @@ fn recover_with<S: SegmentSource>(
     };
     let has_torn_tail = walk.follow()?;
     if !has_head && walk.assembly.groups.is_empty() {
-        // It must not pass for the log of a member that never had a group.
+        // Such a log must not be mistaken for that of a member that never had a group.
         return Err(RecoverError::NoFrames);
     }
     Ok(walk.finish(has_torn_tail))
@@ -64,11 +67,12 @@ fn recover_with<S: SegmentSource>(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ChainSegment {
     segment: SegmentId,
-    /// Where the next segment's head says that this one's part of the chain ends.
+    /// The end of this segment's valid frames, according to the next segment's head.
     content_end: Option<WalPosition>,
 }
 
-/// The segments of the chain, oldest first, from what their heads say of the frame before them.
+/// Finds the segments of the chain, oldest first, by following each head's link to the frame before
+/// it.
 fn find_chain_segments(files: &[SegmentFile], heads: &[FrameHeader]) -> Vec<ChainSegment> {
     let mut stops = Vec::new();
     let mut slot = heads.len() - 1;
@@ -78,13 +82,13 @@ fn find_chain_segments(files: &[SegmentFile], heads: &[FrameHeader]) -> Vec<Chai
         let segment = head.position().segment();
         stops.push(ChainSegment { segment, content_end });
         let before = head.previous_end();
-        // A head that says something senseless of its past ends the chain there.
+        // A head whose predecessor is not before it is invalid and ends the chain.
         if head.position() <= before {
             break;
         }
         let older = heads[..slot].partition_point(|head| head.position() < before);
         let has_head = 0 < older && heads[older - 1].position().segment() == before.segment();
-        // A segment without a head was damaged, unless it is older than all and was released.
+        // A segment without a head is corrupt, unless it is older than all others and was released.
         let has_file = files.iter().any(|file| file.id == before.segment());
         if !has_head && (has_file || 0 < older) {
             stops.push(ChainSegment { segment: before.segment(), content_end: Some(before) });
@@ -102,20 +106,20 @@ fn find_chain_segments(files: &[SegmentFile], heads: &[FrameHeader]) -> Vec<Chai
 struct Walk<'a, S> {
     scanner: Scanner<'a, S>,
     segments: Vec<ChainSegment>,
-    /// The stop that `position` lies in.
+    /// The index of the segment that contains `position`.
     current: usize,
     position: WalPosition,
     /// Whether the frame before `position` is known, so that the next one must repeat its checksum.
     is_linked: bool,
     end: ChainEnd,
-    /// Every header from the first break on; made once.
+    /// All headers from the first break on, collected once.
     survey: Option<Survey>,
     gaps: Vec<Gap>,
     assembly: Assembly,
 }
 
 impl<S: SegmentSource> Walk<'_, S> {
-    /// To the end of the chain; says whether a torn tail lies behind it.
+    /// Follows the chain to its end. Returns whether a torn tail comes after it.
     fn follow(&mut self) -> Result<bool, RecoverError> {
         loop {
             if self.segments[self.current].content_end == Some(self.position)
@@ -139,7 +143,7 @@ impl<S: SegmentSource> Walk<'_, S> {
         }
     }
 
-    /// Whether a header found at the current position goes on with the chain.
+    /// Whether a header found at the current position continues the chain.
     fn belongs(&self, header: &FrameHeader) -> bool {
         assert!(header.position() == self.position);
         let is_next = header.previous_checksum() == self.end.chain
@@ -147,7 +151,7 @@ impl<S: SegmentSource> Walk<'_, S> {
         self.end.run <= header.run() && (is_next || !self.is_linked)
     }
 
-    /// Takes a whole frame and goes behind it.
+    /// Applies an intact frame and advances past it.
     fn accept(&mut self, frame: &Frame) -> Result<(), RecoverError> {
         self.assembly.on_frame(frame)?;
         self.advance_past(frame);
@@ -169,8 +173,8 @@ impl<S: SegmentSource> Walk<'_, S> {
         self.position = WalPosition::new(self.segments[stop].segment, 0);
     }
 
-    /// The frame at the current position is not whole. Gets past it where that is possible or
-    /// where it was synced; `false` where the log ends here.
+    /// Handles a frame at the current position that is not intact. Advances past it if its trailing
+    /// copies recover it or if it was synced. Returns false if the log ends here.
     fn cross_break(&mut self, frame: Option<Frame>) -> Result<bool, RecoverError> {
         if self.survey.is_none() {
             self.survey = Some(Survey::new(self.scanner.survey(self.position)));
@@ -212,14 +216,14 @@ impl<S: SegmentSource> Walk<'_, S> {
         Ok(true)
     }
 
-    /// The frame at the current position by the header in its last block.
+    /// Reads the frame at the current position using the header copy in its last block.
     fn frame_by_tail(&mut self) -> Option<Frame> {
         let survey = self.survey.as_ref().expect("made before");
         let header = survey.at(self.position)?;
         self.belongs(&header).then(|| self.scanner.frame(header))
     }
 
-    /// Goes on at the next frame that is left, where nothing says how long the lost one was.
+    /// Advances to the next surviving frame, when the length of the lost one is unknown.
     fn skip(&mut self) {
         self.is_linked = false;
         let stop = self.current + 1;
@@ -267,10 +271,10 @@ impl<S: SegmentSource> Walk<'_, S> {
     }
 }
 
-/// Every header from the first break on, cut-off ones too.
+/// All frame headers from the first break on, including those of discarded tails.
 struct Survey {
     headers: Vec<FrameHeader>,
-    /// For each header, the highest position that it or one behind it knew to be synced.
+    /// For each header, the highest position that it or a later one records as synced.
     synced: Vec<WalPosition>,
 }
 
@@ -279,7 +283,7 @@ impl Survey {
         let mut synced = vec![WalPosition::START; headers.len()];
         let mut highest = WalPosition::START;
         for (slot, header) in headers.iter().enumerate().rev() {
-            // A frame knows of no sync behind itself; one that says so is not ours.
+            // A real frame never records a synced position beyond its own.
             if header.synced() <= header.position() {
                 highest = highest.max(header.synced());
             }
@@ -298,12 +302,12 @@ impl Survey {
         Some(self.headers[slot])
     }
 
-    /// Where the next frame behind `position` begins.
+    /// The position of the first frame after `position`.
     fn next_after(&self, position: WalPosition) -> Option<WalPosition> {
         self.headers.get(self.slot_after(position)).map(FrameHeader::position)
     }
 
-    /// Highest position that a frame behind `position` knew to be synced.
+    /// The highest position that any frame after `position` records as synced.
     fn synced_after(&self, position: WalPosition) -> WalPosition {
         self.synced.get(self.slot_after(position)).copied().unwrap_or(WalPosition::START)
     }

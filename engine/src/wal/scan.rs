@@ -1,9 +1,11 @@
-//! Finding frames in segment files: by their first block, or by the copy of the header in their
-//! last one.
+//! Finds frames in WAL segment files, by the header in their first block or by its copy in their
+//! last block.
 //!
-//! Invariants: what is returned as a header was written at the place where it was found, by this
-//! log; whether it belongs to the chain is for the caller to decide. A block that the device cannot
-//! read counts as zeros, so it is damage and not an error.
+//! Invariants:
+//! - A header is returned only if this log wrote it at the position where it was found. The caller
+//!   decides whether it belongs to the chain.
+//! - A block that the device cannot read is treated as zeros, so it counts as corruption and not as
+//!   an I/O error.
 
 use bytes::Bytes;
 use zerocopy::FromBytes;
@@ -15,7 +17,7 @@ use super::recovered::RecoverError;
 use super::source::SegmentSource;
 use super::writer::SegmentFile;
 
-/// A frame of the chain, as much of it as can be read.
+/// The readable parts of a frame.
 pub(crate) struct Frame {
     pub header: FrameHeader,
     /// Verified bytes of the directory, from either end; `None` if both are lost.
@@ -31,7 +33,7 @@ impl Frame {
         Some(<[DirectoryLine]>::ref_from_bytes(bytes).expect("verified by check_directory"))
     }
 
-    /// Whether nothing of its meaning is lost.
+    /// Whether everything that recovery needs from the frame is readable.
     pub(crate) fn is_intact(&self) -> bool {
         let needs_directory = self.header.has_flag(FLAG_SEGMENT_HEAD);
         self.payload.is_some() && (self.directory.is_some() || !needs_directory)
@@ -63,8 +65,8 @@ struct Window {
 }
 
 impl<'a, S: SegmentSource> Scanner<'a, S> {
-    /// Checks the list of files and finds the heads of the segments, oldest first. If every head is
-    /// lost, the first frame that is left stands in for one.
+    /// Validates the list of files and finds the segment heads, oldest first. If every head is
+    /// lost, the first surviving frame is returned instead.
     pub(crate) fn open(source: &'a S) -> Result<(Self, Vec<FrameHeader>), RecoverError> {
         let files = check_files(source.segments())?;
         let mut scanner = Scanner { source, files, log_id: LogId::default(), window: None };
@@ -158,8 +160,8 @@ impl<'a, S: SegmentSource> Scanner<'a, S> {
         Frame { header, directory, payload }
     }
 
-    /// Headers of all frames at `from` and behind it, in the order of their positions: those cut
-    /// off by a later run too.
+    /// The headers of all frames at or after `from`, by position, including those that a later run
+    /// discarded.
     pub(crate) fn survey(&mut self, from: WalPosition) -> Vec<FrameHeader> {
         let mut found = Vec::new();
         for slot in 0..self.files.len() {
@@ -219,14 +221,14 @@ impl<'a, S: SegmentSource> Scanner<'a, S> {
     }
 }
 
-/// A header in a frame's first block that was written at this place.
+/// The header at the start of `block`, if it was written at this position.
 fn check_at(block: &[u8], file: SegmentFile, offset: u64) -> Option<FrameHeader> {
     let header = FrameHeader::check(block).ok()?;
     let is_here = header.position() == WalPosition::new(file.id, offset);
     (is_here && offset + header.size_bytes() as u64 <= file.size_bytes).then_some(header)
 }
 
-/// The copy at the end of a frame's last block, written at this place.
+/// The header copy at the end of `block`, if its frame was written to end at this position.
 fn check_tail(block: &[u8], file: SegmentFile, end: u64) -> Option<FrameHeader> {
     let header = FrameHeader::check(&block[block.len() - HEADER_SIZE_BYTES..]).ok()?;
     let position = header.position();

@@ -1,4 +1,4 @@
-//! Where recovery reads segments from: files in the server, memory in tests.
+//! The interface through which WAL recovery reads segments: files in the server, memory in tests.
 
 use std::fmt;
 
@@ -10,9 +10,9 @@ pub trait SegmentSource {
     /// Every file, in any order; the number is the file's name.
     fn segments(&self) -> Vec<SegmentFile>;
 
-    /// Fills `bytes` from `offset_bytes` of the segment. Both are multiples of the block size, and
-    /// the range lies within the file's size. A range that the device cannot read is an error;
-    /// recovery treats it as damage and goes on.
+    /// Fills `bytes` from `offset_bytes` of the segment. The offset and length are multiples of the
+    /// block size and lie within the file. If the device cannot read the range, recovery treats it
+    /// as corrupt and continues.
     fn read(
         &self,
         segment: SegmentId,

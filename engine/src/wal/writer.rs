@@ -1,14 +1,21 @@
-//! Fills frames, seals them into segments, and knows which segments may be recycled.
+//! The WAL writer: batches records into frames, assigns the frames to segments, and tracks which
+//! segments can be recycled.
 //!
-//! Contract with the caller: the writer owns no file. `wants_segment` names the file it needs next,
-//! pre-written by the caller, who answers with `segment_ready`. Each `seal` is one device write, to
-//! be submitted in the order of sealing and synced; `synced` tells the writer, `recycle` brings the
-//! buffer back. What a later frame claims to be synced decides in recovery between a torn tail and
-//! a corrupt middle, so `synced` must never be called before the device said so.
+//! The writer does no I/O. The caller must do the following:
+//! 1. Prepare the file that `wants_segment` names, then call `segment_ready`.
+//! 2. Submit the writes from `finish_frame` in order, and sync them.
+//! 3. Call `synced` after each sync, and return the buffer with `recycle`.
 //!
-//! Invariants: no block is sealed twice; a frame lies in one segment; every segment begins with the
-//! whole state of each group, so a released segment never takes a vote with it.
-//! Source: storage.md, WAL rules 1 to 6.
+//! Never call `synced` before the device has confirmed the sync. Later frames record that position,
+//! and recovery uses it to distinguish a torn tail from corruption.
+//!
+//! Invariants:
+//! - No block is written twice.
+//! - A frame lies within one segment.
+//! - Every segment begins with a *head* frame that has the full state of each group, so releasing a
+//!   segment never loses a vote.
+//!
+//! Source: `docs/format/wal.md`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -35,15 +42,15 @@ pub struct SegmentFile {
 pub struct WalWrite {
     /// The file.
     pub segment: SegmentId,
-    /// Where in it; a multiple of the block size.
+    /// The offset in the file, a multiple of the block size.
     pub offset_bytes: u64,
-    /// What; a multiple of the block size long. Goes back by [`Writer::recycle`].
+    /// The data, a whole number of blocks. Return it with [`Writer::recycle`].
     pub buffer: WalBuffer,
-    /// The position that is synced when this write is; goes to [`Writer::synced`].
+    /// The position to pass to [`Writer::synced`] once this write is synced.
     pub end: WalPosition,
 }
 
-/// Where a run goes on: nothing yet, or what recovery found.
+/// The initial state of a writer: an empty log, or what recovery found.
 #[derive(Clone, Debug)]
 pub struct Start {
     /// The log's identity.
@@ -52,19 +59,19 @@ pub struct Start {
     pub run: RunNumber,
     /// A segment number never used before.
     pub next_segment: SegmentId,
-    /// Chain value of the last good frame; 0 when there is none.
+    /// The header checksum of the last good frame; 0 if there is none.
     pub chain: u64,
     /// End of the last good frame. The caller has synced every segment up to here.
     pub end: WalPosition,
     /// Segments that were begun, oldest first.
     pub segments: Vec<SegmentFile>,
-    /// Files that were prepared and never begun: a new segment may take one over.
+    /// Files that were prepared but never used. A new segment may reuse one.
     pub unused: Vec<SegmentFile>,
-    /// Groups that this WAL goes on with.
+    /// The groups that continue in this WAL.
     pub groups: BTreeMap<GroupId, GroupState>,
-    /// Entries that are written again, so that the oldest segments can go.
+    /// Entries to rewrite, so that the oldest segments can be released.
     pub rewritten: Vec<(GroupId, RecoveredEntry)>,
-    /// Notes that it goes on with.
+    /// The metadata records to carry over.
     pub metadata: BTreeMap<u64, Vec<u8>>,
     /// Sizes of the segments to come.
     pub sizes: SegmentSizes,
@@ -73,9 +80,9 @@ pub struct Start {
 /// Sizes of segments. The default is what a server uses; entries must be smaller than a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentSizes {
-    /// Of a run's first segment.
+    /// The size of a run's first segment.
     pub first_bytes: u64,
-    /// Of the others.
+    /// The size of every later segment.
     pub other_bytes: u64,
 }
 
@@ -130,30 +137,30 @@ pub struct Writer {
     /// Segments kept, oldest first, the current one last.
     segments: VecDeque<SegmentFile>,
     unused: Vec<SegmentFile>,
-    /// Segments that nothing needs once the position beside them is synced.
+    /// Segments that can be released once the paired position is synced.
     to_release: VecDeque<(SegmentFile, WalPosition)>,
     groups: BTreeMap<GroupId, GroupState>,
-    /// Ends of the groups' logs with pending records counted in.
+    /// The last entry of each group's log, including pending records.
     tails: BTreeMap<GroupId, EntryId>,
     metadata: BTreeMap<u64, Vec<u8>>,
     chain: u64,
     finished: WalPosition,
     synced: WalPosition,
-    /// End of the last frame that said anything.
+    /// The end of the last frame that was not empty.
     content_end: WalPosition,
-    /// What the last frame claims synced.
+    /// The synced position that the last frame records.
     recorded_synced: WalPosition,
     queue: VecDeque<PendingFrame>,
     queue_bytes: usize,
     filling: PendingFrame,
-    /// Frames of records sealed in this run.
+    /// The number of frames with records that were finished in this run.
     frames_finished: u64,
     lines: Vec<GroupDirectory>,
     spare: Vec<WalBuffer>,
 }
 
 impl Writer {
-    /// Goes on as `start` says, in a new segment.
+    /// Creates a writer that continues from `start` in a new segment.
     pub fn new(start: Start) -> Writer {
         assert!(0 < start.run.0);
         assert!(start.segments.iter().all(|file| file.id < start.next_segment));
@@ -197,9 +204,9 @@ impl Writer {
         writer
     }
 
-    /// Files that were there at the start and hold nothing that counts, for new segments to take over or to
-    /// be deleted before anything is released: a tail that was cut off may lie in them, which recovery would
-    /// take for the log's beginning if it outlived what came after it.
+    /// Takes the files found at the start that hold no valid frames. The caller must reuse or
+    /// delete them before any segment is released: they may hold a discarded tail, which recovery
+    /// would mistake for the start of the log if it outlived the later segments.
     pub fn take_unused(&mut self) -> Vec<SegmentFile> {
         std::mem::take(&mut self.unused)
     }
@@ -209,12 +216,12 @@ impl Writer {
         self.run
     }
 
-    /// Adds an entry at the end of its group's log, or over what lies at its index and behind it.
+    /// Appends an entry to its group's log, replacing any entries at or after its index.
     pub fn append_entry(&mut self, entry: EntryRecord<'_>) {
         self.append_entries(entry.group, std::iter::once(entry));
     }
 
-    /// The same for entries of one group, one after the other.
+    /// Appends several entries of one group, as [`Writer::append_entry`] does.
     pub fn append_entries<'e>(
         &mut self,
         group: GroupId,
@@ -231,7 +238,7 @@ impl Writer {
         *self.tail_mut(group) = tail;
     }
 
-    /// Writes an entry again that the log holds, so that its old segment can go.
+    /// Writes another copy of an entry that the log holds, so that its old segment can be released.
     pub fn rewrite_entry(&mut self, entry: EntryRecord<'_>) {
         let tail = self.tail_mut(entry.group);
         assert!(entry.index <= tail.index);
@@ -244,8 +251,9 @@ impl Writer {
         self.push(&Record::HardState(group, hard_state));
     }
 
-    /// Entries up to `last` are not needed any more: the older of the two checkpoints holds them.
-    /// Beyond the log's end, the log begins behind it; a lower one than before says nothing.
+    /// Records that entries up to `last` are no longer needed, because the older of the two
+    /// checkpoints includes them. If `last` is beyond the end of the log, the log continues after
+    /// it. A lower index than before has no effect.
     pub fn append_checkpoint(&mut self, group: GroupId, last: EntryId) {
         let tail = self.tail_mut(group);
         if tail.index < last.index {
@@ -254,56 +262,57 @@ impl Writer {
         self.push(&Record::Checkpoint(group, last));
     }
 
-    /// Replaces the group's log by a received checkpoint, whose copying begins when this is synced.
+    /// Replaces the group's log with a received snapshot. The install may begin once this is
+    /// synced.
     pub fn append_install(&mut self, group: GroupId, install: Install) {
         *self.tail_mut(group) = install.last;
         self.push(&Record::Install(group, install));
     }
 
-    /// The copying of the install is durable.
+    /// Records that the snapshot install is durable.
     pub fn append_installed(&mut self, group: GroupId) {
         self.tail_mut(group);
         self.push(&Record::Installed(group));
     }
 
-    /// What recovery could not find of the group (`is_damaged`) is restored: its missing entries
-    /// are written again, its hard state is at least what it had promised.
+    /// Clears the group's `is_corrupt` flag. Its missing entries must have been rewritten, and its
+    /// hard state must be at least what it had promised.
     pub fn append_repaired(&mut self, group: GroupId) {
         self.tail_mut(group);
         self.push(&Record::Repaired(group));
     }
 
-    /// The group goes on in another WAL, where its state is synced already.
+    /// Records that the group continues in another WAL, where its state is already synced.
     pub fn append_leave(&mut self, group: GroupId) {
         assert!(self.tails.remove(&group).is_some());
         self.push(&Record::Leave(group));
-        // What is said of the group after this is about another stay, so it needs another frame.
+        // If the group returns, its records must not share a directory line with this one.
         self.close_filling();
     }
 
-    /// Keeps a small value under `key`; it is carried from segment to segment. An empty one makes the
-    /// log forget it.
+    /// Stores a small value under `key`, which every segment head then repeats. An empty value
+    /// deletes the key.
     pub fn append_metadata(&mut self, key: u64, value: &[u8]) {
         assert!(self.metadata.contains_key(&key) || self.metadata.len() < METADATA_RECORDS_MAX);
         self.push(&Record::Metadata(key, value));
     }
 
-    /// The value of a note as of the last sealed frame.
+    /// The value of a metadata record as of the last finished frame.
     pub fn metadata_value(&self, key: u64) -> Option<&[u8]> {
         self.metadata.get(&key).map(Vec::as_slice)
     }
 
-    /// All notes as of the last sealed frame, by key.
+    /// All metadata records as of the last finished frame, by key.
     pub fn metadata(&self) -> impl Iterator<Item = (u64, &[u8])> {
         self.metadata.iter().map(|(key, value)| (*key, value.as_slice()))
     }
 
-    /// A group as of the last sealed frame.
+    /// A group's state as of the last finished frame.
     pub fn group(&self, group: GroupId) -> Option<&GroupState> {
         self.groups.get(&group)
     }
 
-    /// Bytes of records not sealed yet.
+    /// Bytes of records that are not in a finished frame yet.
     pub fn pending_bytes(&self) -> usize {
         self.queue_bytes + self.filling.payload_size_bytes()
     }
@@ -314,43 +323,46 @@ impl Writer {
         self.frames_finished + self.queue.len() as u64 + filling
     }
 
-    /// Frames of records up to this number were sealed.
+    /// The number of frames with records that have been finished.
     pub fn frames_finished(&self) -> u64 {
         self.frames_finished
     }
 
-    /// Whether `seal` has nothing to write: no record, and the run has begun its first segment.
+    /// Whether `finish_frame` has nothing to write: no record is pending, and the run has begun its
+    /// first segment.
     pub fn is_empty(&self) -> bool {
         self.current.is_some() && self.queue.is_empty() && self.filling.is_empty()
     }
 
-    /// Whether no more proposals should be taken before something is written or released.
+    /// Whether proposals should stop until data is written or a segment is released.
     pub fn is_full(&self) -> bool {
         PENDING_BYTES_MAX <= self.pending_bytes() || SEGMENTS_MAX <= self.kept_count()
     }
 
-    /// Whether half of what may wait waits. How many segments are kept says nothing of the disk.
+    /// Whether the pending bytes have reached half their limit. The segment count is ignored,
+    /// because it does not indicate a slow disk.
     pub fn is_half_full(&self) -> bool {
         PENDING_BYTES_MAX / 2 <= self.pending_bytes()
     }
 
-    /// The file to prepare: pre-written with zeros or recycled, its name durable. Asked for as
-    /// soon as the segment before it is begun; `None` when it is ready, or too many are kept.
+    /// The next segment file to prepare: zero-filled or recycled, with a durable name. It is
+    /// requested as soon as the previous segment is begun. Returns `None` if it is ready or too
+    /// many segments are kept.
     pub fn wants_segment(&self) -> Option<SegmentFile> {
         let has_room = self.current.is_none() || self.kept_count() < SEGMENTS_MAX;
         (!self.next.is_ready && has_room).then_some(self.next.file)
     }
 
-    /// The file that `wants_segment` named is there.
+    /// Records that the file named by `wants_segment` is ready.
     pub fn segment_ready(&mut self, id: SegmentId) {
         assert!(id == self.next.file.id);
         assert!(!self.next.is_ready);
         self.next.is_ready = true;
     }
 
-    /// The next write, if there is one and room for it. A frame that does not fit goes to the next
-    /// segment, whose head is then a write of its own before it; while that segment is not ready
-    /// there is nothing to write.
+    /// Finishes the next frame and returns its write, if there is one. If the frame does not fit in
+    /// the current segment, this returns the next segment's head first, or `None` while that
+    /// segment is not ready.
     pub fn finish_frame(&mut self) -> Option<WalWrite> {
         if self.is_empty() {
             return None;
@@ -386,16 +398,16 @@ impl Writer {
         Some(write)
     }
 
-    /// Whether the last frame is synced and no later one says so yet: until one does, recovery
-    /// takes damage in it for a torn tail.
+    /// Whether the last frame is synced but no later frame records that. Until one does, recovery
+    /// would mistake corruption in it for a torn tail.
     pub fn needs_sync_marker(&self) -> bool {
         self.is_empty()
             && self.content_end <= self.synced
             && self.recorded_synced < self.content_end
     }
 
-    /// An empty frame that says what is synced; `None` where the segment is full and the next one
-    /// not ready.
+    /// Finishes an empty frame that only records the synced position. Returns `None` if the segment
+    /// is full and the next one is not ready.
     pub fn finish_empty_frame(&mut self) -> Option<WalWrite> {
         assert!(self.is_empty());
         let mut frame = PendingFrame::new(self.take_buffer());
@@ -407,7 +419,7 @@ impl Writer {
         Some(self.encode_frame(&mut frame, 0))
     }
 
-    /// Everything up to `end` is durable.
+    /// Records that everything up to `end` is durable.
     pub fn synced(&mut self, end: WalPosition) {
         assert!(self.synced <= end);
         assert!(end <= self.finished);
@@ -419,7 +431,7 @@ impl Writer {
         self.synced
     }
 
-    /// End of what was sealed.
+    /// The end of the last finished frame.
     pub fn finished_position(&self) -> WalPosition {
         self.finished
     }
@@ -433,15 +445,15 @@ impl Writer {
         }
     }
 
-    /// The oldest segment, if nothing in it is needed any more: the caller may recycle it. To be
-    /// called until it says `None`.
+    /// Returns the oldest segment if it is no longer needed, so that the caller can recycle it.
+    /// Call this until it returns `None`.
     pub fn release(&mut self) -> Option<SegmentFile> {
         let current = self.current?;
         while let Some(oldest) = self.segments.front()
             && oldest.id < current.file.id
             && !self.groups.values().any(|state| state.holds(oldest.id))
         {
-            // What made it dispensable is in frames up to here: it goes when they are durable.
+            // The records that made the segment unnecessary must be durable before it is released.
             self.to_release.push_back((*oldest, self.finished));
             self.segments.pop_front();
         }
@@ -458,8 +470,8 @@ impl Writer {
         self.segments.iter().chain(leaving).map(|file| file.size_bytes).sum()
     }
 
-    /// What keeps the oldest segment from being released: groups and index ranges, to be written
-    /// again by `rewrite_entry`, or given up by `append_checkpoint`.
+    /// The groups and index ranges that keep the oldest segment from being released. Rewrite them
+    /// with `rewrite_entry`, or drop them with `append_checkpoint`.
     pub fn held_by_oldest(&self) -> impl Iterator<Item = (GroupId, u64, u64)> {
         let oldest = self.segments.front().map(|file| file.id);
         self.groups.iter().flat_map(move |(group, state)| {
@@ -480,7 +492,7 @@ impl Writer {
         self.tails.get_mut(&group).expect("begun if it was not there")
     }
 
-    /// Once for each group.
+    /// The slow path, taken once per group.
     #[cold]
     #[inline(never)]
     fn begin_tail(&mut self, group: GroupId) {
@@ -493,7 +505,8 @@ impl Writer {
         self.filling.push(record);
     }
 
-    /// The frame being filled has room for a record of this size, or another one is begun.
+    /// Makes sure that the frame being filled can take a record of this size, starting a new frame
+    /// if needed.
     #[inline]
     fn begin_record(&mut self, size: usize) {
         assert!(self.pending_bytes() + size <= PENDING_BYTES_CEILING);
@@ -527,7 +540,8 @@ impl Writer {
         }
     }
 
-    /// Begins the next segment with the whole state of each group, and the notes.
+    /// Begins the next segment with a head frame that holds each group's full state and all
+    /// metadata records.
     #[cold]
     #[inline(never)]
     fn begin_segment(&mut self) -> WalWrite {
@@ -551,7 +565,7 @@ impl Writer {
         write
     }
 
-    /// Seals `frame` with the directory in `lines` at the current position.
+    /// Finishes `frame` at the current position, with `self.lines` as its directory.
     fn encode_frame(&mut self, frame: &mut PendingFrame, flags: u16) -> WalWrite {
         let current = self.current.as_mut().expect("a segment is begun before frames go to it");
         let position = WalPosition::new(current.file.id, current.offset_bytes);
@@ -576,7 +590,7 @@ impl Writer {
         WalWrite { segment: position.segment(), offset_bytes: position.offset_bytes(), buffer, end }
     }
 
-    /// What a sealed frame says becomes the state that the next head repeats.
+    /// Applies a finished frame to the state that the next segment head will repeat.
     fn absorb(&mut self, frame: &mut PendingFrame, segment: SegmentId) {
         for pending in frame.groups.drain(..) {
             let group = pending.line.group;

@@ -1,13 +1,22 @@
-//! Reading history for watchers that are behind: many of them in one scan.
+//! Delivers past events to unsynced watchers. One history scan serves many watchers.
 //!
-//! Contract with the caller, who owns the scan and its budget: `begin`, then scan from
-//! `position()` up to the store's revision, with this as the sink, tell `on_scanned` how far it came,
-//! as often as it says `Scanning`; then `deliver`. A scan may stretch over several steps, while new
-//! revisions are published; `abort` ends it without loss, at any time.
-//! Invariants: only whole revisions are delivered; a watcher's next revision moves only past what
-//! was taken; the queue is served in turn; a scan holds a bounded number of bytes, and only a watcher
-//! whose own events of one revision exceed that bound is canceled for it.
-//! Source: fact sheet of etcd's behaviour, section 5.4.
+//! The caller drives the scan and owns its budget:
+//! 1. Call `begin` to select watchers.
+//! 2. Scan history from `position()` to the store's revision with the [`CatchUp`] as the sink, and
+//!    report the progress to `on_scanned`. Repeat while that returns `Scanning`.
+//! 3. Call `deliver`.
+//!
+//! A scan may span several steps while new revisions are published. `abort` ends it at any time
+//! without losing events.
+//!
+//! Invariants:
+//! - Only whole revisions are delivered.
+//! - A watcher advances only past events that its owner accepted.
+//! - Watchers are served in queue order.
+//! - A scan holds a bounded number of bytes. A watcher is canceled only if its own events of one
+//!   revision exceed that bound.
+//!
+//! Source: etcd's `server/storage/mvcc/watchable_store.go`.
 
 use api::{Event, EventList, EventListMark, EventType};
 
@@ -23,7 +32,7 @@ struct Selected {
     id: WatcherId,
     next: i64,
     filters: WatchFilters,
-    /// Whether `deliver` came by it already.
+    /// Whether `deliver` has already handled this watcher.
     is_served: bool,
 }
 
@@ -32,7 +41,7 @@ struct Selected {
 pub struct CatchUp {
     selected: Vec<Selected>,
     index: Index,
-    /// Of those that want the state before each event.
+    /// The index of the selected watchers that want `prev_kv`.
     prev_kv_index: Index,
     events: EventList,
     /// First revision of the scan.
@@ -44,14 +53,14 @@ pub struct CatchUp {
     last_slot: u32,
     /// Revisions with events in the list.
     revisions: usize,
-    /// Full: events of this revision and later were not taken.
+    /// Set when the scan is full: the first revision whose events were not taken.
     stopped_at: Option<i64>,
     /// Every event up to here is in the list, once the scan is over.
     complete: i64,
     slots: Vec<u32>,
     passed: Vec<u32>,
-    /// Watchers in the queue that were looked at in vain, one after the other, since the registry
-    /// had this number of turns.
+    /// The number of consecutive queue entries examined without finding a watcher to serve, since
+    /// the registry's queue version was `queue_version`.
     examined_without_result: usize,
     queue_version: u64,
     /// The events that no selected watcher wants.
@@ -66,7 +75,7 @@ pub struct CatchUp {
     halvings: u32,
 }
 
-/// A watcher that asks for history that is gone; the registry has let it go.
+/// A watcher that the registry removed because the history it needs is unavailable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct CompactedWatcher {
@@ -77,12 +86,12 @@ pub struct CompactedWatcher {
     pub compact_revision: i64,
 }
 
-/// Whether a scan has enough.
+/// The state of a scan after some progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CatchUpState {
-    /// Not one whole revision yet: go on from `position()`.
+    /// No revision is complete yet; continue from `position()`.
     Scanning,
-    /// To be delivered.
+    /// The events are ready for [`CatchUp::deliver`].
     Ready,
     /// The first revision is too large to hold: call [`CatchUp::on_too_large`].
     TooLarge,
@@ -103,7 +112,7 @@ impl EventSink for CatchUp {
 }
 
 impl CatchUp {
-    /// A scan that is not begun.
+    /// Creates an inactive scan.
     pub fn new() -> CatchUp {
         CatchUp::default()
     }
@@ -118,26 +127,30 @@ impl CatchUp {
         self.events.size_bytes() + self.index.matches_size_bytes()
     }
 
-    /// Whether a scan is under way.
+    /// Whether a scan is in progress.
     pub fn is_active(&self) -> bool {
         !self.selected.is_empty()
     }
 
-    /// Whether looking at the queue may find somebody to serve. Once all of it was looked at in vain
-    /// that is so only after somebody fell behind, history went, or credit came.
+    /// Whether the queue may hold a watcher that can be served. After a full pass without result,
+    /// this is false until a watcher falls behind or leaves, history is compacted, or credit
+    /// arrives.
     pub fn may_find(&self, registry: &Registry) -> bool {
         self.queue_version != registry.queue_version()
             || self.examined_without_result < registry.queue_len()
     }
 
-    /// An owner has credit that had none.
+    /// Call this when an owner without credit receives some.
     pub fn on_credit(&mut self) {
         self.examined_without_result = 0;
     }
 
-    /// Chooses who is served: the first in the queue that has credit, and those near to it. Says
-    /// whether there is anything to scan; if not, [`CatchUp::may_find`] says whether to go on looking.
-    /// Who needs history that is gone is let go.
+    /// Selects the watchers for a scan: the first in the queue that has credit, and others at
+    /// nearby revisions. Watchers that need compacted history are removed and passed to
+    /// `on_compacted`.
+    ///
+    /// Returns whether there is anything to scan. If not, [`CatchUp::may_find`] says whether to
+    /// call this again.
     pub fn begin(
         &mut self,
         registry: &mut Registry,
@@ -156,7 +169,7 @@ impl CatchUp {
         self.events.clear();
         self.filters = WatchFilters { drops_puts: true, drops_deletes: true };
         let mut anchor = None;
-        // Those looked at in vain stand at the queue's end.
+        // The watchers already examined without result are at the end of the queue.
         let unexamined = registry.queue_len() - self.examined_without_result;
         for _ in 0..unexamined.min(CATCH_UP_EXAMINED_MAX) {
             let Some((id, next)) = registry.pop_unsynced() else { break };
@@ -205,12 +218,12 @@ impl CatchUp {
         true
     }
 
-    /// Where the scan goes on.
+    /// The position at which the scan continues.
     pub fn position(&self) -> Position {
         self.position
     }
 
-    /// Takes an event that somebody wants, in the order of history.
+    /// Adds an event that a selected watcher wants. Events arrive in history order.
     fn push(&mut self, event: Event<'_>) -> SinkState {
         assert!(self.is_active() && self.stopped_at.is_none());
         let revision = event.kv.mod_revision;
@@ -246,7 +259,7 @@ impl CatchUp {
         SinkState::Ready
     }
 
-    /// The scan up to revision `to` came this far.
+    /// Records the progress of a scan up to revision `to`.
     pub fn on_scanned(&mut self, progress: HistoryProgress, to: i64) -> CatchUpState {
         assert!(self.is_active());
         let complete = match (self.stopped_at, progress) {
@@ -274,9 +287,10 @@ impl CatchUp {
         CatchUpState::Ready
     }
 
-    /// Ends a scan whose first revision is too large. If all its watchers want the same events, those
-    /// that need the revision are removed and reported to `on_canceled`; they can go on behind it.
-    /// Otherwise the next scans take fewer watchers, until their events fit or they are all alike.
+    /// Ends a scan whose first revision is too large. If all its watchers want the same events,
+    /// those that need the revision are removed and reported to `on_canceled`; their clients can
+    /// resume after it. Otherwise later scans select fewer watchers, until the events fit or the
+    /// watchers are all alike.
     pub fn on_too_large(
         &mut self,
         registry: &mut Registry,
@@ -307,15 +321,15 @@ impl CatchUp {
         self.abort(registry);
     }
 
-    /// Takes the events of the scan that was delivered: the deliveries' slots name some of them. The
-    /// state before is there where a watcher of the scan wants it.
+    /// Takes the events of the delivered scan, which the deliveries' slots index. An event has
+    /// `prev_kv` if a watcher in the scan wants it.
     pub fn take_events(&mut self) -> EventList {
         assert!(!self.is_active());
         std::mem::take(&mut self.events)
     }
 
-    /// Hands each watcher its events, and ends the scan. Who is refused goes on from there later;
-    /// who has caught up is synced.
+    /// Delivers its events to each watcher and ends the scan. A watcher whose delivery is refused
+    /// retries later, and one that has caught up becomes synced.
     pub fn deliver(
         &mut self,
         registry: &mut Registry,
@@ -385,7 +399,7 @@ impl CatchUp {
     }
 }
 
-/// Revisions with events that one scan delivers: etcd's batch.
+/// The most revisions with events that one scan delivers, as in etcd.
 pub const CATCH_UP_REVISIONS_MAX: usize = 1000;
 
 /// Bytes of events after which a scan takes no further revision. One revision may be larger: it is
@@ -395,5 +409,5 @@ pub const CATCH_UP_SIZE_BYTES_MAX: usize = 1 << 20;
 /// Watchers that share a scan.
 pub const CATCH_UP_WATCHERS_MAX: usize = 512;
 
-/// Watchers looked at to find them.
+/// The most queue entries examined to select a scan's watchers.
 pub const CATCH_UP_EXAMINED_MAX: usize = 4096;

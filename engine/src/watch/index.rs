@@ -1,16 +1,19 @@
-//! From a key to the watchers that want it: an ordered map for single keys, a tree of intervals
-//! for ranges. Watchers of the same range share a *target*, so one event costs a search and not a
-//! look at every watcher.
+//! Finds the watchers of a key, using an ordered map for single keys and an interval tree for
+//! ranges.
 //!
-//! Invariants: a target has at least one watcher; a watcher is in one target, at the place it was
-//! told.
+//! Watchers of the same range share a *target*, so matching an event costs one search and not a
+//! pass over all watchers.
+//!
+//! Invariants:
+//! - Every target has at least one watcher.
+//! - A watcher is in exactly one target, at the position that `add` or a later `remove` reported.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::intervals::Intervals;
 
-/// A range that is watched, and by whom.
+/// A watched range and its watchers.
 #[derive(Clone, Debug)]
 struct Target {
     key: Box<[u8]>,
@@ -32,7 +35,7 @@ pub(crate) struct Index {
 /// Capacity that the list of matches keeps between uses.
 const MATCHES_KEPT_MAX: usize = 64 << 10;
 
-/// `None` is open.
+/// Converts an etcd range end into an interval end, where `None` is unbounded.
 fn interval_end(range_end: &[u8]) -> Option<&[u8]> {
     match range_end {
         [0] => None,
@@ -41,7 +44,7 @@ fn interval_end(range_end: &[u8]) -> Option<&[u8]> {
 }
 
 impl Index {
-    /// Lists a watcher; returns its target and its place there.
+    /// Adds a watcher. Returns its target and its position in that target's list.
     pub(crate) fn add(&mut self, key: &[u8], range_end: &[u8], watcher: u32) -> (u32, u32) {
         let found = if range_end.is_empty() {
             self.singles.get(key).copied()
@@ -75,7 +78,7 @@ impl Index {
         slot
     }
 
-    /// Takes a watcher off its list; returns the watcher that moved to its place, if one did.
+    /// Removes a watcher from its target. Returns the watcher that moved into its position, if any.
     pub(crate) fn remove(&mut self, slot: u32, place: u32) -> Option<u32> {
         let target = self.targets[slot as usize].as_mut().expect("a watcher knows its target");
         target.watchers.swap_remove(place as usize);
@@ -111,7 +114,7 @@ impl Index {
         self.matches.shrink_to(MATCHES_KEPT_MAX);
     }
 
-    /// Whether anybody wants `key`.
+    /// Whether any watcher covers `key`.
     pub(crate) fn wants(&self, key: &[u8]) -> bool {
         let mut is_wanted = self.singles.contains_key(key);
         if !is_wanted {
@@ -139,7 +142,8 @@ impl Index {
         targets
     }
 
-    /// Finds who wants `key` and notes it for the event at `event_slot`; says whether anybody does.
+    /// Records a match with the event at `event_slot` for each target that covers `key`. Returns
+    /// whether there was one.
     pub(crate) fn record_matches(&mut self, key: &[u8], event_slot: u32) -> bool {
         let before = self.matches.len();
         if let Some(target) = self.singles.get(key) {
@@ -150,24 +154,25 @@ impl Index {
         before < self.matches.len()
     }
 
-    /// Memory of what was noted: it grows with the number of events times that of overlapping ranges.
+    /// The memory of the recorded matches, which grows with the number of events times the number
+    /// of overlapping ranges.
     pub(crate) fn matches_size_bytes(&self) -> usize {
         size_of_val(self.matches.as_slice())
     }
 
-    /// Forgets what was noted for `event_slot` and those behind it.
+    /// Drops the matches of the events at or after `event_slot`.
     pub(crate) fn drop_matches_from(&mut self, event_slot: u32) {
         self.matches.retain(|(_, slot)| *slot < event_slot);
     }
 
-    /// What was noted, by target and event; the list comes back by `put_matches`.
+    /// Takes the recorded matches, sorted by target and event. Return the list with `put_matches`.
     pub(crate) fn take_matches(&mut self) -> Vec<(u32, u32)> {
         let mut matches = std::mem::take(&mut self.matches);
         matches.sort_unstable();
         matches
     }
 
-    /// Keeps the list's memory.
+    /// Takes the list of matches back to reuse its memory.
     pub(crate) fn put_matches(&mut self, mut matches: Vec<(u32, u32)>) {
         matches.clear();
         matches.shrink_to(MATCHES_KEPT_MAX);

@@ -1,13 +1,16 @@
-//! Which of many intervals of keys contain a key: a treap by start, that knows the farthest end
-//! below each node.
+//! An interval tree that finds the key ranges containing a key. It is a treap ordered by start, in
+//! which each node knows the greatest end in its subtree.
 //!
-//! Invariants: nodes are unique by (start, end); parents have higher priorities than children; the
-//! priorities come from the numbers of the nodes, so the shape is a function of the history of
-//! calls. A key costs O(log n) for each interval found, whatever lies beside them.
+//! Invariants:
+//! - No two nodes have the same start and end.
+//! - A parent has a higher priority than its children.
+//! - Priorities are derived from an insertion counter, so the shape depends only on the sequence of
+//!   calls.
+//! - A query costs O(log n) per interval found.
 
 use std::cmp::Ordering;
 
-/// Number of an interval: the caller's, small and reused.
+/// The ID of an interval, assigned by the caller. IDs are small and reused.
 pub(crate) type IntervalSlot = u32;
 
 const NONE: u32 = u32::MAX;
@@ -15,7 +18,7 @@ const NONE: u32 = u32::MAX;
 #[derive(Clone, Debug)]
 struct Node {
     start: Box<[u8]>,
-    /// `None` is open.
+    /// `None` is unbounded.
     end: Option<Box<[u8]>>,
     priority: u64,
     left: u32,
@@ -29,7 +32,7 @@ struct Node {
 pub(crate) struct Intervals {
     nodes: Vec<Option<Node>>,
     root: u32,
-    /// Feeds the priorities.
+    /// The number of insertions so far, which seeds the priorities.
     inserted: u64,
 }
 
@@ -48,7 +51,7 @@ fn compare_ends(one: Option<&[u8]>, other: Option<&[u8]>) -> Ordering {
     }
 }
 
-/// splitmix64's finish: neighbours in, strangers out.
+/// A pseudo-random priority for the node with this insertion number.
 fn priority(number: u64) -> u64 {
     let mut z = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -83,7 +86,7 @@ impl Intervals {
         None
     }
 
-    /// Adds an interval that is not there under a free number.
+    /// Adds a new interval under an unused ID.
     pub(crate) fn insert(&mut self, slot: IntervalSlot, start: &[u8], end: Option<&[u8]>) {
         let index = slot as usize;
         if self.nodes.len() <= index {
@@ -131,7 +134,7 @@ impl Intervals {
         self.visit(self.root, from, &|start: &[u8]| to.is_none_or(|to| start < to), found);
     }
 
-    /// Shows the intervals that end behind `from` and start where `starts_in_time` says.
+    /// Visits the intervals that end after `from` and whose start satisfies `starts_in_time`.
     fn visit(
         &self,
         slot: u32,
@@ -156,7 +159,7 @@ impl Intervals {
         }
     }
 
-    /// Parts a subtree into what sorts before (start, end), and the rest.
+    /// Splits a subtree into the nodes before `(start, end)` and the rest.
     fn split(&mut self, slot: u32, start: &[u8], end: Option<&[u8]>) -> (u32, u32) {
         if slot == NONE {
             return (NONE, NONE);

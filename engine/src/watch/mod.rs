@@ -1,10 +1,11 @@
-//! Who wants to hear of which changes: the watchers of one keyspace, on the core that owns it.
+//! Watches: tracks the watchers of one keyspace and decides which events each of them receives.
 //!
-//! Two states suffice, because credit is asked before events are counted as sent: a *synced*
-//! watcher hears of each revision as it is published; an *unsynced* one reads history until it has
-//! caught up, and nothing is buffered for it.
-//! Floors: `registry` and `catch_up` over `index` over `intervals`.
-//! Source: fact sheet of etcd's behaviour, section 5.
+//! A watcher is in one of two states. A *synced* watcher receives each revision as it is published
+//! ([`registry`]). An *unsynced* watcher reads history until it has caught up ([`catch_up`]). A
+//! delivery counts only if the stream has *credit*, that is, capacity to queue it. Without credit
+//! the watcher becomes unsynced, so no events are ever buffered for a slow client.
+//!
+//! Source: etcd's `server/storage/mvcc/watchable_store.go`.
 
 pub mod catch_up;
 mod index;

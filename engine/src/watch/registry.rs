@@ -1,10 +1,11 @@
-//! All watchers of a keyspace: who is told of a revision when it is published, who has to read
-//! history, and how far a stream is complete.
+//! The registry of a keyspace's watchers. It delivers new revisions to synced watchers, queues
+//! unsynced ones for catch-up, and reports each stream's progress.
 //!
-//! Invariants: a synced watcher was delivered every event up to `revision` that it wants; an
-//! unsynced one stands in the queue or in a [`CatchUp`](super::catch_up::CatchUp), and nothing is
-//! kept for it; the events of one revision are delivered together or not at all.
-//! Source: fact sheet of etcd's behaviour, sections 5.2, 5.4, 5.5.
+//! Invariants:
+//! - A synced watcher has received every event that it wants up to `revision`.
+//! - An unsynced watcher is either in the queue or in a [`CatchUp`](super::catch_up::CatchUp), and
+//!   no events are buffered for it.
+//! - The events of one revision are delivered together or not at all.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -21,11 +22,11 @@ const MATCHES_SIZE_BYTES_MAX: usize = 4 << 20;
 /// Why a watcher is not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchReject {
-    /// The start revision is negative: for etcd it has been compacted.
+    /// The start revision is negative, which etcd treats as compacted.
     NegativeStart,
-    /// The range's end is not behind its key.
+    /// The range's end is not greater than its key.
     EmptyRange,
-    /// `WATCHERS_MAX` are there, or their keys would take more than `WATCHED_SIZE_BYTES_MAX`.
+    /// The watcher would exceed `WATCHERS_MAX` or `WATCHED_SIZE_BYTES_MAX`.
     TooMany,
 }
 
@@ -39,12 +40,12 @@ impl fmt::Display for WatchReject {
     }
 }
 
-/// What is known of the watchers of one owner.
+/// Counts of one owner's watchers.
 #[derive(Clone, Copy, Debug, Default)]
 struct OwnerState {
     watchers: usize,
     unsynced: usize,
-    /// Synced, but their start revision is still to come.
+    /// Synced watchers whose start revision is in the future.
     future: usize,
 }
 
@@ -61,26 +62,28 @@ pub struct Registry {
     compact_revision: i64,
     slots: Vec<Slot>,
     free: Vec<u32>,
-    /// Of a slot that is made anew. Invariant: no watcher that left a slot which is gone had it.
+    /// The generation of newly created slots. No watcher in a discarded slot had it, so IDs are
+    /// never reused.
     first_generation: u32,
     count: usize,
-    /// Keys and range ends of all watchers.
+    /// The total size of all watchers' keys and range ends.
     watched_size_bytes: usize,
     index: Index,
     owners: BTreeMap<WatchOwner, OwnerState>,
     /// Watchers whose start revision is still to come.
     future: BTreeSet<(i64, u32)>,
-    /// Unsynced watchers in the order in which they get their turn; some left meanwhile.
+    /// The unsynced watchers in the order in which they are served. It may contain IDs of removed
+    /// watchers.
     queue: VecDeque<WatcherId>,
     unsynced: usize,
-    /// Rises whenever somebody else may have to be served from history.
+    /// Incremented whenever the queue may have a new watcher to serve.
     queue_version: u64,
     target_slots: Vec<u32>,
     passed_slots: Vec<u32>,
 }
 
 impl Registry {
-    /// No watchers, in a store at `revision` that is compacted up to `compact_revision`.
+    /// An empty registry for a store at `revision` that is compacted up to `compact_revision`.
     pub fn new(revision: i64, compact_revision: i64) -> Registry {
         assert!(0 <= revision);
         Registry { revision, compact_revision, ..Registry::default() }
@@ -101,7 +104,7 @@ impl Registry {
         self.count
     }
 
-    /// Whether there is none.
+    /// Whether there are no watchers.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -111,9 +114,9 @@ impl Registry {
         self.unsynced
     }
 
-    /// Takes a watcher in. It hears of revisions published from now on; what is older, from its
-    /// start revision on, it reads from history. A start below the compact revision is accepted:
-    /// its turn to read finds it compacted.
+    /// Adds a watcher. It receives the revisions published from now on, and reads older ones from
+    /// history. A start revision below the compact revision is accepted here and reported as
+    /// compacted during catch-up.
     pub fn add(&mut self, spec: &WatcherSpec<'_>) -> Result<WatcherId, WatchReject> {
         if spec.start_revision < 0 {
             return Err(WatchReject::NegativeStart);
@@ -165,7 +168,7 @@ impl Registry {
         Ok(id)
     }
 
-    /// Takes a watcher out; says whether it was there.
+    /// Removes a watcher and returns whether it existed.
     pub fn remove(&mut self, id: WatcherId) -> bool {
         if self.watcher(id).is_none() {
             return false;
@@ -202,8 +205,8 @@ impl Registry {
         true
     }
 
-    /// Tells a new revision to the synced watchers: `deliver` is called once for each that wants
-    /// any of its events. Who is refused reads history from this revision on.
+    /// Publishes a revision to the synced watchers. `deliver` is called once per watcher that wants
+    /// any of its events. A watcher whose delivery is refused becomes unsynced at this revision.
     pub fn publish(
         &mut self,
         revision: i64,
@@ -230,8 +233,8 @@ impl Registry {
         self.index.put_matches(matches);
     }
 
-    /// As `publish`, when the revision has too many events for a list: who may want some reads
-    /// history. All of them lie in `ranges`; `None` is anywhere.
+    /// Publishes a revision that has too many events for a list. Watchers that overlap `ranges`
+    /// read it from history; `None` means all watchers.
     pub fn publish_unlisted(&mut self, revision: i64, ranges: Option<&[KeyRange]>) {
         self.advance(revision);
         if self.is_empty() {
@@ -247,14 +250,15 @@ impl Registry {
         }
     }
 
-    /// The store was replaced by a newer state: watchers go on from the revision they need next.
+    /// Call this after a snapshot replaced the store. Watchers read the skipped revisions from
+    /// history.
     pub fn reset(&mut self, revision: i64, compact_revision: i64) {
         assert!(self.revision <= revision && self.compact_revision <= compact_revision);
         self.queue_version += 1;
         self.compact_revision = compact_revision;
         let next = self.revision + 1;
         if next <= revision {
-            // A watcher whose start lies in what was skipped begins there, not at what came before.
+            // A watcher whose start revision was skipped begins there and not earlier.
             while let Some((start, slot)) = self.future.first().copied()
                 && start <= revision
             {
@@ -266,23 +270,23 @@ impl Registry {
         }
     }
 
-    /// History below `compact_revision` is going.
+    /// Records that history below `compact_revision` is being removed.
     pub fn compact(&mut self, compact_revision: i64) {
         assert!(self.compact_revision <= compact_revision);
         self.queue_version += u64::from(self.compact_revision < compact_revision);
         self.compact_revision = compact_revision;
     }
 
-    /// The revision up to which every watcher of `owner` was delivered all it wants; `None` while
-    /// one is behind or its start still to come, and when there is none. To be queued behind what
-    /// was delivered before.
+    /// The revision up to which all watchers of `owner` have received their events. Returns `None`
+    /// if the owner has no watchers, or one that is unsynced or starts in the future. Queue the
+    /// notification after the earlier deliveries.
     pub fn progress(&self, owner: WatchOwner) -> Option<i64> {
         let state = self.owners.get(&owner)?;
         (state.unsynced == 0 && state.future == 0).then_some(self.revision)
     }
 
-    /// The interval of periodic progress is over: calls `notify` with id, owner, tag and revision
-    /// of each watcher that asked for it, is complete, and had no events meanwhile.
+    /// Runs the periodic progress notification. Calls `notify` with the ID, owner, tag and revision
+    /// of each watcher that requested it, is up to date, and had no events since the last call.
     pub fn tick_progress(&mut self, notify: &mut dyn FnMut(WatcherId, WatchOwner, i64, i64)) {
         for (number, slot) in self.slots.iter_mut().enumerate() {
             let Some(watcher) = &mut slot.watcher else { continue };
@@ -323,17 +327,18 @@ impl Registry {
         None
     }
 
-    /// Puts it at the end of the queue again.
+    /// Returns a watcher to the back of the queue.
     pub(crate) fn push_unsynced(&mut self, id: WatcherId) {
         self.queue.push_back(id);
     }
 
-    /// Puts it at the front of the queue again.
+    /// Returns a watcher to the front of the queue.
     pub(crate) fn push_unsynced_first(&mut self, id: WatcherId) {
         self.queue.push_front(id);
     }
 
-    /// Another number than before: somebody fell behind or left, or history went.
+    /// A counter that changes when a watcher becomes unsynced, an unsynced one is removed, or
+    /// history is compacted.
     pub(crate) fn queue_version(&self) -> u64 {
         self.queue_version
     }
@@ -342,7 +347,8 @@ impl Registry {
         self.queue.len()
     }
 
-    /// A watcher that caught up to before `next`: synced if that is all there is, else queued.
+    /// Records that a watcher has all events before revision `next`. It becomes synced if there are
+    /// no later revisions, and is queued again otherwise.
     pub(crate) fn caught_up(&mut self, id: WatcherId, next: i64, has_news: bool) {
         let revision = self.revision;
         let slot = self.slots.get_mut(id.slot as usize);
@@ -421,7 +427,8 @@ impl Registry {
         owner.future -= 1;
     }
 
-    /// The last watcher left: what so many slots took is given back, and nobody looks through them.
+    /// Frees the slots after the last watcher is removed, so that they cost neither memory nor scan
+    /// time.
     fn free_slots(&mut self) {
         assert!(self.free.len() == self.slots.len() && self.unsynced == 0);
         let generations = self.slots.iter().map(|slot| slot.generation);
@@ -430,14 +437,16 @@ impl Registry {
         self.index.clear();
     }
 
-    /// All synced watchers past their start read history from `next` on.
+    /// Makes all synced watchers that have reached their start revision read history from `next`
+    /// on.
     fn unsync_all(&mut self, next: i64) {
         for number in 0..self.slots.len() {
             self.unsync_if_started(number as u32, next);
         }
     }
 
-    /// The same for one, if it is there, synced and past its start.
+    /// Makes one watcher read history from `next` on, if it exists, is synced and has reached its
+    /// start revision.
     fn unsync_if_started(&mut self, number: u32, next: i64) {
         if let Some(watcher) = &self.slots[number as usize].watcher
             && watcher.state == WatcherState::Synced
@@ -447,7 +456,7 @@ impl Registry {
         }
     }
 
-    /// A synced watcher reads history from `next` on.
+    /// Makes a synced watcher read history from `next` on.
     fn unsync(&mut self, number: u32, next: i64) {
         let watcher = self.slots[number as usize].watcher.as_mut().expect("the caller has it");
         assert!(watcher.state == WatcherState::Synced);
@@ -460,7 +469,7 @@ impl Registry {
         owner.unsynced += 1;
     }
 
-    /// Keeps the queue within a constant of what is in it for good.
+    /// Drops removed watchers from the queue once they make up most of it.
     fn prune_queue(&mut self) {
         if self.queue.len() <= 2 * self.unsynced + QUEUE_SLACK {
             return;
@@ -483,12 +492,13 @@ pub(crate) fn passes(
     passed.extend(slots.iter().copied().filter(is_wanted));
 }
 
-/// Watchers of one keyspace.
+/// The most watchers in one keyspace.
 pub const WATCHERS_MAX: usize = 1 << 20;
-/// Their keys and range ends, all together: 256 bytes for each of so many. The index holds each twice.
+/// The largest total size of their keys and range ends, which is 256 bytes per watcher at the
+/// limit. The index stores each twice.
 pub const WATCHED_SIZE_BYTES_MAX: usize = 256 << 20;
 
-/// Ids of watchers that left may lie in the queue, this many beside the double.
+/// The queue is pruned when it exceeds twice the number of unsynced watchers by this much.
 const QUEUE_SLACK: usize = 64;
 
 #[cfg(test)]

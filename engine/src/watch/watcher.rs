@@ -1,15 +1,16 @@
-//! One watcher: what it wants, whose it is, and where it stands.
+//! The types that describe a watcher: its ID and owner, its options, its state, and a delivery of
+//! events to it.
 
 use api::EventType;
 
-/// Names a watcher in its registry; the slot is reused, the pair is not.
+/// Identifies a watcher in its registry. A slot is reused, but never with the same generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatcherId {
     pub(crate) slot: u32,
     pub(crate) generation: u32,
 }
 
-/// Whose watcher it is: the caller's name of a stream, opaque here. Progress is told by owner.
+/// The caller's ID for the stream that owns a watcher, opaque here. Progress is reported per owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatchOwner(pub u64, pub u64);
 
@@ -36,17 +37,17 @@ impl WatchFilters {
     }
 }
 
-/// Whether a watcher gets empty answers that tell how far its stream is complete.
+/// When a watcher receives progress notifications, which are responses without events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ProgressNotify {
-    /// Only when asked.
+    /// Only on request.
     #[default]
     OnRequest,
     /// At every interval without events.
     Periodic,
 }
 
-/// Whether events carry the state before.
+/// Whether events include the previous key-value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PrevKv {
     /// They do not.
@@ -56,7 +57,7 @@ pub enum PrevKv {
     Include,
 }
 
-/// What a client asks for.
+/// The parameters of a new watcher.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatcherSpec<'a> {
     /// First key of the range.
@@ -65,24 +66,24 @@ pub struct WatcherSpec<'a> {
     pub range_end: &'a [u8],
     /// First revision wanted; 0 is the one after the current.
     pub start_revision: i64,
-    /// What is left out.
+    /// The event types to leave out.
     pub filters: WatchFilters,
-    /// Handed on with each delivery.
+    /// Whether events include the previous key-value. It is copied into each delivery.
     pub prev_kv: PrevKv,
-    /// Periodic progress.
+    /// Whether to send periodic progress notifications.
     pub progress_notify: ProgressNotify,
-    /// Whose it is.
+    /// The stream that owns the watcher.
     pub owner: WatchOwner,
-    /// The caller's number of the watcher within its owner; handed on with each delivery.
+    /// The caller's ID of the watcher within its owner. It is copied into each delivery.
     pub tag: i64,
 }
 
-/// Where a watcher stands.
+/// Whether a watcher is up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WatcherState {
     /// Everything up to the registry's revision was delivered.
     Synced,
-    /// History from `next` on is owed.
+    /// The watcher needs history from revision `next` on.
     Unsynced { next: i64 },
 }
 
@@ -92,10 +93,10 @@ pub(crate) struct Watcher {
     pub generation: u32,
     pub owner: WatchOwner,
     pub tag: i64,
-    /// Where it is listed in the index, and at which place of that list.
+    /// The watcher's target in the index.
     pub target: u32,
     pub target_position: u32,
-    /// Of its key and range end.
+    /// The size of its key and range end.
     pub size_bytes: u32,
     /// Nothing older is ever delivered.
     pub start_revision: i64,
@@ -107,29 +108,30 @@ pub(crate) struct Watcher {
     pub had_events: bool,
 }
 
-/// Some events of a list for one watcher, in order; all of each revision that it takes part in.
+/// Events for one watcher, in order. It has all of the watcher's events of each revision that it
+/// covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delivery<'a> {
-    /// Who gets them.
+    /// The receiving watcher.
     pub watcher: WatcherId,
-    /// Whose it is.
+    /// The stream that owns the watcher.
     pub owner: WatchOwner,
-    /// The caller's number.
+    /// The caller's ID of the watcher.
     pub tag: i64,
-    /// Whether the state before is wanted.
+    /// Whether the watcher wants previous key-values.
     pub prev_kv: PrevKv,
-    /// The header's revision: of the events when they are live; the store's while catching up, so
-    /// it is no bookmark.
+    /// The revision for the response header. For live events it is their revision. During catch-up
+    /// it is the store's, so a client must not resume from it.
     pub revision: i64,
-    /// Which events of the list.
+    /// The indexes of the events in the event list.
     pub slots: &'a [u32],
 }
 
-/// What the caller answers to a delivery.
+/// Whether the caller accepted a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Credit {
-    /// It is queued for the client.
+    /// The events are queued for the client.
     Taken,
-    /// There is no room: nothing of it was queued. The watcher reads history later.
+    /// The stream has no capacity, so nothing was queued. The watcher reads history later.
     Refused,
 }

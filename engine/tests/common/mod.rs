@@ -1,4 +1,5 @@
-//! A replica on heap pages, a naive store with its whole history, and a generator of commands.
+//! Shared test support: an in-memory replica, a naive reference store, and a generator of random
+//! commands.
 #![allow(dead_code, clippy::unwrap_used)]
 
 pub mod naive;
@@ -13,7 +14,7 @@ use engine::mvcc::budget::WorkBudget;
 use engine::page::heap::HeapPages;
 use engine::page::meta::choose_meta;
 
-/// An engine with its log; ends its intervals by itself, as a shard does.
+/// An engine with its log. It writes checkpoints automatically, as a shard does.
 pub struct Replica {
     pub engine: Engine<HeapPages>,
     pub log: Vec<Vec<u8>>,
@@ -37,7 +38,7 @@ pub const GENESIS: Command<'static> = Command::Genesis {
     version_layout: VersionLayout::NEWEST,
 };
 
-/// As [`GENESIS`], of a group in which a deletion of so many keys and more buries them.
+/// Like [`GENESIS`], but deletions of at least `keys_min` keys use a range tombstone.
 pub fn genesis_with_range_tombstones(keys_min: u32) -> Command<'static> {
     let mut genesis = GENESIS;
     if let Command::Genesis { range_tombstone_keys_min: buried_keys_min, .. } = &mut genesis {
@@ -46,7 +47,7 @@ pub fn genesis_with_range_tombstones(keys_min: u32) -> Command<'static> {
     genesis
 }
 
-/// The same of a group that keeps its versions as earlier ones did.
+/// Changes a genesis to an earlier version layout.
 pub fn with_form(mut genesis: Command<'static>, earlier: VersionLayout) -> Command<'static> {
     if let Command::Genesis { value_inline_bytes_max, version_layout: form, .. } = &mut genesis {
         *form = earlier;
@@ -85,7 +86,7 @@ impl Replica {
         self.apply_with(command, |_| {})
     }
 
-    /// Applies a command, showing the engine between its slices.
+    /// Applies a command and calls `between` between its slices.
     pub fn apply_with(
         &mut self,
         command: &Command<'_>,
@@ -159,7 +160,8 @@ impl Replica {
         outcome
     }
 
-    /// Not the same leaves on replicas whose slices differ: their pages have to be the same.
+    /// Replicas with different slice sizes checksum different leaves early. Their pages must still
+    /// be identical.
     fn checksum_ahead(&mut self) {
         self.engine.checksum_ahead(self.slice_units as usize % 7);
     }
@@ -195,7 +197,7 @@ impl Replica {
         replica
     }
 
-    /// The page file with everything in it.
+    /// Writes a checkpoint and returns the page file.
     pub fn pages(&mut self) -> Vec<u8> {
         self.apply(&Command::Checkpoint);
         self.engine.store().map().bytes().to_vec()

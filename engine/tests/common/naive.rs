@@ -1,4 +1,5 @@
-//! The store as its meaning: every state of every revision kept whole, every event in a list.
+//! A naive reference implementation of the store, which keeps a full copy of the state at every
+//! revision and a list of all events.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,7 @@ pub struct Naive {
     pub alarms: Vec<(u64, AlarmType)>,
 }
 
-/// The entry under way.
+/// The changes of the entry being applied.
 struct Work {
     state: State,
     events: Vec<NaiveEvent>,
@@ -208,7 +209,7 @@ impl Naive {
         DeleteRangeResponse { revision: self.revision_of(work), deleted, prev_kvs }
     }
 
-    /// The chosen branches, as a transaction without guards whose success they are.
+    /// Evaluates the guards. Returns whether they hold, and the operations of the chosen branches.
     fn guards<'a>(&self, txn: &TxnRequest<'a>) -> (bool, Vec<Chosen<'a>>) {
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         let branch = if succeeded { &txn.success } else { &txn.failure };
@@ -297,14 +298,14 @@ impl Naive {
         TxnResponse { revision: 0, succeeded: *succeeded, responses }
     }
 
-    /// What a range says now.
+    /// The expected response to a range request.
     pub fn range(&self, request: &RangeRequest<'_>) -> Result<RangeResponse, Reject> {
         self.check_revision(request.revision)?;
         let at = if 0 < request.revision { request.revision } else { self.revision };
         Ok(RangeResponse { revision: self.revision, ..range(&self.states[at as usize], request) })
     }
 
-    /// The state of a key before the revision of an event; of one that creates it there is none.
+    /// The state of a key before an event's revision; `None` if the event creates the key.
     pub fn before(&self, event: &NaiveEvent) -> Option<&Kv> {
         if event.kv.as_ref().is_some_and(|kv| kv.create == event.main) {
             return None;
@@ -411,7 +412,7 @@ fn range(state: &State, request: &RangeRequest<'_>) -> RangeResponse {
         || 0 != request.min_create_revision
         || 0 != request.max_create_revision;
     if request.sort_order == SortOrder::None && limit != 0 && !has_filters {
-        // Without an order only what has to be read is sorted.
+        // Without a sort order, only the first `limit + 1` rows are sorted.
         rows.truncate(limit + 1);
     }
     if request.sort_order != SortOrder::None || request.sort_target != SortTarget::Key {

@@ -1,11 +1,11 @@
-//! Random commands and reads over a few keys, so that everything meets everything.
+//! Generates random commands and reads. They use only a few keys, so that they often interact.
 
 use api::*;
 
 use super::Random;
 use super::naive::Naive;
 
-/// What commands borrow from.
+/// The keys, range ends and values that generated commands borrow.
 pub struct Pool {
     pub keys: Vec<Vec<u8>>,
     pub ends: Vec<Vec<u8>>,
@@ -15,7 +15,8 @@ pub struct Pool {
 impl Pool {
     pub fn new() -> Pool {
         let mut keys: Vec<Vec<u8>> = (b'a'..b'j').map(|letter| vec![letter]).collect();
-        // One that history still holds whole, and long ones that differ in their last byte only.
+        // The longest key that history stores inline, and two long keys that differ only in their
+        // last byte.
         keys.push(vec![b'e'; 512]);
         keys.push(vec![b'e'; 700]);
         keys.push([vec![b'e'; 699], vec![b'f']].concat());

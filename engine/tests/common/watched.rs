@@ -1,4 +1,5 @@
-//! Pages that tell what was read, and can refuse what was not.
+//! An in-memory page map that records which pages were read, and can fail reads of all other pages.
+//! Tests use it to check that a preflight reads everything a change needs.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -7,7 +8,7 @@ use engine::page::checkpoint::CheckpointPlan;
 use engine::page::heap::HeapPages;
 use engine::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber};
 
-/// A heap map that knows what was read and may refuse what was not.
+/// A page map that records reads. While `refuses` is set, reading a new page fails.
 #[derive(Debug, Default)]
 pub struct WatchedPages {
     inner: HeapPages,

@@ -1,8 +1,8 @@
-//! A simulated disk for the WAL, and a world that writes to it: raft-like histories of a few
-//! groups, crashes at any moment, recycled segments full of valid old frames.
+//! A simulated disk for WAL tests, and a workload that writes Raft-like histories of a few groups
+//! to it. Crashes can happen at any moment, and recycled segments are full of valid old frames.
 //!
-//! Truth: for each sealed frame, the state of the log behind it. A recovery is right if it finds
-//! exactly the state behind one of the frames, and none older than the last synced one.
+//! The model records the expected state of the log after each frame. A recovery is correct if it
+//! finds exactly the state after some frame that is no older than the last synced one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -50,7 +50,8 @@ pub struct Device {
 }
 
 impl Device {
-    /// Files as a process sees them after a crash that was not the power's.
+    /// The files as they appear after a process crash, when unsynced writes are still in the page
+    /// cache.
     pub fn cached(&self) -> Device {
         let mut device = self.clone();
         while device.sync_one() {}
@@ -157,7 +158,7 @@ pub struct Model {
 }
 
 impl Model {
-    /// What recovery found, in the model's words; it must not speak of damage.
+    /// Converts a recovery result, which must report no corruption, into a model.
     pub fn of(recovered: &Recovered) -> Model {
         let mut model = Model { metadata: recovered.metadata.clone(), ..Model::default() };
         for (id, group) in &recovered.groups {
@@ -179,7 +180,7 @@ impl Model {
     }
 }
 
-/// A sealed frame.
+/// The location of a written frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameLocation {
     pub segment: SegmentId,
@@ -187,13 +188,13 @@ pub struct FrameLocation {
     pub size: usize,
 }
 
-/// A writer, its device, and the truth.
+/// A writer, its device, and the model of the expected log.
 pub struct World {
     pub random: Random,
     pub device: Device,
     pub writer: Writer,
     pub model: Model,
-    /// The state behind each frame since the last recovery.
+    /// The expected state after each frame since the last recovery.
     pub states: Vec<(WalPosition, Model)>,
     /// Every frame of the chain, released ones too.
     pub frames: Vec<FrameLocation>,
@@ -220,7 +221,7 @@ impl World {
             recoveries: 0,
             recycled: 0,
         };
-        // A WAL comes into being with its first frame.
+        // A WAL exists only once its first frame is written.
         world.prepare_segments();
         world.submit_all();
         world.sync_all();
@@ -237,7 +238,7 @@ impl World {
         }
     }
 
-    /// Submits what is pending; the state behind the last frame is the model's.
+    /// Submits all pending frames, and records the model as the state after the last one.
     pub fn submit_all(&mut self) {
         self.prepare_segments();
         while let Some(write) = self.writer.finish_frame() {
@@ -289,7 +290,7 @@ impl World {
         }
     }
 
-    /// Recovers from the device as it is, checks what is found, and starts the next run.
+    /// Recovers from the device, checks the result, and resets the model to it.
     pub fn recover_and_check(&mut self) -> Recovered {
         let synced = self.writer.synced_position();
         let recovered = recover(&self.device).unwrap();
@@ -434,7 +435,7 @@ impl World {
         }
     }
 
-    /// WAL rule 6: what holds the oldest segment back is written again. Only at a batch's start.
+    /// Rewrites the entries that pin the oldest segment. Call this only at the start of a batch.
     pub fn rewrite_oldest(&mut self) {
         if self.writer.retained_bytes() < 4 * SIZES.other_bytes {
             return;

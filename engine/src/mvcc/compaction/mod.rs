@@ -1,11 +1,17 @@
-//! One bounded step of removal behind the compact revision.
+//! Compaction: removes the versions before the compact revision, in bounded steps.
 //!
-//! Events before it leave from history's left edge, whole subtrees unread where nothing below is a
-//! tombstone or owns a run; a key whose newest version is a tombstone that leaves goes too. What it
-//! costs is what was written since the last compaction, never the size of the store. Events at the
-//! compact revision stay, so that a watch from there works, but for what they replaced ([`replaced`]). A buried tree goes when all events before
-//! its revision have: they borrow from its entries.
-//! Source: `docs/decisions/` on history; the model in `tests/model.rs`.
+//! Events are removed from the left edge of the history tree. A subtree that has no deletions and
+//! owns no overflow runs is freed without being read. If a removed event is the tombstone that is a
+//! key's newest version, the key's entry is removed too. The cost is proportional to the writes
+//! since the last compaction, not to the size of the store.
+//!
+//! Invariants:
+//! - Events at the compact revision stay, so that a watch can start there. Only the versions that
+//!   they replaced are removed (see [`replaced`]).
+//! - A range tombstone is removed only after all earlier events, because those refer to runs that
+//!   its entries own.
+//!
+//! Source: `docs/design/storage.md`.
 
 pub(crate) mod replaced;
 
@@ -19,21 +25,21 @@ use crate::page::layout::RunRef;
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::Trimmed;
 
-/// What a removed event leaves to be done.
+/// Work that remains after an event is removed.
 enum Cleanup {
     Run(RunRef),
     Tombstone(Position, Vec<u8>),
     TombstoneOfLongKey(Position, RunRef),
 }
 
-/// What the step from a mark takes away.
+/// What the step at a given mark removes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Events of history before the position.
+    /// History events before this position.
     History(Position),
-    /// Leaves of the oldest buried tree.
+    /// Leaves of the oldest range tombstone.
     RangeTombstone,
-    /// What events at the compact revision replaced.
+    /// The versions replaced by events at the compact revision.
     Replaced,
 }
 
@@ -52,7 +58,7 @@ impl Phase {
     }
 }
 
-/// Where the mark stands when nothing is left to be removed.
+/// The value of the mark when nothing is left to remove.
 pub(crate) fn end<M: PageMap>(trees: &Trees<M>) -> Position {
     let revision = trees.compact_revision.max(0);
     match VersionLayout::CompactsReplaced <= trees.form && 0 < revision {
@@ -61,7 +67,7 @@ pub(crate) fn end<M: PageMap>(trees: &Trees<M>) -> Position {
     }
 }
 
-/// Removes some of what lies before the compact revision; returns where what is left begins.
+/// Removes some data before the compact revision and returns the new mark.
 pub(crate) fn step<M: PageMap>(
     trees: &mut Trees<M>,
     mark: Position,
@@ -108,14 +114,14 @@ fn trim_history<M: PageMap>(
     let Trees { store, history, .. } = trees;
     let pages_max = COMPACT_STEP_PAGES_MAX;
     let trimmed = history.trim_before(store, &bound.to_key(), pages_max, &mut on_flagged)?;
-    // A step is not cut: what it did counts against whatever comes after it.
+    // A step cannot be split, so its cost reduces the budget for later work.
     budget.spend((pages_max + 2 * leftovers.len()) as u32);
     for leftover in leftovers {
         match leftover {
             Cleanup::Run(run) => trees.store.free_run(&run),
             Cleanup::Tombstone(at, key) => drop_key(trees, at, &key)?,
             Cleanup::TombstoneOfLongKey(at, run) => {
-                // The keys entry, which owns the run, goes with its newest tombstone only.
+                // The keys entry owns the run and stays until its newest tombstone is removed.
                 let key = trees.store.read_run(&run)?.to_vec();
                 drop_key(trees, at, &key)?;
             }
@@ -126,14 +132,14 @@ fn trim_history<M: PageMap>(
         Trimmed::More => {
             let mut cursor = trees.history.cursor(&trees.store);
             if !cursor.seek_first()? {
-                // All that is left happened in burials, the last of them at the bound or behind it.
+                // Only range tombstones are left, and the last one is at or after the bound.
                 let last = trees.range_tombstones.last().map(|last| last.revision);
                 assert!(last.is_some_and(|last| bound.main <= last), "the bound has an event");
                 return Ok(bound);
             }
             let first = Position::from_key(cursor.key()?);
             assert!(mark <= first);
-            // The budget may end with the last leaf that lies below: then this was the last step.
+            // If the budget ended exactly at the last leaf below the bound, this was the last step.
             Ok(first.min(bound))
         }
     }
@@ -142,7 +148,7 @@ fn trim_history<M: PageMap>(
 /// Removes a key whose newest version is the tombstone at `at`.
 fn drop_key<M: PageMap>(trees: &mut Trees<M>, at: Position, key: &[u8]) -> Result<(), Corruption> {
     let Some(newest) = trees.newest(key)? else {
-        // It was buried with its tombstone, and goes with that tree.
+        // A range tombstone took the key's entry, which is removed with that tree.
         let last = trees.range_tombstones.last().map(|last| last.revision);
         let is_buried = last.is_some_and(|last| at.main < last);
         assert!(is_buried, "a key has an entry while history speaks of it");

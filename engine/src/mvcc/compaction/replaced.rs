@@ -1,12 +1,17 @@
-//! What the events at the compact revision replaced is taken away: nobody is told of it.
+//! The last phase of compaction: removes the versions that the events at the compact revision
+//! replaced.
 //!
-//! These events stay until the next compaction, so that a watch from there works. Where the last thing that
-//! happened is the deletion of nearly everything, what it deleted would stay with them, and who deletes and
-//! compacts because the store is full would have no room afterwards.
-//! Invariants: events, their order and their keys stay as they are; a version that an event of the same
-//! revision replaced stays too, since the event before it may have left its content there; the step from a
-//! mark depends on the trees alone.
-//! Source: fact sheet of etcd's behaviour, section 5.4; the model in `tests/model.rs`.
+//! Those events stay until the next compaction so that a watch can start there, but watchers never
+//! receive their previous values. Without this phase, an operator who deletes most keys and
+//! compacts because the store is full would get no disk space back.
+//!
+//! Invariants:
+//! - The events, their order and their keys do not change.
+//! - A version that was written and replaced within the compact revision stays, because an earlier
+//!   bare event may need its content.
+//! - The effect of a step depends only on its mark and the trees.
+//!
+//! Source: `docs/format/versions.md`.
 
 use crate::lease;
 use crate::limits::REPLACED_PER_STEP_MAX;
@@ -16,26 +21,26 @@ use crate::page::layout::RunRef;
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::EntryFlags;
 
-/// An entry to be written anew, without what it held.
+/// A tree entry to rewrite without its replaced version.
 struct StrippedEntry {
     key: Vec<u8>,
     value: Vec<u8>,
     flags: EntryFlags,
 }
 
-/// What a step is to do.
+/// The changes that one step will make.
 #[derive(Default)]
 struct StepPlan {
     entries: Vec<StrippedEntry>,
     runs: Vec<RunRef>,
     leased: Vec<(i64, Vec<u8>)>,
-    /// Events looked at.
+    /// The number of events examined.
     count: u32,
 }
 
 impl<M: PageMap> Trees<M> {
-    /// Does it for some events from `mark` on; returns where to go on, which is the revision's last position
-    /// when all is done.
+    /// Removes the replaced versions of some events from `mark` on. Returns the new mark, which is
+    /// the revision's last position when all are done.
     pub(crate) fn drop_replaced(&mut self, mark: Position) -> Result<Position, Corruption> {
         assert!(mark.main == self.compact_revision);
         self.close_history();
@@ -76,14 +81,14 @@ impl<M: PageMap> Trees<M> {
         Ok(())
     }
 
-    /// Whether all that happened at the oldest revision left is a burial.
+    /// Whether `revision`, the oldest one left, is that of a range tombstone.
     fn is_range_tombstone_revision(&self, revision: i64) -> bool {
         let oldest = self.range_tombstones.first().map(|oldest| oldest.revision);
         assert!(oldest.is_none_or(|oldest| revision <= oldest), "older ones are gone by now");
         oldest == Some(revision)
     }
 
-    /// Keys that were buried at the revision, from the `mark.sub`-th on.
+    /// Plans a step over the range tombstone's live keys, starting at number `mark.sub`.
     fn plan_range_tombstone(&self, mark: Position) -> Result<StepPlan, Corruption> {
         let mut found = StepPlan::default();
         let mut cursor = self.range_tombstones[0].keys.cursor(&self.store);
@@ -108,7 +113,7 @@ impl<M: PageMap> Trees<M> {
         Ok(found)
     }
 
-    /// Events of the revision, from `mark` on.
+    /// Plans a step over the revision's events, starting at `mark`.
     fn plan_events(&self, mark: Position) -> Result<StepPlan, Corruption> {
         let mut found = StepPlan::default();
         let mut cursor = self.history.cursor(&self.store);

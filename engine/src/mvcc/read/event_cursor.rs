@@ -1,21 +1,23 @@
-//! The events in the order they happened: those of history, and those that buried trees stand for.
+//! A cursor over all events in revision order. It merges the history tree with the deletions that
+//! range tombstones represent.
 //!
-//! Invariant: a buried tree's revision has no events in history, so one of the two is always next.
-//! Source: [`crate::mvcc::write::range_tombstone`].
+//! Invariants:
+//! - The revision of a range tombstone has no events in the history tree, so the two sources never
+//!   interleave within a revision.
 
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Content, Position, Record, Version};
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::cursor::Cursor;
 
-/// A place in the order of events.
+/// A position in the sequence of events.
 #[derive(Debug)]
 pub(crate) struct EventCursor<'s, M> {
     trees: &'s Trees<M>,
     history: Cursor<'s, M>,
-    /// The next buried tree that it has not come to.
+    /// The index of the next range tombstone to enter.
     next_tombstone: usize,
-    /// The key of a buried tree that it stands on.
+    /// The current key and position, while inside a range tombstone.
     tombstone: Option<(Cursor<'s, M>, Position)>,
 }
 
@@ -31,15 +33,15 @@ pub(crate) struct StoredEvent<'s> {
 }
 
 impl<M: PageMap> Trees<M> {
-    /// What the put at a position wrote, which is not compacted: an event may leave that to the
-    /// versions.
+    /// The content written by the put at `at`, which must not be compacted. A bare event does not
+    /// store it, so it is looked up among the key's versions.
     pub(crate) fn content_of(&self, key: &[u8], at: Position) -> Result<Content<'_>, Corruption> {
         let version = self.get_up_to(key, at)?.filter(|version| version.at == at);
         let version = version.expect("what an event put is the newest version, or was replaced");
         Ok(version.content.expect("a put is no deletion"))
     }
 
-    /// The events, from no place yet.
+    /// Creates a cursor that is not positioned yet.
     pub(crate) fn events(&self) -> EventCursor<'_, M> {
         let history = self.history.cursor(&self.store);
         EventCursor { trees: self, history, next_tombstone: 0, tombstone: None }
@@ -77,7 +79,7 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
         self.settle()
     }
 
-    /// Enters the next buried tree where its revision comes before what is left of history.
+    /// Enters the next range tombstone if its revision precedes the next history event.
     fn settle(&mut self) -> Result<bool, Corruption> {
         if self.tombstone.is_some() {
             return Ok(true);
@@ -93,7 +95,7 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
         Ok(on_history)
     }
 
-    /// Goes to an event of the next buried tree, if it has so many.
+    /// Moves to event `sub` of the next range tombstone, if it has that many.
     fn enter(&mut self, sub: u32) -> Result<(), Corruption> {
         let next = self.trees.range_tombstones[self.next_tombstone];
         self.next_tombstone += 1;
@@ -107,7 +109,7 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
         self.history.key().map(Position::from_key)
     }
 
-    /// Where it stands.
+    /// The position of the current event.
     pub(crate) fn position(&self) -> Result<Position, Corruption> {
         match &self.tombstone {
             Some((_, at)) => Ok(*at),

@@ -1,9 +1,11 @@
-//! HashKV: CRC-32C over the stored versions, equal to etcd's, in slices and bounded memory.
+//! HashKV: a CRC-32C of the stored versions that equals etcd's, computed in slices and in bounded
+//! memory.
 //!
-//! etcd feeds its versions in revision order. Of those up to the compact revision it takes the ones
-//! that are newest at the hashed revision (or, when no key is live there, the ones that compaction
-//! left), of the later ones all.
-//! Source: fact sheet of etcd's behaviour, section 12.
+//! etcd hashes its versions in revision order. Up to the compact revision it includes only the
+//! versions that are newest at the hashed revision (or, if no key is live there, those that
+//! compaction left). After the compact revision it includes all of them.
+//!
+//! Source: etcd's `server/storage/mvcc/hash.go`.
 
 use api::{KeyValue, Reject};
 
@@ -16,7 +18,7 @@ use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
 use crate::page::map::{Corruption, PageMap};
 
-/// The answer of HashKV.
+/// The result of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KvHash {
     /// CRC-32C as etcd computes it.
@@ -29,13 +31,13 @@ pub struct KvHash {
     pub revision: i64,
 }
 
-/// A hash under way.
+/// A HashKV computation in progress.
 #[derive(Clone, Debug)]
 pub struct HashRead {
     requested: i64,
     revision: i64,
     compact_revision: i64,
-    /// Of the read of old versions.
+    /// The window size for reading the versions up to the compact revision.
     window_size_bytes_max: usize,
     crc: u32,
     phase: Phase,
@@ -96,7 +98,7 @@ impl HashRead {
             let (phase, done) = match self.advance(trees, budget) {
                 Ok(advanced) => advanced,
                 Err(corruption) => {
-                    // What was fed of the slice cannot be told: it begins anew.
+                    // Part of the slice may already be in the CRC, so the hash restarts.
                     let Self { requested, revision, compact_revision, .. } = *self;
                     *self = HashRead::new(requested, revision, compact_revision);
                     return Err(corruption);
@@ -117,7 +119,7 @@ impl HashRead {
         }
     }
 
-    /// One piece of the phase under way: the next phase, and whether it was the last.
+    /// Advances the current phase. Returns the next phase and whether the hash is complete.
     fn advance<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -272,7 +274,7 @@ mod tests {
         };
         apply(&mut engine, &genesis);
         let put = |engine: &mut Engine<HeapPages>, slot: u32| {
-            // Written in an order that is not the keys'.
+            // The write order differs from the key order.
             let key = slot.wrapping_mul(0x9e37_79b1).to_be_bytes();
             apply(
                 engine,
@@ -284,7 +286,7 @@ mod tests {
         (200..250).for_each(|slot| put(&mut engine, slot));
         let whole = hash(&engine, usize::MAX, u32::MAX);
         assert_eq!(whole.1, 1);
-        // One version a pass, then a few, each in one slice and in many.
+        // One version per pass, then a few; each in one slice and in many.
         for window_size_bytes_max in [1, 1000] {
             assert_eq!(hash(&engine, window_size_bytes_max, u32::MAX), whole);
             let (sliced, slices) = hash(&engine, window_size_bytes_max, 20);

@@ -1,6 +1,4 @@
-//! Events in the order they happened, for watchers that catch up.
-//!
-//! Source: fact sheet of etcd's behaviour, section 5.4.
+//! Scans past events in revision order, for watchers that are catching up.
 
 use api::{Event, EventType, KeyValue};
 
@@ -11,40 +9,40 @@ use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
 use crate::page::map::{Corruption, PageMap};
 
-/// How far a scan of history came.
+/// The progress of a history scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HistoryProgress {
-    /// All events up to the upper bound were shown.
+    /// All events up to the upper bound were passed to the sink.
     Done,
-    /// The budget is spent or the sink is full: the next event to show. The events of a revision
-    /// may be cut here: they are complete when this is of a later main revision.
+    /// The budget is spent or the sink is full. The scan may have stopped inside a revision: a
+    /// revision's events are complete only if `next` is in a later one.
     More {
-        /// Where to go on.
+        /// The position of the next event.
         next: Position,
     },
 }
 
-/// What a sink answers to an event.
+/// Whether a sink can take more events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SinkState {
-    /// Go on.
+    /// The sink can take more.
     Ready,
-    /// Enough for now, this event included.
+    /// The sink took this event and wants no more for now.
     Full,
 }
 
-/// Where events go.
+/// The receiver of a history scan's events.
 pub trait EventSink {
-    /// Whether it wants to see events of a key. The others are passed over quickly: what they put is
-    /// not searched for.
+    /// Whether the sink wants the events of `key`. Other events are skipped without looking up
+    /// their values.
     fn wants(&self, _key: &[u8]) -> bool {
         true
     }
-    /// Whether it wants to see what an event of a key replaced. Else that is not read.
+    /// Whether the sink wants the previous key-value for events of `key`. If not, it is not read.
     fn wants_prev_kv(&self, _key: &[u8]) -> bool {
         true
     }
-    /// Takes the next event that is wanted.
+    /// Takes the next wanted event.
     fn on_event(&mut self, event: Event<'_>) -> SinkState;
 }
 
@@ -54,7 +52,7 @@ impl<F: FnMut(Event<'_>) -> SinkState> EventSink for F {
     }
 }
 
-/// Shows events from `from` to the end of main revision `to`.
+/// Passes the events from `from` through main revision `to` to `sink`.
 pub(crate) fn scan<M: PageMap>(
     trees: &Trees<M>,
     from: Position,
@@ -83,7 +81,8 @@ pub(crate) fn scan<M: PageMap>(
             continue;
         }
         let stored = cursor.event()?;
-        // At the compact revision itself it may still be at hand, but is told to nobody, as in etcd.
+        // As in etcd, events at the compact revision have no previous value, even if it is still
+        // stored.
         let is_told = trees.compact_revision < at.main && sink.wants_prev_kv(stored.key);
         let before = match is_told {
             true => trees.before_event(stored.content.as_ref(), stored.replaced, at.main)?,
@@ -102,7 +101,7 @@ pub(crate) fn scan<M: PageMap>(
     Ok(HistoryProgress::Done)
 }
 
-/// Work units of an event: itself, and the search for what it put.
+/// Work units per event: one for the event and one for looking up its value.
 pub(crate) const EVENT_UNITS: u32 = 2;
 
 fn event_type(event: &StoredEvent<'_>) -> EventType {

@@ -1,8 +1,8 @@
-//! The keys that a read at a revision looks at, in order.
+//! A cursor over the keys that may be visible at a revision, in key order.
 //!
-//! What a deletion buried after the revision is looked at first, the oldest burial before the others
-//! and today's keys last: the first of them that has a key at all knows its state then.
-//! Source: [`crate::mvcc::write::range_tombstone`].
+//! It merges the keys tree with the range tombstones that are newer than the revision. If several
+//! of them contain a key, the oldest range tombstone wins and the keys tree comes last, because the
+//! first tree with the key holds its state at that revision.
 
 use std::cmp::Ordering;
 
@@ -11,18 +11,19 @@ use crate::mvcc::version::{Position, Version};
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::cursor::Cursor;
 
-/// A place among the keys of a revision. Nothing is allocated where nothing was buried since.
+/// A position among the keys of a revision. It allocates nothing unless newer range tombstones
+/// exist.
 #[derive(Debug)]
 pub(crate) struct KeysAt<'s, M> {
     current: Cursor<'s, M>,
     /// Oldest first.
     tombstones: Vec<Cursor<'s, M>>,
-    /// Which of the buried ones it stands on; `None` is today's.
+    /// The index of the range tombstone that holds the current key; `None` for the keys tree.
     selected: Option<usize>,
 }
 
 impl<M: PageMap> Trees<M> {
-    /// The keys of a revision, from no place yet.
+    /// Creates a cursor over the keys of `revision` that is not positioned yet.
     pub(crate) fn keys_at(&self, revision: i64) -> KeysAt<'_, M> {
         let buried = self.range_tombstones.iter().filter(|buried| revision < buried.revision);
         KeysAt {
@@ -86,12 +87,12 @@ impl<'s, M: PageMap> KeysAt<'s, M> {
         self.choose()
     }
 
-    /// The key.
+    /// The current key.
     pub(crate) fn key(&self) -> Result<&'s [u8], Corruption> {
         self.cursor().key()
     }
 
-    /// Its newest version in the tree that knows its state at the revision.
+    /// The current key's newest version in the tree that holds its state at the revision.
     pub(crate) fn newest(&self) -> Version<'s> {
         Version::decode(self.cursor().value())
     }
@@ -100,7 +101,7 @@ impl<'s, M: PageMap> KeysAt<'s, M> {
         self.selected.map_or(&self.current, |slot| &self.tombstones[slot])
     }
 
-    /// Stands on the least key; among equal ones on the oldest burial's.
+    /// Selects the smallest key. On a tie, the oldest range tombstone wins.
     fn choose(&mut self) -> Result<bool, Corruption> {
         let mut least = if self.current.is_on_entry() { Some(self.current.key()?) } else { None };
         self.selected = None;

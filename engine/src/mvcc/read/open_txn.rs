@@ -1,9 +1,9 @@
-//! A transaction that is applied and not answered yet: its long ranges are read afterwards, so that the
-//! entries behind it do not wait for them.
+//! Finishes the response of a write transaction after its entry has been applied. Its long ranges
+//! are read afterwards, so that later entries do not wait for them.
 //!
-//! Invariants: a range is read at the very revision that it would have seen in its place; whoever holds
-//! an open transaction lets no compaction pass that revision.
-//! Source: fact sheet of etcd's behaviour, section 4.2.
+//! Invariants:
+//! - Each range is read at the revision that it would have seen during the transaction.
+//! - The holder of an open transaction lets no compaction pass that revision.
 
 use std::collections::VecDeque;
 
@@ -15,20 +15,20 @@ use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::page::map::{Corruption, PageMap};
 
-/// The ranges that are still to be read, and the rest of the answer.
+/// An applied transaction whose response still lacks some ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenTxn {
-    /// With empty answers in the places of `ranges`.
+    /// The response so far, with empty placeholders for `ranges`.
     response: TxnResponse,
-    /// By their place among all answers, ascending.
+    /// The unread ranges, each with its index among the flattened responses, ascending.
     ranges: VecDeque<(usize, RangeRead)>,
     read: VecDeque<(usize, RangeResponse)>,
-    /// Of the key-values in `response` and `read`.
+    /// The size of the key-values in `response` and `read`.
     size: ResponseSize,
 }
 
 impl OpenTxn {
-    /// Of an answer that lacks the answers of `ranges`.
+    /// Wraps a response that still lacks the results of `ranges`.
     pub(crate) fn new(response: TxnResponse, ranges: VecDeque<(usize, RangeRead)>) -> OpenTxn {
         assert!(ranges.iter().is_sorted_by(|(place, _), (next, _)| place < next));
         OpenTxn { size: response.size(), response, ranges, read: VecDeque::new() }
@@ -44,7 +44,7 @@ impl OpenTxn {
         self.ranges.front().map_or(0, |(_, range)| range.scratch_size_bytes())
     }
 
-    /// One slice. Refused only if a compaction passed it all the same.
+    /// Reads one slice. It is rejected only if a compaction has passed the revision after all.
     pub(crate) fn step<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -72,7 +72,8 @@ impl OpenTxn {
     }
 }
 
-/// Puts the answers that were read into their places, the next of which is `place`.
+/// Replaces the placeholders with the ranges that were read. `index` is that of the next flattened
+/// response.
 fn fill(
     response: &mut TxnResponse,
     place: &mut usize,

@@ -1,9 +1,11 @@
-//! A range read that may take several steps.
+//! Range reads, executed in slices: gathering rows, counting and sorting.
 //!
-//! Invariants: it holds a revision and a key, never a page, and seeks again in each step; what it
-//! shows is the state at one revision; `count` ignores limit and filters, `more` comes from the
-//! limit alone.
-//! Source: fact sheet of etcd's behaviour, section 3.
+//! Invariants:
+//! - Between slices a read holds a revision and a key, never a page. It seeks again in each slice.
+//! - The result is the state at a single revision.
+//! - `count` ignores the limit and the filters, and `more` depends only on the limit.
+//!
+//! Source: etcd's `server/etcdserver/txn/range.go`.
 
 use api::{
     KeyValue, KvList, RangeRequest, RangeResponse, Reject, ResponseSize, SortOrder, SortTarget,
@@ -17,33 +19,34 @@ use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Record, Version};
 use crate::page::map::{Corruption, PageMap};
 
-/// A range read under way.
+/// A range read in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeRead {
     request: OwnedRange,
     /// Revision read at.
     at: i64,
-    /// The newest revision when it began, which the answer tells: what a client that watches from
-    /// behind it would miss is in the answer.
+    /// The newest revision when the read began. The response header carries it, so a client that
+    /// watches from the next revision misses nothing.
     header_revision: i64,
-    /// Whether the client named the revision or has part of the answer: then it stays.
+    /// Whether the revision is fixed, because the client named it or has received part of the
+    /// response.
     pinned: bool,
-    /// The client has part of the answer.
+    /// Whether the client has received part of the response.
     has_sent_chunk: bool,
     phase: Phase,
-    /// Where gathering goes on, later where counting starts.
+    /// The key at which gathering, and later counting, continues.
     next_key: Vec<u8>,
     kvs: KvList,
     /// Holds the rows of a sorted response until they are in order.
     sorter: Option<Box<Sorter>>,
     /// Rows that passed the filters and are or were in `kvs` or `sorter`.
     kept: u64,
-    /// Bytes of kept rows that no unit was spent on yet.
+    /// Bytes of kept rows that have not been charged to a budget yet.
     uncharged_size_bytes: usize,
     /// Keys of the range before `next_key`.
     matched: i64,
     more: bool,
-    /// Live keys that later events added, less those they took away.
+    /// Live keys added by events after the read revision, minus those deleted.
     later_delta: i64,
     next_event: Position,
 }
@@ -51,7 +54,7 @@ pub struct RangeRead {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Gather,
-    /// The rest of the count: by events since, or key by key.
+    /// Choosing how to count the rest: by the later events, or key by key.
     CountChoice,
     CountEvents,
     CountKeys,
@@ -89,8 +92,8 @@ pub(crate) fn resolve_revision(
     }
 }
 
-/// What a transaction says against the revision of a range in it. Only 0 is the newest there, as in
-/// etcd: a negative one is older than any compaction.
+/// Checks the revision of a range inside a transaction. As in etcd, only 0 means the newest there;
+/// a negative revision is older than any compaction.
 pub(crate) fn check_in_txn(requested: i64, current: i64, compacted: i64) -> Result<(), Reject> {
     if requested < 0 && requested < compacted {
         return Err(Reject::Compacted);
@@ -98,7 +101,8 @@ pub(crate) fn check_in_txn(requested: i64, current: i64, compacted: i64) -> Resu
     resolve_revision(requested, current, compacted).map(|_| ())
 }
 
-/// The bound of a range for the trees: `None` is open, and a single key ends right behind itself.
+/// The exclusive upper bound of a range. `None` is unbounded, and a single key ends at its
+/// successor.
 pub(crate) fn upper_bound(key: &[u8], range_end: &[u8]) -> Option<Vec<u8>> {
     match range_end {
         [] => Some(successor(key)),
@@ -107,13 +111,13 @@ pub(crate) fn upper_bound(key: &[u8], range_end: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// The first key behind `key`.
+/// The smallest key greater than `key`.
 pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
 impl RangeRead {
-    /// A read at a revision that was resolved, while `current` is the newest.
+    /// Creates a read at the resolved revision `at`. `current` is the newest revision.
     pub(crate) fn new(request: &RangeRequest<'_>, at: i64, current: i64) -> RangeRead {
         assert!(at <= current);
         let sort = match (request.sort_order, request.sort_target) {
@@ -153,7 +157,7 @@ impl RangeRead {
         read
     }
 
-    /// The same read, which never starts again at a newer revision.
+    /// Pins the read, so that it never restarts at a newer revision.
     pub(crate) fn pinned(self) -> RangeRead {
         RangeRead { pinned: true, ..self }
     }
@@ -163,7 +167,7 @@ impl RangeRead {
         self.at
     }
 
-    /// Bytes of what has been gathered and not yet taken, for a budget of answers.
+    /// Bytes gathered and not yet taken, for the response memory budget.
     pub fn gathered_size_bytes(&self) -> usize {
         self.gathered_size().bytes + self.scratch_size_bytes()
     }
@@ -185,9 +189,9 @@ impl RangeRead {
         self.start();
     }
 
-    /// Hands out what has been gathered so far, for a stream; `None` while nothing can be sent yet
-    /// (a sorted answer comes at its end). From then on the read never starts again at a newer
-    /// revision: overtaken by compaction it is refused.
+    /// Takes the rows gathered so far, for a streamed response. Returns `None` while there is
+    /// nothing to send; a sorted response is available only at the end. After a chunk is taken,
+    /// compaction makes the read fail instead of restart.
     pub fn take_chunk(&mut self) -> Option<KvList> {
         if self.kvs.is_empty() || self.phase == Phase::Finished {
             return None;
@@ -208,11 +212,11 @@ impl RangeRead {
         self.next_event = Position::first_of(self.at + 1);
     }
 
-    /// One slice. `current` is the newest revision, for a new start.
+    /// Reads one slice. `current` is the newest revision, used if the read restarts.
     ///
     /// # Errors
-    /// A page is broken. Once it is mended the same read goes on with the next slice, unless a part
-    /// of its answer was taken.
+    /// A page is corrupt. After its repair the same read can continue, unless a chunk was already
+    /// taken.
     pub(crate) fn step<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -229,7 +233,7 @@ impl RangeRead {
         }
         let is_done = self.advance(trees, budget);
         if is_done.is_err() && !self.has_sent_chunk {
-            // What the slice gathered before it met the page would be gathered twice.
+            // Restart, or the rows gathered before the corrupt page would be gathered twice.
             self.start();
         }
         Ok(Ok(match is_done? {
@@ -238,7 +242,7 @@ impl RangeRead {
         }))
     }
 
-    /// Goes on until all is read, or the budget is spent.
+    /// Continues until the read is complete or the budget is spent.
     fn advance<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -341,7 +345,7 @@ impl RangeRead {
         self.next_key.extend_from_slice(key);
     }
 
-    /// Keeps a row that passes the filters; false when the limit has no room for it.
+    /// Keeps a row if it passes the filters. Returns false if the row exceeds the limit.
     fn keep<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -396,8 +400,8 @@ impl RangeRead {
         }
     }
 
-    /// The rest of the range is counted from its end of the work: the events since the revision, or
-    /// the keys themselves.
+    /// Chooses the cheaper method of counting the rest of the range: by the events since the
+    /// revision, or key by key.
     fn choose_count<M: PageMap>(&mut self, trees: &Trees<M>) -> Result<(), Corruption> {
         let end = upper_bound(&self.request.key, &self.request.range_end);
         if is_empty_range(&self.next_key, end.as_deref()) {
@@ -414,8 +418,8 @@ impl RangeRead {
         Ok(())
     }
 
-    /// Today's count, corrected by the events since. New ones may be added between slices: the sum
-    /// is taken in the slice that comes to their end.
+    /// Counts by correcting the current key count with the later events. New events may arrive
+    /// between slices, so the current count is taken in the slice that reaches the last event.
     fn count_events<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -447,7 +451,8 @@ impl RangeRead {
         }
         let end = upper_bound(&self.request.key, &self.request.range_end);
         let mut now = trees.keys.weight_range(&trees.store, &self.next_key, end.as_deref())?;
-        // What was buried since was there, but for what the events say.
+        // Keys under later range tombstones existed at the revision, apart from what the events
+        // correct.
         for buried in trees.range_tombstones.iter().filter(|buried| self.at < buried.revision) {
             now += buried.keys.weight_range(&trees.store, &self.next_key, end.as_deref())?;
         }
@@ -500,7 +505,7 @@ impl RangeRead {
     }
 }
 
-/// Rows that are enough for an answer of `limit` rows, where 0 is no limit.
+/// The number of rows to gather for a response of `limit` rows, where 0 is no limit.
 fn kept_max(request: &RangeRequest<'_>, limit: u64, is_sorted: bool) -> Option<u64> {
     let has_filters = [
         request.min_mod_revision,
@@ -511,7 +516,7 @@ fn kept_max(request: &RangeRequest<'_>, limit: u64, is_sorted: bool) -> Option<u
     match request.sort_order {
         _ if limit == 0 => None,
         _ if !is_sorted => Some(limit),
-        // Where no order is named, etcd sorts only what it read to know whether there is more.
+        // Without a sort order, etcd reads one row beyond the limit and sorts only those rows.
         SortOrder::None if !has_filters => Some(limit + 1),
         _ => None,
     }
@@ -527,8 +532,8 @@ pub(crate) fn is_empty_range(start: &[u8], end: Option<&[u8]>) -> bool {
     end.is_some_and(|end| end <= start)
 }
 
-/// Bytes of rows copied into an answer for one work unit: most of it is the first touch of memory, of
-/// the pages they come from and of those they go to.
+/// Bytes copied into a response per work unit. Most of the cost is the first access to the source
+/// and destination memory.
 const KEPT_PER_UNIT_BYTES: usize = 256;
-/// Neighbours read for one work unit.
+/// Adjacent entries read per work unit.
 const ENTRIES_PER_UNIT: u32 = 8;

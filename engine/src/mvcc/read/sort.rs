@@ -22,13 +22,13 @@ pub(crate) struct Order {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Sorter {
     order: Order,
-    /// Rows of the response; `usize::MAX` without a limit.
+    /// The most rows in the response; `usize::MAX` without a limit.
     limit: usize,
     /// Rows that are not sorted yet.
     batch: KvList,
     /// A binary heap, ordered by the next row of each run.
     runs: Vec<Run>,
-    /// Of the rows in `runs` when the merge began.
+    /// The size of the rows in `runs` when the merge began.
     runs_size: ResponseSize,
     /// The output of the merge in progress.
     merged: KvList,

@@ -1,6 +1,7 @@
-//! A transaction without writes, answered like a read: one state for guards and ranges.
+//! Executes a transaction without writes as a read, in slices and without a log entry.
 //!
-//! Source: fact sheet of etcd's behaviour, sections 4.1 and 4.4.
+//! Invariants:
+//! - All guards, and all ranges that name no revision, see the same revision.
 
 use api::{RangeRequest, Reject, RequestOp, ResponseOp, ResponseSize, TxnRequest, TxnResponse};
 
@@ -11,16 +12,16 @@ use crate::mvcc::trees::Trees;
 use crate::mvcc::write::txn::{PathResolver, assemble, flatten};
 use crate::page::map::{Corruption, PageMap};
 
-/// A read-only transaction under way.
+/// A read-only transaction in progress.
 #[derive(Clone, Debug)]
 pub struct TxnRead {
-    /// The state all of it sees.
+    /// The revision that the transaction reads.
     revision: i64,
     path: PathResolver,
     path_complete: bool,
     range: Option<RangeRead>,
     responses: Vec<ResponseOp>,
-    /// Of the key-values in them.
+    /// The size of the key-values in `responses`.
     responses_size: ResponseSize,
 }
 

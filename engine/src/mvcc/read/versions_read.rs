@@ -1,10 +1,12 @@
-//! The versions that are live at a revision, in the order in which they were written, in slices and
-//! bounded memory.
+//! Reads the versions that are live at a revision in the order in which they were written. Backups
+//! and HashKV use it.
 //!
-//! They are spread over the keys, so they are gathered by passes over all keys, each of which holds
-//! the next window of positions.
-//! Invariants: every version is shown once, at its position; after a broken page the read goes on where it
-//! stood.
+//! The keys tree is in key order, so the read makes repeated passes over all keys. Each pass
+//! collects the next window of positions, which bounds the memory.
+//!
+//! Invariants:
+//! - Every version is emitted once, in position order.
+//! - After a corrupt page is repaired, the read resumes where it stopped.
 
 use std::collections::BTreeMap;
 
@@ -18,29 +20,29 @@ use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
 use crate::page::map::{Corruption, PageMap};
 
-/// A read under way.
+/// A versions read in progress.
 #[derive(Clone, Debug)]
 pub struct VersionsRead {
-    /// Whose versions are shown.
+    /// The revision whose live versions are emitted.
     at: i64,
-    /// Those written later are left out.
+    /// Versions written after this revision are skipped.
     written_until: i64,
     window_size_bytes_max: usize,
-    /// Versions up to here were shown.
+    /// The position of the last version emitted.
     last_emitted: Option<Position>,
     is_gathering: bool,
-    /// Where the pass over the keys goes on.
+    /// The key at which the current pass continues.
     next_key: Vec<u8>,
     window: BTreeMap<Position, Vec<u8>>,
     window_size_bytes: usize,
-    /// The first version that had to leave the window. It and all behind it are for another pass.
+    /// The first version evicted from the window. It and all later ones need another pass.
     first_evicted: Option<Position>,
     has_live_key: bool,
 }
 
 impl VersionsRead {
-    /// What is live at `at` and was written until `written_until`; keys of about
-    /// `window_size_bytes_max` are held at a time.
+    /// Creates a read of the versions live at `at` and written up to `written_until`. It holds
+    /// about `window_size_bytes_max` of keys at a time.
     pub(crate) fn new(at: i64, written_until: i64, window_size_bytes_max: usize) -> VersionsRead {
         assert!(written_until <= at);
         VersionsRead {
@@ -57,12 +59,12 @@ impl VersionsRead {
         }
     }
 
-    /// The same read from its beginning.
+    /// A copy of this read that starts from the beginning.
     pub fn restarted(&self) -> VersionsRead {
         VersionsRead::new(self.at, self.written_until, self.window_size_bytes_max)
     }
 
-    /// The revision whose versions are shown.
+    /// The revision whose versions are emitted.
     pub fn revision(&self) -> i64 {
         self.at
     }
@@ -72,12 +74,13 @@ impl VersionsRead {
         self.window_size_bytes
     }
 
-    /// Whether any key was live, however late its version was written. Known at the end.
+    /// Whether any key was live at the revision, even one written after `written_until`. Valid once
+    /// the read is done.
     pub(crate) fn has_live_key(&self) -> bool {
         self.has_live_key
     }
 
-    /// One slice; true at the end. The revision is not compacted.
+    /// Reads one slice and returns true at the end. The revision must not be compacted.
     pub(crate) fn step<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -102,7 +105,7 @@ impl VersionsRead {
         }
     }
 
-    /// Goes on with a pass over the keys; true at its end.
+    /// Continues the pass over the keys. Returns true at its end.
     fn gather<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -148,8 +151,8 @@ impl VersionsRead {
         Ok(true)
     }
 
-    /// Takes a version into the window, and the last ones out where it is too large. After a broken
-    /// page a pass may meet those again that it holds.
+    /// Adds a version to the window and evicts the latest ones while the window is too large. After
+    /// a corrupt page, a pass may add the same version again.
     fn hold(&mut self, at: Position, key: &[u8]) {
         if self.first_evicted.is_some_and(|cut| cut <= at) {
             return;
@@ -166,7 +169,7 @@ impl VersionsRead {
         }
     }
 
-    /// Shows the window; false if there may be more of it.
+    /// Emits the window's versions. Returns false if some may be left.
     fn emit<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -192,7 +195,7 @@ impl VersionsRead {
     }
 }
 
-/// What a version in the window takes beside its key, about.
+/// The approximate memory of a version in the window, excluding its key.
 const VERSION_OVERHEAD_SIZE_BYTES: usize = 64;
-/// Neighbours read for one work unit.
+/// Adjacent entries read per work unit.
 const ENTRIES_PER_UNIT: u32 = 8;

@@ -1,10 +1,11 @@
-//! Deleting the keys of a range, a leaf of the keys tree at a time.
+//! Deletes the keys of a range, one leaf of the keys tree at a time.
 //!
-//! A deletion of a million keys is one entry of the log, behind which all other writes wait, so it
-//! has to be fast: the versions of a leaf become tombstones by one edit, not each by its own.
-//! Invariant: what one call does depends on the trees and the range alone, never on a budget, so
-//! that replicas which cut the entry into other slices have the same pages.
-//! Source: `docs/format/versions.md`; storage.md, Long entries 2.
+//! A deletion of a million keys is a single log entry that blocks all other writes, so it must be
+//! fast. All versions in a leaf therefore become tombstones in one edit of the page.
+//!
+//! Invariants:
+//! - The effect of a call depends only on the trees and the range, never on a budget, so replicas
+//!   that slice the entry differently have identical pages.
 
 use crate::mvcc::trees::{ChangeSink, Scratch, Trees};
 use crate::mvcc::version::{KeyRef, Position, Record, Version};
@@ -12,18 +13,19 @@ use crate::page::map::{Corruption, PageMap};
 use crate::page::node::{LeafCell, Node};
 use crate::tree::{EntryFlags, Location};
 
-/// What was deleted of a leaf.
+/// The result of deleting from one leaf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeafDeletion {
-    /// Keys that were live: so many positions were used.
+    /// The number of live keys deleted, each of which used one position.
     pub(crate) deleted: u32,
-    /// Entries of the leaf that were looked at.
+    /// The number of entries examined.
     pub(crate) entries: u32,
 }
 
 impl<M: PageMap> Trees<M> {
-    /// Deletes the live keys from `key`, which is there, up to `end` or the end of `key`'s leaf,
-    /// at positions from `from` on. `last_key` becomes the last key looked at.
+    /// Deletes the live keys from `key`, which must be live, up to `end` or the end of its leaf.
+    /// The deletions get consecutive positions starting at `from`. Sets `last_key` to the last key
+    /// examined.
     pub(crate) fn delete_leaf(
         &mut self,
         from: Position,
@@ -82,7 +84,8 @@ impl<M: PageMap> Trees<M> {
         Ok(LeafDeletion { deleted, entries })
     }
 
-    /// Encodes a key's tombstone and writes its event; the keys entry itself is the caller's.
+    /// Encodes a key's tombstone, appends its event and detaches its lease. The caller updates the
+    /// keys tree.
     fn record_deletion(
         &mut self,
         at: Position,
@@ -112,5 +115,5 @@ impl<M: PageMap> Trees<M> {
     }
 }
 
-/// A tombstone weighs nothing.
+/// A tombstone has weight 0.
 const TOMBSTONE_FLAGS: EntryFlags = EntryFlags { has_weight: false, visit: false };

@@ -9,7 +9,7 @@ use api::{Charge, MemoryBudget, OverBudget, ResponseSize};
 /// The memory of one write's response.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ResponseMeter {
-    /// Of the parts that were added.
+    /// The total size of the parts added so far.
     size: ResponseSize,
     charge: Charge,
     failure: Option<OverBudget>,

@@ -1,9 +1,10 @@
-//! Fetching what the puts about to be applied will read.
+//! Prefetches into the CPU cache the pages that the next few puts will read.
 //!
-//! After a restart a put's key was searched for already when it was looked at ahead: that way is
-//! remembered ([`Ways`]) and followed.
-//! Invariant: nothing is changed, and what is applied does not depend on it.
-//! Source: `docs/format/versions.md`.
+//! If a put went through a preflight, as happens after a restart, its key has already been searched
+//! for. The path found then is kept in a [`HintCache`] and reused.
+//!
+//! Invariants:
+//! - Prefetching changes no page, and no result of applying an entry depends on it.
 
 use std::cell::RefCell;
 
@@ -13,18 +14,18 @@ use crate::mvcc::version::{POSITION_SIZE_BYTES, Version};
 use crate::page::map::{PageMap, checksum};
 use crate::tree::{PREFETCH_KEYS_MAX, PathHint};
 
-/// Trails to the keys of the puts that are applied next, in their order.
+/// Path hints for the keys of the next puts, in the order in which they will be applied.
 #[derive(Debug, Default)]
 pub(crate) struct HintQueue {
     hints: [PathHint; PREFETCH_KEYS_MAX],
-    /// How many there are.
+    /// The number of hints in the queue.
     count: usize,
-    /// How many were taken.
+    /// The number of hints taken.
     taken: usize,
 }
 
 impl HintQueue {
-    /// The trail of the next change, if its entry is one of those that were looked at.
+    /// Takes the hint for the next change, if its entry was prefetched.
     #[inline]
     pub(crate) fn take(&mut self) -> Option<PathHint> {
         let trail = self.hints[..self.count].get(self.taken).copied();
@@ -33,12 +34,12 @@ impl HintQueue {
     }
 }
 
-/// Trails that looks ahead found, before their puts were proposed: so that their keys need not be
-/// searched for again when they are applied. Without memory where nobody looks ahead.
+/// A direct-mapped cache of the paths that preflights found, which saves a second search when their
+/// puts are applied. It allocates nothing until the first preflight.
 #[derive(Debug, Default)]
 pub(crate) struct HintCache(RefCell<Vec<CachedHint>>);
 
-/// A key, by some of its hash, and the trail to it.
+/// A path hint, tagged with part of its key's hash.
 #[derive(Clone, Copy, Debug, Default)]
 struct CachedHint {
     tag: u32,
@@ -46,7 +47,7 @@ struct CachedHint {
 }
 
 impl HintCache {
-    /// Remembers the trail to a key, in place of some other one.
+    /// Caches the path to a key, replacing whatever was in its slot.
     pub(crate) fn insert(&self, key: &[u8], trail: PathHint) {
         let mut ways = self.0.borrow_mut();
         if ways.is_empty() {
@@ -56,14 +57,14 @@ impl HintCache {
         ways[slot] = CachedHint { tag, hint: trail };
     }
 
-    /// The trail to a key, if one is remembered. It may be out of date, or that of another key.
+    /// Takes the cached path to a key, if any. It may be stale or belong to another key.
     fn take(&mut self, key: &[u8]) -> PathHint {
         let ways = self.0.get_mut();
         if ways.is_empty() {
             return PathHint::default();
         }
         let (slot, tag) = slot_and_tag(key);
-        // Once: it is out of date when its put is applied, or misleads if it is now.
+        // A hint is used once, because applying its put makes it stale.
         if ways[slot].tag == tag {
             std::mem::take(&mut ways[slot].hint)
         } else {
@@ -72,15 +73,15 @@ impl HintCache {
     }
 }
 
-/// Where a key's way is remembered, and what tells it from others there.
+/// The cache slot of a key, and the tag that distinguishes it from other keys in that slot.
 fn slot_and_tag(key: &[u8]) -> (usize, u32) {
     let hash = checksum(key).0;
     (hash as usize % CACHE_SLOTS, (hash >> 32) as u32)
 }
 
 impl<M: PageMap> Trees<M> {
-    /// Fetches what puts of these keys, at most [`APPROACH_KEYS_MAX`], will read: the newest
-    /// versions, and the events that their chains jump from.
+    /// Prefetches what puts of up to [`PREFETCH_KEYS_MAX`] keys will read: their newest versions,
+    /// and the events that their new jumps are computed from.
     pub(crate) fn prefetch(&mut self, keys: &[&[u8]]) {
         (self.hint_queue.count, self.hint_queue.taken) = (0, 0);
         if self.keys.entries < ENTRIES_MIN {
@@ -93,7 +94,7 @@ impl<M: PageMap> Trees<M> {
         self.hint_queue.count = keys.len();
         let mut events = [[0; POSITION_SIZE_BYTES]; PREFETCH_KEYS_MAX];
         let mut count = 0;
-        // Only chains that are long and have no anchors read history often: the others are not decoded.
+        // Only long chains without anchors read history often, so other versions are not decoded.
         for value in newest.into_iter().flatten().filter(|value| Version::has_next_jump(value)) {
             let chain = Version::decode(value).chain;
             let far = chain.equal_spans().filter(|_| CHAIN_JUMP_DEPTH_MIN <= chain.depth + 1);
@@ -111,9 +112,9 @@ impl<M: PageMap> Trees<M> {
     }
 }
 
-/// A smaller tree stays in the caches by itself.
+/// A tree with fewer entries stays in the CPU caches without prefetching.
 const ENTRIES_MIN: u64 = 8_192;
-/// Trails that are remembered: more than there are puts on their way at a time, mostly.
+/// The number of cached paths, which usually exceeds the number of puts in flight.
 const CACHE_SLOTS: usize = 2_048;
 
 #[cfg(test)]
@@ -126,8 +127,8 @@ mod tests {
     use crate::mvcc::budget::WorkBudget;
     use crate::page::heap::HeapPages;
 
-    /// Puts with chains long enough to jump, and a compaction in between: what is applied
-    /// with its way prepared, looked at before or not, has the pages of what is applied without.
+    /// Uses chains long enough to have jumps, and a compaction in between. The pages must be the
+    /// same with and without prefetching and preflights.
     #[test]
     fn prefetching_changes_no_page() {
         let mut engines = [1, 1].map(|group| Engine::create(HeapPages::new(), group));

@@ -1,9 +1,15 @@
-//! Reading beforehand what applying a command may read, in slices.
+//! Preflight: reads, in slices, every page that applying a command may read.
 //!
-//! A committed entry that meets a broken page cannot be applied, at this start or any later one, so
-//! who proposes looks first. Invariants: nothing is changed; a slice holds a key, never a page; what
-//! is read covers what apply reads of the state as it is now (what is written later is not broken).
-//! Source: storage.md, "Reading through the map" 1 and 4.
+//! A committed entry that hits a corrupt page cannot be applied until the page is repaired, not
+//! even after a restart. The proposer therefore runs a preflight first.
+//!
+//! Invariants:
+//! - A preflight changes nothing.
+//! - Between slices it holds a key, never a page.
+//! - It covers everything that applying the command would read in the current state. Pages written
+//!   later are assumed to be intact.
+//!
+//! Source: `docs/design/repair.md`.
 
 use api::{Command, RangeRequest, RequestOp, TxnRequest};
 
@@ -17,22 +23,22 @@ use crate::mvcc::version::{KeyRef, Position, Record, Version};
 use crate::page::limits::LONG_KEY_PREFIX_BYTES;
 use crate::page::map::{Corruption, PageMap};
 
-/// How far the look ahead of one command came.
+/// The progress of one command's preflight.
 #[derive(Clone, Debug, Default)]
 pub struct Preflight {
-    /// Parts of the command that are done.
+    /// The number of parts (guards and operations) that are done.
     parts_done: usize,
-    /// Where the part under way goes on; empty at its start.
+    /// The key at which the current part continues; empty at its start.
     next_key: Vec<u8>,
     range: Option<Box<RangeRead>>,
 }
 
-/// What the look ahead has to know of the state beside the trees.
+/// The state that a preflight needs besides the trees.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PreflightContext {
     /// The published revision.
     pub(crate) revision: i64,
-    /// Deletions of so many keys bury them.
+    /// Deletions of at least this many keys use a range tombstone.
     pub(crate) range_tombstone_keys_min: u32,
 }
 
@@ -68,7 +74,7 @@ impl Preflight {
     }
 }
 
-/// One pass over the parts of a command: those done before are passed by.
+/// One pass over the parts of a command, which skips those done in earlier slices.
 struct Walk<'w, M> {
     trees: &'w Trees<M>,
     progress: &'w mut Preflight,
@@ -121,7 +127,7 @@ impl<M: PageMap> Walk<'_, M> {
         Ok(self.end_part())
     }
 
-    /// Every entry of a range, and what burying it reads.
+    /// Reads every entry of a range, and what deleting it would read.
     fn deletion(&mut self, key: &[u8], range_end: &[u8]) -> Result<bool, Corruption> {
         if range_end.is_empty() {
             return self.change(key, 0);
@@ -131,7 +137,7 @@ impl<M: PageMap> Walk<'_, M> {
         }
         let trees = self.trees;
         if self.progress.next_key.is_empty() {
-            // Neighbours that a shrunken page may join.
+            // This also reads the neighbours that an underfull page may merge with.
             trees.preflight_change(key, 0)?;
             self.progress.next_key.extend_from_slice(key);
         }
@@ -139,7 +145,7 @@ impl<M: PageMap> Walk<'_, M> {
         let mut cursor = trees.keys.cursor(&trees.store);
         let mut on_entry = cursor.seek_at_or_after(&self.progress.next_key)?;
         let mut steps = 0_u32;
-        // Whether long separators over this leaf were read.
+        // Whether the long separators above this leaf were read.
         let mut has_way = false;
         while on_entry {
             let key = cursor.key()?;
@@ -166,13 +172,13 @@ impl<M: PageMap> Walk<'_, M> {
         Ok(self.end_part())
     }
 
-    /// A range in a transaction that writes: the read itself, at the revision it will be made at.
+    /// Runs a range of a write transaction, at the revision that it would read.
     fn range(&mut self, range: &RangeRequest<'_>) -> Result<bool, Corruption> {
         if !self.begin_part() {
             return Ok(true);
         }
         let compacted = self.trees.compact_revision;
-        // A refused one reads nothing.
+        // A rejected range reads nothing.
         let Ok(at) = resolve_revision(range.revision, self.revision, compacted) else {
             return Ok(self.end_part());
         };
@@ -187,7 +193,7 @@ impl<M: PageMap> Walk<'_, M> {
         Ok(self.end_part())
     }
 
-    /// One step of removal behind the compact revision.
+    /// Reads what one compaction step would read.
     fn compaction(&mut self, mark: Position) -> Result<bool, Corruption> {
         if !self.begin_part() {
             return Ok(true);
@@ -227,7 +233,7 @@ impl<M: PageMap> Walk<'_, M> {
         Ok(self.end_part())
     }
 
-    /// A lease and every key attached to it.
+    /// Reads a lease and every key attached to it.
     fn lease(&mut self, id: i64) -> Result<bool, Corruption> {
         if !self.begin_part() {
             return Ok(true);
@@ -237,14 +243,14 @@ impl<M: PageMap> Walk<'_, M> {
             return Ok(self.end_part());
         }
         if self.progress.next_key.is_empty() {
-            // No key is before this one.
+            // The smallest possible key.
             self.progress.next_key.push(0);
         }
         while let Some(key) = lease::key_at_or_after(store, system, id, &self.progress.next_key)? {
             self.trees.preflight_change(key, id)?;
             let key = key.to_vec();
             self.progress.next_key = key;
-            // The first key after it.
+            // Continue at the key's successor.
             self.progress.next_key.push(0);
             self.budget.spend(CHANGE_UNITS);
             if self.budget.is_spent() {
@@ -255,7 +261,7 @@ impl<M: PageMap> Walk<'_, M> {
     }
 }
 
-/// Work units of looking at one changed key.
+/// Work units for the preflight of one changed key.
 const CHANGE_UNITS: u32 = 2;
-/// Neighbours read for one work unit.
+/// Adjacent entries read per work unit.
 const ENTRIES_PER_UNIT: u32 = 8;

@@ -1,15 +1,21 @@
-//! Deletions of many keys at once: they take a tree away instead of writing a tombstone for each key.
+//! Range tombstones: delete many keys at once by moving their subtree aside instead of writing a
+//! tombstone per key.
 //!
-//! A deletion of a million keys is one entry of the log, behind which all other writes wait. So the
-//! range is cut out of the keys tree, whole, as the *buried* tree of its revision: its entries are
-//! the versions that were newest when they were deleted. Reads before that revision look there first
-//! ([`crate::mvcc::read::keys_at`]), and the events of that revision are read off it, one for each live entry in
-//! key order ([`crate::mvcc::read::event_cursor`]). Compaction takes it away leaf by leaf.
-//! Invariants: a buried tree's revision has no other events, and history none of them; buried trees
-//! stand in the order of their revisions; whether a deletion buries depends on the log alone. A key's
-//! attachment to its lease outlives its burial: it counts only while the key's newest version names
-//! the lease.
-//! Source: `docs/decisions/2026-12-18-deletions-bury-trees.md`.
+//! A deletion of a million keys is a single log entry that blocks all other writes. The range is
+//! therefore cut out of the keys tree and kept as a separate tree, whose entries are the versions
+//! that were newest when they were deleted. Reads at earlier revisions consult that tree first
+//! ([`crate::mvcc::read::keys_at`]). The deletion's events are derived from it, one per live entry
+//! in key order ([`crate::mvcc::read::event_cursor`]). Compaction frees it leaf by leaf.
+//!
+//! Invariants:
+//! - The revision of a range tombstone has no other events, and none of its events are in the
+//!   history tree.
+//! - Range tombstones are ordered by revision.
+//! - Whether a deletion uses a range tombstone depends only on the log.
+//! - A deleted key stays attached to its lease until compaction. An attachment counts only while
+//!   the key's newest version names the lease.
+//!
+//! Source: `docs/design/storage.md`.
 
 use api::DeleteRangeRequest;
 
@@ -22,27 +28,28 @@ use crate::page::limits::{CUT_HEIGHT_MAX, RANGE_TOMBSTONES_MAX};
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::Tree;
 
-/// What one deletion took away.
+/// The keys that one large deletion removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RangeTombstone {
     /// The deletion's main revision.
     pub(crate) revision: i64,
-    /// Keys and their newest versions before it; never empty.
+    /// The keys with their last versions before the deletion; never empty.
     pub(crate) keys: Tree,
 }
 
-/// What taking a buried entry away leaves to be done.
+/// A lease ID and a key whose attachment may have to be removed.
 type LeasedKey = (i64, Vec<u8>);
 
 impl<M: PageMap> Trees<M> {
-    /// Whether a deletion by itself buries its keys: it takes `keys_min` or more, which is not 0, and
-    /// does not show them, for which each has to be looked at.
+    /// Whether a deletion outside a transaction uses a range tombstone. It must cover at least
+    /// `keys_min` keys (0 disables range tombstones) and must not request `prev_kv`, which needs
+    /// every key to be read.
     pub(crate) fn uses_range_tombstone(
         &self,
         delete: &DeleteRangeRequest<'_>,
         keys_min: u32,
     ) -> Result<bool, Corruption> {
-        // Who goes leaf by leaf joins pages instead of leaving low ones.
+        // A cut can add a level to the tree, whereas deleting leaf by leaf merges pages.
         let is_full = self.range_tombstones.len() == RANGE_TOMBSTONES_MAX
             || CUT_HEIGHT_MAX <= self.keys.height.into();
         if keys_min == 0 || is_full || delete.prev_kv || delete.range_end.is_empty() {
@@ -53,8 +60,8 @@ impl<M: PageMap> Trees<M> {
         Ok(u64::from(keys_min) <= keys)
     }
 
-    /// Deletes all keys of `[key, end)`, of which some are live, in a revision of their own; returns
-    /// how many were.
+    /// Deletes all keys in `[key, end)` as a revision of its own and returns how many were live. At
+    /// least one must be.
     pub(crate) fn add_range_tombstone(
         &mut self,
         revision: i64,
@@ -69,7 +76,7 @@ impl<M: PageMap> Trees<M> {
         Ok(u32::try_from(keys.weight).expect("fewer than 2^32 changes"))
     }
 
-    /// The oldest buried tree, if compaction may take it away.
+    /// The oldest range tombstone, if it is before the compact revision.
     pub(crate) fn compactable_range_tombstone(&self) -> Option<RangeTombstone> {
         self.range_tombstones
             .first()
@@ -77,8 +84,8 @@ impl<M: PageMap> Trees<M> {
             .filter(|oldest| oldest.revision < self.compact_revision)
     }
 
-    /// Takes some leaves of the oldest buried tree away; returns where what is left begins, after
-    /// `mark`, which counts the entries that went before.
+    /// Frees some leaves of the oldest range tombstone and returns the new mark. `mark.sub` counts
+    /// the entries freed so far.
     pub(crate) fn compact_range_tombstone(
         &mut self,
         mark: Position,
@@ -124,7 +131,7 @@ impl<M: PageMap> Trees<M> {
         Ok(())
     }
 
-    /// Whether a key's newest version names a lease that it is, or was, attached to.
+    /// Whether `key` is live and its newest version names `lease`.
     pub(crate) fn is_leased_by(&self, lease: i64, key: &[u8]) -> Result<bool, Corruption> {
         let content = self.live(key)?.and_then(|version| version.content);
         Ok(content.is_some_and(|content| content.lease == lease))

@@ -1,8 +1,11 @@
-//! Execution of an entry's changes in slices: one main revision, changes numbered in their order.
+//! Executes the puts, deletions and ranges of one log entry, in slices. All its changes share one
+//! main revision and are numbered in order.
 //!
-//! Invariants: all checks were made before; what is written has a main revision one above the
-//! published one, so that reads of published revisions do not see it; the order of changes does not
-//! depend on how they are cut into slices.
+//! Invariants:
+//! - The entry has passed all its checks before execution begins.
+//! - Changes are written at the published revision plus one, so reads do not see them until that
+//!   revision is published.
+//! - The order of the changes does not depend on how the entry is sliced.
 
 use std::collections::VecDeque;
 
@@ -22,12 +25,12 @@ use crate::mvcc::trees::{Change, ChangeSink, Trees};
 use crate::mvcc::version::{Position, Version};
 use crate::page::map::{Corruption, PageMap};
 
-/// Where the events of an entry go.
+/// Collects the events of an entry, up to a size limit.
 #[derive(Debug)]
 pub(crate) struct EventFeed<'e> {
     list: Option<&'e mut EventList>,
     start: EventListMark,
-    /// The entry has more events than are handed out; the list got none of them.
+    /// The entry has too many events to return, so the list has none of them.
     pub(crate) too_many: bool,
 }
 
@@ -53,7 +56,8 @@ impl<'e> EventFeed<'e> {
     }
 }
 
-/// Takes what one change tells: the state before for the answer, the event for the watchers.
+/// Collects the output of a change: the previous key-value for the response, and the event for
+/// watchers.
 struct ChangeCollector<'t, 'e> {
     previous: Option<PrevKvCollector<'t>>,
     feed: &'t mut EventFeed<'e>,
@@ -90,39 +94,39 @@ impl ChangeSink for ChangeCollector<'_, '_> {
     }
 }
 
-/// The operations of an entry under way.
+/// The execution state of an entry's operations.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OpExecutor {
     /// Changes made so far.
     changes: u32,
-    /// The operation under way.
+    /// The index of the current operation.
     slot: usize,
-    /// Where a deletion goes on; empty at its start.
+    /// The key at which a deletion continues; empty at its start.
     next_key: Vec<u8>,
     deleted: i64,
     prev_kvs: KvList,
-    /// Reading its ranges takes more than a slice.
+    /// Whether a range has taken more than one slice.
     is_long: bool,
     range: Option<RangeRead>,
-    /// Ranges left to be read when the entry is applied, by their place among the answers.
+    /// Ranges to read after the entry is applied, each with its index in `responses`.
     pub(crate) open: VecDeque<(usize, RangeRead)>,
-    /// Answers of the operations that are done.
+    /// The responses of the finished operations.
     pub(crate) responses: Vec<ResponseOp>,
     /// Counts the key-values of the response.
     pub(crate) meter: ResponseMeter,
 }
 
-/// What stays the same over an entry's operations.
+/// The parameters shared by all operations of an entry.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteContext {
     /// The published revision.
     pub(crate) revision: i64,
-    /// Whether answers with key-values are wanted.
+    /// Whether the responses should include key-values.
     pub(crate) wants_response: bool,
 }
 
 impl WriteContext {
-    /// The position of a change that so many of the same entry came before.
+    /// The position of the next change after `changes` earlier ones in the same entry.
     pub(crate) fn position(&self, changes: u32) -> Position {
         Position { main: self.revision + 1, sub: changes }
     }
@@ -155,7 +159,8 @@ impl OpExecutor {
         Ok(is_done)
     }
 
-    /// Frees the key-values of a response that is over budget. Each operation keeps an empty answer.
+    /// Frees the key-values of a response that is over budget. Each operation keeps an empty
+    /// response.
     #[cold]
     fn free_response(&mut self, memory: &MemoryBudget) {
         (self.prev_kvs, self.range, self.open) = Default::default();
@@ -181,8 +186,8 @@ impl OpExecutor {
         let is_range = |op: &&RequestOp<'_>| matches!(op, RequestOp::Range(_));
         let last_change = ops.iter().rposition(|op| !is_range(op));
         while let Some(op) = ops.get(self.slot) {
-            // What a range sees that is read later has to be a state that can be read then: before the
-            // first change of the entry, or behind the last.
+            // A range can be deferred only if it sees a published state: the one before the entry's
+            // first change or after its last.
             let is_published = self.changes == 0 || last_change < Some(self.slot);
             let wants_answer = context.wants_response && !self.meter.is_over_budget();
             let context = WriteContext { wants_response: wants_answer, ..context };
@@ -208,7 +213,7 @@ impl OpExecutor {
                 }
                 RequestOp::Range(range) => {
                     if !self.range(trees, range, context, budget)? {
-                        // It is a long one, and will be left open if it can.
+                        // The range is long, so it will be deferred if possible.
                         self.is_long = true;
                         return Ok(false);
                     }
@@ -269,7 +274,7 @@ impl OpExecutor {
                     let next_key = &mut self.next_key;
                     let done =
                         trees.delete_leaf(at, &key, end.as_deref(), &mut telling, next_key)?;
-                    // The next key after the last one looked at.
+                    // Continue at the successor of the last key examined.
                     next_key.push(0);
                     let changes = self.changes.checked_add(done.deleted);
                     self.changes = changes.expect("fewer than 2^32 changes");
@@ -280,7 +285,7 @@ impl OpExecutor {
                 Found::None => break,
             }
             if delete.range_end.is_empty() {
-                // The next key may lie in a leaf that no look ahead read.
+                // Stop here: the next key may be in a leaf that the preflight did not read.
                 break;
             }
             if budget.is_spent() {
@@ -295,7 +300,7 @@ impl OpExecutor {
         }))
     }
 
-    /// A range inside of the entry sees its changes so far; true when it is answered.
+    /// Reads a range, which sees the entry's changes so far. Returns true when it is complete.
     fn range<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -325,7 +330,7 @@ impl OpExecutor {
         }
     }
 
-    /// Leaves the range that comes next to be read when the entry is applied.
+    /// Defers the current range until the entry has been applied.
     fn leave_open(&mut self, range: &RangeRequest<'_>, context: WriteContext) {
         let begun = self.range.take();
         let read = begun.unwrap_or_else(|| self.begin_range(range, context));
@@ -339,8 +344,8 @@ impl OpExecutor {
         RangeRead::new(range, at, current)
     }
 
-    /// Deletes all keys of a range at once, in a revision of their own. Their events are left to
-    /// history.
+    /// Deletes all keys of a range with a range tombstone, as a revision of its own. Watchers read
+    /// the events from history.
     pub(crate) fn delete_with_range_tombstone<M: PageMap>(
         &mut self,
         trees: &mut Trees<M>,
@@ -394,8 +399,8 @@ impl OpExecutor {
     }
 }
 
-/// A put whose checks have passed, as the change at this position. One that is an entry of its own
-/// needs no [`OpRun`].
+/// Executes a put that has passed its checks, at position `at`. A put that is a whole entry calls
+/// this directly, without an [`OpExecutor`].
 #[inline(always)]
 pub(crate) fn put_at<M: PageMap>(
     at: Position,
@@ -424,7 +429,7 @@ pub(crate) fn put_at<M: PageMap>(
 
 enum Found {
     Live(Vec<u8>),
-    /// The budget was spent on tombstones: go on from this key.
+    /// The budget was spent on tombstones; continue from this key.
     Unknown(Vec<u8>),
     None,
 }
@@ -464,5 +469,5 @@ const RANGE_TOMBSTONE_UNITS: u32 = 16;
 const LEAF_UNITS: u32 = 3;
 /// Work units of one change: a look-up and two insertions.
 const CHANGE_UNITS: u32 = 3;
-/// Neighbours read for one work unit.
+/// Adjacent entries read per work unit.
 const ENTRIES_PER_UNIT: u32 = 8;

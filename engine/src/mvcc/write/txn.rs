@@ -1,10 +1,13 @@
-//! The shape of a transaction: which branches run, the operations in order, and the answer put
-//! together again.
+//! Evaluates the guards of a transaction, flattens the chosen branches into a list of operations,
+//! and reassembles their responses.
 //!
-//! All guards, those of nested transactions on the chosen path too, are evaluated on the state
-//! before the transaction. A path is one bit for each transaction on it, in the order in which
-//! they are met.
-//! Source: fact sheet of etcd's behaviour, sections 4.1 and 4.2.
+//! A *path* records the chosen branches: one bit per transaction, nested ones included, in the
+//! order in which they are reached.
+//!
+//! Invariants:
+//! - All guards, including those of nested transactions, see the state before the transaction.
+//!
+//! Source: etcd's `server/etcdserver/txn/txn.go`.
 
 use std::cmp::Ordering;
 
@@ -18,16 +21,16 @@ use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Version;
 use crate::page::map::{Corruption, PageMap};
 
-/// The evaluation of all guards on the path, in slices.
+/// Evaluates the guards along a transaction's path, in slices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PathResolver {
     /// Branches taken so far.
     pub(crate) path: Vec<bool>,
-    /// The guard under way in the transaction that comes next.
+    /// The index of the current guard in the transaction being evaluated.
     slot: usize,
-    /// Where a guard over a range goes on; empty at its start.
+    /// The key at which a guard over a range continues; empty at its start.
     next_key: Vec<u8>,
-    /// Whether the range has shown a key.
+    /// Whether the guard's range has contained a live key so far.
     has_seen_key: bool,
 }
 
@@ -70,7 +73,7 @@ impl PathResolver {
         Ok(true)
     }
 
-    /// Whether all guards of one transaction hold; `None` when the budget is spent before.
+    /// Whether all guards of one transaction hold; `None` if the budget runs out first.
     fn all_hold<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -140,12 +143,12 @@ impl PathResolver {
     }
 }
 
-/// The branch of a transaction.
+/// The success branch if `taken`, otherwise the failure branch.
 pub(crate) fn branch<'t, 'a>(txn: &'t TxnRequest<'a>, taken: bool) -> &'t [RequestOp<'a>] {
     if taken { &txn.success } else { &txn.failure }
 }
 
-/// The operations that run, nested ones in their place, without the transactions around them.
+/// The operations on `path` in execution order, with nested transactions expanded.
 pub(crate) fn flatten<'t, 'a>(txn: &'t TxnRequest<'a>, path: &[bool]) -> Vec<&'t RequestOp<'a>> {
     fn walk<'t, 'a>(
         txn: &'t TxnRequest<'a>,
@@ -166,8 +169,8 @@ pub(crate) fn flatten<'t, 'a>(txn: &'t TxnRequest<'a>, path: &[bool]) -> Vec<&'t
     ops
 }
 
-/// Puts the answers of the flattened operations into the transaction's shape. A nested one has no
-/// revision of its own in its header.
+/// Arranges the responses of the flattened operations in the shape of the transaction. The header
+/// of a nested transaction has revision 0.
 pub(crate) fn assemble(
     txn: &TxnRequest<'_>,
     path: &[bool],
@@ -226,7 +229,7 @@ fn holds_for<M: PageMap>(
     Ok(relation_holds(compare, &kv))
 }
 
-/// An absent key counts as zeros; its value compares with nothing.
+/// For an absent key all numbers are 0, and every comparison of the value fails.
 fn holds_for_absent(compare: &Compare<'_>) -> bool {
     compare.target != CompareTarget::Value && relation_holds(compare, &KeyValue::default())
 }
@@ -266,5 +269,5 @@ fn relation_holds(compare: &Compare<'_>, kv: &KeyValue<'_>) -> bool {
     }
 }
 
-/// Neighbours read for one work unit.
+/// Adjacent entries read per work unit.
 const ENTRIES_PER_UNIT: u32 = 8;
