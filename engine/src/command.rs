@@ -139,15 +139,15 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             value_inline_bytes_max,
             interval_pages_max,
             interval_bytes_max,
-            range_tombstone_keys_min: buried_keys_min,
-            version_layout: form,
+            range_tombstone_keys_min,
+            version_layout,
         } => {
             for field in [page_size_bytes, value_inline_bytes_max, interval_pages_max] {
                 out.extend_from_slice(&field.to_le_bytes());
             }
             out.extend_from_slice(&interval_bytes_max.to_le_bytes());
-            if *buried_keys_min != 0 || VersionLayout::BareEvents <= *form {
-                out.extend_from_slice(&buried_keys_min.to_le_bytes());
+            if *range_tombstone_keys_min != 0 || VersionLayout::BareEvents <= *version_layout {
+                out.extend_from_slice(&range_tombstone_keys_min.to_le_bytes());
             }
         }
         Command::Put(put) => put_put(put, out),
@@ -165,11 +165,11 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             out.push(*alarm as u8);
             out.extend_from_slice(&member_id.to_le_bytes());
         }
-        Command::MembersBootstrap { initial_members: founders } => {
-            put_size(founders.len(), out);
-            founders.iter().for_each(|founder| put_initial_member(founder, out));
+        Command::MembersBootstrap { initial_members } => {
+            put_size(initial_members.len(), out);
+            initial_members.iter().for_each(|member| put_initial_member(member, out));
         }
-        Command::MembersReset(founder) => put_initial_member(founder, out),
+        Command::MembersReset(member) => put_initial_member(member, out),
         Command::ClusterUpgrade(version) => out.extend_from_slice(&version.number().to_le_bytes()),
         Command::LeaseTick { elapsed_ms } => out.extend_from_slice(&elapsed_ms.to_le_bytes()),
         Command::LeaseRenew { ids } => {
@@ -206,10 +206,10 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
     }
 }
 
-fn put_initial_member(founder: &BootstrapMember<'_>, out: &mut Vec<u8>) {
-    out.extend_from_slice(&founder.member_id.to_le_bytes());
-    put_bytes(founder.name.as_bytes(), out);
-    put_texts(&founder.peer_urls, out);
+fn put_initial_member(member: &BootstrapMember<'_>, out: &mut Vec<u8>) {
+    out.extend_from_slice(&member.member_id.to_le_bytes());
+    put_bytes(member.name.as_bytes(), out);
+    put_texts(&member.peer_urls, out);
 }
 
 /// Appends the entry of a single put without building a [`Command`]. This is the hot path. The
@@ -366,7 +366,7 @@ fn take_binary_urls<'a>(reader: &mut Reader<'a>) -> Result<Vec<&'a str>, Malform
 fn take_genesis<'a>(
     reader: &mut Reader<'a>,
     kind: u8,
-    form: VersionLayout,
+    version_layout: VersionLayout,
 ) -> Result<Command<'a>, Malformed> {
     Ok(Command::Genesis {
         page_size_bytes: reader.u32()?,
@@ -374,18 +374,14 @@ fn take_genesis<'a>(
         interval_pages_max: reader.u32()?,
         interval_bytes_max: reader.u64()?,
         range_tombstone_keys_min: if kind == KIND_GENESIS { 0 } else { reader.u32()? },
-        version_layout: form,
+        version_layout,
     })
 }
 
 fn kind_of(command: &Command<'_>) -> u8 {
     match command {
-        Command::Genesis {
-            version_layout: form,
-            range_tombstone_keys_min: buried_keys_min,
-            ..
-        } => match form {
-            VersionLayout::FullEvents if *buried_keys_min == 0 => KIND_GENESIS,
+        Command::Genesis { version_layout, range_tombstone_keys_min, .. } => match version_layout {
+            VersionLayout::FullEvents if *range_tombstone_keys_min == 0 => KIND_GENESIS,
             VersionLayout::FullEvents => KIND_GENESIS_RANGE_TOMBSTONES,
             VersionLayout::BareEvents => KIND_GENESIS_BARE_EVENTS,
             VersionLayout::CompactsReplaced => KIND_GENESIS_DROPS_REPLACED,
@@ -441,8 +437,8 @@ pub fn set_proposal_id(entry: &mut [u8], proposal: ProposalId) {
     assert!(COMMAND_HEADER_SIZE_BYTES <= entry.len());
     assert!(entry[0] == COMMAND_VERSION);
     let fields = [proposal.member_id, proposal.incarnation, proposal.counter];
-    for (place, field) in entry[2..COMMAND_HEADER_SIZE_BYTES].chunks_exact_mut(8).zip(fields) {
-        place.copy_from_slice(&field.to_le_bytes());
+    for (bytes, field) in entry[2..COMMAND_HEADER_SIZE_BYTES].chunks_exact_mut(8).zip(fields) {
+        bytes.copy_from_slice(&field.to_le_bytes());
     }
     debug_assert!(proposal_id(entry) == Ok(proposal));
 }
@@ -691,10 +687,10 @@ fn parse_single_put(fields: &[u8]) -> Option<PutRequest<'_>> {
     let key_size = u32::from_le_bytes(*front.last_chunk()?);
     let (key, rest) = rest.split_at_checked(key_size as usize)?;
     let (value_size, value) = rest.split_first_chunk()?;
-    let is_whole =
+    let is_valid =
         flags < 8 && !key.is_empty() && u32::from_le_bytes(*value_size) as usize == value.len();
     let [prev_kv, ignore_value, ignore_lease] = [0, 1, 2].map(|bit| flags >> bit & 1 == 1);
-    is_whole.then_some(PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease })
+    is_valid.then_some(PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease })
 }
 
 fn take_delete_range<'a>(reader: &mut Reader<'a>) -> Result<DeleteRangeRequest<'a>, Malformed> {

@@ -97,9 +97,9 @@ enum Stage {
     /// Validating the operations of the chosen branches, starting at `slot`.
     Check { path: Vec<bool>, slot: usize },
     /// Executing the operations.
-    Ops { path: Vec<bool>, run: OpExecutor },
+    Ops { path: Vec<bool>, executor: OpExecutor },
     /// Deleting the keys of a lease.
-    Revoke { run: OpExecutor },
+    Revoke { executor: OpExecutor },
 }
 
 /// The result of applying an entry, or one slice of it.
@@ -242,7 +242,7 @@ pub struct Genesis {
     pub interval_pages_max: u32,
     pub interval_bytes_max: u64,
     pub range_tombstone_keys_min: u32,
-    pub form: VersionLayout,
+    pub version_layout: VersionLayout,
 }
 
 impl<M: PageMap> Engine<M> {
@@ -288,10 +288,10 @@ impl<M: PageMap> Engine<M> {
 
     fn restore(&mut self, meta: &Meta) -> Result<(), OpenError> {
         let state = GroupState::decode(&meta.state).ok_or(OpenError::State)?;
-        let buried = range_tombstones_of(&state, meta)?;
+        let range_tombstones = range_tombstones_of(&state, meta)?;
         let trees = &mut self.trees;
         trees.store.reopen(meta)?;
-        trees.restore(meta.trees, buried);
+        trees.restore(meta.trees, range_tombstones);
         trees.compact_revision = state.compact_revision;
         if let Some(genesis) = state.genesis {
             trees.configure(&genesis);
@@ -526,11 +526,11 @@ impl<M: PageMap> Engine<M> {
 
     /// Passes the keys attached to a lease to `sink`, in key order.
     pub fn lease_keys(&self, id: i64, sink: &mut dyn FnMut(&[u8])) -> Result<(), Corruption> {
-        let Trees { store, system, range_tombstones: buried, .. } = &self.trees;
+        let Trees { store, system, range_tombstones, .. } = &self.trees;
         if id == 0 {
             return Ok(());
         }
-        if buried.is_empty() {
+        if range_tombstones.is_empty() {
             return lease::for_each_key(store, system, id, sink);
         }
         // Keys under a range tombstone stay attached until compaction, so filter them out.
@@ -552,7 +552,7 @@ impl<M: PageMap> Engine<M> {
     /// Keys under a range tombstone stay attached until compaction. To bound the work, at most
     /// `STALE_ATTACHMENTS_SKIPPED_MAX` of them are skipped, and the next one counts as held.
     fn next_lease_key(&self, id: i64, from: &[u8]) -> Result<Option<Vec<u8>>, Corruption> {
-        let Trees { store, system, range_tombstones: buried, .. } = &self.trees;
+        let Trees { store, system, range_tombstones, .. } = &self.trees;
         if id == 0 {
             return Ok(None);
         }
@@ -562,7 +562,7 @@ impl<M: PageMap> Engine<M> {
         };
         for _ in 0..STALE_ATTACHMENTS_SKIPPED_MAX {
             let Some(key) = next else { return Ok(None) };
-            if buried.is_empty() || self.trees.is_leased_by(id, key)? {
+            if range_tombstones.is_empty() || self.trees.is_leased_by(id, key)? {
                 break;
             }
             next = lease::key_at_or_after(store, system, id, &[key, &[0]].concat())?;
@@ -743,7 +743,7 @@ impl<M: PageMap> Engine<M> {
                 .trees
                 .range_tombstones
                 .iter()
-                .map(|buried| buried.revision)
+                .map(|tombstone| tombstone.revision)
                 .collect(),
         };
         self.trees.close_history();
@@ -768,14 +768,18 @@ const CHECKSUM_AHEAD_PERMILLE: u64 = 600;
 
 /// The range tombstones of a checkpoint.
 fn range_tombstones_of(state: &GroupState, meta: &Meta) -> Result<Vec<RangeTombstone>, OpenError> {
-    let buried = state.range_tombstones.iter().zip(&meta.range_tombstones);
+    let range_tombstones = state.range_tombstones.iter().zip(&meta.range_tombstones);
     // Only a tree that compaction is already removing may be without live keys.
     let is_dead =
         |(revision, tree): (&i64, &Tree)| state.compact_revision <= *revision && tree.weight == 0;
-    if state.range_tombstones.len() != meta.range_tombstones.len() || buried.clone().any(is_dead) {
+    if state.range_tombstones.len() != meta.range_tombstones.len()
+        || range_tombstones.clone().any(is_dead)
+    {
         return Err(OpenError::State);
     }
-    Ok(buried.map(|(revision, keys)| RangeTombstone { revision: *revision, keys: *keys }).collect())
+    Ok(range_tombstones
+        .map(|(revision, keys)| RangeTombstone { revision: *revision, keys: *keys })
+        .collect())
 }
 
 /// Runs a sliced read with an unlimited budget.
@@ -784,7 +788,7 @@ fn run_to_completion<T>(
 ) -> Result<Result<T, Reject>, Corruption> {
     let mut budget = WorkBudget::unlimited();
     Ok(match step(&mut budget)? {
-        Ok(Step::Done(answer)) => Ok(answer),
+        Ok(Step::Done(response)) => Ok(response),
         Ok(Step::More) => panic!("an unlimited budget is never spent"),
         Err(reject) => Err(reject),
     })

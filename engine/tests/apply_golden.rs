@@ -21,7 +21,7 @@ use api::{
 };
 use common::naive::Naive;
 use common::random::Pool;
-use common::{Random, Replica, genesis_with_range_tombstones, with_form};
+use common::{Random, Replica, genesis_with_range_tombstones, with_layout};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The logs, each with the checksum of the pages that it produces.
@@ -61,10 +61,13 @@ fn a_log_can_be_recorded() {
         VersionLayout::NEWEST,
         VersionLayout::NEWEST,
     ];
-    for (number, form) in forms.into_iter().enumerate() {
+    for (number, version_layout) in forms.into_iter().enumerate() {
         let version = if number < 3 { ClusterVersion::V1 } else { ClusterVersion::V2 };
-        let log =
-            record(&with_form(genesis_with_range_tombstones(3), form), version, number as u64);
+        let log = record(
+            &with_layout(genesis_with_range_tombstones(3), version_layout),
+            version,
+            number as u64,
+        );
         assert!(1_000 < decode(&log).len());
         if let Some(directory) = std::env::var_os("RECORD_LOGS") {
             let name = format!("apply-{}.log", number + 1);
@@ -190,11 +193,11 @@ fn encode(entries: &[Vec<u8>], revisions: &[i64]) -> Vec<u8> {
 fn decode(log: &[u8]) -> Vec<(i64, Vec<u8>)> {
     let plain = miniz_oxide::inflate::decompress_to_vec(log).unwrap();
     let (mut rest, mut entries) = (&plain[..], Vec::new());
-    while let Some((size, behind)) = rest.split_first_chunk::<4>() {
-        let (revision, behind) = behind.split_first_chunk::<8>().unwrap();
-        let (entry, behind) = behind.split_at(u32::from_le_bytes(*size) as usize);
+    while let Some((size, after)) = rest.split_first_chunk::<4>() {
+        let (revision, after) = after.split_first_chunk::<8>().unwrap();
+        let (entry, after) = after.split_at(u32::from_le_bytes(*size) as usize);
         entries.push((i64::from_le_bytes(*revision), entry.to_vec()));
-        rest = behind;
+        rest = after;
     }
     entries
 }

@@ -73,10 +73,10 @@ fn a_large_deletion_takes_one_slice_and_compaction_frees_it_in_steps() {
 
     // A late watch receives every deletion, however the scan is sliced.
     let mut from = Position::first_of(before + 1);
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     loop {
         let mut sink = |event: Event<'_>| {
-            heard.push((event.event_type, event.kv.key.to_vec(), event.prev_kv.is_some()));
+            received.push((event.event_type, event.kv.key.to_vec(), event.prev_kv.is_some()));
             SinkState::Ready
         };
         let mut budget = WorkBudget::new(700);
@@ -88,7 +88,7 @@ fn a_large_deletion_takes_one_slice_and_compaction_frees_it_in_steps() {
     }
     let want = (100..KEYS - 100).map(|number| (EventType::Delete, name(number), true));
     let want: Vec<_> = want.chain([(EventType::Put, name(5_000), false)]).collect();
-    assert!(heard == want);
+    assert!(received == want);
 
     // Compacting to the deletion's revision keeps the range tombstone. A later compaction frees it
     // in bounded steps.
@@ -133,15 +133,15 @@ fn compacting_to_a_deletion_frees_its_disk_space() {
         assert!(left_bytes < full_bytes / 3, "{left_bytes} of {full_bytes}");
         let mut sink = |key: &[u8]| panic!("{key:?} is gone");
         replica.engine.lease_keys(5, &mut sink).unwrap();
-        let mut heard = 0;
+        let mut received = 0;
         let mut sink = |event: Event<'_>| {
-            assert_eq!((event.event_type, event.kv.key), (EventType::Delete, &name(heard)[..]));
-            heard += 1;
+            assert_eq!((event.event_type, event.kv.key), (EventType::Delete, &name(received)[..]));
+            received += 1;
             SinkState::Ready
         };
         let (from, mut budget) = (Position::first_of(revision), WorkBudget::unlimited());
         replica.engine.history(from, revision, &mut budget, &mut sink).unwrap().unwrap();
-        assert_eq!(heard, 4_000);
+        assert_eq!(received, 4_000);
         // The next compaction removes the events too.
         replica.apply(&put(b"z", 0));
         replica.compact(revision + 1);
@@ -171,17 +171,17 @@ fn catch_up_reads_prev_kv_only_for_watchers_that_want_it() {
     let (from, mut budget) = (catch_up.position(), WorkBudget::unlimited());
     let progress = replica.engine.history(from, revision, &mut budget, &mut catch_up).unwrap();
     assert_eq!(catch_up.on_scanned(progress.unwrap(), revision), CatchUpState::Ready);
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     catch_up.deliver(&mut registry, &mut |delivery, _| {
-        heard.push(delivery.slots.len());
+        received.push(delivery.slots.len());
         Credit::Taken
     });
-    heard.sort_unstable();
-    assert_eq!(heard, [3, KEYS as usize]);
+    received.sort_unstable();
+    assert_eq!(received, [3, KEYS as usize]);
     let events = catch_up.take_events();
-    let told = events.iter().filter(|event| event.prev_kv.is_some());
-    let told: Vec<_> = told.map(|event| event.kv.key.to_vec()).collect();
-    assert_eq!(told, [name(100), name(101), name(102)]);
+    let with_prev_kv = events.iter().filter(|event| event.prev_kv.is_some());
+    let with_prev_kv: Vec<_> = with_prev_kv.map(|event| event.kv.key.to_vec()).collect();
+    assert_eq!(with_prev_kv, [name(100), name(101), name(102)]);
 }
 
 #[test]
@@ -226,9 +226,9 @@ fn at_the_range_tombstone_limit_a_deletion_goes_leaf_by_leaf() {
             replica.apply(&put(key, 0));
         }
         let outcome = replica.apply(&delete(b"a", b"z"));
-        let is_buried = outcome.events == EventsState::TooMany;
-        assert_eq!(is_buried, round < RANGE_TOMBSTONES_MAX);
-        assert!(matches!(outcome.response, Response::DeleteRange(told) if told.deleted == 3));
+        let is_range_tombstone = outcome.events == EventsState::TooMany;
+        assert_eq!(is_range_tombstone, round < RANGE_TOMBSTONES_MAX);
+        assert!(matches!(outcome.response, Response::DeleteRange(done) if done.deleted == 3));
     }
     replica.engine.verify().unwrap();
     let first = replica.engine.get(b"b", 4).unwrap().unwrap().unwrap();

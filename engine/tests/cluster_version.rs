@@ -51,16 +51,16 @@ fn lease_age_excludes_the_tick_of_its_renewal() {
 
 #[test]
 fn a_reset_brings_a_removed_member_back_as_the_only_one() {
-    let founder = |member_id, url| BootstrapMember { member_id, name: "m", peer_urls: vec![url] };
+    let member = |member_id, url| BootstrapMember { member_id, name: "m", peer_urls: vec![url] };
     let mut replica = Replica::with_genesis(&GENESIS, 100);
     replica.apply(&UPGRADE);
     replica.apply(&Command::MembersBootstrap {
-        initial_members: vec![founder(1, "a"), founder(2, "b")],
+        initial_members: vec![member(1, "a"), member(2, "b")],
     });
     replica.apply(&Command::MemberRemove { member_id: 1 });
     // Its replacement has taken its address.
     replica.apply(&Command::MemberAdd { member_id: 3, peer_urls: vec!["a"], is_learner: true });
-    replica.apply(&Command::MembersReset(founder(1, "a")));
+    replica.apply(&Command::MembersReset(member(1, "a")));
     let members = replica.engine.members().unwrap();
     assert_eq!(members.iter().map(|it| (it.id, it.is_learner)).collect::<Vec<_>>(), [(1, false)]);
     assert_eq!(replica.engine.removed_ids().unwrap(), [2, 3]);

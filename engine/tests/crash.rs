@@ -188,7 +188,7 @@ fn a_lost_first_sector_is_recovered_from_the_frame_trailer() {
     let mut world = busy_world(17, 25);
     world.submit_sync_marker();
     world.sync_all();
-    let mut healed = 0;
+    let mut lossless = 0;
     for frame in world.frames.clone() {
         let mut device = world.device.clone();
         let Some(file) = device.files.get_mut(&frame.segment) else { continue };
@@ -196,9 +196,9 @@ fn a_lost_first_sector_is_recovered_from_the_frame_trailer() {
         let recovered = recover(&device).unwrap();
         assert_eq!(recovered.gaps, []);
         assert_eq!(Model::of(&recovered), world.model);
-        healed += 1;
+        lossless += 1;
     }
-    assert!(20 < healed);
+    assert!(20 < lossless);
 }
 
 #[test]
@@ -485,7 +485,7 @@ fn check_entries(truth: &device::ModelGroup, found: &RecoveredGroup, is_certain:
 
 #[test]
 fn corruption_in_the_middle_is_reported_and_nothing_is_lost_silently() {
-    let (mut named, mut unknown, mut healed) = (0, 0, 0);
+    let (mut named, mut unknown, mut lossless) = (0, 0, 0);
     for seed in 0..1500 {
         let mut world = World::new(seed);
         for _ in 0..2 {
@@ -512,7 +512,7 @@ fn corruption_in_the_middle_is_reported_and_nothing_is_lost_silently() {
         assert_eq!(recovered.end, world.writer.finished_position(), "{what}");
         if recovered.gaps.is_empty() {
             assert_eq!(Model::of(&recovered), world.model, "{what}");
-            healed += 1;
+            lossless += 1;
         } else {
             check_corrupt(&world.model, &recovered, &what);
             named += u64::from(recovered.gaps.iter().all(|gap| gap.has_directory));
@@ -522,7 +522,7 @@ fn corruption_in_the_middle_is_reported_and_nothing_is_lost_silently() {
         let again = recover(&world.device).unwrap();
         assert_eq!(again.gaps, recovered.gaps, "{what}");
     }
-    assert!(150 < named && 500 < unknown && 100 < healed, "{named} {unknown} {healed}");
+    assert!(150 < named && 500 < unknown && 100 < lossless, "{named} {unknown} {lossless}");
 }
 
 #[test]
@@ -548,10 +548,10 @@ fn corruption_is_remembered_until_it_is_repaired() {
     world.writer.append_repaired(GROUP);
     world.submit_all();
     world.sync_all();
-    let mended = recover(&world.device).unwrap();
-    assert!(!mended.groups[&GROUP].state.is_corrupt);
-    assert_eq!(mended.groups[&GROUP].last(), last);
-    assert!(mended.groups[&GROUP].missing.is_empty());
+    let repaired = recover(&world.device).unwrap();
+    assert!(!repaired.groups[&GROUP].state.is_corrupt);
+    assert_eq!(repaired.groups[&GROUP].last(), last);
+    assert!(repaired.groups[&GROUP].missing.is_empty());
 }
 
 #[test]

@@ -143,12 +143,12 @@ fn long_ranges_of_a_transaction_are_read_while_others_write() {
         (&nested.responses[0], revision + 1, b"new"),
         (last, revision + 1, b"new"),
     ] {
-        let ResponseOp::Range(answer) = op else { panic!("no range") };
+        let ResponseOp::Range(result) = op else { panic!("no range") };
         assert_eq!(
-            (answer.revision, answer.count, answer.kvs.len()),
+            (result.revision, result.count, result.kvs.len()),
             (revision, KEYS as i64, KEYS)
         );
-        let values: Vec<_> = answer.kvs.iter().take(2).map(|kv| kv.value).collect();
+        let values: Vec<_> = result.kvs.iter().take(2).map(|kv| kv.value).collect();
         assert_eq!(values, [&value[..], b"old"]);
     }
     // A range between two changes cannot be deferred, because that state is never published.
@@ -247,9 +247,9 @@ fn a_transaction_of_many_large_deletions_is_one_revision() {
     let outcome = replica.apply(&Command::Txn(txn));
     let Response::Txn(response) = outcome.response else { panic!("a transaction's answer") };
     assert!(response.succeeded && response.revision == 2002 && 10 < replica.slices);
-    for answer in &response.responses {
-        let ResponseOp::DeleteRange(answer) = answer else { panic!("a deletion's answer") };
-        assert_eq!((answer.deleted, answer.revision), (20, 2002));
+    for result in &response.responses {
+        let ResponseOp::DeleteRange(result) = result else { panic!("a deletion's answer") };
+        assert_eq!((result.deleted, result.revision), (20, 2002));
     }
     assert_eq!((replica.engine.revision(), replica.engine.keys_count()), (2002, 0));
 }
@@ -378,25 +378,25 @@ fn a_corrupt_page_is_an_error_and_never_a_wrong_response() {
     let pages = replica.engine.store().map().clone();
     let [slot_0, slot_1] = pages.meta_slots();
     let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
-    let mut broken = 0;
+    let mut detected = 0;
     for page in (2..pages.bytes().len() / 4096).step_by(5) {
         let mut altered = pages.clone();
         altered.bytes_mut()[page * 4096 + 2000] ^= 1;
         let Ok(engine) = Engine::open(altered, &meta) else {
-            broken += 1;
+            detected += 1;
             continue;
         };
-        let whole = engine.range(&all());
-        let read = whole.as_ref().map(|answer| answer.as_ref().unwrap().kvs.len());
+        let listed = engine.range(&all());
+        let read = listed.as_ref().map(|result| result.as_ref().unwrap().kvs.len());
         assert!(read == Ok(3001) || read.is_err());
         let hashed = engine.hash_kv(0);
         let Command::Put(change) = put(b"01500", b"") else { panic!("a put") };
         let mut entry = Vec::new();
         command::encode_put(&change, ProposalId::default(), &mut entry);
-        let prefetched = engine.preflight(&entry);
-        broken += u32::from(whole.is_err() || hashed.is_err() || prefetched.is_err());
+        let preflighted = engine.preflight(&entry);
+        detected += u32::from(listed.is_err() || hashed.is_err() || preflighted.is_err());
     }
-    assert!(20 < broken);
+    assert!(20 < detected);
 }
 
 fn etcd_store() -> Replica {

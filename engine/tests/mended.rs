@@ -75,7 +75,7 @@ fn run<T>(
     let mut has_met = false;
     loop {
         match slice(engine, &mut WorkBudget::new(9)) {
-            Ok(Step::Done(answer)) => return (answer, has_met),
+            Ok(Step::Done(result)) => return (result, has_met),
             Ok(Step::More) => {}
             Err(corruption) => {
                 assert!(!has_met && is_in(page, &corruption));
@@ -106,16 +106,16 @@ fn ranges() -> Vec<RangeRequest<'static>> {
 #[test]
 fn reads_resume_after_a_repair() {
     let (pages, meta) = store();
-    let whole = Engine::open(pages, &meta).unwrap();
-    let expected: Vec<_> = ranges().iter().map(|range| whole.range(range).unwrap()).collect();
+    let intact = Engine::open(pages, &meta).unwrap();
+    let expected: Vec<_> = ranges().iter().map(|range| intact.range(range).unwrap()).collect();
     let mut met = vec![0; expected.len()];
     for (page, mut engine, _) in corrupt_stores() {
         for (slot, range) in ranges().iter().enumerate() {
             let mut read = engine.range_start(range).unwrap();
-            let (answer, has_met) = run(&mut engine, page, |engine, budget| {
+            let (result, has_met) = run(&mut engine, page, |engine, budget| {
                 engine.range_step(&mut read, budget).map(|step| step.unwrap())
             });
-            assert_eq!(Ok(answer), expected[slot], "range {slot}, page {page}");
+            assert_eq!(Ok(result), expected[slot], "range {slot}, page {page}");
             if has_met {
                 met[slot] += 1;
                 alter(engine.store_mut().map_mut(), page);
@@ -128,7 +128,7 @@ fn reads_resume_after_a_repair() {
 #[test]
 fn transactions_and_hashes_resume_after_a_repair() {
     let (pages, meta) = store();
-    let whole = Engine::open(pages, &meta).unwrap();
+    let intact = Engine::open(pages, &meta).unwrap();
     let txn = TxnRequest {
         compare: vec![Compare {
             result: CompareResult::Greater,
@@ -140,14 +140,14 @@ fn transactions_and_hashes_resume_after_a_repair() {
         success: ranges().into_iter().map(RequestOp::Range).collect(),
         failure: Vec::new(),
     };
-    let expected = (whole.txn_read(&txn).unwrap(), whole.hash_kv(700).unwrap());
+    let expected = (intact.txn_read(&txn).unwrap(), intact.hash_kv(700).unwrap());
     let mut met = [0; 2];
     for (page, mut engine, _) in corrupt_stores() {
         let mut read = engine.txn_read_start();
-        let (answer, has_met) = run(&mut engine, page, |engine, budget| {
+        let (result, has_met) = run(&mut engine, page, |engine, budget| {
             engine.txn_read_step(&txn, &mut read, budget).map(|step| step.unwrap())
         });
-        assert_eq!(Ok(answer), expected.0, "page {page}");
+        assert_eq!(Ok(result), expected.0, "page {page}");
         if has_met {
             met[0] += 1;
             alter(engine.store_mut().map_mut(), page);
@@ -165,15 +165,15 @@ fn transactions_and_hashes_resume_after_a_repair() {
 #[test]
 fn backups_resume_after_a_repair() {
     let (pages, meta) = store();
-    let mut whole = Engine::open(pages, &meta).unwrap();
+    let mut intact = Engine::open(pages, &meta).unwrap();
     // All at once, and a few keys at a time.
     for window_size_bytes_max in [64 << 20, 10_000] {
-        let (expected, _) = versions(&mut whole, 0, window_size_bytes_max);
+        let (expected, _) = versions(&mut intact, 0, window_size_bytes_max);
         assert_eq!(expected.len(), 300);
         let mut met = 0;
         for (page, mut engine, _) in corrupt_stores() {
-            let (shown, has_met) = versions(&mut engine, page, window_size_bytes_max);
-            assert!(shown == expected, "page {page}");
+            let (emitted, has_met) = versions(&mut engine, page, window_size_bytes_max);
+            assert!(emitted == expected, "page {page}");
             met += usize::from(has_met);
         }
         assert!(10 < met, "{met}");
@@ -187,15 +187,15 @@ fn versions(
     window_size_bytes_max: usize,
 ) -> (Vec<(Position, Vec<u8>)>, bool) {
     let mut read = engine.versions_start(window_size_bytes_max);
-    let mut shown = Vec::new();
+    let mut emitted = Vec::new();
     let (_, has_met) = run(engine, page, |engine, budget| {
-        let mut show = |at, kv: KeyValue<'_>| {
-            shown.push((at, kv.key.to_vec()));
+        let mut sink = |at, kv: KeyValue<'_>| {
+            emitted.push((at, kv.key.to_vec()));
             SinkState::Ready
         };
-        engine.versions_step(&mut read, budget, &mut show).map(|step| step.unwrap())
+        engine.versions_step(&mut read, budget, &mut sink).map(|step| step.unwrap())
     });
-    (shown, has_met)
+    (emitted, has_met)
 }
 
 /// Entries that change many pages, including a compaction step.
@@ -237,11 +237,11 @@ fn checkpoint_pages(engine: &mut Engine<HeapPages>) -> Vec<(u64, Vec<u8>)> {
 #[test]
 fn entries_applied_again_after_a_repair_produce_the_same_pages() {
     let (pages, meta) = store();
-    let mut whole = Engine::open(pages, &meta).unwrap();
-    let entries = entries(&whole);
-    entries.iter().for_each(|entry| apply(&mut whole, entry).unwrap());
-    let revision = whole.revision();
-    let expected = checkpoint_pages(&mut whole);
+    let mut intact = Engine::open(pages, &meta).unwrap();
+    let entries = entries(&intact);
+    entries.iter().for_each(|entry| apply(&mut intact, entry).unwrap());
+    let revision = intact.revision();
+    let expected = checkpoint_pages(&mut intact);
     let mut failed = vec![0; entries.len()];
     for (page, mut engine, meta) in corrupt_stores() {
         let met = entries.iter().position(|entry| match apply(&mut engine, entry) {

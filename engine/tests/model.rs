@@ -9,7 +9,7 @@ mod common;
 use api::*;
 use common::naive::{Naive, NaiveEvent, as_kv};
 use common::random::Pool;
-use common::{Random, Replica, genesis_with_range_tombstones, with_form};
+use common::{Random, Replica, genesis_with_range_tombstones, with_layout};
 use engine::engine::{Engine, EventsState, Step};
 use engine::lease::Lease;
 use engine::mvcc::budget::WorkBudget;
@@ -86,11 +86,11 @@ fn check_watches(engine: &Store, naive: &Naive, random: &mut Random) {
         let mut from = Position::first_of(start);
         loop {
             let full_at = 1 + random.below(9);
-            let mut shown = 0;
+            let mut received = 0;
             let mut sink = |event: Event<'_>| {
                 list.push(event);
-                shown += 1;
-                if shown < full_at { SinkState::Ready } else { SinkState::Full }
+                received += 1;
+                if received < full_at { SinkState::Ready } else { SinkState::Full }
             };
             let mut budget = WorkBudget::new(units);
             let progress = engine.history(from, i64::MAX, &mut budget, &mut sink);
@@ -181,8 +181,10 @@ fn run(seed: u64, commands: u64) -> Replica {
         VersionLayout::CompactsReplaced,
         VersionLayout::NEWEST,
     ];
-    let genesis =
-        with_form(genesis_with_range_tombstones((seed % 4) as u32), forms[(seed / 4 % 4) as usize]);
+    let genesis = with_layout(
+        genesis_with_range_tombstones((seed % 4) as u32),
+        forms[(seed / 4 % 4) as usize],
+    );
     let mut replica = Replica::with_genesis(&genesis, *random.pick(&slices));
     for step in 0..commands {
         let command = pool.command(&mut random, &naive);
@@ -248,16 +250,16 @@ fn random_commands_match_the_naive_store() {
 #[test]
 fn slices_and_restarts_leave_the_same_pages() {
     for seed in 100..108 {
-        let mut whole = run(seed, 120);
-        let log = whole.log.clone();
+        let mut original = run(seed, 120);
+        let log = original.log.clone();
         let mut sliced = Replica::empty(1);
         for entry in &log {
             sliced.apply_entry(entry, |_| {});
         }
         sliced.log = log;
         let mut reopened = sliced.restarted(7);
-        let pages = whole.pages();
-        assert!(2 < whole.checkpoints + sliced.checkpoints);
+        let pages = original.pages();
+        assert!(2 < original.checkpoints + sliced.checkpoints);
         assert!(pages == sliced.pages(), "seed {seed}: slices changed pages");
         assert!(pages == reopened.pages(), "seed {seed}: a restart changed pages");
     }

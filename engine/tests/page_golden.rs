@@ -24,15 +24,15 @@ fn written() -> Vec<u8> {
     for interval in 1..=4u8 {
         for number in 0..3 {
             let key = [b"prefix", &[b'a' + number, interval][..]].concat();
-            let mark = EntryFlags { has_weight: number == 1, visit: false };
-            trees[0].insert(&mut store, &key, &[interval; 12], mark).unwrap();
+            let flags = EntryFlags { has_weight: number == 1, visit: false };
+            trees[0].insert(&mut store, &key, &[interval; 12], flags).unwrap();
         }
         let long = [vec![b'l'; 600], vec![interval]].concat();
         trees[1].insert(&mut store, &long, &[7; 1_950], EntryFlags::default()).unwrap();
         if interval % 2 == 1 {
             let run = store.write_run(&[interval; 20]);
-            let mark = EntryFlags { has_weight: false, visit: true };
-            trees[2].insert(&mut store, &[interval], &run.encode(), mark).unwrap();
+            let flags = EntryFlags { has_weight: false, visit: true };
+            trees[2].insert(&mut store, &[interval], &run.encode(), flags).unwrap();
         }
         if interval == 3 {
             let run = RunRef::decode(trees[2].get(&store, &[1]).unwrap().unwrap()).unwrap();

@@ -45,9 +45,9 @@ fn the_newest_valid_meta_page_is_chosen() {
     assert_eq!(choose_meta(&ZEROS, &odd), Ok(Some(meta(5))));
     assert_eq!(choose_meta(&even, &ZEROS), Ok(Some(meta(4))));
     // A meta page in the wrong slot is corrupt.
-    let broken = MetaCorrupt { slots: [SlotState::Corrupt, SlotState::NeverWritten] };
-    assert_eq!(choose_meta(&odd, &ZEROS), Err(broken));
-    assert_eq!(choose_meta(&odd[..100], &ZEROS), Err(broken));
+    let corrupt = MetaCorrupt { slots: [SlotState::Corrupt, SlotState::NeverWritten] };
+    assert_eq!(choose_meta(&odd, &ZEROS), Err(corrupt));
+    assert_eq!(choose_meta(&odd[..100], &ZEROS), Err(corrupt));
 }
 
 #[test]
@@ -57,8 +57,8 @@ fn every_flipped_byte_of_a_meta_page_is_found() {
     for byte in 0..PAGE_SIZE_BYTES {
         odd[byte] ^= 1 << (byte % 8);
         assert_eq!(choose_meta(&even, &odd), Ok(Some(meta(4))), "byte {byte}");
-        let broken = MetaCorrupt { slots: [SlotState::NeverWritten, SlotState::Corrupt] };
-        assert_eq!(choose_meta(&ZEROS, &odd), Err(broken), "byte {byte}");
+        let corrupt = MetaCorrupt { slots: [SlotState::NeverWritten, SlotState::Corrupt] };
+        assert_eq!(choose_meta(&ZEROS, &odd), Err(corrupt), "byte {byte}");
         odd[byte] ^= 1 << (byte % 8);
     }
 }
@@ -104,10 +104,10 @@ fn change(store: &mut Store<HeapPages>, tree: &mut Tree, model: &mut Model, rand
 fn read_all(store: &Store<HeapPages>, tree: Tree) -> Model {
     let mut cursor = tree.cursor(store);
     let mut all = Model::new();
-    let mut stands = cursor.seek_first().unwrap();
-    while stands {
+    let mut on_entry = cursor.seek_first().unwrap();
+    while on_entry {
         all.insert(cursor.key().unwrap().try_into().unwrap(), cursor.value().to_vec());
-        stands = cursor.next().unwrap();
+        on_entry = cursor.next().unwrap();
     }
     all
 }
@@ -153,11 +153,11 @@ fn a_crash_in_the_middle_of_a_checkpoint_leaves_the_last_one() {
             let found = match choose_meta(&slot_0, &slot_1) {
                 Ok(found) => found,
                 // The first checkpoint was torn.
-                Err(broken) if interval == 1 => {
-                    assert!(broken.slots.contains(&SlotState::NeverWritten));
+                Err(corrupt) if interval == 1 => {
+                    assert!(corrupt.slots.contains(&SlotState::NeverWritten));
                     continue;
                 }
-                Err(broken) => panic!("{broken}"),
+                Err(corrupt) => panic!("{corrupt}"),
             };
             let Some(meta) = found else {
                 assert_eq!(interval, 1);
@@ -216,13 +216,13 @@ fn changes_go_on_while_a_plan_is_being_written() {
     for interval in 1..20 {
         change(&mut store, &mut trees[0], &mut model, &mut random);
         let plan = store.end_interval(&mut trees, interval, &[]);
-        let sealed: Vec<Vec<u8>> = plan.writes.iter().map(|write| write.bytes.to_vec()).collect();
+        let planned: Vec<Vec<u8>> = plan.writes.iter().map(|write| write.bytes.to_vec()).collect();
         assert!(!store.may_end_interval());
         assert_eq!(store.punchable_run(PageNumber(0)), None);
         change(&mut store, &mut trees[0], &mut model, &mut random);
         assert!(read_all(&store, trees[0]) == model);
         let unchanged =
-            plan.writes.iter().zip(&sealed).all(|(write, sealed)| *write.bytes == **sealed);
+            plan.writes.iter().zip(&planned).all(|(write, planned)| *write.bytes == **planned);
         assert!(unchanged, "a sealed page never changes");
         store.map_mut().write_plan(&plan);
         store.checkpoint_durable(interval);

@@ -122,9 +122,9 @@ fn a_command_that_passed_preflight_can_be_applied() {
         altered.bytes_mut()[page * PAGE_SIZE_BYTES + 2_000] ^= 1;
         for (slot, entry) in commands.iter().enumerate() {
             let Ok(mut engine) = Engine::open(altered.clone(), &meta) else { continue };
-            let is_whole = passes_preflight(&engine, entry);
-            assert_eq!(is_whole, engine.preflight(entry).is_ok());
-            if is_whole {
+            let is_intact = passes_preflight(&engine, entry);
+            assert_eq!(is_intact, engine.preflight(entry).is_ok());
+            if is_intact {
                 passed[slot] += 1;
                 apply(&mut engine, entry).unwrap_or_else(|error| {
                     panic!("command {slot} passed, page {page}: {error}");

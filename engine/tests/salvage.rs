@@ -98,10 +98,10 @@ fn everything_is_either_copied_unchanged_or_reported() {
     let all = RangeRequest { key: b"\0", range_end: b"\0", ..RangeRequest::default() };
     let listed = replica.engine.range(&all).unwrap().unwrap();
     let (auth, leases) = (replica.engine.auth().clone(), replica.engine.leases().unwrap());
-    let place = (replica.engine.revision(), replica.engine.applied_index());
+    let position = (replica.engine.revision(), replica.engine.applied_index());
     let mut seen = BTreeSet::new();
     for_each_corrupt_page(&mut replica, |engine, losses| {
-        assert_eq!((engine.revision(), engine.applied_index()), place);
+        assert_eq!((engine.revision(), engine.applied_index()), position);
         let mut missing = 0;
         for kv in listed.kvs.iter() {
             let Some(found) = engine.get(kv.key, 0).unwrap().unwrap() else {

@@ -93,7 +93,7 @@ fn scrub<M: PageMap>(engine: &Engine<M>, scrub: &mut Scrub) -> Result<(), Corrup
 #[test]
 fn a_scrub_finds_every_corrupt_page_that_is_in_use() {
     let (pages, meta) = store();
-    let (mut broken, mut free) = (0, 0);
+    let (mut corrupt, mut free) = (0, 0);
     for page in (2..pages.bytes().len() / PAGE_SIZE_BYTES).step_by(17) {
         let mut altered = pages.clone();
         altered.bytes_mut()[page * PAGE_SIZE_BYTES + 2_000] ^= 1;
@@ -107,12 +107,12 @@ fn a_scrub_finds_every_corrupt_page_that_is_in_use() {
         };
         let run_pages = corruption.page.0..corruption.page.0 + u64::from(corruption.count);
         assert!(run_pages.contains(&(page as u64)));
-        broken += 1;
+        corrupt += 1;
         // The scrub resumes once the page is repaired.
         engine.store_mut().map_mut().bytes_mut()[page * PAGE_SIZE_BYTES + 2_000] ^= 1;
         scrub(&engine, &mut run).unwrap();
     }
-    assert!(20 < broken && 0 < free, "{broken} in use, {free} free");
+    assert!(20 < corrupt && 0 < free, "{corrupt} in use, {free} free");
 }
 
 fn apply(engine: &mut Engine<KnownPages>, command: &Command<'_>) {

@@ -546,15 +546,15 @@ fn a_read_overtaken_by_compaction_starts_again_or_is_refused() {
     for read in [&mut streamed, &mut named] {
         assert_eq!(engine.range_step(read, &mut budget()).unwrap(), Err(Reject::Compacted));
     }
-    let mut whole = WorkBudget::unlimited();
-    let Ok(Step::Done(response)) = engine.range_step(&mut newest, &mut whole).unwrap() else {
+    let mut unlimited = WorkBudget::unlimited();
+    let Ok(Step::Done(response)) = engine.range_step(&mut newest, &mut unlimited).unwrap() else {
         panic!("the read starts again")
     };
     assert_eq!((response.kvs.len(), response.revision), (50, 101));
     assert!(response.kvs.iter().all(|kv| kv.value == b"new"));
-    let step = engine.txn_read_step(&txn, &mut txn_read, &mut whole).unwrap();
-    let Ok(Step::Done(answer)) = step else { panic!("the transaction starts again") };
-    assert_eq!(answer.responses, [ResponseOp::Range(response)]);
+    let step = engine.txn_read_step(&txn, &mut txn_read, &mut unlimited).unwrap();
+    let Ok(Step::Done(txn_response)) = step else { panic!("the transaction starts again") };
+    assert_eq!(txn_response.responses, [ResponseOp::Range(response)]);
 }
 
 #[test]
@@ -606,9 +606,9 @@ fn a_proposal_of_another_incarnation_gets_no_key_values_and_the_same_pages() {
         let kvs = (put.prev_kv.len(), range.kvs.len());
         (kvs, replica.pages())
     };
-    let (answered, pages) = run(1);
+    let (included, pages) = run(1);
     let (left_out, other_pages) = run(2);
-    assert_eq!((answered, left_out), ((1, 1), (0, 0)));
+    assert_eq!((included, left_out), ((1, 1), (0, 0)));
     assert!(pages == other_pages);
 }
 
@@ -616,9 +616,9 @@ fn a_proposal_of_another_incarnation_gets_no_key_values_and_the_same_pages() {
 fn long_member_attributes_are_stored() {
     let mut replica = Replica::new(100);
     let long = "http://".to_string() + &"x".repeat(3000);
-    let founders = [(5, vec!["http://a:1"]), (4, vec![long.as_str(), "http://b:1"])];
-    let found = Command::MembersBootstrap {
-        initial_members: founders
+    let initial_members = [(5, vec!["http://a:1"]), (4, vec![long.as_str(), "http://b:1"])];
+    let bootstrap = Command::MembersBootstrap {
+        initial_members: initial_members
             .iter()
             .map(|(id, urls)| BootstrapMember {
                 member_id: *id,
@@ -627,10 +627,10 @@ fn long_member_attributes_are_stored() {
             })
             .collect(),
     };
-    replica.apply(&found);
-    replica.apply(&found);
+    replica.apply(&bootstrap);
+    replica.apply(&bootstrap);
     let mut want = Vec::new();
-    for (id, urls) in founders {
+    for (id, urls) in initial_members {
         let publish = Command::MemberPublish {
             member_id: id,
             name: "n",
@@ -659,9 +659,9 @@ fn long_member_attributes_are_stored() {
 #[test]
 fn changes_of_members_are_checked_against_what_is_replicated() {
     let mut replica = Replica::new(100);
-    let founder = |member_id, url| BootstrapMember { member_id, name: "f", peer_urls: vec![url] };
-    let founders = vec![founder(1, "http://a:1"), founder(2, "http://b:1")];
-    replica.apply(&Command::MembersBootstrap { initial_members: founders });
+    let member = |member_id, url| BootstrapMember { member_id, name: "f", peer_urls: vec![url] };
+    let initial_members = vec![member(1, "http://a:1"), member(2, "http://b:1")];
+    replica.apply(&Command::MembersBootstrap { initial_members });
     let add = |member_id, url, is_learner| Command::MemberAdd {
         member_id,
         peer_urls: vec![url],
@@ -775,7 +775,7 @@ fn entries_that_cannot_be_applied_are_errors() {
     let cut = &entry[..entry.len() - 1];
     assert_eq!(replica.engine.apply(2, 1, cut, &mut budget, None), truncated);
     // These inline limits are too large for a leaf, with bare and with full events.
-    for (value_inline_bytes_max, form) in
+    for (value_inline_bytes_max, version_layout) in
         [(1025, VersionLayout::BareEvents), (641, VersionLayout::FullEvents)]
     {
         let huge = Command::Genesis {
@@ -784,7 +784,7 @@ fn entries_that_cannot_be_applied_are_errors() {
             interval_pages_max: 9,
             interval_bytes_max: 9,
             range_tombstone_keys_min: 0,
-            version_layout: form,
+            version_layout,
         };
         let mut replica = Replica::empty(100);
         let refused = replica.engine.apply(1, 1, &encoded(&huge), &mut budget, None);

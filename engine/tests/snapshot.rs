@@ -51,35 +51,35 @@ fn meta_page(map: &HeapPages) -> Vec<u8> {
 }
 
 /// Copies the pages that a manifest lists, as the driver does.
-fn install(directory: &Manifest, side: &StagingFile, map: &mut HeapPages) {
-    for (first, count) in &directory.runs {
+fn install(manifest: &Manifest, staging: &StagingFile, map: &mut HeapPages) {
+    for (first, count) in &manifest.runs {
         let mut bytes = vec![0; *count as usize * PAGE_SIZE_BYTES];
-        assert!(side.read(*first, &mut bytes));
+        assert!(staging.read(*first, &mut bytes));
         map.write(&PageWrite { first: PageNumber(*first), bytes: bytes.into() });
     }
-    let slot = PageNumber(directory.meta().slot());
-    map.write(&PageWrite { first: slot, bytes: directory.meta_page.clone().into() });
+    let slot = PageNumber(manifest.meta().slot());
+    map.write(&PageWrite { first: slot, bytes: manifest.meta_page.clone().into() });
 }
 
 /// Requests everything that the sink lacks, and switches to the newest checkpoint if a page is
 /// gone. Returns the number of pages sent.
 fn send_snapshot(
     sink: &mut Sink,
-    side: &mut StagingFile,
+    staging: &mut StagingFile,
     sender: &mut Replica,
-    own: &Replica,
+    receiver: &Replica,
     random: &mut Random,
     between: &mut dyn FnMut(&mut Replica, &mut Random),
 ) -> usize {
-    let own_interval = own.engine.store().durable_interval();
-    let own_map = own.engine.store().map();
-    let aim = |sink: &mut Sink, sender: &Replica| {
-        sink.set_target(&meta_page(sender.engine.store().map()), GROUP, own_interval).unwrap();
+    let local_interval = receiver.engine.store().durable_interval();
+    let local_map = receiver.engine.store().map();
+    let retarget = |sink: &mut Sink, sender: &Replica| {
+        sink.set_target(&meta_page(sender.engine.store().map()), GROUP, local_interval).unwrap();
     };
-    aim(sink, sender);
+    retarget(sink, sender);
     let mut sent = 0;
     while !sink.is_complete() {
-        while sink.walk(own_map, 1 + random.below(40) as usize).unwrap() {}
+        while sink.walk(local_map, 1 + random.below(40) as usize).unwrap() {}
         let mut wanted = Vec::new();
         sink.take_requests(1 + random.below(30) as u32, 8, &mut wanted);
         between(sender, random);
@@ -90,14 +90,14 @@ fn send_snapshot(
                     assert!(sink.is_requested(run.first));
                     try_corrupt(sink, run, &bytes, random);
                     sink.receive(run.first, &bytes).unwrap();
-                    side.write(run.first.0, &bytes);
+                    staging.write(run.first.0, &bytes);
                     sent += bytes.len() / PAGE_SIZE_BYTES;
                 }
                 None => is_gone = true,
             }
         }
         if is_gone {
-            aim(sink, sender);
+            retarget(sink, sender);
         }
     }
     sent
@@ -106,10 +106,10 @@ fn send_snapshot(
 /// Checks that a run corrupted in transit is rejected and changes nothing.
 fn try_corrupt(sink: &mut Sink, run: &RunRequest, bytes: &[u8], random: &mut Random) {
     if random.chance(10) {
-        let mut broken = bytes.to_vec();
-        let at = random.below(broken.len() as u64) as usize;
-        broken[at] ^= 1 << random.below(8);
-        assert_eq!(sink.receive(run.first, &broken), Err(SinkError::ChecksumMismatch(run.first)));
+        let mut corrupt = bytes.to_vec();
+        let at = random.below(corrupt.len() as u64) as usize;
+        corrupt[at] ^= 1 << random.below(8);
+        assert_eq!(sink.receive(run.first, &corrupt), Err(SinkError::ChecksumMismatch(run.first)));
         assert_eq!(
             sink.receive(run.first, &bytes[PAGE_SIZE_BYTES..]),
             Err(SinkError::ChecksumMismatch(run.first))
@@ -125,14 +125,14 @@ fn manifest_of(sink: &mut Sink) -> Manifest {
 }
 
 /// Installs the received pages in a replica and replays the rest of the sender's log.
-fn take_over(own: &mut Replica, directory: &Manifest, side: &StagingFile, log: &[Vec<u8>]) {
-    install(directory, side, own.engine.store_mut().map_mut());
-    own.engine.reopen(&directory.meta()).unwrap();
-    own.engine.verify().unwrap();
-    for entry in &log[own.engine.applied_index() as usize..] {
-        own.apply_entry(entry, |_| {});
+fn take_over(receiver: &mut Replica, manifest: &Manifest, staging: &StagingFile, log: &[Vec<u8>]) {
+    install(manifest, staging, receiver.engine.store_mut().map_mut());
+    receiver.engine.reopen(&manifest.meta()).unwrap();
+    receiver.engine.verify().unwrap();
+    for entry in &log[receiver.engine.applied_index() as usize..] {
+        receiver.apply_entry(entry, |_| {});
     }
-    own.log = log.to_vec();
+    receiver.log = log.to_vec();
 }
 
 fn run_some(replica: &mut Replica, naive: &mut Naive, pool: &Pool, random: &mut Random, n: u64) {
@@ -153,15 +153,15 @@ fn a_snapshot_is_sent_while_the_store_changes() {
         let before = random.below(300);
         run_some(&mut sender, &mut naive, &pool, random, before);
         // Some receivers are empty, and others lag behind.
-        let mut own = match random.chance(70) {
+        let mut receiver = match random.chance(70) {
             true => sender.restarted(200),
             false => Replica::empty(200),
         };
-        own.verifies = false;
+        receiver.verifies = false;
         let missed = 50 + random.below(300);
         run_some(&mut sender, &mut naive, &pool, random, missed);
         sender.apply(&Command::Checkpoint);
-        let (mut sink, mut side) = (Sink::default(), StagingFile::default());
+        let (mut sink, mut staging) = (Sink::default(), StagingFile::default());
         let mut steps_left = random.below(60);
         let mut between = |sender: &mut Replica, random: &mut Random| {
             if 0 < steps_left {
@@ -170,18 +170,18 @@ fn a_snapshot_is_sent_while_the_store_changes() {
                 run_some(sender, &mut naive, &pool, random, count);
             }
         };
-        send_snapshot(&mut sink, &mut side, &mut sender, &own, random, &mut between);
-        let directory = manifest_of(&mut sink);
+        send_snapshot(&mut sink, &mut staging, &mut sender, &receiver, random, &mut between);
+        let manifest = manifest_of(&mut sink);
         let log = sender.log.clone();
-        take_over(&mut own, &directory, &side, &log);
-        assert_eq!(own.engine.applied_index(), sender.engine.applied_index(), "seed {seed}");
+        take_over(&mut receiver, &manifest, &staging, &log);
+        assert_eq!(receiver.engine.applied_index(), sender.engine.applied_index(), "seed {seed}");
         sender.apply(&Command::Checkpoint);
-        own.apply(&Command::Checkpoint);
-        own.engine.verify().unwrap();
+        receiver.apply(&Command::Checkpoint);
+        receiver.engine.verify().unwrap();
         // The meta page's checksums cover every page in use.
-        let pages = [&sender, &own].map(|replica| meta_page(replica.engine.store().map()));
+        let pages = [&sender, &receiver].map(|replica| meta_page(replica.engine.store().map()));
         assert_eq!(pages[0], pages[1], "seed {seed}");
-        assert_eq!(own.engine.hash_kv(0).unwrap(), sender.engine.hash_kv(0).unwrap());
+        assert_eq!(receiver.engine.hash_kv(0).unwrap(), sender.engine.hash_kv(0).unwrap());
     }
 }
 
@@ -195,16 +195,16 @@ fn a_member_that_lags_is_sent_what_differs() {
         put(&mut sender, &key(n), &[1; 100]);
     }
     sender.apply(&Command::Checkpoint);
-    let own = sender.restarted(10_000);
+    let receiver = sender.restarted(10_000);
     for n in 0..20 {
         put(&mut sender, &key(n), &[2; 100]);
     }
     sender.apply(&Command::Checkpoint);
-    let lag = |own: &Replica, sender: &mut Replica, random: &mut Random| {
-        let (mut sink, mut side) = (Sink::default(), StagingFile::default());
-        send_snapshot(&mut sink, &mut side, sender, own, random, &mut |_, _| {})
+    let lag = |receiver: &Replica, sender: &mut Replica, random: &mut Random| {
+        let (mut sink, mut staging) = (Sink::default(), StagingFile::default());
+        send_snapshot(&mut sink, &mut staging, sender, receiver, random, &mut |_, _| {})
     };
-    let differ = lag(&own, &mut sender, random);
+    let differ = lag(&receiver, &mut sender, random);
     let all = lag(&Replica::empty(10_000), &mut sender, random);
     assert!(300 < all, "{all} pages");
     assert!(differ < 30, "{differ} pages");
@@ -219,23 +219,28 @@ fn received_pages_are_not_requested_again_by_the_next_attempt() {
         put(&mut sender, &n.to_be_bytes(), &[3; 100]);
     }
     sender.apply(&Command::Checkpoint);
-    let own = Replica::empty(10_000);
-    let (mut sink, mut side) = (Sink::default(), StagingFile::default());
-    let all = send_snapshot(&mut sink, &mut side, &mut sender, &own, random, &mut |_, _| {});
+    let receiver = Replica::empty(10_000);
+    let (mut sink, mut staging) = (Sink::default(), StagingFile::default());
+    let all =
+        send_snapshot(&mut sink, &mut staging, &mut sender, &receiver, random, &mut |_, _| {});
     // Another attempt in the same process, for the same checkpoint and for a newer one.
-    assert_eq!(send_snapshot(&mut sink, &mut side, &mut sender, &own, random, &mut |_, _| {}), 0);
+    assert_eq!(
+        send_snapshot(&mut sink, &mut staging, &mut sender, &receiver, random, &mut |_, _| {}),
+        0
+    );
     for n in 0..20u64 {
         put(&mut sender, &n.to_be_bytes(), &[4; 100]);
     }
     sender.apply(&Command::Checkpoint);
-    let more = send_snapshot(&mut sink, &mut side, &mut sender, &own, random, &mut |_, _| {});
+    let more =
+        send_snapshot(&mut sink, &mut staging, &mut sender, &receiver, random, &mut |_, _| {});
     assert!(0 < more && more < all / 5, "{more} of {all} pages");
     // What is installed is the newer one, and nothing that only the older one reached.
-    let directory = manifest_of(&mut sink);
-    let mut own = own;
+    let manifest = manifest_of(&mut sink);
+    let mut receiver = receiver;
     let log = sender.log.clone();
-    take_over(&mut own, &directory, &side, &log);
-    assert_eq!(own.engine.hash_kv(0).unwrap(), sender.engine.hash_kv(0).unwrap());
+    take_over(&mut receiver, &manifest, &staging, &log);
+    assert_eq!(receiver.engine.hash_kv(0).unwrap(), sender.engine.hash_kv(0).unwrap());
 }
 
 #[test]
@@ -246,40 +251,40 @@ fn only_an_intact_manifest_is_decoded() {
         put(&mut sender, &n.to_be_bytes(), &[5; 300]);
     }
     sender.apply(&Command::Checkpoint);
-    let (mut sink, mut side) = (Sink::default(), StagingFile::default());
-    let own = Replica::empty(10_000);
-    send_snapshot(&mut sink, &mut side, &mut sender, &own, random, &mut |_, _| {});
-    let directory = manifest_of(&mut sink);
-    let named = directory.install();
-    assert_eq!(Manifest::decode(named, &mut |first, bytes| side.read(first, bytes)), None);
-    for (first, bytes) in directory.encode() {
-        side.write(first, &bytes);
+    let (mut sink, mut staging) = (Sink::default(), StagingFile::default());
+    let receiver = Replica::empty(10_000);
+    send_snapshot(&mut sink, &mut staging, &mut sender, &receiver, random, &mut |_, _| {});
+    let manifest = manifest_of(&mut sink);
+    let named = manifest.install();
+    assert_eq!(Manifest::decode(named, &mut |first, bytes| staging.read(first, bytes)), None);
+    for (first, bytes) in manifest.encode() {
+        staging.write(first, &bytes);
     }
-    let decode = |side: &StagingFile, named| {
-        Manifest::decode(named, &mut |first, bytes: &mut [u8]| side.read(first, bytes))
+    let decode = |staging: &StagingFile, named| {
+        Manifest::decode(named, &mut |first, bytes: &mut [u8]| staging.read(first, bytes))
     };
-    assert_eq!(decode(&side, named), Some(directory.clone()));
+    assert_eq!(decode(&staging, named), Some(manifest.clone()));
     let mut other = named;
     other.last.index += 1;
-    assert_eq!(decode(&side, other), None, "another checkpoint");
+    assert_eq!(decode(&staging, other), None, "another checkpoint");
     let page = PAGE_SIZE_BYTES as u64;
-    let slot = directory.meta().slot() * page;
-    let tail = directory.meta().page_count * page;
+    let slot = manifest.meta().slot() * page;
+    let tail = manifest.meta().page_count * page;
     for at in [slot, slot + 200, tail, tail + 9, tail + 40, tail + page + 3] {
-        let mut damaged = side.clone();
-        damaged.0.bytes_mut()[at as usize] ^= 4;
-        assert_eq!(decode(&damaged, named), None, "byte {at} was changed");
+        let mut corrupt = staging.clone();
+        corrupt.0.bytes_mut()[at as usize] ^= 4;
+        assert_eq!(decode(&corrupt, named), None, "byte {at} was changed");
     }
     // After a restart, the install needs only the staging file.
     let mut map = HeapPages::new();
-    install(&directory, &side, &mut map);
+    install(&manifest, &staging, &mut map);
     let meta = newest_meta(&map).unwrap();
     let engine = Engine::open(map, &meta).unwrap();
     engine.verify().unwrap();
     assert_eq!(engine.hash_kv(0).unwrap(), sender.engine.hash_kv(0).unwrap());
     // Every page was received, so the staging file is already a valid page file.
-    let meta = newest_meta(&side.0).unwrap();
-    let engine = Engine::open(side.0, &meta).unwrap();
+    let meta = newest_meta(&staging.0).unwrap();
+    let engine = Engine::open(staging.0, &meta).unwrap();
     engine.verify().unwrap();
     assert_eq!(engine.hash_kv(0).unwrap(), sender.engine.hash_kv(0).unwrap());
 }
@@ -335,13 +340,14 @@ fn pages_that_are_being_written_are_not_read() {
     assert!(source::read(map, &wanted, &[flight(page - 1, 2), flight(page + 1, 1)]).is_none());
     // The requested run may itself be in flight.
     let held = source::read(map, &wanted, &[]).unwrap();
-    let on_its_way = PageWrite { first: root.root, bytes: held.clone().into() };
-    assert_eq!(source::read(map, &wanted, std::slice::from_ref(&on_its_way)), Some(held));
+    let in_flight = PageWrite { first: root.root, bytes: held.clone().into() };
+    assert_eq!(source::read(map, &wanted, std::slice::from_ref(&in_flight)), Some(held));
     let elsewhere = RunRequest { first: PageNumber(page + 1), ..wanted };
-    assert!(source::read(map, &elsewhere, &[on_its_way]).is_none());
+    assert!(source::read(map, &elsewhere, &[in_flight]).is_none());
     // Invalid requests return nothing.
-    let whole = map.bytes().len() / PAGE_SIZE_BYTES;
-    for (first, count) in [(0, 1), (1, 1), (2, 0), (whole as u64, 1), (2, u32::MAX), (u64::MAX, 2)]
+    let page_count = map.bytes().len() / PAGE_SIZE_BYTES;
+    for (first, count) in
+        [(0, 1), (1, 1), (2, 0), (page_count as u64, 1), (2, u32::MAX), (u64::MAX, 2)]
     {
         let checksum = checksum(&[]);
         let wanted = RunRequest { first: PageNumber(first), count, checksum };

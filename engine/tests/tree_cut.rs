@@ -32,8 +32,8 @@ impl World {
     }
 
     fn insert(&mut self, key: Vec<u8>, value: Vec<u8>) {
-        let mark = flags_of(&value);
-        self.trees[0].insert(&mut self.store, &key, &value, mark).unwrap();
+        let flags = flags_of(&value);
+        self.trees[0].insert(&mut self.store, &key, &value, flags).unwrap();
         self.models[0].insert(key, value);
     }
 
@@ -86,21 +86,21 @@ impl World {
     /// Frees the oldest cut-out tree, a few leaves at a time.
     fn drop_oldest(&mut self, random: &mut Random) {
         let (mut tree, model) = (self.trees.remove(TREES), self.models.remove(TREES));
-        let mut shown = Vec::new();
+        let mut visited = Vec::new();
         while 0 < tree.height {
             let leaves_max = 1 + random.below(9) as usize;
-            let mut warmed = Vec::new();
+            let mut preflighted = Vec::new();
             tree.preflight_take_leaves(&self.store, leaves_max, &mut |key, _| {
-                warmed.push(key.to_vec())
+                preflighted.push(key.to_vec())
             })
             .unwrap();
-            let before = shown.len();
-            let mut on_entry = |key: &[u8], _: &[u8]| shown.push(key.to_vec());
+            let before = visited.len();
+            let mut on_entry = |key: &[u8], _: &[u8]| visited.push(key.to_vec());
             let taken = tree.take_leaves(&mut self.store, leaves_max, &mut on_entry).unwrap();
-            assert!(0 < taken && taken as usize == shown.len() - before);
-            assert_eq!(warmed, shown[before..]);
+            assert!(0 < taken && taken as usize == visited.len() - before);
+            assert_eq!(preflighted, visited[before..]);
         }
-        assert!(shown.iter().eq(model.keys()));
+        assert!(visited.iter().eq(model.keys()));
     }
 }
 

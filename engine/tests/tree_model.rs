@@ -178,7 +178,7 @@ impl Pair {
             _ => self.random.below(self.shape.value_size_bytes_max) as usize,
         };
         let fill = self.random.next() as u8 | 0x80;
-        let mark = EntryFlags {
+        let flags = EntryFlags {
             has_weight: self.random.below(2) == 0,
             visit: self.random.below(100) < self.shape.flagged_percent,
         };
@@ -197,18 +197,18 @@ impl Pair {
             }
             let tree = &mut replica.trees[slot];
             tree.preflight(&replica.store, &key).unwrap();
-            let found = tree.insert(&mut replica.store, &key, &value, mark).unwrap();
+            let found = tree.insert(&mut replica.store, &key, &value, flags).unwrap();
             assert_eq!(found, before.is_some());
             values.push(value);
         }
         assert_eq!(values[0], values[1], "replicas allocate the same runs");
-        let mark = if run_size.is_some() { EntryFlags { visit: true, ..mark } } else { mark };
+        let flags = if run_size.is_some() { EntryFlags { visit: true, ..flags } } else { flags };
         if run_size.is_some() {
             for replica in &mut self.replicas {
-                replica.trees[slot].insert(&mut replica.store, &key, &values[0], mark).unwrap();
+                replica.trees[slot].insert(&mut replica.store, &key, &values[0], flags).unwrap();
             }
         }
-        self.models[slot].insert(key, Entry { value: values.swap_remove(0), flags: mark });
+        self.models[slot].insert(key, Entry { value: values.swap_remove(0), flags });
     }
 
     fn remove(&mut self) {
@@ -286,20 +286,20 @@ impl Pair {
         let model = &self.models[slot];
         let (store, tree) = (&self.replicas[0].store, &self.replicas[0].trees[slot]);
         let mut cursor = tree.cursor(store);
-        let mut stands = cursor.seek_at_or_after(key).unwrap();
+        let mut on_entry = cursor.seek_at_or_after(key).unwrap();
         for (key, entry) in model.range(key.to_vec()..).take(30) {
-            assert!(stands);
+            assert!(on_entry);
             assert_eq!(cursor.key().unwrap(), key);
             assert_eq!((cursor.value(), cursor.flags()), (&entry.value[..], entry.flags));
             assert_eq!(cursor.key_run().is_some(), 512 < key.len());
-            stands = cursor.next().unwrap();
+            on_entry = cursor.next().unwrap();
         }
-        stands = cursor.seek_at_or_before(key).unwrap();
+        on_entry = cursor.seek_at_or_before(key).unwrap();
         for (key, entry) in model.range(..=key.to_vec()).rev().take(30) {
-            assert!(stands);
+            assert!(on_entry);
             assert_eq!(cursor.key().unwrap(), key);
             assert_eq!((cursor.value(), cursor.flags()), (&entry.value[..], entry.flags));
-            stands = cursor.prev().unwrap();
+            on_entry = cursor.prev().unwrap();
         }
         assert_eq!(cursor.seek_first().unwrap(), !model.is_empty());
         if let Some((first, _)) = model.first_key_value() {
@@ -336,14 +336,14 @@ impl Pair {
         assert!(bytes[0] == bytes[1], "replicas are equal byte by byte");
         for (tree, model) in self.replicas[1].trees.iter().zip(&self.models) {
             let mut cursor = tree.cursor(&self.replicas[1].store);
-            let mut stands = cursor.seek_first().unwrap();
+            let mut on_entry = cursor.seek_first().unwrap();
             for (key, entry) in model {
-                assert!(stands);
+                assert!(on_entry);
                 assert_eq!(cursor.key().unwrap(), key);
                 assert_eq!((cursor.value(), cursor.flags()), (&entry.value[..], entry.flags));
-                stands = cursor.next().unwrap();
+                on_entry = cursor.next().unwrap();
             }
-            assert!(!stands);
+            assert!(!on_entry);
         }
     }
 }
@@ -513,16 +513,16 @@ fn appending_makes_the_tree_that_inserting_makes() {
     for main in 0..60_000_u64 {
         let value =
             vec![(main % 64) as u8; random.below(if main < 30_000 { 40 } else { 1_900 }) as usize];
-        let mark = EntryFlags { has_weight: random.below(3) == 0, visit: random.below(50) == 0 };
+        let flags = EntryFlags { has_weight: random.below(3) == 0, visit: random.below(50) == 0 };
         let ends = random.below(4_000) == 0;
         let trims = random.below(3_000) == 0;
         for (appends, replica) in replicas.iter_mut().enumerate() {
             let Replica { store, trees: [_, history, _], .. } = replica;
             let key = main.to_be_bytes();
             if appends == 1 {
-                history.append(store, &key, &value, mark).unwrap();
+                history.append(store, &key, &value, flags).unwrap();
             } else {
-                assert!(!history.insert(store, &key, &value, mark).unwrap());
+                assert!(!history.insert(store, &key, &value, flags).unwrap());
             }
             if trims {
                 let bound = (trimmed + (main - trimmed) * 2 / 3).to_be_bytes();
@@ -572,11 +572,11 @@ fn every_flipped_byte_of_a_page_is_found() {
     for byte in 0..4_096 {
         let pages = replica.store.map_mut().bytes_mut();
         pages[leaf_number * 4_096 + byte] ^= 1 << (byte % 8);
-        let broken =
+        let errors =
             (0..200u64).filter_map(|number| tree.get(&replica.store, &number.to_be_bytes()).err());
-        let mut pages_broken: Vec<u64> = broken.map(|corruption| corruption.page.0).collect();
-        pages_broken.dedup();
-        assert_eq!(pages_broken, [leaf_number as u64], "byte {byte}");
+        let mut corrupt_pages: Vec<u64> = errors.map(|corruption| corruption.page.0).collect();
+        corrupt_pages.dedup();
+        assert_eq!(corrupt_pages, [leaf_number as u64], "byte {byte}");
         replica.store.map_mut().bytes_mut()[leaf_number * 4_096 + byte] ^= 1 << (byte % 8);
     }
     replica.verify();

@@ -82,17 +82,17 @@ fn a_trim_reads_no_leaf_without_a_flag() {
     let flagged = 20_000u64;
     for number in 0..entries {
         let (store, trees) = &mut watched;
-        let mark = EntryFlags { has_weight: true, visit: number == flagged };
-        trees[0].insert(store, &number.to_be_bytes(), &[3; 200], mark).unwrap();
+        let flags = EntryFlags { has_weight: true, visit: number == flagged };
+        trees[0].insert(store, &number.to_be_bytes(), &[3; 200], flags).unwrap();
     }
     assert!(3 <= watched.1[0].height);
     end_interval(&mut watched);
-    let mut shown = Vec::new();
+    let mut visited = Vec::new();
     let mut rounds = 0;
     let (mut left_before, pages_max) = (entries, 100);
     loop {
         let (store, trees) = &mut watched;
-        let mut on_flagged = |key: &[u8], _: &[u8]| shown.push(key.to_vec());
+        let mut on_flagged = |key: &[u8], _: &[u8]| visited.push(key.to_vec());
         let key = 30_000u64.to_be_bytes();
         let trimmed = trees[0].trim_before(store, &key, pages_max, &mut on_flagged).unwrap();
         let left = trees[0].entries;
@@ -107,7 +107,7 @@ fn a_trim_reads_no_leaf_without_a_flag() {
         assert_eq!(trees[0].weight_range(store, &[], None).unwrap(), left);
     }
     assert_eq!(watched.1[0].entries, entries - 30_000);
-    assert_eq!(shown, [flagged.to_be_bytes()]);
+    assert_eq!(visited, [flagged.to_be_bytes()]);
     assert!(30_000 / (pages_max as u64 * 18) <= rounds);
     // The flagged leaf, the leaf at the key's position, and that leaf's neighbour.
     assert!(watched.0.map().leaves_read() <= 3, "{} leaves", watched.0.map().leaves_read());

@@ -208,8 +208,8 @@ impl World {
                 &mut |owner| 0 < *credit.entry(owner).or_default(),
                 &mut |gone| {
                     let client = clients.remove(&gone.watcher).unwrap();
-                    let heard = client.received.last().map_or(0, |change| change.revision + 1);
-                    assert!(client.first.max(heard) < gone.compact_revision);
+                    let received = client.received.last().map_or(0, |change| change.revision + 1);
+                    assert!(client.first.max(received) < gone.compact_revision);
                     assert_eq!((gone.owner, gone.tag), (client.owner, 5));
                     *compacted += 1;
                 },
@@ -236,7 +236,7 @@ impl World {
     }
 
     fn scan(&mut self, from: Position, to: i64, budget: usize) -> HistoryProgress {
-        let mut shown = 0;
+        let mut scanned = 0;
         let mut sub = 0;
         let mut state = SinkState::Ready;
         let mut main = 0;
@@ -247,14 +247,14 @@ impl World {
             if at < from || to < main {
                 continue;
             }
-            if 0 < shown && (shown == budget || state == SinkState::Full) {
+            if 0 < scanned && (scanned == budget || state == SinkState::Full) {
                 return HistoryProgress::More { next: at };
             }
             let event = change.event();
             if self.catch_up.wants(event.kv.key) {
                 state = self.catch_up.on_event(event);
             }
-            shown += 1;
+            scanned += 1;
         }
         HistoryProgress::Done
     }
@@ -280,10 +280,13 @@ impl World {
     fn check_prefixes(&self) {
         for client in self.clients.values() {
             let wanted = self.wanted(client);
-            let heard = client.received.len();
-            assert_eq!(client.received[..], wanted[..heard]);
-            if 0 < heard && heard < wanted.len() {
-                assert!(wanted[heard - 1].revision < wanted[heard].revision, "a revision is split");
+            let received = client.received.len();
+            assert_eq!(client.received[..], wanted[..received]);
+            if 0 < received && received < wanted.len() {
+                assert!(
+                    wanted[received - 1].revision < wanted[received].revision,
+                    "a revision is split"
+                );
             }
         }
     }
@@ -322,8 +325,8 @@ fn take(
         client.received.push(Change::of(events.event(*slot as usize)));
     }
     let last = client.received.last().unwrap().revision;
-    let is_whole = |change: &&Change| change.revision == last && client.wants(change);
-    let expected = history.iter().filter(is_whole).count();
+    let is_in_last = |change: &&Change| change.revision == last && client.wants(change);
+    let expected = history.iter().filter(is_in_last).count();
     let found = client.received.iter().filter(|change| change.revision == last).count();
     assert_eq!(found, expected, "the last revision of an answer is whole");
     Credit::Taken
@@ -431,30 +434,30 @@ fn only_watchers_of_what_was_deleted_fall_behind() {
         assert_eq!(progress, (!is_behind).then_some(11), "{key:?} {range_end:?}");
     }
     // The other watchers receive the next revision at once.
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     registry.publish(12, &list(12, &["b", "d", "f"]), &mut |delivery| {
-        heard.push((delivery.owner.1, delivery.slots.to_vec()));
+        received.push((delivery.owner.1, delivery.slots.to_vec()));
         Credit::Taken
     });
-    heard.sort_unstable();
+    received.sort_unstable();
     let want = [(0, vec![0]), (3, vec![2]), (4, vec![0]), (8, vec![2]), (10, vec![2])];
-    assert_eq!(heard, want);
+    assert_eq!(received, want);
 }
 
 #[test]
 fn a_future_start_is_silent_until_reached() {
     let mut registry = Registry::new(10, 0);
     let id = registry.add(&WatcherSpec { start_revision: 12, ..prefix_spec() }).unwrap();
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     for revision in 11..=13 {
         assert_eq!(registry.progress(OWNER), if revision < 13 { None } else { Some(12) });
         registry.publish(revision, &list(revision, &["a", "b"]), &mut |delivery| {
             assert_eq!((delivery.watcher, delivery.slots), (id, &[0][..]));
-            heard.push(delivery.revision);
+            received.push(delivery.revision);
             Credit::Taken
         });
     }
-    assert_eq!(heard, [12, 13]);
+    assert_eq!(received, [12, 13]);
 }
 
 #[test]
@@ -501,7 +504,7 @@ fn one_response_holds_a_thousand_revisions() {
     let mut registry = Registry::new(5000, 0);
     registry.add(&WatcherSpec { start_revision: 1, ..prefix_spec() }).unwrap();
     let mut catch_up = CatchUp::new();
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     while catch_up.begin(&mut registry, &mut |_| true, &mut |_| panic!("nothing is compacted")) {
         let from = catch_up.position().main;
         let mut progress = HistoryProgress::Done;
@@ -515,11 +518,11 @@ fn one_response_holds_a_thousand_revisions() {
         assert_eq!(catch_up.on_scanned(progress, 5000), CatchUpState::Ready);
         catch_up.deliver(&mut registry, &mut |delivery, _| {
             assert_eq!(delivery.revision, 5000);
-            answers.push(delivery.slots.len());
+            responses.push(delivery.slots.len());
             Credit::Taken
         });
     }
-    assert_eq!(answers, [CATCH_UP_REVISIONS_MAX; 5]);
+    assert_eq!(responses, [CATCH_UP_REVISIONS_MAX; 5]);
     assert_eq!(registry.progress(OWNER), Some(5000));
 }
 
@@ -549,12 +552,12 @@ fn a_watcher_without_credit_costs_no_memory_and_no_event() {
     let mut registry = Registry::new(1, 0);
     registry.add(&prefix_spec()).unwrap();
     for revision in 2..100 {
-        let mut asked = 0;
+        let mut calls = 0;
         registry.publish(revision, &list(revision, &["a"]), &mut |_| {
-            asked += 1;
+            calls += 1;
             Credit::Refused
         });
-        assert_eq!(asked, usize::from(revision == 2), "it is asked once, then it is behind");
+        assert_eq!(calls, usize::from(revision == 2), "it is asked once, then it is behind");
     }
     assert_eq!(registry.unsynced_count(), 1);
     let mut catch_up = CatchUp::new();
@@ -571,18 +574,18 @@ fn search_queue(
     registry: &mut Registry,
     rich: Option<u64>,
 ) -> (usize, bool) {
-    let mut asked = 0;
+    let mut calls = 0;
     while catch_up.may_find(registry) {
         let mut has_credit = |owner: WatchOwner| {
-            asked += 1;
+            calls += 1;
             Some(owner.1) == rich
         };
         if catch_up.begin(registry, &mut has_credit, &mut |_| panic!("not compacted")) {
             catch_up.abort(registry);
-            return (asked, true);
+            return (calls, true);
         }
     }
-    (asked, false)
+    (calls, false)
 }
 
 #[test]

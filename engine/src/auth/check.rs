@@ -83,8 +83,8 @@ impl RangeSet {
 
     /// The end of the range that contains `key`, or `None` if no range does.
     fn end_of_range_containing(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        let behind = self.ranges.partition_point(|(start, _)| start.as_slice() <= key);
-        let (_, end) = self.ranges.get(behind.checked_sub(1)?)?;
+        let after = self.ranges.partition_point(|(start, _)| start.as_slice() <= key);
+        let (_, end) = self.ranges.get(after.checked_sub(1)?)?;
         let end = end.as_deref();
         end.is_none_or(|end| key < end).then_some(end)
     }
@@ -161,9 +161,9 @@ impl Auth {
     }
 
     fn permitted_ranges<'u>(&self, user: &'u User, wanted: Access) -> &'u RangeSet {
-        let holding =
+        let ranges =
             if wanted == Access::Read { &user.permissions.reads } else { &user.permissions.writes };
-        holding.get_or_init(|| RangeSet::of(self, user, wanted))
+        ranges.get_or_init(|| RangeSet::of(self, user, wanted))
     }
 
     /// Checks that the caller has the `wanted` access to every key of a lease. This takes one
@@ -185,16 +185,16 @@ impl Auth {
             return Ok(Err(reject));
         }
         let mut from: &[u8] = b"";
-        let holding = match self.user_of(caller) {
+        let ranges = match self.user_of(caller) {
             Ok(user) => self.permitted_ranges(user, wanted),
             // Any caller may use a lease that has no keys.
             Err(reject) => return Ok(next_key(lease, from)?.map_or(Ok(()), |_| Err(reject))),
         };
-        if let Some(None) = holding.end_of_range_containing(from) {
+        if let Some(None) = ranges.end_of_range_containing(from) {
             return Ok(Ok(()));
         }
         while let Some(key) = next_key(lease, from)? {
-            match holding.end_of_range_containing(&key) {
+            match ranges.end_of_range_containing(&key) {
                 None => return Ok(Err(Reject::PermissionDenied)),
                 Some(None) => break,
                 Some(Some(end)) => from = end,
@@ -368,14 +368,14 @@ mod tests {
         let held: Vec<Vec<u8>> = (b'a'..=b'm').map(|letter| vec![letter]).collect();
         let check = |permissions: &[(&str, &str, Access)]| {
             let auth = auth(permissions);
-            let mut looks = 0;
+            let mut lookups = 0;
             let mut next_key = |_: i64, from: &[u8]| -> Result<Option<Vec<u8>>, ()> {
-                looks += 1;
+                lookups += 1;
                 Ok(held.iter().find(|key| from <= key.as_slice()).cloned())
             };
             let caller = Caller { name: "ann", revision: auth.revision() };
             let outcome = auth.check_lease(Some(&caller), Access::Write, 7, &mut next_key);
-            (outcome.expect("nothing is broken").is_ok(), looks)
+            (outcome.expect("nothing is broken").is_ok(), lookups)
         };
         let write = Access::Write;
         assert_eq!(check(&[("k", "\0", write), ("a", "h", write), ("c", "k", write)]), (true, 1));

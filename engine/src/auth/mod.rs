@@ -166,7 +166,7 @@ impl Auth {
     }
 
     fn change_user(&mut self, name: &str, change: &AuthChange<'_>) -> Result<Vec<Edit>, Reject> {
-        let is_guarded = self.is_enabled && name == ROOT;
+        let is_protected = self.is_enabled && name == ROOT;
         let owned = name.to_string();
         if let AuthChange::UserAdd { password_hash, .. } = change {
             if name.is_empty() {
@@ -183,12 +183,12 @@ impl Auth {
             return Ok(vec![edit]);
         }
         if let AuthChange::UserDelete { .. } = change
-            && is_guarded
+            && is_protected
         {
             return Err(Reject::InvalidAuthManagement);
         }
         if let AuthChange::UserRevokeRole { role, .. } = change
-            && is_guarded
+            && is_protected
             && *role == ROOT
         {
             return Err(Reject::InvalidAuthManagement);
@@ -287,6 +287,6 @@ impl Auth {
     }
 }
 
-fn grant_edit(name: &str, role: &str, is_there: bool) -> Edit {
-    Edit::Grant { name: name.to_string(), role: role.to_string(), exists: is_there }
+fn grant_edit(name: &str, role: &str, exists: bool) -> Edit {
+    Edit::Grant { name: name.to_string(), role: role.to_string(), exists }
 }

@@ -56,12 +56,12 @@ impl Edit {
                 };
                 (key_of(USER_PREFIX, &[], name.as_bytes()), user.as_ref().map(value))
             }
-            Edit::Role { role, exists: is_there } => {
-                (key_of(ROLE_PREFIX, &[], role.as_bytes()), is_there.then(Vec::new))
+            Edit::Role { role, exists } => {
+                (key_of(ROLE_PREFIX, &[], role.as_bytes()), exists.then(Vec::new))
             }
-            Edit::Grant { name, role, exists: is_there } => {
+            Edit::Grant { name, role, exists } => {
                 let key = key_of(GRANT_PREFIX, &[name.as_bytes()], role.as_bytes());
-                (key, is_there.then(Vec::new))
+                (key, exists.then(Vec::new))
             }
             Edit::Permission { role, range: (start, end), access } => {
                 let key = key_of(PERMISSION_PREFIX, &[role.as_bytes(), start], end);
@@ -194,14 +194,14 @@ fn for_each<M: PageMap>(
     store: &Store<M>,
     system: &Tree,
     prefix: u8,
-    show: &mut dyn FnMut(&[u8], &[u8]),
+    visit: &mut dyn FnMut(&[u8], &[u8]),
 ) -> Result<(), Corruption> {
     let mut cursor = system.cursor(store);
     let mut on_entry = cursor.seek_at_or_after(&[prefix])?;
     while on_entry {
         let key = cursor.key()?;
         let Some(key) = key.strip_prefix(&[prefix]) else { break };
-        show(key, cursor.value());
+        visit(key, cursor.value());
         on_entry = cursor.next()?;
     }
     Ok(())

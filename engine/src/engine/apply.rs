@@ -81,19 +81,17 @@ impl<M: PageMap> Engine<M> {
     pub fn preflight_step(
         &self,
         entry: &[u8],
-        run: &mut Preflight,
+        preflight: &mut Preflight,
         budget: &mut WorkBudget,
     ) -> Result<bool, Corruption> {
         match command::decode(entry) {
             Ok((_, command)) => {
                 let (caller, command) = split_caller(&command);
                 self.auth_reject(caller, command)?;
-                let buried_keys_min = self.range_tombstone_keys_min();
-                let outlook = PreflightContext {
-                    revision: self.revision,
-                    range_tombstone_keys_min: buried_keys_min,
-                };
-                run.step(&self.trees, command, outlook, budget)
+                let range_tombstone_keys_min = self.range_tombstone_keys_min();
+                let context =
+                    PreflightContext { revision: self.revision, range_tombstone_keys_min };
+                preflight.step(&self.trees, command, context, budget)
             }
             Err(_) => Ok(true),
         }
@@ -179,16 +177,16 @@ impl<M: PageMap> Engine<M> {
         budget: &mut WorkBudget,
         events: Option<&mut EventList>,
     ) -> Result<Applied, ApplyError> {
-        let mut running = self.long_entry.take().expect("a long entry is under way");
-        let (proposal, command) = command::decode(&running.entry)?;
+        let mut long_entry = self.long_entry.take().expect("a long entry is under way");
+        let (proposal, command) = command::decode(&long_entry.entry)?;
         let (_, command) = split_caller(&command);
-        let mut feed = EventFeed::new(events, running.events_start, running.too_many_events);
+        let mut feed = EventFeed::new(events, long_entry.events_start, long_entry.too_many_events);
         let mut outcome = self.outcome(proposal, self.done());
-        if self.advance(command, &mut running.stage, &mut outcome, &mut feed, budget)? {
-            return Ok(self.finish(running.index, running.term, outcome));
+        if self.advance(command, &mut long_entry.stage, &mut outcome, &mut feed, budget)? {
+            return Ok(self.finish(long_entry.index, long_entry.term, outcome));
         }
-        running.too_many_events = feed.too_many;
-        self.long_entry = Some(running);
+        long_entry.too_many_events = feed.too_many;
+        self.long_entry = Some(long_entry);
         Ok(Applied::More)
     }
 
@@ -230,13 +228,13 @@ impl<M: PageMap> Engine<M> {
         let proposer = (proposal.member_id, proposal.incarnation);
         WriteContext {
             revision: self.revision,
-            wants_response: self.local_proposer.is_none_or(|answered| answered == proposer),
+            wants_response: self.local_proposer.is_none_or(|local| local == proposer),
         }
     }
 
     /// Publishes the executor's changes as one revision, or as none if nothing changed.
-    fn publish(&mut self, run: &OpExecutor, context: WriteContext) -> i64 {
-        let revision = run.revision(context);
+    fn publish(&mut self, executor: &OpExecutor, context: WriteContext) -> i64 {
+        let revision = executor.revision(context);
         assert!(self.revision == context.revision && revision - self.revision <= 1);
         self.revision = revision;
         revision
@@ -262,26 +260,26 @@ impl<M: PageMap> Engine<M> {
                 if self.trees.uses_range_tombstone(delete, self.range_tombstone_keys_min())? =>
             {
                 let context = self.context(outcome.proposal);
-                let mut run = OpExecutor::default();
-                let response = run.delete_with_range_tombstone(
+                let mut executor = OpExecutor::default();
+                let response = executor.delete_with_range_tombstone(
                     &mut self.trees,
                     delete,
                     context,
                     feed,
                     budget,
                 )?;
-                let revision = self.publish(&run, context);
+                let revision = self.publish(&executor, context);
                 assert!(response.revision == revision);
                 Response::DeleteRange(response)
             }
             Command::DeleteRange(_) => {
-                let stage = Stage::Ops { path: Vec::new(), run: OpExecutor::default() };
+                let stage = Stage::Ops { path: Vec::new(), executor: OpExecutor::default() };
                 return Ok(Some(Box::new(stage)));
             }
             Command::Txn(_) => return Ok(Some(Box::new(Stage::Path(PathResolver::default())))),
             Command::LeaseRevoke { id, .. } => {
                 if self.lease(*id)?.is_some() {
-                    return Ok(Some(Box::new(Stage::Revoke { run: OpExecutor::default() })));
+                    return Ok(Some(Box::new(Stage::Revoke { executor: OpExecutor::default() })));
                 }
                 self.rejected(Reject::LeaseNotFound)
             }
@@ -409,13 +407,13 @@ impl<M: PageMap> Engine<M> {
     fn apply_member(&mut self, command: &Command<'_>) -> Result<Response, Corruption> {
         let Trees { store, system, .. } = &mut self.trees;
         let outcome = match command {
-            Command::MembersBootstrap { initial_members: founders } => {
-                members::bootstrap(store, system, founders)?
+            Command::MembersBootstrap { initial_members } => {
+                members::bootstrap(store, system, initial_members)?
             }
-            Command::MembersReset(founder) => members::reset(store, system, founder)?,
+            Command::MembersReset(member) => members::reset(store, system, member)?,
             Command::MemberPublish { member_id, name, client_urls, binary_urls } => {
-                let told = members::MemberAttributes { name, client_urls, binary_urls };
-                members::publish(store, system, *member_id, &told)?
+                let attributes = members::MemberAttributes { name, client_urls, binary_urls };
+                members::publish(store, system, *member_id, &attributes)?
             }
             Command::MemberAdd { member_id, peer_urls, is_learner } => {
                 members::add(store, system, *member_id, peer_urls, *is_learner)?
@@ -441,13 +439,13 @@ impl<M: PageMap> Engine<M> {
             value_inline_bytes_max,
             interval_pages_max,
             interval_bytes_max,
-            range_tombstone_keys_min: buried_keys_min,
-            version_layout: form,
+            range_tombstone_keys_min,
+            version_layout,
         } = *command
         else {
             return Err(ApplyError::Genesis);
         };
-        let inline_bytes_max = match VersionLayout::BareEvents <= form {
+        let inline_bytes_max = match VersionLayout::BareEvents <= version_layout {
             true => VALUE_INLINE_BYTES_MAX,
             false => FULL_EVENT_VALUE_INLINE_BYTES_MAX,
         };
@@ -463,8 +461,8 @@ impl<M: PageMap> Engine<M> {
             value_inline_bytes_max,
             interval_pages_max,
             interval_bytes_max,
-            range_tombstone_keys_min: buried_keys_min,
-            form,
+            range_tombstone_keys_min,
+            version_layout,
         };
         self.trees.configure(&genesis);
         self.genesis = Some(genesis);
@@ -611,29 +609,31 @@ impl<M: PageMap> Engine<M> {
         budget: &mut WorkBudget,
     ) -> Result<bool, Corruption> {
         let context = self.context(outcome.proposal);
-        if let Stage::Revoke { run } = stage {
+        if let Stage::Revoke { executor } = stage {
             let Command::LeaseRevoke { id, .. } = command else {
                 panic!("a revoke is under way");
             };
-            if !run.revoke(&mut self.trees, *id, context, feed, budget)? {
+            if !executor.revoke(&mut self.trees, *id, context, feed, budget)? {
                 return Ok(false);
             }
-            let revision = self.publish(run, context);
+            let revision = self.publish(executor, context);
             outcome.lease_change = Some(LeaseChange::Revoked(*id));
             outcome.response = Response::LeaseRevoke { revision };
         } else if let Command::DeleteRange(delete) = command {
-            let Stage::Ops { run, .. } = stage else { panic!("a deletion runs without guards") };
+            let Stage::Ops { executor, .. } = stage else {
+                panic!("a deletion runs without guards")
+            };
             let op = RequestOp::DeleteRange(*delete);
-            if !run.step(&mut self.trees, &[&op], context, feed, budget)? {
+            if !executor.step(&mut self.trees, &[&op], context, feed, budget)? {
                 return Ok(false);
             }
-            let Some(ResponseOp::DeleteRange(response)) = run.responses.pop() else {
+            let Some(ResponseOp::DeleteRange(response)) = executor.responses.pop() else {
                 panic!("a deletion has its answer");
             };
-            let revision = self.publish(run, context);
+            let revision = self.publish(executor, context);
             assert!(response.revision == revision);
             outcome.response = Response::DeleteRange(response);
-            outcome.memory = run.meter.finish();
+            outcome.memory = executor.meter.finish();
         } else {
             if !self.advance_txn(command, stage, outcome, feed, budget)? {
                 return Ok(false);
@@ -659,11 +659,11 @@ impl<M: PageMap> Engine<M> {
         budget: &mut WorkBudget,
     ) -> Result<bool, Corruption> {
         let Command::Txn(txn) = command else { panic!("a transaction is under way") };
-        if let Stage::Path(run) = stage {
-            if !run.step(&self.trees, txn, self.revision, budget)? {
+        if let Stage::Path(resolver) = stage {
+            if !resolver.step(&self.trees, txn, self.revision, budget)? {
                 return Ok(false);
             }
-            *stage = Stage::Check { path: std::mem::take(&mut run.path), slot: 0 };
+            *stage = Stage::Check { path: std::mem::take(&mut resolver.path), slot: 0 };
         }
         if let Stage::Check { path, slot } = stage {
             let ops = flatten(txn, path);
@@ -678,24 +678,25 @@ impl<M: PageMap> Engine<M> {
                     return Ok(false);
                 }
             }
-            *stage = Stage::Ops { path: std::mem::take(path), run: OpExecutor::default() };
+            *stage = Stage::Ops { path: std::mem::take(path), executor: OpExecutor::default() };
         }
-        let Stage::Ops { path, run } = stage else { panic!("a checked transaction runs") };
+        let Stage::Ops { path, executor } = stage else { panic!("a checked transaction runs") };
         let context = self.context(outcome.proposal);
-        if !run.step(&mut self.trees, &flatten(txn, path), context, feed, budget)? {
+        if !executor.step(&mut self.trees, &flatten(txn, path), context, feed, budget)? {
             return Ok(false);
         }
-        let (answers, open) = (std::mem::take(&mut run.responses), std::mem::take(&mut run.open));
-        let revision = self.publish(run, context);
-        let mut response = assemble(txn, path, answers, revision);
+        let (responses, open) =
+            (std::mem::take(&mut executor.responses), std::mem::take(&mut executor.open));
+        let revision = self.publish(executor, context);
+        let mut response = assemble(txn, path, responses, revision);
         if !open.is_empty() {
             let succeeded = response.succeeded;
-            let whole = std::mem::take(&mut response);
-            outcome.open = Some(Box::new(OpenTxn::new(whole, open)));
+            let partial = std::mem::take(&mut response);
+            outcome.open = Some(Box::new(OpenTxn::new(partial, open)));
             response = TxnResponse { revision, succeeded, responses: Vec::new() };
         }
         outcome.response = Response::Txn(response);
-        outcome.memory = run.meter.finish();
+        outcome.memory = executor.meter.finish();
         Ok(true)
     }
 }

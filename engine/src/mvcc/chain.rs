@@ -51,7 +51,7 @@ impl<M: PageMap> Trees<M> {
         let Some(replaced) = replaced.filter(|version| self.continues_chain(version)) else {
             return Ok(Chain::default());
         };
-        if self.form < VersionLayout::SparseJumps {
+        if self.version_layout < VersionLayout::SparseJumps {
             return self.dense_chain_after(replaced);
         }
         let depth = replaced.chain.depth + 1;
@@ -67,13 +67,15 @@ impl<M: PageMap> Trees<M> {
     /// record has it.
     #[inline]
     pub(super) fn jump_of_event(&self, chain: &Chain) -> Option<Link> {
-        chain.jump.filter(|_| self.form < VersionLayout::SparseJumps || is_anchor(chain.depth))
+        chain
+            .jump
+            .filter(|_| self.version_layout < VersionLayout::SparseJumps || is_anchor(chain.depth))
     }
 
     /// Reads the history that the changes of a key up to its next anchor will read, since several
     /// may be in flight. Returns the work units spent.
     pub(super) fn preflight_chain(&self, newest: &Version<'_>) -> Result<u32, Corruption> {
-        if self.form < VersionLayout::SparseJumps {
+        if self.version_layout < VersionLayout::SparseJumps {
             let far = newest.chain.next_jump.filter(|far| self.compact_revision <= far.at.main);
             return far.map_or(Ok(0), |far| self.record(far.at).map(|_| 1));
         }
@@ -107,7 +109,7 @@ impl<M: PageMap> Trees<M> {
     /// The chain fields in groups without sparse jumps. A version jumps to its predecessor or, if
     /// the two spans before the predecessor are equally long, over both.
     fn dense_chain_after(&self, replaced: &Version<'_>) -> Result<Chain, Corruption> {
-        assert!(self.form < VersionLayout::SparseJumps);
+        assert!(self.version_layout < VersionLayout::SparseJumps);
         let before = replaced.chain;
         let depth = before.depth + 1;
         if depth < CHAIN_JUMP_DEPTH_MIN {

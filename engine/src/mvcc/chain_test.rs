@@ -26,10 +26,10 @@ impl PageMap for CountingPages {
 const DENSE_AND_SPARSE: [VersionLayout; 2] =
     [VersionLayout::CompactsReplaced, VersionLayout::SparseJumps];
 
-fn empty(form: VersionLayout) -> Trees<CountingPages> {
+fn empty(version_layout: VersionLayout) -> Trees<CountingPages> {
     let map = CountingPages { pages: HeapPages::new(), reads: Cell::new(0) };
     let store = Store::create(map, 1).without_verified_copies();
-    Trees { form, ..Trees::new(store, [Tree::EMPTY; 3], 0) }
+    Trees { version_layout, ..Trees::new(store, [Tree::EMPTY; 3], 0) }
 }
 
 fn put(trees: &mut Trees<CountingPages>, main: i64) {
@@ -67,9 +67,9 @@ fn read_at(trees: &Trees<CountingPages>, revision: i64) -> u64 {
 
 #[test]
 fn old_reads_stay_cheap_with_and_without_compactions() {
-    for form in DENSE_AND_SPARSE {
+    for version_layout in DENSE_AND_SPARSE {
         for (changes, kept) in [(30, 30), (1_000, 1_000), (20_000, 20_000), (20_000, 700_i64)] {
-            let mut trees = empty(form);
+            let mut trees = empty(version_layout);
             for main in 1..=changes {
                 trees.compact_revision = (main / 300 * 300 - kept).max(0);
                 put(&mut trees, main);
@@ -79,7 +79,9 @@ fn old_reads_stay_cheap_with_and_without_compactions() {
             let steps: Vec<_> = revisions.map(|revision| read_at(&trees, revision)).collect();
             let most = *steps.iter().max().unwrap();
             let mean = steps.iter().sum::<u64>() as f64 / steps.len() as f64;
-            println!("{form:?}, {changes} changes, {kept} kept: {mean:.1} searches, up to {most}");
+            println!(
+                "{version_layout:?}, {changes} changes, {kept} kept: {mean:.1} searches, up to {most}"
+            );
             assert!(0 < most && most <= u64::from(2 * kept.ilog2() + CHAIN_STRIDE));
         }
     }
@@ -87,15 +89,16 @@ fn old_reads_stay_cheap_with_and_without_compactions() {
 
 #[test]
 fn few_changes_read_history_and_none_more_than_its_preflight() {
-    let [dense, sparse] = DENSE_AND_SPARSE.map(|form| {
-        let mut trees = empty(form);
+    let [dense, sparse] = DENSE_AND_SPARSE.map(|version_layout| {
+        let mut trees = empty(version_layout);
         let mut total = 0;
         for main in 1..=1_000 {
             put(&mut trees, main);
             checkpoint(&mut trees);
             let read = searches(&trees, |newest| assert!(trees.chain_after(Some(&newest)).is_ok()));
-            let warmed = searches(&trees, |newest| assert!(trees.preflight_chain(&newest).is_ok()));
-            assert!(read <= warmed && warmed <= 2);
+            let preflighted =
+                searches(&trees, |newest| assert!(trees.preflight_chain(&newest).is_ok()));
+            assert!(read <= preflighted && preflighted <= 2);
             total += read;
         }
         total
@@ -105,16 +108,16 @@ fn few_changes_read_history_and_none_more_than_its_preflight() {
 
 #[test]
 fn a_key_may_change_more_often_than_its_chain_can_count() {
-    for form in DENSE_AND_SPARSE {
-        let mut trees = empty(form);
+    for version_layout in DENSE_AND_SPARSE {
+        let mut trees = empty(version_layout);
         (1..=20).for_each(|main| put(&mut trees, main));
         // Pretend that two billion changes came before.
         let newest = trees.newest(b"k").unwrap().unwrap();
         let chain = Chain { depth: CHAIN_DEPTH_MAX, jump: None, next_jump: None };
         let mut bytes = Vec::new();
         Version { chain, ..newest }.encode(&mut bytes);
-        let mark = EntryFlags { has_weight: true, visit: false };
-        assert!(trees.keys.insert(&mut trees.store, b"k", &bytes, mark).unwrap());
+        let flags = EntryFlags { has_weight: true, visit: false };
+        assert!(trees.keys.insert(&mut trees.store, b"k", &bytes, flags).unwrap());
         trees.preflight_change(b"k", 0).unwrap();
 
         (21..=60).for_each(|main| put(&mut trees, main));

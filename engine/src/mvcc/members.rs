@@ -25,16 +25,16 @@ const RECORD_SIZE_BYTES_MAX: usize = (2 << 20) + 4096;
 pub(crate) fn bootstrap<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
-    founders: &[BootstrapMember<'_>],
+    initial_members: &[BootstrapMember<'_>],
 ) -> Result<Result<(), Reject>, Corruption> {
     if !members(store, system)?.is_empty() {
         return Ok(Ok(()));
     }
-    for founder in founders {
+    for initial in initial_members {
         let member = Member {
-            id: founder.member_id,
-            name: founder.name.to_string(),
-            peer_urls: owned(&founder.peer_urls),
+            id: initial.member_id,
+            name: initial.name.to_string(),
+            peer_urls: owned(&initial.peer_urls),
             ..Member::default()
         };
         if let Err(reject) = store_member(store, system, &member)? {
@@ -44,14 +44,14 @@ pub(crate) fn bootstrap<M: PageMap>(
     Ok(Ok(()))
 }
 
-/// Removes all members but `founder`, and makes `founder` a voter even if it was removed before.
+/// Removes all members but `initial`, and makes `initial` a voter even if it was removed before.
 pub(crate) fn reset<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
-    founder: &BootstrapMember<'_>,
+    initial: &BootstrapMember<'_>,
 ) -> Result<Result<(), Reject>, Corruption> {
-    let (id, name) = (founder.member_id, founder.name.to_string());
-    let member = Member { id, name, peer_urls: owned(&founder.peer_urls), ..Member::default() };
+    let (id, name) = (initial.member_id, initial.name.to_string());
+    let member = Member { id, name, peer_urls: owned(&initial.peer_urls), ..Member::default() };
     if let Err(reject) = store_member(store, system, &member)? {
         return Ok(Err(reject));
     }
@@ -77,14 +77,14 @@ pub(crate) fn publish<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
     id: u64,
-    told: &MemberAttributes<'_>,
+    attributes: &MemberAttributes<'_>,
 ) -> Result<Result<(), Reject>, Corruption> {
     let Some(mut member) = member(store, system, id)? else {
         return Ok(Err(Reject::MemberNotFound));
     };
-    member.name = told.name.to_string();
-    member.client_urls = owned(told.client_urls);
-    member.binary_urls = owned(told.binary_urls);
+    member.name = attributes.name.to_string();
+    member.client_urls = owned(attributes.client_urls);
+    member.binary_urls = owned(attributes.binary_urls);
     store_member(store, system, &member)
 }
 

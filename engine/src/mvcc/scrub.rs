@@ -54,28 +54,28 @@ impl Scrub {
         revision: i64,
         pages_max: u32,
     ) -> Result<bool, Corruption> {
-        let Some((tree, kind, behind)) = self.tree(trees, revision) else { return Ok(true) };
+        let Some((tree, kind, next_phase)) = self.tree(trees, revision) else { return Ok(true) };
         let owned_run = |key: &[u8], value: &[u8]| owned_run(kind, key, value);
-        let mut piece = ScrubBatch {
+        let mut batch = ScrubBatch {
             owned_run: &owned_run,
             pages_max: pages_max.into(),
             pages: 0,
             are_runs_prefetched: self.are_runs_prefetched,
         };
-        let from = tree.scrub(&trees.store, &self.from, &mut piece)?;
-        self.pages += piece.pages;
-        let has_foreseen = piece.are_runs_prefetched && !self.are_runs_prefetched;
-        self.are_runs_prefetched = piece.are_runs_prefetched;
+        let from = tree.scrub(&trees.store, &self.from, &mut batch)?;
+        self.pages += batch.pages;
+        let has_prefetched = batch.are_runs_prefetched && !self.are_runs_prefetched;
+        self.are_runs_prefetched = batch.are_runs_prefetched;
         match from.filter(|from| !self.is_past_history_end(from)) {
             Some(from) => {
                 assert!(
-                    self.from < from || (has_foreseen && self.from == from),
+                    self.from < from || (has_prefetched && self.from == from),
                     "it comes forward"
                 );
                 self.from = from;
             }
             None => {
-                (self.phase, self.are_runs_prefetched) = (behind, false);
+                (self.phase, self.are_runs_prefetched) = (next_phase, false);
                 self.from.clear();
             }
         }
@@ -103,15 +103,17 @@ impl Scrub {
             Phase::History(_) => (trees.history, HISTORY, Phase::System),
             Phase::System => (trees.system, SYSTEM, Phase::RangeTombstone(0)),
             Phase::RangeTombstone(revision) => {
-                let buried =
-                    trees.range_tombstones.iter().find(|buried| revision <= buried.revision)?;
-                if revision < buried.revision {
+                let tombstone = trees
+                    .range_tombstones
+                    .iter()
+                    .find(|tombstone| revision <= tombstone.revision)?;
+                if revision < tombstone.revision {
                     // Compaction has removed the range tombstone that was being scrubbed.
-                    self.phase = Phase::RangeTombstone(buried.revision);
+                    self.phase = Phase::RangeTombstone(tombstone.revision);
                     self.from.clear();
                     self.are_runs_prefetched = false;
                 }
-                (buried.keys, KEYS, Phase::RangeTombstone(buried.revision + 1))
+                (tombstone.keys, KEYS, Phase::RangeTombstone(tombstone.revision + 1))
             }
         })
     }

@@ -93,19 +93,21 @@ impl GroupState {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let form = match self.genesis {
+        let features = match self.genesis {
             None => NO_GENESIS,
             Some(Genesis {
-                form: VersionLayout::FullEvents, range_tombstone_keys_min: 0, ..
+                features: VersionLayout::FullEvents,
+                range_tombstone_keys_min: 0,
+                ..
             }) => PLAIN,
-            Some(Genesis { form: VersionLayout::FullEvents, .. }) => RANGE_TOMBSTONES,
-            Some(Genesis { form: VersionLayout::BareEvents, .. }) => BARE_EVENTS,
-            Some(Genesis { form: VersionLayout::CompactsReplaced, .. }) => DROPS_REPLACED,
-            Some(Genesis { form: VersionLayout::SparseJumps, .. }) => SPARSE_JUMPS,
+            Some(Genesis { features: VersionLayout::FullEvents, .. }) => RANGE_TOMBSTONES,
+            Some(Genesis { features: VersionLayout::BareEvents, .. }) => BARE_EVENTS,
+            Some(Genesis { features: VersionLayout::CompactsReplaced, .. }) => DROPS_REPLACED,
+            Some(Genesis { features: VersionLayout::SparseJumps, .. }) => SPARSE_JUMPS,
         };
-        assert!(RANGE_TOMBSTONES <= form || self.range_tombstones.is_empty());
+        assert!(RANGE_TOMBSTONES <= features || self.range_tombstones.is_empty());
         let version = u8::try_from(self.cluster_version.number()).expect("versions are few");
-        let mut out = vec![version, form];
+        let mut out = vec![version, features];
         for field in [self.revision, self.compact_revision, self.compact_mark.main] {
             out.extend_from_slice(&field.to_le_bytes());
         }
@@ -119,7 +121,7 @@ impl GroupState {
             ];
             fields.iter().for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
             out.extend_from_slice(&genesis.interval_bytes_max.to_le_bytes());
-            if RANGE_TOMBSTONES <= form {
+            if RANGE_TOMBSTONES <= features {
                 out.extend_from_slice(&genesis.range_tombstone_keys_min.to_le_bytes());
                 out.push(self.range_tombstones.len() as u8);
                 self.range_tombstones
@@ -142,7 +144,7 @@ impl GroupState {
             Some(*head)
         }
         let mut rest = bytes;
-        let [version, form] = take(&mut rest)?;
+        let [version, features] = take(&mut rest)?;
         let cluster_version = ClusterVersion::from_number(version.into())?;
         let mut state = GroupState {
             revision: i64::from_le_bytes(take(&mut rest)?),
@@ -152,18 +154,18 @@ impl GroupState {
                 sub: u32::from_le_bytes(take(&mut rest)?),
             },
             applied_term: u64::from_le_bytes(take(&mut rest)?),
-            genesis: match form {
+            genesis: match features {
                 NO_GENESIS => None,
                 _ => Some(Genesis {
                     page_size_bytes: u32::from_le_bytes(take(&mut rest)?),
                     value_inline_bytes_max: u32::from_le_bytes(take(&mut rest)?),
                     interval_pages_max: u32::from_le_bytes(take(&mut rest)?),
                     interval_bytes_max: u64::from_le_bytes(take(&mut rest)?),
-                    range_tombstone_keys_min: match form {
+                    range_tombstone_keys_min: match features {
                         PLAIN => 0,
                         _ => u32::from_le_bytes(take(&mut rest)?),
                     },
-                    form: match form {
+                    features: match features {
                         PLAIN | RANGE_TOMBSTONES => VersionLayout::FullEvents,
                         BARE_EVENTS => VersionLayout::BareEvents,
                         DROPS_REPLACED => VersionLayout::CompactsReplaced,
@@ -176,7 +178,7 @@ impl GroupState {
             cluster_version,
             lease_clock_ms: 0,
         };
-        if RANGE_TOMBSTONES <= form {
+        if RANGE_TOMBSTONES <= features {
             let [count] = take(&mut rest)?;
             for _ in 0..count {
                 state.range_tombstones.push(i64::from_le_bytes(take(&mut rest)?));
@@ -185,13 +187,13 @@ impl GroupState {
         if ClusterVersion::V2 <= cluster_version {
             state.lease_clock_ms = u64::from_le_bytes(take(&mut rest)?);
         }
-        let sound = rest.is_empty()
+        let is_valid = rest.is_empty()
             && 1 <= state.revision
             && -1 <= state.compact_revision
             && state.compact_revision <= state.revision
             && state.range_tombstones.is_sorted_by(|one, other| one < other)
             && state.range_tombstones.last().is_none_or(|last| *last <= state.revision);
-        sound.then_some(state)
+        is_valid.then_some(state)
     }
 }
 
@@ -220,7 +222,7 @@ mod tests {
             interval_pages_max: 3,
             interval_bytes_max: 1 << 40,
             range_tombstone_keys_min: 0,
-            form: VersionLayout::FullEvents,
+            features: VersionLayout::FullEvents,
         };
         let mark = Position { main: 3, sub: 9 };
         let full = GroupState {
@@ -231,7 +233,7 @@ mod tests {
             genesis: Some(genesis),
             ..GroupState::fresh()
         };
-        let buries = GroupState {
+        let with_tombstones = GroupState {
             genesis: Some(Genesis { range_tombstone_keys_min: 9, ..genesis }),
             range_tombstones: vec![4, 7],
             ..full.clone()
@@ -241,16 +243,23 @@ mod tests {
             VersionLayout::CompactsReplaced,
             VersionLayout::SparseJumps,
         ]
-        .map(|form| GroupState { genesis: Some(Genesis { form, ..genesis }), ..full.clone() });
+        .map(|features| GroupState {
+            genesis: Some(Genesis { features, ..genesis }),
+            ..full.clone()
+        });
         let mut unknown = later[0].encode();
         unknown[1] = SPARSE_JUMPS + 1;
         assert_eq!(GroupState::decode(&unknown), None);
-        let upgraded =
-            GroupState { cluster_version: ClusterVersion::V2, lease_clock_ms: 9, ..buries.clone() };
+        let upgraded = GroupState {
+            cluster_version: ClusterVersion::V2,
+            lease_clock_ms: 9,
+            ..with_tombstones.clone()
+        };
         let mut newer = upgraded.encode();
         newer[0] += 1;
         assert_eq!(GroupState::decode(&newer), None);
-        for state in [GroupState::fresh(), full.clone(), buries, upgraded].into_iter().chain(later)
+        for state in
+            [GroupState::fresh(), full.clone(), with_tombstones, upgraded].into_iter().chain(later)
         {
             let bytes = state.encode();
             assert_eq!(GroupState::decode(&bytes), Some(state.clone()));

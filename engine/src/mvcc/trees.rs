@@ -41,7 +41,7 @@ pub(crate) struct Trees<M> {
     /// Longest value kept inline, from the group's first entry.
     pub(crate) value_inline_bytes_max: usize,
     /// The version layout, from the group's first entry.
-    pub(crate) form: VersionLayout,
+    pub(crate) version_layout: VersionLayout,
     /// The memory budget for responses. Pages never depend on it.
     pub(crate) memory: MemoryBudget,
     /// Buffers that the change in progress takes and returns.
@@ -117,7 +117,7 @@ impl<M: PageMap> Trees<M> {
             range_tombstones: Vec::new(),
             compact_revision,
             value_inline_bytes_max: VALUE_INLINE_BYTES_MAX,
-            form: VersionLayout::FullEvents,
+            version_layout: VersionLayout::FullEvents,
             memory: MemoryBudget::default(),
             scratch: None,
             hint_queue: HintQueue::default(),
@@ -129,13 +129,16 @@ impl<M: PageMap> Trees<M> {
     pub(crate) fn configure(&mut self, genesis: &Genesis) {
         self.value_inline_bytes_max = genesis.value_inline_bytes_max as usize;
         assert!(self.value_inline_bytes_max <= VALUE_INLINE_BYTES_MAX);
-        self.form = genesis.form;
+        self.version_layout = genesis.version_layout;
     }
 
     /// All trees, in the order of the meta page.
     pub(crate) fn roots(&self) -> Vec<Tree> {
-        let buried = self.range_tombstones.iter().map(|buried| buried.keys);
-        [self.keys, self.settled_history(), self.system].into_iter().chain(buried).collect()
+        let range_tombstones = self.range_tombstones.iter().map(|tombstone| tombstone.keys);
+        [self.keys, self.settled_history(), self.system]
+            .into_iter()
+            .chain(range_tombstones)
+            .collect()
     }
 
     /// The history tree with an exact entry count, including appends that its summaries do not
@@ -151,16 +154,19 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// Replaces the trees with those of a checkpoint.
-    pub(crate) fn restore(&mut self, trees: [Tree; 3], buried: Vec<RangeTombstone>) {
+    pub(crate) fn restore(&mut self, trees: [Tree; 3], range_tombstones: Vec<RangeTombstone>) {
         [self.keys, self.history, self.system] = trees;
         self.edge = Edge::default();
-        self.range_tombstones = buried;
+        self.range_tombstones = range_tombstones;
     }
 
     /// Adopts the roots, which now have their checksums.
     pub(crate) fn adopt_roots(&mut self, roots: &[Tree]) {
-        let buried = self.range_tombstones.iter_mut().map(|buried| &mut buried.keys);
-        let trees = [&mut self.keys, &mut self.history, &mut self.system].into_iter().chain(buried);
+        let range_tombstones =
+            self.range_tombstones.iter_mut().map(|tombstone| &mut tombstone.keys);
+        let trees = [&mut self.keys, &mut self.history, &mut self.system]
+            .into_iter()
+            .chain(range_tombstones);
         for (tree, root) in trees.zip(roots) {
             assert!(tree.root == root.root);
             *tree = *root;
@@ -252,8 +258,8 @@ impl<M: PageMap> Trees<M> {
     /// key.
     pub(crate) fn preflight_change(&self, key: &[u8], lease: i64) -> Result<(), Corruption> {
         let Trees { store, keys, history, edge, system, .. } = self;
-        let mut trail = PathHint::default();
-        let newest = keys.preflight_with_hint(store, key, &mut trail)?.map(Version::decode);
+        let mut hint = PathHint::default();
+        let newest = keys.preflight_with_hint(store, key, &mut hint)?.map(Version::decode);
         if !edge.is_open() {
             history.preflight_append(store)?;
         }
@@ -261,7 +267,7 @@ impl<M: PageMap> Trees<M> {
             lease::preflight(store, system, lease, key)?;
         }
         if let Some(newest) = newest {
-            self.hint_cache.insert(key, trail);
+            self.hint_cache.insert(key, hint);
             self.preflight_version(key, &newest)?;
         }
         Ok(())
@@ -298,13 +304,13 @@ impl<M: PageMap> Trees<M> {
     ) -> Result<bool, Corruption> {
         assert!(!key.is_empty() && self.compact_revision < at.main);
         let mut scratch = self.scratch.take().unwrap_or_default();
-        let Scratch { location: place, replaced: replaced_bytes, .. } = &mut *scratch;
+        let Scratch { location, replaced: replaced_bytes, .. } = &mut *scratch;
         replaced_bytes.clear();
-        let trail = self.hint_queue.take();
+        let hint = self.hint_queue.take();
         let replaced =
-            trail.and_then(|trail| self.keys.locate_by_hint(&self.store, key, &trail, place));
+            hint.and_then(|hint| self.keys.locate_by_hint(&self.store, key, &hint, location));
         let replaced = match replaced {
-            None => self.keys.locate(&self.store, key, place)?,
+            None => self.keys.locate(&self.store, key, location)?,
             found => found,
         };
         if let Some(bytes) = replaced {
@@ -324,9 +330,8 @@ impl<M: PageMap> Trees<M> {
         sink: &mut dyn ChangeSink,
         scratch: &mut Scratch,
     ) -> Result<bool, Corruption> {
-        let Scratch {
-            location: place, replaced: undo, version: version_bytes, record: event, ..
-        } = scratch;
+        let Scratch { location, replaced: undo, version: version_bytes, record: event, .. } =
+            scratch;
         // A `Version` is too large to copy cheaply, so it is borrowed from here on.
         let replaced = (!undo.is_empty()).then(|| Version::decode(undo));
         let replaced = replaced.as_ref();
@@ -367,22 +372,22 @@ impl<M: PageMap> Trees<M> {
             ..content
         });
         Version { at, chain, content }.encode(version_bytes);
-        let mark = EntryFlags { has_weight: content.is_some(), visit: false };
-        self.keys.insert_at(&mut self.store, place, key, version_bytes, mark)?;
+        let flags = EntryFlags { has_weight: content.is_some(), visit: false };
+        self.keys.insert_at(&mut self.store, location, key, version_bytes, flags)?;
         let record = Record {
             key: self.borrowed_key(key)?,
             depth: chain.depth,
             jump: self.jump_of_event(&chain),
             is_deletion: content.is_none(),
-            content: content.filter(|_| self.form == VersionLayout::FullEvents),
+            content: content.filter(|_| self.version_layout == VersionLayout::FullEvents),
             undo: None,
         };
         record.encode_before(undo, event);
         let visit = Record::needs_visit(content.is_none(), replaced);
-        let mark = EntryFlags { has_weight: false, visit };
+        let flags = EntryFlags { has_weight: false, visit };
         let event = [event.as_slice(), undo.as_slice()];
         let Trees { store, history, edge, .. } = self;
-        history.append_along(store, edge, &at.to_key(), event, mark)?;
+        history.append_along(store, edge, &at.to_key(), event, flags)?;
 
         let old = before.and_then(|version| version.content.as_ref());
         let [old_lease, new_lease] =

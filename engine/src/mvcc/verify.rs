@@ -46,11 +46,11 @@ pub(crate) fn verify<M: PageMap>(trees: &Trees<M>) -> Result<(), Corruption> {
     let mut long_keys = Runs::new();
     let mut newest = BTreeMap::new();
     let mut last_revision = 0;
-    for buried in &trees.range_tombstones {
-        let is_going = buried.revision < trees.compact_revision;
-        assert!(last_revision < buried.revision && (is_going || 0 < buried.keys.weight));
-        last_revision = buried.revision;
-        verify_keys(trees, &buried.keys, Some(buried.revision), &mut long_keys, &mut newest)?;
+    for tombstone in &trees.range_tombstones {
+        let is_going = tombstone.revision < trees.compact_revision;
+        assert!(last_revision < tombstone.revision && (is_going || 0 < tombstone.keys.weight));
+        last_revision = tombstone.revision;
+        verify_keys(trees, &tombstone.keys, Some(tombstone.revision), &mut long_keys, &mut newest)?;
     }
     verify_keys(trees, &trees.keys, None, &mut long_keys, &mut newest)?;
     verify_attachments(trees)?;
@@ -80,12 +80,12 @@ pub(crate) fn check_owned_run(
     key: &[u8],
     value: &[u8],
 ) -> Result<Option<RunRef>, Malformed> {
-    let is_whole = match tree {
+    let is_valid = match tree {
         HISTORY => check_record(value),
         SYSTEM => members::check_owned_run(key, value),
         _ => check_version(value),
     };
-    if is_whole { Ok(owned_run(tree, key, value)) } else { Err(Malformed) }
+    if is_valid { Ok(owned_run(tree, key, value)) } else { Err(Malformed) }
 }
 
 /// Checks the keys tree or a range tombstone, and records the position of each key's newest
@@ -93,7 +93,7 @@ pub(crate) fn check_owned_run(
 fn verify_keys<M: PageMap>(
     trees: &Trees<M>,
     tree: &Tree,
-    burial: Option<i64>,
+    deleted_at: Option<i64>,
     long_keys: &mut Runs,
     newest: &mut BTreeMap<Vec<u8>, Vec<Position>>,
 ) -> Result<(), Corruption> {
@@ -104,7 +104,10 @@ fn verify_keys<M: PageMap>(
         assert!(cursor.flags().has_weight != version.is_tombstone());
         let found = tree.get(&trees.store, key)?.map(Version::decode);
         assert!(found.is_some_and(|found| found.at == version.at), "a search finds its key");
-        assert!(burial.is_none_or(|burial| version.at.main < burial), "burials end a key's life");
+        assert!(
+            deleted_at.is_none_or(|deleted_at| version.at.main < deleted_at),
+            "burials end a key's life"
+        );
         let positions = newest.entry(key.to_vec()).or_default();
         assert!(positions.last().is_none_or(|last| *last < version.at), "lives do not overlap");
         positions.push(version.at);
@@ -114,7 +117,7 @@ fn verify_keys<M: PageMap>(
         if trees.compact_revision <= version.at.main {
             let record = trees.record(version.at)?;
             assert!(trees.event_key(record.key)? == key);
-        } else if version.is_tombstone() && burial.is_none() {
+        } else if version.is_tombstone() && deleted_at.is_none() {
             // A tombstone stays until the compaction step that removes its event.
             let event = trees.history.get(&trees.store, &version.at.to_key())?;
             assert!(event.is_some(), "a tombstone outlived its event");
@@ -144,8 +147,8 @@ fn verify_attachments<M: PageMap>(trees: &Trees<M>) -> Result<(), Corruption> {
         lease::for_each_key(&trees.store, &trees.system, lease.id, &mut sink)?;
         for key in keys {
             let mut is_named = trees.is_leased_by(lease.id, &key)?;
-            for buried in &trees.range_tombstones {
-                let version = buried.keys.get(&trees.store, &key)?.map(Version::decode);
+            for tombstone in &trees.range_tombstones {
+                let version = tombstone.keys.get(&trees.store, &key)?.map(Version::decode);
                 let content = version.and_then(|version| version.content);
                 is_named |= content.is_some_and(|content| content.lease == lease.id);
             }
@@ -179,7 +182,7 @@ fn verify_history<M: PageMap>(
         let key = trees.event_key(record.key)?;
         assert!(
             record.is_deletion
-                || record.content.is_some() == (trees.form == VersionLayout::FullEvents)
+                || record.content.is_some() == (trees.version_layout == VersionLayout::FullEvents)
         );
         if !record.is_deletion && trees.compact_revision <= at.main {
             let content = trees.content_of(key, at)?;
@@ -187,8 +190,9 @@ fn verify_history<M: PageMap>(
         }
         let newest = newest.get(key).and_then(|newest| newest.last());
         assert!(newest.is_some_and(|newest| at <= *newest), "an event's key has no entry");
-        let is_buried = trees.range_tombstones.iter().any(|buried| buried.revision == at.main);
-        assert!(!is_buried, "the revision of a burial has no other events");
+        let is_range_tombstone =
+            trees.range_tombstones.iter().any(|tombstone| tombstone.revision == at.main);
+        assert!(!is_range_tombstone, "the revision of a burial has no other events");
         on_entry = cursor.next()?;
     }
     Ok(())

@@ -101,12 +101,12 @@ impl Arena {
     pub fn set_checksum(
         &mut self,
         page: PageNumber,
-        seal: impl FnOnce(&mut [u8]) -> Checksum,
+        checksum: impl FnOnce(&mut [u8]) -> Checksum,
     ) -> Checksum {
         let mut bytes = self.open.remove(page).expect("a page is sealed once");
-        let seal = seal(&mut bytes[..]);
-        self.checksummed.insert(page, Checksummed { memory: Memory::Owned(bytes), checksum: seal });
-        seal
+        let checksum = checksum(&mut bytes[..]);
+        self.checksummed.insert(page, Checksummed { memory: Memory::Owned(bytes), checksum });
+        checksum
     }
 
     /// The mutable image of a page of the current interval. This invalidates its checksum.
@@ -146,14 +146,14 @@ impl Arena {
 
     /// Adds an image of the current interval at an unused page number. An overflow run must come
     /// with its checksum.
-    pub fn insert(&mut self, page: PageNumber, bytes: Box<[u8]>, seal: Option<Checksum>) {
+    pub fn insert(&mut self, page: PageNumber, bytes: Box<[u8]>, checksum: Option<Checksum>) {
         assert!(bytes.len().is_multiple_of(PAGE_SIZE_BYTES));
         assert!(self.image(page).is_none(), "a page in use was allocated");
         self.bytes += bytes.len() as u64;
-        match seal {
-            Some(seal) => self
+        match checksum {
+            Some(checksum) => self
                 .checksummed
-                .insert(page, Checksummed { memory: Memory::Owned(bytes), checksum: seal }),
+                .insert(page, Checksummed { memory: Memory::Owned(bytes), checksum }),
             None => self.open.insert(page, bytes.try_into().expect("a run comes sealed")),
         }
     }

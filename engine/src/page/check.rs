@@ -89,8 +89,8 @@ fn leaf_cell(bytes: &[u8]) -> Option<Cell<'_>> {
     let value_size = usize::from(u16::from_le_bytes([fixed[2], fixed[3]]));
     let (key, run_size) = checked_key(rest, key_size, fixed[4] & FLAG_LONG != 0)?;
     let content_size = key_size + run_size + value_size;
-    let is_whole = value_size <= VALUE_INLINE_BYTES_MAX && content_size <= rest.len();
-    is_whole.then_some(Cell { key, size_bytes: LEAF_CELL_FIXED_BYTES + content_size })
+    let is_valid = value_size <= VALUE_INLINE_BYTES_MAX && content_size <= rest.len();
+    is_valid.then_some(Cell { key, size_bytes: LEAF_CELL_FIXED_BYTES + content_size })
 }
 
 fn branch_cell(bytes: &[u8]) -> Option<Cell<'_>> {

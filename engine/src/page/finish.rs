@@ -66,35 +66,35 @@ pub(super) fn checksum_some<M: PageMap>(
     trees: &[Tree],
     pages_max: u64,
 ) -> bool {
-    let mut sealing = store.checksum_progress.take().unwrap_or_default();
-    let work_max = sealing.work.saturating_add(pages_max.saturating_mul(CHECKSUM_WORK));
-    while sealing.roots.len() < trees.len() && sealing.work < work_max {
-        let tree = &trees[sealing.roots.len()];
-        if sealing.path.is_empty() {
+    let mut progress = store.checksum_progress.take().unwrap_or_default();
+    let work_max = progress.work.saturating_add(pages_max.saturating_mul(CHECKSUM_WORK));
+    while progress.roots.len() < trees.len() && progress.work < work_max {
+        let tree = &trees[progress.roots.len()];
+        if progress.path.is_empty() {
             if tree.height == 0 || !store.is_dirty(tree.root) {
-                sealing.roots.push(tree.checksum);
+                progress.roots.push(tree.checksum);
                 continue;
             }
             assert!(tree.height as usize <= TREE_HEIGHT_MAX);
-            sealing.path.push((tree.root, 0));
+            progress.path.push((tree.root, 0));
         }
-        checksum_next(store, &mut sealing);
+        checksum_next(store, &mut progress);
     }
-    let is_done = sealing.roots.len() == trees.len();
+    let is_done = progress.roots.len() == trees.len();
     if is_done {
         assert!(
-            sealing.pages_done == store.dirty_tree_pages,
+            progress.pages_done == store.dirty_tree_pages,
             "a page of this interval has no parent"
         );
     }
-    store.checksum_progress = Some(sealing);
+    store.checksum_progress = Some(progress);
     is_done
 }
 
 /// Descends to the next dirty child of the last page on the path or, if there is none, checksums
 /// that page.
-fn checksum_next<M: PageMap>(store: &mut Store<M>, sealing: &mut ChecksumProgress) {
-    let (page, from) = *sealing.path.last().expect("the way ends at a page");
+fn checksum_next<M: PageMap>(store: &mut Store<M>, progress: &mut ChecksumProgress) {
+    let (page, from) = *progress.path.last().expect("the way ends at a page");
     let node = Node::new(store.dirty_image(page));
     let (level, count) = (node.level(), node.count());
     if 0 < level {
@@ -106,18 +106,18 @@ fn checksum_next<M: PageMap>(store: &mut Store<M>, sealing: &mut ChecksumProgres
             if let Some(sum) = store.arena.checksum_of(child) {
                 assert!(level == 1, "only leaves are sealed ahead");
                 set_child_checksum(store.arena.image_mut(page), slot, sum);
-                sealing.pages_done += 1;
-                sealing.work += 1;
+                progress.pages_done += 1;
+                progress.work += 1;
                 continue;
             }
-            sealing.path.last_mut().expect("looked at above").1 = slot;
-            sealing.path.push((child, 0));
+            progress.path.last_mut().expect("looked at above").1 = slot;
+            progress.path.push((child, 0));
             return;
         }
     }
     let sum = match store.arena.checksum_of(page) {
         Some(sum) => {
-            assert!(level == 0 && sealing.path.len() == 1, "only a root comes here sealed ahead");
+            assert!(level == 0 && progress.path.len() == 1, "only a root comes here sealed ahead");
             sum
         }
         None => store.arena.set_checksum(page, |image| {
@@ -125,16 +125,16 @@ fn checksum_next<M: PageMap>(store: &mut Store<M>, sealing: &mut ChecksumProgres
             checksum_node(image)
         }),
     };
-    sealing.pages_done += 1;
-    sealing.work += CHECKSUM_WORK;
-    sealing.path.pop();
-    match sealing.path.last_mut() {
+    progress.pages_done += 1;
+    progress.work += CHECKSUM_WORK;
+    progress.path.pop();
+    match progress.path.last_mut() {
         Some((parent, slot)) => {
             set_child_checksum(store.arena.image_mut(*parent), *slot, sum);
             *slot += 1;
         }
         None => {
-            sealing.roots.push(sum);
+            progress.roots.push(sum);
         }
     }
 }
@@ -149,8 +149,8 @@ pub(super) fn end_interval<M: PageMap>(
 ) -> CheckpointPlan {
     assert!(state.len() <= META_STATE_BYTES_MAX);
     assert!(checksum_some(store, trees, u64::MAX));
-    let sealing = store.checksum_progress.take().expect("sealed on the line above");
-    for (tree, checksum) in trees.iter_mut().zip(sealing.roots) {
+    let progress = store.checksum_progress.take().expect("sealed on the line above");
+    for (tree, checksum) in trees.iter_mut().zip(progress.roots) {
         tree.checksum = checksum;
     }
     let mut writes = share_dirty(store);
@@ -161,14 +161,14 @@ pub(super) fn end_interval<M: PageMap>(
     for (slot, index) in store.freelist.indexes.iter().enumerate() {
         indexes[slot] = index.reference;
     }
-    let (first, buried) = trees.split_first_chunk().expect("a group has its three trees");
+    let (first, range_tombstones) = trees.split_first_chunk().expect("a group has its three trees");
     let meta = Meta {
         group: store.group,
         interval: store.interval,
         applied_index,
         page_count: store.freelist.page_count,
         trees: *first,
-        range_tombstones: buried.to_vec(),
+        range_tombstones: range_tombstones.to_vec(),
         state: state.to_vec(),
         pending,
         indexes,
@@ -279,19 +279,19 @@ fn write_page(
 pub(super) fn read_freelist<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, Corruption> {
     let mut freelist = Freelist { page_count: meta.page_count, ..Freelist::default() };
     let bitmaps = meta.page_count.div_ceil(BITMAP_PAGES) as usize;
-    for place in &meta.indexes[..bitmaps.div_ceil(INDEX_BITMAPS)] {
-        freelist.indexes.push(Index { reference: *place, touched: false });
+    for reference in &meta.indexes[..bitmaps.div_ceil(INDEX_BITMAPS)] {
+        freelist.indexes.push(Index { reference: *reference, touched: false });
         let first = freelist.bitmaps.len();
         let count = INDEX_BITMAPS.min(bitmaps - first);
-        let mut places = [PageRef::NONE; INDEX_BITMAPS];
-        if !place.is_none() {
-            let content = read_content(map, *place, PageKind::Index)?;
-            for (place, bytes) in places.iter_mut().zip(content.chunks_exact(16)) {
-                *place = PageRef::read_from_bytes(bytes).expect("16 bytes are a reference");
+        let mut references = [PageRef::NONE; INDEX_BITMAPS];
+        if !reference.is_none() {
+            let content = read_content(map, *reference, PageKind::Index)?;
+            for (reference, bytes) in references.iter_mut().zip(content.chunks_exact(16)) {
+                *reference = PageRef::read_from_bytes(bytes).expect("16 bytes are a reference");
             }
         }
-        for place in &places[..count] {
-            let bitmap = read_bitmap(map, *place)?;
+        for reference in &references[..count] {
+            let bitmap = read_bitmap(map, *reference)?;
             freelist.free += bitmap.free;
             freelist.bitmaps.push(bitmap);
         }
@@ -300,17 +300,17 @@ pub(super) fn read_freelist<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist
     Ok(freelist)
 }
 
-fn read_bitmap<M: PageMap>(map: &M, place: PageRef) -> Result<Bitmap, Corruption> {
+fn read_bitmap<M: PageMap>(map: &M, reference: PageRef) -> Result<Bitmap, Corruption> {
     let mut words = Box::new([0; BITMAP_WORDS]);
-    if !place.is_none() {
-        let content = read_content(map, place, PageKind::Bitmap)?;
+    if !reference.is_none() {
+        let content = read_content(map, reference, PageKind::Bitmap)?;
         for (word, bytes) in words.iter_mut().zip(content.chunks_exact(8)) {
             let mut buffer = [0; 8];
             buffer.copy_from_slice(bytes);
             *word = u64::from_le_bytes(buffer);
         }
     }
-    Ok(Bitmap::with_words(place, words))
+    Ok(Bitmap::with_words(reference, words))
 }
 
 fn read_pending<M: PageMap>(
@@ -338,9 +338,13 @@ fn read_pending<M: PageMap>(
 }
 
 /// Reads and verifies a freelist page, and returns the bytes after its header.
-fn read_content<M: PageMap>(map: &M, place: PageRef, kind: PageKind) -> Result<&[u8], Corruption> {
-    let page = map.pages(place.page(), 1, place.checksum())?;
+fn read_content<M: PageMap>(
+    map: &M,
+    reference: PageRef,
+    kind: PageKind,
+) -> Result<&[u8], Corruption> {
+    let page = map.pages(reference.page(), 1, reference.checksum())?;
     let header = header(page);
-    assert!(header.page.get() == place.page().0 && header.kind == kind as u8);
+    assert!(header.page.get() == reference.page().0 && header.kind == kind as u8);
     Ok(&page[PAGE_HEADER_BYTES..])
 }

@@ -84,16 +84,9 @@ impl Bitmap {
     }
 
     /// A bitmap loaded from a checkpoint.
-    pub fn with_words(place: PageRef, words: Box<[u64; BITMAP_WORDS]>) -> Bitmap {
+    pub fn with_words(reference: PageRef, words: Box<[u64; BITMAP_WORDS]>) -> Bitmap {
         let free = words.iter().map(|word| word.count_ones() as u64).sum();
-        Bitmap {
-            reference: place,
-            touched: false,
-            words,
-            free,
-            word_hint: 0,
-            run_hint: BITMAP_PAGES,
-        }
+        Bitmap { reference, touched: false, words, free, word_hint: 0, run_hint: BITMAP_PAGES }
     }
 
     fn take_lowest(&mut self) -> u64 {
@@ -247,9 +240,9 @@ impl Freelist {
         self.bitmaps[slot].reference = PageRef::new(self.take_one(), Default::default());
     }
 
-    fn free_later_if_any(&mut self, place: PageRef) {
-        if !place.is_none() {
-            self.free_later(place.page(), 1);
+    fn free_later_if_any(&mut self, reference: PageRef) {
+        if !reference.is_none() {
+            self.free_later(reference.page(), 1);
         }
     }
 
@@ -321,25 +314,25 @@ impl Freelist {
     }
 
     /// Visits the free pages, the pending pages and the freelist's own pages.
-    pub fn for_each_page(&self, show: &mut dyn FnMut(PageNumber, u64)) {
+    pub fn for_each_page(&self, visit: &mut dyn FnMut(PageNumber, u64)) {
         for (slot, bitmap) in self.bitmaps.iter().enumerate() {
             let mut bit = 0;
             while let Some(start) = bitmap.next_bit(bit, true) {
                 let end = bitmap.next_bit(start, false).unwrap_or(BITMAP_PAGES);
-                show(PageNumber(slot as u64 * BITMAP_PAGES + start), end - start);
+                visit(PageNumber(slot as u64 * BITMAP_PAGES + start), end - start);
                 bit = end;
             }
         }
         for extent in self.pending.iter().chain(&self.pending_before) {
-            show(PageNumber(extent.first), extent.pages);
+            visit(PageNumber(extent.first), extent.pages);
         }
         let bitmaps = self.bitmaps.iter().map(|bitmap| bitmap.reference);
         let indexes = self.indexes.iter().map(|index| index.reference);
-        for place in bitmaps.chain(indexes).filter(|place| !place.is_none()) {
-            show(place.page(), 1);
+        for reference in bitmaps.chain(indexes).filter(|reference| !reference.is_none()) {
+            visit(reference.page(), 1);
         }
         for &page in &self.list_pages {
-            show(page, 1);
+            visit(page, 1);
         }
     }
 

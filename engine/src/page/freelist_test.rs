@@ -72,10 +72,10 @@ fn pages_freed_in_an_interval_are_taken_two_later_at_the_earliest() {
             let near = used.range(at..).next().or_else(|| used.iter().next());
             let (&first, &run) = near.unwrap();
             used.remove(&first);
-            let is_own = run.interval == interval;
-            let from = if is_own { interval } else { interval + 2 };
+            let is_dirty = run.interval == interval;
+            let from = if is_dirty { interval } else { interval + 2 };
             held.extend((first..first + run.pages as u64).map(|page| (page, from)));
-            if is_own {
+            if is_dirty {
                 freelist.free_now(PageNumber(first), run.pages);
             } else {
                 freelist.free_later(PageNumber(first), run.pages);

@@ -70,21 +70,26 @@ impl HeapPages {
 
     fn on_change(&mut self, first: usize, count: usize) {
         self.changes += 1;
-        let look = || (self.changes, Cell::new(None));
-        self.verifications.resize_with(self.bytes.len() / PAGE_SIZE_BYTES, look);
-        self.verifications[first..first + count].iter_mut().for_each(|look| look.0 = self.changes);
+        let verification = || (self.changes, Cell::new(None));
+        self.verifications.resize_with(self.bytes.len() / PAGE_SIZE_BYTES, verification);
+        self.verifications[first..first + count]
+            .iter_mut()
+            .for_each(|verification| verification.0 = self.changes);
     }
 
     /// Whether the run was verified against `expected` and has not changed since.
     fn is_verified(&self, first: usize, count: usize, expected: Checksum) -> bool {
-        let Some(look) = self.verifications.get(first).and_then(|(_, look)| look.get()) else {
+        let Some(verification) =
+            self.verifications.get(first).and_then(|(_, verification)| verification.get())
+        else {
             return false;
         };
-        let is_that = look.expected == expected && look.count as usize == count;
-        let is_as_it_was = |(change, _): &(u64, Cell<Option<Verification>>)| *change <= look.change;
-        is_that
-            && self.changed <= look.change
-            && self.verifications[first..].iter().take(count).all(is_as_it_was)
+        let is_same_run = verification.expected == expected && verification.count as usize == count;
+        let is_unchanged =
+            |(change, _): &(u64, Cell<Option<Verification>>)| *change <= verification.change;
+        is_same_run
+            && self.changed <= verification.change
+            && self.verifications[first..].iter().take(count).all(is_unchanged)
     }
 
     /// Writes pages at their place.
@@ -153,8 +158,8 @@ impl PageMap for HeapPages {
         if found != expected {
             return Err(Corruption { found: Some(found), ..unreadable });
         }
-        if let Some((_, look)) = self.verifications.get(first.0 as usize) {
-            look.set(Some(Verification { expected, count, change: self.changes }));
+        if let Some((_, verification)) = self.verifications.get(first.0 as usize) {
+            verification.set(Some(Verification { expected, count, change: self.changes }));
         }
         Ok(bytes)
     }
@@ -228,8 +233,8 @@ mod tests {
             }
             alter(&mut pages);
             let found = Some(sum(&pages, 1, 3));
-            let broken = pages.pages(PageNumber(1), 3, run).expect_err("another one now");
-            assert_eq!(broken.found, found, "{how}");
+            let corruption = pages.pages(PageNumber(1), 3, run).expect_err("another one now");
+            assert_eq!(corruption.found, found, "{how}");
             pages.pages(PageNumber(0), 1, other).expect("nobody touched it");
             pages.make_unreadable(PageNumber(0));
             assert!(pages.pages(PageNumber(0), 1, other).is_err(), "{how}");

@@ -114,7 +114,7 @@ fn slot_state(slot: &[u8], meta: &Option<Meta>) -> SlotState {
 /// Decodes one slot. Returns `None` unless it holds a valid meta page for that slot.
 pub fn check_meta(slot: &[u8], slot_number: u64) -> Option<Meta> {
     let page = MetaPage::ref_from_bytes(slot).ok()?;
-    let whole = page.magic.get() == META_MAGIC
+    let is_valid = page.magic.get() == META_MAGIC
         && page.checksum.get() == checksum(&slot[8..]).0
         && page.format_version.get() == PAGE_FORMAT_VERSION
         && page.page_size_bytes.get() as usize == PAGE_SIZE_BYTES
@@ -123,7 +123,7 @@ pub fn check_meta(slot: &[u8], slot_number: u64) -> Option<Meta> {
         && page.page_count.get() <= PAGES_MAX
         && page.state_size_bytes.get() as usize <= META_STATE_BYTES_MAX
         && page.reserved.iter().all(|&byte| byte == 0);
-    if !whole {
+    if !is_valid {
         return None;
     }
     let state_size_bytes = page.state_size_bytes.get() as usize;

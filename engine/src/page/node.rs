@@ -123,9 +123,9 @@ impl<'p> LeafCell<'p> {
             bytes.split_first_chunk::<LEAF_CELL_FIXED_BYTES>().expect("a cell is whole");
         let flags = fixed[4];
         let (key, rest) = parse_key(rest, read_u16(fixed, 0), flags & FLAG_LONG != 0);
-        let mark =
+        let entry_flags =
             EntryFlags { has_weight: flags & FLAG_WEIGHT != 0, visit: flags & FLAG_VISIT != 0 };
-        LeafCell { key, value: &rest[..read_u16(fixed, 2)], flags: mark }
+        LeafCell { key, value: &rest[..read_u16(fixed, 2)], flags: entry_flags }
     }
 
     /// Writes it to bytes of exactly its size.
@@ -670,13 +670,13 @@ fn defragment(page: &mut [u8]) {
 }
 
 /// Overwrites an entry's flags and value. The new value must have the same length.
-pub fn overwrite_entry(page: &mut [u8], slot: usize, value: &[u8], mark: EntryFlags) {
+pub fn overwrite_entry(page: &mut [u8], slot: usize, value: &[u8], entry_flags: EntryFlags) {
     let node = Node::new(page);
     let start = node.cell_start(slot);
     let cell = node.leaf_cell(slot);
     assert!(cell.value.len() == value.len());
     let end = start + cell.size_bytes();
-    let flags = leaf_flags(mark, cell.key.run.is_some());
+    let flags = leaf_flags(entry_flags, cell.key.run.is_some());
     page[end - value.len()..end].copy_from_slice(value);
     page[start + 4] = flags;
 }
@@ -717,11 +717,11 @@ pub fn adjust_summary(page: &mut [u8], slot: usize, entries: i64, weight: i64) {
     }
 }
 
-fn leaf_flags(mark: EntryFlags, is_long: bool) -> u8 {
-    let weighs = if mark.has_weight { FLAG_WEIGHT } else { 0 };
-    let visit = if mark.visit { FLAG_VISIT } else { 0 };
+fn leaf_flags(entry_flags: EntryFlags, is_long: bool) -> u8 {
+    let weight_flag = if entry_flags.has_weight { FLAG_WEIGHT } else { 0 };
+    let visit = if entry_flags.visit { FLAG_VISIT } else { 0 };
     let long = if is_long { FLAG_LONG } else { 0 };
-    weighs | visit | long
+    weight_flag | visit | long
 }
 
 #[inline(always)]

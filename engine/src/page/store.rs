@@ -277,9 +277,9 @@ impl<M: PageMap> Store<M> {
     /// change repeatedly.
     pub fn checksum_ahead(&mut self, due_permille: u64, pages_max: usize) {
         assert!(due_permille <= 1_000);
-        let is_in_vain =
+        let is_wasted =
             self.dirty_seen.max(AHEAD_SAMPLE_PAGES) < 4 * self.arena.checksums_invalidated();
-        if self.checksum_progress.is_some() || is_in_vain {
+        if self.checksum_progress.is_some() || is_wasted {
             return;
         }
         let due = self.dirty.len() * due_permille as usize / 1_000;
@@ -308,10 +308,10 @@ impl<M: PageMap> Store<M> {
         page
     }
 
-    fn insert(&mut self, first: PageNumber, image: Box<[u8]>, seal: Option<Checksum>) {
+    fn insert(&mut self, first: PageNumber, image: Box<[u8]>, sum: Option<Checksum>) {
         assert!(self.checksum_progress.is_none(), "nothing changes while an interval is sealed");
         self.release_images(RELEASED_PER_PAGE);
-        self.arena.insert(first, image, seal);
+        self.arena.insert(first, image, sum);
         self.arena.prefetch_spare();
         self.dirty.push(first);
     }
@@ -472,8 +472,8 @@ impl<M: PageMap> Store<M> {
     }
 
     /// Visits every page that is not a meta page and belongs to no tree or run.
-    pub(crate) fn for_each_other_page(&self, show: &mut dyn FnMut(PageNumber, u64)) {
-        self.freelist.for_each_page(show);
+    pub(crate) fn for_each_other_page(&self, visit: &mut dyn FnMut(PageNumber, u64)) {
+        self.freelist.for_each_page(visit);
     }
 
     /// Finds the next free run at or after `from` that neither meta page refers to, and releases

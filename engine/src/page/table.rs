@@ -64,13 +64,13 @@ impl<T, const PAGES: usize> PageTable<T, PAGES> {
     /// Takes the entry of `page` out.
     pub fn remove(&mut self, page: PageNumber) -> Option<T> {
         let (number, slot) = Self::locate(page);
-        let place = self.chunks.get_mut(number)?;
-        let chunk = place.as_deref_mut()?;
+        let chunk_slot = self.chunks.get_mut(number)?;
+        let chunk = chunk_slot.as_deref_mut()?;
         let entry = chunk.entries[slot].take()?;
         assert!(0 < chunk.count);
         chunk.count -= 1;
         if chunk.count == 0 {
-            *place = None;
+            *chunk_slot = None;
         }
         Some(entry)
     }

@@ -55,10 +55,10 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
         let state = GroupState::decode(&meta.state).ok_or(OpenError::State)?;
         let [keys_tree, _, _] = &meta.trees;
         let mut keys = Vec::new();
-        let lost_keys = walk(source, keys_tree, |sums| sums.weight, &mut |key, value, place| {
+        let lost_keys = walk(source, keys_tree, |sums| sums.weight, &mut |key, value, location| {
             let version = Version::decode(value);
             if !version.is_tombstone() {
-                keys.push((version.at, key.into(), place));
+                keys.push((version.at, key.into(), location));
             }
         });
         keys.sort_unstable_by_key(|(at, ..)| std::cmp::Reverse(*at));
@@ -71,9 +71,9 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
     /// # Errors
     /// A page of `target` is corrupt.
     pub fn step<M: PageMap>(&mut self, target: &mut Engine<M>) -> Result<bool, Corruption> {
-        let Some((at, key, place)) = self.keys.pop() else { return Ok(false) };
+        let Some((at, key, location)) = self.keys.pop() else { return Ok(false) };
         let mut value = Vec::new();
-        match read_version(self.source, &key, place, &mut value) {
+        match read_version(self.source, &key, location, &mut value) {
             Ok(kv) => {
                 self.leases.extend((kv.lease != 0).then_some(kv.lease));
                 target.load(at, kv, false)?;
@@ -119,11 +119,11 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
 fn read_version<'v, S: PageMap>(
     source: &S,
     key: &'v [u8],
-    place: CellLocation,
+    location: CellLocation,
     value: &'v mut Vec<u8>,
 ) -> Result<KeyValue<'v>, Corruption> {
-    let leaf = source.read_copy(place.page, 1, place.checksum)?;
-    let version = Version::decode(Node::new(&leaf).leaf_cell(place.slot).value);
+    let leaf = source.read_copy(location.page, 1, location.checksum)?;
+    let version = Version::decode(Node::new(&leaf).leaf_cell(location.slot).value);
     let content = version.content.expect("only live keys are listed");
     *value = match content.value {
         ValueRef::Inline(bytes) => bytes.to_vec(),

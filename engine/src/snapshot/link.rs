@@ -60,14 +60,14 @@ pub(super) struct Link {
 pub(super) struct InvalidPage;
 
 impl Link {
-    fn page(page: PageNumber, checksum: Checksum, place: PageRole) -> Link {
-        Link { request: RunRequest { first: page, count: 1, checksum }, role: place }
+    fn page(page: PageNumber, checksum: Checksum, role: PageRole) -> Link {
+        Link { request: RunRequest { first: page, count: 1, checksum }, role }
     }
 
     fn run(run: &RunRef) -> Link {
-        let wanted =
+        let request =
             RunRequest { first: run.first(), count: run.pages(), checksum: run.checksum() };
-        Link { request: wanted, role: PageRole::Run }
+        Link { request, role: PageRole::Run }
     }
 
     /// Whether the target lies within a file of `page_count` pages.
@@ -139,13 +139,13 @@ pub(super) fn roots(meta: &Meta) -> Result<Vec<Link>, InvalidPage> {
         if TREE_HEIGHT_MAX < root.height.into() {
             return Err(InvalidPage);
         }
-        let place = PageRole::Tree { tree: tree as u8, level };
-        links.push(Link::page(root.root, root.checksum, place));
+        let role = PageRole::Tree { tree: tree as u8, level };
+        links.push(Link::page(root.root, root.checksum, role));
     }
     let bitmaps = meta.page_count.div_ceil(BITMAP_PAGES) as usize;
-    for (slot, place) in meta.indexes[..bitmaps.div_ceil(INDEX_BITMAPS)].iter().enumerate() {
+    for (slot, reference) in meta.indexes[..bitmaps.div_ceil(INDEX_BITMAPS)].iter().enumerate() {
         let count = INDEX_BITMAPS.min(bitmaps - slot * INDEX_BITMAPS);
-        push_reference(*place, PageRole::Index { bitmaps: count as u16 }, &mut links);
+        push_reference(*reference, PageRole::Index { bitmaps: count as u16 }, &mut links);
     }
     push_reference(meta.pending, PageRole::Pending, &mut links);
     match links.iter().all(|link| link.is_within(meta.page_count)) {
@@ -170,16 +170,16 @@ fn tree_children(
         } else {
             let cell = node.branch_cell(slot);
             links.extend(key_run(cell.key));
-            let place = PageRole::Tree { tree, level: level - 1 };
-            links.push(Link::page(cell.child, cell.checksum, place));
+            let role = PageRole::Tree { tree, level: level - 1 };
+            links.push(Link::page(cell.child, cell.checksum, role));
         }
     }
     Ok(())
 }
 
-fn push_reference(reference: PageRef, place: PageRole, links: &mut Vec<Link>) {
+fn push_reference(reference: PageRef, role: PageRole, links: &mut Vec<Link>) {
     if !reference.is_none() {
-        links.push(Link::page(reference.page(), reference.checksum(), place));
+        links.push(Link::page(reference.page(), reference.checksum(), role));
     }
 }
 
@@ -197,8 +197,8 @@ mod tests {
     use crate::page::layout::start_page;
     use crate::page::node::{EntryFlags, LeafCell, maybe_insert_leaf};
 
-    fn link(place: PageRole) -> Link {
-        Link::page(PageNumber(9), Checksum(0), place)
+    fn link(role: PageRole) -> Link {
+        Link::page(PageNumber(9), Checksum(0), role)
     }
 
     fn page(kind: PageKind, level: u8) -> Vec<u8> {
@@ -246,18 +246,18 @@ mod tests {
         #[test]
         fn arbitrary_pages_never_make_a_receiver_panic(
             bytes in proptest::collection::vec(any::<u8>(), PAGE_SIZE_BYTES),
-            place in 0_usize..5,
+            role in 0_usize..5,
         ) {
-            let (kind, level, place) = [
+            let (kind, level, role) = [
                 (PageKind::Leaf, 0, PageRole::Tree { tree: 0, level: 0 }),
                 (PageKind::Branch, 3, PageRole::Tree { tree: 1, level: 3 }),
                 (PageKind::Index, 0, PageRole::Index { bitmaps: u16::MAX }),
                 (PageKind::Bitmap, 0, PageRole::Bitmap),
                 (PageKind::Pending, 0, PageRole::Pending),
-            ][place];
+            ][role];
             let mut bytes = bytes;
             bytes[8..26].copy_from_slice(&page(kind, level)[8..26]);
-            let _ = link(place).children(&bytes, 100);
+            let _ = link(role).children(&bytes, 100);
         }
     }
 }

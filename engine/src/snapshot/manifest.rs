@@ -90,14 +90,14 @@ impl Manifest {
             return None;
         }
         let (header, _) = Header::read_from_prefix(&head).expect("a page is longer");
-        let is_whole = header.magic.get() == MAGIC
+        let is_valid = header.magic.get() == MAGIC
             && header.checksum.get() == checksum(&header.as_bytes()[8..]).0
             && header.last_index.get() == install.last.index
             && header.last_term.get() == install.last.term
             && header.content_checksum.get() == install.checksum;
         let runs_count = header.runs_count.get();
         let list_first = meta.page_count + 1;
-        if !is_whole || header.list_first.get() != list_first || meta.page_count < runs_count {
+        if !is_valid || header.list_first.get() != list_first || meta.page_count < runs_count {
             return None;
         }
         let size_bytes = usize::try_from(runs_count).ok()?.checked_mul(RUN_SIZE_BYTES)?;
@@ -108,8 +108,8 @@ impl Manifest {
         let word = |bytes: &[u8]| U64::read_from_bytes(bytes).expect("eight bytes").get();
         let runs = list[..size_bytes].chunks_exact(RUN_SIZE_BYTES);
         let runs = runs.map(|run| (word(&run[..8]), word(&run[8..]))).collect();
-        let directory = Manifest { last: install.last, meta_page, runs };
-        (directory.checksum() == install.checksum).then_some(directory)
+        let manifest = Manifest { last: install.last, meta_page, runs };
+        (manifest.checksum() == install.checksum).then_some(manifest)
     }
 
     fn list_bytes(&self) -> Vec<u8> {

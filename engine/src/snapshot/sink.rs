@@ -92,7 +92,7 @@ impl Sink {
         &mut self,
         page: &[u8],
         group: u64,
-        own_interval: u64,
+        local_interval: u64,
     ) -> Result<(), SinkError> {
         let meta = (0..2).find_map(|slot| check_meta(page, slot));
         let meta = meta.filter(|meta| meta.group == group).ok_or(SinkError::Meta)?;
@@ -102,7 +102,7 @@ impl Sink {
         self.requested.clear();
         self.reached.clear();
         self.reached_pages = 0;
-        self.target = Some(Target { meta, page: page.to_vec(), local_interval: own_interval });
+        self.target = Some(Target { meta, page: page.to_vec(), local_interval });
         Ok(())
     }
 
@@ -121,25 +121,26 @@ impl Sink {
     ///
     /// # Errors
     /// A local page does not fit its role, or the target refers to a page more than once.
-    pub fn walk<M: PageMap>(&mut self, own: &M, pages_max: usize) -> Result<bool, SinkError> {
+    pub fn walk<M: PageMap>(&mut self, local: &M, pages_max: usize) -> Result<bool, SinkError> {
         let Some(target) = &self.target else { return Ok(false) };
         for _ in 0..pages_max {
             if MISSING_MAX <= self.missing.len() {
                 return Ok(false);
             }
             let Some(link) = self.stack.pop() else { return Ok(false) };
-            let wanted = link.request;
-            let held = self.staged.get(&wanted.first.0).filter(|held| held.request == wanted);
-            if let Some(held) = held {
-                self.stack.extend(held.children.iter().rev());
-                self.reached.push((wanted.first.0, u64::from(wanted.count)));
-                self.reached_pages += u64::from(wanted.count);
+            let request = link.request;
+            let staged =
+                self.staged.get(&request.first.0).filter(|staged| staged.request == request);
+            if let Some(staged) = staged {
+                self.stack.extend(staged.children.iter().rev());
+                self.reached.push((request.first.0, u64::from(request.count)));
+                self.reached_pages += u64::from(request.count);
                 if target.meta.page_count < self.reached_pages {
-                    return Err(SinkError::InvalidPage(wanted.first));
+                    return Err(SinkError::InvalidPage(request.first));
                 }
                 continue;
             }
-            match local_children(own, &link, target)? {
+            match local_children(local, &link, target)? {
                 Some(children) => self.stack.extend(children.into_iter().rev()),
                 None => self.missing.push_back(link),
             }
@@ -200,15 +201,15 @@ impl Sink {
     }
 
     /// Forgets the staged runs that a new run overwrites.
-    fn displace(&mut self, wanted: RunRequest) {
-        let (first, end) = (wanted.first.0, wanted.first.0 + u64::from(wanted.count));
+    fn displace(&mut self, request: RunRequest) {
+        let (first, end) = (request.first.0, request.first.0 + u64::from(request.count));
         let from = first.saturating_sub(u64::from(RUN_PAGES_MAX));
         let overlaps =
-            |held: &StagedRun| first < held.request.first.0 + u64::from(held.request.count);
+            |staged: &StagedRun| first < staged.request.first.0 + u64::from(staged.request.count);
         let gone: Vec<u64> = self
             .staged
             .range(from..end)
-            .filter(|(_, held)| overlaps(held))
+            .filter(|(_, staged)| overlaps(staged))
             .map(|(page, _)| *page)
             .collect();
         for page in gone {
@@ -252,7 +253,7 @@ impl Sink {
 /// Looks for a page in the local page file. Returns `None` if it is missing, and otherwise the
 /// links that still need examining, which are none if its whole subtree is present.
 fn local_children<M: PageMap>(
-    own: &M,
+    local: &M,
     link: &Link,
     target: &Target,
 ) -> Result<Option<Vec<Link>>, SinkError> {
@@ -260,7 +261,7 @@ fn local_children<M: PageMap>(
     if target.local_interval == 0 {
         return Ok(None);
     }
-    let Ok(bytes) = own.read_copy(first, count, expected) else { return Ok(None) };
+    let Ok(bytes) = local.read_copy(first, count, expected) else { return Ok(None) };
     let is_old = |birth: u64| birth <= target.local_interval;
     if link.role == PageRole::Run || link.birth(&bytes).is_some_and(is_old) {
         return Ok(Some(Vec::new()));

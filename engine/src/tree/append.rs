@@ -62,10 +62,10 @@ impl Tree {
         store: &mut Store<M>,
         key: &[u8],
         value: &[u8],
-        mark: EntryFlags,
+        flags: EntryFlags,
     ) -> Result<(), Corruption> {
         let mut edge = Edge::default();
-        self.append_along(store, &mut edge, key, [value, &[]], mark)?;
+        self.append_along(store, &mut edge, key, [value, &[]], flags)?;
         self.close_edge(store, &mut edge);
         Ok(())
     }
@@ -77,19 +77,19 @@ impl Tree {
         edge: &mut Edge,
         key: &[u8],
         [value, more]: [&[u8]; 2],
-        mark: EntryFlags,
+        flags: EntryFlags,
     ) -> Result<(), Corruption> {
         let value_size = value.len() + more.len();
         assert!(key.len() <= KEY_INLINE_BYTES_MAX && value_size <= VALUE_INLINE_BYTES_MAX);
         if !edge.is_open() {
             if self.height < 2 {
-                let was_there = self.insert(store, key, &[value, more].concat(), mark)?;
+                let was_there = self.insert(store, key, &[value, more].concat(), flags)?;
                 assert!(!was_there, "an appended key is above every other");
                 return Ok(());
             }
             self.open_edge(store, edge)?;
         }
-        let cell = LeafCell { key: StoredKey { inline: key, run: None }, value, flags: mark };
+        let cell = LeafCell { key: StoredKey { inline: key, run: None }, value, flags };
         let image = store.image_mut(edge.path.leaf().page);
         let leaf = Node::new(image);
         let count = leaf.count();
@@ -102,10 +102,10 @@ impl Tree {
         // The next entry is likely to have a similar size, and that memory has been unused for an
         // interval.
         Node::new(image).prefetch_free_space(cell.size_bytes() + more.len());
-        if mark.has_weight || (mark.visit && !edge.is_flagged) {
+        if flags.has_weight || (flags.visit && !edge.is_flagged) {
             let delta = Delta::between(Summary::default(), cell.summary());
             self.update_ancestors(store, &edge.path, leaf_depth(&edge.path), delta);
-            edge.is_flagged |= mark.visit;
+            edge.is_flagged |= flags.visit;
         } else {
             edge.uncounted_entries += 1;
         }
@@ -203,23 +203,23 @@ mod tests {
         let mut stores = [1, 1].map(|group| Store::create(HeapPages::new(), group));
         let mut trees = [Tree::EMPTY; 2];
         let mut edge = Edge::default();
-        let mut late_entries_max = 0;
+        let mut uncounted_max = 0;
         for number in 1..=8_000_u64 {
             let value = vec![number as u8; (number * 37 % 300) as usize];
             let parts = value.split_at(value.len() / 2);
-            let mark = EntryFlags {
+            let flags = EntryFlags {
                 has_weight: number.is_multiple_of(101),
                 visit: number.is_multiple_of(17),
             };
             let key = number.to_be_bytes();
             trees[0]
-                .append_along(&mut stores[0], &mut edge, &key, [parts.0, parts.1], mark)
+                .append_along(&mut stores[0], &mut edge, &key, [parts.0, parts.1], flags)
                 .unwrap();
-            trees[1].append(&mut stores[1], &key, &value, mark).unwrap();
+            trees[1].append(&mut stores[1], &key, &value, flags).unwrap();
             let sums = [edge.settled(&trees[0]), trees[1]]
                 .map(|tree| (tree.height, tree.entries, tree.weight, tree.visit));
             assert_eq!(sums[0], sums[1]);
-            late_entries_max = late_entries_max.max(edge.uncounted_entries());
+            uncounted_max = uncounted_max.max(edge.uncounted_entries());
             if number.is_multiple_of(501) {
                 let roots = [Tree::EMPTY, edge.settled(&trees[0]), Tree::EMPTY];
                 let open = (1, edge.uncounted_entries());
@@ -238,7 +238,7 @@ mod tests {
                 }
             }
         }
-        assert!(5 < late_entries_max && 2 < trees[0].height);
+        assert!(5 < uncounted_max && 2 < trees[0].height);
         assert!(stores[0].map().bytes() == stores[1].map().bytes());
     }
 }

@@ -91,11 +91,11 @@ impl Tree {
         store: &mut Store<M>,
         key: &[u8],
         value: &[u8],
-        mark: EntryFlags,
+        flags: EntryFlags,
     ) -> Result<bool, Corruption> {
-        let mut place = Location::default();
-        self.locate(store, key, &mut place)?;
-        self.insert_at(store, &mut place, key, value, mark)
+        let mut location = Location::default();
+        self.locate(store, key, &mut location)?;
+        self.insert_at(store, &mut location, key, value, flags)
     }
 
     /// Like [`Tree::insert`], at the location that [`Tree::locate`] found for `key`. The tree must
@@ -103,25 +103,25 @@ impl Tree {
     pub fn insert_at<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
-        place: &mut Location,
+        location: &mut Location,
         key: &[u8],
         value: &[u8],
-        mark: EntryFlags,
+        flags: EntryFlags,
     ) -> Result<bool, Corruption> {
         assert!(key.len() <= KEY_SIZE_BYTES_MAX && value.len() <= VALUE_INLINE_BYTES_MAX);
-        let path = &mut place.path;
+        let path = &mut location.path;
         assert!(path.height == self.height as usize);
         if self.height == 0 {
             self.create_root(store, path);
         }
         if path.found {
-            self.replace(store, path, value, mark)?;
+            self.replace(store, path, value, flags)?;
             return Ok(true);
         }
         self.touch_path(store, path)?;
         let run = write_long_key(store, key);
         let inline = if run.is_some() { &key[..LONG_KEY_PREFIX_BYTES] } else { key };
-        let cell = LeafCell { key: StoredKey { inline, run }, value, flags: mark };
+        let cell = LeafCell { key: StoredKey { inline, run }, value, flags };
         let leaf = path.leaf();
         let delta = Delta::between(Summary::default(), cell.summary());
         if maybe_insert_leaf(store.image_mut(leaf.page), leaf.slot, &cell) {
@@ -149,16 +149,16 @@ impl Tree {
         store: &mut Store<M>,
         path: &mut Path,
         value: &[u8],
-        mark: EntryFlags,
+        flags: EntryFlags,
     ) -> Result<(), Corruption> {
         self.touch_path(store, path)?;
         let leaf = path.leaf();
         let image = store.image_mut(leaf.page);
         let before = Node::new(image).leaf_cell(leaf.slot);
-        let cell = LeafCell { key: before.key, value, flags: mark };
+        let cell = LeafCell { key: before.key, value, flags };
         let delta = Delta::between(before.summary(), cell.summary());
         if before.value.len() == value.len() {
-            overwrite_entry(image, leaf.slot, value, mark);
+            overwrite_entry(image, leaf.slot, value, flags);
             self.update_summaries(store, path, leaf_depth(path), delta);
             return Ok(());
         }
@@ -166,7 +166,7 @@ impl Tree {
         let image = store.image_mut(leaf.page);
         let key = Node::new(image).leaf_cell(leaf.slot).key;
         given.clear();
-        given.push_leaf(&LeafCell { key, value, flags: mark });
+        given.push_leaf(&LeafCell { key, value, flags });
         let edit = Edit { depth: leaf_depth(path), at: leaf.slot, drop: 1 };
         self.apply(store, path, edit, given, delta)
     }
@@ -176,11 +176,11 @@ impl Tree {
     pub(crate) fn replace_run<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
-        place: &mut Location,
+        location: &mut Location,
         cells: &CellList,
         weight_change: i64,
     ) -> Result<(), Corruption> {
-        let path = &mut place.path;
+        let path = &mut location.path;
         assert!(path.found && path.height == self.height as usize && !cells.is_empty());
         self.touch_path(store, path)?;
         let mut given = std::mem::take(&mut store.scratch[0]);
@@ -212,11 +212,11 @@ impl Tree {
         let run = before.key.run;
         let delta = Delta::between(before.summary(), Summary::default());
         remove_cell(image, leaf.slot);
-        let is_low = Node::new(image).used_bytes() < MERGE_BELOW_BYTES;
+        let is_underfull = Node::new(image).used_bytes() < MERGE_BELOW_BYTES;
         if let Some(run) = run {
             store.free_run(&run);
         }
-        if is_low {
+        if is_underfull {
             self.merge_underfull(store, &mut path, delta)?;
         } else {
             self.update_summaries(store, &path, leaf_depth(&path), delta);
@@ -312,8 +312,8 @@ impl Tree {
                 let node = Node::new(store.dirty_image(parent.page));
                 let sum = node.branch_cell(parent.slot).summary;
                 let child = node.child(parent.slot).0;
-                let ask = delta.visit == VisitDelta::Recompute;
-                (sum, ask && Node::new(store.dirty_image(child)).summary().visit)
+                let recomputes = delta.visit == VisitDelta::Recompute;
+                (sum, recomputes && Node::new(store.dirty_image(child)).summary().visit)
             };
             let after = delta.correct(sum, || visit_below);
             replace_summary(store.image_mut(parent.page), parent.slot, after);

@@ -59,10 +59,10 @@ impl<'s, M: PageMap> Cursor<'s, M> {
         self.seek_edge(Direction::Right)
     }
 
-    fn seek_edge(&mut self, way: Direction) -> Result<bool, Corruption> {
+    fn seek_edge(&mut self, direction: Direction) -> Result<bool, Corruption> {
         self.on_entry = false;
         if 0 < self.height() {
-            self.go_down(0, self.tree.root, self.tree.checksum, way)?;
+            self.go_down(0, self.tree.root, self.tree.checksum, direction)?;
             self.on_entry = true;
         }
         Ok(self.on_entry)
@@ -74,13 +74,13 @@ impl<'s, M: PageMap> Cursor<'s, M> {
         depth: usize,
         mut page: PageNumber,
         mut checksum: Checksum,
-        way: Direction,
+        direction: Direction,
     ) -> Result<(), Corruption> {
         for depth in depth..self.height() {
             let bytes = self.store.page(page, checksum)?;
             let node = Node::new(bytes);
             assert!(0 < node.count(), "a page of a tree is never empty");
-            let slot = if way == Direction::Left { 0 } else { node.count() - 1 };
+            let slot = if direction == Direction::Left { 0 } else { node.count() - 1 };
             self.steps[depth] = CursorStep { page: bytes, slot };
             if depth + 1 < self.height() {
                 (page, checksum) = node.child(slot);
@@ -179,7 +179,7 @@ impl<'s, M: PageMap> Cursor<'s, M> {
         self.step(Direction::Left)
     }
 
-    fn step(&mut self, way: Direction) -> Result<bool, Corruption> {
+    fn step(&mut self, direction: Direction) -> Result<bool, Corruption> {
         assert!(self.on_entry, "a cursor off the tree must seek");
         let height = self.height();
         // If a read fails, the cursor must be off the tree and not half moved.
@@ -187,7 +187,7 @@ impl<'s, M: PageMap> Cursor<'s, M> {
         for depth in (0..height).rev() {
             let step = self.steps[depth];
             let node = Node::new(step.page);
-            let slot = match way {
+            let slot = match direction {
                 Direction::Right if step.slot + 1 < node.count() => step.slot + 1,
                 Direction::Left if 0 < step.slot => step.slot - 1,
                 _ => continue,
@@ -195,7 +195,8 @@ impl<'s, M: PageMap> Cursor<'s, M> {
             self.steps[depth].slot = slot;
             if depth + 1 < height {
                 let (child, checksum) = node.child(slot);
-                let edge = if way == Direction::Right { Direction::Left } else { Direction::Right };
+                let edge =
+                    if direction == Direction::Right { Direction::Left } else { Direction::Right };
                 self.go_down(depth + 1, child, checksum, edge)?;
             }
             self.on_entry = true;

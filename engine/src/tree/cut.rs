@@ -37,11 +37,11 @@ impl Tree {
         let before = self.summary();
         let mut taken = self.split_off(store, start)?;
         if let Some(end) = end {
-            let behind = taken.split_off(store, end)?;
+            let right = taken.split_off(store, end)?;
             // The separator is greater than all keys before the range, and at most the first key
             // after it.
             let separator = &end[..common_prefix(start, end) + 1];
-            self.join(store, behind, separator)?;
+            self.join(store, right, separator)?;
         }
         let mut after = self.summary();
         after.add(taken.summary());
@@ -119,14 +119,14 @@ impl Tree {
     fn join<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
-        behind: Tree,
+        right: Tree,
         separator: &[u8],
     ) -> Result<(), Corruption> {
-        if behind.height == 0 {
+        if right.height == 0 {
             return Ok(());
         }
         if self.height == 0 {
-            *self = behind;
+            *self = right;
             return Ok(());
         }
         let run = (KEY_INLINE_BYTES_MAX < separator.len()).then(|| store.write_run(separator));
@@ -134,14 +134,14 @@ impl Tree {
         let separator = StoredKey { inline, run };
         let mut given = std::mem::take(&mut store.scratch[0]);
         given.clear();
-        if self.height == behind.height {
-            let joined = self.join_equal(store, &behind, separator, &mut given);
+        if self.height == right.height {
+            let joined = self.join_equal(store, &right, separator, &mut given);
             store.scratch[0] = given;
             return joined;
         }
         // The lower tree's root becomes a child on the edge of the higher one.
-        let is_before = self.height < behind.height;
-        let lower = if is_before { std::mem::replace(self, behind) } else { behind };
+        let is_before = self.height < right.height;
+        let lower = if is_before { std::mem::replace(self, right) } else { right };
         let mut path = Path::default();
         match is_before {
             true => path = self.left_edge(store)?,
@@ -168,21 +168,21 @@ impl Tree {
     fn join_equal<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
-        behind: &Tree,
+        right: &Tree,
         separator: StoredKey<'_>,
         given: &mut CellList,
     ) -> Result<(), Corruption> {
         let is_merged = MERGED_HEIGHT_MIN <= self.height
-            && self.maybe_merge_roots(store, behind, separator, given)?;
+            && self.maybe_merge_roots(store, right, separator, given)?;
         if !is_merged {
             given.clear();
             given.push_branch(&self.as_child(store, StoredKey::EMPTY));
-            given.push_branch(&behind.as_child(store, separator));
+            given.push_branch(&right.as_child(store, separator));
             self.raise_root(store, given);
         }
-        self.entries += behind.entries;
-        self.weight += behind.weight;
-        self.visit |= behind.visit;
+        self.entries += right.entries;
+        self.weight += right.weight;
+        self.visit |= right.visit;
         Ok(())
     }
 
@@ -191,12 +191,12 @@ impl Tree {
     fn maybe_merge_roots<M: PageMap>(
         &mut self,
         store: &mut Store<M>,
-        behind: &Tree,
+        right: &Tree,
         separator: StoredKey<'_>,
         given: &mut CellList,
     ) -> Result<bool, Corruption> {
-        assert!(1 < self.height && self.height == behind.height);
-        let node = Node::new(store.page(behind.root, behind.checksum)?);
+        assert!(1 < self.height && self.height == right.height);
+        let node = Node::new(store.page(right.root, right.checksum)?);
         given.clear();
         (0..node.count()).for_each(|slot| given.push(node.cell_bytes(slot)));
         given.replace_branch_key(0, separator);
@@ -211,7 +211,7 @@ impl Tree {
             let is_in = maybe_insert_bytes(image, count + slot, given.cell(slot));
             assert!(is_in, "room was measured above");
         }
-        store.free(behind.root);
+        store.free(right.root);
         Ok(true)
     }
 

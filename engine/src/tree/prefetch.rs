@@ -33,8 +33,8 @@ impl PathHint {
     /// Records the slot taken at `depth`.
     #[inline]
     pub(super) fn record(&mut self, depth: usize, slot: usize) {
-        if let Some(noted) = self.slots.get_mut(depth) {
-            *noted = slot as u16;
+        if let Some(recorded) = self.slots.get_mut(depth) {
+            *recorded = slot as u16;
         }
     }
 
@@ -59,11 +59,11 @@ impl Tree {
         &self,
         store: &'s Store<M>,
         keys: &[&[u8]],
-        trails: &mut [PathHint; PREFETCH_KEYS_MAX],
+        hints: &mut [PathHint; PREFETCH_KEYS_MAX],
     ) -> [Option<&'s [u8]>; PREFETCH_KEYS_MAX] {
         assert!(keys.len() <= PREFETCH_KEYS_MAX);
         let mut values = [None; PREFETCH_KEYS_MAX];
-        trails[keys.len()..].fill(PathHint::default());
+        hints[keys.len()..].fill(PathHint::default());
         if self.height == 0 || keys.is_empty() {
             return values;
         }
@@ -71,15 +71,15 @@ impl Tree {
         let mut pages = [Some(Node::new(root)); PREFETCH_KEYS_MAX];
         let leaf_depth = self.height as usize - 1;
         for depth in 0..leaf_depth {
-            let heads = self.prefetch_cells(&pages, keys, trails, depth);
+            let heads = self.prefetch_cells(&pages, keys, hints, depth);
             let mut children = [None; PREFETCH_KEYS_MAX];
             for (number, key) in keys.iter().enumerate() {
-                let known = trails[number].slot(self.height, depth);
+                let known = hints[number].slot(self.height, depth);
                 let Some(page) = pages[number] else { continue };
                 let Some(slot) = child_slot(store, page, key, known, heads[number]) else {
                     continue;
                 };
-                trails[number].record(depth, slot);
+                hints[number].record(depth, slot);
                 let child = page.child(slot);
                 store.prefetch_slot(child.0);
                 children[number] = Some(child);
@@ -96,11 +96,11 @@ impl Tree {
                 }
             }
         }
-        let heads = self.prefetch_cells(&pages, keys, trails, leaf_depth);
+        let heads = self.prefetch_cells(&pages, keys, hints, leaf_depth);
         for (number, key) in keys.iter().enumerate() {
-            let trail = &mut trails[number];
-            let known = trail.slot(self.height, leaf_depth);
-            trail.levels = 0;
+            let hint = &mut hints[number];
+            let known = hint.slot(self.height, leaf_depth);
+            hint.levels = 0;
             let Some(leaf) = pages[number] else { continue };
             let Some((slot, value)) = value_of(store, leaf, key, known, heads[number]) else {
                 // An insert compares the new key with the first one to update the shared prefix.
@@ -108,8 +108,8 @@ impl Tree {
                 leaf.prefetch_free_space(VALUE_BYTES);
                 continue;
             };
-            trail.record(leaf_depth, slot);
-            trail.end(self.height);
+            hint.record(leaf_depth, slot);
+            hint.end(self.height);
             prefetch(&value[..value.len().min(VALUE_BYTES)]);
             values[number] = Some(value);
         }
@@ -122,7 +122,7 @@ impl Tree {
         &self,
         pages: &[Option<Node<'_>>; PREFETCH_KEYS_MAX],
         keys: &[&[u8]],
-        trails: &[PathHint; PREFETCH_KEYS_MAX],
+        hints: &[PathHint; PREFETCH_KEYS_MAX],
         depth: usize,
     ) -> [Heads; PREFETCH_KEYS_MAX] {
         // A branch's first cell has no key.
@@ -130,7 +130,7 @@ impl Tree {
         let mut heads = [Heads::default(); PREFETCH_KEYS_MAX];
         for (number, key) in keys.iter().enumerate() {
             let Some(page) = pages[number] else { continue };
-            if let Some(slot) = trails[number].slot(self.height, depth) {
+            if let Some(slot) = hints[number].slot(self.height, depth) {
                 page.prefetch_cell(slot);
             } else {
                 heads[number] = Heads::of(page, first, key);
@@ -146,21 +146,21 @@ impl Tree {
         &self,
         store: &'s Store<M>,
         key: &[u8],
-        trail: &PathHint,
-        place: &mut Location,
+        hint: &PathHint,
+        location: &mut Location,
     ) -> Option<&'s [u8]> {
-        if self.height == 0 || trail.levels != self.height {
+        if self.height == 0 || hint.levels != self.height {
             return None;
         }
         let leaf_depth = self.height as usize - 1;
-        let path = &mut place.path;
+        let path = &mut location.path;
         (path.height, path.found, path.right_edge) = (leaf_depth + 1, true, true);
         let (mut page, mut checksum) = (self.root, self.checksum);
         for depth in 0..=leaf_depth {
             // The ordinary search will find and report a corrupt page.
             let node = Node::new(store.page(page, checksum).ok()?);
             assert!(node.level() as usize == leaf_depth - depth);
-            let (slot, count) = (trail.slots[depth] as usize, node.count());
+            let (slot, count) = (hint.slots[depth] as usize, node.count());
             if count <= slot {
                 return None;
             }
@@ -233,32 +233,32 @@ mod tests {
         for entries in [0, 1, 40, 5_000] {
             let mut store = Store::create(HeapPages::new(), 1);
             let mut tree = Tree::EMPTY;
-            let mark = EntryFlags { has_weight: true, visit: false };
+            let flags = EntryFlags { has_weight: true, visit: false };
             for number in 0..entries {
                 let (key, value) = (key_of(2 * number), vec![number as u8; number % 700]);
-                tree.insert(&mut store, &key, &value, mark).unwrap();
+                tree.insert(&mut store, &key, &value, flags).unwrap();
             }
             for first in (0..2 * entries + 20).step_by(37) {
                 let keys: Vec<_> = (0..PREFETCH_KEYS_MAX).map(|n| key_of(first + 3 * n)).collect();
                 let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-                let mut trails = Default::default();
-                let values = tree.prefetch_paths(&store, &keys, &mut trails);
-                for ((key, value), trail) in keys.iter().zip(values).zip(&trails) {
+                let mut hints = Default::default();
+                let values = tree.prefetch_paths(&store, &keys, &mut hints);
+                for ((key, value), hint) in keys.iter().zip(values).zip(&hints) {
                     assert_eq!(value, tree.get(&store, key).unwrap());
-                    let (mut place, mut other) = (Location::default(), Location::default());
-                    let by_trail = tree.locate_by_hint(&store, key, trail, &mut place);
+                    let (mut location, mut other) = (Location::default(), Location::default());
+                    let by_hint = tree.locate_by_hint(&store, key, hint, &mut location);
                     let is_long = KEY_INLINE_BYTES_MAX < key.len();
-                    assert_eq!(by_trail, value.filter(|_| !is_long));
+                    assert_eq!(by_hint, value.filter(|_| !is_long));
                     tree.locate(&store, key, &mut other).unwrap();
-                    if by_trail.is_some() {
-                        assert_eq!(format!("{place:?}"), format!("{other:?}"));
+                    if by_hint.is_some() {
+                        assert_eq!(format!("{location:?}"), format!("{other:?}"));
                     }
                 }
                 // The recorded hints lead to the same values.
-                assert_eq!(tree.prefetch_paths(&store, &keys, &mut trails), values);
-                let values = tree.prefetch_paths(&store, &keys[..3], &mut trails);
+                assert_eq!(tree.prefetch_paths(&store, &keys, &mut hints), values);
+                let values = tree.prefetch_paths(&store, &keys[..3], &mut hints);
                 assert_eq!(values[3..], [None; PREFETCH_KEYS_MAX - 3]);
-                assert!(trails[3..].iter().all(|trail| trail.levels == 0));
+                assert!(hints[3..].iter().all(|hint| hint.levels == 0));
             }
         }
     }
@@ -269,34 +269,34 @@ mod tests {
     fn a_stale_hint_is_not_followed() {
         let mut store = Store::create(HeapPages::new(), 1);
         let mut tree = Tree::EMPTY;
-        let mark = EntryFlags { has_weight: true, visit: false };
+        let flags = EntryFlags { has_weight: true, visit: false };
         for number in 0..4_000 {
-            tree.insert(&mut store, &key_of(2 * number), &[7; 90], mark).unwrap();
+            tree.insert(&mut store, &key_of(2 * number), &[7; 90], flags).unwrap();
         }
         let (mut followed, mut refused) = (0, 0);
         for round in 0..1_000 {
             let keys: Vec<_> = (0..PREFETCH_KEYS_MAX).map(|n| key_of(2 * round + 2 * n)).collect();
             let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-            let mut trails = Default::default();
-            tree.prefetch_paths(&store, &keys, &mut trails);
+            let mut hints = Default::default();
+            tree.prefetch_paths(&store, &keys, &mut hints);
             if round.is_multiple_of(2) {
-                tree.insert(&mut store, &key_of(3 * round + 1), &[8; 600], mark).unwrap();
+                tree.insert(&mut store, &key_of(3 * round + 1), &[8; 600], flags).unwrap();
             } else {
                 tree.remove(&mut store, keys[round % PREFETCH_KEYS_MAX]).unwrap();
             }
-            let mut old_trails = trails;
-            let by_old_trails = tree.prefetch_paths(&store, &keys, &mut old_trails);
-            for ((key, trail), by_old_trail) in keys.iter().zip(&trails).zip(by_old_trails) {
+            let mut old_hints = hints;
+            let by_old_hints = tree.prefetch_paths(&store, &keys, &mut old_hints);
+            for ((key, hint), by_old_hint) in keys.iter().zip(&hints).zip(by_old_hints) {
                 let mut other = Location::default();
                 let value = tree.locate(&store, key, &mut other).unwrap();
-                assert!(by_old_trail.is_none() || by_old_trail == value);
-                let mut place = Location::default();
-                match tree.locate_by_hint(&store, key, trail, &mut place) {
+                assert!(by_old_hint.is_none() || by_old_hint == value);
+                let mut location = Location::default();
+                match tree.locate_by_hint(&store, key, hint, &mut location) {
                     None => refused += 1,
-                    by_trail => {
+                    by_hint => {
                         followed += 1;
-                        assert_eq!(by_trail, value);
-                        assert_eq!(format!("{place:?}"), format!("{other:?}"));
+                        assert_eq!(by_hint, value);
+                        assert_eq!(format!("{location:?}"), format!("{other:?}"));
                     }
                 }
             }
@@ -318,30 +318,30 @@ mod tests {
         let mut store = Store::create(HeapPages::new(), 1);
         let mut trees = [Tree::EMPTY; 3];
         for number in 0..2_000 {
-            let mark = EntryFlags { has_weight: true, visit: false };
-            trees[0].insert(&mut store, &key_of(14 * number + 1), &[7; 100], mark).unwrap();
+            let flags = EntryFlags { has_weight: true, visit: false };
+            trees[0].insert(&mut store, &key_of(14 * number + 1), &[7; 100], flags).unwrap();
         }
         let plan = store.end_interval(&mut trees, 1, &[]);
         store.map_mut().write_plan(&plan);
         store.checkpoint_durable(plan.interval);
-        let broken = tree_leaf(&store, &trees[0], &key_of(15));
-        let sound: Vec<_> = (0..2_000)
+        let corrupt = tree_leaf(&store, &trees[0], &key_of(15));
+        let intact: Vec<_> = (0..2_000)
             .map(|number| key_of(14 * number + 1))
-            .filter(|key| tree_leaf(&store, &trees[0], key) != broken)
+            .filter(|key| tree_leaf(&store, &trees[0], key) != corrupt)
             .take(4)
             .collect();
         let meta = check_meta(&plan.meta, plan.interval % 2).unwrap();
         let mut map = store.map().clone();
-        map.bytes_mut()[broken as usize * 4096 + 100] ^= 1;
+        map.bytes_mut()[corrupt as usize * 4096 + 100] ^= 1;
         let store = Store::open(map, &meta).unwrap();
-        let broken_key = key_of(15);
-        let mut keys: Vec<&[u8]> = sound.iter().map(Vec::as_slice).collect();
-        keys.push(&broken_key);
-        let mut trails = Default::default();
-        let values = meta.trees[0].prefetch_paths(&store, &keys, &mut trails);
+        let corrupt_key = key_of(15);
+        let mut keys: Vec<&[u8]> = intact.iter().map(Vec::as_slice).collect();
+        keys.push(&corrupt_key);
+        let mut hints = Default::default();
+        let values = meta.trees[0].prefetch_paths(&store, &keys, &mut hints);
         assert!(values[..4].iter().all(|value| *value == Some(&[7; 100])));
         assert_eq!(values[4], None);
-        assert!(meta.trees[0].get(&store, &broken_key).is_err());
+        assert!(meta.trees[0].get(&store, &corrupt_key).is_err());
     }
 
     fn tree_leaf(store: &Store<HeapPages>, tree: &Tree, key: &[u8]) -> u64 {

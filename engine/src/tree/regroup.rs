@@ -116,8 +116,8 @@ impl Tree {
                 // Only a page that lost cells is merged. A new page at the right edge is small but
                 // growing.
                 let shrank = edit.depth + 1 == path.height || given.len() < edit.drop;
-                let low = shrank && used < MERGE_BELOW_BYTES;
-                let group = if low { choose_join(store, path, edit.depth)? } else { None };
+                let is_underfull = shrank && used < MERGE_BELOW_BYTES;
+                let group = if is_underfull { choose_join(store, path, edit.depth)? } else { None };
                 let Some(group) = group else {
                     self.update_summaries(store, path, edit.depth, delta);
                     return Ok(());
@@ -341,13 +341,13 @@ fn neighbours<M: PageMap>(
     let mut found = [None; 2];
     let left = parent_step.slot.checked_sub(1);
     let right = Some(parent_step.slot + 1).filter(|&slot| slot < parent.count());
-    for (place, slot) in found.iter_mut().zip([left, right]) {
+    for (neighbour, slot) in found.iter_mut().zip([left, right]) {
         let Some(slot) = slot else { continue };
         let (page, checksum) = parent.child(slot);
         let node = Node::new(store.page(page, checksum)?);
         let separator = parent.branch_key(slot.max(parent_step.slot)).size_bytes();
         let extra = if node.level() == 0 { 0 } else { separator };
-        *place = Some((slot, node.used_bytes() + extra));
+        *neighbour = Some((slot, node.used_bytes() + extra));
     }
     Ok(found)
 }
@@ -364,7 +364,7 @@ fn choose_spread<M: PageMap>(
     if edit.depth == 0 || appends {
         return Ok(None);
     }
-    let mine = path.steps[edit.depth - 1].slot;
+    let edited = path.steps[edit.depth - 1].slot;
     let dropped: usize =
         (edit.at..edit.at + edit.drop).map(|slot| node.cell_size_bytes(slot) + SLOT_BYTES).sum();
     let size_bytes = node.used_bytes() - dropped + given.size_bytes(0, given.len());
@@ -374,7 +374,7 @@ fn choose_spread<M: PageMap>(
         .filter(|&(_, used)| used + SPREAD_FREE_BYTES_MIN <= PAGE_CONTENT_BYTES)
         .filter(|&(_, used)| used + size_bytes <= 2 * PAGE_CONTENT_BYTES)
         .min_by_key(|&(_, used)| used);
-    Ok(emptier.map(|(slot, _)| pair(mine, slot, Cut::Even)))
+    Ok(emptier.map(|(slot, _)| pair(edited, slot, Cut::Even)))
 }
 
 /// Pairs an underfull page with a neighbour: to merge them or, if the page is nearly empty, to even
@@ -384,13 +384,13 @@ fn choose_join<M: PageMap>(
     path: &Path,
     depth: usize,
 ) -> Result<Option<Group>, Corruption> {
-    let mine = path.steps[depth - 1].slot;
+    let edited = path.steps[depth - 1].slot;
     let used = Node::new(store.image_mut(path.steps[depth].page)).used_bytes();
     let found = neighbours(store, path, depth)?;
     let emptier = found.into_iter().flatten().min_by_key(|&(_, used)| used);
     if let Some((slot, other)) = emptier.filter(|(_, other)| used + other <= JOIN_BYTES_MAX) {
         assert!(other <= PAGE_CONTENT_BYTES);
-        return Ok(Some(pair(mine, slot, Cut::Join)));
+        return Ok(Some(pair(edited, slot, Cut::Join)));
     }
     if EVEN_BELOW_BYTES <= used {
         return Ok(None);
@@ -398,12 +398,12 @@ fn choose_join<M: PageMap>(
     // Both neighbours are well filled, so evening out leaves neither page underfull.
     Ok(emptier
         .filter(|(_, other)| used + other <= 2 * PAGE_CONTENT_BYTES - EVEN_BELOW_BYTES)
-        .map(|(slot, _)| pair(mine, slot, Cut::Split)))
+        .map(|(slot, _)| pair(edited, slot, Cut::Split)))
 }
 
-fn pair(mine: usize, other: usize, cut: Cut) -> Group {
-    let first = mine.min(other);
-    Group { first, count: 2, edited: mine - first, cut }
+fn pair(edited: usize, other: usize, cut: Cut) -> Group {
+    let first = edited.min(other);
+    Group { first, count: 2, edited: edited - first, cut }
 }
 
 /// Gathers the cells of a group in order. With an edit, `given` replaces the cells that it drops.
@@ -418,10 +418,10 @@ fn gather<M: PageMap>(
 ) -> Result<(), Corruption> {
     gathered.clear();
     for member in 0..group.count {
-        let mine = member == group.edited;
+        let edited = member == group.edited;
         let (page, checksum) = member_page(store, path, depth, group, member)?;
         let node = Node::new(store.page(page, checksum)?);
-        let edit = edit.filter(|_| mine);
+        let edit = edit.filter(|_| edited);
         let (drop_from, drop_to) = edit.map_or((0, 0), |edit| (edit.at, edit.at + edit.drop));
         let first = gathered.len();
         for slot in 0..node.count() {
@@ -473,18 +473,18 @@ fn touch_member<M: PageMap>(
 }
 
 /// Chooses where to divide the cells. Returns `None` if they do not fit in the requested manner.
-fn cut(cells: &CellList, way: Cut) -> Option<Cuts> {
+fn cut(cells: &CellList, method: Cut) -> Option<Cuts> {
     let count = cells.len();
     let fits = |from, to| cells.size_bytes(from, to) <= PAGE_CONTENT_BYTES;
     let two = |end| Cuts { ends: [end, count, 0], count: 2 };
-    match way {
+    match method {
         Cut::Join => fits(0, count).then_some(Cuts { ends: [count, 0, 0], count: 1 }),
         Cut::Append => fits(0, count - 1).then(|| two(count - 1)),
         Cut::Even | Cut::Split => {
             let even = (1..count)
                 .filter(|&end| fits(0, end) && fits(end, count))
                 .min_by_key(|&end| cells.size_bytes(0, end).abs_diff(cells.size_bytes(end, count)));
-            if even.is_some() || way == Cut::Even {
+            if even.is_some() || method == Cut::Even {
                 return even.map(two);
             }
             // Cells so big that two pages are not enough.

@@ -35,7 +35,7 @@ impl Tree {
         &self,
         store: &Store<M>,
         from: &[u8],
-        piece: &mut ScrubBatch<'_>,
+        batch: &mut ScrubBatch<'_>,
     ) -> Result<Option<Vec<u8>>, Corruption> {
         if self.height == 0 {
             return Ok(None);
@@ -49,7 +49,7 @@ impl Tree {
             scrub_separators(store, branch)?;
             let slot = search_branch(store, branch, from)?;
             if level == 1 {
-                return match scrub_leaves(store, branch, slot, from, piece)? {
+                return match scrub_leaves(store, branch, slot, from, batch)? {
                     None => Ok(end),
                     next => Ok(next),
                 };
@@ -59,7 +59,7 @@ impl Tree {
             }
             (page, checksum) = branch.child(slot);
         }
-        scrub_leaf(store, Node::new(store.scrub_page(page, checksum)?), from, piece)
+        scrub_leaf(store, Node::new(store.scrub_page(page, checksum)?), from, batch)
     }
 
     /// Requests readahead for the leaves that [`ScrubBatch::scrub`] will read next, so that it does
@@ -95,22 +95,22 @@ fn scrub_leaves<M: PageMap>(
     branch: Node<'_>,
     slot: usize,
     from: &[u8],
-    piece: &mut ScrubBatch<'_>,
+    batch: &mut ScrubBatch<'_>,
 ) -> Result<Option<Vec<u8>>, Corruption> {
     let first = slot;
     for slot in slot..branch.count() {
-        if piece.pages_max <= piece.pages {
-            piece.are_runs_prefetched = false;
+        if batch.pages_max <= batch.pages {
+            batch.are_runs_prefetched = false;
             return Ok(Some(full_key(store, branch.branch_key(slot))?.to_vec()));
         }
         let (page, checksum) = branch.child(slot);
         let leaf = Node::new(store.scrub_page(page, checksum)?);
-        piece.are_runs_prefetched &= slot == first;
-        if let Some(next) = scrub_leaf(store, leaf, from, piece)? {
+        batch.are_runs_prefetched &= slot == first;
+        if let Some(next) = scrub_leaf(store, leaf, from, batch)? {
             return Ok(Some(next));
         }
     }
-    piece.are_runs_prefetched = false;
+    batch.are_runs_prefetched = false;
     Ok(None)
 }
 
@@ -120,19 +120,19 @@ fn scrub_leaf<M: PageMap>(
     store: &Store<M>,
     leaf: Node<'_>,
     from: &[u8],
-    piece: &mut ScrubBatch<'_>,
+    batch: &mut ScrubBatch<'_>,
 ) -> Result<Option<Vec<u8>>, Corruption> {
     assert!(leaf.level() == 0);
     let (first, _) = search_leaf(store, leaf, from)?;
-    piece.pages += 1;
+    batch.pages += 1;
     for slot in first..leaf.count() {
-        for run in runs_of(leaf, slot, piece.owned_run) {
-            if !piece.are_runs_prefetched || (first < slot && piece.pages_max <= piece.pages) {
-                prefetch_runs(store, leaf, slot, piece);
+        for run in runs_of(leaf, slot, batch.owned_run) {
+            if !batch.are_runs_prefetched || (first < slot && batch.pages_max <= batch.pages) {
+                prefetch_runs(store, leaf, slot, batch);
                 return Ok(Some(full_key(store, leaf.leaf_key(slot))?.to_vec()));
             }
             store.scrub_run(&run)?;
-            piece.pages += u64::from(run.pages());
+            batch.pages += u64::from(run.pages());
         }
     }
     Ok(None)
@@ -149,15 +149,15 @@ fn prefetch_runs<M: PageMap>(
     store: &Store<M>,
     leaf: Node<'_>,
     slot: usize,
-    piece: &mut ScrubBatch<'_>,
+    batch: &mut ScrubBatch<'_>,
 ) {
     let mut pages = 0;
-    for run in (slot..leaf.count()).flat_map(|slot| runs_of(leaf, slot, piece.owned_run)) {
-        if piece.pages_max <= pages {
+    for run in (slot..leaf.count()).flat_map(|slot| runs_of(leaf, slot, batch.owned_run)) {
+        if batch.pages_max <= pages {
             break;
         }
         store.map().will_need(run.first(), run.pages().into());
         pages += u64::from(run.pages());
     }
-    piece.are_runs_prefetched = true;
+    batch.are_runs_prefetched = true;
 }

@@ -163,9 +163,9 @@ fn search<const IS_LEAF: bool, M: PageMap>(
         let is_below = match node.key_word(middle, IS_LEAF, prefix_size) {
             Some((other, _)) if other != word => other < word,
             tied => {
-                let is_whole = |size: usize| size <= 8 && prefix_size + size == key.len();
+                let is_complete = |size: usize| size <= 8 && prefix_size + size == key.len();
                 let order = match tied {
-                    Some((_, size)) if is_whole(size) => Ordering::Equal,
+                    Some((_, size)) if is_complete(size) => Ordering::Equal,
                     _ => compare_cell(store, node, middle, IS_LEAF, key)?,
                 };
                 if order == Ordering::Equal {
@@ -328,9 +328,9 @@ impl Tree {
         &self,
         store: &'s Store<M>,
         key: &[u8],
-        place: &mut Location,
+        location: &mut Location,
     ) -> Result<Option<&'s [u8]>, Corruption> {
-        let path = &mut place.path;
+        let path = &mut location.path;
         if self.height == 0 {
             (path.height, path.found, path.right_edge) = (0, false, true);
             return Ok(None);
@@ -344,10 +344,10 @@ impl Tree {
         &self,
         store: &'s Store<M>,
         key: &[u8],
-        place: &mut Location,
+        location: &mut Location,
     ) -> Result<&'s [u8], Corruption> {
-        let leaf = descend(self, store, key, &mut place.path)?;
-        assert!(place.path.found);
+        let leaf = descend(self, store, key, &mut location.path)?;
+        assert!(location.path.found);
         Ok(leaf.bytes())
     }
 
@@ -413,10 +413,10 @@ impl Tree {
         if end.is_some_and(|end| end <= start) {
             return Ok(Summary::default());
         }
-        let whole = Summary { entries: self.entries, weight: self.weight, visit: self.visit };
+        let total = Summary { entries: self.entries, weight: self.weight, visit: self.visit };
         let upper = match end {
             Some(end) => self.summary_below(store, end)?,
-            None => whole,
+            None => total,
         };
         if start.is_empty() {
             return Ok(upper);
@@ -465,7 +465,7 @@ impl Tree {
         &self,
         store: &'s Store<M>,
         key: &[u8],
-        trail: &mut PathHint,
+        hint: &mut PathHint,
     ) -> Result<Option<&'s [u8]>, Corruption> {
         if self.height == 0 {
             return Ok(None);
@@ -480,7 +480,7 @@ impl Tree {
             if may_tie && level + 1 == self.height {
                 preflight_separators(store, node)?;
             }
-            trail.record((self.height - 1 - level) as usize, slot);
+            hint.record((self.height - 1 - level) as usize, slot);
             let last = (slot + 1).min(node.count() - 1);
             for near in slot.saturating_sub(1)..=last {
                 let (child, checksum) = node.child(near);
@@ -503,8 +503,8 @@ impl Tree {
         if !found {
             return Ok(None);
         }
-        trail.record(self.height as usize - 1, slot);
-        trail.end(self.height);
+        hint.record(self.height as usize - 1, slot);
+        hint.end(self.height);
         Ok(Some(leaf.leaf_cell(slot).value))
     }
 

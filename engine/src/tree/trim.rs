@@ -73,8 +73,8 @@ impl Tree {
         on_flagged: &mut dyn FnMut(&[u8], &[u8]),
     ) -> Result<(), Corruption> {
         if 0 < self.height {
-            let mut look = TrimPreflight { store, key, leaves_left: pages_max, on_flagged };
-            look.visit(self.root, self.checksum, self.height - 1)?;
+            let mut preflight = TrimPreflight { store, key, leaves_left: pages_max, on_flagged };
+            preflight.visit(self.root, self.checksum, self.height - 1)?;
         }
         Ok(())
     }
@@ -194,7 +194,7 @@ impl Tree {
         store: &mut Store<M>,
         path: &mut Path,
         leaves: usize,
-        shown: Visited,
+        visited: Visited,
         on_entry: &mut dyn FnMut(&[u8], &[u8]),
     ) -> Result<(), Corruption> {
         let depth = path.height - 2;
@@ -202,9 +202,9 @@ impl Tree {
         let branch = self.edge_node(store, path, depth)?;
         for slot in 0..leaves {
             let cell = branch.branch_cell(slot);
-            if cell.summary.visit || shown == Visited::All {
+            if cell.summary.visit || visited == Visited::All {
                 let leaf = Node::new(store.page(cell.child, cell.checksum)?);
-                visit_entries(store, leaf, leaf.count(), shown, &mut key_runs, on_entry)?;
+                visit_entries(store, leaf, leaf.count(), visited, &mut key_runs, on_entry)?;
             }
         }
         let gone = branch.summary_before(leaves);
@@ -338,13 +338,13 @@ fn visit_entries<M: PageMap>(
     store: &Store<M>,
     leaf: Node<'_>,
     count: usize,
-    shown: Visited,
+    visited: Visited,
     key_runs: &mut Vec<RunRef>,
     on_entry: &mut dyn FnMut(&[u8], &[u8]),
 ) -> Result<(), Corruption> {
     for slot in 0..count {
         let cell = leaf.leaf_cell(slot);
-        if cell.flags.visit || shown == Visited::All {
+        if cell.flags.visit || visited == Visited::All {
             on_entry(full_key(store, cell.key)?, cell.value);
         }
         key_runs.extend(cell.key.run);

@@ -64,7 +64,7 @@ pub fn verify<M: PageMap>(
 pub(crate) fn verify_open<M: PageMap>(
     store: &Store<M>,
     trees: &[Tree],
-    (open_tree, late_entries): (usize, u64),
+    (open_tree, uncounted_entries): (usize, u64),
     runs: &mut dyn FnMut(VerifiedEntry<'_>, &mut Vec<RunRef>),
 ) -> Result<u64, Corruption> {
     let mut walk = Walk {
@@ -80,7 +80,7 @@ pub(crate) fn verify_open<M: PageMap>(
     let mut entries = 0;
     for (slot, tree) in trees.iter().enumerate() {
         walk.tree = slot;
-        walk.uncounted_entries = if slot == open_tree { late_entries } else { 0 };
+        walk.uncounted_entries = if slot == open_tree { uncounted_entries } else { 0 };
         walk.last_key = None;
         let sum = Summary { entries: tree.entries, weight: tree.weight, visit: tree.visit };
         let found = match tree.height {
@@ -90,9 +90,9 @@ pub(crate) fn verify_open<M: PageMap>(
         assert!(found == sum, "tree {slot} says {sum:?} and holds {found:?}");
         entries += sum.entries;
     }
-    let Walk { mut reached, dirty_tree_pages: own_tree_pages, .. } = walk;
+    let Walk { mut reached, dirty_tree_pages, .. } = walk;
     assert!(
-        own_tree_pages == store.dirty_tree_page_count(),
+        dirty_tree_pages == store.dirty_tree_page_count(),
         "a page of this interval has no parent"
     );
     reached.mark(PageNumber(0), 2);
@@ -132,12 +132,15 @@ impl<'s, M: PageMap> Walk<'s, '_, M> {
             self.leaf(node, low, high)?;
             return Ok(node.summary());
         }
-        let is_own = self.store.is_dirty(page);
+        let is_dirty = self.store.is_dirty(page);
         let mut sum = Summary::default();
         for slot in 0..node.count() {
             let cell = node.branch_cell(slot);
             assert!((slot == 0) == (cell.key == StoredKey::EMPTY), "only a first child has no key");
-            assert!(is_own || !self.store.is_dirty(cell.child), "a parent is as new as its child");
+            assert!(
+                is_dirty || !self.store.is_dirty(cell.child),
+                "a parent is as new as its child"
+            );
             if let Some(run) = cell.key.run {
                 self.run(&run)?;
             }
@@ -146,8 +149,8 @@ impl<'s, M: PageMap> Walk<'s, '_, M> {
                 if slot + 1 < node.count() { Some(node.branch_key(slot + 1)) } else { high };
             let found =
                 self.subtree(cell.child, cell.checksum, level - 1, child_low, child_high)?;
-            let late_entries = if child_high.is_none() { self.uncounted_entries } else { 0 };
-            let entries = cell.summary.entries + late_entries;
+            let uncounted_entries = if child_high.is_none() { self.uncounted_entries } else { 0 };
+            let entries = cell.summary.entries + uncounted_entries;
             let said = Summary { entries, ..cell.summary };
             assert!(found == said, "page {} has a wrong sum at {slot}", page.0);
             sum.add(found);

@@ -102,11 +102,11 @@ impl GroupState {
 
     /// Index ranges that are still needed and lie in `segment`.
     pub(crate) fn held(&self, segment: SegmentId) -> impl Iterator<Item = (u64, u64)> {
-        let behind = self.checkpoint.index;
+        let checkpoint = self.checkpoint.index;
         self.spans
             .iter()
-            .filter(move |span| span.segment == segment && behind < span.last)
-            .map(move |span| (span.first.max(behind + 1), span.last))
+            .filter(move |span| span.segment == segment && checkpoint < span.last)
+            .map(move |span| (span.first.max(checkpoint + 1), span.last))
     }
 
     /// Drops the indexes at or after `first` from the spans.

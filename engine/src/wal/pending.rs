@@ -102,10 +102,10 @@ impl PendingFrame {
             Record::Install(group, install) => {
                 let pending = self.group(group);
                 pending.rewritten.clear();
-                let GroupDirectory { hard_state, is_repaired: is_mended, .. } = pending.line;
+                let GroupDirectory { hard_state, is_repaired, .. } = pending.line;
                 pending.line = GroupDirectory {
                     hard_state,
-                    is_repaired: is_mended,
+                    is_repaired,
                     install: Some(install),
                     ..GroupDirectory::new(group)
                 };

@@ -123,7 +123,7 @@ impl Recovered {
         let last = self.segments.last().map_or(SegmentId(0), |file| file.id);
         let groups = self.groups.iter().map(|(id, group)| (*id, group.state.clone())).collect();
         let is_begun = |file: &SegmentFile| file.id <= self.end.segment();
-        let (segments, unbegun): (Vec<_>, Vec<_>) =
+        let (segments, unused): (Vec<_>, Vec<_>) =
             self.segments.iter().partition(|it| is_begun(it));
         let rewritten = self.rewritten(&segments);
         Start {
@@ -133,7 +133,7 @@ impl Recovered {
             chain: self.chain,
             end: self.end,
             segments,
-            unused: unbegun,
+            unused,
             groups,
             rewritten,
             metadata: self.metadata.clone(),

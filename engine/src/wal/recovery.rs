@@ -37,16 +37,16 @@ fn recover_with<S: SegmentSource>(
 ) -> Result<Recovered, RecoverError> {
     let (scanner, heads) = Scanner::open(source)?;
     let has_head = heads[0].has_flag(FLAG_SEGMENT_HEAD);
-    let stops = match has_head {
+    let segments = match has_head {
         true => find_chain_segments(&scanner.files, &heads),
         // The walk reports the lost segment head as a gap.
         false => vec![ChainSegment { segment: heads[0].position().segment(), content_end: None }],
     };
-    let first = WalPosition::new(stops[0].segment, 0);
+    let first = WalPosition::new(segments[0].segment, 0);
     let end = ChainEnd { position: first, chain: 0, run: RunNumber(0) };
     let mut walk = Walk {
         scanner,
-        segments: stops,
+        segments,
         current: 0,
         position: first,
         is_linked: false,
@@ -74,13 +74,13 @@ struct ChainSegment {
 /// Finds the segments of the chain, oldest first, by following each head's link to the frame before
 /// it.
 fn find_chain_segments(files: &[SegmentFile], heads: &[FrameHeader]) -> Vec<ChainSegment> {
-    let mut stops = Vec::new();
+    let mut segments = Vec::new();
     let mut slot = heads.len() - 1;
     let mut content_end = None;
     loop {
         let head = &heads[slot];
         let segment = head.position().segment();
-        stops.push(ChainSegment { segment, content_end });
+        segments.push(ChainSegment { segment, content_end });
         let before = head.previous_end();
         // A head whose predecessor is not before it is invalid and ends the chain.
         if head.position() <= before {
@@ -91,7 +91,7 @@ fn find_chain_segments(files: &[SegmentFile], heads: &[FrameHeader]) -> Vec<Chai
         // A segment without a head is corrupt, unless it is older than all others and was released.
         let has_file = files.iter().any(|file| file.id == before.segment());
         if !has_head && (has_file || 0 < older) {
-            stops.push(ChainSegment { segment: before.segment(), content_end: Some(before) });
+            segments.push(ChainSegment { segment: before.segment(), content_end: Some(before) });
         }
         if older == 0 {
             break;
@@ -99,8 +99,8 @@ fn find_chain_segments(files: &[SegmentFile], heads: &[FrameHeader]) -> Vec<Chai
         slot = older - 1;
         content_end = has_head.then_some(before);
     }
-    stops.reverse();
-    stops
+    segments.reverse();
+    segments
 }
 
 struct Walk<'a, S> {
@@ -168,9 +168,9 @@ impl<S: SegmentSource> Walk<'_, S> {
         };
     }
 
-    fn go_to_segment(&mut self, stop: usize) {
-        self.current = stop;
-        self.position = WalPosition::new(self.segments[stop].segment, 0);
+    fn go_to_segment(&mut self, index: usize) {
+        self.current = index;
+        self.position = WalPosition::new(self.segments[index].segment, 0);
     }
 
     /// Handles a frame at the current position that is not intact. Advances past it if its trailing
@@ -226,9 +226,9 @@ impl<S: SegmentSource> Walk<'_, S> {
     /// Advances to the next surviving frame, when the length of the lost one is unknown.
     fn skip(&mut self) {
         self.is_linked = false;
-        let stop = self.current + 1;
-        let limit = match self.segments.get(stop) {
-            Some(stop) => WalPosition::new(stop.segment, 0),
+        let index = self.current + 1;
+        let limit = match self.segments.get(index) {
+            Some(next) => WalPosition::new(next.segment, 0),
             None => WalPosition(u64::MAX),
         };
         let limit = self.segments[self.current].content_end.unwrap_or(limit);
@@ -237,14 +237,14 @@ impl<S: SegmentSource> Walk<'_, S> {
             Some(next) if next < limit => {
                 if next.segment() != self.position.segment() {
                     self.segments
-                        .insert(stop, ChainSegment { segment: next.segment(), content_end: None });
-                    self.current = stop;
+                        .insert(index, ChainSegment { segment: next.segment(), content_end: None });
+                    self.current = index;
                 }
                 self.position = next;
             }
             _ => {
-                assert!(stop < self.segments.len(), "a frame behind the break said so");
-                self.go_to_segment(stop);
+                assert!(index < self.segments.len(), "a frame behind the break said so");
+                self.go_to_segment(index);
             }
         }
     }

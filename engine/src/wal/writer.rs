@@ -349,8 +349,8 @@ impl Writer {
     /// requested as soon as the previous segment is begun. Returns `None` if it is ready or too
     /// many segments are kept.
     pub fn wants_segment(&self) -> Option<SegmentFile> {
-        let has_room = self.current.is_none() || self.kept_count() < SEGMENTS_MAX;
-        (!self.next.is_ready && has_room).then_some(self.next.file)
+        let is_allowed = self.current.is_none() || self.kept_count() < SEGMENTS_MAX;
+        (!self.next.is_ready && is_allowed).then_some(self.next.file)
     }
 
     /// Records that the file named by `wants_segment` is ready.
@@ -608,8 +608,8 @@ impl Writer {
 
     #[cold]
     #[inline(never)]
-    fn absorb_metadata(&mut self, notes: &mut Vec<(u64, Vec<u8>)>) {
-        for (key, value) in notes.drain(..) {
+    fn absorb_metadata(&mut self, records: &mut Vec<(u64, Vec<u8>)>) {
+        for (key, value) in records.drain(..) {
             if value.is_empty() {
                 self.metadata.remove(&key);
             } else {

@@ -252,8 +252,8 @@ impl CatchUp {
             (self.stopped_at, self.has_overflowed) = (Some(revision), true);
             return SinkState::Full;
         }
-        let is_noted = self.index.record_matches(event.kv.key, self.events.len() as u32);
-        assert!(is_noted, "only events that somebody wants come here");
+        let is_matched = self.index.record_matches(event.kv.key, self.events.len() as u32);
+        assert!(is_matched, "only events that somebody wants come here");
         self.revisions += usize::from(self.events.len() as u32 == self.last_slot);
         self.events.push(event);
         SinkState::Ready
@@ -341,8 +341,8 @@ impl CatchUp {
         for group in matches.chunk_by(|one, other| one.0 == other.0) {
             slots.clear();
             slots.extend(group.iter().map(|(_, slot)| *slot));
-            for place in 0..self.index.watchers(group[0].0).len() {
-                let number = self.index.watchers(group[0].0)[place] as usize;
+            for position in 0..self.index.watchers(group[0].0).len() {
+                let number = self.index.watchers(group[0].0)[position] as usize;
                 self.serve(registry, number, &slots, deliver);
             }
         }
@@ -380,7 +380,7 @@ impl CatchUp {
         let skipped = slots.partition_point(|slot| revision_of(*slot) < selected.next);
         passes(selected.filters, &self.events, &slots[skipped..], &mut self.passed);
         let mut next = selected.next.max(self.complete + 1);
-        let mut has_news = false;
+        let mut had_events = false;
         if let Some(first) = self.passed.first() {
             let delivery = Delivery {
                 watcher: selected.id,
@@ -391,11 +391,11 @@ impl CatchUp {
                 slots: &self.passed,
             };
             match deliver(delivery, &self.events) {
-                Credit::Taken => has_news = true,
+                Credit::Taken => had_events = true,
                 Credit::Refused => next = revision_of(*first),
             }
         }
-        registry.caught_up(selected.id, next, has_news);
+        registry.caught_up(selected.id, next, had_events);
     }
 }
 

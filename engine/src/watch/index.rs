@@ -79,9 +79,9 @@ impl Index {
     }
 
     /// Removes a watcher from its target. Returns the watcher that moved into its position, if any.
-    pub(crate) fn remove(&mut self, slot: u32, place: u32) -> Option<u32> {
+    pub(crate) fn remove(&mut self, slot: u32, position: u32) -> Option<u32> {
         let target = self.targets[slot as usize].as_mut().expect("a watcher knows its target");
-        target.watchers.swap_remove(place as usize);
+        target.watchers.swap_remove(position as usize);
         if target.watchers.is_empty() {
             let target = self.targets[slot as usize].take().expect("it was there");
             if target.range_end.is_empty() {
@@ -92,7 +92,7 @@ impl Index {
             self.free.push(slot);
             return None;
         }
-        target.watchers.get(place as usize).copied()
+        target.watchers.get(position as usize).copied()
     }
 
     /// The range of a target.
@@ -135,8 +135,8 @@ impl Index {
         if end.is_some_and(|end| end <= key) {
             return targets;
         }
-        let behind = end.map_or(Bound::Unbounded, Bound::Excluded);
-        let singles = self.singles.range::<[u8], _>((Bound::Included(key), behind));
+        let upper = end.map_or(Bound::Unbounded, Bound::Excluded);
+        let singles = self.singles.range::<[u8], _>((Bound::Included(key), upper));
         targets.extend(singles.map(|(_, target)| *target));
         self.ranges.overlapping(key, end, &mut |target| targets.push(target));
         targets

@@ -146,13 +146,13 @@ impl Intervals {
             return;
         }
         let node = self.node(slot);
-        let ends_behind = |end: Option<&[u8]>| end.is_none_or(|end| from < end);
-        if !ends_behind(self.node(node.farthest).end.as_deref()) {
+        let ends_after = |end: Option<&[u8]>| end.is_none_or(|end| from < end);
+        if !ends_after(self.node(node.farthest).end.as_deref()) {
             return;
         }
         self.visit(node.left, from, starts_in_time, found);
         if starts_in_time(&node.start[..]) {
-            if ends_behind(node.end.as_deref()) {
+            if ends_after(node.end.as_deref()) {
                 found(slot);
             }
             self.visit(node.right, from, starts_in_time, found);

@@ -138,14 +138,14 @@ impl Registry {
                 self.slots.len() as u32 - 1
             }
         };
-        let (target, place) = self.index.add(spec.key, spec.range_end, slot);
+        let (target, target_position) = self.index.add(spec.key, spec.range_end, slot);
         let generation = self.slots[slot as usize].generation;
         self.slots[slot as usize].watcher = Some(Watcher {
             generation,
             owner: spec.owner,
             tag: spec.tag,
             target,
-            target_position: place,
+            target_position,
             size_bytes: size_bytes as u32,
             start_revision: spec.start_revision,
             filters: spec.filters,
@@ -243,8 +243,8 @@ impl Registry {
         let Some(ranges) = ranges else { return self.unsync_all(revision) };
         for (key, range_end) in ranges {
             for target in self.index.overlapping(key, range_end) {
-                for place in 0..self.index.watchers(target).len() {
-                    self.unsync_if_started(self.index.watchers(target)[place], revision);
+                for target_position in 0..self.index.watchers(target).len() {
+                    self.unsync_if_started(self.index.watchers(target)[target_position], revision);
                 }
             }
         }
@@ -292,9 +292,9 @@ impl Registry {
             let Some(watcher) = &mut slot.watcher else { continue };
             let is_complete =
                 watcher.state == WatcherState::Synced && watcher.start_revision <= self.revision;
-            let had_news = std::mem::take(&mut watcher.had_events);
+            let had_events = std::mem::take(&mut watcher.had_events);
             let is_periodic = watcher.progress_notify == ProgressNotify::Periodic;
-            if is_periodic && is_complete && !had_news {
+            if is_periodic && is_complete && !had_events {
                 let id = WatcherId { slot: number as u32, generation: watcher.generation };
                 notify(id, watcher.owner, watcher.tag, self.revision);
             }
@@ -349,14 +349,14 @@ impl Registry {
 
     /// Records that a watcher has all events before revision `next`. It becomes synced if there are
     /// no later revisions, and is queued again otherwise.
-    pub(crate) fn caught_up(&mut self, id: WatcherId, next: i64, has_news: bool) {
+    pub(crate) fn caught_up(&mut self, id: WatcherId, next: i64, had_events: bool) {
         let revision = self.revision;
         let slot = self.slots.get_mut(id.slot as usize);
         let Some(watcher) = slot.and_then(|slot| slot.watcher.as_mut()) else { return };
         if watcher.generation != id.generation {
             return;
         }
-        watcher.had_events |= has_news;
+        watcher.had_events |= had_events;
         assert!(matches!(watcher.state, WatcherState::Unsynced { next: old } if old <= next));
         if revision < next {
             watcher.state = WatcherState::Synced;
@@ -379,8 +379,8 @@ impl Registry {
     ) {
         let revision = self.revision;
         let mut passed = std::mem::take(&mut self.passed_slots);
-        for place in 0..self.index.watchers(target).len() {
-            let number = self.index.watchers(target)[place];
+        for target_position in 0..self.index.watchers(target).len() {
+            let number = self.index.watchers(target)[target_position];
             let watcher = self.slots[number as usize].watcher.as_mut().expect("listed");
             if watcher.state != WatcherState::Synced || revision < watcher.start_revision {
                 continue;
@@ -509,18 +509,18 @@ mod tests {
     fn an_empty_registry_frees_its_slots_and_never_reuses_ids() {
         let mut registry = Registry::new(1, 0);
         let spec = WatcherSpec { key: b"k", ..WatcherSpec::default() };
-        let mut names = BTreeSet::new();
-        for crowd in [1, 1_000, 1, 3] {
-            let came: Vec<_> = (0..crowd).map(|_| registry.add(&spec).unwrap()).collect();
-            for id in came {
-                assert!(names.insert(id) && registry.remove(id));
+        let mut ids = BTreeSet::new();
+        for count in [1, 1_000, 1, 3] {
+            let added: Vec<_> = (0..count).map(|_| registry.add(&spec).unwrap()).collect();
+            for id in added {
+                assert!(ids.insert(id) && registry.remove(id));
             }
             assert!(registry.is_empty());
             assert_eq!((registry.slots.capacity(), registry.free.capacity()), (0, 0));
         }
         let last = registry.add(&spec).unwrap();
-        assert!(names.insert(last) && registry.owner(last).is_some());
-        assert_eq!(names.iter().filter(|id| registry.owner(**id).is_some()).count(), 1);
+        assert!(ids.insert(last) && registry.owner(last).is_some());
+        assert_eq!(ids.iter().filter(|id| registry.owner(**id).is_some()).count(), 1);
         registry.publish_unlisted(2, None);
         assert_eq!(registry.unsynced_count(), 1);
     }

@@ -41,16 +41,16 @@ pub const GENESIS: Command<'static> = Command::Genesis {
 /// Like [`GENESIS`], but deletions of at least `keys_min` keys use a range tombstone.
 pub fn genesis_with_range_tombstones(keys_min: u32) -> Command<'static> {
     let mut genesis = GENESIS;
-    if let Command::Genesis { range_tombstone_keys_min: buried_keys_min, .. } = &mut genesis {
-        *buried_keys_min = keys_min;
+    if let Command::Genesis { range_tombstone_keys_min, .. } = &mut genesis {
+        *range_tombstone_keys_min = keys_min;
     }
     genesis
 }
 
 /// Changes a genesis to an earlier version layout.
-pub fn with_form(mut genesis: Command<'static>, earlier: VersionLayout) -> Command<'static> {
-    if let Command::Genesis { value_inline_bytes_max, version_layout: form, .. } = &mut genesis {
-        *form = earlier;
+pub fn with_layout(mut genesis: Command<'static>, earlier: VersionLayout) -> Command<'static> {
+    if let Command::Genesis { value_inline_bytes_max, version_layout, .. } = &mut genesis {
+        *version_layout = earlier;
         if earlier == VersionLayout::FullEvents {
             *value_inline_bytes_max = 640;
         }

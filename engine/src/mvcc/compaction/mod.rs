@@ -46,13 +46,13 @@ pub(super) enum Phase {
 impl Phase {
     pub(super) fn of<M: PageMap>(trees: &Trees<M>, mark: Position) -> Phase {
         if Position::first_of(trees.compact_revision) <= mark {
-            assert!(VersionLayout::CompactsReplaced <= trees.form);
+            assert!(VersionLayout::CompactsReplaced <= trees.version_layout);
             return Phase::Replaced;
         }
         match trees.compactable_range_tombstone().map(|oldest| Position::first_of(oldest.revision))
         {
-            Some(burial) if burial <= mark => Phase::RangeTombstone,
-            Some(burial) => Phase::History(burial),
+            Some(tombstone) if tombstone <= mark => Phase::RangeTombstone,
+            Some(tombstone) => Phase::History(tombstone),
             None => Phase::History(Position::first_of(trees.compact_revision.max(0))),
         }
     }
@@ -61,7 +61,7 @@ impl Phase {
 /// The value of the mark when nothing is left to remove.
 pub(crate) fn end<M: PageMap>(trees: &Trees<M>) -> Position {
     let revision = trees.compact_revision.max(0);
-    match VersionLayout::CompactsReplaced <= trees.form && 0 < revision {
+    match VersionLayout::CompactsReplaced <= trees.version_layout && 0 < revision {
         true => Position::last_of(revision),
         false => Position::first_of(revision),
     }
@@ -95,16 +95,16 @@ fn trim_history<M: PageMap>(
     budget: &mut WorkBudget,
 ) -> Result<Position, Corruption> {
     assert!(mark < bound);
-    let mut leftovers = Vec::new();
+    let mut cleanups = Vec::new();
     let mut on_flagged = |key: &[u8], value: &[u8]| {
         let at = Position::from_key(key);
         assert!(mark <= at && at < bound);
         let record = Record::decode(value);
         if let Some(run) = record.undo.and_then(|version| version.run()) {
-            leftovers.push(Cleanup::Run(run));
+            cleanups.push(Cleanup::Run(run));
         }
         if record.is_deletion {
-            leftovers.push(match record.key {
+            cleanups.push(match record.key {
                 KeyRef::Inline(key) => Cleanup::Tombstone(at, key.to_vec()),
                 KeyRef::Run(run) => Cleanup::TombstoneOfLongKey(at, run),
             });
@@ -115,9 +115,9 @@ fn trim_history<M: PageMap>(
     let pages_max = COMPACT_STEP_PAGES_MAX;
     let trimmed = history.trim_before(store, &bound.to_key(), pages_max, &mut on_flagged)?;
     // A step cannot be split, so its cost reduces the budget for later work.
-    budget.spend((pages_max + 2 * leftovers.len()) as u32);
-    for leftover in leftovers {
-        match leftover {
+    budget.spend((pages_max + 2 * cleanups.len()) as u32);
+    for cleanup in cleanups {
+        match cleanup {
             Cleanup::Run(run) => trees.store.free_run(&run),
             Cleanup::Tombstone(at, key) => drop_key(trees, at, &key)?,
             Cleanup::TombstoneOfLongKey(at, run) => {
@@ -150,8 +150,8 @@ fn drop_key<M: PageMap>(trees: &mut Trees<M>, at: Position, key: &[u8]) -> Resul
     let Some(newest) = trees.newest(key)? else {
         // A range tombstone took the key's entry, which is removed with that tree.
         let last = trees.range_tombstones.last().map(|last| last.revision);
-        let is_buried = last.is_some_and(|last| at.main < last);
-        assert!(is_buried, "a key has an entry while history speaks of it");
+        let is_range_tombstone = last.is_some_and(|last| at.main < last);
+        assert!(is_range_tombstone, "a key has an entry while history speaks of it");
         return Ok(());
     };
     if newest.at == at {

@@ -44,37 +44,43 @@ impl<M: PageMap> Trees<M> {
     pub(crate) fn drop_replaced(&mut self, mark: Position) -> Result<Position, Corruption> {
         assert!(mark.main == self.compact_revision);
         self.close_history();
-        let is_buried = self.is_range_tombstone_revision(mark.main);
-        let found =
-            if is_buried { self.plan_range_tombstone(mark)? } else { self.plan_events(mark)? };
-        let Trees { store, history, range_tombstones: buried, .. } = &mut *self;
-        let tree = if is_buried { &mut buried[0].keys } else { history };
-        for StrippedEntry { key, value, flags: mark } in &found.entries {
-            let was_there = tree.insert(store, key, value, *mark)?;
+        let is_range_tombstone = self.is_range_tombstone_revision(mark.main);
+        let plan = if is_range_tombstone {
+            self.plan_range_tombstone(mark)?
+        } else {
+            self.plan_events(mark)?
+        };
+        let Trees { store, history, range_tombstones, .. } = &mut *self;
+        let tree = if is_range_tombstone { &mut range_tombstones[0].keys } else { history };
+        for StrippedEntry { key, value, flags } in &plan.entries {
+            let was_there = tree.insert(store, key, value, *flags)?;
             assert!(was_there, "an event keeps its place");
         }
-        found.runs.iter().for_each(|run| self.store.free_run(run));
-        for (id, key) in &found.leased {
+        plan.runs.iter().for_each(|run| self.store.free_run(run));
+        for (id, key) in &plan.leased {
             if !self.is_leased_by(*id, key)? {
                 lease::detach_if_attached(&mut self.store, &mut self.system, *id, key)?;
             }
         }
-        if found.count < REPLACED_PER_STEP_MAX {
+        if plan.count < REPLACED_PER_STEP_MAX {
             return Ok(Position::last_of(mark.main));
         }
-        Ok(Position { sub: mark.sub + found.count, ..mark })
+        Ok(Position { sub: mark.sub + plan.count, ..mark })
     }
 
     /// Reads what the next [`Trees::forget_replaced`] may read.
     pub(crate) fn preflight_drop_replaced(&self, mark: Position) -> Result<(), Corruption> {
-        let is_buried = self.is_range_tombstone_revision(mark.main);
-        let found =
-            if is_buried { self.plan_range_tombstone(mark)? } else { self.plan_events(mark)? };
-        let tree = if is_buried { &self.range_tombstones[0].keys } else { &self.history };
-        for entry in &found.entries {
+        let is_range_tombstone = self.is_range_tombstone_revision(mark.main);
+        let plan = if is_range_tombstone {
+            self.plan_range_tombstone(mark)?
+        } else {
+            self.plan_events(mark)?
+        };
+        let tree = if is_range_tombstone { &self.range_tombstones[0].keys } else { &self.history };
+        for entry in &plan.entries {
             tree.preflight(&self.store, &entry.key)?;
         }
-        for (id, key) in &found.leased {
+        for (id, key) in &plan.leased {
             self.keys.get(&self.store, key)?;
             lease::preflight(&self.store, &self.system, *id, key)?;
         }
@@ -90,51 +96,51 @@ impl<M: PageMap> Trees<M> {
 
     /// Plans a step over the range tombstone's live keys, starting at number `mark.sub`.
     fn plan_range_tombstone(&self, mark: Position) -> Result<StepPlan, Corruption> {
-        let mut found = StepPlan::default();
+        let mut plan = StepPlan::default();
         let mut cursor = self.range_tombstones[0].keys.cursor(&self.store);
         let mut on_entry = cursor.seek_weight(mark.sub.into())?;
-        while on_entry && found.count < REPLACED_PER_STEP_MAX {
+        while on_entry && plan.count < REPLACED_PER_STEP_MAX {
             let version = Version::decode(cursor.value());
             if let Some(content) = version.content {
                 let key = cursor.key()?;
-                found.count += 1;
-                found.runs.extend(version.run());
+                plan.count += 1;
+                plan.runs.extend(version.run());
                 if content.lease != 0 {
-                    found.leased.push((content.lease, key.to_vec()));
+                    plan.leased.push((content.lease, key.to_vec()));
                 }
                 let content = Content { lease: 0, value: ValueRef::Inline(b""), ..content };
                 let mut value = Vec::new();
                 Version { content: Some(content), ..version }.encode(&mut value);
-                let mark = EntryFlags { has_weight: true, visit: false };
-                found.entries.push(StrippedEntry { key: key.to_vec(), value, flags: mark });
+                let flags = EntryFlags { has_weight: true, visit: false };
+                plan.entries.push(StrippedEntry { key: key.to_vec(), value, flags });
             }
             on_entry = cursor.next()?;
         }
-        Ok(found)
+        Ok(plan)
     }
 
     /// Plans a step over the revision's events, starting at `mark`.
     fn plan_events(&self, mark: Position) -> Result<StepPlan, Corruption> {
-        let mut found = StepPlan::default();
+        let mut plan = StepPlan::default();
         let mut cursor = self.history.cursor(&self.store);
         let mut on_entry = cursor.seek_at_or_after(&mark.to_key())?;
-        while on_entry && found.count < REPLACED_PER_STEP_MAX {
+        while on_entry && plan.count < REPLACED_PER_STEP_MAX {
             let key = cursor.key()?;
             if Position::from_key(key).main != mark.main {
                 break;
             }
-            found.count += 1;
+            plan.count += 1;
             let record = Record::decode(cursor.value());
             if let Some(replaced) = record.undo.filter(|replaced| replaced.at.main < mark.main) {
-                found.runs.extend(replaced.run());
+                plan.runs.extend(replaced.run());
                 let mut value = Vec::new();
                 Record { undo: None, ..record }.encode(&[], &mut value);
                 let visit = Record::needs_visit(record.is_deletion, None);
-                let mark = EntryFlags { has_weight: false, visit };
-                found.entries.push(StrippedEntry { key: key.to_vec(), value, flags: mark });
+                let flags = EntryFlags { has_weight: false, visit };
+                plan.entries.push(StrippedEntry { key: key.to_vec(), value, flags });
             }
             on_entry = cursor.next()?;
         }
-        Ok(found)
+        Ok(plan)
     }
 }

@@ -52,10 +52,14 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
     /// Goes to the first event at or after a position; false if there is none.
     pub(crate) fn seek(&mut self, from: Position) -> Result<bool, Corruption> {
         self.history.seek_at_or_after(&from.to_key())?;
-        let buried = &self.trees.range_tombstones;
-        self.next_tombstone = buried.partition_point(|buried| buried.revision < from.main);
+        let tombstones = &self.trees.range_tombstones;
+        self.next_tombstone =
+            tombstones.partition_point(|tombstone| tombstone.revision < from.main);
         self.tombstone = None;
-        if buried.get(self.next_tombstone).is_some_and(|buried| buried.revision == from.main) {
+        if tombstones
+            .get(self.next_tombstone)
+            .is_some_and(|tombstone| tombstone.revision == from.main)
+        {
             self.enter(from.sub)?;
         }
         self.settle()

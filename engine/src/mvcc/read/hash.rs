@@ -284,13 +284,13 @@ mod tests {
         (0..300).for_each(|slot| put(&mut engine, slot));
         apply(&mut engine, &Command::Compact { revision: 280 });
         (200..250).for_each(|slot| put(&mut engine, slot));
-        let whole = hash(&engine, usize::MAX, u32::MAX);
-        assert_eq!(whole.1, 1);
+        let unsliced = hash(&engine, usize::MAX, u32::MAX);
+        assert_eq!(unsliced.1, 1);
         // One version per pass, then a few; each in one slice and in many.
         for window_size_bytes_max in [1, 1000] {
-            assert_eq!(hash(&engine, window_size_bytes_max, u32::MAX), whole);
+            assert_eq!(hash(&engine, window_size_bytes_max, u32::MAX), unsliced);
             let (sliced, slices) = hash(&engine, window_size_bytes_max, 20);
-            assert!(sliced == whole.0 && 10 < slices);
+            assert!(sliced == unsliced.0 && 10 < slices);
         }
     }
 

@@ -83,8 +83,8 @@ pub(crate) fn scan<M: PageMap>(
         let stored = cursor.event()?;
         // As in etcd, events at the compact revision have no previous value, even if it is still
         // stored.
-        let is_told = trees.compact_revision < at.main && sink.wants_prev_kv(stored.key);
-        let before = match is_told {
+        let has_prev_kv = trees.compact_revision < at.main && sink.wants_prev_kv(stored.key);
+        let before = match has_prev_kv {
             true => trees.before_event(stored.content.as_ref(), stored.replaced, at.main)?,
             false => None,
         };

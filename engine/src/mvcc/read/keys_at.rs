@@ -25,10 +25,11 @@ pub(crate) struct KeysAt<'s, M> {
 impl<M: PageMap> Trees<M> {
     /// Creates a cursor over the keys of `revision` that is not positioned yet.
     pub(crate) fn keys_at(&self, revision: i64) -> KeysAt<'_, M> {
-        let buried = self.range_tombstones.iter().filter(|buried| revision < buried.revision);
+        let tombstones =
+            self.range_tombstones.iter().filter(|tombstone| revision < tombstone.revision);
         KeysAt {
             current: self.keys.cursor(&self.store),
-            tombstones: buried.map(|buried| buried.keys.cursor(&self.store)).collect(),
+            tombstones: tombstones.map(|tombstone| tombstone.keys.cursor(&self.store)).collect(),
             selected: None,
         }
     }
@@ -48,8 +49,10 @@ impl<M: PageMap> Trees<M> {
         key: &[u8],
         last: Position,
     ) -> Result<Option<Version<'_>>, Corruption> {
-        for buried in self.range_tombstones.iter().filter(|buried| last.main < buried.revision) {
-            if let Some(newest) = buried.keys.get(&self.store, key)? {
+        for tombstone in
+            self.range_tombstones.iter().filter(|tombstone| last.main < tombstone.revision)
+        {
+            if let Some(newest) = tombstone.keys.get(&self.store, key)? {
                 return self.version_up_to(Version::decode(newest), last);
             }
         }
@@ -63,9 +66,9 @@ impl<M: PageMap> Trees<M> {
 impl<'s, M: PageMap> KeysAt<'s, M> {
     /// Goes to the first key at or after `key`; false if there is none.
     pub(crate) fn seek_at_or_after(&mut self, key: &[u8]) -> Result<bool, Corruption> {
-        let on_today = self.current.seek_at_or_after(key)?;
+        let on_current = self.current.seek_at_or_after(key)?;
         if self.tombstones.is_empty() {
-            return Ok(on_today);
+            return Ok(on_current);
         }
         for cursor in &mut self.tombstones {
             cursor.seek_at_or_after(key)?;

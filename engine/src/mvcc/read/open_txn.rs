@@ -30,7 +30,7 @@ pub struct OpenTxn {
 impl OpenTxn {
     /// Wraps a response that still lacks the results of `ranges`.
     pub(crate) fn new(response: TxnResponse, ranges: VecDeque<(usize, RangeRead)>) -> OpenTxn {
-        assert!(ranges.iter().is_sorted_by(|(place, _), (next, _)| place < next));
+        assert!(ranges.iter().is_sorted_by(|(index, _), (next, _)| index < next));
         OpenTxn { size: response.size(), response, ranges, read: VecDeque::new() }
     }
 
@@ -50,12 +50,12 @@ impl OpenTxn {
         trees: &Trees<M>,
         budget: &mut WorkBudget,
     ) -> Result<Result<Step<TxnResponse>, Reject>, Corruption> {
-        while let Some((place, range)) = self.ranges.front_mut() {
+        while let Some((index, range)) = self.ranges.front_mut() {
             let at = range.revision();
             match range.step(trees, at, budget)? {
-                Ok(Step::Done(answer)) => {
-                    self.size = self.size + answer.kvs.size();
-                    self.read.push_back((*place, answer));
+                Ok(Step::Done(result)) => {
+                    self.size = self.size + result.kvs.size();
+                    self.read.push_back((*index, result));
                 }
                 Ok(Step::More) => return Ok(Ok(Step::More)),
                 Err(reject) => return Ok(Err(reject)),
@@ -76,20 +76,20 @@ impl OpenTxn {
 /// response.
 fn fill(
     response: &mut TxnResponse,
-    place: &mut usize,
+    index: &mut usize,
     read: &mut VecDeque<(usize, RangeResponse)>,
 ) {
     for op in &mut response.responses {
         if let ResponseOp::Txn(nested) = op {
-            fill(nested, place, read);
+            fill(nested, index, read);
             continue;
         }
-        if read.front().is_some_and(|(next, _)| next == place)
-            && let Some((_, answer)) = read.pop_front()
+        if read.front().is_some_and(|(next, _)| next == index)
+            && let Some((_, result)) = read.pop_front()
         {
             assert!(matches!(op, ResponseOp::Range(empty) if empty.kvs.is_empty()));
-            *op = ResponseOp::Range(answer);
+            *op = ResponseOp::Range(result);
         }
-        *place += 1;
+        *index += 1;
     }
 }

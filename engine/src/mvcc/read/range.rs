@@ -411,8 +411,10 @@ impl RangeRead {
         let from = Position::first_of(self.at + 1).to_key();
         let events = trees.settled_history().count_range(&trees.store, &from, None)?;
         let mut keys = trees.keys.count_range(&trees.store, &self.next_key, end.as_deref())?;
-        for buried in trees.range_tombstones.iter().filter(|buried| self.at < buried.revision) {
-            keys += buried.keys.count_range(&trees.store, &self.next_key, end.as_deref())?;
+        for tombstone in
+            trees.range_tombstones.iter().filter(|tombstone| self.at < tombstone.revision)
+        {
+            keys += tombstone.keys.count_range(&trees.store, &self.next_key, end.as_deref())?;
         }
         self.phase = if events <= keys { Phase::CountEvents } else { Phase::CountKeys };
         Ok(())
@@ -453,8 +455,10 @@ impl RangeRead {
         let mut now = trees.keys.weight_range(&trees.store, &self.next_key, end.as_deref())?;
         // Keys under later range tombstones existed at the revision, apart from what the events
         // correct.
-        for buried in trees.range_tombstones.iter().filter(|buried| self.at < buried.revision) {
-            now += buried.keys.weight_range(&trees.store, &self.next_key, end.as_deref())?;
+        for tombstone in
+            trees.range_tombstones.iter().filter(|tombstone| self.at < tombstone.revision)
+        {
+            now += tombstone.keys.weight_range(&trees.store, &self.next_key, end.as_deref())?;
         }
         let rest = i64::try_from(now).expect("fewer than 2^63 keys") - self.later_delta;
         assert!(0 <= rest);

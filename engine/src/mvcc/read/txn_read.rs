@@ -97,8 +97,8 @@ impl TxnRead {
                 return Ok(Ok(Step::More));
             }
         }
-        let answers = std::mem::take(&mut self.responses);
-        Ok(Ok(Step::Done(assemble(txn, &self.path.path, answers, self.revision))))
+        let responses = std::mem::take(&mut self.responses);
+        Ok(Ok(Step::Done(assemble(txn, &self.path.path, responses, self.revision))))
     }
 }
 

@@ -132,7 +132,7 @@ impl VersionsRead {
             if let Some(version) = version {
                 self.has_live_key = true;
                 let is_wanted = version.at.main <= self.written_until;
-                if is_wanted && self.last_emitted.is_none_or(|shown| shown < version.at) {
+                if is_wanted && self.last_emitted.is_none_or(|emitted| emitted < version.at) {
                     self.hold(version.at, key);
                 }
             }

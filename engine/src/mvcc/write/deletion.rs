@@ -36,18 +36,18 @@ impl<M: PageMap> Trees<M> {
     ) -> Result<LeafDeletion, Corruption> {
         assert!(self.compact_revision < from.main && end.is_none_or(|end| key < end));
         let mut scratch = self.scratch.take().unwrap_or_default();
-        let mut place = Location::default();
-        let leaf = self.keys.locate_leaf(&self.store, key, &mut place)?;
+        let mut location = Location::default();
+        let leaf = self.keys.locate_leaf(&self.store, key, &mut location)?;
         scratch.leaf.clear();
         scratch.leaf.extend_from_slice(leaf);
-        let deleted = self.delete_leaf_with(&mut place, from, end, sink, last_key, &mut scratch);
+        let deleted = self.delete_leaf_with(&mut location, from, end, sink, last_key, &mut scratch);
         self.scratch = Some(scratch);
         deleted
     }
 
     fn delete_leaf_with(
         &mut self,
-        place: &mut Location,
+        location: &mut Location,
         from: Position,
         end: Option<&[u8]>,
         sink: &mut dyn ChangeSink,
@@ -58,7 +58,7 @@ impl<M: PageMap> Trees<M> {
         let leaf = Node::new(leaf);
         let mut deleted = 0;
         cells.clear();
-        for slot in place.slot()..leaf.count() {
+        for slot in location.slot()..leaf.count() {
             let cell = leaf.leaf_cell(slot);
             let key = self.keys.full_key(&self.store, cell.key)?;
             if end.is_some_and(|end| end <= key) {
@@ -80,7 +80,7 @@ impl<M: PageMap> Trees<M> {
         }
         assert!(0 < deleted, "the first key is live");
         let entries = cells.len() as u32;
-        self.keys.replace_run(&mut self.store, place, cells, -i64::from(deleted))?;
+        self.keys.replace_run(&mut self.store, location, cells, -i64::from(deleted))?;
         Ok(LeafDeletion { deleted, entries })
     }
 
@@ -106,10 +106,10 @@ impl<M: PageMap> Trees<M> {
             undo: None,
         };
         record.encode(cell.value, record_bytes);
-        let mark =
+        let flags =
             EntryFlags { has_weight: false, visit: Record::needs_visit(true, Some(replaced)) };
         let Trees { store, history, edge, .. } = self;
-        history.append_along(store, edge, &at.to_key(), [record_bytes.as_slice(), &[]], mark)?;
+        history.append_along(store, edge, &at.to_key(), [record_bytes.as_slice(), &[]], flags)?;
         let lease = replaced.content.map_or(0, |content| content.lease);
         self.move_attachment(key, lease, 0)
     }

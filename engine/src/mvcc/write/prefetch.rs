@@ -28,9 +28,9 @@ impl HintQueue {
     /// Takes the hint for the next change, if its entry was prefetched.
     #[inline]
     pub(crate) fn take(&mut self) -> Option<PathHint> {
-        let trail = self.hints[..self.count].get(self.taken).copied();
+        let hint = self.hints[..self.count].get(self.taken).copied();
         self.taken += 1;
-        trail
+        hint
     }
 }
 
@@ -48,25 +48,25 @@ struct CachedHint {
 
 impl HintCache {
     /// Caches the path to a key, replacing whatever was in its slot.
-    pub(crate) fn insert(&self, key: &[u8], trail: PathHint) {
-        let mut ways = self.0.borrow_mut();
-        if ways.is_empty() {
-            ways.resize(CACHE_SLOTS, CachedHint::default());
+    pub(crate) fn insert(&self, key: &[u8], hint: PathHint) {
+        let mut slots = self.0.borrow_mut();
+        if slots.is_empty() {
+            slots.resize(CACHE_SLOTS, CachedHint::default());
         }
         let (slot, tag) = slot_and_tag(key);
-        ways[slot] = CachedHint { tag, hint: trail };
+        slots[slot] = CachedHint { tag, hint };
     }
 
     /// Takes the cached path to a key, if any. It may be stale or belong to another key.
     fn take(&mut self, key: &[u8]) -> PathHint {
-        let ways = self.0.get_mut();
-        if ways.is_empty() {
+        let slots = self.0.get_mut();
+        if slots.is_empty() {
             return PathHint::default();
         }
         let (slot, tag) = slot_and_tag(key);
         // A hint is used once, because applying its put makes it stale.
-        if ways[slot].tag == tag {
-            std::mem::take(&mut ways[slot].hint)
+        if slots[slot].tag == tag {
+            std::mem::take(&mut slots[slot].hint)
         } else {
             PathHint::default()
         }
@@ -87,8 +87,8 @@ impl<M: PageMap> Trees<M> {
         if self.keys.entries < ENTRIES_MIN {
             return;
         }
-        for (trail, key) in self.hint_queue.hints.iter_mut().zip(keys) {
-            *trail = self.hint_cache.take(key);
+        for (hint, key) in self.hint_queue.hints.iter_mut().zip(keys) {
+            *hint = self.hint_cache.take(key);
         }
         let newest = self.keys.prefetch_paths(&self.store, keys, &mut self.hint_queue.hints);
         self.hint_queue.count = keys.len();
@@ -107,8 +107,8 @@ impl<M: PageMap> Trees<M> {
             return;
         }
         let events: [&[u8]; PREFETCH_KEYS_MAX] = std::array::from_fn(|slot| &events[slot][..]);
-        let mut trails = Default::default();
-        self.history.prefetch_paths(&self.store, &events[..count], &mut trails);
+        let mut hints = Default::default();
+        self.history.prefetch_paths(&self.store, &events[..count], &mut hints);
     }
 }
 
@@ -136,8 +136,8 @@ mod tests {
         for (number, entry) in entries.iter().enumerate() {
             let [plain, prepared] = &mut engines;
             if number.is_multiple_of(7) {
-                let looks = if number.is_multiple_of(2) { 20 } else { 0 };
-                for entry in entries[number..].iter().take(looks) {
+                let preflights = if number.is_multiple_of(2) { 20 } else { 0 };
+                for entry in entries[number..].iter().take(preflights) {
                     prepared.preflight(entry).unwrap();
                 }
                 let next = entries[number..].iter().map(Vec::as_slice);

@@ -48,15 +48,15 @@ impl Preflight {
         &mut self,
         trees: &Trees<M>,
         command: &Command<'_>,
-        outlook: PreflightContext,
+        context: PreflightContext,
         budget: &mut WorkBudget,
     ) -> Result<bool, Corruption> {
-        let PreflightContext { revision, range_tombstone_keys_min: buried_keys_min } = outlook;
+        let PreflightContext { revision, range_tombstone_keys_min } = context;
         let mut walk = Walk { trees, progress: self, revision, budget, part: 0 };
         match command {
             Command::Put(put) => walk.change(put.key, put.lease),
             Command::DeleteRange(delete) => {
-                if trees.uses_range_tombstone(delete, buried_keys_min)? {
+                if trees.uses_range_tombstone(delete, range_tombstone_keys_min)? {
                     let end = upper_bound(delete.key, delete.range_end);
                     trees.keys.preflight_cut(&trees.store, delete.key, end.as_deref())?;
                     return Ok(true);
@@ -146,17 +146,17 @@ impl<M: PageMap> Walk<'_, M> {
         let mut on_entry = cursor.seek_at_or_after(&self.progress.next_key)?;
         let mut steps = 0_u32;
         // Whether the long separators above this leaf were read.
-        let mut has_way = false;
+        let mut has_separators = false;
         while on_entry {
             let key = cursor.key()?;
             if end.as_deref().is_some_and(|end| end <= key) {
                 trees.keys.preflight(&trees.store, key)?;
                 break;
             }
-            has_way &= !cursor.begins_leaf();
-            if !has_way && LONG_KEY_PREFIX_BYTES < key.len() {
+            has_separators &= !cursor.begins_leaf();
+            if !has_separators && LONG_KEY_PREFIX_BYTES < key.len() {
                 trees.keys.preflight(&trees.store, key)?;
-                has_way = true;
+                has_separators = true;
             }
             let version = Version::decode(cursor.value());
             self.budget.spend(trees.preflight_version(key, &version)?);
@@ -213,18 +213,18 @@ impl<M: PageMap> Walk<'_, M> {
         };
         let Trees { store, keys, history, .. } = self.trees;
         let bound = bound.to_key();
-        let (mut buried, mut runs) = (Vec::new(), Vec::new());
+        let (mut inline_keys, mut runs) = (Vec::new(), Vec::new());
         let mut on_flagged = |_: &[u8], value: &[u8]| {
             let record = Record::decode(value);
             match record.key {
                 _ if record.content.is_some() => {}
-                KeyRef::Inline(key) => buried.push(key.to_vec()),
+                KeyRef::Inline(key) => inline_keys.push(key.to_vec()),
                 KeyRef::Run(run) => runs.push(run),
             }
         };
         history.preflight_trim_before(store, &bound, COMPACT_STEP_PAGES_MAX, &mut on_flagged)?;
-        self.budget.spend((COMPACT_STEP_PAGES_MAX + buried.len() + runs.len()) as u32);
-        for key in &buried {
+        self.budget.spend((COMPACT_STEP_PAGES_MAX + inline_keys.len() + runs.len()) as u32);
+        for key in &inline_keys {
             keys.preflight(store, key)?;
         }
         for run in &runs {

@@ -164,8 +164,8 @@ impl OpExecutor {
     #[cold]
     fn free_response(&mut self, memory: &MemoryBudget) {
         (self.prev_kvs, self.range, self.open) = Default::default();
-        for answer in &mut self.responses {
-            match answer {
+        for response in &mut self.responses {
+            match response {
                 ResponseOp::Range(range) => range.kvs = KvList::default(),
                 ResponseOp::Put(put) => put.prev_kv = KvList::default(),
                 ResponseOp::DeleteRange(delete) => delete.prev_kvs = KvList::default(),
@@ -189,8 +189,8 @@ impl OpExecutor {
             // A range can be deferred only if it sees a published state: the one before the entry's
             // first change or after its last.
             let is_published = self.changes == 0 || last_change < Some(self.slot);
-            let wants_answer = context.wants_response && !self.meter.is_over_budget();
-            let context = WriteContext { wants_response: wants_answer, ..context };
+            let wants_response = context.wants_response && !self.meter.is_over_budget();
+            let context = WriteContext { wants_response, ..context };
             match op {
                 RequestOp::Put(put) => {
                     let response = self.put(trees, put, context, feed, budget)?;
@@ -270,10 +270,10 @@ impl OpExecutor {
                         meter: &mut self.meter,
                         memory: trees.memory.clone(),
                     });
-                    let mut telling = ChangeCollector { previous, feed };
+                    let mut collector = ChangeCollector { previous, feed };
                     let next_key = &mut self.next_key;
                     let done =
-                        trees.delete_leaf(at, &key, end.as_deref(), &mut telling, next_key)?;
+                        trees.delete_leaf(at, &key, end.as_deref(), &mut collector, next_key)?;
                     // Continue at the successor of the last key examined.
                     next_key.push(0);
                     let changes = self.changes.checked_add(done.deleted);
@@ -380,8 +380,8 @@ impl OpExecutor {
             let key = key.to_vec();
             if trees.is_leased_by(id, &key)? {
                 let at = self.next_position(context);
-                let mut telling = ChangeCollector { previous: None, feed };
-                let changed = trees.change(at, &key, Change::Delete, &mut telling)?;
+                let mut collector = ChangeCollector { previous: None, feed };
+                let changed = trees.change(at, &key, Change::Delete, &mut collector)?;
                 assert!(changed);
                 self.changes = self.changes.checked_add(1).expect("fewer than 2^32 changes");
             } else {

@@ -174,28 +174,28 @@ pub(crate) fn flatten<'t, 'a>(txn: &'t TxnRequest<'a>, path: &[bool]) -> Vec<&'t
 pub(crate) fn assemble(
     txn: &TxnRequest<'_>,
     path: &[bool],
-    answers: Vec<ResponseOp>,
+    responses: Vec<ResponseOp>,
     revision: i64,
 ) -> TxnResponse {
     fn walk(
         txn: &TxnRequest<'_>,
         path: &mut std::slice::Iter<'_, bool>,
-        answers: &mut std::vec::IntoIter<ResponseOp>,
+        responses: &mut std::vec::IntoIter<ResponseOp>,
         revision: i64,
     ) -> TxnResponse {
         let taken = *path.next().expect("a complete path has a bit for every transaction on it");
         let responses = branch(txn, taken)
             .iter()
             .map(|op| match op {
-                RequestOp::Txn(nested) => ResponseOp::Txn(walk(nested, path, answers, 0)),
-                _ => answers.next().expect("every operation has its answer"),
+                RequestOp::Txn(nested) => ResponseOp::Txn(walk(nested, path, responses, 0)),
+                _ => responses.next().expect("every operation has its answer"),
             })
             .collect();
         TxnResponse { revision, succeeded: taken, responses }
     }
-    let mut answers = answers.into_iter();
-    let response = walk(txn, &mut path.iter(), &mut answers, revision);
-    assert!(answers.next().is_none());
+    let mut responses = responses.into_iter();
+    let response = walk(txn, &mut path.iter(), &mut responses, revision);
+    assert!(responses.next().is_none());
     response
 }
 
