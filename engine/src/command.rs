@@ -663,7 +663,7 @@ fn take_header(reader: &mut Reader<'_>) -> Result<(u8, ProposalId), Malformed> {
     }
     let header: [u8; COMMAND_HEADER_SIZE_BYTES] = reader.array()?;
     let field = |at: usize| {
-        let bytes = header[at..].first_chunk().expect("the header holds three after its kind");
+        let bytes = header[at..].first_chunk().expect("the header has three fields after the kind");
         u64::from_le_bytes(*bytes)
     };
     let proposal = ProposalId { member_id: field(2), incarnation: field(10), counter: field(18) };

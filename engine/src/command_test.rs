@@ -114,7 +114,7 @@ fn an_oversized_auth_change_is_malformed() {
     let add = |name| Command::Auth(AuthChange::UserAdd { name, password_hash: "" });
     assert!(decode(&encoded(&add(&name))).is_ok());
     let role = AuthChange::UserGrantRole { name: &name, role: "r" };
-    let refused = Malformed::Field("size of a change of authentication");
+    let refused = Malformed::Field("auth change size");
     assert_eq!(decode(&encoded(&Command::Auth(role))), Err(refused));
 }
 

@@ -272,7 +272,7 @@ impl<M: PageMap> Engine<M> {
     /// [`OpenError`] if the pages do not match the meta page. The store must not be used then.
     pub fn reopen(&mut self, meta: &Meta) -> Result<(), OpenError> {
         let durable = self.trees.store.durable_interval();
-        assert!(durable < meta.interval, "a transfer brings something newer");
+        assert!(durable < meta.interval, "a snapshot is newer than the durable checkpoint");
         self.restore(meta)
     }
 

@@ -214,7 +214,7 @@ fn a_frame_that_a_later_one_records_as_synced_is_no_torn_tail() {
     world.submit_sync_marker();
     assert!(!world.writer.needs_sync_marker());
     world.sync_all();
-    assert!(!world.writer.needs_sync_marker(), "an empty frame needs no cover of its own");
+    assert!(!world.writer.needs_sync_marker(), "a sync marker needs no marker of its own");
     let mut device = world.device.clone();
     wipe(&mut device.files.get_mut(&last.segment).unwrap()[..], last);
     let recovered = recover(&device).unwrap();
@@ -419,7 +419,7 @@ fn corrupt_frame(world: &mut World, random: &mut Random) -> &'static str {
         1 => {
             let sector = random.below((bytes.len() / 512) as u64) as usize;
             bytes[sector * 512..][..512].fill(random.next() as u8);
-            "a broken sector"
+            "a corrupt sector"
         }
         2 => {
             let first = random.below((bytes.len() / 512) as u64) as usize;
@@ -449,7 +449,7 @@ fn check_corrupt(model: &Model, recovered: &Recovered, what: &str) {
     let all_named = recovered.gaps.iter().all(|gap| gap.has_directory);
     for (id, truth) in &model.groups {
         let Some(found) = recovered.groups.get(id) else {
-            assert!(!all_named, "{what}: group {} is lost in silence", id.0);
+            assert!(!all_named, "{what}: group {} is lost silently", id.0);
             continue;
         };
         let is_certain = !found.state.is_corrupt;
@@ -479,7 +479,7 @@ fn check_entries(truth: &device::ModelGroup, found: &RecoveredGroup, is_certain:
     for index in truth.entries.keys() {
         let is_there = found.entries.binary_search_by_key(index, |entry| entry.index).is_ok();
         let is_missing = found.missing.iter().any(|(first, last)| first <= index && index <= last);
-        assert!(is_there != is_missing || !is_certain, "{what}: entry {index} lost in silence");
+        assert!(is_there != is_missing || !is_certain, "{what}: entry {index} is lost silently");
     }
 }
 

@@ -245,10 +245,12 @@ fn a_transaction_of_many_large_deletions_is_one_revision() {
     };
     let txn = TxnRequest { compare: vec![held; 20], success: ops.collect(), failure: vec![] };
     let outcome = replica.apply(&Command::Txn(txn));
-    let Response::Txn(response) = outcome.response else { panic!("a transaction's answer") };
+    let Response::Txn(response) = outcome.response else {
+        panic!("expected a transaction response")
+    };
     assert!(response.succeeded && response.revision == 2002 && 10 < replica.slices);
     for result in &response.responses {
-        let ResponseOp::DeleteRange(result) = result else { panic!("a deletion's answer") };
+        let ResponseOp::DeleteRange(result) = result else { panic!("expected a delete response") };
         assert_eq!((result.deleted, result.revision), (20, 2002));
     }
     assert_eq!((replica.engine.revision(), replica.engine.keys_count()), (2002, 0));

@@ -175,7 +175,7 @@ fn a_crash_in_the_middle_of_a_checkpoint_leaves_the_last_one() {
         store.checkpoint_durable(interval);
         model_before = model.clone();
     }
-    assert!(0 < came_through, "some meta pages were written whole");
+    assert!(0 < came_through, "some meta pages were written completely");
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn changes_go_on_while_a_plan_is_being_written() {
         assert!(read_all(&store, trees[0]) == model);
         let unchanged =
             plan.writes.iter().zip(&planned).all(|(write, planned)| *write.bytes == **planned);
-        assert!(unchanged, "a sealed page never changes");
+        assert!(unchanged, "a page in a plan never changes");
         store.map_mut().write_plan(&plan);
         store.checkpoint_durable(interval);
         assert!(store.may_end_interval());

@@ -89,7 +89,7 @@ fn passes_preflight(engine: &Engine<HeapPages>, entry: &[u8]) -> bool {
     let mut slices = 0;
     loop {
         slices += 1;
-        assert!(slices < 10_000, "a look ahead comes to an end");
+        assert!(slices < 10_000, "a preflight terminates");
         let mut budget = WorkBudget::new(7);
         match engine.preflight_step(entry, &mut run, &mut budget) {
             Ok(true) => return true,

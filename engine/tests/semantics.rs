@@ -208,7 +208,9 @@ fn headers_inside_of_a_transaction() {
     assert!(matches!(&response.responses[2], ResponseOp::Put(put) if put.revision == 3));
     assert_eq!(range(&response.responses[3]), (3, b"2".to_vec()));
     assert_eq!(deleted(&response.responses[4]), 3);
-    let ResponseOp::Txn(nested) = &response.responses[5] else { panic!("a nested answer") };
+    let ResponseOp::Txn(nested) = &response.responses[5] else {
+        panic!("expected a nested transaction response")
+    };
     assert_eq!((nested.revision, range(&nested.responses[0])), (0, (3, b"2".to_vec())));
 }
 
@@ -256,7 +258,9 @@ fn guards_see_the_state_before_and_an_absent_value_compares_with_nothing() {
     let succeeds = |replica: &mut Replica, compare| {
         let txn = TxnRequest { compare: vec![compare], ..Default::default() };
         let read = replica.engine.txn_read(&txn).unwrap().unwrap().succeeded;
-        let Response::Txn(response) = replica.txn(txn) else { panic!("a transaction's answer") };
+        let Response::Txn(response) = replica.txn(txn) else {
+            panic!("expected a transaction response")
+        };
         assert_eq!(response.succeeded, read);
         read
     };
@@ -283,7 +287,7 @@ fn guards_see_the_state_before_and_an_absent_value_compares_with_nothing() {
         success: vec![RequestOp::Put(put(b"new", b"")), RequestOp::Txn(nested)],
         ..Default::default()
     });
-    let Response::Txn(response) = response else { panic!("a transaction's answer") };
+    let Response::Txn(response) = response else { panic!("expected a transaction response") };
     assert!(matches!(&response.responses[1], ResponseOp::Txn(nested) if nested.succeeded));
 }
 
@@ -308,7 +312,9 @@ fn a_guard_over_a_range_begins_at_its_own_start() {
         compare(CompareTarget::Version, Operand::Version(1)),
     ];
     let txn = TxnRequest { compare: guards, ..Default::default() };
-    let Response::Txn(response) = replica.txn(txn) else { panic!("a transaction's answer") };
+    let Response::Txn(response) = replica.txn(txn) else {
+        panic!("expected a transaction response")
+    };
     assert!(!response.succeeded && 4 < replica.slices);
 }
 
@@ -408,7 +414,7 @@ fn flags_of_a_put() {
     let long = vec![7; 9000];
     replica.put(b"k", &long);
     let Response::Put(response) = replica.apply(&Command::Put(keep)).response else {
-        panic!("a put's answer")
+        panic!("expected a put response")
     };
     assert_eq!(response.prev_kv.first().unwrap().value, long);
     assert_eq!(replica.kv(b"k"), Some((long.clone(), 2, 3, 2, 0)));
@@ -599,10 +605,16 @@ fn a_proposal_of_another_incarnation_gets_no_key_values_and_the_same_pages() {
         let put = PutRequest { prev_kv: true, ..put(b"k", b"w") };
         let own = RequestOp::Range(RangeRequest { key: b"k", ..Default::default() });
         let txn = TxnRequest { success: vec![RequestOp::Put(put), own], ..Default::default() };
-        let Response::Txn(response) = replica.txn(txn) else { panic!("a transaction's answer") };
-        let ResponseOp::Put(put) = &response.responses[0] else { panic!("a put's answer") };
+        let Response::Txn(response) = replica.txn(txn) else {
+            panic!("expected a transaction response")
+        };
+        let ResponseOp::Put(put) = &response.responses[0] else {
+            panic!("expected a put response")
+        };
         assert_eq!((response.revision, put.revision), (3, 3));
-        let ResponseOp::Range(range) = &response.responses[1] else { panic!("a range's answer") };
+        let ResponseOp::Range(range) = &response.responses[1] else {
+            panic!("expected a range response")
+        };
         let kvs = (put.prev_kv.len(), range.kvs.len());
         (kvs, replica.pages())
     };

@@ -312,7 +312,7 @@ fn take(
 ) -> Credit {
     let client = clients.get_mut(&delivery.watcher).unwrap();
     assert_eq!((delivery.owner, delivery.tag), (client.owner, 5));
-    assert!(!delivery.slots.is_empty(), "an answer without events is not sent");
+    assert!(!delivery.slots.is_empty(), "a delivery has at least one event");
     let credit = credit.entry(client.owner).or_default();
     if *credit == 0 {
         *refused += 1;
@@ -328,7 +328,7 @@ fn take(
     let is_in_last = |change: &&Change| change.revision == last && client.wants(change);
     let expected = history.iter().filter(is_in_last).count();
     let found = client.received.iter().filter(|change| change.revision == last).count();
-    assert_eq!(found, expected, "the last revision of an answer is whole");
+    assert_eq!(found, expected, "the last revision of a delivery is complete");
     Credit::Taken
 }
 
@@ -557,7 +557,7 @@ fn a_watcher_without_credit_costs_no_memory_and_no_event() {
             calls += 1;
             Credit::Refused
         });
-        assert_eq!(calls, usize::from(revision == 2), "it is asked once, then it is behind");
+        assert_eq!(calls, usize::from(revision == 2), "one refusal makes the watcher unsynced");
     }
     assert_eq!(registry.unsynced_count(), 1);
     let mut catch_up = CatchUp::new();

@@ -313,7 +313,8 @@ mod tests {
     fn auth(permissions: &[(&str, &str, Access)]) -> Auth {
         let mut auth = Auth::default();
         let hash = "hash";
-        let mut change = |change: AuthChange<'_>| auth.change(&change).expect("a sound change");
+        let mut change =
+            |change: AuthChange<'_>| auth.change(&change).expect("the change is valid");
         for name in ["root", "ann"] {
             change(AuthChange::UserAdd { name, password_hash: hash });
         }
@@ -375,7 +376,7 @@ mod tests {
             };
             let caller = Caller { name: "ann", revision: auth.revision() };
             let outcome = auth.check_lease(Some(&caller), Access::Write, 7, &mut next_key);
-            (outcome.expect("nothing is broken").is_ok(), lookups)
+            (outcome.expect("the lookup succeeds").is_ok(), lookups)
         };
         let write = Access::Write;
         assert_eq!(check(&[("k", "\0", write), ("a", "h", write), ("c", "k", write)]), (true, 1));
@@ -417,7 +418,7 @@ mod tests {
             let mut next_key =
                 |_: i64, _: &[u8]| -> Result<Option<Vec<u8>>, ()> { Ok(held.map(<[u8]>::to_vec)) };
             let outcome = auth.check_lease(caller, Access::Write, 7, &mut next_key);
-            outcome.expect("nothing is broken")
+            outcome.expect("the lookup succeeds")
         };
         assert_eq!(check_lease(Some(&bob), None), Ok(()));
         assert_eq!(check_lease(Some(&bob), Some(b"a")), Err(Reject::PermissionDenied));

@@ -74,7 +74,7 @@ impl Edit {
             }
             None => {
                 let was_there = system.remove(store, &key)?;
-                assert!(was_there, "what the memory knows stands in the tree");
+                assert!(was_there, "the tree mirrors the state in memory");
             }
         }
         Ok(())
@@ -139,7 +139,7 @@ fn key_of(prefix: u8, parts: &[&[u8]], last: &[u8]) -> Vec<u8> {
 
 /// Takes one length-prefixed part off the front of a key.
 fn take_part<'k>(rest: &mut &'k [u8]) -> &'k [u8] {
-    let (size, tail) = rest.split_first_chunk().expect("a part's size stands before it");
+    let (size, tail) = rest.split_first_chunk().expect("a part has a length prefix");
     let (part, tail) = tail.split_at(u32::from_be_bytes(*size) as usize);
     *rest = tail;
     part
@@ -174,7 +174,7 @@ impl Auth {
         })?;
         for_each(store, system, GRANT_PREFIX, &mut |mut rest, _| {
             let name = text(take_part(&mut rest));
-            let user = auth.users.get_mut(&name).expect("who holds a role is a user");
+            let user = auth.users.get_mut(&name).expect("a role grant belongs to an existing user");
             user.roles.insert(text(rest));
         })?;
         for_each(store, system, PERMISSION_PREFIX, &mut |mut rest, access| {
@@ -182,7 +182,8 @@ impl Auth {
             let range = (take_part(&mut rest).to_vec(), rest.to_vec());
             let access =
                 Access::from_number(access[0]).expect("the access was checked when decoded");
-            let permissions = auth.roles.get_mut(&role).expect("a permission is a role's");
+            let permissions =
+                auth.roles.get_mut(&role).expect("a permission belongs to an existing role");
             permissions.insert(range, access);
         })?;
         Ok(auth)

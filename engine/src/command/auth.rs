@@ -44,14 +44,14 @@ pub(super) fn take<'a>(reader: &mut Reader<'a>) -> Result<AuthChange<'a>, Malfor
     let kind = reader.u8()?;
     let parts = [reader.bytes()?, reader.bytes()?, reader.bytes()?];
     if AUTH_CHANGE_SIZE_BYTES_MAX < parts.iter().map(|part| part.len()).sum() {
-        return Err(Malformed::Field("size of a change of authentication"));
+        return Err(Malformed::Field("auth change size"));
     }
     let used = match kind {
         0 | 1 => 0,
         3 | 7 | 8 => 1,
         2 | 4..=6 => 2,
         9..=13 => 3,
-        _ => return Err(Malformed::Field("change of authentication")),
+        _ => return Err(Malformed::Field("auth change kind")),
     };
     if parts[used..].iter().any(|part| !part.is_empty()) {
         return Err(Malformed::Field("unused part"));

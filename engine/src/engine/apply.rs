@@ -177,7 +177,7 @@ impl<M: PageMap> Engine<M> {
         budget: &mut WorkBudget,
         events: Option<&mut EventList>,
     ) -> Result<Applied, ApplyError> {
-        let mut long_entry = self.long_entry.take().expect("a long entry is under way");
+        let mut long_entry = self.long_entry.take().expect("a long entry is in progress");
         let (proposal, command) = command::decode(&long_entry.entry)?;
         let (_, command) = split_caller(&command);
         let mut feed = EventFeed::new(events, long_entry.events_start, long_entry.too_many_events);
@@ -332,7 +332,7 @@ impl<M: PageMap> Engine<M> {
                 outcome.auth_changed = true;
                 self.apply_auth(change)?
             }
-            Command::AsUser { .. } => unreachable!("callers are parted from their commands"),
+            Command::AsUser { .. } => unreachable!("the caller was split from its command"),
         };
         if feed.too_many {
             outcome.events = EventsState::TooMany;
@@ -611,7 +611,7 @@ impl<M: PageMap> Engine<M> {
         let context = self.context(outcome.proposal);
         if let Stage::Revoke { executor } = stage {
             let Command::LeaseRevoke { id, .. } = command else {
-                panic!("a revoke is under way");
+                panic!("a revoke is in progress");
             };
             if !executor.revoke(&mut self.trees, *id, context, feed, budget)? {
                 return Ok(false);
@@ -628,7 +628,7 @@ impl<M: PageMap> Engine<M> {
                 return Ok(false);
             }
             let Some(ResponseOp::DeleteRange(response)) = executor.responses.pop() else {
-                panic!("a deletion has its answer");
+                panic!("a deletion has a response");
             };
             let revision = self.publish(executor, context);
             assert!(response.revision == revision);
@@ -658,7 +658,7 @@ impl<M: PageMap> Engine<M> {
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<bool, Corruption> {
-        let Command::Txn(txn) = command else { panic!("a transaction is under way") };
+        let Command::Txn(txn) = command else { panic!("a transaction is in progress") };
         if let Stage::Path(resolver) = stage {
             if !resolver.step(&self.trees, txn, self.revision, budget)? {
                 return Ok(false);

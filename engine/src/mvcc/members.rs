@@ -205,7 +205,7 @@ pub(crate) fn removed_ids<M: PageMap>(
 pub(crate) fn owned_run(key: &[u8], value: &[u8]) -> Option<RunRef> {
     match (key, value) {
         ([MEMBER_PREFIX, ..], [flags, run @ ..]) if flags & IN_RUN != 0 => {
-            Some(RunRef::decode(run).expect("a stored run is whole"))
+            Some(RunRef::decode(run).expect("a stored run reference is valid"))
         }
         _ => None,
     }
@@ -278,7 +278,7 @@ fn decode<M: PageMap>(store: &Store<M>, id: u64, value: &[u8]) -> Result<Member,
     };
     let mut rest = match flags & IN_RUN {
         0 => texts,
-        _ => store.read_run(&RunRef::decode(texts).expect("a stored run is whole"))?,
+        _ => store.read_run(&RunRef::decode(texts).expect("a stored run reference is valid"))?,
     };
     let member = Member {
         id,
@@ -317,7 +317,7 @@ fn put_text(text: &str, out: &mut Vec<u8>) {
 }
 
 fn take_u32(rest: &mut &[u8]) -> usize {
-    let (head, tail) = rest.split_first_chunk().expect("a member's record is whole");
+    let (head, tail) = rest.split_first_chunk().expect("a member's record is complete");
     *rest = tail;
     u32::from_le_bytes(*head) as usize
 }

@@ -70,7 +70,7 @@ impl Scrub {
             Some(from) => {
                 assert!(
                     self.from < from || (has_prefetched && self.from == from),
-                    "it comes forward"
+                    "a scrub step makes progress"
                 );
                 self.from = from;
             }

@@ -224,7 +224,7 @@ impl<M: PageMap> Trees<M> {
         key: &'s [u8],
         version: &Version<'s>,
     ) -> Result<KeyValue<'s>, Corruption> {
-        let content = version.content.expect("a version that is shown is live");
+        let content = version.content.expect("a returned version is live");
         Ok(KeyValue {
             key,
             value: self.value(content.value)?,
@@ -470,7 +470,7 @@ impl<M: PageMap> Trees<M> {
             let was_attached = lease::attach(&mut self.store, &mut self.system, new, key)?;
             assert!(
                 !was_attached || !self.range_tombstones.is_empty(),
-                "only a burial leaves attachments"
+                "only a range tombstone leaves stale attachments"
             );
         }
         Ok(())

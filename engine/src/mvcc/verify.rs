@@ -106,10 +106,13 @@ fn verify_keys<M: PageMap>(
         assert!(found.is_some_and(|found| found.at == version.at), "a search finds its key");
         assert!(
             deleted_at.is_none_or(|deleted_at| version.at.main < deleted_at),
-            "burials end a key's life"
+            "a range tombstone is newer than its versions"
         );
         let positions = newest.entry(key.to_vec()).or_default();
-        assert!(positions.last().is_none_or(|last| *last < version.at), "lives do not overlap");
+        assert!(
+            positions.last().is_none_or(|last| *last < version.at),
+            "a key's versions ascend from tree to tree"
+        );
         positions.push(version.at);
         if let Some(run) = cursor.key_run() {
             long_keys.insert(run.first().0, run);
@@ -152,7 +155,10 @@ fn verify_attachments<M: PageMap>(trees: &Trees<M>) -> Result<(), Corruption> {
                 let content = version.and_then(|version| version.content);
                 is_named |= content.is_some_and(|content| content.lease == lease.id);
             }
-            assert!(is_named, "an attached key names its lease, or did when it was buried");
+            assert!(
+                is_named,
+                "an attached key names its lease, or did so before a range tombstone"
+            );
         }
     }
     Ok(())
@@ -192,7 +198,7 @@ fn verify_history<M: PageMap>(
         assert!(newest.is_some_and(|newest| at <= *newest), "an event's key has no entry");
         let is_range_tombstone =
             trees.range_tombstones.iter().any(|tombstone| tombstone.revision == at.main);
-        assert!(!is_range_tombstone, "the revision of a burial has no other events");
+        assert!(!is_range_tombstone, "the revision of a range tombstone has no other events");
         on_entry = cursor.next()?;
     }
     Ok(())

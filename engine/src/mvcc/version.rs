@@ -411,13 +411,13 @@ struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     fn take(&mut self, size: usize) -> &'a [u8] {
-        let (head, rest) = self.rest.split_at_checked(size).expect("a stored version is whole");
+        let (head, rest) = self.rest.split_at_checked(size).expect("a stored version is complete");
         self.rest = rest;
         head
     }
 
     fn array<const N: usize>(&mut self) -> [u8; N] {
-        let (head, rest) = self.rest.split_first_chunk().expect("a stored version is whole");
+        let (head, rest) = self.rest.split_first_chunk().expect("a stored version is complete");
         self.rest = rest;
         *head
     }
@@ -455,7 +455,7 @@ impl<'a> Fields<'a> {
     }
 
     fn run(&mut self) -> RunRef {
-        RunRef::decode(self.take(RUN_REF_BYTES)).expect("a stored run reference is whole")
+        RunRef::decode(self.take(RUN_REF_BYTES)).expect("a stored run reference is valid")
     }
 }
 
@@ -543,7 +543,7 @@ mod tests {
             } else {
                 check_version(&bytes[..size])
             };
-            assert!(!is_inline_cut || has_value, "only a value in place may end anywhere");
+            assert!(!is_inline_cut || has_value, "only an inline value may end anywhere");
             let mut altered = bytes.to_vec();
             altered[size] ^= 1 << (size % 8);
             if is_record && check_record(&altered) {

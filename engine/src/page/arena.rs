@@ -103,7 +103,7 @@ impl Arena {
         page: PageNumber,
         checksum: impl FnOnce(&mut [u8]) -> Checksum,
     ) -> Checksum {
-        let mut bytes = self.open.remove(page).expect("a page is sealed once");
+        let mut bytes = self.open.remove(page).expect("only an open image is checksummed");
         let checksum = checksum(&mut bytes[..]);
         self.checksummed.insert(page, Checksummed { memory: Memory::Owned(bytes), checksum });
         checksum
@@ -135,7 +135,7 @@ impl Arena {
 
     /// Shares the image at `page` with the checkpoint plan of the interval that is ending.
     pub fn share(&mut self, page: PageNumber) -> Option<PageBytes> {
-        assert!(!self.is_open(page), "all is sealed when an interval ends");
+        assert!(!self.is_open(page), "all images are checksummed when an interval ends");
         self.checksums_invalidated = 0;
         let image = self.checksummed.get_mut(page)?;
         let Memory::Owned(bytes) = &mut image.memory else { panic!("an image is shared once") };
@@ -154,7 +154,9 @@ impl Arena {
             Some(checksum) => self
                 .checksummed
                 .insert(page, Checksummed { memory: Memory::Owned(bytes), checksum }),
-            None => self.open.insert(page, bytes.try_into().expect("a run comes sealed")),
+            None => {
+                self.open.insert(page, bytes.try_into().expect("a run comes with its checksum"))
+            }
         }
     }
 

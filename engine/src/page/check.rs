@@ -195,7 +195,7 @@ mod tests {
         assert!(check_node(&long).is_err());
         let mut free = leaf();
         header_mut(&mut free).garbage.set(0);
-        assert!(check_node(&free).is_err(), "it would be said to have room that it has not");
+        assert!(check_node(&free).is_err(), "the garbage count must be exact");
     }
 
     proptest! {

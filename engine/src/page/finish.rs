@@ -82,10 +82,7 @@ pub(super) fn checksum_some<M: PageMap>(
     }
     let is_done = progress.roots.len() == trees.len();
     if is_done {
-        assert!(
-            progress.pages_done == store.dirty_tree_pages,
-            "a page of this interval has no parent"
-        );
+        assert!(progress.pages_done == store.dirty_tree_pages, "a dirty page has no parent");
     }
     store.checksum_progress = Some(progress);
     is_done
@@ -94,7 +91,7 @@ pub(super) fn checksum_some<M: PageMap>(
 /// Descends to the next dirty child of the last page on the path or, if there is none, checksums
 /// that page.
 fn checksum_next<M: PageMap>(store: &mut Store<M>, progress: &mut ChecksumProgress) {
-    let (page, from) = *progress.path.last().expect("the way ends at a page");
+    let (page, from) = *progress.path.last().expect("the path is not empty");
     let node = Node::new(store.dirty_image(page));
     let (level, count) = (node.level(), node.count());
     if 0 < level {
@@ -104,20 +101,23 @@ fn checksum_next<M: PageMap>(store: &mut Store<M>, progress: &mut ChecksumProgre
                 continue;
             }
             if let Some(sum) = store.arena.checksum_of(child) {
-                assert!(level == 1, "only leaves are sealed ahead");
+                assert!(level == 1, "only leaves are checksummed early");
                 set_child_checksum(store.arena.image_mut(page), slot, sum);
                 progress.pages_done += 1;
                 progress.work += 1;
                 continue;
             }
-            progress.path.last_mut().expect("looked at above").1 = slot;
+            progress.path.last_mut().expect("the path is not empty").1 = slot;
             progress.path.push((child, 0));
             return;
         }
     }
     let sum = match store.arena.checksum_of(page) {
         Some(sum) => {
-            assert!(level == 0 && progress.path.len() == 1, "only a root comes here sealed ahead");
+            assert!(
+                level == 0 && progress.path.len() == 1,
+                "only a root leaf can be checksummed here already"
+            );
             sum
         }
         None => store.arena.set_checksum(page, |image| {
@@ -149,7 +149,7 @@ pub(super) fn end_interval<M: PageMap>(
 ) -> CheckpointPlan {
     assert!(state.len() <= META_STATE_BYTES_MAX);
     assert!(checksum_some(store, trees, u64::MAX));
-    let progress = store.checksum_progress.take().expect("sealed on the line above");
+    let progress = store.checksum_progress.take().expect("checksum_some stored its progress");
     for (tree, checksum) in trees.iter_mut().zip(progress.roots) {
         tree.checksum = checksum;
     }

@@ -177,7 +177,7 @@ impl PageMap for &HeapPages {
     }
 
     fn forget(&self, _first: PageNumber, _count: u32) {
-        unreachable!("who looks writes nothing")
+        unreachable!("a read-only view is never written")
     }
 }
 
@@ -233,9 +233,9 @@ mod tests {
             }
             alter(&mut pages);
             let found = Some(sum(&pages, 1, 3));
-            let corruption = pages.pages(PageNumber(1), 3, run).expect_err("another one now");
+            let corruption = pages.pages(PageNumber(1), 3, run).expect_err("the run has changed");
             assert_eq!(corruption.found, found, "{how}");
-            pages.pages(PageNumber(0), 1, other).expect("nobody touched it");
+            pages.pages(PageNumber(0), 1, other).expect("the page is unchanged");
             pages.make_unreadable(PageNumber(0));
             assert!(pages.pages(PageNumber(0), 1, other).is_err(), "{how}");
         }

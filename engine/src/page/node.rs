@@ -119,8 +119,9 @@ impl<'p> LeafCell<'p> {
     /// Reads a cell that begins at `bytes`.
     #[inline(always)]
     pub fn parse(bytes: &'p [u8]) -> LeafCell<'p> {
-        let (fixed, rest) =
-            bytes.split_first_chunk::<LEAF_CELL_FIXED_BYTES>().expect("a cell is whole");
+        let (fixed, rest) = bytes
+            .split_first_chunk::<LEAF_CELL_FIXED_BYTES>()
+            .expect("a cell lies within its page");
         let flags = fixed[4];
         let (key, rest) = parse_key(rest, read_u16(fixed, 0), flags & FLAG_LONG != 0);
         let entry_flags =
@@ -257,7 +258,7 @@ impl<'p> Node<'p> {
     fn front<const N: usize>(&self, slot: usize) -> (usize, &'p [u8; N]) {
         let start = self.cell_start(slot);
         let front = self.page.get(start..start + N).and_then(|front| front.first_chunk());
-        (start, front.expect("a cell is whole"))
+        (start, front.expect("a cell lies within its page"))
     }
 
     /// Prefetches the start of a cell, if the slot exists.
@@ -462,7 +463,7 @@ pub fn maybe_insert_bytes(page: &mut [u8], slot: usize, cell: &[u8]) -> bool {
 pub fn insert_first_child(page: &mut [u8], cell: &BranchCell<'_>) {
     let cell = BranchCell { key: StoredKey::EMPTY, ..*cell };
     let bytes = maybe_open_cell(page, 0, cell.size_bytes());
-    cell.write(bytes.expect("the caller measured the room"));
+    cell.write(bytes.expect("the caller checked the free space"));
     index_key(page, 0, &[]);
 }
 
@@ -752,7 +753,7 @@ fn write_key(bytes: &mut [u8], start: usize, key: &StoredKey<'_>) -> usize {
 
 #[inline]
 fn read_u16(bytes: &[u8], at: usize) -> usize {
-    let word = bytes[at..].first_chunk().expect("a cell is whole");
+    let word = bytes[at..].first_chunk().expect("a cell lies within its page");
     u16::from_le_bytes(*word) as usize
 }
 

@@ -148,7 +148,7 @@ impl<M: PageMap> Store<M> {
     /// A root or a freelist page is corrupt. The store is then unchanged.
     pub fn reopen(&mut self, meta: &Meta) -> Result<(), Corruption> {
         assert!(meta.group == self.group);
-        assert!(self.durable <= meta.interval, "what is durable is not given up");
+        assert!(self.durable <= meta.interval, "a durable checkpoint is never undone");
         self.map.refresh();
         self.verified.clear();
         let freelist = check_checkpoint(&self.map, meta)?;
@@ -249,14 +249,17 @@ impl<M: PageMap> Store<M> {
     /// The mutable image of a dirty tree page. This invalidates its checksum, if it has one.
     #[inline]
     pub fn image_mut(&mut self, page: PageNumber) -> &mut [u8] {
-        assert!(self.checksum_progress.is_none(), "nothing changes while an interval is sealed");
+        assert!(
+            self.checksum_progress.is_none(),
+            "no page changes while an interval is being checksummed"
+        );
         self.arena.image_mut(page)
     }
 
     /// The image of a dirty page.
     #[inline]
     pub fn dirty_image(&self, page: PageNumber) -> &[u8] {
-        self.arena.image(page).expect("a page of this interval has an image")
+        self.arena.image(page).expect("a dirty page has an image")
     }
 
     /// Checksums a dirty leaf before the interval ends, unless it already has a checksum. Call this
@@ -266,7 +269,7 @@ impl<M: PageMap> Store<M> {
             return;
         }
         self.arena.set_checksum(page, |image| {
-            assert!(super::layout::header(image).level == 0, "only leaves are sealed ahead");
+            assert!(super::layout::header(image).level == 0, "only leaves are checksummed early");
             finish::checksum_node(image)
         });
     }
@@ -309,7 +312,10 @@ impl<M: PageMap> Store<M> {
     }
 
     fn insert(&mut self, first: PageNumber, image: Box<[u8]>, sum: Option<Checksum>) {
-        assert!(self.checksum_progress.is_none(), "nothing changes while an interval is sealed");
+        assert!(
+            self.checksum_progress.is_none(),
+            "no page changes while an interval is being checksummed"
+        );
         self.release_images(RELEASED_PER_PAGE);
         self.arena.insert(first, image, sum);
         self.arena.prefetch_spare();
@@ -329,7 +335,7 @@ impl<M: PageMap> Store<M> {
             self.freelist.free_later(first, pages);
             return;
         }
-        let image = self.arena.image(first).expect("what is this interval's own has an image");
+        let image = self.arena.image(first).expect("a dirty page has an image");
         assert!(image.len() == pages as usize * PAGE_SIZE_BYTES);
         self.arena.remove(first);
         self.freelist.free_now(first, pages);
@@ -422,7 +428,7 @@ impl<M: PageMap> Store<M> {
         self.durable = interval;
         // Many of the copies are of pages that were replaced.
         self.verified.clear();
-        assert!(self.to_release.is_empty(), "the end of the interval let all of the last one go");
+        assert!(self.to_release.is_empty(), "end_interval released all older images");
         std::mem::swap(&mut self.to_release, &mut self.in_flight);
         self.arena.keep_spare(self.to_release.len());
         self.release_images(RELEASED_AT_ONCE);
@@ -432,7 +438,7 @@ impl<M: PageMap> Store<M> {
     /// releasing all at once would make one step slow.
     fn release_images(&mut self, pages_max: usize) {
         for _ in 0..pages_max.min(self.to_release.len()) {
-            let page = self.to_release.pop().expect("as many as there are");
+            let page = self.to_release.pop().expect("the loop is bounded by the length");
             let size_bytes = self.arena.remove(page);
             self.map.wrote(page, (size_bytes / PAGE_SIZE_BYTES) as u32);
         }

@@ -68,7 +68,7 @@ impl Manifest {
     /// Panics if `meta_page` is invalid.
     pub fn meta(&self) -> Meta {
         let meta = (0..2).find_map(|slot| check_meta(&self.meta_page, slot));
-        meta.expect("a directory is made of a meta page that was checked")
+        meta.expect("a manifest holds a validated meta page")
     }
 
     /// Reads the manifest of a staging file. `read` fills a buffer with whole pages from a page

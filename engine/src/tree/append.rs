@@ -161,7 +161,7 @@ impl Tree {
         let common = common_prefix(full.leaf_key(full.count() - 1).inline, cell.key.inline);
         let page = store.allocate(PageKind::Leaf, 0);
         let fits = maybe_insert_joined(store.image_mut(page), 0, cell, more);
-        assert!(fits, "an empty page has room");
+        assert!(fits, "an entry fits in an empty page");
         Node::new(store.dirty_image(page)).prefetch_free_space(cell.size_bytes() + more.len());
         // The full leaf will not change until it is trimmed, and it is in the CPU cache now.
         store.checksum_leaf(leaf);

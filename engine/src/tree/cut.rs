@@ -104,7 +104,7 @@ impl Tree {
             }
         }
         store.scratch[0] = cells;
-        let root = taken.expect("an entry at or behind the key is there");
+        let root = taken.expect("an entry at or after the key exists");
         let mut taken = Tree { root, height: self.height, ..Tree::EMPTY };
         for tree in [&mut *self, &mut taken] {
             let sum = Node::new(store.dirty_image(tree.root)).summary();
@@ -209,7 +209,7 @@ impl Tree {
         for slot in 0..given.len() {
             let image = store.image_mut(self.root);
             let is_in = maybe_insert_bytes(image, count + slot, given.cell(slot));
-            assert!(is_in, "room was measured above");
+            assert!(is_in, "the free space was checked above");
         }
         store.free(right.root);
         Ok(true)

@@ -283,7 +283,10 @@ fn maybe_edit_page<M: PageMap>(
     }
     for slot in 0..given.len() {
         let cell = given.cell(slot);
-        assert!(maybe_insert_bytes(image, edit.at + slot, cell), "room was measured above");
+        assert!(
+            maybe_insert_bytes(image, edit.at + slot, cell),
+            "the free space was checked above"
+        );
     }
     let lost_first = is_branch && edit.at == 0 && given.is_empty() && 0 < edit.drop;
     if lost_first && 0 < Node::new(image).count() {

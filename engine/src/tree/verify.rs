@@ -91,10 +91,7 @@ pub(crate) fn verify_open<M: PageMap>(
         entries += sum.entries;
     }
     let Walk { mut reached, dirty_tree_pages, .. } = walk;
-    assert!(
-        dirty_tree_pages == store.dirty_tree_page_count(),
-        "a page of this interval has no parent"
-    );
+    assert!(dirty_tree_pages == store.dirty_tree_page_count(), "a dirty page has no parent");
     reached.mark(PageNumber(0), 2);
     store.for_each_other_page(&mut |first, pages| reached.mark(first, pages));
     assert!(reached.pages == store.counters().pages, "a page is not reached");
@@ -199,7 +196,7 @@ impl<'s, M: PageMap> Walk<'s, '_, M> {
 fn verify_page(node: Node<'_>, bytes: &[u8], page: PageNumber, level: u8) {
     let header = header(bytes);
     let kind = if level == 0 { PageKind::Leaf } else { PageKind::Branch };
-    assert!(header.page.get() == page.0, "page {} is another one", page.0);
+    assert!(header.page.get() == page.0, "page {} has the wrong number in its header", page.0);
     assert!(header.kind == kind as u8 && header.level == level);
     assert!(header.reserved == [0; 32] && header.reserved_more == [0; 7]);
     assert!(0 < node.count(), "page {} is empty", page.0);

@@ -45,12 +45,12 @@ impl Assembly {
         let position = frame.header.position();
         self.frames += 1;
         if frame.header.has_flag(FLAG_SEGMENT_HEAD) {
-            let lines = frame.lines().expect("a head is whole only with its directory");
+            let lines = frame.lines().expect("an intact segment head has a directory");
             self.on_head(lines, frame.header.run())?;
             // A segment head repeats all metadata records, so earlier losses no longer matter.
             self.has_lost_metadata = false;
         }
-        let payload = frame.payload.as_ref().expect("the frame is whole");
+        let payload = frame.payload.as_ref().expect("the frame is intact");
         let mut offset = 0;
         while offset < payload.len() {
             let (record, size) = match check_record(&payload[offset..]) {
@@ -67,7 +67,7 @@ impl Assembly {
     /// Applies a frame whose payload is lost, using its directory.
     pub(crate) fn on_lost_payload(&mut self, frame: &Frame) -> Result<(), RecoverError> {
         let run = frame.header.run();
-        let lines = frame.lines().expect("the caller looked");
+        let lines = frame.lines().expect("the caller checked that the directory survived");
         self.has_lost_metadata |= frame.header.has_flag(FLAG_METADATA);
         if frame.header.has_flag(FLAG_SEGMENT_HEAD) {
             return self.on_head(lines, run);

@@ -280,7 +280,7 @@ fn check_body<'a>(header: &RecordHeader, body: &'a [u8]) -> Result<Record<'a>, M
         KIND_METADATA if body.len() <= METADATA_VALUE_BYTES_MAX => {
             Record::Metadata(header.subject.get(), body)
         }
-        KIND_METADATA => return Err(Malformed { reason: "note too large" }),
+        KIND_METADATA => return Err(Malformed { reason: "metadata value too large" }),
         _ => return Err(Malformed { reason: "unknown kind of record" }),
     })
 }

@@ -134,7 +134,7 @@ impl<S: SegmentSource> Walk<'_, S> {
                 Some(frame) if frame.is_intact() => self.accept(&frame)?,
                 _ => {
                     if !self.cross_break(frame)? {
-                        let survey = self.survey.as_ref().expect("made by mend");
+                        let survey = self.survey.as_ref().expect("cross_break made the survey");
                         let is_there = survey.at(self.position).is_some();
                         return Ok(is_there || survey.next_after(self.position).is_some());
                     }
@@ -189,7 +189,7 @@ impl<S: SegmentSource> Walk<'_, S> {
             self.accept(frame)?;
             return Ok(true);
         }
-        let survey = self.survey.as_ref().expect("made above");
+        let survey = self.survey.as_ref().expect("cross_break made the survey");
         if survey.synced_after(self.position) <= self.position {
             return Ok(false);
         }
@@ -218,7 +218,7 @@ impl<S: SegmentSource> Walk<'_, S> {
 
     /// Reads the frame at the current position using the header copy in its last block.
     fn frame_by_tail(&mut self) -> Option<Frame> {
-        let survey = self.survey.as_ref().expect("made before");
+        let survey = self.survey.as_ref().expect("cross_break made the survey");
         let header = survey.at(self.position)?;
         self.belongs(&header).then(|| self.scanner.frame(header))
     }
@@ -232,7 +232,7 @@ impl<S: SegmentSource> Walk<'_, S> {
             None => WalPosition(u64::MAX),
         };
         let limit = self.segments[self.current].content_end.unwrap_or(limit);
-        let survey = self.survey.as_ref().expect("made before");
+        let survey = self.survey.as_ref().expect("cross_break made the survey");
         match survey.next_after(self.position) {
             Some(next) if next < limit => {
                 if next.segment() != self.position.segment() {
@@ -243,7 +243,7 @@ impl<S: SegmentSource> Walk<'_, S> {
                 self.position = next;
             }
             _ => {
-                assert!(index < self.segments.len(), "a frame behind the break said so");
+                assert!(index < self.segments.len(), "a frame exists after the break");
                 self.go_to_segment(index);
             }
         }

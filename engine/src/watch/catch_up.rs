@@ -253,7 +253,7 @@ impl CatchUp {
             return SinkState::Full;
         }
         let is_matched = self.index.record_matches(event.kv.key, self.events.len() as u32);
-        assert!(is_matched, "only events that somebody wants come here");
+        assert!(is_matched, "the scan passes only wanted events");
         self.revisions += usize::from(self.events.len() as u32 == self.last_slot);
         self.events.push(event);
         SinkState::Ready

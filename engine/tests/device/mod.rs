@@ -294,10 +294,10 @@ impl World {
     pub fn recover_and_check(&mut self) -> Recovered {
         let synced = self.writer.synced_position();
         let recovered = recover(&self.device).unwrap();
-        assert_eq!(recovered.gaps, [], "a torn tail is no damage");
+        assert_eq!(recovered.gaps, [], "a torn tail is not corruption");
         assert!(synced <= recovered.end, "synced up to {synced}, recovered {}", recovered.end);
         let found = self.states.iter().rev().find(|(end, _)| *end == recovered.end);
-        let (_, state) = found.expect("recovery ends behind a frame that was written");
+        let (_, state) = found.expect("recovery ends after a frame that was written");
         assert_eq!(Model::of(&recovered), *state);
         self.model = state.clone();
         self.recoveries += 1;

@@ -151,7 +151,7 @@ fn drop_key<M: PageMap>(trees: &mut Trees<M>, at: Position, key: &[u8]) -> Resul
         // A range tombstone took the key's entry, which is removed with that tree.
         let last = trees.range_tombstones.last().map(|last| last.revision);
         let is_range_tombstone = last.is_some_and(|last| at.main < last);
-        assert!(is_range_tombstone, "a key has an entry while history speaks of it");
+        assert!(is_range_tombstone, "a key with events in history has an entry");
         return Ok(());
     };
     if newest.at == at {

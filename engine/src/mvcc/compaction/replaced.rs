@@ -54,7 +54,7 @@ impl<M: PageMap> Trees<M> {
         let tree = if is_range_tombstone { &mut range_tombstones[0].keys } else { history };
         for StrippedEntry { key, value, flags } in &plan.entries {
             let was_there = tree.insert(store, key, value, *flags)?;
-            assert!(was_there, "an event keeps its place");
+            assert!(was_there, "the rewritten entry exists");
         }
         plan.runs.iter().for_each(|run| self.store.free_run(run));
         for (id, key) in &plan.leased {
@@ -90,7 +90,10 @@ impl<M: PageMap> Trees<M> {
     /// Whether `revision`, the oldest one left, is that of a range tombstone.
     fn is_range_tombstone_revision(&self, revision: i64) -> bool {
         let oldest = self.range_tombstones.first().map(|oldest| oldest.revision);
-        assert!(oldest.is_none_or(|oldest| revision <= oldest), "older ones are gone by now");
+        assert!(
+            oldest.is_none_or(|oldest| revision <= oldest),
+            "older range tombstones were removed first"
+        );
         oldest == Some(revision)
     }
 

@@ -93,7 +93,7 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
             && (!on_history || next.revision < self.history_position()?.main)
         {
             self.enter(0)?;
-            assert!(self.tombstone.is_some(), "a buried tree has a live key");
+            assert!(self.tombstone.is_some(), "a range tombstone has a live key");
             return Ok(true);
         }
         Ok(on_history)

@@ -67,7 +67,7 @@ impl OpenTxn {
         }
         let mut response = std::mem::take(&mut self.response);
         fill(&mut response, &mut 0, &mut self.read);
-        assert!(self.read.is_empty(), "every answer has its place");
+        assert!(self.read.is_empty(), "every deferred range has a placeholder");
         Ok(Ok(Step::Done(response)))
     }
 }

@@ -353,7 +353,7 @@ impl RangeRead {
         version: &Version<'_>,
         budget: &mut WorkBudget,
     ) -> Result<bool, Corruption> {
-        let content = version.content.expect("a version that is shown is live");
+        let content = version.content.expect("a returned version is live");
         let request = &self.request;
         let passes = passes(version.at.main, request.mod_revisions)
             && passes(content.create, request.create_revisions);

@@ -91,7 +91,7 @@ impl<M: PageMap> Trees<M> {
         mark: Position,
     ) -> Result<Position, Corruption> {
         let RangeTombstone { revision, keys: mut tree } =
-            self.compactable_range_tombstone().expect("the caller saw it");
+            self.compactable_range_tombstone().expect("a range tombstone is due for compaction");
         assert!(mark.main == revision);
         let (mut runs, mut leased) = (Vec::new(), Vec::<LeasedKey>::new());
         let mut on_entry = |key: &[u8], value: &[u8]| {
@@ -119,7 +119,8 @@ impl<M: PageMap> Trees<M> {
 
     /// Reads what the next [`Trees::dismantle`] may read.
     pub(crate) fn preflight_compact_range_tombstone(&self) -> Result<(), Corruption> {
-        let oldest = self.compactable_range_tombstone().expect("the caller saw it");
+        let oldest =
+            self.compactable_range_tombstone().expect("a range tombstone is due for compaction");
         let mut leased = Vec::<LeasedKey>::new();
         let mut on_entry =
             |key: &[u8], value: &[u8]| leased.extend(leased_key(key, &Version::decode(value)));

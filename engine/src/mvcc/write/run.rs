@@ -385,7 +385,10 @@ impl OpExecutor {
                 assert!(changed);
                 self.changes = self.changes.checked_add(1).expect("fewer than 2^32 changes");
             } else {
-                assert!(!trees.range_tombstones.is_empty(), "only a burial leaves attachments");
+                assert!(
+                    !trees.range_tombstones.is_empty(),
+                    "only a range tombstone leaves stale attachments"
+                );
                 lease::detach(&mut trees.store, &mut trees.system, id, &key)?;
             }
             budget.spend(CHANGE_UNITS);

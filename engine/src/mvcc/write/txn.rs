@@ -188,7 +188,7 @@ pub(crate) fn assemble(
             .iter()
             .map(|op| match op {
                 RequestOp::Txn(nested) => ResponseOp::Txn(walk(nested, path, responses, 0)),
-                _ => responses.next().expect("every operation has its answer"),
+                _ => responses.next().expect("every operation has a response"),
             })
             .collect();
         TxnResponse { revision, succeeded: taken, responses }
