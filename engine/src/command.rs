@@ -13,8 +13,6 @@
 
 mod auth;
 
-use std::fmt;
-
 use api::{
     AlarmAction, AlarmType, BootstrapMember, Caller, ClusterVersion, Command, Compare,
     CompareResult, CompareTarget, DeleteRangeRequest, Operand, ProposalId, PutRequest,
@@ -78,36 +76,27 @@ const OP_DELETE_RANGE: u8 = 3;
 const OP_TXN: u8 = 4;
 
 /// Why an entry cannot be decoded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// The entry ends in the middle of a field.
+    #[error("the log entry ends in the middle of a field")]
     Truncated,
     /// Bytes follow the last field.
+    #[error("the log entry has bytes after its last field")]
     TrailingBytes,
     /// The entry has a version that this binary does not know.
+    #[error("unknown log entry version {0}")]
     Version(u8),
     /// The entry has a kind that this binary does not know.
+    #[error("unknown command kind {0}")]
     Kind(u8),
     /// The named field has an invalid value.
+    #[error("the log entry has an invalid field: {0}")]
     Field(&'static str),
     /// Transactions nested deeper than [`TXN_DEPTH_MAX`].
+    #[error("transactions are nested too deeply")]
     TooDeep,
 }
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Malformed::Truncated => write!(f, "the entry ends in the middle of a field"),
-            Malformed::TrailingBytes => write!(f, "bytes follow the entry's last field"),
-            Malformed::Version(version) => write!(f, "entry version {version} is unknown"),
-            Malformed::Kind(kind) => write!(f, "command kind {kind} is unknown"),
-            Malformed::Field(name) => write!(f, "the entry's field {name} is out of range"),
-            Malformed::TooDeep => write!(f, "transactions are nested too deep"),
-        }
-    }
-}
-
-impl std::error::Error for Malformed {}
 
 /// Appends the entry for `command` to `out`. Fields longer than `u32::MAX` are the caller's error.
 pub fn encode(command: &Command<'_>, proposal: ProposalId, out: &mut Vec<u8>) {

@@ -17,8 +17,6 @@ mod apply;
 mod changed_ranges;
 mod load;
 
-use std::fmt;
-
 use api::{
     Access, AlarmType, Caller, Charge, ClusterVersion, EventListMark, KeyRange, KeyValue, Member,
     OverBudget, ProposalId, RangeRequest, RangeResponse, Reject, Response, TxnRequest, TxnResponse,
@@ -152,67 +150,28 @@ pub enum EventsState {
 }
 
 /// Why an entry could not be applied. The replica cannot continue applying.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     /// A page is corrupt: repair it, reopen the checkpoint and replay the log.
-    Corruption(Corruption),
+    #[error(transparent)]
+    Corruption(#[from] Corruption),
     /// This binary cannot decode a committed entry.
-    Malformed(Malformed),
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
     /// The group's first entry is not a `Genesis` that this binary supports.
+    #[error("the first log entry does not set storage parameters that this release supports")]
     Genesis,
 }
 
-impl fmt::Display for ApplyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ApplyError::Corruption(corruption) => corruption.fmt(f),
-            ApplyError::Malformed(malformed) => malformed.fmt(f),
-            ApplyError::Genesis => write!(f, "the group's first entry cannot be served"),
-        }
-    }
-}
-
-impl std::error::Error for ApplyError {}
-
-impl From<Corruption> for ApplyError {
-    fn from(corruption: Corruption) -> ApplyError {
-        ApplyError::Corruption(corruption)
-    }
-}
-
-impl From<Malformed> for ApplyError {
-    fn from(malformed: Malformed) -> ApplyError {
-        ApplyError::Malformed(malformed)
-    }
-}
-
 /// Why a checkpoint cannot be opened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
     /// A page is corrupt.
-    Corruption(Corruption),
+    #[error(transparent)]
+    Corruption(#[from] Corruption),
     /// The group state in the meta page has an unknown format.
+    #[error("the checkpoint has an unknown format: a newer corestone wrote it")]
     State,
-}
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            OpenError::Corruption(corruption) => corruption.fmt(f),
-            OpenError::State => write!(
-                f,
-                "its state is of a format that this version does not know: a newer corestone has written it"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for OpenError {}
-
-impl From<Corruption> for OpenError {
-    fn from(corruption: Corruption) -> OpenError {
-        OpenError::Corruption(corruption)
-    }
 }
 
 /// The result of one slice of a read.

@@ -38,7 +38,7 @@ impl fmt::Display for Corruption {
         match self.found {
             Some(found) => write!(
                 f,
-                "page {} is corrupt: its checksum is {:016x}, its parent says {:016x}",
+                "page {} is corrupt: its checksum is {:016x}, expected {:016x}",
                 self.page.0, found.0, self.expected.0
             ),
             None => write!(
@@ -49,6 +49,8 @@ impl fmt::Display for Corruption {
         }
     }
 }
+
+impl std::error::Error for Corruption {}
 
 /// Checksum of a page or a run.
 pub fn checksum(bytes: &[u8]) -> Checksum {

@@ -8,8 +8,6 @@
 //!
 //! Source: `docs/format/page.md`.
 
-use std::fmt;
-
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
@@ -74,16 +72,11 @@ pub enum SlotState {
 }
 
 /// No meta page can be read although one was written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("no valid meta page: the slots are {:?} and {:?}", slots[0], slots[1])]
 pub struct MetaCorrupt {
     /// The states of the two slots. At least one is corrupt and neither is valid.
     pub slots: [SlotState; 2],
-}
-
-impl fmt::Display for MetaCorrupt {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "no meta page is whole: slots are {:?} and {:?}", self.slots[0], self.slots[1])
-    }
 }
 
 /// Picks the newer valid meta page from the two slots (pages 0 and 1). Returns `Ok(None)` if

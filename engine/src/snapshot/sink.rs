@@ -12,7 +12,6 @@
 //!   content there.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 
 use super::RunRequest;
 use super::link::{Link, PageRole, roots};
@@ -21,31 +20,18 @@ use crate::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
 use crate::page::meta::{Meta, check_meta};
 
 /// Why received snapshot data was rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SinkError {
     /// The meta page is invalid or belongs to another group.
+    #[error("the snapshot has no valid meta page for this group")]
     Meta,
     /// A page does not match the checksum in its parent.
+    #[error("snapshot page {} does not match its checksum", .0.0)]
     ChecksumMismatch(PageNumber),
     /// A page was not requested, does not fit its role, or has two parents.
+    #[error("snapshot page {} is invalid or unexpected", .0.0)]
     InvalidPage(PageNumber),
 }
-
-impl fmt::Display for SinkError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            SinkError::Meta => write!(f, "what came is no meta page of this group"),
-            SinkError::ChecksumMismatch(page) => {
-                write!(f, "page {} came with other bytes than its parent says", page.0)
-            }
-            SinkError::InvalidPage(page) => {
-                write!(f, "page {} is not what its place needs", page.0)
-            }
-        }
-    }
-}
-
-impl std::error::Error for SinkError {}
 
 /// A run in the staging file.
 #[derive(Debug)]

@@ -9,8 +9,6 @@
 //!
 //! Source: `docs/format/wal.md`.
 
-use std::fmt;
-
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
@@ -85,16 +83,11 @@ pub enum Record<'a> {
 }
 
 /// The bytes are not a valid record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed record: {reason}")]
 pub struct Malformed {
     /// What is wrong.
     pub reason: &'static str,
-}
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "malformed record: {}", self.reason)
-    }
 }
 
 /// The header that precedes each record's body.

@@ -6,7 +6,6 @@
 //! writes after them.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 
 use bytes::Bytes;
 
@@ -167,53 +166,36 @@ impl Recovered {
 }
 
 /// Why a WAL cannot be recovered at all.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoverError {
     /// No segment has a readable frame: this is not a WAL, or all of it is lost.
+    #[error("no WAL segment holds a readable frame")]
     NoFrames,
     /// The segments belong to different logs.
+    #[error("WAL segments belong to two different logs: {:016x} and {:016x}", .0.0, .1.0)]
     MixedLogs(LogId, LogId),
     /// A file's size is zero, not a multiple of the block, or too large.
+    #[error("WAL segment {} has an invalid size: {} bytes", .0.id.0, .0.size_bytes)]
     BadSegmentSize(SegmentFile),
     /// A file's number is zero, too high, or a duplicate.
+    #[error("invalid WAL segment number {}", .0.0)]
     BadSegmentId(SegmentId),
     /// More files than a writer keeps.
+    #[error("too many WAL segments: {0}")]
     TooManySegments(usize),
     /// More groups than a writer accepts.
+    #[error("too many groups in one WAL")]
     TooManyGroups,
     /// More metadata records than a writer accepts.
+    #[error("too many metadata records in one WAL")]
     TooManyMetadataRecords,
     /// The WAL has another format version.
+    #[error("the WAL has format version {0}, which this release does not support")]
     OtherVersion(u16),
     /// A frame is intact but contains an invalid record.
+    #[error("WAL frame at {0}: {1}")]
     Malformed(WalPosition, Malformed),
 }
-
-impl fmt::Display for RecoverError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RecoverError::NoFrames => write!(f, "no WAL segment holds a readable frame"),
-            RecoverError::MixedLogs(one, other) => {
-                write!(f, "WAL segments of two logs: {:016x} and {:016x}", one.0, other.0)
-            }
-            RecoverError::BadSegmentSize(file) => {
-                write!(f, "WAL segment {} has a bad size: {} bytes", file.id.0, file.size_bytes)
-            }
-            RecoverError::BadSegmentId(id) => write!(f, "bad WAL segment number {}", id.0),
-            RecoverError::TooManySegments(count) => write!(f, "{count} WAL segments are too many"),
-            RecoverError::TooManyGroups => write!(f, "too many groups in one WAL"),
-            RecoverError::TooManyMetadataRecords => write!(f, "too many notes in one WAL"),
-            RecoverError::OtherVersion(version) => {
-                write!(f, "the WAL has format version {version}, which is not known here")
-            }
-            RecoverError::Malformed(position, malformed) => {
-                write!(f, "WAL frame at {position}: {malformed}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for RecoverError {}
 
 impl RecoveredGroup {
     /// The last entry of the log, even if its data is lost. The replica votes by it.

@@ -1,7 +1,5 @@
 //! The interface through which WAL recovery reads segments: files in the server, memory in tests.
 
-use std::fmt;
-
 use super::position::SegmentId;
 use super::writer::SegmentFile;
 
@@ -22,11 +20,6 @@ pub trait SegmentSource {
 }
 
 /// The device cannot read a range of a segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a range of a WAL segment cannot be read")]
 pub struct ReadFailed;
-
-impl fmt::Display for ReadFailed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a range of a WAL segment cannot be read")
-    }
-}

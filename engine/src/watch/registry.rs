@@ -8,7 +8,6 @@
 //! - The events of one revision are delivered together or not at all.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
 
 use api::{EventList, KeyRange};
 
@@ -20,24 +19,17 @@ use super::watcher::*;
 const MATCHES_SIZE_BYTES_MAX: usize = 4 << 20;
 
 /// Why a watcher is not accepted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchReject {
     /// The start revision is negative, which etcd treats as compacted.
+    #[error("the start revision is negative")]
     NegativeStart,
     /// The range's end is not greater than its key.
+    #[error("the watched range is empty")]
     EmptyRange,
     /// The watcher would exceed `WATCHERS_MAX` or `WATCHED_SIZE_BYTES_MAX`.
+    #[error("there are too many watchers")]
     TooMany,
-}
-
-impl fmt::Display for WatchReject {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            WatchReject::NegativeStart => "the start revision is negative",
-            WatchReject::EmptyRange => "the watched range is empty",
-            WatchReject::TooMany => "there are too many watchers",
-        })
-    }
 }
 
 /// Counts of one owner's watchers.
