@@ -53,11 +53,11 @@ const KIND_MEMBER_PUBLISH_BINARY: u8 = 17;
 const KIND_GENESIS_RANGE_TOMBSTONES: u8 = 18;
 
 const KIND_AUTH: u8 = 19;
-const KIND_WITH_CALLER: u8 = 20;
+const KIND_AS_USER: u8 = 20;
 /// A genesis that also enables bare events.
 const KIND_GENESIS_BARE_EVENTS: u8 = 21;
 /// A genesis that also lets compaction remove the versions replaced at the compact revision.
-const KIND_GENESIS_DROPS_REPLACED: u8 = 22;
+const KIND_GENESIS_COMPACTS_REPLACED: u8 = 22;
 /// A genesis that also enables sparse jumps.
 const KIND_GENESIS_SPARSE_JUMPS: u8 = 23;
 
@@ -68,7 +68,7 @@ const KIND_LEASE_RENEW: u8 = 26;
 const KIND_MEMBERS_RESET: u8 = 27;
 
 /// A member ID and two lengths.
-const INITIAL_MEMBER_SIZE_BYTES_MIN: usize = 16;
+const BOOTSTRAP_MEMBER_SIZE_BYTES_MIN: usize = 16;
 
 const OP_RANGE: u8 = 1;
 const OP_PUT: u8 = 2;
@@ -108,8 +108,8 @@ pub fn encode(command: &Command<'_>, proposal: ProposalId, out: &mut Vec<u8>) {
 
 /// Appends a copy of `entry` that also names its caller. The proposal ID stays the same.
 pub fn encode_with_caller(caller: &Caller<'_>, entry: &[u8], out: &mut Vec<u8>) {
-    assert!(COMMAND_HEADER_SIZE_BYTES <= entry.len() && entry[1] != KIND_WITH_CALLER);
-    out.extend_from_slice(&[COMMAND_VERSION, KIND_WITH_CALLER]);
+    assert!(COMMAND_HEADER_SIZE_BYTES <= entry.len() && entry[1] != KIND_AS_USER);
+    out.extend_from_slice(&[COMMAND_VERSION, KIND_AS_USER]);
     out.extend_from_slice(&entry[2..COMMAND_HEADER_SIZE_BYTES]);
     put_caller(caller, out);
     out.push(entry[1]);
@@ -156,9 +156,9 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
         }
         Command::MembersBootstrap { initial_members } => {
             put_size(initial_members.len(), out);
-            initial_members.iter().for_each(|member| put_initial_member(member, out));
+            initial_members.iter().for_each(|member| put_bootstrap_member(member, out));
         }
-        Command::MembersReset(member) => put_initial_member(member, out),
+        Command::MembersReset(member) => put_bootstrap_member(member, out),
         Command::ClusterUpgrade(version) => out.extend_from_slice(&version.number().to_le_bytes()),
         Command::LeaseTick { elapsed_ms } => out.extend_from_slice(&elapsed_ms.to_le_bytes()),
         Command::LeaseRenew { ids } => {
@@ -195,7 +195,7 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
     }
 }
 
-fn put_initial_member(member: &BootstrapMember<'_>, out: &mut Vec<u8>) {
+fn put_bootstrap_member(member: &BootstrapMember<'_>, out: &mut Vec<u8>) {
     out.extend_from_slice(&member.member_id.to_le_bytes());
     put_bytes(member.name.as_bytes(), out);
     put_texts(&member.peer_urls, out);
@@ -249,7 +249,7 @@ pub fn is_compaction(entry: &[u8]) -> bool {
         reader.text("caller").ok()?;
         reader.u8().ok()
     };
-    kind == KIND_COMPACT || (kind == KIND_WITH_CALLER && inner() == Some(KIND_COMPACT))
+    kind == KIND_COMPACT || (kind == KIND_AS_USER && inner() == Some(KIND_COMPACT))
 }
 
 /// Decodes an entry. The command borrows from `entry`.
@@ -261,7 +261,7 @@ pub fn decode(entry: &[u8]) -> Result<(ProposalId, Command<'_>), Malformed> {
         return Ok((proposal, Command::Put(put)));
     }
     let command = match kind {
-        KIND_WITH_CALLER => {
+        KIND_AS_USER => {
             let caller = Caller { revision: reader.u64()?, name: reader.text("caller")? };
             let kind = reader.u8()?;
             Command::AsUser { caller, command: Box::new(take_fields(kind, &mut reader)?) }
@@ -277,7 +277,9 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
             take_genesis(reader, kind, VersionLayout::FullEvents)?
         }
         KIND_GENESIS_BARE_EVENTS => take_genesis(reader, kind, VersionLayout::BareEvents)?,
-        KIND_GENESIS_DROPS_REPLACED => take_genesis(reader, kind, VersionLayout::CompactsReplaced)?,
+        KIND_GENESIS_COMPACTS_REPLACED => {
+            take_genesis(reader, kind, VersionLayout::CompactsReplaced)?
+        }
         KIND_GENESIS_SPARSE_JUMPS => take_genesis(reader, kind, VersionLayout::SparseJumps)?,
         KIND_PUT => Command::Put(take_put(reader)?),
         KIND_DELETE_RANGE => Command::DeleteRange(take_delete_range(reader)?),
@@ -307,7 +309,7 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
             },
         },
         KIND_MEMBERS_BOOTSTRAP => {
-            Command::MembersBootstrap { initial_members: take_initial_members(reader)? }
+            Command::MembersBootstrap { initial_members: take_bootstrap_members(reader)? }
         }
         KIND_MEMBER_ADD => Command::MemberAdd {
             member_id: reader.u64()?,
@@ -325,7 +327,7 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
             peer_urls: reader.texts("peer_urls")?,
         },
         KIND_CHECKPOINT => Command::Checkpoint,
-        KIND_MEMBERS_RESET => Command::MembersReset(take_initial_member(reader)?),
+        KIND_MEMBERS_RESET => Command::MembersReset(take_bootstrap_member(reader)?),
         KIND_CLUSTER_UPGRADE => {
             let version = ClusterVersion::from_number(u16::from_le_bytes(reader.array()?));
             Command::ClusterUpgrade(version.ok_or(Malformed::Field("cluster version"))?)
@@ -373,7 +375,7 @@ fn kind_of(command: &Command<'_>) -> u8 {
             VersionLayout::FullEvents if *range_tombstone_keys_min == 0 => KIND_GENESIS,
             VersionLayout::FullEvents => KIND_GENESIS_RANGE_TOMBSTONES,
             VersionLayout::BareEvents => KIND_GENESIS_BARE_EVENTS,
-            VersionLayout::CompactsReplaced => KIND_GENESIS_DROPS_REPLACED,
+            VersionLayout::CompactsReplaced => KIND_GENESIS_COMPACTS_REPLACED,
             VersionLayout::SparseJumps => KIND_GENESIS_SPARSE_JUMPS,
         },
         Command::Put(_) => KIND_PUT,
@@ -399,7 +401,7 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::LeaseTick { .. } => KIND_LEASE_TICK,
         Command::LeaseRenew { .. } => KIND_LEASE_RENEW,
         Command::Auth(_) => KIND_AUTH,
-        Command::AsUser { .. } => KIND_WITH_CALLER,
+        Command::AsUser { .. } => KIND_AS_USER,
     }
 }
 
@@ -781,14 +783,14 @@ fn take_compare<'a>(reader: &mut Reader<'a>) -> Result<Compare<'a>, Malformed> {
     Ok(Compare { result, target, key, range_end, operand })
 }
 
-fn take_initial_members<'a>(
+fn take_bootstrap_members<'a>(
     reader: &mut Reader<'a>,
 ) -> Result<Vec<BootstrapMember<'a>>, Malformed> {
-    let count = reader.count(INITIAL_MEMBER_SIZE_BYTES_MIN)?;
-    (0..count).map(|_| take_initial_member(reader)).collect()
+    let count = reader.count(BOOTSTRAP_MEMBER_SIZE_BYTES_MIN)?;
+    (0..count).map(|_| take_bootstrap_member(reader)).collect()
 }
 
-fn take_initial_member<'a>(reader: &mut Reader<'a>) -> Result<BootstrapMember<'a>, Malformed> {
+fn take_bootstrap_member<'a>(reader: &mut Reader<'a>) -> Result<BootstrapMember<'a>, Malformed> {
     Ok(BootstrapMember {
         member_id: reader.u64()?,
         name: reader.text("name")?,

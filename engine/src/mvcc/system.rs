@@ -102,7 +102,7 @@ impl GroupState {
             }) => PLAIN,
             Some(Genesis { features: VersionLayout::FullEvents, .. }) => RANGE_TOMBSTONES,
             Some(Genesis { features: VersionLayout::BareEvents, .. }) => BARE_EVENTS,
-            Some(Genesis { features: VersionLayout::CompactsReplaced, .. }) => DROPS_REPLACED,
+            Some(Genesis { features: VersionLayout::CompactsReplaced, .. }) => COMPACTS_REPLACED,
             Some(Genesis { features: VersionLayout::SparseJumps, .. }) => SPARSE_JUMPS,
         };
         assert!(RANGE_TOMBSTONES <= features || self.range_tombstones.is_empty());
@@ -168,7 +168,7 @@ impl GroupState {
                     features: match features {
                         PLAIN | RANGE_TOMBSTONES => VersionLayout::FullEvents,
                         BARE_EVENTS => VersionLayout::BareEvents,
-                        DROPS_REPLACED => VersionLayout::CompactsReplaced,
+                        COMPACTS_REPLACED => VersionLayout::CompactsReplaced,
                         SPARSE_JUMPS => VersionLayout::SparseJumps,
                         _ => return None,
                     },
@@ -206,7 +206,7 @@ const RANGE_TOMBSTONES: u8 = 2;
 /// Events are bare.
 const BARE_EVENTS: u8 = 3;
 /// Compaction removes the versions replaced at the compact revision.
-const DROPS_REPLACED: u8 = 4;
+const COMPACTS_REPLACED: u8 = 4;
 /// Jumps are sparse.
 const SPARSE_JUMPS: u8 = 5;
 

@@ -82,7 +82,7 @@ pub(crate) fn step<M: PageMap>(
         }
         Phase::Replaced => {
             budget.spend(REPLACED_PER_STEP_MAX);
-            trees.drop_replaced(mark)
+            trees.compact_replaced(mark)
         }
     }
 }

@@ -41,7 +41,7 @@ struct StepPlan {
 impl<M: PageMap> Trees<M> {
     /// Removes the replaced versions of some events from `mark` on. Returns the new mark, which is
     /// the revision's last position when all are done.
-    pub(crate) fn drop_replaced(&mut self, mark: Position) -> Result<Position, Corruption> {
+    pub(crate) fn compact_replaced(&mut self, mark: Position) -> Result<Position, Corruption> {
         assert!(mark.main == self.compact_revision);
         self.close_history();
         let is_range_tombstone = self.is_range_tombstone_revision(mark.main);
@@ -69,7 +69,7 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// Reads what the next [`Trees::forget_replaced`] may read.
-    pub(crate) fn preflight_drop_replaced(&self, mark: Position) -> Result<(), Corruption> {
+    pub(crate) fn preflight_compact_replaced(&self, mark: Position) -> Result<(), Corruption> {
         let is_range_tombstone = self.is_range_tombstone_revision(mark.main);
         let plan = if is_range_tombstone {
             self.plan_range_tombstone(mark)?

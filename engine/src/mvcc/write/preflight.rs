@@ -206,7 +206,7 @@ impl<M: PageMap> Walk<'_, M> {
                 return Ok(self.end_part());
             }
             Phase::Replaced => {
-                self.trees.preflight_drop_replaced(mark)?;
+                self.trees.preflight_compact_replaced(mark)?;
                 self.budget.spend(REPLACED_PER_STEP_MAX);
                 return Ok(self.end_part());
             }
