@@ -96,14 +96,14 @@ impl GroupState {
         let features = match self.genesis {
             None => NO_GENESIS,
             Some(Genesis {
-                features: VersionLayout::FullEvents,
+                version_layout: VersionLayout::FullEvents,
                 range_tombstone_keys_min: 0,
                 ..
             }) => PLAIN,
-            Some(Genesis { features: VersionLayout::FullEvents, .. }) => RANGE_TOMBSTONES,
-            Some(Genesis { features: VersionLayout::BareEvents, .. }) => BARE_EVENTS,
-            Some(Genesis { features: VersionLayout::CompactsReplaced, .. }) => COMPACTS_REPLACED,
-            Some(Genesis { features: VersionLayout::SparseJumps, .. }) => SPARSE_JUMPS,
+            Some(Genesis { version_layout: VersionLayout::FullEvents, .. }) => RANGE_TOMBSTONES,
+            Some(Genesis { version_layout: VersionLayout::BareEvents, .. }) => BARE_EVENTS,
+            Some(Genesis { version_layout: VersionLayout::CompactsReplaced, .. }) => COMPACTS_REPLACED,
+            Some(Genesis { version_layout: VersionLayout::SparseJumps, .. }) => SPARSE_JUMPS,
         };
         assert!(RANGE_TOMBSTONES <= features || self.range_tombstones.is_empty());
         let version = u8::try_from(self.cluster_version.number()).expect("versions are few");
@@ -165,7 +165,7 @@ impl GroupState {
                         PLAIN => 0,
                         _ => u32::from_le_bytes(take(&mut rest)?),
                     },
-                    features: match features {
+                    version_layout: match features {
                         PLAIN | RANGE_TOMBSTONES => VersionLayout::FullEvents,
                         BARE_EVENTS => VersionLayout::BareEvents,
                         COMPACTS_REPLACED => VersionLayout::CompactsReplaced,
@@ -222,7 +222,7 @@ mod tests {
             interval_pages_max: 3,
             interval_bytes_max: 1 << 40,
             range_tombstone_keys_min: 0,
-            features: VersionLayout::FullEvents,
+            version_layout: VersionLayout::FullEvents,
         };
         let mark = Position { main: 3, sub: 9 };
         let full = GroupState {
@@ -243,8 +243,8 @@ mod tests {
             VersionLayout::CompactsReplaced,
             VersionLayout::SparseJumps,
         ]
-        .map(|features| GroupState {
-            genesis: Some(Genesis { features, ..genesis }),
+        .map(|version_layout| GroupState {
+            genesis: Some(Genesis { version_layout, ..genesis }),
             ..full.clone()
         });
         let mut unknown = later[0].encode();
