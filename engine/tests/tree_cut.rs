@@ -13,7 +13,7 @@ use engine::page::limits::{RANGE_TOMBSTONES_MAX, TREES};
 use engine::page::meta::choose_meta;
 use engine::page::store::Store;
 use engine::tree::verify::verify;
-use engine::tree::{EntryFlags, Tree};
+use engine::tree::{EntryFlags, Tree, cut, trim};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -38,11 +38,11 @@ impl World {
     }
 
     fn cut(&mut self, start: &[u8], end: Option<&[u8]>) {
-        self.trees[0].preflight_cut(&self.store, start, end).unwrap();
-        let taken = self.trees[0].cut_range(&mut self.store, start, end).unwrap();
-        let mut model = self.models[0].split_off(start);
+        cut::preflight_cut(&self.trees[0], &self.store, start, end).unwrap();
+        let taken = cut::cut_range(&mut self.trees[0], &mut self.store, start, end).unwrap();
+        let mut model = cut::split_off(&mut self.models[0], start);
         if let Some(end) = end {
-            self.models[0].append(&mut model.split_off(end));
+            self.models[0].append(&mut cut::split_off(model, end));
         }
         assert_eq!((taken.entries, taken.height == 0), (model.len() as u64, model.is_empty()));
         if !model.is_empty() {
@@ -90,13 +90,14 @@ impl World {
         while 0 < tree.height {
             let leaves_max = 1 + random.below(9) as usize;
             let mut preflighted = Vec::new();
-            tree.preflight_take_leaves(&self.store, leaves_max, &mut |key, _| {
+            trim::preflight_take_leaves(&tree, &self.store, leaves_max, &mut |key, _| {
                 preflighted.push(key.to_vec())
             })
             .unwrap();
             let before = visited.len();
             let mut on_entry = |key: &[u8], _: &[u8]| visited.push(key.to_vec());
-            let taken = tree.take_leaves(&mut self.store, leaves_max, &mut on_entry).unwrap();
+            let taken =
+                trim::take_leaves(&mut tree, &mut self.store, leaves_max, &mut on_entry).unwrap();
             assert!(0 < taken && taken as usize == visited.len() - before);
             assert_eq!(preflighted, visited[before..]);
         }

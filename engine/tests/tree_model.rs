@@ -14,7 +14,7 @@ use engine::page::map::PageMap;
 use engine::page::meta::{Meta, choose_meta};
 use engine::page::store::Store;
 use engine::tree::verify::{VerifiedEntry, verify};
-use engine::tree::{EntryFlags, Tree, Trimmed};
+use engine::tree::{EntryFlags, Tree, Trimmed, append, trim};
 
 /// A store, its trees, and its checkpoint that is not durable yet.
 struct Replica {
@@ -233,7 +233,7 @@ impl Pair {
         let slot = self.random.below(TREES as u64) as usize;
         let key = random_key(&mut self.random, self.shape);
         let pages_max = 1 + self.random.below(40) as usize;
-        let kept = self.models[slot].split_off(&key);
+        let kept = cut::split_off(&mut self.models[slot], &key);
         let gone = std::mem::replace(&mut self.models[slot], kept);
         for replica in &mut self.replicas {
             let mut flagged = Vec::new();
@@ -242,7 +242,7 @@ impl Pair {
                     |key: &[u8], value: &[u8]| flagged.push((key.to_vec(), value.to_vec()));
                 let tree = &mut replica.trees[slot];
                 let trimmed =
-                    tree.trim_before(&mut replica.store, &key, pages_max, &mut on_flagged);
+                    trim::trim_before(tree, &mut replica.store, &key, pages_max, &mut on_flagged);
                 if trimmed.unwrap() == Trimmed::Done {
                     break;
                 }
@@ -520,13 +520,13 @@ fn appending_makes_the_tree_that_inserting_makes() {
             let Replica { store, trees: [_, history, _], .. } = replica;
             let key = main.to_be_bytes();
             if appends == 1 {
-                history.append(store, &key, &value, flags).unwrap();
+                append::append(history, store, &key, &value, flags).unwrap();
             } else {
                 assert!(!history.insert(store, &key, &value, flags).unwrap());
             }
             if trims {
                 let bound = (trimmed + (main - trimmed) * 2 / 3).to_be_bytes();
-                while history.trim_before(store, &bound, 7, &mut |_, _| {}).unwrap()
+                while trim::trim_before(history, store, &bound, 7, &mut |_, _| {}).unwrap()
                     == Trimmed::More
                 {}
             }

@@ -9,7 +9,7 @@ use common::watched::WatchedPages;
 use engine::page::limits::TREES;
 use engine::page::store::Store;
 use engine::tree::verify::verify;
-use engine::tree::{EntryFlags, Tree, Trimmed};
+use engine::tree::{EntryFlags, Tree, Trimmed, trim};
 
 type Watched = (Store<WatchedPages>, [Tree; TREES]);
 
@@ -94,7 +94,8 @@ fn a_trim_reads_no_leaf_without_a_flag() {
         let (store, trees) = &mut watched;
         let mut on_flagged = |key: &[u8], _: &[u8]| visited.push(key.to_vec());
         let key = 30_000u64.to_be_bytes();
-        let trimmed = trees[0].trim_before(store, &key, pages_max, &mut on_flagged).unwrap();
+        let trimmed =
+            trim::trim_before(&mut trees[0], store, &key, pages_max, &mut on_flagged).unwrap();
         let left = trees[0].entries;
         // A leaf holds up to 18 of them.
         assert!(left < left_before && left_before - left <= (pages_max as u64 + 1) * 18);
@@ -138,7 +139,8 @@ fn a_trim_removes_all_that_lies_below_whatever_the_branches_are() {
             let expected = trees[0].count_range(store, &ahead, None).unwrap();
             let pages_max = 1 + (next(&mut random) % 50) as usize;
             let before = trees[0].entries;
-            while trees[0].trim_before(store, &ahead, pages_max, &mut |_, _| ()).unwrap()
+            while trim::trim_before(&mut trees[0], store, &ahead, pages_max, &mut |_, _| ())
+                .unwrap()
                 == Trimmed::More
             {}
             assert_eq!(trees[0].entries, expected);

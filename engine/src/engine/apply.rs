@@ -27,6 +27,7 @@ use crate::mvcc::read::range::check_in_txn;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
 use crate::mvcc::write::metered::ResponseMeter;
+use crate::mvcc::write::prefetch;
 use crate::mvcc::write::preflight::{Preflight, PreflightContext};
 use crate::mvcc::write::run::{EventFeed, OpExecutor, WriteContext, put_at};
 use crate::mvcc::write::txn::{PathResolver, assemble, flatten, has_put};
@@ -110,7 +111,7 @@ impl<M: PageMap> Engine<M> {
             }
         }
         if 1 < count {
-            self.trees.prefetch(&keys[..count]);
+            prefetch::prefetch_puts(&mut self.trees, &keys[..count]);
         }
         looked_at
     }

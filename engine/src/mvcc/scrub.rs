@@ -14,6 +14,7 @@ use super::trees::Trees;
 use super::verify::{HISTORY, KEYS, SYSTEM, owned_run};
 use super::version::Position;
 use crate::page::map::{Corruption, PageMap};
+use crate::tree::scrub::{prefetch_scrub, scrub_batch};
 use crate::tree::{ScrubBatch, Tree};
 
 /// A scrub in progress.
@@ -62,7 +63,7 @@ impl Scrub {
             pages: 0,
             are_runs_prefetched: self.are_runs_prefetched,
         };
-        let from = tree.scrub(&trees.store, &self.from, &mut batch)?;
+        let from = scrub_batch(&tree, &trees.store, &self.from, &mut batch)?;
         self.pages += batch.pages;
         let has_prefetched = batch.are_runs_prefetched && !self.are_runs_prefetched;
         self.are_runs_prefetched = batch.are_runs_prefetched;
@@ -80,7 +81,7 @@ impl Scrub {
             }
         }
         if let Some((tree, ..)) = self.tree(trees, revision) {
-            tree.prefetch_scrub(&trees.store, &self.from, pages_max as usize);
+            prefetch_scrub(&tree, &trees.store, &self.from, pages_max as usize);
         }
         Ok(false)
     }

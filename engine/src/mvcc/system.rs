@@ -102,7 +102,9 @@ impl GroupState {
             }) => PLAIN,
             Some(Genesis { version_layout: VersionLayout::FullEvents, .. }) => RANGE_TOMBSTONES,
             Some(Genesis { version_layout: VersionLayout::BareEvents, .. }) => BARE_EVENTS,
-            Some(Genesis { version_layout: VersionLayout::CompactsReplaced, .. }) => COMPACTS_REPLACED,
+            Some(Genesis { version_layout: VersionLayout::CompactsReplaced, .. }) => {
+                COMPACTS_REPLACED
+            }
             Some(Genesis { version_layout: VersionLayout::SparseJumps, .. }) => SPARSE_JUMPS,
         };
         assert!(RANGE_TOMBSTONES <= features || self.range_tombstones.is_empty());

@@ -9,6 +9,7 @@
 //!
 //! Source: `docs/format/versions.md`.
 
+use crate::tree::prefetch::locate_by_hint;
 use api::{KeyValue, MemoryBudget, VersionLayout};
 
 use super::version::{Content, KeyRef, Position, Record, ValueRef, Version};
@@ -150,7 +151,7 @@ impl<M: PageMap> Trees<M> {
     /// Brings the summaries of the history tree up to date. Call this before any change to history
     /// other than an append, and before pages are checksummed.
     pub(crate) fn close_history(&mut self) {
-        self.history.close_edge(&mut self.store, &mut self.edge);
+        self.edge.close(&mut self.history, &mut self.store);
     }
 
     /// Replaces the trees with those of a checkpoint.
@@ -193,6 +194,42 @@ impl<M: PageMap> Trees<M> {
         revision: i64,
     ) -> Result<Option<Version<'s>>, Corruption> {
         self.version_up_to(newest, Position::last_of(revision))
+    }
+
+    /// The version of a key that a read at `revision` sees; `None` if it was not live then.
+    pub(crate) fn get_at(
+        &self,
+        key: &[u8],
+        revision: i64,
+    ) -> Result<Option<Version<'_>>, Corruption> {
+        self.get_up_to(key, Position::last_of(revision))
+    }
+
+    /// The last version of a key up to a position; `None` if it was not live then.
+    pub(crate) fn get_up_to(
+        &self,
+        key: &[u8],
+        last: Position,
+    ) -> Result<Option<Version<'_>>, Corruption> {
+        for tombstone in
+            self.range_tombstones.iter().filter(|tombstone| last.main < tombstone.revision)
+        {
+            if let Some(newest) = tombstone.keys.get(&self.store, key)? {
+                return self.version_up_to(Version::decode(newest), last);
+            }
+        }
+        match self.newest(key)? {
+            Some(newest) => self.version_up_to(newest, last),
+            None => Ok(None),
+        }
+    }
+
+    /// The content written by the put at `at`, which must not be compacted. A bare event does not
+    /// store it, so it is looked up among the key's versions.
+    pub(crate) fn content_of(&self, key: &[u8], at: Position) -> Result<Content<'_>, Corruption> {
+        let version = self.get_up_to(key, at)?.filter(|version| version.at == at);
+        let version = version.expect("what an event put is the newest version, or was replaced");
+        Ok(version.content.expect("a put is no deletion"))
     }
 
     /// The event at a position that cannot have been compacted.
@@ -308,7 +345,7 @@ impl<M: PageMap> Trees<M> {
         replaced_bytes.clear();
         let hint = self.hint_queue.take();
         let replaced =
-            hint.and_then(|hint| self.keys.locate_by_hint(&self.store, key, &hint, location));
+            hint.and_then(|hint| locate_by_hint(&self.keys, &self.store, key, &hint, location));
         let replaced = match replaced {
             None => self.keys.locate(&self.store, key, location)?,
             found => found,
@@ -387,7 +424,7 @@ impl<M: PageMap> Trees<M> {
         let flags = EntryFlags { has_weight: false, visit };
         let event = [event.as_slice(), undo.as_slice()];
         let Trees { store, history, edge, .. } = self;
-        history.append_along(store, edge, &at.to_key(), event, flags)?;
+        edge.append(history, store, &at.to_key(), event, flags)?;
 
         let old = before.and_then(|version| version.content.as_ref());
         let [old_lease, new_lease] =

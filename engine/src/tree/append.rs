@@ -12,7 +12,7 @@
 //! - The visit flags of those summaries are always exact.
 
 use super::change::{Delta, VisitDelta, leaf_depth};
-use super::regroup::Edit;
+use super::regroup::{self, Edit};
 use super::search::{Path, compare_bytes, descend_right};
 use super::{EntryFlags, Summary, Tree};
 use crate::page::layout::PageKind;
@@ -50,97 +50,78 @@ impl Edge {
     pub(crate) fn settled(&self, tree: &Tree) -> Tree {
         Tree { entries: tree.entries + self.uncounted_entries, ..*tree }
     }
-}
-
-impl Tree {
-    /// Appends an entry. `key` must be greater than all other keys, and all keys of the tree must
-    /// be at most `KEY_INLINE_BYTES_MAX` long.
-    ///
-    /// If the last leaf is full, the entry gets a new leaf and no cells move.
-    pub fn append<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        key: &[u8],
-        value: &[u8],
-        flags: EntryFlags,
-    ) -> Result<(), Corruption> {
-        let mut edge = Edge::default();
-        self.append_along(store, &mut edge, key, [value, &[]], flags)?;
-        self.close_edge(store, &mut edge);
-        Ok(())
-    }
 
     /// Like [`append`], but takes the value in two parts and leaves the edge open.
-    pub(crate) fn append_along<M: PageMap>(
+    pub(crate) fn append<M: PageMap>(
         &mut self,
+        tree: &mut Tree,
         store: &mut Store<M>,
-        edge: &mut Edge,
         key: &[u8],
         [value, more]: [&[u8]; 2],
         flags: EntryFlags,
     ) -> Result<(), Corruption> {
         let value_size = value.len() + more.len();
         assert!(key.len() <= KEY_INLINE_BYTES_MAX && value_size <= VALUE_INLINE_BYTES_MAX);
-        if !edge.is_open() {
-            if self.height < 2 {
-                let was_there = self.insert(store, key, &[value, more].concat(), flags)?;
+        if !self.is_open() {
+            if tree.height < 2 {
+                let was_there = tree.insert(store, key, &[value, more].concat(), flags)?;
                 assert!(!was_there, "an appended key is above every other");
                 return Ok(());
             }
-            self.open_edge(store, edge)?;
+            self.open(tree, store)?;
         }
         let cell = LeafCell { key: StoredKey { inline: key, run: None }, value, flags };
-        let image = store.image_mut(edge.path.leaf().page);
+        let image = store.image_mut(self.path.leaf().page);
         let leaf = Node::new(image);
         let count = leaf.count();
         let last = leaf.leaf_key(count - 1);
         let is_above = last.run.is_none() && compare_bytes(last.inline, key).is_lt();
         assert!(is_above, "an appended key is above every other");
         if !maybe_insert_joined(image, count, &cell, more) {
-            return self.append_leaf(store, edge, &cell, more);
+            return self.append_leaf(tree, store, &cell, more);
         }
         // The next entry is likely to have a similar size, and that memory has been unused for an
         // interval.
         Node::new(image).prefetch_free_space(cell.size_bytes() + more.len());
-        if flags.has_weight || (flags.visit && !edge.is_flagged) {
+        if flags.has_weight || (flags.visit && !self.is_flagged) {
             let delta = Delta::between(Summary::default(), cell.summary());
-            self.update_ancestors(store, &edge.path, leaf_depth(&edge.path), delta);
-            edge.is_flagged |= flags.visit;
+            tree.update_ancestors(store, &self.path, leaf_depth(&self.path), delta);
+            self.is_flagged |= flags.visit;
         } else {
-            edge.uncounted_entries += 1;
+            self.uncounted_entries += 1;
         }
         Ok(())
     }
 
     /// Brings the summaries up to date and closes the edge. Call this before any change other than
     /// an append, and before the tree's pages are checksummed.
-    pub(crate) fn close_edge<M: PageMap>(&mut self, store: &mut Store<M>, edge: &mut Edge) {
-        if edge.is_open() {
-            self.count_appended(store, edge);
-            *edge = Edge::default();
+    pub(crate) fn close<M: PageMap>(&mut self, tree: &mut Tree, store: &mut Store<M>) {
+        if self.is_open() {
+            self.count_appended(tree, store);
+            *self = Edge::default();
         }
     }
 
     /// Adds the uncounted entries to the summaries above the last leaf.
-    fn count_appended<M: PageMap>(&mut self, store: &mut Store<M>, edge: &Edge) {
-        if 0 < edge.uncounted_entries {
-            let entries = edge.uncounted_entries as i64;
+    fn count_appended<M: PageMap>(&self, tree: &mut Tree, store: &mut Store<M>) {
+        if 0 < self.uncounted_entries {
+            let entries = self.uncounted_entries as i64;
             let delta = Delta { entries, weight: 0, visit: VisitDelta::Same };
-            self.update_ancestors(store, &edge.path, leaf_depth(&edge.path), delta);
+            tree.update_ancestors(store, &self.path, leaf_depth(&self.path), delta);
         }
     }
 
     /// Descends to the last leaf and makes the pages on the path dirty.
     #[inline(never)]
-    fn open_edge<M: PageMap>(
+    fn open<M: PageMap>(
         &mut self,
+        tree: &mut Tree,
         store: &mut Store<M>,
-        edge: &mut Edge,
     ) -> Result<(), Corruption> {
-        let Edge { path, .. } = &mut *edge;
-        let opened = descend_right(self, store, path).and_then(|()| self.touch_path(store, path));
+        let Edge { path, .. } = &mut *self;
+        let opened = descend_right(tree, store, path).and_then(|()| tree.touch_path(store, path));
         if opened.is_err() {
-            *edge = Edge::default();
+            *self = Edge::default();
         }
         opened
     }
@@ -149,13 +130,13 @@ impl Tree {
     #[inline(never)]
     fn append_leaf<M: PageMap>(
         &mut self,
+        tree: &mut Tree,
         store: &mut Store<M>,
-        edge: &mut Edge,
         cell: &LeafCell<'_>,
         more: &[u8],
     ) -> Result<(), Corruption> {
-        self.count_appended(store, edge);
-        let Edge { mut path, .. } = std::mem::take(edge);
+        self.count_appended(tree, store);
+        let Edge { mut path, .. } = std::mem::take(self);
         let leaf = path.leaf().page;
         let full = Node::new(store.dirty_image(leaf));
         let common = common_prefix(full.leaf_key(full.count() - 1).inline, cell.key.inline);
@@ -176,16 +157,33 @@ impl Tree {
         let depth = leaf_depth(&path) - 1;
         let edit = Edit { depth, at: path.steps[depth].slot + 1, drop: 0 };
         let delta = Delta::between(Summary::default(), cell.summary());
-        self.apply(store, &mut path, edit, given, delta)
+        regroup::apply_edit(tree, store, &mut path, edit, given, delta)
     }
+}
+
+/// Appends an entry. `key` must be greater than all other keys, and all keys of the tree must
+/// be at most `KEY_INLINE_BYTES_MAX` long.
+///
+/// If the last leaf is full, the entry gets a new leaf and no cells move.
+pub fn append<M: PageMap>(
+    tree: &mut Tree,
+    store: &mut Store<M>,
+    key: &[u8],
+    value: &[u8],
+    flags: EntryFlags,
+) -> Result<(), Corruption> {
+    let mut edge = Edge::default();
+    edge.append(tree, store, key, [value, &[]], flags)?;
+    edge.close(tree, store);
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::page::heap::HeapPages;
-    use crate::tree::Trimmed;
     use crate::tree::verify::verify_open;
+    use crate::tree::{Trimmed, trim};
 
     /// Ends the interval of a store with one tree.
     fn end_interval(store: &mut Store<HeapPages>, tree: &mut Tree) {
@@ -212,10 +210,8 @@ mod tests {
                 visit: number.is_multiple_of(17),
             };
             let key = number.to_be_bytes();
-            trees[0]
-                .append_along(&mut stores[0], &mut edge, &key, [parts.0, parts.1], flags)
-                .unwrap();
-            trees[1].append(&mut stores[1], &key, &value, flags).unwrap();
+            edge.append(&mut trees[0], &mut stores[0], &key, [parts.0, parts.1], flags).unwrap();
+            append(&mut trees[1], &mut stores[1], &key, &value, flags).unwrap();
             let sums = [edge.settled(&trees[0]), trees[1]]
                 .map(|tree| (tree.height, tree.entries, tree.weight, tree.visit));
             assert_eq!(sums[0], sums[1]);
@@ -227,12 +223,13 @@ mod tests {
             }
             let (trims, ends) = (number.is_multiple_of(1_300), number.is_multiple_of(2_000));
             if trims || ends {
-                trees[0].close_edge(&mut stores[0], &mut edge);
+                edge.close(&mut trees[0], &mut stores[0]);
             }
             let bound = (number / 3).to_be_bytes();
             for (tree, store) in trees.iter_mut().zip(&mut stores) {
-                let mut trim = || tree.trim_before(store, &bound, 7, &mut |_, _| ()).unwrap();
-                while trims && trim() == Trimmed::More {}
+                let mut trim_some =
+                    || trim::trim_before(tree, store, &bound, 7, &mut |_, _| ()).unwrap();
+                while trims && trim_some() == Trimmed::More {}
                 if ends {
                     end_interval(store, tree);
                 }

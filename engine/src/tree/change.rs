@@ -9,7 +9,7 @@
 //! - The summaries in the branches, including their visit flags, are exact, except along an open
 //!   edge (see `append`).
 
-use super::regroup::Edit;
+use super::regroup::{self, Edit};
 use super::search::{Location, Path, Step, descend};
 use super::{EntryFlags, Summary, Tree};
 use crate::page::cells::CellList;
@@ -132,7 +132,7 @@ impl Tree {
         given.clear();
         given.push_leaf(&cell);
         let edit = Edit { depth: leaf_depth(path), at: leaf.slot, drop: 0 };
-        self.apply(store, path, edit, given, delta)?;
+        regroup::apply_edit(self, store, path, edit, given, delta)?;
         Ok(false)
     }
 
@@ -168,7 +168,7 @@ impl Tree {
         given.clear();
         given.push_leaf(&LeafCell { key, value, flags });
         let edit = Edit { depth: leaf_depth(path), at: leaf.slot, drop: 1 };
-        self.apply(store, path, edit, given, delta)
+        regroup::apply_edit(self, store, path, edit, given, delta)
     }
 
     /// Replaces consecutive entries of one leaf, starting at `location`, with `cells`, which have
@@ -188,7 +188,7 @@ impl Tree {
         given.push_list(cells);
         let delta = Delta { entries: 0, weight: weight_change, visit: VisitDelta::Same };
         let edit = Edit { depth: leaf_depth(path), at: path.leaf().slot, drop: cells.len() };
-        self.apply(store, path, edit, given, delta)
+        regroup::apply_edit(self, store, path, edit, given, delta)
     }
 
     /// Removes `key` and its long-key run; returns whether it was there.
@@ -235,7 +235,7 @@ impl Tree {
         let mut given = std::mem::take(&mut store.scratch[0]);
         given.clear();
         let edit = Edit { depth: leaf_depth(path), at: 0, drop: 0 };
-        self.apply(store, path, edit, given, delta)
+        regroup::apply_edit(self, store, path, edit, given, delta)
     }
 
     /// Makes the pages on the path dirty, from the root down.

@@ -11,9 +11,9 @@
 //! Source: splitting and concatenation of balanced trees (Knuth, volume 3, 6.2.3).
 
 use super::change::Delta;
-use super::regroup::Edit;
+use super::regroup::{self, Edit};
 use super::search::{Path, descend, descend_right};
-use super::{Summary, Tree};
+use super::{Summary, Tree, trim};
 use crate::page::cells::CellList;
 use crate::page::layout::{PAGE_CONTENT_BYTES, PageKind};
 use crate::page::limits::{CUT_HEIGHT_MAX, KEY_INLINE_BYTES_MAX, LONG_KEY_PREFIX_BYTES};
@@ -24,202 +24,196 @@ use crate::page::node::{
 };
 use crate::page::store::Store;
 
-impl Tree {
-    /// Takes the entries in `[start, end)` out of the tree, with the runs of their keys; `None` is
-    /// without end. O(height) pages change.
-    pub fn cut_range<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        start: &[u8],
-        end: Option<&[u8]>,
-    ) -> Result<Tree, Corruption> {
-        assert!(end.is_none_or(|end| start < end));
-        let before = self.summary();
-        let mut taken = self.split_off(store, start)?;
-        if let Some(end) = end {
-            let right = taken.split_off(store, end)?;
-            // The separator is greater than all keys before the range, and at most the first key
-            // after it.
-            let separator = &end[..common_prefix(start, end) + 1];
-            self.join(store, right, separator)?;
-        }
-        let mut after = self.summary();
-        after.add(taken.summary());
-        assert!((before.entries, before.weight) == (after.entries, after.weight));
-        Ok(taken)
+/// Takes the entries in `[start, end)` out of the tree, with the runs of their keys; `None` is
+/// without end. O(height) pages change.
+pub fn cut_range<M: PageMap>(
+    tree: &mut Tree,
+    store: &mut Store<M>,
+    start: &[u8],
+    end: Option<&[u8]>,
+) -> Result<Tree, Corruption> {
+    assert!(end.is_none_or(|end| start < end));
+    let before = tree.summary();
+    let mut taken = split_off(tree, store, start)?;
+    if let Some(end) = end {
+        let right = split_off(&mut taken, store, end)?;
+        // The separator is greater than all keys before the range, and at most the first key
+        // after it.
+        let separator = &end[..common_prefix(start, end) + 1];
+        join(tree, store, right, separator)?;
     }
+    let mut after = tree.summary();
+    after.add(taken.summary());
+    assert!((before.entries, before.weight) == (after.entries, after.weight));
+    Ok(taken)
+}
 
-    /// Reads every page that [`cut_range`] may read.
-    pub fn preflight_cut<M: PageMap>(
-        &self,
-        store: &Store<M>,
-        start: &[u8],
-        end: Option<&[u8]>,
-    ) -> Result<(), Corruption> {
-        for key in [Some(start), end].into_iter().flatten() {
-            self.preflight(store, key)?;
-            // The entries next to the range become the edges of the remaining parts.
-            let mut cursor = self.cursor(store);
-            if cursor.seek_at_or_before(key)? && cursor.key()? == key {
-                cursor.prev()?;
-            }
-            if cursor.seek_at_or_after(key)? {
-                self.preflight(store, cursor.key()?)?;
-            }
+/// Reads every page that [`cut_range`] may read.
+pub fn preflight_cut<M: PageMap>(
+    tree: &Tree,
+    store: &Store<M>,
+    start: &[u8],
+    end: Option<&[u8]>,
+) -> Result<(), Corruption> {
+    for key in [Some(start), end].into_iter().flatten() {
+        tree.preflight(store, key)?;
+        // The entries next to the range become the edges of the remaining parts.
+        let mut cursor = tree.cursor(store);
+        if cursor.seek_at_or_before(key)? && cursor.key()? == key {
+            cursor.prev()?;
         }
-        Ok(())
+        if cursor.seek_at_or_after(key)? {
+            tree.preflight(store, cursor.key()?)?;
+        }
     }
+    Ok(())
+}
 
-    fn summary(&self) -> Summary {
-        Summary { entries: self.entries, weight: self.weight, visit: self.visit }
+/// Moves the entries at or after `key` into a new tree.
+fn split_off<M: PageMap>(
+    tree: &mut Tree,
+    store: &mut Store<M>,
+    key: &[u8],
+) -> Result<Tree, Corruption> {
+    if tree.height == 0 {
+        return Ok(Tree::EMPTY);
     }
-
-    /// Moves the entries at or after `key` into a new tree.
-    fn split_off<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        key: &[u8],
-    ) -> Result<Tree, Corruption> {
-        if self.height == 0 {
-            return Ok(Tree::EMPTY);
-        }
-        let mut path = Path::default();
-        let leaf_count = descend(self, store, key, &mut path)?.count();
-        if path.steps[..path.height].iter().all(|step| step.slot == 0) {
-            return Ok(std::mem::replace(self, Tree::EMPTY));
-        }
-        if path.right_edge && path.leaf().slot == leaf_count {
-            return Ok(Tree::EMPTY);
-        }
-        self.touch_path(store, &mut path)?;
-        let mut cells = std::mem::take(&mut store.scratch[0]);
-        let mut taken = None;
-        for depth in (0..path.height).rev() {
-            let step = path.steps[depth];
-            let is_leaf = depth + 1 == path.height;
-            let from = if is_leaf { step.slot } else { step.slot + 1 };
-            taken = split_page(store, step.page, from, taken, &mut cells);
-            if !is_leaf {
-                update_split_child(store, step.page, step.slot, path.steps[depth + 1].page);
-            }
-        }
-        store.scratch[0] = cells;
-        let root = taken.expect("an entry at or after the key exists");
-        let mut taken = Tree { root, height: self.height, ..Tree::EMPTY };
-        for tree in [&mut *self, &mut taken] {
-            let sum = Node::new(store.dirty_image(tree.root)).summary();
-            (tree.entries, tree.weight, tree.visit) = (sum.entries, sum.weight, sum.visit);
-            tree.lower_root(store);
-        }
-        Ok(taken)
+    let mut path = Path::default();
+    let leaf_count = descend(tree, store, key, &mut path)?.count();
+    if path.steps[..path.height].iter().all(|step| step.slot == 0) {
+        return Ok(std::mem::replace(tree, Tree::EMPTY));
     }
+    if path.right_edge && path.leaf().slot == leaf_count {
+        return Ok(Tree::EMPTY);
+    }
+    tree.touch_path(store, &mut path)?;
+    let mut cells = std::mem::take(&mut store.scratch[0]);
+    let mut taken = None;
+    for depth in (0..path.height).rev() {
+        let step = path.steps[depth];
+        let is_leaf = depth + 1 == path.height;
+        let from = if is_leaf { step.slot } else { step.slot + 1 };
+        taken = split_page(store, step.page, from, taken, &mut cells);
+        if !is_leaf {
+            update_split_child(store, step.page, step.slot, path.steps[depth + 1].page);
+        }
+    }
+    store.scratch[0] = cells;
+    let root = taken.expect("an entry at or after the key exists");
+    let mut taken = Tree { root, height: tree.height, ..Tree::EMPTY };
+    for tree in [&mut *tree, &mut taken] {
+        let sum = Node::new(store.dirty_image(tree.root)).summary();
+        (tree.entries, tree.weight, tree.visit) = (sum.entries, sum.weight, sum.visit);
+        regroup::lower_root(tree, store);
+    }
+    Ok(taken)
+}
 
-    /// Appends the tree `right` to `tree`. `separator` is greater than every key of `tree`, and at
-    /// most the first key of `right`.
-    fn join<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        right: Tree,
-        separator: &[u8],
-    ) -> Result<(), Corruption> {
-        if right.height == 0 {
-            return Ok(());
-        }
-        if self.height == 0 {
-            *self = right;
-            return Ok(());
-        }
-        let run = (KEY_INLINE_BYTES_MAX < separator.len()).then(|| store.write_run(separator));
-        let inline = if run.is_some() { &separator[..LONG_KEY_PREFIX_BYTES] } else { separator };
-        let separator = StoredKey { inline, run };
-        let mut given = std::mem::take(&mut store.scratch[0]);
+/// Appends the tree `right` to `tree`. `separator` is greater than every key of `tree`, and at
+/// most the first key of `right`.
+fn join<M: PageMap>(
+    tree: &mut Tree,
+    store: &mut Store<M>,
+    right: Tree,
+    separator: &[u8],
+) -> Result<(), Corruption> {
+    if right.height == 0 {
+        return Ok(());
+    }
+    if tree.height == 0 {
+        *tree = right;
+        return Ok(());
+    }
+    let run = (KEY_INLINE_BYTES_MAX < separator.len()).then(|| store.write_run(separator));
+    let inline = if run.is_some() { &separator[..LONG_KEY_PREFIX_BYTES] } else { separator };
+    let separator = StoredKey { inline, run };
+    let mut given = std::mem::take(&mut store.scratch[0]);
+    given.clear();
+    if tree.height == right.height {
+        let joined = join_equal(tree, store, &right, separator, &mut given);
+        store.scratch[0] = given;
+        return joined;
+    }
+    // The lower tree's root becomes a child on the edge of the higher one.
+    let is_before = tree.height < right.height;
+    let lower = if is_before { std::mem::replace(tree, right) } else { right };
+    let mut path = Path::default();
+    match is_before {
+        true => path = trim::left_edge(tree, store)?,
+        false => descend_right(tree, store, &mut path)?,
+    }
+    let depth = (tree.height - lower.height) as usize - 1;
+    path.height = depth + 1;
+    tree.touch_path(store, &mut path)?;
+    path.height = tree.height as usize;
+    let branch = Node::new(store.dirty_image(path.steps[depth].page));
+    let edit = if is_before {
+        given.push_branch(&as_child(&lower, store, StoredKey::EMPTY));
+        given.push_branch(&BranchCell { key: separator, ..branch.branch_cell(0) });
+        Edit { depth, at: 0, drop: 1 }
+    } else {
+        given.push_branch(&as_child(&lower, store, separator));
+        Edit { depth, at: branch.count(), drop: 0 }
+    };
+    let delta = Delta::between(Summary::default(), lower.summary());
+    regroup::apply_edit(tree, store, &mut path, edit, given, delta)
+}
+
+/// Like [`join`], for trees of the same height.
+fn join_equal<M: PageMap>(
+    tree: &mut Tree,
+    store: &mut Store<M>,
+    right: &Tree,
+    separator: StoredKey<'_>,
+    given: &mut CellList,
+) -> Result<(), Corruption> {
+    let is_merged = MERGED_HEIGHT_MIN <= tree.height
+        && maybe_merge_roots(tree, store, right, separator, given)?;
+    if !is_merged {
         given.clear();
-        if self.height == right.height {
-            let joined = self.join_equal(store, &right, separator, &mut given);
-            store.scratch[0] = given;
-            return joined;
-        }
-        // The lower tree's root becomes a child on the edge of the higher one.
-        let is_before = self.height < right.height;
-        let lower = if is_before { std::mem::replace(self, right) } else { right };
-        let mut path = Path::default();
-        match is_before {
-            true => path = self.left_edge(store)?,
-            false => descend_right(self, store, &mut path)?,
-        }
-        let depth = (self.height - lower.height) as usize - 1;
-        path.height = depth + 1;
-        self.touch_path(store, &mut path)?;
-        path.height = self.height as usize;
-        let branch = Node::new(store.dirty_image(path.steps[depth].page));
-        let edit = if is_before {
-            given.push_branch(&lower.as_child(store, StoredKey::EMPTY));
-            given.push_branch(&BranchCell { key: separator, ..branch.branch_cell(0) });
-            Edit { depth, at: 0, drop: 1 }
-        } else {
-            given.push_branch(&lower.as_child(store, separator));
-            Edit { depth, at: branch.count(), drop: 0 }
-        };
-        let delta = Delta::between(Summary::default(), lower.summary());
-        self.apply(store, &mut path, edit, given, delta)
+        given.push_branch(&as_child(tree, store, StoredKey::EMPTY));
+        given.push_branch(&as_child(right, store, separator));
+        regroup::raise_root(tree, store, given);
     }
+    tree.entries += right.entries;
+    tree.weight += right.weight;
+    tree.visit |= right.visit;
+    Ok(())
+}
 
-    /// Like [`join`], for trees of the same height.
-    fn join_equal<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        right: &Tree,
-        separator: StoredKey<'_>,
-        given: &mut CellList,
-    ) -> Result<(), Corruption> {
-        let is_merged = MERGED_HEIGHT_MIN <= self.height
-            && self.maybe_merge_roots(store, right, separator, given)?;
-        if !is_merged {
-            given.clear();
-            given.push_branch(&self.as_child(store, StoredKey::EMPTY));
-            given.push_branch(&right.as_child(store, separator));
-            self.raise_root(store, given);
-        }
-        self.entries += right.entries;
-        self.weight += right.weight;
-        self.visit |= right.visit;
-        Ok(())
+/// Appends the children of the root of `right` to the root of `tree`, if they fit in one page.
+/// The trees have the same height.
+fn maybe_merge_roots<M: PageMap>(
+    tree: &mut Tree,
+    store: &mut Store<M>,
+    right: &Tree,
+    separator: StoredKey<'_>,
+    given: &mut CellList,
+) -> Result<bool, Corruption> {
+    assert!(1 < tree.height && tree.height == right.height);
+    let node = Node::new(store.page(right.root, right.checksum)?);
+    given.clear();
+    (0..node.count()).for_each(|slot| given.push(node.cell_bytes(slot)));
+    given.replace_branch_key(0, separator);
+    let node = Node::new(store.page(tree.root, tree.checksum)?);
+    let (count, used_bytes) = (node.count(), node.used_bytes());
+    if PAGE_CONTENT_BYTES < used_bytes + given.size_bytes(0, given.len()) {
+        return Ok(false);
     }
+    tree.root = store.touch(tree.root, tree.checksum)?;
+    for slot in 0..given.len() {
+        let image = store.image_mut(tree.root);
+        let is_in = maybe_insert_bytes(image, count + slot, given.cell(slot));
+        assert!(is_in, "the free space was checked above");
+    }
+    store.free(right.root);
+    Ok(true)
+}
 
-    /// Appends the children of the root of `right` to the root of `tree`, if they fit in one page.
-    /// The trees have the same height.
-    fn maybe_merge_roots<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        right: &Tree,
-        separator: StoredKey<'_>,
-        given: &mut CellList,
-    ) -> Result<bool, Corruption> {
-        assert!(1 < self.height && self.height == right.height);
-        let node = Node::new(store.page(right.root, right.checksum)?);
-        given.clear();
-        (0..node.count()).for_each(|slot| given.push(node.cell_bytes(slot)));
-        given.replace_branch_key(0, separator);
-        let node = Node::new(store.page(self.root, self.checksum)?);
-        let (count, used_bytes) = (node.count(), node.used_bytes());
-        if PAGE_CONTENT_BYTES < used_bytes + given.size_bytes(0, given.len()) {
-            return Ok(false);
-        }
-        self.root = store.touch(self.root, self.checksum)?;
-        for slot in 0..given.len() {
-            let image = store.image_mut(self.root);
-            let is_in = maybe_insert_bytes(image, count + slot, given.cell(slot));
-            assert!(is_in, "the free space was checked above");
-        }
-        store.free(right.root);
-        Ok(true)
-    }
-
-    /// A branch cell that refers to the root of `tree`.
-    fn as_child<'k, M: PageMap>(&self, store: &Store<M>, key: StoredKey<'k>) -> BranchCell<'k> {
-        let checksum = if store.is_dirty(self.root) { Checksum(0) } else { self.checksum };
-        BranchCell { key, child: self.root, checksum, summary: self.summary() }
-    }
+/// A branch cell that refers to the root of `tree`.
+fn as_child<'k, M: PageMap>(tree: &Tree, store: &Store<M>, key: StoredKey<'k>) -> BranchCell<'k> {
+    let checksum = if store.is_dirty(tree.root) { Checksum(0) } else { tree.checksum };
+    BranchCell { key, child: tree.root, checksum, summary: tree.summary() }
 }
 
 /// From this height on, a join merges two roots that fit in one page instead of adding a level.

@@ -12,15 +12,15 @@
 //! `search` finds entries. `change`, [`append`], [`cut`] and [`trim`] modify pages, and `regroup`
 //! splits and merges pages that are too full or too empty.
 
-mod append;
+pub mod append;
 mod change;
 pub mod cursor;
-mod cut;
-mod prefetch;
+pub mod cut;
+pub(crate) mod prefetch;
 mod regroup;
-mod scrub;
+pub(crate) mod scrub;
 mod search;
-mod trim;
+pub mod trim;
 pub mod verify;
 
 pub(crate) use append::Edge;
@@ -46,6 +46,11 @@ impl Tree {
         entries: 0,
         weight: 0,
     };
+
+    /// The totals of all entries.
+    fn summary(&self) -> Summary {
+        Summary { entries: self.entries, weight: self.weight, visit: self.visit }
+    }
 
     /// Creates a cursor that is not positioned yet.
     pub fn cursor<'s, M: PageMap>(&self, store: &'s Store<M>) -> Cursor<'s, M> {

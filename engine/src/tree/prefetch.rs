@@ -51,129 +51,125 @@ impl PathHint {
     }
 }
 
-impl Tree {
-    /// Prefetches the paths to up to [`PREFETCH_KEYS_MAX`] keys, following their hints where they
-    /// exist. Returns the values found and records a hint for each. A stale hint may cause its key
-    /// not to be found.
-    pub(crate) fn prefetch_paths<'s, M: PageMap>(
-        &self,
-        store: &'s Store<M>,
-        keys: &[&[u8]],
-        hints: &mut [PathHint; PREFETCH_KEYS_MAX],
-    ) -> [Option<&'s [u8]>; PREFETCH_KEYS_MAX] {
-        assert!(keys.len() <= PREFETCH_KEYS_MAX);
-        let mut values = [None; PREFETCH_KEYS_MAX];
-        hints[keys.len()..].fill(PathHint::default());
-        if self.height == 0 || keys.is_empty() {
-            return values;
-        }
-        let Ok(root) = store.page(self.root, self.checksum) else { return values };
-        let mut pages = [Some(Node::new(root)); PREFETCH_KEYS_MAX];
-        let leaf_depth = self.height as usize - 1;
-        for depth in 0..leaf_depth {
-            let heads = self.prefetch_cells(&pages, keys, hints, depth);
-            let mut children = [None; PREFETCH_KEYS_MAX];
-            for (number, key) in keys.iter().enumerate() {
-                let known = hints[number].slot(self.height, depth);
-                let Some(page) = pages[number] else { continue };
-                let Some(slot) = child_slot(store, page, key, known, heads[number]) else {
-                    continue;
-                };
-                hints[number].record(depth, slot);
-                let child = page.child(slot);
-                store.prefetch_slot(child.0);
-                children[number] = Some(child);
-            }
-            for (page, child) in pages.iter_mut().zip(&children[..keys.len()]) {
-                let child = child.and_then(|(page, checksum)| store.page(page, checksum).ok());
-                *page = child.map(Node::new);
-                match child {
-                    Some(branch) if depth + 1 < leaf_depth => {
-                        prefetch(&branch[..BRANCH_FRONT_BYTES])
-                    }
-                    Some(leaf) => prefetch(&leaf[..LEAF_FRONT_BYTES]),
-                    None => {}
-                }
-            }
-        }
-        let heads = self.prefetch_cells(&pages, keys, hints, leaf_depth);
+/// Prefetches the paths to up to [`PREFETCH_KEYS_MAX`] keys, following their hints where they
+/// exist. Returns the values found and records a hint for each. A stale hint may cause its key
+/// not to be found.
+pub(crate) fn prefetch_paths<'s, M: PageMap>(
+    tree: &Tree,
+    store: &'s Store<M>,
+    keys: &[&[u8]],
+    hints: &mut [PathHint; PREFETCH_KEYS_MAX],
+) -> [Option<&'s [u8]>; PREFETCH_KEYS_MAX] {
+    assert!(keys.len() <= PREFETCH_KEYS_MAX);
+    let mut values = [None; PREFETCH_KEYS_MAX];
+    hints[keys.len()..].fill(PathHint::default());
+    if tree.height == 0 || keys.is_empty() {
+        return values;
+    }
+    let Ok(root) = store.page(tree.root, tree.checksum) else { return values };
+    let mut pages = [Some(Node::new(root)); PREFETCH_KEYS_MAX];
+    let leaf_depth = tree.height as usize - 1;
+    for depth in 0..leaf_depth {
+        let heads = prefetch_cells(tree, &pages, keys, hints, depth);
+        let mut children = [None; PREFETCH_KEYS_MAX];
         for (number, key) in keys.iter().enumerate() {
-            let hint = &mut hints[number];
-            let known = hint.slot(self.height, leaf_depth);
-            hint.levels = 0;
-            let Some(leaf) = pages[number] else { continue };
-            let Some((slot, value)) = value_of(store, leaf, key, known, heads[number]) else {
-                // An insert compares the new key with the first one to update the shared prefix.
-                leaf.prefetch_cell(0);
-                leaf.prefetch_free_space(VALUE_BYTES);
+            let known = hints[number].slot(tree.height, depth);
+            let Some(page) = pages[number] else { continue };
+            let Some(slot) = child_slot(store, page, key, known, heads[number]) else {
                 continue;
             };
-            hint.record(leaf_depth, slot);
-            hint.end(self.height);
-            prefetch(&value[..value.len().min(VALUE_BYTES)]);
-            values[number] = Some(value);
+            hints[number].record(depth, slot);
+            let child = page.child(slot);
+            store.prefetch_slot(child.0);
+            children[number] = Some(child);
         }
-        values
-    }
-
-    /// Searches the key heads in each key's page, and prefetches the candidate cells.
-    #[inline]
-    fn prefetch_cells(
-        &self,
-        pages: &[Option<Node<'_>>; PREFETCH_KEYS_MAX],
-        keys: &[&[u8]],
-        hints: &[PathHint; PREFETCH_KEYS_MAX],
-        depth: usize,
-    ) -> [Heads; PREFETCH_KEYS_MAX] {
-        // A branch's first cell has no key.
-        let first = usize::from(depth + 1 < self.height as usize);
-        let mut heads = [Heads::default(); PREFETCH_KEYS_MAX];
-        for (number, key) in keys.iter().enumerate() {
-            let Some(page) = pages[number] else { continue };
-            if let Some(slot) = hints[number].slot(self.height, depth) {
-                page.prefetch_cell(slot);
-            } else {
-                heads[number] = Heads::of(page, first, key);
-                heads[number].prefetch_cells(page);
+        for (page, child) in pages.iter_mut().zip(&children[..keys.len()]) {
+            let child = child.and_then(|(page, checksum)| store.page(page, checksum).ok());
+            *page = child.map(Node::new);
+            match child {
+                Some(branch) if depth + 1 < leaf_depth => prefetch(&branch[..BRANCH_FRONT_BYTES]),
+                Some(leaf) => prefetch(&leaf[..LEAF_FRONT_BYTES]),
+                None => {}
             }
         }
-        heads
     }
+    let heads = prefetch_cells(tree, &pages, keys, hints, leaf_depth);
+    for (number, key) in keys.iter().enumerate() {
+        let hint = &mut hints[number];
+        let known = hint.slot(tree.height, leaf_depth);
+        hint.levels = 0;
+        let Some(leaf) = pages[number] else { continue };
+        let Some((slot, value)) = value_of(store, leaf, key, known, heads[number]) else {
+            // An insert compares the new key with the first one to update the shared prefix.
+            leaf.prefetch_cell(0);
+            leaf.prefetch_free_space(VALUE_BYTES);
+            continue;
+        };
+        hint.record(leaf_depth, slot);
+        hint.end(tree.height);
+        prefetch(&value[..value.len().min(VALUE_BYTES)]);
+        values[number] = Some(value);
+    }
+    values
+}
 
-    /// Like [`Tree::locate`], but follows `hint`. Returns `None` unless that still leads to `key`.
-    #[inline]
-    pub(crate) fn locate_by_hint<'s, M: PageMap>(
-        &self,
-        store: &'s Store<M>,
-        key: &[u8],
-        hint: &PathHint,
-        location: &mut Location,
-    ) -> Option<&'s [u8]> {
-        if self.height == 0 || hint.levels != self.height {
+/// Searches the key heads in each key's page, and prefetches the candidate cells.
+#[inline]
+fn prefetch_cells(
+    tree: &Tree,
+    pages: &[Option<Node<'_>>; PREFETCH_KEYS_MAX],
+    keys: &[&[u8]],
+    hints: &[PathHint; PREFETCH_KEYS_MAX],
+    depth: usize,
+) -> [Heads; PREFETCH_KEYS_MAX] {
+    // A branch's first cell has no key.
+    let first = usize::from(depth + 1 < tree.height as usize);
+    let mut heads = [Heads::default(); PREFETCH_KEYS_MAX];
+    for (number, key) in keys.iter().enumerate() {
+        let Some(page) = pages[number] else { continue };
+        if let Some(slot) = hints[number].slot(tree.height, depth) {
+            page.prefetch_cell(slot);
+        } else {
+            heads[number] = Heads::of(page, first, key);
+            heads[number].prefetch_cells(page);
+        }
+    }
+    heads
+}
+
+/// Like [`Tree::locate`], but follows `hint`. Returns `None` unless that still leads to `key`.
+#[inline]
+pub(crate) fn locate_by_hint<'s, M: PageMap>(
+    tree: &Tree,
+    store: &'s Store<M>,
+    key: &[u8],
+    hint: &PathHint,
+    location: &mut Location,
+) -> Option<&'s [u8]> {
+    if tree.height == 0 || hint.levels != tree.height {
+        return None;
+    }
+    let leaf_depth = tree.height as usize - 1;
+    let path = &mut location.path;
+    (path.height, path.found, path.right_edge) = (leaf_depth + 1, true, true);
+    let (mut page, mut checksum) = (tree.root, tree.checksum);
+    for depth in 0..=leaf_depth {
+        // The ordinary search will find and report a corrupt page.
+        let node = Node::new(store.page(page, checksum).ok()?);
+        assert!(node.level() as usize == leaf_depth - depth);
+        let (slot, count) = (hint.slots[depth] as usize, node.count());
+        if count <= slot {
             return None;
         }
-        let leaf_depth = self.height as usize - 1;
-        let path = &mut location.path;
-        (path.height, path.found, path.right_edge) = (leaf_depth + 1, true, true);
-        let (mut page, mut checksum) = (self.root, self.checksum);
-        for depth in 0..=leaf_depth {
-            // The ordinary search will find and report a corrupt page.
-            let node = Node::new(store.page(page, checksum).ok()?);
-            assert!(node.level() as usize == leaf_depth - depth);
-            let (slot, count) = (hint.slots[depth] as usize, node.count());
-            if count <= slot {
-                return None;
-            }
-            path.steps[depth] = Step { page, slot };
-            if depth == leaf_depth {
-                let cell = node.leaf_cell(slot);
-                return cell.key.is_short(key).then_some(cell.value);
-            }
-            path.right_edge &= slot + 1 == count;
-            (page, checksum) = node.child(slot);
+        path.steps[depth] = Step { page, slot };
+        if depth == leaf_depth {
+            let cell = node.leaf_cell(slot);
+            return cell.key.is_short(key).then_some(cell.value);
         }
-        unreachable!("the leaf is the last")
+        path.right_edge &= slot + 1 == count;
+        (page, checksum) = node.child(slot);
     }
+    unreachable!("the leaf is the last")
 }
 
 /// The slot of the child that covers `key`: the `known` slot if there is one, otherwise the result
@@ -242,11 +238,11 @@ mod tests {
                 let keys: Vec<_> = (0..PREFETCH_KEYS_MAX).map(|n| key_of(first + 3 * n)).collect();
                 let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
                 let mut hints = Default::default();
-                let values = tree.prefetch_paths(&store, &keys, &mut hints);
+                let values = prefetch_paths(&tree, &store, &keys, &mut hints);
                 for ((key, value), hint) in keys.iter().zip(values).zip(&hints) {
                     assert_eq!(value, tree.get(&store, key).unwrap());
                     let (mut location, mut other) = (Location::default(), Location::default());
-                    let by_hint = tree.locate_by_hint(&store, key, hint, &mut location);
+                    let by_hint = locate_by_hint(&tree, &store, key, hint, &mut location);
                     let is_long = KEY_INLINE_BYTES_MAX < key.len();
                     assert_eq!(by_hint, value.filter(|_| !is_long));
                     tree.locate(&store, key, &mut other).unwrap();
@@ -255,8 +251,8 @@ mod tests {
                     }
                 }
                 // The recorded hints lead to the same values.
-                assert_eq!(tree.prefetch_paths(&store, &keys, &mut hints), values);
-                let values = tree.prefetch_paths(&store, &keys[..3], &mut hints);
+                assert_eq!(prefetch_paths(&tree, &store, &keys, &mut hints), values);
+                let values = prefetch_paths(&tree, &store, &keys[..3], &mut hints);
                 assert_eq!(values[3..], [None; PREFETCH_KEYS_MAX - 3]);
                 assert!(hints[3..].iter().all(|hint| hint.levels == 0));
             }
@@ -278,20 +274,20 @@ mod tests {
             let keys: Vec<_> = (0..PREFETCH_KEYS_MAX).map(|n| key_of(2 * round + 2 * n)).collect();
             let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
             let mut hints = Default::default();
-            tree.prefetch_paths(&store, &keys, &mut hints);
+            prefetch_paths(&tree, &store, &keys, &mut hints);
             if round.is_multiple_of(2) {
                 tree.insert(&mut store, &key_of(3 * round + 1), &[8; 600], flags).unwrap();
             } else {
                 tree.remove(&mut store, keys[round % PREFETCH_KEYS_MAX]).unwrap();
             }
             let mut old_hints = hints;
-            let by_old_hints = tree.prefetch_paths(&store, &keys, &mut old_hints);
+            let by_old_hints = prefetch_paths(&tree, &store, &keys, &mut old_hints);
             for ((key, hint), by_old_hint) in keys.iter().zip(&hints).zip(by_old_hints) {
                 let mut other = Location::default();
                 let value = tree.locate(&store, key, &mut other).unwrap();
                 assert!(by_old_hint.is_none() || by_old_hint == value);
                 let mut location = Location::default();
-                match tree.locate_by_hint(&store, key, hint, &mut location) {
+                match locate_by_hint(&tree, &store, key, hint, &mut location) {
                     None => refused += 1,
                     by_hint => {
                         followed += 1;
@@ -338,7 +334,7 @@ mod tests {
         let mut keys: Vec<&[u8]> = intact.iter().map(Vec::as_slice).collect();
         keys.push(&corrupt_key);
         let mut hints = Default::default();
-        let values = meta.trees[0].prefetch_paths(&store, &keys, &mut hints);
+        let values = prefetch_paths(&meta.trees[0], &store, &keys, &mut hints);
         assert!(values[..4].iter().all(|value| *value == Some(&[7; 100])));
         assert_eq!(values[4], None);
         assert!(meta.trees[0].get(&store, &corrupt_key).is_err());

@@ -71,190 +71,181 @@ struct Cuts {
     count: usize,
 }
 
-impl Tree {
-    /// Carries out `edit` with the cells `given`, regroups upwards as far as needed, and applies
-    /// `delta` to the summaries above.
-    pub(super) fn apply<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        path: &mut Path,
-        edit: Edit,
-        mut given: CellList,
-        delta: Delta,
-    ) -> Result<(), Corruption> {
-        let mut gathered = std::mem::take(&mut store.scratch[1]);
-        let result = self.apply_upwards(store, path, edit, &mut given, &mut gathered, delta);
-        store.scratch = [given, gathered];
-        result
-    }
+/// Carries out `edit` with the cells `given`, regroups upwards as far as needed, and applies
+/// `delta` to the summaries above.
+pub(super) fn apply_edit<M: PageMap>(
+    tree: &mut Tree,
+    store: &mut Store<M>,
+    path: &mut Path,
+    edit: Edit,
+    mut given: CellList,
+    delta: Delta,
+) -> Result<(), Corruption> {
+    let mut gathered = std::mem::take(&mut store.scratch[1]);
+    let result = apply_upwards(tree, store, path, edit, &mut given, &mut gathered, delta);
+    store.scratch = [given, gathered];
+    result
+}
 
-    fn apply_upwards<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        path: &mut Path,
-        mut edit: Edit,
-        given: &mut CellList,
-        gathered: &mut CellList,
-        delta: Delta,
-    ) -> Result<(), Corruption> {
-        loop {
-            let page = path.steps[edit.depth].page;
-            let fits = maybe_edit_page(store, page, edit, given);
-            let group = if fits {
-                let node = Node::new(store.image_mut(page));
-                let (count, used) = (node.count(), node.used_bytes());
-                if edit.depth == 0 {
-                    self.update_root_summary(store, delta);
-                    self.lower_root(store);
-                    return Ok(());
-                }
-                if count == 0 {
-                    edit = drop_page(store, path, edit.depth);
-                    given.clear();
-                    continue;
-                }
-                // Only a page that lost cells is merged. A new page at the right edge is small but
-                // growing.
-                let shrank = edit.depth + 1 == path.height || given.len() < edit.drop;
-                let is_underfull = shrank && used < MERGE_BELOW_BYTES;
-                let group = if is_underfull { choose_join(store, path, edit.depth)? } else { None };
-                let Some(group) = group else {
-                    self.update_summaries(store, path, edit.depth, delta);
-                    return Ok(());
-                };
-                given.clear();
-                // The edit is already applied, so gather without it.
-                gather(store, path, edit.depth, group, None, given, gathered)?;
-                let cuts = cut(gathered, group.cut).expect("a join was measured before");
-                self.write_back(store, path, edit.depth, group, cuts, given, gathered)?;
-                group
-            } else {
-                self.regroup_full(store, path, edit, given, gathered)?
-            };
+fn apply_upwards<M: PageMap>(
+    tree: &mut Tree,
+    store: &mut Store<M>,
+    path: &mut Path,
+    mut edit: Edit,
+    given: &mut CellList,
+    gathered: &mut CellList,
+    delta: Delta,
+) -> Result<(), Corruption> {
+    loop {
+        let page = path.steps[edit.depth].page;
+        let fits = maybe_edit_page(store, page, edit, given);
+        let group = if fits {
+            let node = Node::new(store.image_mut(page));
+            let (count, used) = (node.count(), node.used_bytes());
             if edit.depth == 0 {
-                self.raise_root(store, given);
-                self.update_root_summary(store, delta);
+                tree.update_root_summary(store, delta);
+                lower_root(tree, store);
                 return Ok(());
             }
-            edit = Edit { depth: edit.depth - 1, at: group.first, drop: group.count };
-        }
-    }
-
-    /// Regroups a page that is too full for its edit.
-    fn regroup_full<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        path: &Path,
-        edit: Edit,
-        given: &mut CellList,
-        gathered: &mut CellList,
-    ) -> Result<Group, Corruption> {
-        assert!(!given.is_empty(), "a removal always fits");
-        if let Some(group) = choose_spread(store, path, edit, given)? {
-            gather(store, path, edit.depth, group, Some(edit), given, gathered)?;
-            if let Some(cuts) = cut(gathered, group.cut) {
-                self.write_back(store, path, edit.depth, group, cuts, given, gathered)?;
-                return Ok(group);
-            }
-        }
-        let count = Node::new(store.image_mut(path.steps[edit.depth].page)).count();
-        let appends = path.right_edge && edit.at + edit.drop == count;
-        let first = if edit.depth == 0 { 0 } else { path.steps[edit.depth - 1].slot };
-        let group = Group {
-            first,
-            count: 1,
-            edited: 0,
-            cut: if appends { Cut::Append } else { Cut::Split },
-        };
-        gather(store, path, edit.depth, group, Some(edit), given, gathered)?;
-        let cuts = match cut(gathered, group.cut) {
-            Some(cuts) => cuts,
-            None => cut(gathered, Cut::Split).expect("a page and one change fit three pages"),
-        };
-        self.write_back(store, path, edit.depth, group, cuts, given, gathered)?;
-        Ok(group)
-    }
-
-    /// Writes the gathered cells back, allocating or freeing pages as `cuts` requires. Leaves the
-    /// parent's new cells in `parents`.
-    #[allow(clippy::too_many_arguments)]
-    fn write_back<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        path: &Path,
-        depth: usize,
-        group: Group,
-        cuts: Cuts,
-        parents: &mut CellList,
-        gathered: &CellList,
-    ) -> Result<(), Corruption> {
-        parents.clear();
-        let level = (path.height - 1 - depth) as u8;
-        let kind = if level == 0 { PageKind::Leaf } else { PageKind::Branch };
-        let mut pages = [PageNumber(0); 3];
-        for (slot, page) in pages.iter_mut().enumerate().take(group.count) {
-            *page = touch_member(store, path, depth, group, slot)?;
-        }
-        for page in &mut pages[group.count.min(cuts.count)..group.count] {
-            store.free(*page);
-        }
-        for page in &mut pages[group.count.min(cuts.count)..cuts.count] {
-            *page = store.allocate(kind, level);
-        }
-        let mut from = 0;
-        for (slot, &page) in pages.iter().enumerate().take(cuts.count) {
-            let to = cuts.ends[slot];
-            fill_page(store, page, gathered, from, to);
-            let summary = Node::new(store.image_mut(page)).summary();
-            let cell =
-                BranchCell { key: StoredKey::EMPTY, child: page, checksum: Checksum(0), summary };
-            if slot == 0 {
-                push_first_parent(store, path, depth, group, &cell, parents)?;
-            } else if level == 0 {
-                let below = LeafCell::parse(gathered.cell(from - 1)).key;
-                let above = LeafCell::parse(gathered.cell(from)).key;
-                push_separated(store, below, above, &cell, parents)?;
-            } else {
-                let key = BranchCell::parse(gathered.cell(from)).key;
-                parents.push_branch(&BranchCell { key, ..cell });
-            }
-            from = to;
-        }
-        assert!(from == gathered.len());
-        if level == 0 {
-            free_separators(store, path, depth, group.first + 1..group.first + group.count);
-        }
-        Ok(())
-    }
-
-    /// Adds a new root with `cells` as its children.
-    pub(super) fn raise_root<M: PageMap>(&mut self, store: &mut Store<M>, cells: &CellList) {
-        assert!(2 <= cells.len() && (self.height as usize) < TREE_HEIGHT_MAX);
-        self.root = store.allocate(PageKind::Branch, self.height);
-        self.height += 1;
-        push_cells(store.image_mut(self.root), cells);
-    }
-
-    /// Removes roots that have a single child, and a root that is empty.
-    pub(super) fn lower_root<M: PageMap>(&mut self, store: &mut Store<M>) {
-        while 0 < self.height && store.is_dirty(self.root) {
-            let node = Node::new(store.image_mut(self.root));
-            let count = node.count();
             if count == 0 {
-                assert!(self.entries == 0);
-                store.free(self.root);
-                *self = Tree::EMPTY;
-                return;
+                edit = drop_page(store, path, edit.depth);
+                given.clear();
+                continue;
             }
-            if self.height == 1 || 1 < count {
-                return;
-            }
-            let (child, checksum) = node.child(0);
-            store.free(self.root);
-            self.root = child;
-            self.checksum = checksum;
-            self.height -= 1;
+            // Only a page that lost cells is merged. A new page at the right edge is small but
+            // growing.
+            let shrank = edit.depth + 1 == path.height || given.len() < edit.drop;
+            let is_underfull = shrank && used < MERGE_BELOW_BYTES;
+            let group = if is_underfull { choose_join(store, path, edit.depth)? } else { None };
+            let Some(group) = group else {
+                tree.update_summaries(store, path, edit.depth, delta);
+                return Ok(());
+            };
+            given.clear();
+            // The edit is already applied, so gather without it.
+            gather(store, path, edit.depth, group, None, given, gathered)?;
+            let cuts = cut(gathered, group.cut).expect("a join was measured before");
+            write_back(store, path, edit.depth, group, cuts, given, gathered)?;
+            group
+        } else {
+            regroup_full(store, path, edit, given, gathered)?
+        };
+        if edit.depth == 0 {
+            raise_root(tree, store, given);
+            tree.update_root_summary(store, delta);
+            return Ok(());
         }
+        edit = Edit { depth: edit.depth - 1, at: group.first, drop: group.count };
+    }
+}
+
+/// Regroups a page that is too full for its edit.
+fn regroup_full<M: PageMap>(
+    store: &mut Store<M>,
+    path: &Path,
+    edit: Edit,
+    given: &mut CellList,
+    gathered: &mut CellList,
+) -> Result<Group, Corruption> {
+    assert!(!given.is_empty(), "a removal always fits");
+    if let Some(group) = choose_spread(store, path, edit, given)? {
+        gather(store, path, edit.depth, group, Some(edit), given, gathered)?;
+        if let Some(cuts) = cut(gathered, group.cut) {
+            write_back(store, path, edit.depth, group, cuts, given, gathered)?;
+            return Ok(group);
+        }
+    }
+    let count = Node::new(store.image_mut(path.steps[edit.depth].page)).count();
+    let appends = path.right_edge && edit.at + edit.drop == count;
+    let first = if edit.depth == 0 { 0 } else { path.steps[edit.depth - 1].slot };
+    let group =
+        Group { first, count: 1, edited: 0, cut: if appends { Cut::Append } else { Cut::Split } };
+    gather(store, path, edit.depth, group, Some(edit), given, gathered)?;
+    let cuts = match cut(gathered, group.cut) {
+        Some(cuts) => cuts,
+        None => cut(gathered, Cut::Split).expect("a page and one change fit three pages"),
+    };
+    write_back(store, path, edit.depth, group, cuts, given, gathered)?;
+    Ok(group)
+}
+
+/// Writes the gathered cells back, allocating or freeing pages as `cuts` requires. Leaves the
+/// parent's new cells in `parents`.
+fn write_back<M: PageMap>(
+    store: &mut Store<M>,
+    path: &Path,
+    depth: usize,
+    group: Group,
+    cuts: Cuts,
+    parents: &mut CellList,
+    gathered: &CellList,
+) -> Result<(), Corruption> {
+    parents.clear();
+    let level = (path.height - 1 - depth) as u8;
+    let kind = if level == 0 { PageKind::Leaf } else { PageKind::Branch };
+    let mut pages = [PageNumber(0); 3];
+    for (slot, page) in pages.iter_mut().enumerate().take(group.count) {
+        *page = touch_member(store, path, depth, group, slot)?;
+    }
+    for page in &mut pages[group.count.min(cuts.count)..group.count] {
+        store.free(*page);
+    }
+    for page in &mut pages[group.count.min(cuts.count)..cuts.count] {
+        *page = store.allocate(kind, level);
+    }
+    let mut from = 0;
+    for (slot, &page) in pages.iter().enumerate().take(cuts.count) {
+        let to = cuts.ends[slot];
+        fill_page(store, page, gathered, from, to);
+        let summary = Node::new(store.image_mut(page)).summary();
+        let cell =
+            BranchCell { key: StoredKey::EMPTY, child: page, checksum: Checksum(0), summary };
+        if slot == 0 {
+            push_first_parent(store, path, depth, group, &cell, parents)?;
+        } else if level == 0 {
+            let below = LeafCell::parse(gathered.cell(from - 1)).key;
+            let above = LeafCell::parse(gathered.cell(from)).key;
+            push_separated(store, below, above, &cell, parents)?;
+        } else {
+            let key = BranchCell::parse(gathered.cell(from)).key;
+            parents.push_branch(&BranchCell { key, ..cell });
+        }
+        from = to;
+    }
+    assert!(from == gathered.len());
+    if level == 0 {
+        free_separators(store, path, depth, group.first + 1..group.first + group.count);
+    }
+    Ok(())
+}
+
+/// Adds a new root with `cells` as its children.
+pub(super) fn raise_root<M: PageMap>(tree: &mut Tree, store: &mut Store<M>, cells: &CellList) {
+    assert!(2 <= cells.len() && (tree.height as usize) < TREE_HEIGHT_MAX);
+    tree.root = store.allocate(PageKind::Branch, tree.height);
+    tree.height += 1;
+    push_cells(store.image_mut(tree.root), cells);
+}
+
+/// Removes roots that have a single child, and a root that is empty.
+pub(super) fn lower_root<M: PageMap>(tree: &mut Tree, store: &mut Store<M>) {
+    while 0 < tree.height && store.is_dirty(tree.root) {
+        let node = Node::new(store.image_mut(tree.root));
+        let count = node.count();
+        if count == 0 {
+            assert!(tree.entries == 0);
+            store.free(tree.root);
+            *tree = Tree::EMPTY;
+            return;
+        }
+        if tree.height == 1 || 1 < count {
+            return;
+        }
+        let (child, checksum) = node.child(0);
+        store.free(tree.root);
+        tree.root = child;
+        tree.checksum = checksum;
+        tree.height -= 1;
     }
 }
 

@@ -27,54 +27,57 @@ pub(crate) struct ScrubBatch<'f> {
     pub are_runs_prefetched: bool,
 }
 
-impl Tree {
-    /// Verifies pages from the entry at or after `from`, staying below one parent of leaves.
-    /// Returns the key to continue from, or `None` at the end. It returns `from` again if it only
-    /// requested readahead.
-    pub(crate) fn scrub<M: PageMap>(
-        &self,
-        store: &Store<M>,
-        from: &[u8],
-        batch: &mut ScrubBatch<'_>,
-    ) -> Result<Option<Vec<u8>>, Corruption> {
-        if self.height == 0 {
-            return Ok(None);
-        }
-        // The upper bound of the current subtree.
-        let mut end = None;
-        let (mut page, mut checksum) = (self.root, self.checksum);
-        for level in (1..self.height).rev() {
-            let branch = Node::new(store.scrub_page(page, checksum)?);
-            assert!(branch.level() == level);
-            scrub_separators(store, branch)?;
-            let slot = search_branch(store, branch, from)?;
-            if level == 1 {
-                return match scrub_leaves(store, branch, slot, from, batch)? {
-                    None => Ok(end),
-                    next => Ok(next),
-                };
-            }
-            if slot + 1 < branch.count() {
-                end = Some(full_key(store, branch.branch_key(slot + 1))?.to_vec());
-            }
-            (page, checksum) = branch.child(slot);
-        }
-        scrub_leaf(store, Node::new(store.scrub_page(page, checksum)?), from, batch)
+/// Verifies pages from the entry at or after `from`, staying below one parent of leaves.
+/// Returns the key to continue from, or `None` at the end. It returns `from` again if it only
+/// requested readahead.
+pub(crate) fn scrub_batch<M: PageMap>(
+    tree: &Tree,
+    store: &Store<M>,
+    from: &[u8],
+    batch: &mut ScrubBatch<'_>,
+) -> Result<Option<Vec<u8>>, Corruption> {
+    if tree.height == 0 {
+        return Ok(None);
     }
-
-    /// Requests readahead for the leaves that [`ScrubBatch::scrub`] will read next, so that it does
-    /// not wait for the disk. Corrupt pages are left for the scrub to report.
-    pub(crate) fn prefetch_scrub<M: PageMap>(&self, store: &Store<M>, from: &[u8], leaves: usize) {
-        let (mut page, mut checksum) = (self.root, self.checksum);
-        for level in (1..self.height).rev() {
-            let Ok(branch) = store.page(page, checksum).map(Node::new) else { return };
-            let Ok(slot) = search_branch(store, branch, from) else { return };
-            if level == 1 {
-                let children = (slot..branch.count()).take(leaves).map(|slot| branch.child(slot).0);
-                children.for_each(|leaf| store.map().will_need(leaf, 1));
-            }
-            (page, checksum) = branch.child(slot);
+    // The upper bound of the current subtree.
+    let mut end = None;
+    let (mut page, mut checksum) = (tree.root, tree.checksum);
+    for level in (1..tree.height).rev() {
+        let branch = Node::new(store.scrub_page(page, checksum)?);
+        assert!(branch.level() == level);
+        scrub_separators(store, branch)?;
+        let slot = search_branch(store, branch, from)?;
+        if level == 1 {
+            return match scrub_leaves(store, branch, slot, from, batch)? {
+                None => Ok(end),
+                next => Ok(next),
+            };
         }
+        if slot + 1 < branch.count() {
+            end = Some(full_key(store, branch.branch_key(slot + 1))?.to_vec());
+        }
+        (page, checksum) = branch.child(slot);
+    }
+    scrub_leaf(store, Node::new(store.scrub_page(page, checksum)?), from, batch)
+}
+
+/// Requests readahead for the leaves that [`scrub_batch`] will read next, so that it does
+/// not wait for the disk. Corrupt pages are left for the scrub to report.
+pub(crate) fn prefetch_scrub<M: PageMap>(
+    tree: &Tree,
+    store: &Store<M>,
+    from: &[u8],
+    leaves: usize,
+) {
+    let (mut page, mut checksum) = (tree.root, tree.checksum);
+    for level in (1..tree.height).rev() {
+        let Ok(branch) = store.page(page, checksum).map(Node::new) else { return };
+        let Ok(slot) = search_branch(store, branch, from) else { return };
+        if level == 1 {
+            let children = (slot..branch.count()).take(leaves).map(|slot| branch.child(slot).0);
+            children.for_each(|leaf| store.map().will_need(leaf, 1));
+        }
+        (page, checksum) = branch.child(slot);
     }
 }
 

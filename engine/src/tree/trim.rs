@@ -12,7 +12,7 @@
 use std::cmp::Ordering;
 
 use super::change::Delta;
-use super::regroup::Edit;
+use super::regroup::{self, Edit};
 use super::search::{Path, Step, compare, full_key, search_branch, search_leaf};
 use super::{Summary, Tree};
 use crate::page::cells::CellList;
@@ -31,228 +31,222 @@ pub enum Trimmed {
     More,
 }
 
-impl Tree {
-    /// Removes entries below `key`, freeing or reading about `pages_max` pages.
-    ///
-    /// The key and value of each entry with the visit flag are passed to `on_flagged`, in order,
-    /// before the entry is removed. Leaves without such entries are freed unread. This frees the
-    /// runs of long keys; the caller frees the runs that values refer to.
-    pub fn trim_before<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        key: &[u8],
-        pages_max: usize,
-        on_flagged: &mut dyn FnMut(&[u8], &[u8]),
-    ) -> Result<Trimmed, Corruption> {
-        assert!(0 < pages_max);
-        let mut pages_left = pages_max;
-        while 0 < self.height {
-            let mut path = self.left_edge(store)?;
-            let leaves = match self.leaves_below(store, &path, key)? {
-                0 => {
-                    self.trim_leaf(store, &mut path, key, on_flagged)?;
-                    return Ok(Trimmed::Done);
-                }
-                leaves => leaves.min(pages_left),
-            };
-            self.trim_leaves(store, &mut path, leaves, Visited::Flagged, on_flagged)?;
-            pages_left -= leaves;
-            if pages_left == 0 {
-                return Ok(Trimmed::More);
+/// Removes entries below `key`, freeing or reading about `pages_max` pages.
+///
+/// The key and value of each entry with the visit flag are passed to `on_flagged`, in order,
+/// before the entry is removed. Leaves without such entries are freed unread. This frees the
+/// runs of long keys; the caller frees the runs that values refer to.
+pub fn trim_before<M: PageMap>(
+    tree: &mut Tree,
+    store: &mut Store<M>,
+    key: &[u8],
+    pages_max: usize,
+    on_flagged: &mut dyn FnMut(&[u8], &[u8]),
+) -> Result<Trimmed, Corruption> {
+    assert!(0 < pages_max);
+    let mut pages_left = pages_max;
+    while 0 < tree.height {
+        let mut path = left_edge(tree, store)?;
+        let leaves = match leaves_below(tree, store, &path, key)? {
+            0 => {
+                trim_leaf(tree, store, &mut path, key, on_flagged)?;
+                return Ok(Trimmed::Done);
             }
-        }
-        Ok(Trimmed::Done)
-    }
-
-    /// Reads every page that [`trim_before`] may read, and reports the same entries.
-    pub fn preflight_trim_before<M: PageMap>(
-        &self,
-        store: &Store<M>,
-        key: &[u8],
-        pages_max: usize,
-        on_flagged: &mut dyn FnMut(&[u8], &[u8]),
-    ) -> Result<(), Corruption> {
-        if 0 < self.height {
-            let mut preflight = TrimPreflight { store, key, leaves_left: pages_max, on_flagged };
-            preflight.visit(self.root, self.checksum, self.height - 1)?;
-        }
-        Ok(())
-    }
-
-    /// Removes up to `leaves_max` leaves from the left edge and returns the number of entries
-    /// removed. Each key and value is passed to `on_entry` first. This frees the runs of long keys;
-    /// the caller frees the runs that values refer to.
-    pub fn take_leaves<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        leaves_max: usize,
-        on_entry: &mut dyn FnMut(&[u8], &[u8]),
-    ) -> Result<u64, Corruption> {
-        assert!(0 < leaves_max);
-        let (before, mut leaves_left) = (self.entries, leaves_max);
-        while 0 < self.height && 0 < leaves_left {
-            let mut path = self.left_edge(store)?;
-            if path.height == 1 {
-                let mut key_runs = Vec::new();
-                let leaf = self.edge_node(store, &path, 0)?;
-                visit_entries(store, leaf, leaf.count(), Visited::All, &mut key_runs, on_entry)?;
-                key_runs.iter().for_each(|run| store.free_run(run));
-                store.free(self.root);
-                *self = Tree::EMPTY;
-                break;
-            }
-            let leaves = self.edge_node(store, &path, path.height - 2)?.count().min(leaves_left);
-            self.trim_leaves(store, &mut path, leaves, Visited::All, on_entry)?;
-            leaves_left -= leaves;
-        }
-        Ok(before - self.entries)
-    }
-
-    /// Reads every page that [`take_leaves`] may read, and reports the same entries.
-    pub fn preflight_take_leaves<M: PageMap>(
-        &self,
-        store: &Store<M>,
-        leaves_max: usize,
-        on_entry: &mut dyn FnMut(&[u8], &[u8]),
-    ) -> Result<(), Corruption> {
-        let mut leaves_left = leaves_max;
-        match self.height {
-            0 => Ok(()),
-            height => preflight_edge(
-                store,
-                (self.root, self.checksum),
-                height - 1,
-                &mut leaves_left,
-                on_entry,
-            ),
-        }
-    }
-
-    /// The path to the first leaf. The leaf itself is not read.
-    pub(super) fn left_edge<M: PageMap>(&self, store: &Store<M>) -> Result<Path, Corruption> {
-        let height = self.height as usize;
-        let mut path = Path {
-            steps: [Step::default(); TREE_HEIGHT_MAX],
-            height,
-            found: false,
-            right_edge: false,
+            leaves => leaves.min(pages_left),
         };
-        let (mut page, mut checksum) = (self.root, self.checksum);
-        for depth in 0..height {
-            path.steps[depth] = Step { page, slot: 0 };
-            if depth + 1 < height {
-                (page, checksum) = Node::new(store.page(page, checksum)?).child(0);
-            }
+        trim_leaves(tree, store, &mut path, leaves, Visited::Flagged, on_flagged)?;
+        pages_left -= leaves;
+        if pages_left == 0 {
+            return Ok(Trimmed::More);
         }
-        Ok(path)
     }
+    Ok(Trimmed::Done)
+}
 
-    /// How many leaves of the leftmost branch lie wholly below `key`.
-    fn leaves_below<M: PageMap>(
-        &self,
-        store: &Store<M>,
-        path: &Path,
-        key: &[u8],
-    ) -> Result<usize, Corruption> {
-        if path.height < 2 {
-            return Ok(0);
-        }
-        let branch = self.edge_node(store, path, path.height - 2)?;
-        let slot = search_branch(store, branch, key)?;
-        if slot + 1 < branch.count() {
-            return Ok(slot);
-        }
-        // The last child ends where the next branch begins, at the first separator of the nearest
-        // ancestor that has one.
-        for depth in (0..path.height - 2).rev() {
-            let node = self.edge_node(store, path, depth)?;
-            if 1 < node.count() {
-                let below = compare(store, node.branch_key(1), key)? != Ordering::Greater;
-                return Ok(slot + below as usize);
-            }
-        }
-        Ok(slot)
+/// Reads every page that [`trim_before`] may read, and reports the same entries.
+pub fn preflight_trim_before<M: PageMap>(
+    tree: &Tree,
+    store: &Store<M>,
+    key: &[u8],
+    pages_max: usize,
+    on_flagged: &mut dyn FnMut(&[u8], &[u8]),
+) -> Result<(), Corruption> {
+    if 0 < tree.height {
+        let mut preflight = TrimPreflight { store, key, leaves_left: pages_max, on_flagged };
+        preflight.visit(tree.root, tree.checksum, tree.height - 1)?;
     }
+    Ok(())
+}
 
-    fn edge_node<'s, M: PageMap>(
-        &self,
-        store: &'s Store<M>,
-        path: &Path,
-        depth: usize,
-    ) -> Result<Node<'s>, Corruption> {
-        let (mut page, mut checksum) = (self.root, self.checksum);
-        for _ in 0..depth {
+/// Removes up to `leaves_max` leaves from the left edge and returns the number of entries
+/// removed. Each key and value is passed to `on_entry` first. This frees the runs of long keys;
+/// the caller frees the runs that values refer to.
+pub fn take_leaves<M: PageMap>(
+    tree: &mut Tree,
+    store: &mut Store<M>,
+    leaves_max: usize,
+    on_entry: &mut dyn FnMut(&[u8], &[u8]),
+) -> Result<u64, Corruption> {
+    assert!(0 < leaves_max);
+    let (before, mut leaves_left) = (tree.entries, leaves_max);
+    while 0 < tree.height && 0 < leaves_left {
+        let mut path = left_edge(tree, store)?;
+        if path.height == 1 {
+            let mut key_runs = Vec::new();
+            let leaf = edge_node(tree, store, &path, 0)?;
+            visit_entries(store, leaf, leaf.count(), Visited::All, &mut key_runs, on_entry)?;
+            key_runs.iter().for_each(|run| store.free_run(run));
+            store.free(tree.root);
+            *tree = Tree::EMPTY;
+            break;
+        }
+        let leaves = edge_node(tree, store, &path, path.height - 2)?.count().min(leaves_left);
+        trim_leaves(tree, store, &mut path, leaves, Visited::All, on_entry)?;
+        leaves_left -= leaves;
+    }
+    Ok(before - tree.entries)
+}
+
+/// Reads every page that [`take_leaves`] may read, and reports the same entries.
+pub fn preflight_take_leaves<M: PageMap>(
+    tree: &Tree,
+    store: &Store<M>,
+    leaves_max: usize,
+    on_entry: &mut dyn FnMut(&[u8], &[u8]),
+) -> Result<(), Corruption> {
+    let mut leaves_left = leaves_max;
+    match tree.height {
+        0 => Ok(()),
+        height => preflight_edge(
+            store,
+            (tree.root, tree.checksum),
+            height - 1,
+            &mut leaves_left,
+            on_entry,
+        ),
+    }
+}
+
+/// The path to the first leaf. The leaf itself is not read.
+pub(super) fn left_edge<M: PageMap>(tree: &Tree, store: &Store<M>) -> Result<Path, Corruption> {
+    let height = tree.height as usize;
+    let mut path =
+        Path { steps: [Step::default(); TREE_HEIGHT_MAX], height, found: false, right_edge: false };
+    let (mut page, mut checksum) = (tree.root, tree.checksum);
+    for depth in 0..height {
+        path.steps[depth] = Step { page, slot: 0 };
+        if depth + 1 < height {
             (page, checksum) = Node::new(store.page(page, checksum)?).child(0);
         }
-        assert!(page == path.steps[depth].page);
-        Ok(Node::new(store.page(page, checksum)?))
     }
+    Ok(path)
+}
 
-    /// Removes the first `leaves` leaves of the leftmost branch.
-    fn trim_leaves<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        path: &mut Path,
-        leaves: usize,
-        visited: Visited,
-        on_entry: &mut dyn FnMut(&[u8], &[u8]),
-    ) -> Result<(), Corruption> {
-        let depth = path.height - 2;
-        let mut key_runs = Vec::new();
-        let branch = self.edge_node(store, path, depth)?;
-        for slot in 0..leaves {
-            let cell = branch.branch_cell(slot);
-            if cell.summary.visit || visited == Visited::All {
-                let leaf = Node::new(store.page(cell.child, cell.checksum)?);
-                visit_entries(store, leaf, leaf.count(), visited, &mut key_runs, on_entry)?;
-            }
-        }
-        let gone = branch.summary_before(leaves);
-        // End the path at the branch, because a leaf need not be copied to be freed.
-        path.height = depth + 1;
-        self.touch_path(store, path)?;
-        path.height = depth + 2;
-        let page = path.steps[depth].page;
-        for slot in 0..leaves {
-            let cell = Node::new(store.image_mut(page)).branch_cell(slot);
-            let (child, separator) = (cell.child, cell.key.run);
-            store.free(child);
-            key_runs.extend(separator);
-        }
-        key_runs.iter().for_each(|run| store.free_run(run));
-        let delta = Delta::between(gone, Summary::default());
-        let edit = Edit { depth, at: 0, drop: leaves };
-        let mut given: CellList = std::mem::take(&mut store.scratch[0]);
-        given.clear();
-        self.apply(store, path, edit, given, delta)
+/// How many leaves of the leftmost branch lie wholly below `key`.
+fn leaves_below<M: PageMap>(
+    tree: &Tree,
+    store: &Store<M>,
+    path: &Path,
+    key: &[u8],
+) -> Result<usize, Corruption> {
+    if path.height < 2 {
+        return Ok(0);
     }
+    let branch = edge_node(tree, store, path, path.height - 2)?;
+    let slot = search_branch(store, branch, key)?;
+    if slot + 1 < branch.count() {
+        return Ok(slot);
+    }
+    // The last child ends where the next branch begins, at the first separator of the nearest
+    // ancestor that has one.
+    for depth in (0..path.height - 2).rev() {
+        let node = edge_node(tree, store, path, depth)?;
+        if 1 < node.count() {
+            let below = compare(store, node.branch_key(1), key)? != Ordering::Greater;
+            return Ok(slot + below as usize);
+        }
+    }
+    Ok(slot)
+}
 
-    /// Removes the entries below `key` from the first leaf.
-    fn trim_leaf<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        path: &mut Path,
-        key: &[u8],
-        on_flagged: &mut dyn FnMut(&[u8], &[u8]),
-    ) -> Result<(), Corruption> {
-        let leaf = self.edge_node(store, path, path.height - 1)?;
-        let (count, _) = search_leaf(store, leaf, key)?;
-        if count == 0 {
-            return Ok(());
-        }
-        let mut key_runs = Vec::new();
-        visit_entries(store, leaf, count, Visited::Flagged, &mut key_runs, on_flagged)?;
-        let gone = leaf.summary_before(count);
-        self.touch_path(store, path)?;
-        let page = path.leaf().page;
-        for _ in 0..count {
-            remove_cell(store.image_mut(page), 0);
-        }
-        key_runs.iter().for_each(|run| store.free_run(run));
-        // The remaining entries may be flagged too; the delta makes the flag be recomputed.
-        let delta = Delta::between(gone, Summary::default());
-        self.merge_underfull(store, path, delta)
+fn edge_node<'s, M: PageMap>(
+    tree: &Tree,
+    store: &'s Store<M>,
+    path: &Path,
+    depth: usize,
+) -> Result<Node<'s>, Corruption> {
+    let (mut page, mut checksum) = (tree.root, tree.checksum);
+    for _ in 0..depth {
+        (page, checksum) = Node::new(store.page(page, checksum)?).child(0);
     }
+    assert!(page == path.steps[depth].page);
+    Ok(Node::new(store.page(page, checksum)?))
+}
+
+/// Removes the first `leaves` leaves of the leftmost branch.
+fn trim_leaves<M: PageMap>(
+    tree: &mut Tree,
+    store: &mut Store<M>,
+    path: &mut Path,
+    leaves: usize,
+    visited: Visited,
+    on_entry: &mut dyn FnMut(&[u8], &[u8]),
+) -> Result<(), Corruption> {
+    let depth = path.height - 2;
+    let mut key_runs = Vec::new();
+    let branch = edge_node(tree, store, path, depth)?;
+    for slot in 0..leaves {
+        let cell = branch.branch_cell(slot);
+        if cell.summary.visit || visited == Visited::All {
+            let leaf = Node::new(store.page(cell.child, cell.checksum)?);
+            visit_entries(store, leaf, leaf.count(), visited, &mut key_runs, on_entry)?;
+        }
+    }
+    let gone = branch.summary_before(leaves);
+    // End the path at the branch, because a leaf need not be copied to be freed.
+    path.height = depth + 1;
+    tree.touch_path(store, path)?;
+    path.height = depth + 2;
+    let page = path.steps[depth].page;
+    for slot in 0..leaves {
+        let cell = Node::new(store.image_mut(page)).branch_cell(slot);
+        let (child, separator) = (cell.child, cell.key.run);
+        store.free(child);
+        key_runs.extend(separator);
+    }
+    key_runs.iter().for_each(|run| store.free_run(run));
+    let delta = Delta::between(gone, Summary::default());
+    let edit = Edit { depth, at: 0, drop: leaves };
+    let mut given: CellList = std::mem::take(&mut store.scratch[0]);
+    given.clear();
+    regroup::apply_edit(tree, store, path, edit, given, delta)
+}
+
+/// Removes the entries below `key` from the first leaf.
+fn trim_leaf<M: PageMap>(
+    tree: &mut Tree,
+    store: &mut Store<M>,
+    path: &mut Path,
+    key: &[u8],
+    on_flagged: &mut dyn FnMut(&[u8], &[u8]),
+) -> Result<(), Corruption> {
+    let leaf = edge_node(tree, store, path, path.height - 1)?;
+    let (count, _) = search_leaf(store, leaf, key)?;
+    if count == 0 {
+        return Ok(());
+    }
+    let mut key_runs = Vec::new();
+    visit_entries(store, leaf, count, Visited::Flagged, &mut key_runs, on_flagged)?;
+    let gone = leaf.summary_before(count);
+    tree.touch_path(store, path)?;
+    let page = path.leaf().page;
+    for _ in 0..count {
+        remove_cell(store.image_mut(page), 0);
+    }
+    key_runs.iter().for_each(|run| store.free_run(run));
+    // The remaining entries may be flagged too; the delta makes the flag be recomputed.
+    let delta = Delta::between(gone, Summary::default());
+    tree.merge_underfull(store, path, delta)
 }
 
 /// A dry run of a trim, which only reads.

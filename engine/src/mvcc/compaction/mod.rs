@@ -23,7 +23,7 @@ use super::version::{KeyRef, Position, Record};
 use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX};
 use crate::page::layout::RunRef;
 use crate::page::map::{Corruption, PageMap};
-use crate::tree::Trimmed;
+use crate::tree::{Trimmed, trim};
 
 /// Work that remains after an event is removed.
 enum Cleanup {
@@ -82,7 +82,7 @@ pub(crate) fn step<M: PageMap>(
         }
         Phase::Replaced => {
             budget.spend(REPLACED_PER_STEP_MAX);
-            trees.compact_replaced(mark)
+            replaced::step(trees, mark)
         }
     }
 }
@@ -113,7 +113,7 @@ fn trim_history<M: PageMap>(
     trees.close_history();
     let Trees { store, history, .. } = trees;
     let pages_max = COMPACT_STEP_PAGES_MAX;
-    let trimmed = history.trim_before(store, &bound.to_key(), pages_max, &mut on_flagged)?;
+    let trimmed = trim::trim_before(history, store, &bound.to_key(), pages_max, &mut on_flagged)?;
     // A step cannot be split, so its cost reduces the budget for later work.
     budget.spend((pages_max + 2 * cleanups.len()) as u32);
     for cleanup in cleanups {

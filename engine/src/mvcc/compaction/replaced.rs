@@ -38,112 +38,119 @@ struct StepPlan {
     count: u32,
 }
 
-impl<M: PageMap> Trees<M> {
-    /// Removes the replaced versions of some events from `mark` on. Returns the new mark, which is
-    /// the revision's last position when all are done.
-    pub(crate) fn compact_replaced(&mut self, mark: Position) -> Result<Position, Corruption> {
-        assert!(mark.main == self.compact_revision);
-        self.close_history();
-        let is_range_tombstone = self.is_range_tombstone_revision(mark.main);
-        let plan = if is_range_tombstone {
-            self.plan_range_tombstone(mark)?
-        } else {
-            self.plan_events(mark)?
-        };
-        let Trees { store, history, range_tombstones, .. } = &mut *self;
-        let tree = if is_range_tombstone { &mut range_tombstones[0].keys } else { history };
-        for StrippedEntry { key, value, flags } in &plan.entries {
-            let was_there = tree.insert(store, key, value, *flags)?;
-            assert!(was_there, "the rewritten entry exists");
-        }
-        plan.runs.iter().for_each(|run| self.store.free_run(run));
-        for (id, key) in &plan.leased {
-            if !self.is_leased_by(*id, key)? {
-                lease::detach_if_attached(&mut self.store, &mut self.system, *id, key)?;
-            }
-        }
-        if plan.count < REPLACED_PER_STEP_MAX {
-            return Ok(Position::last_of(mark.main));
-        }
-        Ok(Position { sub: mark.sub + plan.count, ..mark })
+/// Removes the replaced versions of some events from `mark` on. Returns the new mark, which is
+/// the revision's last position when all are done.
+pub(crate) fn step<M: PageMap>(
+    trees: &mut Trees<M>,
+    mark: Position,
+) -> Result<Position, Corruption> {
+    assert!(mark.main == trees.compact_revision);
+    trees.close_history();
+    let is_range_tombstone = is_range_tombstone_revision(trees, mark.main);
+    let plan = if is_range_tombstone {
+        plan_range_tombstone(trees, mark)?
+    } else {
+        plan_events(trees, mark)?
+    };
+    let Trees { store, history, range_tombstones, .. } = &mut *trees;
+    let tree = if is_range_tombstone { &mut range_tombstones[0].keys } else { history };
+    for StrippedEntry { key, value, flags } in &plan.entries {
+        let was_there = tree.insert(store, key, value, *flags)?;
+        assert!(was_there, "the rewritten entry exists");
     }
-
-    /// Reads what the next [`Trees::forget_replaced`] may read.
-    pub(crate) fn preflight_compact_replaced(&self, mark: Position) -> Result<(), Corruption> {
-        let is_range_tombstone = self.is_range_tombstone_revision(mark.main);
-        let plan = if is_range_tombstone {
-            self.plan_range_tombstone(mark)?
-        } else {
-            self.plan_events(mark)?
-        };
-        let tree = if is_range_tombstone { &self.range_tombstones[0].keys } else { &self.history };
-        for entry in &plan.entries {
-            tree.preflight(&self.store, &entry.key)?;
+    plan.runs.iter().for_each(|run| trees.store.free_run(run));
+    for (id, key) in &plan.leased {
+        if !trees.is_leased_by(*id, key)? {
+            lease::detach_if_attached(&mut trees.store, &mut trees.system, *id, key)?;
         }
-        for (id, key) in &plan.leased {
-            self.keys.get(&self.store, key)?;
-            lease::preflight(&self.store, &self.system, *id, key)?;
-        }
-        Ok(())
     }
-
-    /// Whether `revision`, the oldest one left, is that of a range tombstone.
-    fn is_range_tombstone_revision(&self, revision: i64) -> bool {
-        let oldest = self.range_tombstones.first().map(|oldest| oldest.revision);
-        assert!(
-            oldest.is_none_or(|oldest| revision <= oldest),
-            "older range tombstones were removed first"
-        );
-        oldest == Some(revision)
+    if plan.count < REPLACED_PER_STEP_MAX {
+        return Ok(Position::last_of(mark.main));
     }
+    Ok(Position { sub: mark.sub + plan.count, ..mark })
+}
 
-    /// Plans a step over the range tombstone's live keys, starting at number `mark.sub`.
-    fn plan_range_tombstone(&self, mark: Position) -> Result<StepPlan, Corruption> {
-        let mut plan = StepPlan::default();
-        let mut cursor = self.range_tombstones[0].keys.cursor(&self.store);
-        let mut on_entry = cursor.seek_weight(mark.sub.into())?;
-        while on_entry && plan.count < REPLACED_PER_STEP_MAX {
-            let version = Version::decode(cursor.value());
-            if let Some(content) = version.content {
-                let key = cursor.key()?;
-                plan.count += 1;
-                plan.runs.extend(version.run());
-                if content.lease != 0 {
-                    plan.leased.push((content.lease, key.to_vec()));
-                }
-                let content = Content { lease: 0, value: ValueRef::Inline(b""), ..content };
-                let mut value = Vec::new();
-                Version { content: Some(content), ..version }.encode(&mut value);
-                let flags = EntryFlags { has_weight: true, visit: false };
-                plan.entries.push(StrippedEntry { key: key.to_vec(), value, flags });
-            }
-            on_entry = cursor.next()?;
-        }
-        Ok(plan)
+/// Reads what the next [`Trees::forget_replaced`] may read.
+pub(crate) fn preflight_step<M: PageMap>(
+    trees: &Trees<M>,
+    mark: Position,
+) -> Result<(), Corruption> {
+    let is_range_tombstone = is_range_tombstone_revision(trees, mark.main);
+    let plan = if is_range_tombstone {
+        plan_range_tombstone(trees, mark)?
+    } else {
+        plan_events(trees, mark)?
+    };
+    let tree = if is_range_tombstone { &trees.range_tombstones[0].keys } else { &trees.history };
+    for entry in &plan.entries {
+        tree.preflight(&trees.store, &entry.key)?;
     }
+    for (id, key) in &plan.leased {
+        trees.keys.get(&trees.store, key)?;
+        lease::preflight(&trees.store, &trees.system, *id, key)?;
+    }
+    Ok(())
+}
 
-    /// Plans a step over the revision's events, starting at `mark`.
-    fn plan_events(&self, mark: Position) -> Result<StepPlan, Corruption> {
-        let mut plan = StepPlan::default();
-        let mut cursor = self.history.cursor(&self.store);
-        let mut on_entry = cursor.seek_at_or_after(&mark.to_key())?;
-        while on_entry && plan.count < REPLACED_PER_STEP_MAX {
+/// Whether `revision`, the oldest one left, is that of a range tombstone.
+fn is_range_tombstone_revision<M: PageMap>(trees: &Trees<M>, revision: i64) -> bool {
+    let oldest = trees.range_tombstones.first().map(|oldest| oldest.revision);
+    assert!(
+        oldest.is_none_or(|oldest| revision <= oldest),
+        "older range tombstones were removed first"
+    );
+    oldest == Some(revision)
+}
+
+/// Plans a step over the range tombstone's live keys, starting at number `mark.sub`.
+fn plan_range_tombstone<M: PageMap>(
+    trees: &Trees<M>,
+    mark: Position,
+) -> Result<StepPlan, Corruption> {
+    let mut plan = StepPlan::default();
+    let mut cursor = trees.range_tombstones[0].keys.cursor(&trees.store);
+    let mut on_entry = cursor.seek_weight(mark.sub.into())?;
+    while on_entry && plan.count < REPLACED_PER_STEP_MAX {
+        let version = Version::decode(cursor.value());
+        if let Some(content) = version.content {
             let key = cursor.key()?;
-            if Position::from_key(key).main != mark.main {
-                break;
-            }
             plan.count += 1;
-            let record = Record::decode(cursor.value());
-            if let Some(replaced) = record.undo.filter(|replaced| replaced.at.main < mark.main) {
-                plan.runs.extend(replaced.run());
-                let mut value = Vec::new();
-                Record { undo: None, ..record }.encode(&[], &mut value);
-                let visit = Record::needs_visit(record.is_deletion, None);
-                let flags = EntryFlags { has_weight: false, visit };
-                plan.entries.push(StrippedEntry { key: key.to_vec(), value, flags });
+            plan.runs.extend(version.run());
+            if content.lease != 0 {
+                plan.leased.push((content.lease, key.to_vec()));
             }
-            on_entry = cursor.next()?;
+            let content = Content { lease: 0, value: ValueRef::Inline(b""), ..content };
+            let mut value = Vec::new();
+            Version { content: Some(content), ..version }.encode(&mut value);
+            let flags = EntryFlags { has_weight: true, visit: false };
+            plan.entries.push(StrippedEntry { key: key.to_vec(), value, flags });
         }
-        Ok(plan)
+        on_entry = cursor.next()?;
     }
+    Ok(plan)
+}
+
+/// Plans a step over the revision's events, starting at `mark`.
+fn plan_events<M: PageMap>(trees: &Trees<M>, mark: Position) -> Result<StepPlan, Corruption> {
+    let mut plan = StepPlan::default();
+    let mut cursor = trees.history.cursor(&trees.store);
+    let mut on_entry = cursor.seek_at_or_after(&mark.to_key())?;
+    while on_entry && plan.count < REPLACED_PER_STEP_MAX {
+        let key = cursor.key()?;
+        if Position::from_key(key).main != mark.main {
+            break;
+        }
+        plan.count += 1;
+        let record = Record::decode(cursor.value());
+        if let Some(replaced) = record.undo.filter(|replaced| replaced.at.main < mark.main) {
+            plan.runs.extend(replaced.run());
+            let mut value = Vec::new();
+            Record { undo: None, ..record }.encode(&[], &mut value);
+            let visit = Record::needs_visit(record.is_deletion, None);
+            let flags = EntryFlags { has_weight: false, visit };
+            plan.entries.push(StrippedEntry { key: key.to_vec(), value, flags });
+        }
+        on_entry = cursor.next()?;
+    }
+    Ok(plan)
 }

@@ -32,23 +32,13 @@ pub(crate) struct StoredEvent<'s> {
     pub(crate) replaced: Option<Version<'s>>,
 }
 
-impl<M: PageMap> Trees<M> {
-    /// The content written by the put at `at`, which must not be compacted. A bare event does not
-    /// store it, so it is looked up among the key's versions.
-    pub(crate) fn content_of(&self, key: &[u8], at: Position) -> Result<Content<'_>, Corruption> {
-        let version = self.get_up_to(key, at)?.filter(|version| version.at == at);
-        let version = version.expect("what an event put is the newest version, or was replaced");
-        Ok(version.content.expect("a put is no deletion"))
-    }
-
-    /// Creates a cursor that is not positioned yet.
-    pub(crate) fn events(&self) -> EventCursor<'_, M> {
-        let history = self.history.cursor(&self.store);
-        EventCursor { trees: self, history, next_tombstone: 0, tombstone: None }
-    }
-}
-
 impl<'s, M: PageMap> EventCursor<'s, M> {
+    /// Creates a cursor that is not positioned yet.
+    pub(crate) fn new(trees: &'s Trees<M>) -> EventCursor<'s, M> {
+        let history = trees.history.cursor(&trees.store);
+        EventCursor { trees, history, next_tombstone: 0, tombstone: None }
+    }
+
     /// Goes to the first event at or after a position; false if there is none.
     pub(crate) fn seek(&mut self, from: Position) -> Result<bool, Corruption> {
         self.history.seek_at_or_after(&from.to_key())?;

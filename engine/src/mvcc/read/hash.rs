@@ -7,6 +7,7 @@
 //!
 //! Source: etcd's `server/storage/mvcc/hash.go`.
 
+use super::event_cursor::EventCursor;
 use api::{KeyValue, Reject};
 
 use super::history::{EVENT_UNITS, SinkState};
@@ -152,7 +153,7 @@ impl HashRead {
         next: Position,
         budget: &mut WorkBudget,
     ) -> Result<(Phase, bool), Corruption> {
-        let mut cursor = trees.events();
+        let mut cursor = EventCursor::new(trees);
         let mut on_event = cursor.seek(next)?;
         let mut next = next;
         while on_event {

@@ -2,7 +2,7 @@
 
 use api::{Event, EventType, KeyValue};
 
-use super::event_cursor::StoredEvent;
+use super::event_cursor::{EventCursor, StoredEvent};
 use crate::limits::WORK_UNIT_SIZE_BYTES;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
@@ -61,7 +61,7 @@ pub(crate) fn scan<M: PageMap>(
     sink: &mut dyn EventSink,
 ) -> Result<HistoryProgress, Corruption> {
     assert!(trees.compact_revision <= from.main);
-    let mut cursor = trees.events();
+    let mut cursor = EventCursor::new(trees);
     let mut on_event = cursor.seek(from)?;
     budget.spend(1);
     let mut state = SinkState::Ready;

@@ -7,7 +7,7 @@
 use std::cmp::Ordering;
 
 use crate::mvcc::trees::Trees;
-use crate::mvcc::version::{Position, Version};
+use crate::mvcc::version::Version;
 use crate::page::map::{Corruption, PageMap};
 use crate::tree::cursor::Cursor;
 
@@ -22,48 +22,18 @@ pub(crate) struct KeysAt<'s, M> {
     selected: Option<usize>,
 }
 
-impl<M: PageMap> Trees<M> {
+impl<'s, M: PageMap> KeysAt<'s, M> {
     /// Creates a cursor over the keys of `revision` that is not positioned yet.
-    pub(crate) fn keys_at(&self, revision: i64) -> KeysAt<'_, M> {
+    pub(crate) fn new(trees: &'s Trees<M>, revision: i64) -> KeysAt<'s, M> {
         let tombstones =
-            self.range_tombstones.iter().filter(|tombstone| revision < tombstone.revision);
+            trees.range_tombstones.iter().filter(|tombstone| revision < tombstone.revision);
         KeysAt {
-            current: self.keys.cursor(&self.store),
-            tombstones: tombstones.map(|tombstone| tombstone.keys.cursor(&self.store)).collect(),
+            current: trees.keys.cursor(&trees.store),
+            tombstones: tombstones.map(|tombstone| tombstone.keys.cursor(&trees.store)).collect(),
             selected: None,
         }
     }
 
-    /// The version of a key that a read at `revision` sees; `None` if it was not live then.
-    pub(crate) fn get_at(
-        &self,
-        key: &[u8],
-        revision: i64,
-    ) -> Result<Option<Version<'_>>, Corruption> {
-        self.get_up_to(key, Position::last_of(revision))
-    }
-
-    /// The last version of a key up to a position; `None` if it was not live then.
-    pub(crate) fn get_up_to(
-        &self,
-        key: &[u8],
-        last: Position,
-    ) -> Result<Option<Version<'_>>, Corruption> {
-        for tombstone in
-            self.range_tombstones.iter().filter(|tombstone| last.main < tombstone.revision)
-        {
-            if let Some(newest) = tombstone.keys.get(&self.store, key)? {
-                return self.version_up_to(Version::decode(newest), last);
-            }
-        }
-        match self.newest(key)? {
-            Some(newest) => self.version_up_to(newest, last),
-            None => Ok(None),
-        }
-    }
-}
-
-impl<'s, M: PageMap> KeysAt<'s, M> {
     /// Goes to the first key at or after `key`; false if there is none.
     pub(crate) fn seek_at_or_after(&mut self, key: &[u8]) -> Result<bool, Corruption> {
         let on_current = self.current.seek_at_or_after(key)?;

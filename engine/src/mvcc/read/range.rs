@@ -7,6 +7,7 @@
 //!
 //! Source: etcd's `server/etcdserver/txn/range.go`.
 
+use super::keys_at::KeysAt;
 use api::{
     KeyValue, KvList, RangeRequest, RangeResponse, Reject, ResponseSize, SortOrder, SortTarget,
     range_contains,
@@ -278,7 +279,7 @@ impl RangeRead {
         if self.request.range_end.is_empty() {
             return self.gather_single(trees, budget);
         }
-        let mut cursor = trees.keys_at(self.at);
+        let mut cursor = KeysAt::new(trees, self.at);
         let mut on_entry = cursor.seek_at_or_after(&self.next_key)?;
         budget.spend(1);
         let mut steps = 0_u32;
@@ -472,7 +473,7 @@ impl RangeRead {
         trees: &Trees<M>,
         budget: &mut WorkBudget,
     ) -> Result<(), Corruption> {
-        let mut cursor = trees.keys_at(self.at);
+        let mut cursor = KeysAt::new(trees, self.at);
         let mut on_entry = cursor.seek_at_or_after(&self.next_key)?;
         budget.spend(1);
         let mut steps = 0_u32;

@@ -8,6 +8,7 @@
 //! - Every version is emitted once, in position order.
 //! - After a corrupt page is repaired, the read resumes where it stopped.
 
+use super::keys_at::KeysAt;
 use std::collections::BTreeMap;
 
 use api::KeyValue;
@@ -111,7 +112,7 @@ impl VersionsRead {
         trees: &Trees<M>,
         budget: &mut WorkBudget,
     ) -> Result<bool, Corruption> {
-        let mut cursor = trees.keys_at(self.at);
+        let mut cursor = KeysAt::new(trees, self.at);
         let mut on_entry = cursor.seek_at_or_after(&self.next_key)?;
         budget.spend(1);
         let mut steps = 0_u32;

@@ -22,97 +22,94 @@ pub(crate) struct LeafDeletion {
     pub(crate) entries: u32,
 }
 
-impl<M: PageMap> Trees<M> {
-    /// Deletes the live keys from `key`, which must be live, up to `end` or the end of its leaf.
-    /// The deletions get consecutive positions starting at `from`. Sets `last_key` to the last key
-    /// examined.
-    pub(crate) fn delete_leaf(
-        &mut self,
-        from: Position,
-        key: &[u8],
-        end: Option<&[u8]>,
-        sink: &mut dyn ChangeSink,
-        last_key: &mut Vec<u8>,
-    ) -> Result<LeafDeletion, Corruption> {
-        assert!(self.compact_revision < from.main && end.is_none_or(|end| key < end));
-        let mut scratch = self.scratch.take().unwrap_or_default();
-        let mut location = Location::default();
-        let leaf = self.keys.locate_leaf(&self.store, key, &mut location)?;
-        scratch.leaf.clear();
-        scratch.leaf.extend_from_slice(leaf);
-        let deleted = self.delete_leaf_with(&mut location, from, end, sink, last_key, &mut scratch);
-        self.scratch = Some(scratch);
-        deleted
-    }
+/// Deletes the live keys from `key`, which must be live, up to `end` or the end of its leaf.
+/// The deletions get consecutive positions starting at `from`. Sets `last_key` to the last key
+/// examined.
+pub(crate) fn delete_leaf<M: PageMap>(
+    trees: &mut Trees<M>,
+    from: Position,
+    key: &[u8],
+    end: Option<&[u8]>,
+    sink: &mut dyn ChangeSink,
+    last_key: &mut Vec<u8>,
+) -> Result<LeafDeletion, Corruption> {
+    assert!(trees.compact_revision < from.main && end.is_none_or(|end| key < end));
+    let mut scratch = trees.scratch.take().unwrap_or_default();
+    let mut location = Location::default();
+    let leaf = trees.keys.locate_leaf(&trees.store, key, &mut location)?;
+    scratch.leaf.clear();
+    scratch.leaf.extend_from_slice(leaf);
+    let deleted = delete_leaf_with(trees, &mut location, from, end, sink, last_key, &mut scratch);
+    trees.scratch = Some(scratch);
+    deleted
+}
 
-    fn delete_leaf_with(
-        &mut self,
-        location: &mut Location,
-        from: Position,
-        end: Option<&[u8]>,
-        sink: &mut dyn ChangeSink,
-        last_key: &mut Vec<u8>,
-        scratch: &mut Scratch,
-    ) -> Result<LeafDeletion, Corruption> {
-        let Scratch { version, record, leaf, cells, .. } = scratch;
-        let leaf = Node::new(leaf);
-        let mut deleted = 0;
-        cells.clear();
-        for slot in location.slot()..leaf.count() {
-            let cell = leaf.leaf_cell(slot);
-            let key = self.keys.full_key(&self.store, cell.key)?;
-            if end.is_some_and(|end| end <= key) {
-                break;
-            }
-            last_key.clear();
-            last_key.extend_from_slice(key);
-            let replaced = Version::decode(cell.value);
-            if replaced.is_tombstone() {
-                cells.push_leaf(&cell);
-                continue;
-            }
-            let sub = from.sub.checked_add(deleted).expect("fewer than 2^32 changes");
-            let at = Position { sub, ..from };
-            self.notify_sink(at, key, None, Some(&replaced), sink)?;
-            self.record_deletion(at, last_key, &cell, &replaced, [version, record])?;
-            cells.push_leaf(&LeafCell { value: version, flags: TOMBSTONE_FLAGS, ..cell });
-            deleted += 1;
+fn delete_leaf_with<M: PageMap>(
+    trees: &mut Trees<M>,
+    location: &mut Location,
+    from: Position,
+    end: Option<&[u8]>,
+    sink: &mut dyn ChangeSink,
+    last_key: &mut Vec<u8>,
+    scratch: &mut Scratch,
+) -> Result<LeafDeletion, Corruption> {
+    let Scratch { version, record, leaf, cells, .. } = scratch;
+    let leaf = Node::new(leaf);
+    let mut deleted = 0;
+    cells.clear();
+    for slot in location.slot()..leaf.count() {
+        let cell = leaf.leaf_cell(slot);
+        let key = trees.keys.full_key(&trees.store, cell.key)?;
+        if end.is_some_and(|end| end <= key) {
+            break;
         }
-        assert!(0 < deleted, "the first key is live");
-        let entries = cells.len() as u32;
-        self.keys.replace_run(&mut self.store, location, cells, -i64::from(deleted))?;
-        Ok(LeafDeletion { deleted, entries })
+        last_key.clear();
+        last_key.extend_from_slice(key);
+        let replaced = Version::decode(cell.value);
+        if replaced.is_tombstone() {
+            cells.push_leaf(&cell);
+            continue;
+        }
+        let sub = from.sub.checked_add(deleted).expect("fewer than 2^32 changes");
+        let at = Position { sub, ..from };
+        trees.notify_sink(at, key, None, Some(&replaced), sink)?;
+        record_deletion(trees, at, last_key, &cell, &replaced, [version, record])?;
+        cells.push_leaf(&LeafCell { value: version, flags: TOMBSTONE_FLAGS, ..cell });
+        deleted += 1;
     }
+    assert!(0 < deleted, "the first key is live");
+    let entries = cells.len() as u32;
+    trees.keys.replace_run(&mut trees.store, location, cells, -i64::from(deleted))?;
+    Ok(LeafDeletion { deleted, entries })
+}
 
-    /// Encodes a key's tombstone, appends its event and detaches its lease. The caller updates the
-    /// keys tree.
-    fn record_deletion(
-        &mut self,
-        at: Position,
-        key: &[u8],
-        cell: &LeafCell<'_>,
-        replaced: &Version<'_>,
-        [version_bytes, record_bytes]: [&mut Vec<u8>; 2],
-    ) -> Result<(), Corruption> {
-        assert!(replaced.at < at);
-        let chain = self.chain_after(Some(replaced))?;
-        Version { at, chain, content: None }.encode(version_bytes);
-        let record = Record {
-            key: cell.key.run.map_or(KeyRef::Inline(key), KeyRef::Run),
-            depth: chain.depth,
-            jump: self.jump_of_event(&chain),
-            is_deletion: true,
-            content: None,
-            undo: None,
-        };
-        record.encode(cell.value, record_bytes);
-        let flags =
-            EntryFlags { has_weight: false, visit: Record::needs_visit(true, Some(replaced)) };
-        let Trees { store, history, edge, .. } = self;
-        history.append_along(store, edge, &at.to_key(), [record_bytes.as_slice(), &[]], flags)?;
-        let lease = replaced.content.map_or(0, |content| content.lease);
-        self.move_attachment(key, lease, 0)
-    }
+/// Encodes a key's tombstone, appends its event and detaches its lease. The caller updates the
+/// keys tree.
+fn record_deletion<M: PageMap>(
+    trees: &mut Trees<M>,
+    at: Position,
+    key: &[u8],
+    cell: &LeafCell<'_>,
+    replaced: &Version<'_>,
+    [version_bytes, record_bytes]: [&mut Vec<u8>; 2],
+) -> Result<(), Corruption> {
+    assert!(replaced.at < at);
+    let chain = trees.chain_after(Some(replaced))?;
+    Version { at, chain, content: None }.encode(version_bytes);
+    let record = Record {
+        key: cell.key.run.map_or(KeyRef::Inline(key), KeyRef::Run),
+        depth: chain.depth,
+        jump: trees.jump_of_event(&chain),
+        is_deletion: true,
+        content: None,
+        undo: None,
+    };
+    record.encode(cell.value, record_bytes);
+    let flags = EntryFlags { has_weight: false, visit: Record::needs_visit(true, Some(replaced)) };
+    let Trees { store, history, edge, .. } = trees;
+    edge.append(history, store, &at.to_key(), [record_bytes.as_slice(), &[]], flags)?;
+    let lease = replaced.content.map_or(0, |content| content.lease);
+    trees.move_attachment(key, lease, 0)
 }
 
 /// A tombstone has weight 0.

@@ -12,6 +12,7 @@ use crate::limits::CHAIN_JUMP_DEPTH_MIN;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{POSITION_SIZE_BYTES, Version};
 use crate::page::map::{PageMap, checksum};
+use crate::tree::prefetch::prefetch_paths;
 use crate::tree::{PREFETCH_KEYS_MAX, PathHint};
 
 /// Path hints for the keys of the next puts, in the order in which they will be applied.
@@ -79,37 +80,35 @@ fn slot_and_tag(key: &[u8]) -> (usize, u32) {
     (hash as usize % CACHE_SLOTS, (hash >> 32) as u32)
 }
 
-impl<M: PageMap> Trees<M> {
-    /// Prefetches what puts of up to [`PREFETCH_KEYS_MAX`] keys will read: their newest versions,
-    /// and the events that their new jumps are computed from.
-    pub(crate) fn prefetch(&mut self, keys: &[&[u8]]) {
-        (self.hint_queue.count, self.hint_queue.taken) = (0, 0);
-        if self.keys.entries < ENTRIES_MIN {
-            return;
-        }
-        for (hint, key) in self.hint_queue.hints.iter_mut().zip(keys) {
-            *hint = self.hint_cache.take(key);
-        }
-        let newest = self.keys.prefetch_paths(&self.store, keys, &mut self.hint_queue.hints);
-        self.hint_queue.count = keys.len();
-        let mut events = [[0; POSITION_SIZE_BYTES]; PREFETCH_KEYS_MAX];
-        let mut count = 0;
-        // Only long chains without anchors read history often, so other versions are not decoded.
-        for value in newest.into_iter().flatten().filter(|value| Version::has_next_jump(value)) {
-            let chain = Version::decode(value).chain;
-            let far = chain.equal_spans().filter(|_| CHAIN_JUMP_DEPTH_MIN <= chain.depth + 1);
-            if let Some(far) = far.filter(|far| self.compact_revision <= far.at.main) {
-                events[count] = far.at.to_key();
-                count += 1;
-            }
-        }
-        if count == 0 {
-            return;
-        }
-        let events: [&[u8]; PREFETCH_KEYS_MAX] = std::array::from_fn(|slot| &events[slot][..]);
-        let mut hints = Default::default();
-        self.history.prefetch_paths(&self.store, &events[..count], &mut hints);
+/// Prefetches what puts of up to [`PREFETCH_KEYS_MAX`] keys will read: their newest versions,
+/// and the events that their new jumps are computed from.
+pub(crate) fn prefetch_puts<M: PageMap>(trees: &mut Trees<M>, keys: &[&[u8]]) {
+    (trees.hint_queue.count, trees.hint_queue.taken) = (0, 0);
+    if trees.keys.entries < ENTRIES_MIN {
+        return;
     }
+    for (hint, key) in trees.hint_queue.hints.iter_mut().zip(keys) {
+        *hint = trees.hint_cache.take(key);
+    }
+    let newest = prefetch_paths(&trees.keys, &trees.store, keys, &mut trees.hint_queue.hints);
+    trees.hint_queue.count = keys.len();
+    let mut events = [[0; POSITION_SIZE_BYTES]; PREFETCH_KEYS_MAX];
+    let mut count = 0;
+    // Only long chains without anchors read history often, so other versions are not decoded.
+    for value in newest.into_iter().flatten().filter(|value| Version::has_next_jump(value)) {
+        let chain = Version::decode(value).chain;
+        let far = chain.equal_spans().filter(|_| CHAIN_JUMP_DEPTH_MIN <= chain.depth + 1);
+        if let Some(far) = far.filter(|far| trees.compact_revision <= far.at.main) {
+            events[count] = far.at.to_key();
+            count += 1;
+        }
+    }
+    if count == 0 {
+        return;
+    }
+    let events: [&[u8]; PREFETCH_KEYS_MAX] = std::array::from_fn(|slot| &events[slot][..]);
+    let mut hints = Default::default();
+    prefetch_paths(&trees.history, &trees.store, &events[..count], &mut hints);
 }
 
 /// A tree with fewer entries stays in the CPU caches without prefetching.

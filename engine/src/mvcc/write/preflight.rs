@@ -16,12 +16,13 @@ use api::{Command, RangeRequest, RequestOp, TxnRequest};
 use crate::lease;
 use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX};
 use crate::mvcc::budget::WorkBudget;
-use crate::mvcc::compaction::Phase;
+use crate::mvcc::compaction::{Phase, replaced};
 use crate::mvcc::read::range::{RangeRead, resolve_revision, upper_bound};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{KeyRef, Position, Record, Version};
 use crate::page::limits::LONG_KEY_PREFIX_BYTES;
 use crate::page::map::{Corruption, PageMap};
+use crate::tree::{cut, trim};
 
 /// The progress of one command's preflight.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +59,7 @@ impl Preflight {
             Command::DeleteRange(delete) => {
                 if trees.uses_range_tombstone(delete, range_tombstone_keys_min)? {
                     let end = upper_bound(delete.key, delete.range_end);
-                    trees.keys.preflight_cut(&trees.store, delete.key, end.as_deref())?;
+                    cut::preflight_cut(&trees.keys, &trees.store, delete.key, end.as_deref())?;
                     return Ok(true);
                 }
                 walk.deletion(delete.key, delete.range_end)
@@ -206,7 +207,7 @@ impl<M: PageMap> Walk<'_, M> {
                 return Ok(self.end_part());
             }
             Phase::Replaced => {
-                self.trees.preflight_compact_replaced(mark)?;
+                replaced::preflight_step(&self.trees, mark)?;
                 self.budget.spend(REPLACED_PER_STEP_MAX);
                 return Ok(self.end_part());
             }
@@ -222,7 +223,13 @@ impl<M: PageMap> Walk<'_, M> {
                 KeyRef::Run(run) => runs.push(run),
             }
         };
-        history.preflight_trim_before(store, &bound, COMPACT_STEP_PAGES_MAX, &mut on_flagged)?;
+        trim::preflight_trim_before(
+            history,
+            store,
+            &bound,
+            COMPACT_STEP_PAGES_MAX,
+            &mut on_flagged,
+        )?;
         self.budget.spend((COMPACT_STEP_PAGES_MAX + inline_keys.len() + runs.len()) as u32);
         for key in &inline_keys {
             keys.preflight(store, key)?;

@@ -26,7 +26,7 @@ use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
 use crate::page::limits::{CUT_HEIGHT_MAX, RANGE_TOMBSTONES_MAX};
 use crate::page::map::{Corruption, PageMap};
-use crate::tree::Tree;
+use crate::tree::{Tree, cut, trim};
 
 /// The keys that one large deletion removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl<M: PageMap> Trees<M> {
     ) -> Result<u32, Corruption> {
         assert!(self.compact_revision < revision);
         assert!(self.range_tombstones.last().is_none_or(|last| last.revision < revision));
-        let keys = self.keys.cut_range(&mut self.store, key, end)?;
+        let keys = cut::cut_range(&mut self.keys, &mut self.store, key, end)?;
         assert!(0 < keys.weight && self.range_tombstones.len() < RANGE_TOMBSTONES_MAX);
         self.range_tombstones.push(RangeTombstone { revision, keys });
         Ok(u32::try_from(keys.weight).expect("fewer than 2^32 changes"))
@@ -100,7 +100,7 @@ impl<M: PageMap> Trees<M> {
             leased.extend(leased_key(key, &version));
         };
         let leaves_max = COMPACT_STEP_PAGES_MAX;
-        let gone = tree.take_leaves(&mut self.store, leaves_max, &mut on_entry)?;
+        let gone = trim::take_leaves(&mut tree, &mut self.store, leaves_max, &mut on_entry)?;
         runs.iter().for_each(|run| self.store.free_run(run));
         for (id, key) in leased {
             if !self.is_leased_by(id, &key)? {
@@ -124,7 +124,12 @@ impl<M: PageMap> Trees<M> {
         let mut leased = Vec::<LeasedKey>::new();
         let mut on_entry =
             |key: &[u8], value: &[u8]| leased.extend(leased_key(key, &Version::decode(value)));
-        oldest.keys.preflight_take_leaves(&self.store, COMPACT_STEP_PAGES_MAX, &mut on_entry)?;
+        trim::preflight_take_leaves(
+            &oldest.keys,
+            &self.store,
+            COMPACT_STEP_PAGES_MAX,
+            &mut on_entry,
+        )?;
         for (id, key) in leased {
             self.keys.get(&self.store, &key)?;
             lease::preflight(&self.store, &self.system, id, &key)?;

@@ -15,6 +15,7 @@ use api::{
     ResponseSize,
 };
 
+use super::deletion;
 use super::metered::ResponseMeter;
 use crate::engine::Step;
 use crate::lease;
@@ -272,8 +273,14 @@ impl OpExecutor {
                     });
                     let mut collector = ChangeCollector { previous, feed };
                     let next_key = &mut self.next_key;
-                    let done =
-                        trees.delete_leaf(at, &key, end.as_deref(), &mut collector, next_key)?;
+                    let done = deletion::delete_leaf(
+                        trees,
+                        at,
+                        &key,
+                        end.as_deref(),
+                        &mut collector,
+                        next_key,
+                    )?;
                     // Continue at the successor of the last key examined.
                     next_key.push(0);
                     let changes = self.changes.checked_add(done.deleted);

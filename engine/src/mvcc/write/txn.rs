@@ -9,6 +9,7 @@
 //!
 //! Source: etcd's `server/etcdserver/txn/txn.go`.
 
+use crate::mvcc::read::keys_at::KeysAt;
 use std::cmp::Ordering;
 
 use api::{
@@ -113,7 +114,7 @@ impl PathResolver {
             }));
         }
         let start = if self.next_key.is_empty() { compare.key } else { &self.next_key };
-        let mut cursor = trees.keys_at(at);
+        let mut cursor = KeysAt::new(trees, at);
         let mut on_entry = cursor.seek_at_or_after(start)?;
         let mut steps = 0_u32;
         while on_entry {
