@@ -1,9 +1,10 @@
 //! Tests of the log entry codec: round trips, golden bytes and malformed input.
 
-use api::{Access, AuthChange};
+use api::*;
 use proptest::prelude::*;
 
 use super::*;
+use crate::limits::TXN_DEPTH_MAX;
 
 fn proposal() -> ProposalId {
     ProposalId { member_id: 1, incarnation: 2, counter: 3 }

@@ -5,7 +5,10 @@
 
 use api::{Access, AuthChange};
 
-use super::{Malformed, Reader, check_key, put_bytes};
+use super::Malformed;
+use super::decode::check_key;
+use super::encode::put_bytes;
+use super::reader::Reader;
 use crate::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
 
 /// Longest password hash. A bcrypt hash has 60 bytes.

@@ -15,7 +15,7 @@ use api::{
 };
 
 use super::changed_ranges::changed_ranges;
-use super::{Applied, ApplyError, Engine, EventsState, Genesis, LongEntry, Outcome, Stage};
+use super::{Applied, ApplyError, Engine, EventsState, Genesis, Outcome};
 use crate::command;
 use crate::lease::{self, Lease, LeaseChange};
 use crate::limits::{
@@ -34,6 +34,30 @@ use crate::mvcc::write::txn::{PathResolver, assemble, flatten, has_put};
 use crate::mvcc::{compaction, members, system};
 use crate::page::map::{Corruption, PAGE_SIZE_BYTES, PageMap};
 use crate::tree::PREFETCH_KEYS_MAX;
+
+/// The state of a long entry between two slices.
+#[derive(Debug)]
+pub(super) struct LongEntry {
+    index: u64,
+    term: u64,
+    entry: Vec<u8>,
+    stage: Box<Stage>,
+    events_start: EventListMark,
+    too_many_events: bool,
+}
+
+/// The progress of a long entry.
+#[derive(Debug)]
+enum Stage {
+    /// Evaluating the guards of a transaction.
+    Path(PathResolver),
+    /// Validating the operations of the chosen branches, starting at `slot`.
+    Check { path: Vec<bool>, slot: usize },
+    /// Executing the operations.
+    Ops { path: Vec<bool>, executor: OpExecutor },
+    /// Deleting the keys of a lease.
+    Revoke { executor: OpExecutor },
+}
 
 /// Splits a command into its caller, if it names one, and the command proper.
 fn split_caller<'c, 'a>(command: &'c Command<'a>) -> (Option<&'c Caller<'a>>, &'c Command<'a>) {

@@ -39,3 +39,12 @@ impl WorkBudget {
         self.units_left
     }
 }
+
+/// The result of one slice of a read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step<T> {
+    /// The read is complete.
+    Done(T),
+    /// The budget is spent; continue in the next step.
+    More,
+}

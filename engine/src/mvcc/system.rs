@@ -6,7 +6,6 @@
 use api::{AlarmType, ClusterVersion, VersionLayout};
 
 use super::version::Position;
-use crate::engine::Genesis;
 use crate::page::map::{Corruption, PageMap};
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
@@ -60,6 +59,18 @@ pub(crate) fn alarms<M: PageMap>(
         on_entry = cursor.next()?;
     }
     Ok(alarms)
+}
+
+/// The parameters that determine page contents. The group's first log entry sets them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct Genesis {
+    pub page_size_bytes: u32,
+    pub value_inline_bytes_max: u32,
+    pub interval_pages_max: u32,
+    pub interval_bytes_max: u64,
+    pub range_tombstone_keys_min: u32,
+    pub version_layout: VersionLayout,
 }
 
 /// The state of a group that the meta page stores besides the tree roots.

@@ -12,10 +12,10 @@
 use crate::tree::prefetch::locate_by_hint;
 use api::{KeyValue, MemoryBudget, VersionLayout};
 
+use super::system::Genesis;
 use super::version::{Content, KeyRef, Position, Record, ValueRef, Version};
 use super::write::prefetch::{HintCache, HintQueue};
 use super::write::range_tombstone::RangeTombstone;
-use crate::engine::Genesis;
 use crate::lease;
 use crate::limits::{KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
 use crate::page::cells::CellList;

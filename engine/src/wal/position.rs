@@ -32,6 +32,15 @@ impl SegmentId {
     }
 }
 
+/// A segment file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SegmentFile {
+    /// Its number: the file's name.
+    pub id: SegmentId,
+    /// Its size.
+    pub size_bytes: u64,
+}
+
 /// A byte position in the WAL: the segment ID in the high half and the offset in the low half.
 /// Positions are unique and ordered, but not contiguous.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

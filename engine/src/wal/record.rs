@@ -9,6 +9,7 @@
 //!
 //! Source: `docs/format/wal.md`.
 
+use bytes::Bytes;
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
@@ -55,6 +56,17 @@ pub struct EntryRecord<'a> {
     /// The caller's kind of entry; opaque here.
     pub kind: u8,
     pub data: &'a [u8],
+}
+
+/// An entry read from the log; `data` shares the memory of its frame.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct RecoveredEntry {
+    pub index: u64,
+    pub term: u64,
+    /// The caller's kind of entry.
+    pub kind: u8,
+    pub data: Bytes,
 }
 
 /// A decoded WAL record.

@@ -7,24 +7,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
-
 use super::group::GroupState;
 use super::limits::{REWRITTEN_BYTES_MAX, SEGMENTS_IDLE_MAX};
 use super::position::{GroupId, LogId, RunNumber, SegmentId, WalPosition};
+pub use super::record::RecoveredEntry;
 use super::record::{EntryId, Malformed};
 use super::writer::{SegmentFile, SegmentSizes, Start};
-
-/// An entry read from the log; `data` shares the memory of its frame.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub struct RecoveredEntry {
-    pub index: u64,
-    pub term: u64,
-    /// The caller's kind of entry.
-    pub kind: u8,
-    pub data: Bytes,
-}
 
 /// A corrupt stretch in the middle of the log: it was synced but can no longer be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,6 +194,8 @@ impl RecoveredGroup {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     #[test]

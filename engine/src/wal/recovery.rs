@@ -14,11 +14,10 @@
 
 use super::assembly::{Assembly, ChainEnd};
 use super::frame::{FLAG_SEGMENT_HEAD, FrameHeader};
-use super::position::{RunNumber, SegmentId, WalPosition};
+use super::position::{RunNumber, SegmentFile, SegmentId, WalPosition};
 use super::recovered::{Gap, RecoverError, Recovered};
 use super::scan::{Frame, Scanner};
 use super::source::SegmentSource;
-use super::writer::SegmentFile;
 
 /// Reads a whole WAL. It writes nothing, so repeating it gives the same result.
 pub fn recover<S: SegmentSource>(source: &S) -> Result<Recovered, RecoverError> {

@@ -12,10 +12,9 @@ use zerocopy::FromBytes;
 
 use super::frame::{DirectoryLine, FLAG_SEGMENT_HEAD, FrameHeader, HEADER_SIZE_BYTES, NoFrame};
 use super::limits::*;
-use super::position::{LogId, SEGMENT_ID_RECOVERED_MAX, SegmentId, WalPosition};
+use super::position::{LogId, SEGMENT_ID_RECOVERED_MAX, SegmentFile, SegmentId, WalPosition};
 use super::recovered::RecoverError;
 use super::source::SegmentSource;
-use super::writer::SegmentFile;
 
 /// The readable parts of a frame.
 pub(crate) struct Frame {

@@ -1,7 +1,6 @@
 //! The interface through which WAL recovery reads segments: files in the server, memory in tests.
 
-use super::position::SegmentId;
-use super::writer::SegmentFile;
+use super::position::{SegmentFile, SegmentId};
 
 /// Reading access to the segment files of one WAL.
 pub trait SegmentSource {

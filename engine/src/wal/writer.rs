@@ -24,18 +24,9 @@ use super::frame::{FLAG_SEGMENT_HEAD, FrameBinding, GroupDirectory};
 use super::group::GroupState;
 use super::limits::*;
 use super::pending::PendingFrame;
+pub use super::position::SegmentFile;
 use super::position::{GroupId, LogId, RunNumber, SegmentId, WalPosition};
-use super::record::{EntryId, EntryRecord, HardState, Install, Record};
-use super::recovered::RecoveredEntry;
-
-/// A segment file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SegmentFile {
-    /// Its number: the file's name.
-    pub id: SegmentId,
-    /// Its size.
-    pub size_bytes: u64,
-}
+use super::record::{EntryId, EntryRecord, HardState, Install, Record, RecoveredEntry};
 
 /// One write to the device, to be followed by a sync.
 #[derive(Debug)]

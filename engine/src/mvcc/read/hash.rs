@@ -12,9 +12,8 @@ use api::{KeyValue, Reject};
 
 use super::history::{EVENT_UNITS, SinkState};
 use super::versions_read::VersionsRead;
-use crate::engine::Step;
 use crate::limits::{HASH_WINDOW_KEYS_SIZE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
-use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
 use crate::page::map::{Corruption, PageMap};

@@ -10,8 +10,7 @@ use std::collections::VecDeque;
 use api::{RangeResponse, Reject, ResponseOp, ResponseSize, TxnResponse};
 
 use super::range::RangeRead;
-use crate::engine::Step;
-use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::page::map::{Corruption, PageMap};
 

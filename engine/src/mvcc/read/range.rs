@@ -14,8 +14,7 @@ use api::{
 };
 
 use super::sort::{Order, Sorter};
-use crate::engine::Step;
-use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Record, Version};
 use crate::page::map::{Corruption, PageMap};

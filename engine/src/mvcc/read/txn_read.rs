@@ -6,8 +6,7 @@
 use api::{RangeRequest, Reject, RequestOp, ResponseOp, ResponseSize, TxnRequest, TxnResponse};
 
 use super::range::{RangeRead, check_in_txn};
-use crate::engine::Step;
-use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::write::txn::{PathResolver, assemble, flatten};
 use crate::page::map::{Corruption, PageMap};

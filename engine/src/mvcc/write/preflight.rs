@@ -15,7 +15,7 @@ use api::{Command, RangeRequest, RequestOp, TxnRequest};
 
 use crate::lease;
 use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX};
-use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::compaction::{Phase, replaced};
 use crate::mvcc::read::range::{RangeRead, resolve_revision, upper_bound};
 use crate::mvcc::trees::Trees;
@@ -186,7 +186,7 @@ impl<M: PageMap> Walk<'_, M> {
         let read = self.progress.range.take();
         let mut read = read.unwrap_or_else(|| Box::new(RangeRead::new(range, at, self.revision)));
         let step = read.step(self.trees, self.revision, self.budget)?;
-        if matches!(step, Ok(crate::engine::Step::More)) {
+        if matches!(step, Ok(Step::More)) {
             read.take_chunk();
             self.progress.range = Some(read);
             return Ok(false);

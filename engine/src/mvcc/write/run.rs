@@ -17,10 +17,9 @@ use api::{
 
 use super::deletion;
 use super::metered::ResponseMeter;
-use crate::engine::Step;
 use crate::lease;
 use crate::limits::{ENTRY_EVENTS_SIZE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
-use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::read::range::{RangeRead, upper_bound};
 use crate::mvcc::trees::{Change, ChangeSink, Trees};
 use crate::mvcc::version::{Position, Version};

@@ -1,0 +1,311 @@
+//! Decodes log entries into commands that borrow from them. The parent module describes the layout.
+//!
+//! Invariants:
+//! - Invalid input is rejected with [`Malformed`] and never causes a panic.
+
+use api::{
+    AlarmAction, AlarmType, BootstrapMember, Caller, ClusterVersion, Command, Compare,
+    CompareResult, CompareTarget, DeleteRangeRequest, Operand, ProposalId, PutRequest,
+    RangeRequest, RequestOp, RevokeCause, SortOrder, SortTarget, TxnRequest, VersionLayout,
+};
+
+use super::kind::*;
+use super::reader::Reader;
+use super::{COMMAND_HEADER_SIZE_BYTES, COMMAND_VERSION, Malformed, PUT_FIXED_SIZE_BYTES, auth};
+use crate::limits::{LEASE_RENEWALS_MAX, TXN_DEPTH_MAX};
+
+/// Decodes an entry. The command borrows from `entry`.
+pub fn decode(entry: &[u8]) -> Result<(ProposalId, Command<'_>), Malformed> {
+    let mut reader = Reader { rest: entry };
+    let (kind, proposal) = take_header(&mut reader)?;
+    // Fast path: most entries are puts.
+    if let Some(put) = (kind == KIND_PUT).then(|| parse_single_put(reader.rest)).flatten() {
+        return Ok((proposal, Command::Put(put)));
+    }
+    let command = match kind {
+        KIND_AS_USER => {
+            let caller = Caller { revision: reader.u64()?, name: reader.text("caller")? };
+            let kind = reader.u8()?;
+            Command::AsUser { caller, command: Box::new(take_fields(kind, &mut reader)?) }
+        }
+        kind => take_fields(kind, &mut reader)?,
+    };
+    if reader.rest.is_empty() { Ok((proposal, command)) } else { Err(Malformed::TrailingBytes) }
+}
+
+fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Malformed> {
+    Ok(match kind {
+        KIND_GENESIS | KIND_GENESIS_RANGE_TOMBSTONES => {
+            take_genesis(reader, kind, VersionLayout::FullEvents)?
+        }
+        KIND_GENESIS_BARE_EVENTS => take_genesis(reader, kind, VersionLayout::BareEvents)?,
+        KIND_GENESIS_COMPACTS_REPLACED => {
+            take_genesis(reader, kind, VersionLayout::CompactsReplaced)?
+        }
+        KIND_GENESIS_SPARSE_JUMPS => take_genesis(reader, kind, VersionLayout::SparseJumps)?,
+        KIND_PUT => Command::Put(take_put(reader)?),
+        KIND_DELETE_RANGE => Command::DeleteRange(take_delete_range(reader)?),
+        KIND_TXN => Command::Txn(take_txn(reader, 1)?),
+        KIND_COMPACT => Command::Compact { revision: reader.i64()? },
+        KIND_COMPACT_STEP => {
+            Command::CompactStep { mark_main: reader.i64()?, mark_sub: reader.i64()? }
+        }
+        KIND_LEASE_GRANT => Command::LeaseGrant { id: reader.i64()?, ttl_s: reader.i64()? },
+        KIND_LEASE_REVOKE => {
+            let id = reader.i64()?;
+            let cause = match reader.u8()? {
+                0 => RevokeCause::Client,
+                1 => RevokeCause::Expired,
+                _ => return Err(Malformed::Field("cause")),
+            };
+            Command::LeaseRevoke { id, cause }
+        }
+        KIND_ALARM => take_alarm(reader)?,
+        KIND_MEMBER_PUBLISH | KIND_MEMBER_PUBLISH_BINARY => Command::MemberPublish {
+            member_id: reader.u64()?,
+            name: reader.text("name")?,
+            client_urls: reader.texts("client_urls")?,
+            binary_urls: match kind {
+                KIND_MEMBER_PUBLISH => Vec::new(),
+                _ => take_binary_urls(reader)?,
+            },
+        },
+        KIND_MEMBERS_BOOTSTRAP => {
+            Command::MembersBootstrap { initial_members: take_bootstrap_members(reader)? }
+        }
+        KIND_MEMBER_ADD => Command::MemberAdd {
+            member_id: reader.u64()?,
+            is_learner: match reader.u8()? {
+                0 => false,
+                1 => true,
+                _ => return Err(Malformed::Field("is_learner")),
+            },
+            peer_urls: reader.texts("peer_urls")?,
+        },
+        KIND_MEMBER_REMOVE => Command::MemberRemove { member_id: reader.u64()? },
+        KIND_MEMBER_PROMOTE => Command::MemberPromote { member_id: reader.u64()? },
+        KIND_MEMBER_UPDATE => Command::MemberUpdate {
+            member_id: reader.u64()?,
+            peer_urls: reader.texts("peer_urls")?,
+        },
+        KIND_CHECKPOINT => Command::Checkpoint,
+        KIND_MEMBERS_RESET => Command::MembersReset(take_bootstrap_member(reader)?),
+        KIND_CLUSTER_UPGRADE => {
+            let version = ClusterVersion::from_number(u16::from_le_bytes(reader.array()?));
+            Command::ClusterUpgrade(version.ok_or(Malformed::Field("cluster version"))?)
+        }
+        KIND_LEASE_TICK => Command::LeaseTick { elapsed_ms: reader.u32()? },
+        KIND_LEASE_RENEW => {
+            let count = reader.count(size_of::<i64>())?;
+            if LEASE_RENEWALS_MAX < count {
+                return Err(Malformed::Field("number of leases"));
+            }
+            Command::LeaseRenew { ids: (0..count).map(|_| reader.i64()).collect::<Result<_, _>>()? }
+        }
+        KIND_AUTH => Command::Auth(auth::take(reader)?),
+        other => return Err(Malformed::Kind(other)),
+    })
+}
+
+/// An empty list is malformed: such an entry must use the older kind, so that each command has one
+/// encoding.
+fn take_binary_urls<'a>(reader: &mut Reader<'a>) -> Result<Vec<&'a str>, Malformed> {
+    match reader.texts("binary_urls")? {
+        urls if urls.is_empty() => Err(Malformed::Field("binary_urls")),
+        urls => Ok(urls),
+    }
+}
+
+fn take_genesis<'a>(
+    reader: &mut Reader<'a>,
+    kind: u8,
+    version_layout: VersionLayout,
+) -> Result<Command<'a>, Malformed> {
+    Ok(Command::Genesis {
+        page_size_bytes: reader.u32()?,
+        value_inline_bytes_max: reader.u32()?,
+        interval_pages_max: reader.u32()?,
+        interval_bytes_max: reader.u64()?,
+        range_tombstone_keys_min: if kind == KIND_GENESIS { 0 } else { reader.u32()? },
+        version_layout,
+    })
+}
+
+pub(super) fn take_header(reader: &mut Reader<'_>) -> Result<(u8, ProposalId), Malformed> {
+    let version = *reader.rest.first().ok_or(Malformed::Truncated)?;
+    if version != COMMAND_VERSION {
+        return Err(Malformed::Version(version));
+    }
+    let header: [u8; COMMAND_HEADER_SIZE_BYTES] = reader.array()?;
+    let field = |at: usize| {
+        let bytes = header[at..].first_chunk().expect("the header has three fields after the kind");
+        u64::from_le_bytes(*bytes)
+    };
+    let proposal = ProposalId { member_id: field(2), incarnation: field(10), counter: field(18) };
+    Ok((header[1], proposal))
+}
+
+fn take_put<'a>(reader: &mut Reader<'a>) -> Result<PutRequest<'a>, Malformed> {
+    let [prev_kv, ignore_value, ignore_lease] = reader.flags("put flags")?;
+    let lease = reader.i64()?;
+    let (key, value) = (reader.bytes()?, reader.bytes()?);
+    check_key(key)?;
+    Ok(PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease })
+}
+
+/// A faster [`take_put`] for a put that fills the rest of the entry. Returns `None` if it is
+/// malformed.
+#[inline]
+fn parse_single_put(fields: &[u8]) -> Option<PutRequest<'_>> {
+    let (front, rest) = fields.split_first_chunk::<PUT_FIXED_SIZE_BYTES>()?;
+    let (flags, lease) = (front[0], i64::from_le_bytes(*front[1..].first_chunk()?));
+    let key_size = u32::from_le_bytes(*front.last_chunk()?);
+    let (key, rest) = rest.split_at_checked(key_size as usize)?;
+    let (value_size, value) = rest.split_first_chunk()?;
+    let is_valid =
+        flags < 8 && !key.is_empty() && u32::from_le_bytes(*value_size) as usize == value.len();
+    let [prev_kv, ignore_value, ignore_lease] = [0, 1, 2].map(|bit| flags >> bit & 1 == 1);
+    is_valid.then_some(PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease })
+}
+
+fn take_delete_range<'a>(reader: &mut Reader<'a>) -> Result<DeleteRangeRequest<'a>, Malformed> {
+    let [prev_kv] = reader.flags("delete flags")?;
+    let (key, range_end) = (reader.bytes()?, reader.bytes()?);
+    check_key(key)?;
+    Ok(DeleteRangeRequest { key, range_end, prev_kv })
+}
+
+fn take_range<'a>(reader: &mut Reader<'a>) -> Result<RangeRequest<'a>, Malformed> {
+    let [serializable, keys_only, count_only] = reader.flags("range flags")?;
+    let sort_order = match reader.u8()? {
+        0 => SortOrder::None,
+        1 => SortOrder::Ascend,
+        2 => SortOrder::Descend,
+        _ => return Err(Malformed::Field("sort_order")),
+    };
+    let sort_target = match reader.u8()? {
+        0 => SortTarget::Key,
+        1 => SortTarget::Version,
+        2 => SortTarget::Create,
+        3 => SortTarget::Mod,
+        4 => SortTarget::Value,
+        _ => return Err(Malformed::Field("sort_target")),
+    };
+    let range = RangeRequest {
+        limit: reader.i64()?,
+        revision: reader.i64()?,
+        min_mod_revision: reader.i64()?,
+        max_mod_revision: reader.i64()?,
+        min_create_revision: reader.i64()?,
+        max_create_revision: reader.i64()?,
+        key: reader.bytes()?,
+        range_end: reader.bytes()?,
+        sort_order,
+        sort_target,
+        serializable,
+        keys_only,
+        count_only,
+    };
+    check_key(range.key)?;
+    Ok(range)
+}
+
+fn take_txn<'a>(reader: &mut Reader<'a>, depth: usize) -> Result<TxnRequest<'a>, Malformed> {
+    if depth > TXN_DEPTH_MAX {
+        return Err(Malformed::TooDeep);
+    }
+    let count = reader.count(COMPARE_SIZE_BYTES_MIN)?;
+    let compare = (0..count).map(|_| take_compare(reader)).collect::<Result<_, _>>()?;
+    let (success, failure) = (take_branch(reader, depth)?, take_branch(reader, depth)?);
+    Ok(TxnRequest { compare, success, failure })
+}
+
+fn take_branch<'a>(reader: &mut Reader<'a>, depth: usize) -> Result<Vec<RequestOp<'a>>, Malformed> {
+    let count = reader.count(OP_SIZE_BYTES_MIN)?;
+    let mut ops = Vec::with_capacity(count);
+    for _ in 0..count {
+        ops.push(match reader.u8()? {
+            OP_RANGE => RequestOp::Range(take_range(reader)?),
+            OP_PUT => RequestOp::Put(take_put(reader)?),
+            OP_DELETE_RANGE => RequestOp::DeleteRange(take_delete_range(reader)?),
+            OP_TXN => RequestOp::Txn(take_txn(reader, depth + 1)?),
+            _ => return Err(Malformed::Field("operation")),
+        });
+    }
+    Ok(ops)
+}
+
+fn take_compare<'a>(reader: &mut Reader<'a>) -> Result<Compare<'a>, Malformed> {
+    let result = match reader.u8()? {
+        0 => CompareResult::Equal,
+        1 => CompareResult::Greater,
+        2 => CompareResult::Less,
+        3 => CompareResult::NotEqual,
+        4 => CompareResult::Unknown,
+        _ => return Err(Malformed::Field("compare result")),
+    };
+    let target = match reader.u8()? {
+        0 => CompareTarget::Version,
+        1 => CompareTarget::Create,
+        2 => CompareTarget::Mod,
+        3 => CompareTarget::Value,
+        4 => CompareTarget::Lease,
+        5 => CompareTarget::Unknown,
+        _ => return Err(Malformed::Field("compare target")),
+    };
+    let (key, range_end) = (reader.bytes()?, reader.bytes()?);
+    check_key(key)?;
+    let operand = match reader.u8()? {
+        0 if reader.i64()? == 0 => Operand::Missing,
+        1 => Operand::Version(reader.i64()?),
+        2 => Operand::CreateRevision(reader.i64()?),
+        3 => Operand::ModRevision(reader.i64()?),
+        4 => Operand::Value(reader.bytes()?),
+        5 => Operand::Lease(reader.i64()?),
+        _ => return Err(Malformed::Field("compare operand")),
+    };
+    Ok(Compare { result, target, key, range_end, operand })
+}
+
+fn take_bootstrap_members<'a>(
+    reader: &mut Reader<'a>,
+) -> Result<Vec<BootstrapMember<'a>>, Malformed> {
+    let count = reader.count(BOOTSTRAP_MEMBER_SIZE_BYTES_MIN)?;
+    (0..count).map(|_| take_bootstrap_member(reader)).collect()
+}
+
+fn take_bootstrap_member<'a>(reader: &mut Reader<'a>) -> Result<BootstrapMember<'a>, Malformed> {
+    Ok(BootstrapMember {
+        member_id: reader.u64()?,
+        name: reader.text("name")?,
+        peer_urls: reader.texts("peer_urls")?,
+    })
+}
+
+fn take_alarm<'a>(reader: &mut Reader<'a>) -> Result<Command<'a>, Malformed> {
+    let action = match reader.u8()? {
+        1 => AlarmAction::Activate,
+        2 => AlarmAction::Deactivate,
+        _ => return Err(Malformed::Field("alarm action")),
+    };
+    let alarm = match reader.u8()? {
+        1 => AlarmType::NoSpace,
+        2 => AlarmType::Corrupt,
+        _ => return Err(Malformed::Field("alarm")),
+    };
+    Ok(Command::Alarm { action, alarm, member_id: reader.u64()? })
+}
+
+/// An empty key must not reach the trees. It is rejected before the proposal and again here.
+pub(super) fn check_key(key: &[u8]) -> Result<(), Malformed> {
+    if key.is_empty() { Err(Malformed::Field("key")) } else { Ok(()) }
+}
+
+/// A member ID and two lengths.
+const BOOTSTRAP_MEMBER_SIZE_BYTES_MIN: usize = 16;
+
+/// Result, target, two lengths, the operand's tag and the shortest operand.
+const COMPARE_SIZE_BYTES_MIN: usize = 2 + 8 + 1 + 4;
+
+/// The shortest operation is a delete: kind, flags and two lengths.
+const OP_SIZE_BYTES_MIN: usize = 2 + 8;

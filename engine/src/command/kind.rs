@@ -1,0 +1,48 @@
+//! The numbers that identify each kind of command, and each kind of operation in a transaction, in
+//! a log entry.
+//!
+//! Invariants:
+//! - These numbers are stored in logs, so the meaning of a number never changes.
+//!
+//! Source: `docs/format/command.md`.
+
+pub(super) const KIND_GENESIS: u8 = 1;
+pub(super) const KIND_PUT: u8 = 2;
+pub(super) const KIND_DELETE_RANGE: u8 = 3;
+pub(super) const KIND_TXN: u8 = 4;
+pub(super) const KIND_COMPACT: u8 = 5;
+pub(super) const KIND_COMPACT_STEP: u8 = 6;
+pub(super) const KIND_LEASE_GRANT: u8 = 7;
+pub(super) const KIND_LEASE_REVOKE: u8 = 8;
+pub(super) const KIND_ALARM: u8 = 9;
+pub(super) const KIND_MEMBER_PUBLISH: u8 = 10;
+pub(super) const KIND_CHECKPOINT: u8 = 11;
+pub(super) const KIND_MEMBERS_BOOTSTRAP: u8 = 12;
+pub(super) const KIND_MEMBER_ADD: u8 = 13;
+pub(super) const KIND_MEMBER_REMOVE: u8 = 14;
+pub(super) const KIND_MEMBER_PROMOTE: u8 = 15;
+pub(super) const KIND_MEMBER_UPDATE: u8 = 16;
+/// A member publish with binary-protocol URLs. One without them uses the older kind.
+pub(super) const KIND_MEMBER_PUBLISH_BINARY: u8 = 17;
+/// A genesis that enables range tombstones. One without them uses the older kind.
+pub(super) const KIND_GENESIS_RANGE_TOMBSTONES: u8 = 18;
+
+pub(super) const KIND_AUTH: u8 = 19;
+pub(super) const KIND_AS_USER: u8 = 20;
+/// A genesis that also enables bare events.
+pub(super) const KIND_GENESIS_BARE_EVENTS: u8 = 21;
+/// A genesis that also lets compaction remove the versions replaced at the compact revision.
+pub(super) const KIND_GENESIS_COMPACTS_REPLACED: u8 = 22;
+/// A genesis that also enables sparse jumps.
+pub(super) const KIND_GENESIS_SPARSE_JUMPS: u8 = 23;
+
+// Cluster version 2.
+pub(super) const KIND_CLUSTER_UPGRADE: u8 = 24;
+pub(super) const KIND_LEASE_TICK: u8 = 25;
+pub(super) const KIND_LEASE_RENEW: u8 = 26;
+pub(super) const KIND_MEMBERS_RESET: u8 = 27;
+
+pub(super) const OP_RANGE: u8 = 1;
+pub(super) const OP_PUT: u8 = 2;
+pub(super) const OP_DELETE_RANGE: u8 = 3;
+pub(super) const OP_TXN: u8 = 4;

@@ -1,0 +1,57 @@
+//! What applying a log entry returns: the response for the client, and which parts of the state
+//! changed.
+
+use api::{Charge, KeyRange, OverBudget, ProposalId, Response};
+
+use crate::lease::LeaseChange;
+use crate::mvcc::read::open_txn::OpenTxn;
+
+/// The result of applying an entry, or one slice of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Applied {
+    /// The entry is applied and its revision published.
+    Done(Outcome),
+    /// The entry is long: call [`super::Engine::apply_more`] in the next step. Until it is done,
+    /// reads see
+    /// the last published revision.
+    More,
+}
+
+/// The outcome of an applied entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// The ID of the proposal.
+    pub proposal: ProposalId,
+    /// The response, which is the same on every replica.
+    pub response: Response,
+    /// Whether the caller's event list received all events of the entry.
+    pub events: EventsState,
+    /// For an entry with too many events: ranges that contain all changed keys. `None` means that
+    /// any key may have changed.
+    pub changed_ranges: Option<Vec<KeyRange>>,
+    /// For a transaction with long ranges: the reads that remain. `open_txn_step`
+    /// finishes them and returns the full response, which `response` is not. Set only if a response
+    /// is wanted.
+    pub open: Option<Box<OpenTxn>>,
+    /// The charge for the key-values of the response. After an error the entry is applied in full, but
+    /// `response` lacks key-values and must not be sent.
+    pub memory: Result<Charge, OverBudget>,
+    /// The lease that the entry granted or revoked.
+    pub lease_change: Option<LeaseChange>,
+    /// Whether the authentication state may have changed.
+    pub auth_changed: bool,
+    /// Whether alarms may have changed.
+    pub alarms_changed: bool,
+    /// Whether the member list may have changed.
+    pub members_changed: bool,
+}
+
+/// Whether a caller's list holds all events of an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventsState {
+    /// The list has all events, or there were none.
+    Complete,
+    /// The events exceed `ENTRY_EVENTS_SIZE_BYTES_MAX` or come from a range tombstone. The list has
+    /// none of them, and watchers must read history.
+    TooMany,
+}

@@ -1,0 +1,293 @@
+//! The engine's read API: keys, ranges, read-only transactions, history, hashes, leases, alarms and
+//! members.
+//!
+//! A read that may take long has a `_start` method, which returns its state, and a `_step` method,
+//! which advances it within a work budget.
+//!
+//! Invariants:
+//! - Reads of keys and events see only published revisions, even while a long entry is in progress.
+
+use api::{
+    Access, AlarmType, Caller, KeyValue, Member, RangeRequest, RangeResponse, Reject, TxnRequest,
+    TxnResponse,
+};
+
+use super::Engine;
+use crate::auth::Auth;
+use crate::lease::{self, Lease};
+use crate::limits::STALE_ATTACHMENTS_SKIPPED_MAX;
+use crate::mvcc::budget::{Step, WorkBudget};
+use crate::mvcc::members;
+use crate::mvcc::read::hash::{HashRead, KvHash};
+use crate::mvcc::read::history::{self, EventSink, HistoryProgress, SinkState};
+use crate::mvcc::read::open_txn::OpenTxn;
+use crate::mvcc::read::range::{RangeRead, resolve_revision};
+use crate::mvcc::read::txn_read::TxnRead;
+use crate::mvcc::read::versions_read::VersionsRead;
+use crate::mvcc::scrub::Scrub;
+use crate::mvcc::trees::Trees;
+use crate::mvcc::version::Position;
+use crate::page::map::{Corruption, PageMap};
+
+impl<M: PageMap> Engine<M> {
+    /// Reads one key at `revision` (0 or less means the newest) without copying it. This is the hot
+    /// read path.
+    pub fn get<'s>(
+        &'s self,
+        key: &'s [u8],
+        revision: i64,
+    ) -> Result<Result<Option<KeyValue<'s>>, Reject>, Corruption> {
+        let at = match resolve_revision(revision, self.revision, self.compact_revision()) {
+            Ok(at) => at,
+            Err(reject) => return Ok(Err(reject)),
+        };
+        Ok(Ok(match self.trees.get_at(key, at)? {
+            Some(version) => Some(self.trees.key_value(key, &version)?),
+            None => None,
+        }))
+    }
+
+    /// Reads a whole range in one call.
+    pub fn range(
+        &self,
+        request: &RangeRequest<'_>,
+    ) -> Result<Result<RangeResponse, Reject>, Corruption> {
+        match self.range_start(request) {
+            Ok(mut read) => run_to_completion(|budget| self.range_step(&mut read, budget)),
+            Err(reject) => Ok(Err(reject)),
+        }
+    }
+
+    /// Begins a range that may take several steps.
+    pub fn range_start(&self, request: &RangeRequest<'_>) -> Result<RangeRead, Reject> {
+        let at = resolve_revision(request.revision, self.revision, self.compact_revision())?;
+        Ok(RangeRead::new(request, at, self.revision))
+    }
+
+    /// Continues a range read.
+    ///
+    /// If compaction passes its revision, a read at the newest revision restarts unless it has
+    /// already returned a chunk; any other read is rejected. The response's revision is the store's
+    /// revision when the read began.
+    pub fn range_step(
+        &self,
+        read: &mut RangeRead,
+        budget: &mut WorkBudget,
+    ) -> Result<Result<Step<RangeResponse>, Reject>, Corruption> {
+        read.step(&self.trees, self.revision, budget)
+    }
+
+    /// Runs a read-only transaction in one call. Panics if it reaches a put or a delete.
+    pub fn txn_read(
+        &self,
+        txn: &TxnRequest<'_>,
+    ) -> Result<Result<TxnResponse, Reject>, Corruption> {
+        let mut read = self.txn_read_start();
+        run_to_completion(|budget| self.txn_read_step(txn, &mut read, budget))
+    }
+
+    /// Begins a read-only transaction that may take several steps.
+    pub fn txn_read_start(&self) -> TxnRead {
+        TxnRead::new(self.revision)
+    }
+
+    /// Continues a read-only transaction. Pass the same `txn` in every step.
+    pub fn txn_read_step(
+        &self,
+        txn: &TxnRequest<'_>,
+        read: &mut TxnRead,
+        budget: &mut WorkBudget,
+    ) -> Result<Result<Step<TxnResponse>, Reject>, Corruption> {
+        read.step(&self.trees, txn, self.revision, budget)
+    }
+
+    /// Continues reading the response of an applied transaction. Do not apply a compaction until it
+    /// is done: one that passes its revision makes the rest fail.
+    pub fn open_txn_step(
+        &self,
+        txn: &mut OpenTxn,
+        budget: &mut WorkBudget,
+    ) -> Result<Result<Step<TxnResponse>, Reject>, Corruption> {
+        txn.step(&self.trees, budget)
+    }
+
+    /// Passes the published events from `from` through main revision `to` to `sink`, in order, with
+    /// the previous key-values if the sink wants them. Rejects a `from` before the compact
+    /// revision.
+    pub fn history(
+        &self,
+        from: Position,
+        to: i64,
+        budget: &mut WorkBudget,
+        sink: &mut dyn EventSink,
+    ) -> Result<Result<HistoryProgress, Reject>, Corruption> {
+        if from.main < self.compact_revision() {
+            return Ok(Err(Reject::Compacted));
+        }
+        let from = from.max(Position::first_of(0));
+        history::scan(&self.trees, from, to.min(self.revision), budget, sink).map(Ok)
+    }
+
+    /// Begins reading all key-values of the newest revision in the order in which they were
+    /// written. The read holds about `window_size_bytes_max` of keys at a time and scans all keys
+    /// once per window.
+    pub fn versions_start(&self, window_size_bytes_max: usize) -> VersionsRead {
+        VersionsRead::new(self.revision, self.revision, window_size_bytes_max)
+    }
+
+    /// Continues a versions read until the budget is spent or `sink` is full. The read is rejected
+    /// once its revision is compacted. After a corrupt page is repaired, it resumes where it
+    /// stopped.
+    pub fn versions_step(
+        &self,
+        read: &mut VersionsRead,
+        budget: &mut WorkBudget,
+        sink: &mut dyn FnMut(Position, KeyValue<'_>) -> SinkState,
+    ) -> Result<Result<Step<()>, Reject>, Corruption> {
+        if read.revision() < self.compact_revision() {
+            return Ok(Err(Reject::Compacted));
+        }
+        let is_done = read.step(&self.trees, budget, sink)?;
+        Ok(Ok(if is_done { Step::Done(()) } else { Step::More }))
+    }
+
+    /// Begins HashKV at `revision` (0 or less: the newest).
+    pub fn hash_start(&self, revision: i64) -> Result<HashRead, Reject> {
+        let at = resolve_revision(revision, self.revision, self.compact_revision())?;
+        Ok(HashRead::new(revision, at, self.compact_revision()))
+    }
+
+    /// Continues HashKV. The hash restarts automatically if the compact revision moves.
+    pub fn hash_step(
+        &self,
+        read: &mut HashRead,
+        budget: &mut WorkBudget,
+    ) -> Result<Result<Step<KvHash>, Reject>, Corruption> {
+        read.step(&self.trees, self.revision, budget)
+    }
+
+    /// Computes HashKV in one call.
+    pub fn hash_kv(&self, revision: i64) -> Result<Result<KvHash, Reject>, Corruption> {
+        match self.hash_start(revision) {
+            Ok(mut read) => run_to_completion(|budget| self.hash_step(&mut read, budget)),
+            Err(reject) => Ok(Err(reject)),
+        }
+    }
+
+    /// Scrubs about `pages_max` more pages. Returns true when every page has been verified. After a
+    /// corrupt page is repaired, the scrub resumes where it stopped.
+    pub fn scrub_step(&self, scrub: &mut Scrub, pages_max: u32) -> Result<bool, Corruption> {
+        scrub.step(&self.trees, self.revision, pages_max)
+    }
+
+    // ---- leases, alarms, members ----
+
+    /// A lease by id.
+    pub fn lease(&self, id: i64) -> Result<Option<Lease>, Corruption> {
+        lease::lookup(&self.trees.store, &self.trees.system, id)
+    }
+
+    /// All leases by id.
+    pub fn leases(&self) -> Result<Vec<Lease>, Corruption> {
+        lease::all(&self.trees.store, &self.trees.system)
+    }
+
+    /// All leases by id, each with a lower bound of the milliseconds since its last renewal. The bound is
+    /// 0 in cluster version 1, which does not replicate renewals.
+    pub fn lease_ages(&self) -> Result<Vec<(Lease, u64)>, Corruption> {
+        lease::ages(&self.trees.store, &self.trees.system, self.lease_clock_ms)
+    }
+
+    /// Passes the keys attached to a lease to `sink`, in key order.
+    pub fn lease_keys(&self, id: i64, sink: &mut dyn FnMut(&[u8])) -> Result<(), Corruption> {
+        let Trees { store, system, range_tombstones, .. } = &self.trees;
+        if id == 0 {
+            return Ok(());
+        }
+        if range_tombstones.is_empty() {
+            return lease::for_each_key(store, system, id, sink);
+        }
+        // Keys under a range tombstone stay attached until compaction, so filter them out.
+        let mut checked = Ok(());
+        lease::for_each_key(store, system, id, &mut |key| {
+            if checked.is_ok() {
+                checked = self.trees.is_leased_by(id, key).map(|is_held| {
+                    if is_held {
+                        sink(key);
+                    }
+                });
+            }
+        })?;
+        checked
+    }
+
+    /// Returns the first key at or after `from` that a lease holds.
+    ///
+    /// Keys under a range tombstone stay attached until compaction. To bound the work, at most
+    /// `STALE_ATTACHMENTS_SKIPPED_MAX` of them are skipped, and the next one counts as held.
+    pub(super) fn next_lease_key(
+        &self,
+        id: i64,
+        from: &[u8],
+    ) -> Result<Option<Vec<u8>>, Corruption> {
+        let Trees { store, system, range_tombstones, .. } = &self.trees;
+        if id == 0 {
+            return Ok(None);
+        }
+        let mut next = match from {
+            [] => lease::first_key(store, system, id)?,
+            from => lease::key_at_or_after(store, system, id, from)?,
+        };
+        for _ in 0..STALE_ATTACHMENTS_SKIPPED_MAX {
+            let Some(key) = next else { return Ok(None) };
+            if range_tombstones.is_empty() || self.trees.is_leased_by(id, key)? {
+                break;
+            }
+            next = lease::key_at_or_after(store, system, id, &[key, &[0]].concat())?;
+        }
+        Ok(next.map(<[u8]>::to_vec))
+    }
+
+    /// Checks that the caller has the `wanted` access to every key of a lease.
+    pub fn check_lease(
+        &self,
+        caller: Option<&Caller<'_>>,
+        wanted: Access,
+        id: i64,
+    ) -> Result<Result<(), Reject>, Corruption> {
+        let mut next_key = |lease, from: &[u8]| self.next_lease_key(lease, from);
+        self.auth.check_lease(caller, wanted, id, &mut next_key)
+    }
+
+    /// The active alarms, ordered by member.
+    pub fn alarms(&self) -> &[(u64, AlarmType)] {
+        &self.alarms
+    }
+
+    /// The authentication state.
+    pub fn auth(&self) -> &Auth {
+        &self.auth
+    }
+
+    /// The members, ordered by ID. Empty before bootstrap.
+    pub fn members(&self) -> Result<Vec<Member>, Corruption> {
+        members::members(&self.trees.store, &self.trees.system)
+    }
+
+    /// Ids of members that were removed, ascending.
+    pub fn removed_ids(&self) -> Result<Vec<u64>, Corruption> {
+        members::removed_ids(&self.trees.store, &self.trees.system)
+    }
+}
+
+/// Runs a sliced read with an unlimited budget.
+fn run_to_completion<T>(
+    mut step: impl FnMut(&mut WorkBudget) -> Result<Result<Step<T>, Reject>, Corruption>,
+) -> Result<Result<T, Reject>, Corruption> {
+    let mut budget = WorkBudget::unlimited();
+    Ok(match step(&mut budget)? {
+        Ok(Step::Done(response)) => Ok(response),
+        Ok(Step::More) => panic!("an unlimited budget is never spent"),
+        Err(reject) => Err(reject),
+    })
+}
