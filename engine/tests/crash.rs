@@ -9,7 +9,8 @@
 
 mod device;
 
-use device::{BLOCK_SIZE_BYTES, FrameLocation, LOG_ID, Model, Random, SIZES, World};
+use api::random::Random;
+use device::{BLOCK_SIZE_BYTES, FrameLocation, LOG_ID, Model, SIZES, World};
 use engine::wal::limits::{SEGMENT_FIRST_SIZE_BYTES, SEGMENT_SIZE_BYTES};
 use engine::wal::position::{GroupId, RunNumber, SegmentId, WalPosition};
 use engine::wal::record::{EntryId, EntryRecord, HardState};
@@ -37,7 +38,7 @@ fn run_until_crash(world: &mut World) {
         while world.random.below(3) < world.device.pending.len() as u64 {
             world.sync_one();
         }
-        if world.random.one_in(6) {
+        if world.random.below(6) == 0 {
             world.sync_all();
             world.submit_sync_marker();
         }
@@ -51,7 +52,7 @@ fn nothing_synced_is_lost_and_nothing_is_invented() {
         let mut world = World::new(seed);
         for _ in 0..4 {
             run_until_crash(&mut world);
-            if world.random.one_in(3) {
+            if world.random.below(3) == 0 {
                 world.device = world.device.cached();
             }
             world.device.cut_power(&mut world.random);
@@ -59,7 +60,7 @@ fn nothing_synced_is_lost_and_nothing_is_invented() {
             torn += u64::from(recovered.has_torn_tail);
             world.restart(&recovered);
             world.submit_all();
-            if world.random.one_in(2) {
+            if world.random.below(2) == 0 {
                 world.sync_all();
             }
         }
@@ -418,7 +419,7 @@ fn corrupt_frame(world: &mut World, random: &mut Random) -> &'static str {
         }
         1 => {
             let sector = random.below((bytes.len() / 512) as u64) as usize;
-            bytes[sector * 512..][..512].fill(random.next() as u8);
+            bytes[sector * 512..][..512].fill(random.bits() as u8);
             "a corrupt sector"
         }
         2 => {
@@ -501,7 +502,7 @@ fn corruption_in_the_middle_is_reported_and_nothing_is_lost_silently() {
         world.sync_all();
         world.submit_sync_marker();
         world.sync_all();
-        let mut random = Random(seed ^ 0xdada);
+        let mut random = Random::new(seed ^ 0xdada);
         let what = corrupt_frame(&mut world, &mut random);
         let what = format!("seed {seed}, {what}");
         let recovered = match recover(&world.device) {
@@ -558,11 +559,11 @@ fn corruption_is_remembered_until_it_is_repaired() {
 fn hostile_bytes_never_panic() {
     for seed in 0..400 {
         let mut world = busy_world(seed, 12);
-        let mut random = Random(seed ^ 0xbad);
+        let mut random = Random::new(seed ^ 0xbad);
         for file in world.device.files.values_mut() {
             for _ in 0..random.below(40) {
                 let at = random.below(file.len() as u64 - 8) as usize;
-                let word = if random.one_in(2) { random.next() } else { random.below(9) };
+                let word = if random.below(2) == 0 { random.bits() } else { random.below(9) };
                 file[at..at + 8].copy_from_slice(&word.to_le_bytes());
             }
         }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use api::random::Random;
 use engine::page::checkpoint::{CheckpointPlan, PageWrite};
 use engine::page::heap::HeapPages;
 use engine::page::layout::{PageRef, RunRef};
@@ -75,26 +76,17 @@ fn a_run_reference_is_checked_when_decoded() {
     assert_eq!(RunRef::decode(&[0xff; 24]), None);
 }
 
-/// SplitMix64.
-fn next(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut z = *state;
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
-}
-
 type Model = BTreeMap<[u8; 4], Vec<u8>>;
 
 /// A few hundred changes of the first tree.
-fn change(store: &mut Store<HeapPages>, tree: &mut Tree, model: &mut Model, random: &mut u64) {
+fn change(store: &mut Store<HeapPages>, tree: &mut Tree, model: &mut Model, random: &mut Random) {
     for _ in 0..300 {
-        let key = ((next(random) % 700) as u32).to_be_bytes();
-        if next(random).is_multiple_of(3) {
+        let key = ((random.bits() % 700) as u32).to_be_bytes();
+        if random.bits().is_multiple_of(3) {
             tree.remove(store, &key).unwrap();
             model.remove(&key);
         } else {
-            let value = vec![next(random) as u8; (next(random) % 300) as usize];
+            let value = vec![random.bits() as u8; (random.bits() % 300) as usize];
             tree.insert(store, &key, &value, EntryFlags::default()).unwrap();
             model.insert(key, value);
         }
@@ -114,10 +106,10 @@ fn read_all(store: &Store<HeapPages>, tree: Tree) -> Model {
 
 /// What a power cut may leave of a plan: any sectors of its pages, or all of them and any sectors
 /// of its meta page.
-fn crash(pages: &HeapPages, plan: &CheckpointPlan, random: &mut u64) -> HeapPages {
+fn crash(pages: &HeapPages, plan: &CheckpointPlan, random: &mut Random) -> HeapPages {
     let mut after = pages.clone();
     let meta = PageWrite { first: plan.meta_slot, bytes: plan.meta.clone() };
-    let pages_synced = next(random).is_multiple_of(2);
+    let pages_synced = random.bits().is_multiple_of(2);
     for write in plan.writes.iter().chain([&meta]) {
         let is_meta = write.first == plan.meta_slot;
         if is_meta && !pages_synced {
@@ -127,7 +119,7 @@ fn crash(pages: &HeapPages, plan: &CheckpointPlan, random: &mut u64) -> HeapPage
         let length = after.bytes().len().max(start + write.bytes.len());
         after.bytes_mut().resize(length, 0);
         for (slot, sector) in write.bytes.chunks(512).enumerate() {
-            if (pages_synced && !is_meta) || next(random).is_multiple_of(2) {
+            if (pages_synced && !is_meta) || random.bits().is_multiple_of(2) {
                 let at = start + slot * 512;
                 after.bytes_mut()[at..at + sector.len()].copy_from_slice(sector);
             }
@@ -138,7 +130,7 @@ fn crash(pages: &HeapPages, plan: &CheckpointPlan, random: &mut u64) -> HeapPage
 
 #[test]
 fn a_crash_in_the_middle_of_a_checkpoint_leaves_the_last_one() {
-    let mut random = 77;
+    let mut random = Random::new(77);
     let mut store = Store::create(HeapPages::new(), 1);
     let mut trees = [Tree::EMPTY; TREES];
     let mut model = Model::new();
@@ -180,7 +172,7 @@ fn a_crash_in_the_middle_of_a_checkpoint_leaves_the_last_one() {
 
 #[test]
 fn the_older_checkpoint_stays_intact_until_its_meta_page_is_overwritten() {
-    let mut random = 78;
+    let mut random = Random::new(78);
     let mut store = Store::create(HeapPages::new(), 1);
     let mut trees = [Tree::EMPTY; TREES];
     let mut model = Model::new();
@@ -209,7 +201,7 @@ fn the_older_checkpoint_stays_intact_until_its_meta_page_is_overwritten() {
 
 #[test]
 fn changes_go_on_while_a_plan_is_being_written() {
-    let mut random = 79;
+    let mut random = Random::new(79);
     let mut store = Store::create(HeapPages::new(), 1);
     let mut trees = [Tree::EMPTY; TREES];
     let mut model = Model::new();

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use api::random::Random;
 use engine::page::checkpoint::CheckpointPlan;
 use engine::page::heap::HeapPages;
 use engine::page::layout::{RUN_REF_BYTES, RunRef};
@@ -101,23 +102,6 @@ fn run_of(value: &[u8]) -> Option<RunRef> {
     (value.first() == Some(&b'R')).then(|| RunRef::decode(&value[1..1 + RUN_REF_BYTES]).unwrap())
 }
 
-/// SplitMix64.
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    fn below(&mut self, end: u64) -> u64 {
-        self.next() % end
-    }
-}
-
 /// The distribution of keys, values and operations in a test run.
 #[derive(Clone, Copy, Debug)]
 struct Shape {
@@ -133,7 +117,7 @@ struct Shape {
 fn random_key(random: &mut Random, shape: Shape) -> Vec<u8> {
     let number = random.below(shape.keys);
     // The kind and length of a key are functions of its number, so that keys come again.
-    let mut own = Random(number);
+    let mut own = Random::new(number);
     if own.below(100) < shape.long_keys_percent {
         let mut key = vec![b'x'; 40 + own.below(2) as usize * (460 + own.below(9_000) as usize)];
         key.extend_from_slice(&number.to_be_bytes());
@@ -141,7 +125,7 @@ fn random_key(random: &mut Random, shape: Shape) -> Vec<u8> {
         return key;
     }
     let mut key = vec![b'c'; shape.common_prefix_bytes];
-    let spread = own.next().to_be_bytes();
+    let spread = own.bits().to_be_bytes();
     key.extend_from_slice(&spread[..1 + own.below(8) as usize]);
     key.extend_from_slice(&number.to_be_bytes()[8 - own.below(3) as usize - 2..]);
     if shape.common_prefix_bytes == 0 && own.below(8) == 0 {
@@ -163,7 +147,7 @@ impl Pair {
         Pair {
             replicas: [Replica::new(), Replica { checksums_in_slices: true, ..Replica::new() }],
             models: Default::default(),
-            random: Random(seed),
+            random: Random::new(seed),
             shape,
             applied_index: 0,
         }
@@ -177,7 +161,7 @@ impl Pair {
             1 => VALUE_INLINE_BYTES_MAX,
             _ => self.random.below(self.shape.value_size_bytes_max) as usize,
         };
-        let fill = self.random.next() as u8 | 0x80;
+        let fill = self.random.bits() as u8 | 0x80;
         let flags = EntryFlags {
             has_weight: self.random.below(2) == 0,
             visit: self.random.below(100) < self.shape.flagged_percent,
@@ -507,7 +491,7 @@ fn appended_entries_leave_full_pages() {
 
 #[test]
 fn appending_makes_the_tree_that_inserting_makes() {
-    let mut random = Random(11);
+    let mut random = Random::new(11);
     let mut replicas = [Replica::new(), Replica::new()];
     let mut trimmed = 0;
     for main in 0..60_000_u64 {
@@ -611,10 +595,10 @@ fn a_lost_write_is_found_although_the_old_page_is_intact() {
 #[test]
 fn a_random_order_keeps_pages_well_filled() {
     let mut replica = Replica::new();
-    let mut random = Random(99);
+    let mut random = Random::new(99);
     let entries = 60_000;
     for _ in 0..entries {
-        let key = [random.next().to_be_bytes(), random.next().to_be_bytes()].concat();
+        let key = [random.bits().to_be_bytes(), random.bits().to_be_bytes()].concat();
         let tree = &mut replica.trees[0];
         tree.insert(&mut replica.store, &key, &[7; 304], EntryFlags::default()).unwrap();
     }

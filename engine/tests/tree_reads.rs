@@ -5,6 +5,7 @@
 
 mod common;
 
+use api::random::Random;
 use common::watched::WatchedPages;
 use engine::page::limits::TREES;
 use engine::page::store::Store;
@@ -24,15 +25,6 @@ fn start() -> Watched {
     (Store::create(WatchedPages::default(), 1), [Tree::EMPTY; TREES])
 }
 
-/// SplitMix64.
-fn next(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut z = *state;
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
-}
-
 /// A key of 420 bytes, so that branches are small and the tree is high, or of 620.
 fn key(number: u64) -> Vec<u8> {
     let prefix = vec![b'k'; if number.is_multiple_of(9) { 600 } else { 400 }];
@@ -42,10 +34,10 @@ fn key(number: u64) -> Vec<u8> {
 #[test]
 fn a_change_reads_only_what_its_preflight_read() {
     let mut watched = start();
-    let mut random = 4;
+    let mut random = Random::new(4);
     for _ in 0..3_000 {
         let (store, trees) = &mut watched;
-        let number = next(&mut random) % 4_000;
+        let number = random.bits() % 4_000;
         trees[0].insert(store, &key(number), &[1; 300], EntryFlags::default()).unwrap();
     }
     assert!(4 <= watched.1[0].height);
@@ -53,13 +45,13 @@ fn a_change_reads_only_what_its_preflight_read() {
     let (mut inserted, mut removed) = (0, 0);
     for round in 0..6_000u64 {
         let (store, trees) = &mut watched;
-        let number = next(&mut random) % 4_000;
-        let size = (next(&mut random) % 1_900) as usize;
+        let number = random.bits() % 4_000;
+        let size = (random.bits() % 1_900) as usize;
         store.map().forget_reads();
         trees[0].preflight(store, &key(number)).unwrap();
         store.map().refuses.set(true);
         // First it grows, then it shrinks: splits and joins.
-        if next(&mut random) % 4 < if round < 3_000 { 3 } else { 1 } {
+        if random.bits() % 4 < if round < 3_000 { 3 } else { 1 } {
             trees[0].insert(store, &key(number), &vec![2; size], EntryFlags::default()).unwrap();
             inserted += 1;
         } else {
@@ -117,27 +109,27 @@ fn a_trim_reads_no_leaf_without_a_flag() {
 
 #[test]
 fn a_trim_removes_all_that_lies_below_whatever_the_branches_are() {
-    let mut random = 6;
+    let mut random = Random::new(6);
     for round in 0..12 {
         let mut watched = start();
         let (store, trees) = &mut watched;
-        let entries = 500 + next(&mut random) % 1_500;
+        let entries = 500 + random.bits() % 1_500;
         for number in 0..entries {
             trees[0].insert(store, &key(number * 2), &[3; 900], EntryFlags::default()).unwrap();
         }
         // Removals in the middle leave branches with few children.
-        let start = next(&mut random) % entries;
+        let start = random.bits() % entries;
         for number in start..entries.min(start + round * 100) {
             assert!(trees[0].remove(store, &key(number * 2)).unwrap());
         }
         let mut number = 0;
         while 0 < trees[0].entries {
             let mut cursor = trees[0].cursor(store);
-            number += next(&mut random) % (entries / 4);
+            number += random.bits() % (entries / 4);
             let ahead = if number < entries * 2 { key(number) } else { vec![b'z'] };
             let is_behind = !cursor.seek_at_or_before(&ahead).unwrap();
             let expected = trees[0].count_range(store, &ahead, None).unwrap();
-            let pages_max = 1 + (next(&mut random) % 50) as usize;
+            let pages_max = 1 + (random.bits() % 50) as usize;
             let before = trees[0].entries;
             while trim::trim_before(&mut trees[0], store, &ahead, pages_max, &mut |_, _| ())
                 .unwrap()

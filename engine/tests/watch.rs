@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use api::random::Random;
 use api::{Event, EventList, EventType, KeyRange, KeyValue, range_contains};
 use engine::mvcc::read::history::{EventSink, HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
@@ -12,22 +13,9 @@ use engine::watch::catch_up::{CATCH_UP_REVISIONS_MAX, CatchUp, CatchUpState};
 use engine::watch::registry::{Registry, WATCHED_SIZE_BYTES_MAX, WatchReject};
 use engine::watch::watcher::*;
 
-/// splitmix64.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % bound
-    }
-
-    fn key(&mut self) -> Vec<u8> {
-        let size = 1 + self.below(3);
-        (0..size).map(|_| b'a' + self.below(3) as u8).collect()
-    }
+fn random_key(random: &mut Random) -> Vec<u8> {
+    let size = 1 + random.below(3);
+    (0..size).map(|_| b'a' + random.below(3) as u8).collect()
 }
 
 /// An event as the model keeps it.
@@ -88,7 +76,7 @@ struct World {
 impl World {
     fn new(seed: u64) -> World {
         World {
-            random: Random(seed),
+            random: Random::new(seed),
             registry: Registry::new(1, 0),
             catch_up: CatchUp::new(),
             history: Vec::new(),
@@ -104,7 +92,7 @@ impl World {
     }
 
     fn add(&mut self) {
-        let (mut key, other) = (self.random.key(), self.random.key());
+        let (mut key, other) = (random_key(&mut self.random), random_key(&mut self.random));
         let range_end = match self.random.below(4) {
             0 | 1 => Vec::new(),
             2 => vec![0],
@@ -159,7 +147,7 @@ impl World {
         for _ in 0..1 + self.random.below(4) {
             let event_type =
                 if self.random.below(3) == 0 { EventType::Delete } else { EventType::Put };
-            let change = Change { revision, key: self.random.key(), event_type };
+            let change = Change { revision, key: random_key(&mut self.random), event_type };
             events.push(change.event());
             self.history.push(change);
         }
@@ -187,7 +175,7 @@ impl World {
         let mut revision = old;
         for _ in 0..1 + self.random.below(5) {
             revision += 1;
-            let key = self.random.key();
+            let key = random_key(&mut self.random);
             self.history.push(Change { revision, key, event_type: EventType::Put });
         }
         let compact = self.registry.compact_revision();

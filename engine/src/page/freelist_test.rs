@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use api::random::Random;
+
 use super::freelist::{Extent, Freelist};
 use super::limits::{BITMAP_PAGES, INDEX_BITMAPS, PUNCH_PAGES_MIN, RUN_PAGES_MAX};
 use super::map::PageNumber;
@@ -34,28 +36,19 @@ struct Used {
     interval: u64,
 }
 
-/// SplitMix64.
-fn next(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut z = *state;
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
-}
-
 #[test]
 fn pages_freed_in_an_interval_are_taken_two_later_at_the_earliest() {
     let mut freelist = Freelist::new();
     let mut used: BTreeMap<u64, Used> = BTreeMap::new();
     // First interval in which a page may be taken again.
     let mut held: BTreeMap<u64, u64> = BTreeMap::new();
-    let mut random = 5;
+    let mut random = Random::new(5);
     let mut taken_again = 0;
     for interval in 1..60u64 {
         for _ in 0..400 {
-            if next(&mut random) % 5 < 3 || used.is_empty() {
-                let pages = match next(&mut random) % 4 {
-                    0 => 1 + (next(&mut random) % 512) as u32,
+            if random.bits() % 5 < 3 || used.is_empty() {
+                let pages = match random.bits() % 4 {
+                    0 => 1 + (random.bits() % 512) as u32,
                     _ => 1,
                 };
                 let first = freelist.take_run(pages).0;
@@ -68,7 +61,7 @@ fn pages_freed_in_an_interval_are_taken_two_later_at_the_earliest() {
                 used.insert(first, Used { pages, interval });
                 continue;
             }
-            let at = next(&mut random) % freelist.page_count;
+            let at = random.bits() % freelist.page_count;
             let near = used.range(at..).next().or_else(|| used.iter().next());
             let (&first, &run) = near.unwrap();
             used.remove(&first);

@@ -4,11 +4,12 @@
 //! Invariants:
 //! - No two nodes have the same start and end.
 //! - A parent has a higher priority than its children.
-//! - Priorities are derived from an insertion counter, so the shape depends only on the sequence of
-//!   calls.
+//! - Priorities come from a fixed seed, so the shape depends only on the sequence of calls.
 //! - A query costs O(log n) per interval found.
 
 use std::cmp::Ordering;
+
+use api::random::Random;
 
 /// The ID of an interval, assigned by the caller. IDs are small and reused.
 pub(crate) type IntervalSlot = u32;
@@ -32,13 +33,12 @@ struct Node {
 pub(crate) struct Intervals {
     nodes: Vec<Option<Node>>,
     root: u32,
-    /// The number of insertions so far, which seeds the priorities.
-    inserted: u64,
+    priorities: Random,
 }
 
 impl Default for Intervals {
     fn default() -> Intervals {
-        Intervals { nodes: Vec::new(), root: NONE, inserted: 0 }
+        Intervals { nodes: Vec::new(), root: NONE, priorities: Random::new(0) }
     }
 }
 
@@ -49,14 +49,6 @@ fn compare_ends(one: Option<&[u8]>, other: Option<&[u8]>) -> Ordering {
         (Some(_), None) => Ordering::Less,
         (Some(one), Some(other)) => one.cmp(other),
     }
-}
-
-/// A pseudo-random priority for the node with this insertion number.
-fn priority(number: u64) -> u64 {
-    let mut z = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }
 
 impl Intervals {
@@ -93,11 +85,10 @@ impl Intervals {
             self.nodes.resize(index + 1, None);
         }
         assert!(self.nodes[index].is_none());
-        self.inserted += 1;
         self.nodes[index] = Some(Node {
             start: start.into(),
             end: end.map(Box::from),
-            priority: priority(self.inserted),
+            priority: self.priorities.bits(),
             left: NONE,
             right: NONE,
             farthest: slot,

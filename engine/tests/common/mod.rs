@@ -204,24 +204,19 @@ impl Replica {
     }
 }
 
-/// A small generator with a seed, the same everywhere.
-pub struct Random(u64);
+/// The seeded generator, with helpers for choosing test inputs.
+pub struct Random(api::random::Random);
 
 impl Random {
+    /// The seed is scrambled as it was when the golden logs were recorded.
     pub fn new(seed: u64) -> Random {
-        Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x1234_5678_9abc_def0)
-    }
-
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut x = self.0;
-        x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        x ^ (x >> 31)
+        Random(api::random::Random::new(
+            seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x1234_5678_9abc_def0,
+        ))
     }
 
     pub fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
+        self.0.below(bound)
     }
 
     pub fn chance(&mut self, percent: u64) -> bool {

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use api::random::Random;
 use engine::wal::position::{GroupId, LogId, RunNumber, SegmentId, WalPosition};
 use engine::wal::record::{EntryId, EntryRecord, HardState, Install};
 use engine::wal::recovered::Recovered;
@@ -16,28 +17,6 @@ use engine::wal::writer::{SegmentFile, SegmentSizes, Start, WalWrite, Writer};
 pub const SECTOR_SIZE_BYTES: usize = 512;
 pub const BLOCK_SIZE_BYTES: usize = 4096;
 pub const SIZES: SegmentSizes = SegmentSizes { first_bytes: 32 << 10, other_bytes: 64 << 10 };
-
-/// splitmix64.
-#[derive(Clone, Debug)]
-pub struct Random(pub u64);
-
-impl Random {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
-
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
-    }
-
-    pub fn one_in(&mut self, n: u64) -> bool {
-        self.below(n) == 0
-    }
-}
 
 /// Files, and what was written to them since they were synced.
 #[derive(Clone, Default)]
@@ -98,9 +77,9 @@ impl Device {
                 let survives = match policy {
                     0 => false,
                     1 => sector < prefix,
-                    2 => random.one_in(2),
+                    2 => random.below(2) == 0,
                     3 => sector != lost_one,
-                    _ => random.one_in(8) || prefix < sector,
+                    _ => random.below(8) == 0 || prefix < sector,
                 };
                 sector += 1;
                 if survives {
@@ -210,7 +189,7 @@ impl World {
     pub fn new(seed: u64) -> World {
         let start = Start { sizes: SIZES, ..Start::fresh(LOG_ID, RunNumber(1)) };
         let mut world = World {
-            random: Random(seed),
+            random: Random::new(seed),
             device: Device::default(),
             writer: Writer::new(start),
             model: Model::default(),
@@ -321,7 +300,7 @@ impl World {
 
     /// A batch of records that one step could bring, small enough for one frame.
     pub fn step(&mut self) {
-        if self.random.one_in(2) {
+        if self.random.below(2) == 0 {
             self.rewrite_oldest();
         }
         for _ in 0..1 + self.random.below(4) {
@@ -331,20 +310,20 @@ impl World {
                 6 => self.conflict(group),
                 7 => self.vote(group),
                 8 | 9 => self.checkpoint(group),
-                10 if self.random.one_in(6) => self.install(group),
+                10 if self.random.below(6) == 0 => self.install(group),
                 10 => self.installed(group),
                 _ => self.metadata_record(),
             }
         }
-        if self.random.one_in(40) {
+        if self.random.below(40) == 0 {
             self.leave();
         }
     }
 
     fn data(&mut self) -> Vec<u8> {
-        let size = if self.random.one_in(20) { 6000 } else { 300 };
+        let size = if self.random.below(20) == 0 { 6000 } else { 300 };
         let size = self.random.below(size) as usize;
-        let word = self.random.next().to_le_bytes();
+        let word = self.random.bits().to_le_bytes();
         word.iter().copied().cycle().take(size).collect()
     }
 
@@ -400,7 +379,7 @@ impl World {
         let model = self.model.groups.entry(group).or_default();
         let last =
             EntryId { index: model.last.index + 1 + self.random.below(9), term: model.last.term };
-        let install = Install { last, checksum: self.random.next() };
+        let install = Install { last, checksum: self.random.bits() };
         let hard_state = HardState { commit: last.index, ..model.hard_state };
         *model = ModelGroup {
             hard_state,
@@ -422,7 +401,7 @@ impl World {
 
     pub fn metadata_record(&mut self) {
         let key = self.random.below(5);
-        let value = self.random.next().to_le_bytes().to_vec();
+        let value = self.random.bits().to_le_bytes().to_vec();
         self.writer.append_metadata(key, &value);
         self.model.metadata.insert(key, value);
     }
