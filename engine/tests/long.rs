@@ -267,10 +267,6 @@ impl PageMap for CountedPages {
         self.reads.set(self.reads.get() + 1);
         self.pages.pages(first, count, sum)
     }
-
-    fn forget(&self, first: PageNumber, count: u32) {
-        self.pages.forget(first, count);
-    }
 }
 
 fn reopened(replica: &mut Replica) -> Engine<CountedPages> {

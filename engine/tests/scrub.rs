@@ -29,17 +29,13 @@ struct KnownPages {
 
 impl PageMap for KnownPages {
     fn pages(&self, first: PageNumber, count: u32, sum: Checksum) -> Result<&[u8], Corruption> {
-        self.wrote(first, count);
+        self.record(first, count);
         self.pages.pages(first, count, sum)
     }
+}
 
-    fn forget(&self, first: PageNumber, count: u32) {
-        self.known
-            .borrow_mut()
-            .retain(|page| !(first.0..first.0 + u64::from(count)).contains(page));
-    }
-
-    fn wrote(&self, first: PageNumber, count: u32) {
+impl KnownPages {
+    fn record(&self, first: PageNumber, count: u32) {
         self.known.borrow_mut().extend(first.0..first.0 + u64::from(count));
     }
 }
@@ -125,7 +121,11 @@ fn apply(engine: &mut Engine<KnownPages>, command: &Command<'_>) {
     }
     if engine.interval_is_full() {
         let plan = engine.end_interval();
-        engine.store_mut().map_mut().pages.write_plan(&plan);
+        let map = engine.store_mut().map_mut();
+        map.pages.write_plan(&plan);
+        for write in &plan.writes {
+            map.record(write.first, (write.bytes.len() / PAGE_SIZE_BYTES) as u32);
+        }
         engine.checkpoint_durable(plan.interval);
     }
 }

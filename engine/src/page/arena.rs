@@ -160,8 +160,8 @@ impl Arena {
         }
     }
 
-    /// Removes an image and returns its size.
-    pub fn remove(&mut self, page: PageNumber) -> usize {
+    /// Removes an image and keeps its buffer for reuse.
+    pub fn remove(&mut self, page: PageNumber) {
         let memory = match self.open.remove(page) {
             Some(bytes) => Memory::Owned(bytes),
             None => self.checksummed.remove(page).expect("an image is removed once").memory,
@@ -171,7 +171,6 @@ impl Arena {
         if size_bytes == PAGE_SIZE_BYTES && self.spare.len() < SPARE_PAGES_MAX {
             self.spare.push(memory);
         }
-        size_bytes
     }
 
     /// Prefetches both ends of the next spare buffer, where a new page's header and first cell go.

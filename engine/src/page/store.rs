@@ -439,8 +439,7 @@ impl<M: PageMap> Store<M> {
     fn release_images(&mut self, pages_max: usize) {
         for _ in 0..pages_max.min(self.to_release.len()) {
             let page = self.to_release.pop().expect("the loop is bounded by the length");
-            let size_bytes = self.arena.remove(page);
-            self.map.wrote(page, (size_bytes / PAGE_SIZE_BYTES) as u32);
+            self.arena.remove(page);
         }
     }
 

@@ -29,10 +29,6 @@ impl PageMap for WatchedPages {
         }
         self.inner.pages(first, count, expected)
     }
-
-    fn forget(&self, first: PageNumber, count: u32) {
-        self.inner.forget(first, count);
-    }
 }
 
 impl WatchedPages {
