@@ -40,9 +40,9 @@ impl World {
     fn cut(&mut self, start: &[u8], end: Option<&[u8]>) {
         cut::preflight_cut(&self.trees[0], &self.store, start, end).unwrap();
         let taken = cut::cut_range(&mut self.trees[0], &mut self.store, start, end).unwrap();
-        let mut model = cut::split_off(&mut self.models[0], start);
+        let mut model = self.models[0].split_off(start);
         if let Some(end) = end {
-            self.models[0].append(&mut cut::split_off(model, end));
+            self.models[0].append(&mut model.split_off(end));
         }
         assert_eq!((taken.entries, taken.height == 0), (model.len() as u64, model.is_empty()));
         if !model.is_empty() {

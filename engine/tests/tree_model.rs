@@ -217,7 +217,7 @@ impl Pair {
         let slot = self.random.below(TREES as u64) as usize;
         let key = random_key(&mut self.random, self.shape);
         let pages_max = 1 + self.random.below(40) as usize;
-        let kept = cut::split_off(&mut self.models[slot], &key);
+        let kept = self.models[slot].split_off(&key);
         let gone = std::mem::replace(&mut self.models[slot], kept);
         for replica in &mut self.replicas {
             let mut flagged = Vec::new();

@@ -332,7 +332,7 @@ impl World {
         let entry = EntryRecord { group, index, term, kind: 1, data: &data };
         self.writer.append_entry(entry);
         let model = self.model.groups.entry(group).or_default();
-        cut::split_off(&mut model.entries, &index);
+        model.entries.split_off(&index);
         model.entries.insert(index, (term, data));
         model.last = EntryId { index, term };
     }
@@ -370,7 +370,7 @@ impl World {
         let commit = model.hard_state.commit;
         let Some((index, (term, _))) = model.entries.range(..=commit).next_back() else { return };
         let last = EntryId { index: *index, term: *term };
-        model.entries = cut::split_off(&mut model.entries, &(index + 1));
+        model.entries = model.entries.split_off(&(index + 1));
         model.checkpoint = last;
         self.writer.append_checkpoint(group, last);
     }

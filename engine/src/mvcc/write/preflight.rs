@@ -207,7 +207,7 @@ impl<M: PageMap> Walk<'_, M> {
                 return Ok(self.end_part());
             }
             Phase::Replaced => {
-                replaced::preflight_step(&self.trees, mark)?;
+                replaced::preflight_step(self.trees, mark)?;
                 self.budget.spend(REPLACED_PER_STEP_MAX);
                 return Ok(self.end_part());
             }
