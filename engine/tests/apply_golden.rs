@@ -109,7 +109,7 @@ fn record(genesis: &Command<'_>, version: ClusterVersion, seed: u64) -> Vec<u8> 
             None => pool.command(&mut random, &known),
         };
         let caller = Caller {
-            name: ["root", "root", "ann", "bob", "nobody"][random.below(5) as usize],
+            name: ["root", "root", "ann", "bob", "nouser"][random.below(5) as usize],
             revision: replica.engine.auth().revision() - u64::from(random.chance(10)),
         };
         if random.chance(70) {
