@@ -1,9 +1,12 @@
-//! One core's whole program, pure: `Shard::step(now, inputs, &mut effects)`.
+//! The state machine that runs on each core: `Shard::step(now, inputs, &mut effects)`.
 //!
-//! The contract of a step: the driver drains everything that happened into `inputs`, steps once,
-//! and submits all effects in order. Effects carry no conditions: what must wait for durability is
-//! emitted when the input that says so arrives.
-//! Invariants of absence: no clock, thread, async, OS call or unseeded randomness in here.
+//! The driver collects all completed I/O in `inputs`, calls `step` once, and performs the resulting
+//! effects in order. The server and the simulator are the two drivers.
+//!
+//! Invariants:
+//! - This crate uses no clock, thread, async, OS call or unseeded randomness.
+//! - Effects are unconditional. An effect that depends on durability is emitted only after the
+//!   input that reports the sync.
 #![forbid(unsafe_code)]
 
 pub mod bootstrap;

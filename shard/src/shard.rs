@@ -1,8 +1,10 @@
-//! One core's whole program: the table of contents.
+//! `Shard`: the state machine of one core. It connects client sessions, the replica, the WAL and
+//! the peer connections.
 //!
-//! Invariants: a step takes all inputs, in the order completions, then the rest; everything it
-//! asks of the world is in `effects` when it returns; the same inputs at the same times give the
-//! same effects.
+//! Invariants:
+//! - A step consumes all inputs: disk completions first, then the rest in order.
+//! - A step does no I/O. It returns every I/O request in `Effects`.
+//! - The same inputs at the same times produce the same effects.
 
 use std::collections::BTreeSet;
 
@@ -30,31 +32,31 @@ use crate::replica::{
 use crate::session::{Context, SessionLayer};
 use crate::wal::ShardWal;
 
-/// A stop is over after this long, whatever still runs.
+/// A shutdown ends after this long, even if work remains.
 const STOP_US_MAX: u64 = 4_000_000;
-/// Streams end this long after the stop began.
+/// Client streams are ended this long after a shutdown begins.
 const STOP_STREAMS_US: u64 = 1_000_000;
 
-/// One core's program.
+/// The state machine of one core.
 pub struct Shard<M> {
-    front: SessionLayer,
-    /// The keyspace of this core, if it owns one: core 0 has the default one.
-    home: Option<Home<M>>,
+    sessions: SessionLayer,
+    /// The keyspace that this core owns, if any. Core 0 owns the default keyspace.
+    local: Option<LocalReplica<M>>,
     core: CoreId,
-    /// What the other cores were told of the leader.
-    told: LeaderState,
-    /// Whether they were sent the memory budget.
+    /// The leader state that was last sent to the other cores.
+    sent_leader: LeaderState,
+    /// Whether the other cores have been sent the memory budget.
     is_budget_shared: bool,
-    /// Groups that go on without this member, by the cores of their keyspaces.
-    parted: BTreeSet<CoreId>,
-    /// Cores without a keyspace that ask this one for their clients, and have not stopped.
-    asking_cores: usize,
+    /// The cores whose Raft groups have removed this member.
+    removed_from: BTreeSet<CoreId>,
+    /// The number of running cores that own no keyspace and forward their calls to this one.
+    forwarding_cores: usize,
     stopping: Option<Stopping>,
     is_stopped: bool,
 }
 
-/// What a core with a keyspace has.
-struct Home<M> {
+/// The replica of a keyspace, with its WAL and its peer connections.
+struct LocalReplica<M> {
     replica: Replica<M>,
     wal: ShardWal,
     peers: Peers,
@@ -67,11 +69,12 @@ struct Stopping {
 }
 
 impl<M: PageMap> Shard<M> {
-    /// The owner of a keyspace, from what the disk holds. Every segment and the page file were synced
-    /// by the caller before.
+    /// Opens the shard of a core that owns a keyspace. The caller must have synced every WAL
+    /// segment and the page file.
     ///
     /// # Errors
-    /// [`StartError`]: damage that a member alone cannot repair. Nothing was written.
+    /// Returns [`StartError`] if the files are corrupt in a way that peers cannot repair. Nothing
+    /// has been written then.
     pub fn open(
         config: Config,
         source: &impl SegmentSource,
@@ -84,138 +87,140 @@ impl<M: PageMap> Shard<M> {
         let has_checkpoint = !matches!(chosen, CheckpointChoice::NoneYet);
         let files = WalFiles::new(source);
         let explain = |error| files.explain(error, meta_pages);
-        let (start, group, are_notes_lost) =
+        let (start, group, is_metadata_lost) =
             files.recover(&config, has_checkpoint).map_err(explain)?;
         let incarnation = start.run.0;
         let mut wal =
             ShardWal::new(Writer::new(start), &config, group.last_index, group.hard_state);
         if group.install.is_some() {
-            // Its pages are found in their places, or the replica is not made.
+            // `Replica::recover` fails unless the snapshot's pages are in the page file.
             wal.append_installed();
         }
         let replica =
             Replica::recover(config.clone(), map, chosen, group, incarnation, &wal, now_us)
                 .map_err(explain)?;
-        let peers = Peers::new(&config, incarnation, &wal, are_notes_lost);
-        Ok(Shard::new(config, Some(Home { replica, wal, peers })))
+        let peers = Peers::new(&config, incarnation, &wal, is_metadata_lost);
+        Ok(Shard::new(config, Some(LocalReplica { replica, wal, peers })))
     }
 
-    /// A core without a keyspace: it serves connections and asks the owner of the default one.
+    /// Creates the shard of a core that owns no keyspace. It serves connections and forwards their
+    /// calls to the default keyspace.
     pub fn without_groups(config: Config) -> Shard<M> {
         assert!(!config.is_owner());
         Shard::new(config, None)
     }
 
-    fn new(config: Config, mut home: Option<Home<M>>) -> Shard<M> {
+    fn new(config: Config, mut local: Option<LocalReplica<M>>) -> Shard<M> {
         let core = config.core;
         let without_keyspace = usize::from(config.cores) - config.keyspaces.len();
-        let asking_cores = if core == DEFAULT_OWNER { without_keyspace } else { 0 };
-        let front = SessionLayer::new(Context::new(config, Method::ALL.len()));
-        if let Some(home) = &mut home {
-            home.replica.limit_responses(&front.context.memory);
+        let forwarding_cores = if core == DEFAULT_OWNER { without_keyspace } else { 0 };
+        let sessions = SessionLayer::new(Context::new(config, Method::ALL.len()));
+        if let Some(local) = &mut local {
+            local.replica.limit_responses(&sessions.context.memory);
         }
-        let (told, parted) = (LeaderState::default(), BTreeSet::new());
+        let (sent_leader, removed_from) = (LeaderState::default(), BTreeSet::new());
         Shard {
-            front,
-            home,
+            sessions,
+            local,
             core,
-            told,
+            sent_leader,
             is_budget_shared: false,
-            parted,
-            asking_cores,
+            removed_from,
+            forwarding_cores,
             stopping: None,
             is_stopped: false,
         }
     }
 
-    /// Takes everything that happened and says what is to be done.
+    /// Consumes `inputs`, and appends the I/O that the driver must perform to `fx`.
     pub fn step(&mut self, now_us: u64, inputs: &mut Vec<Input>, fx: &mut Effects) {
         if self.is_stopped {
-            // The driver still waits for I/O that is under way.
+            // The driver keeps stepping until its pending I/O completes.
             return inputs.clear();
         }
-        assert!(self.front.context.now_us <= now_us, "time does not go back");
-        self.front.context.now_us = now_us;
+        assert!(self.sessions.context.now_us <= now_us, "time does not go back");
+        self.sessions.context.now_us = now_us;
         if inputs.iter().any(Input::is_disk_event) {
             self.on_completions(inputs, fx);
         }
-        self.front.run_deferred(fx);
+        self.sessions.run_deferred(fx);
         for input in inputs.drain(..) {
             self.on_input(input, fx);
         }
-        self.front.tick(fx);
+        self.sessions.tick(fx);
         self.run_peers(fx);
         self.route_calls(fx);
-        if let Some(home) = &mut self.home {
-            let metrics = &mut self.front.context.metrics;
-            home.replica.step(&mut home.wal, &mut home.peers, metrics, fx);
-            home.wal.maybe_write(now_us, metrics, fx);
-            home.replica.update_peers(&home.wal, &mut home.peers, fx);
-            let news = home.replica.leader_state();
-            self.front.context.observe_leader(news);
-            self.tell_cores(news, fx);
+        if let Some(local) = &mut self.local {
+            let metrics = &mut self.sessions.context.metrics;
+            local.replica.step(&mut local.wal, &mut local.peers, metrics, fx);
+            local.wal.maybe_write(now_us, metrics, fx);
+            local.replica.update_peers(&local.wal, &mut local.peers, fx);
+            let leader = local.replica.leader_state();
+            self.sessions.context.observe_leader(leader);
+            self.notify_cores(leader, fx);
         }
         self.route_outbox(fx);
         self.run_stop(fx);
-        self.front.flush(fx);
-        // What flushing made room for may have asked for something.
+        self.sessions.flush(fx);
+        // A flush can lift backpressure, which lets sessions parse more calls.
         self.route_calls(fx);
         let mut is_write_first = false;
-        if let Some(home) = &mut self.home {
-            home.peers.flush(fx);
-            home.peers.publish(&mut self.front.context.metrics);
-            is_write_first = home.replica.is_write_first();
-            if home.replica.needs_step_again() {
+        if let Some(local) = &mut self.local {
+            local.peers.flush(fx);
+            local.peers.publish(&mut self.sessions.context.metrics);
+            is_write_first = local.replica.is_write_first();
+            if local.replica.needs_step_again() {
                 fx.step_again();
             }
-            if home.replica.waits_for_memory() {
+            if local.replica.waits_for_memory() {
                 fx.wake_at(now_us + MEMORY_POLL_US);
             }
         }
-        let has_deferred_input = self.front.has_deferred_input();
-        let metrics = &mut self.front.context.metrics;
+        let has_deferred_input = self.sessions.has_deferred_input();
+        let metrics = &mut self.sessions.context.metrics;
         fx.hint = IoHint::decide(fx.hint, is_write_first, has_deferred_input, metrics);
-        self.front.context.metrics.flush_tally();
-        self.front.context.flush_effects(fx);
+        self.sessions.context.metrics.flush_tally();
+        self.sessions.context.flush_effects(fx);
     }
 
-    /// What Raft knows of this core's group, if it has one.
+    /// The Raft status of this core's group, if it has one.
     pub fn raft_status(&self) -> Option<raft::Status> {
-        self.home.as_ref().map(|home| home.replica.raft_status())
+        self.local.as_ref().map(|local| local.replica.raft_status())
     }
 
-    /// The core's figures.
+    /// The core's metrics.
     pub fn metrics(&self) -> &Metrics {
-        &self.front.context.metrics
+        &self.sessions.context.metrics
     }
 
-    /// The durable pages, to be written by a world that keeps them on the heap.
+    /// The page map, for a simulator that keeps the pages on the heap.
     pub fn page_map_mut(&mut self) -> Option<&mut M> {
-        self.home.as_mut().map(|home| home.replica.page_map_mut())
+        self.local.as_mut().map(|local| local.replica.page_map_mut())
     }
 
-    /// Tells how long a step took, for the figures.
+    /// Records the duration of a step in the metrics.
     pub fn observe_step_us(&mut self, us: u64) {
-        self.front.context.metrics.add(Scalar::Steps, 1);
-        self.front.context.metrics.observe_us(Histogram::Step, us);
+        self.sessions.context.metrics.add(Scalar::Steps, 1);
+        self.sessions.context.metrics.observe_us(Histogram::Step, us);
     }
 
-    /// Completions of the disk come first: they free what the rest of the step needs.
+    /// Handles disk completions. They come first because they free buffers that the rest of the
+    /// step needs.
     fn on_completions(&mut self, inputs: &mut Vec<Input>, fx: &mut Effects) {
-        let Some(home) = &mut self.home else { return };
-        let now_us = self.front.context.now_us;
-        let metrics = &mut self.front.context.metrics;
+        let Some(local) = &mut self.local else { return };
+        let now_us = self.sessions.context.now_us;
+        let metrics = &mut self.sessions.context.metrics;
         inputs.retain_mut(|input| match input {
             Input::WalSynced { end, buffer } => {
                 let buffer = std::mem::take(buffer);
-                if let Some(number) = home.wal.on_synced(*end, buffer, now_us, metrics) {
-                    home.replica.on_persisted(number);
+                if let Some(number) = local.wal.on_synced(*end, buffer, now_us, metrics) {
+                    local.replica.on_persisted(number);
                 }
-                home.wal.release(fx);
+                local.wal.release(fx);
                 false
             }
             Input::WalSegmentReady { segment } => {
-                home.wal.on_segment_ready(*segment);
+                local.wal.on_segment_ready(*segment);
                 false
             }
             Input::PagesSynced { .. }
@@ -223,48 +228,49 @@ impl<M: PageMap> Shard<M> {
             | Input::StagingSynced { .. }
             | Input::StagingOutOfSpace { .. }
             | Input::PagesInstalled => {
-                home.replica.on_page_input(input, &mut home.wal, metrics, fx);
+                local.replica.on_page_input(input, &mut local.wal, metrics, fx);
                 false
             }
-            Input::DiskSpaceLow { is_low: is_short } => {
-                home.replica.on_disk_space(*is_short, fx);
+            Input::DiskSpaceLow { is_low } => {
+                local.replica.on_disk_space(*is_low, fx);
                 false
             }
             _ => true,
         });
     }
 
-    /// What the peers brought goes to the replica, in order, before calls and ticks.
+    /// Passes peer events to the replica, in order, before this step's calls and ticks.
     fn run_peers(&mut self, fx: &mut Effects) {
-        let Some(home) = &mut self.home else { return };
-        let now_us = self.front.context.now_us;
-        home.replica.begin_step(now_us);
-        home.peers.tick(now_us, fx);
-        home.peers.on_metadata_durable(&home.wal, fx);
-        if home.peers.has_events() {
-            let mut events = home.peers.take_events();
+        let Some(local) = &mut self.local else { return };
+        let now_us = self.sessions.context.now_us;
+        local.replica.begin_step(now_us);
+        local.peers.tick(now_us, fx);
+        local.peers.on_metadata_durable(&local.wal, fx);
+        if local.peers.has_events() {
+            let mut events = local.peers.take_events();
             for event in events.drain(..) {
-                home.replica.on_peer_event(event, &mut home.peers, fx);
+                local.replica.on_peer_event(event, &mut local.peers, fx);
             }
-            home.peers.recycle_events(events);
+            local.peers.recycle_events(events);
         }
-        if home.replica.has_left(fx) && self.stopping.is_none() {
-            self.on_parted(self.core, fx);
+        if local.replica.has_left(fx) && self.stopping.is_none() {
+            self.on_removed(self.core, fx);
         }
     }
 
-    /// A group goes on without this member. The process is over when all of them do: in a smaller one its
-    /// vote may be needed for that until then.
+    /// Records that the group of `core` has removed this member. The process ends only when all
+    /// groups have done so, because a remaining group may need this member's vote to commit the
+    /// removal.
     #[cold]
     #[inline(never)]
-    fn on_parted(&mut self, core: CoreId, fx: &mut Effects) {
-        let is_news = self.parted.insert(core);
+    fn on_removed(&mut self, core: CoreId, fx: &mut Effects) {
+        let is_new = self.removed_from.insert(core);
         if self.core != DEFAULT_OWNER {
-            if is_news {
+            if is_new {
                 let message = Box::new(Message::LeftGroup(core));
                 fx.push(Effect::Forward { to: DEFAULT_OWNER, message });
             }
-        } else if self.parted.len() == self.front.context.config.keyspaces.len() {
+        } else if self.removed_from.len() == self.sessions.context.config.keyspaces.len() {
             fx.push(Effect::EndProcess);
         }
     }
@@ -272,73 +278,75 @@ impl<M: PageMap> Shard<M> {
     fn on_input(&mut self, input: Input, fx: &mut Effects) {
         match input {
             Input::Received { connection, bytes } => self.on_received(connection, bytes, fx),
-            Input::Transmitted { connection, size_bytes } => match &mut self.home {
-                Some(home) if home.peers.has(connection) => {
-                    home.peers.on_transmitted(connection, size_bytes);
+            Input::Transmitted { connection, size_bytes } => match &mut self.local {
+                Some(local) if local.peers.has(connection) => {
+                    local.peers.on_transmitted(connection, size_bytes);
                 }
-                _ => self.front.on_transmitted(connection, size_bytes),
+                _ => self.sessions.on_transmitted(connection, size_bytes),
             },
             Input::Forwarded { message, .. } => self.on_forwarded(*message, fx),
             other => self.on_rare_input(other, fx),
         }
     }
 
-    /// Bytes of a peer, or of a client.
+    /// Handles bytes from a peer or a client.
     fn on_received(&mut self, connection: ConnectionId, bytes: Vec<u8>, fx: &mut Effects) {
-        let home = self.home.as_mut().filter(|home| home.peers.has(connection));
-        let Some(home) = home else { return self.front.on_received(connection, bytes, fx) };
-        let cluster_version = home.replica.cluster_version();
-        let roll = HandshakeContext { removed_ids: home.replica.refused_ids(), cluster_version };
-        let stranger = home.peers.on_received(connection, &bytes, &roll, &mut home.wal, fx);
+        let local = self.local.as_mut().filter(|local| local.peers.has(connection));
+        let Some(local) = local else { return self.sessions.on_received(connection, bytes, fx) };
+        let cluster_version = local.replica.cluster_version();
+        let context =
+            HandshakeContext { removed_ids: local.replica.refused_ids(), cluster_version };
+        let other_protocol =
+            local.peers.on_received(connection, &bytes, &context, &mut local.wal, fx);
         fx.spent_inputs.push(bytes);
-        if let Some(stranger) = stranger {
-            self.front.on_peer_port_accepted(connection);
-            self.front.on_received(connection, stranger.bytes, fx);
+        if let Some(other_protocol) = other_protocol {
+            self.sessions.on_peer_port_accepted(connection);
+            self.sessions.on_received(connection, other_protocol.bytes, fx);
         }
     }
 
-    /// Inputs of the peers' connections; the others are given back.
+    /// Handles an input of a peer connection. Returns any other input.
     fn on_peer_input(&mut self, input: Input, fx: &mut Effects) -> Option<Input> {
-        let Some(home) = &mut self.home else { return Some(input) };
+        let Some(local) = &mut self.local else { return Some(input) };
         match input {
             Input::Accepted { connection, listener: ListenerKind::Peer } => {
-                home.peers.on_accepted(connection, fx);
+                local.peers.on_accepted(connection, fx);
             }
-            Input::Closed { connection } if home.peers.has(connection) => {
-                home.peers.on_closed(connection);
+            Input::Closed { connection } if local.peers.has(connection) => {
+                local.peers.on_closed(connection);
             }
-            Input::Dialed { dial, connection } => home.peers.on_dialed(dial, connection),
-            Input::DialFailed { dial, failure } => home.peers.on_dial_failed(dial, failure),
+            Input::Dialed { dial, connection } => local.peers.on_dialed(dial, connection),
+            Input::DialFailed { dial, failure } => local.peers.on_dial_failed(dial, failure),
             other => return Some(other),
         }
         None
     }
 
-    /// What happens to a connection once, and what happens seldom.
+    /// Handles the inputs that are not on the hot path.
     #[inline(never)]
     fn on_rare_input(&mut self, input: Input, fx: &mut Effects) {
         let Some(input) = self.on_peer_input(input, fx) else { return };
         match input {
-            Input::Accepted { connection, listener: door } => {
-                self.front.on_accepted(connection, door)
+            Input::Accepted { connection, listener } => {
+                self.sessions.on_accepted(connection, listener)
             }
-            Input::Certified { connection, user } => self.front.on_certified(connection, user),
-            Input::Closed { connection } => self.front.on_closed(connection),
-            Input::MetricsRead { token, text } => self.front.on_metrics(token, text),
+            Input::Certified { connection, user } => self.sessions.on_certified(connection, user),
+            Input::Closed { connection } => self.sessions.on_closed(connection),
+            Input::MetricsRead { token, text } => self.sessions.on_metrics(token, text),
             Input::PasswordDone { number, outcome } => {
-                let home = self.home.as_mut().expect("only a replica asks for it");
-                home.replica.on_password(number, outcome);
+                let local = self.local.as_mut().expect("only a replica submits such jobs");
+                local.replica.on_password(number, outcome);
             }
             Input::TokenDone { number, outcome } => {
-                let home = self.home.as_mut().expect("only a replica asks for it");
-                home.replica.on_token(number, outcome);
+                let local = self.local.as_mut().expect("only a replica submits such jobs");
+                local.replica.on_token(number, outcome);
             }
             Input::ShutdownRequested => self.on_shutdown(),
             Input::Received { .. } | Input::Transmitted { .. } | Input::Forwarded { .. } => {
-                unreachable!("the caller does these")
+                unreachable!("`on_input` handles these")
             }
             Input::Dialed { .. } | Input::DialFailed { .. } => {
-                unreachable!("a core without groups dials nobody")
+                unreachable!("a core without groups never dials")
             }
             Input::WalSynced { .. }
             | Input::WalSegmentReady { .. }
@@ -353,132 +361,135 @@ impl<M: PageMap> Shard<M> {
 
     #[inline(never)]
     fn on_forwarded(&mut self, message: Message, fx: &mut Effects) {
-        match (message, &mut self.home) {
-            (Message::Call(origin, call), Some(home)) => home.replica.on_call(origin, call),
-            (Message::MembersChanged { is_removed, cluster_version }, Some(home)) => {
-                home.replica.on_default_changed(is_removed, cluster_version);
+        match (message, &mut self.local) {
+            (Message::Call(origin, call), Some(local)) => local.replica.on_call(origin, call),
+            (Message::MembersChanged { is_removed, cluster_version }, Some(local)) => {
+                local.replica.on_default_changed(is_removed, cluster_version);
             }
-            (Message::DefaultAuth { is_enabled }, Some(home)) => {
-                home.replica.on_default_auth(is_enabled);
+            (Message::DefaultAuth { is_enabled }, Some(local)) => {
+                local.replica.on_default_auth(is_enabled);
             }
-            (Message::KeyspaceMembers(core, ids), Some(home)) => {
-                home.replica.on_keyspace_members(core, ids);
+            (Message::KeyspaceMembers(core, ids), Some(local)) => {
+                local.replica.on_keyspace_members(core, ids);
             }
-            (Message::LeftGroup(core), Some(_)) => self.on_parted(core, fx),
+            (Message::LeftGroup(core), Some(_)) => self.on_removed(core, fx),
             (Message::Stopped, Some(_)) => {
-                self.asking_cores = self.asking_cores.checked_sub(1).expect("each stops once");
+                self.forwarding_cores =
+                    self.forwarding_cores.checked_sub(1).expect("each stops once");
             }
-            (mut answer, _) => self.on_answer(&mut answer),
+            (mut response, _) => self.deliver(&mut response),
         }
     }
 
-    /// An answer or event for a connection of this core, or for its replica.
-    fn on_answer(&mut self, message: &mut Message) {
-        match (&mut *message, &mut self.home) {
-            (Message::Response(answer), Some(home))
-                if answer.origin.connection == REPLICA_ITSELF =>
+    /// Delivers a response or event to one of this core's sessions, or to its replica.
+    fn deliver(&mut self, message: &mut Message) {
+        match (&mut *message, &mut self.local) {
+            (Message::Response(response), Some(local))
+                if response.origin.connection == REPLICA_ITSELF =>
             {
-                home.replica.on_default_response(answer, &home.peers);
+                local.replica.on_default_response(response, &local.peers);
             }
-            _ => self.front.on_message(message),
+            _ => self.sessions.on_message(message),
         }
     }
 
-    /// Calls of this core's connections go to its keyspace, or to the default one.
+    /// Passes the sessions' calls to the local replica, or forwards them to the default keyspace's
+    /// core.
     fn route_calls(&mut self, fx: &mut Effects) {
-        if self.front.context.calls.is_empty() {
+        if self.sessions.context.calls.is_empty() {
             return;
         }
-        let mut calls = std::mem::take(&mut self.front.context.calls);
+        let mut calls = std::mem::take(&mut self.sessions.context.calls);
         for (origin, call) in calls.drain(..) {
-            let Some(home) = &mut self.home else {
+            let Some(local) = &mut self.local else {
                 let message = Box::new(Message::Call(origin, call));
                 fx.push(Effect::Forward { to: DEFAULT_OWNER, message });
                 continue;
             };
-            home.replica.on_call(origin, call);
+            local.replica.on_call(origin, call);
         }
-        self.front.context.calls = calls;
+        self.sessions.context.calls = calls;
     }
 
-    /// The owners of keyspaces tell each other when their members change, and that of the default one tells
-    /// the cores that have none when there is another leader or none.
-    fn tell_cores(&mut self, news: LeaderState, fx: &mut Effects) {
-        let home = self.home.as_mut().expect("it has news");
-        let members_news = home.replica.take_membership_change();
-        let is_told = self.told == LeaderState { revision: self.told.revision, ..news };
-        if members_news.is_some() || !is_told {
-            self.tell_news(members_news, news, is_told, fx);
+    /// Notifies other cores of changes. Keyspace owners exchange membership changes, and the
+    /// default keyspace's owner sends leader changes to the cores without a keyspace.
+    fn notify_cores(&mut self, leader: LeaderState, fx: &mut Effects) {
+        let local = self.local.as_mut().expect("only a keyspace owner notifies");
+        let membership_change = local.replica.take_membership_change();
+        let is_leader_sent =
+            self.sent_leader == LeaderState { revision: self.sent_leader.revision, ..leader };
+        if membership_change.is_some() || !is_leader_sent {
+            self.send_changes(membership_change, leader, is_leader_sent, fx);
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn tell_news(
+    fn send_changes(
         &mut self,
-        members_news: Option<bool>,
-        news: LeaderState,
-        is_told: bool,
+        membership_change: Option<bool>,
+        leader: LeaderState,
+        is_leader_sent: bool,
         fx: &mut Effects,
     ) {
-        self.told = news;
-        let home = self.home.as_mut().expect("it has news");
-        let config = &self.front.context.config;
+        self.sent_leader = leader;
+        let local = self.local.as_mut().expect("only a keyspace owner notifies");
+        let config = &self.sessions.context.config;
         let owners = config.keyspaces.len() as u16;
         if config.follows_default() {
-            if members_news.is_some() {
-                let message = Message::KeyspaceMembers(self.core, home.replica.holder_ids());
+            if membership_change.is_some() {
+                let message = Message::KeyspaceMembers(self.core, local.replica.holder_ids());
                 fx.push(Effect::Forward { to: DEFAULT_OWNER, message: Box::new(message) });
             }
             return;
         }
-        if let Some(is_removed) = members_news {
+        if let Some(is_removed) = membership_change {
             for core in (1..owners).map(CoreId) {
-                let cluster_version = news.cluster_version;
+                let cluster_version = leader.cluster_version;
                 let message = Box::new(Message::MembersChanged { is_removed, cluster_version });
                 fx.push(Effect::Forward { to: core, message });
             }
         }
-        if is_told {
+        if is_leader_sent {
             return;
         }
         let is_budget_shared = std::mem::replace(&mut self.is_budget_shared, true);
         for core in (owners..config.cores).map(CoreId) {
             if !is_budget_shared {
-                let message = Box::new(Message::Budget(self.front.context.memory.clone()));
+                let message = Box::new(Message::Budget(self.sessions.context.memory.clone()));
                 fx.push(Effect::Forward { to: core, message });
             }
-            fx.push(Effect::Forward { to: core, message: Box::new(Message::Leader(news)) });
+            fx.push(Effect::Forward { to: core, message: Box::new(Message::Leader(leader)) });
         }
     }
 
-    /// Answers and events to the cores that asked.
+    /// Sends the replica's responses and events to the cores or peers that requested them.
     fn route_outbox(&mut self, fx: &mut Effects) {
-        let Some(home) = &mut self.home else { return };
-        if home.replica.outbox().is_empty() {
+        let Some(local) = &mut self.local else { return };
+        if local.replica.outbox().is_empty() {
             return;
         }
-        let mut messages = std::mem::take(home.replica.outbox());
+        let mut messages = std::mem::take(local.replica.outbox());
         for (core, message) in &mut messages {
             let core = *core;
             if core == self.core {
-                self.on_answer(message);
+                self.deliver(message);
                 continue;
             }
-            // Only these are moved. What is left in their place is dropped with the others.
+            // Move the message out. The placeholder is dropped by `clear` below.
             let message = std::mem::replace(message, Message::LeftGroup(core));
             if core == REMOTE_CORE {
-                self.home.as_mut().expect("checked above").reply(message);
+                self.local.as_mut().expect("checked above").respond(message);
             } else {
                 fx.push(Effect::Forward { to: core, message: Box::new(message) });
             }
         }
         messages.clear();
-        let outbox = self.home.as_mut().expect("checked above").replica.outbox();
+        let outbox = self.local.as_mut().expect("checked above").replica.outbox();
         if outbox.is_empty() {
             *outbox = messages;
         } else {
-            // An answer to the replica itself was answered at once.
+            // A response to the replica itself produced further messages.
             fx.step_again();
         }
     }
@@ -487,67 +498,68 @@ impl<M: PageMap> Shard<M> {
         if self.stopping.is_some() {
             return;
         }
-        let since_us = self.front.context.now_us;
+        let since_us = self.sessions.context.now_us;
         self.stopping = Some(Stopping { since_us, are_streams_ended: false });
-        self.front.on_shutdown();
-        if let Some(home) = &mut self.home {
-            home.replica.on_shutdown();
+        self.sessions.on_shutdown();
+        if let Some(local) = &mut self.local {
+            local.replica.on_shutdown();
         }
     }
 
     fn run_stop(&mut self, fx: &mut Effects) {
         if self.stopping.is_some() {
-            self.stop_on(fx);
+            self.advance_shutdown(fx);
         }
     }
 
-    /// Finish what is pending, then end the streams, then say that it is over.
+    /// Advances a shutdown: finishes pending calls, ends the streams, and then emits
+    /// `Effect::Stop`.
     #[cold]
     #[inline(never)]
-    fn stop_on(&mut self, fx: &mut Effects) {
+    fn advance_shutdown(&mut self, fx: &mut Effects) {
         let Some(stopping) = &mut self.stopping else { return };
-        let elapsed_us = self.front.context.now_us - stopping.since_us;
+        let elapsed_us = self.sessions.context.now_us - stopping.since_us;
         if !stopping.are_streams_ended && STOP_STREAMS_US <= elapsed_us {
             stopping.are_streams_ended = true;
-            self.front.end_streams();
+            self.sessions.end_streams();
         }
         let is_quiet =
-            self.home.as_ref().is_none_or(|home| home.replica.is_idle() && home.wal.is_idle());
-        let are_clients_gone = self.front.session_count() == 0 && self.asking_cores == 0;
+            self.local.as_ref().is_none_or(|local| local.replica.is_idle() && local.wal.is_idle());
+        let are_clients_gone = self.sessions.session_count() == 0 && self.forwarding_cores == 0;
         if (is_quiet && are_clients_gone) || STOP_US_MAX <= elapsed_us {
             self.is_stopped = true;
-            if self.home.is_none() {
+            if self.local.is_none() {
                 fx.push(Effect::Forward { to: DEFAULT_OWNER, message: Box::new(Message::Stopped) });
             }
             return fx.push(Effect::Stop);
         }
-        fx.wake_at(self.front.context.now_us + 20_000);
+        fx.wake_at(self.sessions.context.now_us + 20_000);
     }
 }
 
-impl<M> Home<M> {
-    /// An answer to another member's question leaves by its connection.
+impl<M> LocalReplica<M> {
+    /// Sends the response to a peer's request on the connection that it came from.
     #[inline(never)]
-    fn reply(&mut self, message: Message) {
+    fn respond(&mut self, message: Message) {
         let Message::Response(CallResponse { origin, outcome, .. }) = message else {
             unreachable!("other members watch nothing here");
         };
-        let (sequence, answer) = (origin.stream, leader_response_of(outcome));
-        let reply = PeerMessage::LeaderResponse { sequence, response: answer };
-        if let Err(SendError::TooLarge) = self.peers.send_on(origin.connection, &reply) {
-            let answer = peer::LeaderResponse::Failed { reason: LeaderRequestError::TooMany };
-            let reply = PeerMessage::LeaderResponse { sequence, response: answer };
-            // If that is lost too, its connection is: the asker asks again.
-            let _ = self.peers.send_on(origin.connection, &reply);
+        let (sequence, response) = (origin.stream, leader_response_of(outcome));
+        let message = PeerMessage::LeaderResponse { sequence, response };
+        if let Err(SendError::TooLarge) = self.peers.send_on(origin.connection, &message) {
+            let response = peer::LeaderResponse::Failed { reason: LeaderRequestError::TooMany };
+            let message = PeerMessage::LeaderResponse { sequence, response };
+            // If this fails too, the connection is closed and the peer retries.
+            let _ = self.peers.send_on(origin.connection, &message);
         }
     }
 }
 
-/// The state that was being installed when the member ended, as far as its WAL says: its pages are
-/// to be copied out of the side file before the shard is opened.
+/// Returns the snapshot whose installation the WAL shows as unfinished. The caller must copy its
+/// pages from the staging file before it opens the shard.
 ///
 /// # Errors
-/// The WAL cannot be read: what the side file is for nobody knows, and [`Shard::open`] refuses the start.
+/// Fails if the WAL cannot be read. [`Shard::open`] would fail too.
 pub fn pending_install(
     source: &impl SegmentSource,
     group: u64,
@@ -556,7 +568,7 @@ pub fn pending_install(
     Ok(recovered.groups.get(&GroupId(group)).and_then(|group| group.state.install))
 }
 
-/// The gRPC methods in the order of their metrics.
+/// The metric labels of each gRPC method, in metric order.
 pub fn method_labels() -> Vec<MethodLabels> {
     let labels = Method::ALL.iter().map(|method| MethodLabels {
         grpc_type: method.kind().grpc_type(),

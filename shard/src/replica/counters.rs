@@ -1,10 +1,12 @@
-//! What a replica counts where the core's metrics are out of reach, until the end of the step.
+//! Collects metric updates during a step, for code that has no access to the core's `Metrics`.
 //!
-//! Invariants: nothing is lost and nothing counted twice; what gathers is bounded by the kinds of
-//! figures there are, and for transfers by the members that take part. A transfer of state is
-//! counted once: it is under way from the first request for its pages until its receiver has it,
-//! or until nothing is heard of it for a while, however many connections it needs.
-//! Source: fact sheet of operations, section 4.
+//! It also derives the snapshot metrics. A snapshot transfer lasts from the first page request
+//! until the receiver has installed it or has been silent for `ABANDONED_US`, even across several
+//! connections.
+//!
+//! Invariants:
+//! - Each update is published exactly once, at the end of the step.
+//! - Memory is bounded by the number of metrics and the number of members.
 
 use std::collections::BTreeMap;
 
@@ -15,22 +17,22 @@ use crate::call::{MemberChangeKind, Unavailable};
 use crate::metrics::peer::{PeerHistogram, PeerScalar};
 use crate::metrics::{Metrics, Scalar};
 
-/// A transfer of which nothing was heard for so long has failed: a receiver that lost its connection
-/// comes back sooner.
+/// A transfer that is silent for this long has failed. A receiver that only lost its connection
+/// returns sooner.
 const ABANDONED_US: u64 = 15_000_000;
 
-/// Figures on their way into the metrics.
+/// Metric updates that are not yet published.
 #[derive(Debug, Default)]
 pub(crate) struct PendingCounters {
     scalars: Vec<(Scalar, u64)>,
     peer_updates: Vec<(u64, PeerUpdate)>,
-    /// To others: whom, and what is known of it.
+    /// Outgoing snapshots, by receiver.
     sends: BTreeMap<u64, Send>,
-    /// To this member: from whom, and since when.
+    /// The sender and start time of the incoming snapshot.
     receiving: Option<(u64, u64)>,
     /// When each member was sent its last heartbeat in this term.
     heartbeats: BTreeMap<u64, u64>,
-    /// Who led when this was looked at last.
+    /// The last known leader.
     leader: Option<ReplicaId>,
 }
 
@@ -45,17 +47,17 @@ enum PeerUpdate {
 struct Send {
     started_us: u64,
     active_us: u64,
-    /// Who has applied or logged this has the state.
+    /// The snapshot's index. The transfer is complete once the receiver's log reaches it.
     index: u64,
 }
 
 impl PendingCounters {
-    /// Whether there is nothing to tell.
+    /// Whether there is nothing to publish.
     fn is_empty(&self) -> bool {
         self.scalars.is_empty() && self.peer_updates.is_empty() && self.sends.is_empty()
     }
 
-    /// One more.
+    /// Increments a counter.
     pub fn count(&mut self, scalar: Scalar) {
         match self.scalars.iter_mut().find(|(known, _)| *known == scalar) {
             Some((_, n)) => *n += 1,
@@ -63,7 +65,7 @@ impl PendingCounters {
         }
     }
 
-    /// A leader's heartbeat leaves; after two intervals it is late, as etcd counts it.
+    /// Records a heartbeat sent to `member`. As in etcd, it counts as late after two intervals.
     #[inline(never)]
     pub fn on_heartbeat(&mut self, member: u64, now_us: u64, interval_us: u64) {
         let last_us = self.heartbeats.insert(member, now_us);
@@ -72,8 +74,8 @@ impl PendingCounters {
         }
     }
 
-    /// Another term, another role in it or another leader: what was before is no measure. A change of the
-    /// leader counts when the next one is known, as etcd counts it.
+    /// Resets the heartbeat times after a change of term, role or leader. As in etcd, a leader
+    /// change is counted when the new leader is known.
     pub fn on_role_change(&mut self, leader: Option<ReplicaId>) {
         self.heartbeats.clear();
         if leader.is_some() && leader != self.leader {
@@ -82,12 +84,12 @@ impl PendingCounters {
         self.leader = leader;
     }
 
-    /// A proposal of a client came to nothing.
+    /// Counts a client's proposal that failed.
     pub fn on_proposal_failed(&mut self) {
         self.count(Scalar::ProposalsFailed);
     }
 
-    /// A learner was to be promoted and is not.
+    /// Counts a refused learner promotion.
     pub fn on_promotion_refused(&mut self, why: Unavailable) {
         self.count(match why {
             Unavailable::LearnerNotReady => Scalar::PromotionsNotReady,
@@ -96,7 +98,7 @@ impl PendingCounters {
         });
     }
 
-    /// A change of a member was applied, or refused at apply.
+    /// Counts a membership change that was applied or rejected.
     pub fn on_change_applied(&mut self, kind: MemberChangeKind, response: &Response) {
         if kind != MemberChangeKind::Promoted {
             return;
@@ -110,7 +112,7 @@ impl PendingCounters {
         });
     }
 
-    /// Pages of the checkpoint at `index` are asked for by a member.
+    /// Records that `member` requested pages of the checkpoint at `index`.
     pub fn on_pages_requested(&mut self, member: u64, index: u64, now_us: u64) {
         let of_peers = &mut self.peer_updates;
         let send = self.sends.entry(member).or_insert_with(|| {
@@ -120,7 +122,8 @@ impl PendingCounters {
         (send.active_us, send.index) = (now_us, index);
     }
 
-    /// Looks at what `matched` says that members have: their transfers are over, or abandoned.
+    /// Ends the outgoing transfers that completed or were abandoned. `matched` gives a member's
+    /// match index.
     pub fn settle_sends(&mut self, now_us: u64, matched: impl Fn(u64) -> u64) {
         let of_peers = &mut self.peer_updates;
         self.sends.retain(|member, send| {
@@ -140,25 +143,25 @@ impl PendingCounters {
         });
     }
 
-    /// This member begins to fetch the state from another one.
+    /// Records that this member began to fetch a snapshot.
     pub fn on_receive_begun(&mut self, from: u64, now_us: u64) {
         self.receiving = Some((from, now_us));
         self.peer_updates.push((from, PeerUpdate::Set(PeerScalar::SnapshotReceiveInflights, 1)));
     }
 
-    /// It came to nothing.
+    /// Records that the incoming snapshot failed.
     pub fn on_receive_failed(&mut self) {
         if let Some(from) = self.end_receive() {
             self.peer_updates.push((from, PeerUpdate::Add(PeerScalar::SnapshotReceiveFailures)));
         }
     }
 
-    /// It is not needed any more.
+    /// Records that the incoming snapshot is no longer needed.
     pub fn on_receive_dropped(&mut self) {
         self.end_receive();
     }
 
-    /// It is in place.
+    /// Records that the incoming snapshot was installed.
     pub fn on_receive_installed(&mut self, now_us: u64) {
         let Some((_, started_us)) = self.receiving else { return };
         let from = self.end_receive().expect("there is one");
@@ -173,7 +176,7 @@ impl PendingCounters {
         Some(from)
     }
 
-    /// Hands everything over.
+    /// Moves all updates into `metrics`.
     fn publish(&mut self, metrics: &mut Metrics) {
         for (scalar, n) in self.scalars.drain(..) {
             metrics.add(scalar, n);
@@ -228,13 +231,13 @@ mod tests {
 
     #[test]
     fn a_change_of_the_leader_is_counted_once_whatever_roles_are_between() {
-        let (mut metrics, mut figures) = (Metrics::new(0), PendingCounters::default());
+        let (mut metrics, mut counters) = (Metrics::new(0), PendingCounters::default());
         let [first, second] = [1, 2].map(|id| Some(ReplicaId(id)));
         // An election, a new term under the same leader, a transfer.
         for leader in [None, None, first, first, None, None, second] {
-            figures.on_role_change(leader);
+            counters.on_role_change(leader);
         }
-        figures.publish(&mut metrics);
+        counters.publish(&mut metrics);
         let changes = value(&metrics, "etcd_server_leader_changes_seen_total ");
         assert_eq!(changes.as_deref(), Some("2"));
     }
@@ -243,30 +246,30 @@ mod tests {
     fn a_snapshot_is_counted_once_however_many_requests_it_takes() {
         let mut metrics = Metrics::new(0);
         metrics.set_peers(&[7]);
-        let mut figures = PendingCounters::default();
+        let mut counters = PendingCounters::default();
         for now_us in [1_000_000, 2_000_000, 9_000_000] {
-            figures.on_pages_requested(7, 50, now_us);
-            figures.settle_sends(now_us, |_| 49);
+            counters.on_pages_requested(7, 50, now_us);
+            counters.settle_sends(now_us, |_| 49);
         }
-        figures.publish(&mut metrics);
+        counters.publish(&mut metrics);
         let send = |metrics: &Metrics, name: &str| {
             value(metrics, &format!("etcd_network_snapshot_send_{name}{{To=\"7\"}}"))
         };
         assert_eq!(send(&metrics, "inflights_total").as_deref(), Some("1"));
-        figures.settle_sends(9_500_000, |_| 50);
-        figures.settle_sends(9_600_000, |_| 51);
-        figures.publish(&mut metrics);
+        counters.settle_sends(9_500_000, |_| 50);
+        counters.settle_sends(9_600_000, |_| 51);
+        counters.publish(&mut metrics);
         assert_eq!(send(&metrics, "inflights_total").as_deref(), Some("0"));
         assert_eq!(send(&metrics, "success").as_deref(), Some("1"));
         assert_eq!(send(&metrics, "failures").as_deref(), Some("0"));
         assert_eq!(send(&metrics, "total_duration_seconds_sum").as_deref(), Some("8.5"));
-        // One that goes silent has failed.
-        figures.on_pages_requested(7, 90, 10_000_000);
-        figures.settle_sends(10_000_000 + ABANDONED_US - 1, |_| 51);
-        figures.publish(&mut metrics);
+        // A transfer whose receiver goes silent has failed.
+        counters.on_pages_requested(7, 90, 10_000_000);
+        counters.settle_sends(10_000_000 + ABANDONED_US - 1, |_| 51);
+        counters.publish(&mut metrics);
         assert_eq!(send(&metrics, "failures").as_deref(), Some("0"));
-        figures.settle_sends(10_000_000 + ABANDONED_US, |_| 51);
-        figures.publish(&mut metrics);
+        counters.settle_sends(10_000_000 + ABANDONED_US, |_| 51);
+        counters.publish(&mut metrics);
         assert_eq!(send(&metrics, "failures").as_deref(), Some("1"));
         assert_eq!(send(&metrics, "total_duration_seconds_count").as_deref(), Some("1"));
     }
@@ -275,16 +278,16 @@ mod tests {
     fn a_received_snapshot_is_counted_as_failed_dropped_or_installed() {
         let mut metrics = Metrics::new(0);
         metrics.set_peers(&[7]);
-        let mut figures = PendingCounters::default();
-        figures.on_receive_begun(7, 1_000_000);
-        figures.on_receive_failed();
-        figures.on_receive_failed();
-        figures.on_receive_begun(7, 2_000_000);
-        figures.on_receive_dropped();
-        figures.on_receive_begun(7, 3_000_000);
-        figures.on_receive_installed(5_000_000);
-        figures.on_receive_installed(6_000_000);
-        figures.publish(&mut metrics);
+        let mut counters = PendingCounters::default();
+        counters.on_receive_begun(7, 1_000_000);
+        counters.on_receive_failed();
+        counters.on_receive_failed();
+        counters.on_receive_begun(7, 2_000_000);
+        counters.on_receive_dropped();
+        counters.on_receive_begun(7, 3_000_000);
+        counters.on_receive_installed(5_000_000);
+        counters.on_receive_installed(6_000_000);
+        counters.publish(&mut metrics);
         let receive = |name: &str| {
             value(&metrics, &format!("etcd_network_snapshot_receive_{name}{{From=\"7\"}}"))
         };
@@ -296,28 +299,28 @@ mod tests {
 
     #[test]
     fn a_heartbeat_is_late_after_two_intervals() {
-        let mut figures = PendingCounters::default();
+        let mut counters = PendingCounters::default();
         for (member, now_us) in [(7, 0), (7, 200), (8, 900), (7, 401)] {
-            figures.on_heartbeat(member, now_us, 100);
+            counters.on_heartbeat(member, now_us, 100);
         }
-        assert_eq!(figures.scalars, [(Scalar::HeartbeatFailures, 1)]);
-        figures.on_role_change(None);
-        figures.on_heartbeat(7, 9_000, 100);
-        assert_eq!(figures.scalars, [(Scalar::HeartbeatFailures, 1)]);
+        assert_eq!(counters.scalars, [(Scalar::HeartbeatFailures, 1)]);
+        counters.on_role_change(None);
+        counters.on_heartbeat(7, 9_000, 100);
+        assert_eq!(counters.scalars, [(Scalar::HeartbeatFailures, 1)]);
     }
 
     #[test]
     fn promotions_are_counted_by_their_reason() {
         let mut metrics = Metrics::new(0);
-        let mut figures = PendingCounters::default();
-        figures.on_promotion_refused(Unavailable::LearnerNotReady);
-        figures.on_promotion_refused(Unavailable::LearnerNotReady);
+        let mut counters = PendingCounters::default();
+        counters.on_promotion_refused(Unavailable::LearnerNotReady);
+        counters.on_promotion_refused(Unavailable::LearnerNotReady);
         let rejected = |reject| Response::Rejected { revision: 1, reject };
         let kind = MemberChangeKind::Promoted;
-        figures.on_change_applied(kind, &rejected(Reject::MemberNotLearner));
-        figures.on_change_applied(kind, &Response::Done { revision: 1 });
-        figures.on_change_applied(MemberChangeKind::Removed, &Response::Done { revision: 1 });
-        figures.publish(&mut metrics);
+        counters.on_change_applied(kind, &rejected(Reject::MemberNotLearner));
+        counters.on_change_applied(kind, &Response::Done { revision: 1 });
+        counters.on_change_applied(MemberChangeKind::Removed, &Response::Done { revision: 1 });
+        counters.publish(&mut metrics);
         assert_eq!(metrics.value(Scalar::Promotions), 1);
         assert_eq!(metrics.value(Scalar::PromotionsNotLearner), 1);
         let not_ready = "etcd_server_learner_promote_failures{Reason=\"etcdserver: can only \

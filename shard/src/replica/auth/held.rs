@@ -1,17 +1,22 @@
-//! Calls with a token that is not known yet, because the entry that brings it is not applied here or because it
-//! is still being read, and what follows them on their streams.
+//! Holds calls whose auth token cannot be checked yet, and later calls on the same streams.
 //!
-//! Invariants: calls of one stream keep their order; none waits longer than its own time, and what stands
-//! behind one that waited in vain goes with it; all of them are bounded, in number and in bytes.
+//! A token is unknown until the entry that created it is applied on this member, or until its
+//! signature is verified.
+//!
+//! Invariants:
+//! - The calls of one stream leave in the order in which they arrived.
+//! - No call waits past its deadline. When a call times out, the calls behind it on its stream fail
+//!   too.
+//! - The held calls are bounded in number and in bytes.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use super::signed::SignedTokens;
 use crate::call::{AuthCall, Call, Claim, MemberChange, Origin};
 
-/// Calls that wait; more are refused.
+/// Maximum number of held calls. Further calls are refused.
 const CALLS_MAX: usize = 1_024;
-/// What they may hold together.
+/// Maximum total size of the held calls.
 const SIZE_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Debug, Default)]
@@ -33,16 +38,16 @@ struct Held {
 /// What a call waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Awaited {
-    /// Who stands before it on its stream.
+    /// An earlier call on the same stream.
     Turn,
-    /// The entry of this index.
+    /// The log entry at this index.
     Entry(u64),
-    /// What its signed token says.
+    /// The verification of its signed token.
     Verification,
 }
 
 impl Held {
-    /// Whether what it waits for has come, but for its turn.
+    /// Whether the call could run if it were first on its stream.
     fn is_ready(&self, applied_index: u64, signed: &SignedTokens) -> bool {
         match (self.awaited, &self.claim) {
             (Awaited::Entry(index), _) => index <= applied_index,
@@ -52,13 +57,13 @@ impl Held {
     }
 }
 
-/// A call that waits no longer.
+/// A call that has stopped waiting.
 #[derive(Debug)]
 pub(crate) struct Due {
     pub origin: Origin,
     pub claim: Claim,
     pub call: Call,
-    /// What it waited for has come; otherwise it waited in vain.
+    /// False if the call timed out.
     pub is_ready: bool,
 }
 
@@ -68,12 +73,12 @@ impl HeldCalls {
         self.calls.is_empty()
     }
 
-    /// Whether a call of this stream waits.
+    /// Whether a call of this stream is held.
     pub fn has(&self, origin: Origin) -> bool {
         self.calls.iter().any(|held| held.origin == origin)
     }
 
-    /// Keeps a call, or gives it back if there is no room.
+    /// Holds a call, or returns it if the queue is full.
     pub fn hold(
         &mut self,
         (awaited, deadline_us): (Awaited, u64),
@@ -92,18 +97,18 @@ impl HeldCalls {
         Ok(())
     }
 
-    /// The stream is gone.
+    /// Drops the calls of a closed stream.
     pub fn forget(&mut self, origin: Origin) {
         self.calls.retain(|held| held.origin != origin);
         self.size_bytes = self.calls.iter().map(|held| held.size_bytes).sum();
     }
 
-    /// When the next one has waited long enough.
+    /// The earliest deadline of a held call.
     pub fn next_deadline_us(&self) -> Option<u64> {
         self.calls.front().map(|held| held.deadline_us)
     }
 
-    /// Takes those that wait no longer, in order.
+    /// Removes the calls that are ready or have timed out, in arrival order.
     pub fn take_due(&mut self, applied_index: u64, signed: &SignedTokens, now_us: u64) -> Vec<Due> {
         let is_brought =
             |held: &Held| held.awaited != Awaited::Turn && held.is_ready(applied_index, signed);
@@ -134,7 +139,7 @@ impl HeldCalls {
     }
 }
 
-/// What a call that waits holds, about.
+/// Estimates the memory of a held call.
 fn size_bytes_of(claim: &Claim, call: &Call) -> usize {
     let token_size_bytes = if let Claim::Token(token) = claim { token.len() } else { 0 };
     let own_size_bytes = match call {
@@ -190,54 +195,54 @@ mod tests {
         Origin { core: CoreId(0), connection: ConnectionId(1), stream }
     }
 
-    fn hold(early: &mut HeldCalls, index: u64, deadline_us: u64, stream: u64) -> bool {
+    fn hold(held: &mut HeldCalls, index: u64, deadline_us: u64, stream: u64) -> bool {
         let call = Call::LeaseKeepAlive { id: index as i64 };
         let awaited = if index == 0 { Awaited::Turn } else { Awaited::Entry(index) };
-        early.hold((awaited, deadline_us), origin(stream), Claim::Anonymous, call).is_ok()
+        held.hold((awaited, deadline_us), origin(stream), Claim::Anonymous, call).is_ok()
     }
 
-    /// Streams of what is due, and whether it goes on.
-    fn due(early: &mut HeldCalls, applied_index: u64, now_us: u64) -> Vec<(u64, bool)> {
-        let due = early.take_due(applied_index, &SignedTokens::default(), now_us);
+    /// Returns the stream of each due call, and whether the call is ready.
+    fn due(held: &mut HeldCalls, applied_index: u64, now_us: u64) -> Vec<(u64, bool)> {
+        let due = held.take_due(applied_index, &SignedTokens::default(), now_us);
         due.iter().map(|due| (due.origin.stream, due.is_ready)).collect()
     }
 
     #[test]
     fn a_stream_keeps_its_order_and_waits_once() {
-        let mut early = HeldCalls::default();
+        let mut held = HeldCalls::default();
         for (index, deadline_us, stream) in [(9, 100, 1), (0, 110, 1), (5, 120, 2), (0, 130, 2)] {
-            assert!(hold(&mut early, index, deadline_us, stream));
+            assert!(hold(&mut held, index, deadline_us, stream));
         }
-        assert_eq!(due(&mut early, 4, 50), []);
-        assert_eq!(due(&mut early, 5, 50), [(2, true), (2, true)]);
-        assert!(early.has(origin(1)) && !early.has(origin(2)));
-        assert_eq!(early.next_deadline_us(), Some(100));
-        // Whoever stands behind it does not begin to wait anew.
-        assert_eq!(due(&mut early, 5, 100), [(1, false), (1, false)]);
-        assert_eq!(early.size_bytes, 0);
-        assert!(hold(&mut early, 9, 100, 3));
-        early.forget(origin(3));
-        assert_eq!((due(&mut early, 9, 200), early.size_bytes), (Vec::new(), 0));
+        assert_eq!(due(&mut held, 4, 50), []);
+        assert_eq!(due(&mut held, 5, 50), [(2, true), (2, true)]);
+        assert!(held.has(origin(1)) && !held.has(origin(2)));
+        assert_eq!(held.next_deadline_us(), Some(100));
+        // The call behind one that timed out fails with it.
+        assert_eq!(due(&mut held, 5, 100), [(1, false), (1, false)]);
+        assert_eq!(held.size_bytes, 0);
+        assert!(hold(&mut held, 9, 100, 3));
+        held.forget(origin(3));
+        assert_eq!((due(&mut held, 9, 200), held.size_bytes), (Vec::new(), 0));
     }
 
     #[test]
     fn one_call_may_be_larger_than_the_bound() {
-        let mut early = HeldCalls::default();
+        let mut held = HeldCalls::default();
         let call = Call::Auth(AuthCall::RoleGet { role: "r".repeat(SIZE_BYTES_MAX + 1) });
-        assert!(early.hold((Awaited::Entry(9), 9), origin(1), Claim::Anonymous, call).is_ok());
-        assert!(!hold(&mut early, 9, 9, 2));
+        assert!(held.hold((Awaited::Entry(9), 9), origin(1), Claim::Anonymous, call).is_ok());
+        assert!(!hold(&mut held, 9, 9, 2));
     }
 
     #[test]
     fn they_are_bounded() {
-        let mut early = HeldCalls::default();
+        let mut held = HeldCalls::default();
         let role = AuthCall::RoleGet { role: "r".repeat(1 << 20) };
         let call = || Call::Auth(role.clone());
-        let held = (0..20).filter(|_| {
-            early.hold((Awaited::Entry(9), 9), origin(1), Claim::Anonymous, call()).is_ok()
+        let accepted = (0..20).filter(|_| {
+            held.hold((Awaited::Entry(9), 9), origin(1), Claim::Anonymous, call()).is_ok()
         });
-        assert_eq!(held.count(), 7);
-        early.forget(origin(1));
-        assert_eq!((0..2 * CALLS_MAX).filter(|_| hold(&mut early, 9, 9, 1)).count(), CALLS_MAX);
+        assert_eq!(accepted.count(), 7);
+        held.forget(origin(1));
+        assert_eq!((0..2 * CALLS_MAX).filter(|_| hold(&mut held, 9, 9, 1)).count(), CALLS_MAX);
     }
 }

@@ -21,11 +21,11 @@ use crate::replica::context::Context;
 use crate::replica::write::Writes;
 use crate::replica::write::propose::encoded;
 
-/// In the place of a hash: no password comes to it. Empty would be a user who has none.
+/// A hash that no password matches. An empty hash would mean a user without a password.
 const UNMATCHABLE_HASH: &str = "!";
-/// Passwords on their way; more are refused. Each takes up to a tenth of a second of a core.
+/// Maximum number of pending hash jobs. Each takes up to 100 ms of CPU.
 const PASSWORDS_MAX: usize = 64;
-/// Connections that wait for the same one.
+/// Maximum number of connections that share one comparison.
 const CONNECTIONS_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]
@@ -45,13 +45,13 @@ struct Waiting {
 /// What the password is for.
 #[derive(Debug)]
 enum Purpose {
-    /// To be the new user's.
+    /// Hash it for a new user.
     Add(Identity),
-    /// To be the user's from now on.
+    /// Hash it to replace a user's password.
     Change(Identity),
-    /// To be compared with this hash, for a token.
+    /// Compare it with this hash, then issue a token.
     Login { password_hash: String },
-    /// The same, for the connection it came on and others that gave it meanwhile.
+    /// Compare it with this hash, then authenticate every connection that sent the same password.
     Connections { password_hash: String, password: Secret, others: Vec<Origin> },
 }
 
@@ -64,22 +64,22 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// What a user gives its password for.
+/// What a login produces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LoginFor {
-    /// A token, to be shown to any member.
+    /// A token that every member accepts.
     Token,
-    /// The connection it came on speaks for the user from then on.
+    /// An authenticated connection.
     Connection,
 }
 
 impl Passwords {
-    /// Whether something is to be done.
+    /// Whether jobs are waiting for the driver.
     pub fn has_jobs(&self) -> bool {
         !self.jobs.is_empty()
     }
 
-    /// What is to be done, with numbers for the answers.
+    /// Takes the jobs for the driver, each with the number that identifies its result.
     pub fn take_jobs(&mut self) -> Vec<(u64, PasswordJob)> {
         std::mem::take(&mut self.jobs)
     }
@@ -88,15 +88,15 @@ impl Passwords {
         self.waiting.len() < PASSWORDS_MAX
     }
 
-    fn begin(&mut self, order: PasswordJob, waiting: Waiting) {
+    fn begin(&mut self, job: PasswordJob, waiting: Waiting) {
         assert!(self.has_capacity());
         self.next_number += 1;
-        self.jobs.push((self.next_number, order));
+        self.jobs.push((self.next_number, job));
         self.waiting.insert(self.next_number, waiting);
     }
 
-    /// Lets a connection wait for a password that is being compared already: clients of one user that come
-    /// back together cost one hash, not one each.
+    /// Adds a connection to a running comparison of the same password, so that many clients of one
+    /// user that reconnect together cost one hash.
     fn join(&mut self, origin: Origin, (name, hash): (&str, &str), password: &str) -> bool {
         for waiting in self.waiting.values_mut().filter(|waiting| waiting.name == name) {
             if let Purpose::Connections { password_hash, password: given, others } =
@@ -282,7 +282,7 @@ fn propose<M: PageMap>(
     writes.submit(cx, origin, command, ProposalClass::Other, identity);
 }
 
-/// One of the 52 letters.
+/// Maps a random byte to one of the 52 ASCII letters.
 fn letter(random: u8) -> char {
     let number = random % 52;
     char::from(if number < 26 { b'a' + number } else { b'A' + number - 26 })
@@ -298,16 +298,16 @@ mod tests {
     }
 
     #[test]
-    fn connections_that_give_one_password_cost_one_hash() {
+    fn connections_with_the_same_password_share_one_hash() {
         let mut passwords = Passwords::default();
         let (password_hash, password) = ("hash".to_owned(), "pw".to_owned());
-        let order = PasswordJob::Compare {
+        let job = PasswordJob::Compare {
             password: password.clone(),
             password_hash: password_hash.clone(),
         };
         let (given, others) = (Secret(password), Vec::new());
         let purpose = Purpose::Connections { password_hash, password: given, others };
-        passwords.begin(order, Waiting { origin: origin(0), name: "ann".to_owned(), purpose });
+        passwords.begin(job, Waiting { origin: origin(0), name: "ann".to_owned(), purpose });
         assert!(passwords.join(origin(1), ("ann", "hash"), "pw"));
         for (name, hash, password) in
             [("eve", "hash", "pw"), ("ann", "new", "pw"), ("ann", "hash", "guess")]
@@ -318,6 +318,6 @@ mod tests {
             .filter(|number| passwords.join(origin(*number), ("ann", "hash"), "pw"));
         assert_eq!(joined.count(), CONNECTIONS_MAX - 1);
         assert_eq!(passwords.take_jobs().len(), 1);
-        assert!(!format!("{passwords:?}").contains("pw"), "nobody reads it in a log");
+        assert!(!format!("{passwords:?}").contains("pw"), "the password is never logged");
     }
 }

@@ -20,15 +20,15 @@ use crate::effect::TokenJob;
 use crate::input::TokenOutcome;
 use crate::replica::context::Context;
 
-/// Tokens remembered that were signed here; beyond them all are read anew.
+/// Maximum number of cached valid tokens. An evicted token is verified again when it is used.
 const TOKENS_MAX: usize = 64 << 10;
-/// Wrong ones remembered: anybody can make them up.
+/// Maximum number of cached invalid tokens. It is low because any client can make them up.
 const INVALID_TOKENS_MAX: usize = 1_024;
-/// A longer one is wrong. The largest signature, of 16,384 bits, takes 2,731 letters.
+/// A longer token is invalid. The largest signature, of 16,384 bits, takes 2,731 characters.
 const TOKEN_SIZE_BYTES_MAX: usize = 4 << 10;
-/// Tokens being read or signed at a time; more callers are refused.
+/// Maximum number of tokens being verified or signed. Further calls are refused.
 const JOBS_MAX: usize = 1_024;
-/// A wrong token is not looked at again for this long.
+/// How long an invalid token is refused without being verified again.
 const INVALID_US: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ enum State {
 }
 
 enum Waiting {
-    /// Who logs in.
+    /// A login that waits for its token to be signed.
     Signature {
         origin: Origin,
         name: String,
@@ -58,7 +58,7 @@ enum Waiting {
 }
 
 impl std::fmt::Debug for Waiting {
-    /// Without the token.
+    /// Omits the token, which is a secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Waiting::Signature { .. } => "Signature",
@@ -67,20 +67,20 @@ impl std::fmt::Debug for Waiting {
     }
 }
 
-/// What is known of a signed token.
+/// The result of looking up a signed token.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Signed {
-    /// It speaks for this user, who knew the rules of this revision.
+    /// The token is valid for this user, and was issued at this auth revision.
     User(Arc<str>, u64),
-    /// Nothing before it was read.
+    /// The token is being verified.
     Verifying,
     Invalid,
-    /// Too many are being read.
+    /// Too many tokens are being verified.
     Busy,
 }
 
 impl SignedTokens {
-    /// Whom a token speaks for; it is read if that is not known.
+    /// Looks up a token, and starts its verification if it is not cached.
     pub fn find(&mut self, token: &[u8], now_us: u64) -> Signed {
         if TOKEN_SIZE_BYTES_MAX < token.len() {
             return Signed::Invalid;
@@ -105,7 +105,8 @@ impl SignedTokens {
         Signed::Verifying
     }
 
-    /// Wrong tokens go first, then those whose time is over, and good ones only if that was not enough.
+    /// Evicts invalid tokens first, then expired ones, and valid ones only if the cache is still
+    /// full.
     fn evict(&mut self, now_us: u64) {
         if INVALID_TOKENS_MAX <= self.invalid_count {
             self.by_text.retain(|_, state| !matches!(state, State::Invalid { .. }));
@@ -123,24 +124,24 @@ impl SignedTokens {
         }
     }
 
-    /// Whether a token is still being read.
+    /// Whether a token is still being verified.
     pub fn is_verifying(&self, token: &[u8]) -> bool {
         matches!(self.by_text.get(token), Some(State::Verifying))
     }
 
-    /// Whether something is to be done.
+    /// Whether jobs are waiting for the driver.
     pub fn has_jobs(&self) -> bool {
         !self.jobs.is_empty()
     }
 
-    /// What is to be done, with numbers for the answers.
+    /// Takes the jobs for the driver, each with the number that identifies its result.
     pub fn take_jobs(&mut self) -> Vec<(u64, TokenJob)> {
         std::mem::take(&mut self.jobs)
     }
 
-    fn begin(&mut self, order: TokenJob, waiting: Waiting) {
+    fn begin(&mut self, job: TokenJob, waiting: Waiting) {
         self.next_number += 1;
-        self.jobs.push((self.next_number, order));
+        self.jobs.push((self.next_number, job));
         self.waiting.insert(self.next_number, waiting);
     }
 
@@ -154,10 +155,10 @@ impl SignedTokens {
                 self.invalid_count += 1;
                 State::Invalid { until_us: now_us + INVALID_US }
             }
-            other => unreachable!("a token that was read came to {other:?}"),
+            other => unreachable!("a token verification ended with {other:?}"),
         };
         let before = self.by_text.insert(token, state);
-        assert!(matches!(before, Some(State::Verifying)), "a token is read once at a time");
+        assert!(matches!(before, Some(State::Verifying)), "a token has one verification at a time");
     }
 
     /// Issues a token to a user whose password matched `password_hash`.

@@ -1,23 +1,26 @@
-//! The tokens that speak for users, in memory: every member learns of each from the log, and forgets
-//! them with its process, as etcd does.
+//! The in-memory table of simple auth tokens.
 //!
-//! Invariants: a token is good for as long after its last use as it was made for, for the user who had
-//! that password, and while authentication stays on.
+//! Every member learns of a token from the log. As in etcd, a restart forgets all tokens.
+//!
+//! Invariants:
+//! - A token expires one TTL after its last use.
+//! - A token becomes invalid when its user is deleted or changes password, and when authentication
+//!   is disabled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engine::auth::Auth;
 
-/// Tokens beyond these push the ones out that end first.
+/// Maximum number of tokens. Beyond it, the tokens that expire first are evicted.
 const TOKENS_MAX: usize = 64 << 10;
-/// Fewer are not looked through for those that are over.
+/// A smaller table is not searched for expired tokens.
 const PURGE_MIN: usize = 1 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Tokens {
     by_text: BTreeMap<String, Token>,
-    /// With so many, those that are over are let go.
+    /// The table size at which expired tokens are removed next.
     purge_at: usize,
 }
 
@@ -28,17 +31,17 @@ struct Token {
     expires_us: u64,
 }
 
-/// What is known of a token.
+/// The result of looking up a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Known {
-    /// It speaks for this user.
+    /// The token is valid for this user.
     User(Arc<str>),
-    /// Nothing; if it is one, the entry of this index brings it.
+    /// The token is unknown. If it is genuine, the entry at this index creates it.
     Not { index: u64 },
 }
 
 impl Tokens {
-    /// Whom a token speaks for; its time begins anew.
+    /// Looks up a token and renews its TTL.
     pub fn find(&mut self, token: &[u8], now_us: u64, ttl_us: u64) -> Known {
         let Ok(text) = std::str::from_utf8(token) else { return Known::Not { index: 0 } };
         match self.by_text.get_mut(text) {
@@ -54,7 +57,7 @@ impl Tokens {
         }
     }
 
-    /// A new token, good until `expires_us`.
+    /// Adds a token that is valid until `expires_us`.
     pub fn insert(&mut self, text: String, user: (&str, &str), now_us: u64, expires_us: u64) {
         assert!(now_us <= expires_us);
         if self.purge_at.max(PURGE_MIN) <= self.by_text.len() {
@@ -64,7 +67,8 @@ impl Tokens {
         self.by_text.insert(text, Token { name, password_hash, expires_us });
     }
 
-    /// Lets those go that are over; where too many are left, the half that would end first.
+    /// Removes expired tokens. If the table is still too large, also removes the half that expires
+    /// first.
     fn purge(&mut self, now_us: u64) {
         self.by_text.retain(|_, token| now_us < token.expires_us);
         if TOKENS_MAX <= self.by_text.len() {
@@ -76,7 +80,7 @@ impl Tokens {
         self.purge_at = (2 * self.by_text.len()).min(TOKENS_MAX);
     }
 
-    /// Users or their passwords changed, or authentication went off.
+    /// Removes the tokens that a change of users, of passwords or of the auth setting made invalid.
     pub fn retain_valid(&mut self, auth: &Auth) {
         self.by_text.retain(|_, token| {
             let user = auth.users().get(&*token.name);
@@ -100,14 +104,14 @@ mod tests {
         assert_eq!(tokens.find(b"abc.7", 90, 100), user("ann"));
         assert_eq!(tokens.find(b"abc.7", 189, 100), user("ann"));
         assert_eq!(tokens.find(b"abc.7", 289, 100), Known::Not { index: 0 });
-        // Only one that is not known yet is worth waiting for.
+        // An unknown token names the entry to wait for.
         assert_eq!(tokens.find(b"def.9", 0, 100), Known::Not { index: 9 });
         assert_eq!(tokens.find(b"nonsense", 0, 100), Known::Not { index: 0 });
         assert_eq!(tokens.find(&[0xff], 0, 100), Known::Not { index: 0 });
     }
 
     #[test]
-    fn there_are_never_too_many() {
+    fn the_table_is_bounded() {
         let mut tokens = Tokens::default();
         for number in 0..3 * TOKENS_MAX as u64 {
             tokens.insert(format!("t.{number}"), ("ann", "hash"), 0, 1_000 + number);
@@ -119,6 +123,6 @@ mod tests {
         }
         tokens.purge_at = 0;
         tokens.insert("last".to_string(), ("ann", "hash"), u64::MAX, u64::MAX);
-        assert_eq!(tokens.by_text.len(), 1, "all others are over");
+        assert_eq!(tokens.by_text.len(), 1, "the other tokens have expired");
     }
 }

@@ -70,7 +70,7 @@ enum Verdict {
     Incomplete,
     /// A majority of the voters is among `agreeing`.
     Majority { agreeing: Vec<u64>, differing: Vec<u64> },
-    /// They differ, and voters that were not heard could still make a majority.
+    /// The checksums differ, and the voters that have not reported could still form a majority.
     Undecided,
     /// They differ, and no store can get a majority.
     NoMajority,

@@ -45,8 +45,10 @@ pub(super) enum FlightStage {
 }
 
 impl Flight {
-    /// Hands over the next piece when it is due: what `pace` allows, in pages a millisecond, or more where
-    /// the next interval, so far used up, is about to end. True when all pages have left.
+    /// Submits the next batch of pages if it is due. Returns true once all pages are submitted.
+    ///
+    /// `pace` is in pages per millisecond. It is exceeded when the next checkpoint interval is
+    /// nearly used up.
     pub fn write_pages(
         &mut self,
         now_us: u64,
@@ -60,7 +62,7 @@ impl Flight {
         if 0 < self.writes_done && is_early && !is_pressing {
             return false;
         }
-        // Little at first, and everything in time.
+        // Start slowly, but finish before the next checkpoint is due.
         let used_permille = used_permille.min(PRESSING_PERMILLE);
         let due_permille = 1_000 * used_permille.pow(2) / PRESSING_PERMILLE.pow(2);
         let due = self.plan.writes.len() * due_permille as usize / 1_000;
@@ -83,7 +85,8 @@ impl Flight {
         if 0 < pages {
             self.piece_us = now_us;
         }
-        // A long run is one write: what it took beyond its time is waited for behind it.
+        // A long run is a single write. The next batch is delayed by the pages that exceeded the
+        // pace.
         if !rests {
             self.paced_us = now_us + pages_early.saturating_sub(allowed) * 1_000 / pace;
         }
@@ -110,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    /// Runs of so many pages, each apart from the next.
+    /// A flight of `runs` runs of `run_pages` pages, no two adjacent.
     fn flight(runs: u64, run_pages: u64) -> Flight {
         let page: PageBytes = vec![0; PAGE_SIZE_BYTES].into();
         let bytes: PageBytes = vec![0; run_pages as usize * PAGE_SIZE_BYTES].into();
@@ -136,8 +139,9 @@ mod tests {
         }
     }
 
-    /// Steps each 100 us while the next interval fills evenly within `interval_us`: the most pages that left
-    /// within `window_us`, and how much of that interval was used up when the last page left.
+    /// Steps every 100 us while the next interval fills evenly over `interval_us`. Returns the most
+    /// pages submitted within any `window_us`, and how much of the interval was used at the last
+    /// page.
     fn write_all(mut flight: Flight, interval_us: u64, window_us: u64) -> (u64, u64) {
         let mut holes = Holes::default();
         let (mut largest, mut left) = (0, VecDeque::new());
@@ -157,7 +161,7 @@ mod tests {
                 return (largest, used_permille);
             }
         }
-        unreachable!("the time does not end")
+        unreachable!("the loop is endless")
     }
 
     #[test]
@@ -165,9 +169,9 @@ mod tests {
         let small = PAGES_PER_MS * PIECE_DISTANCE_US / 1_000;
         let lone = 100;
         let (largest, used_permille) = write_all(flight(4_000, 1), 60_000_000, lone);
-        assert_eq!((largest, used_permille), (small, 16), "nobody writes much");
+        assert_eq!((largest, used_permille), (small, 16), "the store is nearly idle");
         let (largest, used_permille) = write_all(flight(16, 250), 60_000_000, 20_000);
-        assert_eq!((largest, used_permille), (250, 15), "runs take their time");
+        assert_eq!((largest, used_permille), (250, 15), "long runs delay the next batch");
         for (runs, pages, window_us, most) in
             [(4_000, 1, lone, 8 * small), (42, 384, 20_000, 2_048)]
         {

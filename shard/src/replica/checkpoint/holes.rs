@@ -1,32 +1,35 @@
-//! Free pages whose space was given back to the file system: the page file is smaller by them than its
-//! length says.
+//! Tracks the holes punched in the page file, so that its size on disk can be reported.
 //!
-//! Invariants: runs are disjoint; a page that is written again is in none. Known since the start of the
-//! process only: a store at rest gives its free space back once more, and so do operators.
+//! The set is not stored. After a restart, an idle store or a defragmentation punches the same
+//! holes again.
+//!
+//! Invariants:
+//! - The runs are disjoint.
+//! - A page that has been written again is in no run.
 
 use std::collections::BTreeMap;
 
-/// See the file's head.
+/// The runs of free pages that take no disk space.
 #[derive(Debug, Default)]
 pub(crate) struct Holes {
-    /// Pages of each run, by its first.
+    /// The length of each run, by its first page.
     runs: BTreeMap<u64, u64>,
     pages: u64,
 }
 
 impl Holes {
-    /// Pages without space.
+    /// The number of pages in holes.
     pub fn pages(&self) -> u64 {
         self.pages
     }
 
-    /// Whether all of a run is without space already.
+    /// Whether the whole run is already a hole.
     pub fn has(&self, first: u64, pages: u64) -> bool {
         let before = self.runs.range(..=first).next_back();
         before.is_some_and(|(hole, hole_pages)| first + pages <= hole + hole_pages)
     }
 
-    /// The space of a run was given back.
+    /// Records a punched run.
     pub fn add(&mut self, first: u64, pages: u64) {
         assert!(0 < pages);
         self.remove(first, pages);
@@ -34,12 +37,12 @@ impl Holes {
         self.pages += pages;
     }
 
-    /// The file ends there: what lay behind is no part of it any more.
+    /// Records that the file was truncated to `page_count` pages.
     pub fn cut(&mut self, page_count: u64) {
         self.remove(page_count, u64::MAX - page_count);
     }
 
-    /// Pages are written: they take space again.
+    /// Records that a run was written and takes disk space again.
     pub fn remove(&mut self, first: u64, pages: u64) {
         let end = first + pages;
         while let Some((hole, hole_pages)) = self.runs.range(..end).next_back()
@@ -71,11 +74,11 @@ mod tests {
         assert_eq!(holes.pages(), 30);
         holes.remove(15, 5);
         assert_eq!((holes.pages(), holes.runs.len()), (25, 3));
-        // Over the end of one, all of another, the beginning of a third.
+        // This covers the end of one run, all of a second and the start of a third.
         holes.remove(12, 30);
         assert_eq!(holes.runs.iter().collect::<Vec<_>>(), [(&10, &2), (&42, &8)]);
         assert_eq!(holes.pages(), 10);
-        // Given back again, with what lies around.
+        // Punch it again, together with its neighbours.
         holes.add(5, 100);
         assert_eq!((holes.pages(), holes.runs.len()), (100, 1));
         holes.cut(30);

@@ -1,13 +1,17 @@
-//! When leases run out, on the leader's clock. What a lease is (its keys, its TTL) is replicated
-//! state of the engine; only the time is kept here.
+//! Tracks when each lease expires, on the leader's clock.
 //!
-//! Invariants: a lease never expires before its TTL has passed since the confirmation of its last
-//! renewal; a new leader counts only the time that the log proves to have passed; a lease whose
-//! revocation was proposed is never renewed. Source: docs/format/cluster-version.md.
+//! A lease's keys and TTL are replicated state in the engine. Only its deadline is kept here.
+//!
+//! Invariants:
+//! - A lease never expires until its TTL has passed since its last acknowledged renewal.
+//! - A new leader counts only the time that the log proves to have passed.
+//! - A lease whose revocation was proposed is never renewed.
+//!
+//! Source: docs/format/cluster-version.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Seconds that a lease lives at least, from the election timeout: etcd's ceil(1.5 timeouts).
+/// The minimum TTL in seconds: 1.5 election timeouts, rounded up, as in etcd.
 pub fn ttl_s_min(election_timeout_us: u64) -> i64 {
     let us = election_timeout_us + election_timeout_us / 2;
     i64::try_from(us.div_ceil(1_000_000)).expect("an election timeout is at most minutes")
@@ -55,12 +59,12 @@ impl LeaseClock {
         self.leases.is_empty()
     }
 
-    /// How many leases have a revocation on its way.
+    /// The number of leases whose revocation was proposed.
     pub fn revoking_count(&self) -> usize {
         self.leases.len() - self.deadlines.len()
     }
 
-    /// No lease is known any more: the records that say which there are cannot be read now.
+    /// Forgets all leases. Used while the lease records cannot be read.
     pub fn clear(&mut self) {
         self.leases.clear();
         self.deadlines.clear();
@@ -85,7 +89,7 @@ impl LeaseClock {
         assert!(self.deadlines.len() <= self.leases.len());
     }
 
-    /// Renews: the TTL, or `None` for an unknown lease or one that is running out right now.
+    /// Renews a lease and returns its TTL, or `None` if the lease is unknown or has expired.
     pub fn renew(&mut self, id: i64, now_us: u64) -> Option<i64> {
         let lease = self.leases.get_mut(&id)?;
         if lease.is_revoking || lease.deadline_us <= now_us {
@@ -98,7 +102,7 @@ impl LeaseClock {
         Some(lease.ttl_s)
     }
 
-    /// Whether a lease is past its time, and there still.
+    /// Whether a lease has expired but is not yet revoked.
     pub fn is_ending(&self, id: i64, now_us: u64) -> bool {
         let lease = self.leases.get(&id);
         lease.is_some_and(|lease| lease.is_revoking || lease.deadline_us <= now_us)
@@ -111,18 +115,18 @@ impl LeaseClock {
         Some(((remaining_us / 1_000_000) as i64, lease.ttl_s))
     }
 
-    /// Ids by remaining time.
+    /// The lease IDs, earliest deadline first.
     pub fn ids_by_deadline(&self) -> Vec<i64> {
         let revoking_count = self.revoking_count();
         let revoking = self.leases.iter().filter(|(_, lease)| lease.is_revoking);
         let revoking = revoking.map(|(id, lease)| (lease.deadline_us, *id)).take(revoking_count);
         let mut all: Vec<_> = revoking.chain(self.deadlines.iter().copied()).collect();
-        // The deadlines stand in order already: a stable sort passes over them once.
+        // Most elements are already in order, which makes the stable sort fast.
         all.sort();
         all.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Takes at most `count_max` leases that ran out: their revocation is to be proposed now.
+    /// Takes at most `count_max` expired leases. The caller proposes their revocation.
     pub fn take_expired(&mut self, now_us: u64, count_max: usize) -> Vec<i64> {
         let mut expired = Vec::new();
         while expired.len() < count_max {
@@ -139,7 +143,7 @@ impl LeaseClock {
         expired
     }
 
-    /// The proposal of a revocation was lost: it is to be proposed again.
+    /// Marks a lease as expired again, after the proposal of its revocation was lost.
     pub fn put_back(&mut self, id: i64) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.is_revoking = false;
@@ -217,10 +221,10 @@ mod tests {
         clock.start(7, 5, 0);
         assert_eq!(clock.take_expired(5 * SECOND_US, 10), [7]);
         clock.clear();
-        // The loss of a proposal that was made before is told now: it is nobody's.
+        // A late report of a lost proposal must not affect the restarted clock.
         clock.put_back(7);
         assert!(clock.take_expired(9 * SECOND_US, 10).is_empty());
-        // In a state that was installed, 7 was revoked; now it is granted again.
+        // An installed snapshot revoked lease 7, and it is now granted again.
         clock.start(7, 5, 6 * SECOND_US);
         clock.restart([(1, 5, 0), (7, 5, 0)].into_iter(), 7 * SECOND_US, 0);
         assert_eq!(clock.ids_by_deadline(), [1, 7]);

@@ -207,7 +207,7 @@ pub(crate) fn refusal_of_command(config: &Config, entry: &[u8]) -> Unavailable {
     }
 }
 
-/// The change that an entry asks for, if it is one of the configuration.
+/// Decodes an entry as a Raft configuration change, if it is one.
 pub(crate) fn configuration_change(entry: &[u8]) -> Option<ConfigurationChange> {
     let (_, command) = command::decode(entry).ok()?;
     let step = match command {

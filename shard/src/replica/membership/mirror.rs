@@ -153,7 +153,7 @@ impl Mirror {
             return;
         }
         let aside =
-            to_step_aside(&differences).map(|member_id| (member_id, placeholder_url(member_id)));
+            url_swap_member(&differences).map(|member_id| (member_id, placeholder_url(member_id)));
         let detour = aside.as_ref().map(|(member_id, url)| Command::MemberUpdate {
             member_id: *member_id,
             peer_urls: vec![url],
@@ -214,8 +214,7 @@ fn is_possible<M: PageMap>(cx: &Context<M>, change: &Command<'_>, peers: &Peers)
     }
 }
 
-/// What makes `own` the same as `others`, in the order in which it is to be tried: who left, who changed,
-/// who came.
+/// Returns the commands that turn `own` into `others`: removals, then updates, then additions.
 fn differences<'a>(own: &[Member], others: &'a [Member]) -> Vec<Command<'a>> {
     let urls = |member: &'a Member| member.peer_urls.iter().map(String::as_str).collect();
     let is_there = |id: u64| others.iter().any(|other| other.id == id);
@@ -226,7 +225,7 @@ fn differences<'a>(own: &[Member], others: &'a [Member]) -> Vec<Command<'a>> {
     for other in others {
         let member_id = other.id;
         let Some(member) = own.iter().find(|member| member.id == member_id) else {
-            // It has nothing of this keyspace yet: nobody waits for its vote until it does.
+            // A new member joins as a learner, because it has none of this keyspace's data yet.
             let peer_urls = urls(other);
             additions.push(Command::MemberAdd { member_id, peer_urls, is_learner: true });
             continue;
@@ -242,9 +241,9 @@ fn differences<'a>(own: &[Member], others: &'a [Member]) -> Vec<Command<'a>> {
     changes
 }
 
-/// Members that changed places wait for each other where nothing but that is left to be done: the first of
-/// them leaves its place for a moment.
-fn to_step_aside(changes: &[Command<'_>]) -> Option<u64> {
+/// Finds a member to move to a placeholder URL. Members that swap URLs block each other's updates,
+/// so when only such updates remain, the first member gives up its URL temporarily.
+fn url_swap_member(changes: &[Command<'_>]) -> Option<u64> {
     let moved = changes.iter().map(|change| match change {
         Command::MemberUpdate { member_id, .. } => Some(*member_id),
         _ => None,
@@ -252,7 +251,7 @@ fn to_step_aside(changes: &[Command<'_>]) -> Option<u64> {
     moved.collect::<Option<Vec<u64>>>()?.first().copied()
 }
 
-/// A URL that nobody else has and that leads nowhere (RFC 2606).
+/// A unique URL that never resolves (RFC 2606).
 fn placeholder_url(member_id: u64) -> String {
     format!("http://member-{member_id:x}.invalid:2380")
 }
@@ -272,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn who_left_goes_first_and_who_came_is_added_last() {
+    fn removals_come_first_and_additions_last() {
         let others = [other(1, "a", false), other(2, "b", false), other(4, "d", true)];
         let own = [own(1, "a", false), own(2, "x", true), own(3, "c", false)];
         let add = Command::MemberAdd { member_id: 4, peer_urls: vec!["d"], is_learner: true };
@@ -287,11 +286,11 @@ mod tests {
     }
 
     #[test]
-    fn who_changed_places_steps_aside_once_nothing_else_is_left() {
+    fn a_url_swap_uses_a_placeholder_after_all_other_changes() {
         let own = [own(1, "a", false), own(2, "b", false), own(3, "c", false)];
         let others = [other(1, "b", false), other(2, "a", false), other(3, "c", false)];
-        assert_eq!(to_step_aside(&differences(&own, &others)), Some(1));
-        assert_eq!(to_step_aside(&differences(&own, &others[..2])), None, "member 3 goes first");
-        assert_eq!(to_step_aside(&[]), None);
+        assert_eq!(url_swap_member(&differences(&own, &others)), Some(1));
+        assert_eq!(url_swap_member(&differences(&own, &others[..2])), None, "member 3 goes first");
+        assert_eq!(url_swap_member(&[]), None);
     }
 }

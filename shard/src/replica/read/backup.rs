@@ -1,6 +1,7 @@
-//! A backup that a client is downloading.
+//! Produces the pieces of a backup that a client is downloading.
 //!
-//! Invariant: the next piece is made only when it is requested, so a slow client holds one piece.
+//! Invariants:
+//! - A piece is made only when the client requests it, so a slow client holds one piece of memory.
 
 use api::Reject;
 use engine::engine::Engine;
@@ -11,7 +12,7 @@ use net::etcd::backup::{Export, Piece};
 use crate::call::BackupPiece;
 use crate::metrics::cluster_version;
 
-/// Backups in progress at one time: each may hold a window of keys.
+/// Maximum number of concurrent backups. Each may buffer a batch of keys.
 pub(crate) const BACKUPS_MAX: usize = 4;
 
 /// A backup in progress.
@@ -19,7 +20,7 @@ pub(crate) const BACKUPS_MAX: usize = 4;
 pub(crate) struct Backup(Export);
 
 impl Backup {
-    /// Begins with what is applied now.
+    /// Starts a backup of the applied state.
     pub(crate) fn new<M: PageMap>(
         engine: &Engine<M>,
         server_version: &str,
@@ -27,7 +28,7 @@ impl Backup {
         Export::new(engine, cluster_version(server_version)).map(Backup)
     }
 
-    /// Whether all of it was handed out.
+    /// Whether the last piece has been returned.
     pub(crate) fn is_complete(&self) -> bool {
         self.0.is_finished()
     }

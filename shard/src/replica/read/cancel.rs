@@ -1,35 +1,36 @@
-//! Callers that went away with answers under way.
+//! Collects the streams and connections that closed while their reads were pending.
 //!
-//! Invariant: what they wait for is looked for once a step, however many they are: a connection may end with
-//! thousands of reads.
+//! Invariants:
+//! - The read queue is searched once per step, however many callers left. One connection can close
+//!   with thousands of pending reads.
 
 use crate::call::Origin;
 use crate::input::{ConnectionId, CoreId};
 
-/// Those of the calls since the last step.
+/// The cancellations since the last step.
 #[derive(Debug, Default)]
 pub(crate) struct Cancellations {
-    /// Connections, and which stream of theirs; `None` is the whole connection.
+    /// Each connection with its stream, or with `None` for all of its streams.
     gone: Vec<(CoreId, ConnectionId, Option<u64>)>,
 }
 
 impl Cancellations {
-    /// Whether nobody went.
+    /// Whether there are no cancellations.
     pub fn is_empty(&self) -> bool {
         self.gone.is_empty()
     }
 
-    /// A caller is gone.
+    /// Records a closed stream.
     pub fn add(&mut self, Origin { core, connection, stream }: Origin) {
         self.gone.push((core, connection, Some(stream)));
     }
 
-    /// A connection is gone with all that it asked.
+    /// Records a closed connection.
     pub fn add_connection(&mut self, Origin { core, connection, .. }: Origin) {
         self.gone.push((core, connection, None));
     }
 
-    /// All of them, to be asked for.
+    /// Takes all cancellations, in a form that can be searched.
     pub fn take(&mut self) -> Canceled {
         let mut gone = std::mem::take(&mut self.gone);
         gone.sort_unstable();
@@ -37,11 +38,11 @@ impl Cancellations {
     }
 }
 
-/// Those that went, in order.
+/// Cancellations, sorted.
 pub(crate) struct Canceled(Vec<(CoreId, ConnectionId, Option<u64>)>);
 
 impl Canceled {
-    /// Whether nobody waits for an answer to `origin` any more.
+    /// Whether the stream or the connection of `origin` was closed.
     pub fn has(&self, Origin { core, connection, stream }: Origin) -> bool {
         let is_listed = |stream| self.0.binary_search(&(core, connection, stream)).is_ok();
         is_listed(None) || is_listed(Some(stream))

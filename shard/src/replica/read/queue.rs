@@ -1,7 +1,12 @@
-//! Reads on their way: where each of them waits.
+//! The queues that a read passes through.
 //!
-//! Invariant: `count` is the number of all that were not answered yet, but for backups whose next piece
-//! nobody has asked for.
+//! A linearizable read waits for a ReadIndex round, then for its index to be applied, and then runs
+//! in slices. A serializable read starts at once. A running read may pause for memory or for a page
+//! repair.
+//!
+//! Invariants:
+//! - `count` is the number of reads that await a response. It excludes backups whose next piece has
+//!   not been requested.
 
 use std::collections::VecDeque;
 
@@ -16,30 +21,31 @@ use super::cancel::Cancellations;
 use crate::call::{Call, Origin};
 use crate::replica::auth::access::Identity;
 
-/// Reads on their way.
+/// All pending reads of a replica.
 #[derive(Debug, Default)]
 pub(crate) struct ReadQueue {
-    /// Arrived in this step, waiting for a round to begin.
+    /// Reads that wait for a ReadIndex round to start.
     pub(super) arrived: Vec<Read>,
-    /// Rounds begun: context and reads.
+    /// Started rounds, each with its context and its reads.
     pub(super) rounds: VecDeque<(u64, Vec<Read>)>,
-    /// Confirmed: answerable once this index is applied.
+    /// Confirmed reads, which can run once their index is applied.
     pub(super) confirmed: VecDeque<(u64, Vec<Read>)>,
-    /// Serializable: answerable from whatever is applied, before all others.
+    /// Serializable reads. They start before all others.
     pub(super) local: Vec<Read>,
-    /// Being answered, in turn.
+    /// Reads that are running. They get slices in turn.
     pub(super) running: VecDeque<Running>,
-    /// Met a broken page, by its number, and wait until it is mended.
+    /// Reads that wait for the repair of the page with this number.
     pub(super) waiting: Vec<(u64, Running)>,
-    /// Wait for memory, in order: those with small responses, and those with one large item.
+    /// Reads that wait for memory, oldest first: those with small responses, and those with one
+    /// large item.
     parked: [VecDeque<Running>; 2],
-    /// What their responses count against.
+    /// The budget that responses are charged to.
     pub(super) memory: MemoryBudget,
-    /// Renewals of leases that are past their time: answered when it is known what became of them.
+    /// Renewals of expired leases. They wait for the outcome of the revocation.
     pub(super) renewals: Vec<Read>,
-    /// Backups whose next piece nobody has asked for yet.
+    /// Backups whose next piece has not been requested.
     pub(super) backups: Vec<(Origin, Box<Backup>)>,
-    /// Callers that wait for nothing any more.
+    /// Callers that closed their stream or connection.
     pub(super) cancellations: Cancellations,
     pub(super) next_context: u64,
     pub(super) count: usize,
@@ -59,9 +65,9 @@ pub(crate) struct Read {
 pub(crate) struct Running {
     pub origin: Origin,
     pub work: Work,
-    /// For what the work has gathered.
+    /// The charge for the data gathered so far.
     pub charge: Charge,
-    /// It waits for memory until then.
+    /// When the read stops waiting for memory and fails.
     pub deadline_us: u64,
 }
 
@@ -105,7 +111,8 @@ pub(crate) enum Work {
         command: Vec<u8>,
         read: Box<TxnRead>,
     },
-    /// A transaction that is applied: its caller is told so, whatever becomes of its ranges.
+    /// The ranges of an applied transaction. The client must learn that it was applied even if they
+    /// fail.
     OpenTxn {
         txn: Box<OpenTxn>,
     },
@@ -152,7 +159,7 @@ impl Work {
 }
 
 impl ReadQueue {
-    /// A round's index is known.
+    /// Records the read index of a round, and returns the round's reads.
     #[inline(never)]
     pub fn confirm(&mut self, context: u64, index: u64) -> &[Read] {
         let slot = self.rounds.iter().position(|(known, _)| *known == context);
@@ -166,20 +173,20 @@ impl ReadQueue {
         self.memory = memory;
     }
 
-    /// A lease is gone, or may be another leader's: whoever renews one asks again.
+    /// Queues the waiting renewals again, after a lease was revoked or the leader changed.
     pub fn release_renewals(&mut self) -> bool {
         let has_any = !self.renewals.is_empty();
         self.arrived.append(&mut self.renewals);
         has_any
     }
 
-    /// Waits for the next round.
+    /// Queues a read for the next round.
     pub fn arrive(&mut self, origin: Origin, call: Call, identity: Identity, deadline_us: u64) {
         self.count += 1;
         self.arrived.push(Read { origin, call, identity, deadline_us });
     }
 
-    /// A round came to nothing: its reads wait for the next one.
+    /// Queues the reads of a failed round for the next round.
     #[cold]
     #[inline(never)]
     pub fn lose(&mut self, context: u64) {
@@ -190,7 +197,7 @@ impl ReadQueue {
         self.arrived.extend(reads);
     }
 
-    /// Takes what waited too long, wherever it waits.
+    /// Removes the reads that are past their deadline.
     pub fn take_overdue(&mut self, now_us: u64) -> Vec<Read> {
         let mut overdue = Vec::new();
         let rounds = self.rounds.iter_mut().chain(&mut self.confirmed).map(|(_, reads)| reads);
@@ -203,7 +210,7 @@ impl ReadQueue {
         overdue
     }
 
-    /// Whether nobody waits for an answer out of the store.
+    /// Whether no read needs the store.
     pub fn has_nothing_to_execute(&self) -> bool {
         self.local.is_empty()
             && self.confirmed.is_empty()
@@ -221,7 +228,7 @@ impl ReadQueue {
         self.parked.iter().any(|parked| !parked.is_empty())
     }
 
-    /// The next read that waits for memory and would get it now.
+    /// Takes the next parked read whose memory is now available.
     pub fn unpark(&mut self) -> Option<Running> {
         let bounds = [self.memory.ceiling_bytes(), self.memory.limit_bytes()];
         let used_bytes = self.memory.used_bytes();
@@ -239,39 +246,39 @@ impl ReadQueue {
         overdue
     }
 
-    /// Memory of the answers under way.
+    /// The memory held by partly built responses.
     pub fn gathered_size_bytes(&self) -> usize {
         self.running.iter().map(|running| running.charge.size_bytes()).sum()
     }
 
-    /// Whether reads wait for a round to begin, or may be answered with what is applied; none if
-    /// nothing is answered now.
+    /// Whether a round can start or a read can run. `applied_index` is `None` while the store
+    /// cannot serve reads.
     pub fn has_arrived(&self, has_leader: bool, applied_index: Option<u64>) -> bool {
-        let may_answer = |applied_index: u64| {
+        let may_run = |applied_index: u64| {
             let is_reached = |(index, _): &(u64, Vec<Read>)| *index <= applied_index;
             !self.local.is_empty() || self.confirmed.front().is_some_and(is_reached)
         };
-        (has_leader && !self.arrived.is_empty()) || applied_index.is_some_and(may_answer)
+        (has_leader && !self.arrived.is_empty()) || applied_index.is_some_and(may_run)
     }
 
-    /// A piece of a backup is not to be had: the rest will not be asked for.
+    /// Drops a backup after one of its pieces failed.
     pub fn drop_backup(&mut self, origin: Origin, call: &Call) {
         if let Call::Backup = call {
-            self.backups.retain(|(asker, _)| *asker != origin);
+            self.backups.retain(|(caller, _)| *caller != origin);
         }
     }
 
-    /// The caller is gone: with the next step long work for it ends, and none begins any more.
+    /// Records a closed stream. The next step drops its reads.
     pub fn abandon(&mut self, origin: Origin) {
         self.cancellations.add(origin);
     }
 
-    /// The same for all that its connection asked.
+    /// Records a closed connection. The next step drops its reads.
     pub fn abandon_connection(&mut self, origin: Origin) {
         self.cancellations.add_connection(origin);
     }
 
-    /// Lets go of what nobody waits for.
+    /// Drops the reads of closed streams and connections.
     pub fn drop_abandoned(&mut self) {
         if !self.cancellations.is_empty() {
             self.drop_canceled();
@@ -281,8 +288,8 @@ impl ReadQueue {
     #[inline(never)]
     fn drop_canceled(&mut self) {
         let gone = self.cancellations.take();
-        // The next piece may have been asked for a moment ago.
-        self.backups.retain(|(asker, _)| !gone.has(*asker));
+        // The next piece may just have been requested.
+        self.backups.retain(|(caller, _)| !gone.has(*caller));
         let mut dropped = 0;
         let mut is_wanted = |origin: Origin| {
             let is_gone = gone.has(origin);
@@ -296,16 +303,16 @@ impl ReadQueue {
         }
         let rounds = self.rounds.iter_mut().chain(&mut self.confirmed).map(|(_, reads)| reads);
         for reads in rounds.chain([&mut self.arrived, &mut self.local]) {
-            // A lease is renewed all the same.
+            // A renewal takes effect even if its client has left.
             let is_renewal = |call: &Call| matches!(call, Call::LeaseKeepAlive { .. });
             reads.retain(|read| is_renewal(&read.call) || is_wanted(read.origin));
         }
         self.count -= dropped;
     }
 
-    /// Whether the caller has a part of a backup already.
+    /// Whether the caller has received part of a backup.
     pub fn has_begun_backup(&self, origin: Origin) -> bool {
-        self.backups.iter().any(|(asker, _)| *asker == origin)
+        self.backups.iter().any(|(caller, _)| *caller == origin)
     }
 
     /// Whether ranges of applied transactions are still being read.
@@ -315,7 +322,7 @@ impl ReadQueue {
         all.any(|running| matches!(running.work, Work::OpenTxn { .. }))
     }
 
-    /// A page was mended: who waits for it goes on.
+    /// Resumes the reads that waited for the repair of `page`.
     pub fn resume(&mut self, page: u64) {
         let resumed = self.take_waiting(page);
         self.running.extend(resumed);
@@ -370,19 +377,19 @@ mod tests {
         assert_eq!((reads.rounds[0].1.len(), reads.confirmed[0].1.len()), (1, 1));
     }
 
-    /// A step that would find nothing to do must not be asked for: a leader whose leases cannot be
-    /// read yet was stepped without a pause.
+    /// The replica must not request a step that has nothing to do, or a leader that cannot read its
+    /// leases yet would spin.
     #[test]
-    fn reads_are_a_reason_to_step_only_while_something_can_be_done_for_them() {
+    fn reads_request_a_step_only_when_they_can_progress() {
         let mut reads = ReadQueue::default();
         assert!(!reads.has_arrived(true, Some(9)), "there are none");
         reads.arrived.push(read());
         assert!(reads.has_arrived(true, None), "a round may begin");
-        assert!(!reads.has_arrived(false, Some(9)), "nobody would answer the round");
+        assert!(!reads.has_arrived(false, Some(9)), "a round needs a leader");
         reads.arrived.clear();
         reads.local.push(read());
-        assert!(reads.has_arrived(false, Some(0)), "what is applied is an answer");
-        assert!(!reads.has_arrived(true, None), "nothing is answered now");
+        assert!(reads.has_arrived(false, Some(0)), "a serializable read can run");
+        assert!(!reads.has_arrived(true, None), "the store cannot serve reads");
         reads.local.clear();
         reads.confirmed.push_back((5, vec![read()]));
         assert!(!reads.has_arrived(true, Some(4)), "its index is not applied");

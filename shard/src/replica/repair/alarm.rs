@@ -19,7 +19,7 @@ use crate::effect::Effects;
 use crate::metrics::{Metrics, Scalar};
 use crate::replica::context::Context;
 
-/// What the operator of a member without peers does about corruption.
+/// The remedy for corruption on a member without peers.
 pub(crate) const SALVAGE_REMEDY: &str = "with the member stopped, run `corestone snapshot \
     salvage DATA_DIR FILE` to save all readable data, then `corestone snapshot restore FILE --data-dir \
     NEW_DIR`";

@@ -29,67 +29,67 @@ use crate::replica::snapshot::receive::Receiver;
 use crate::replica::start::RecoveredGroup;
 use crate::wal::ShardWal;
 
-/// Bytes of entries in an answer, beside its first one.
+/// Maximum size of the entries in one response, not counting the first entry.
 pub(crate) const RESPONSE_SIZE_BYTES: usize = 1 << 20;
-/// A question without an answer is asked again after this long.
+/// A request without a response is repeated after this long.
 const RETRY_US: u64 = 500_000;
-/// That nothing moves on is said this often.
+/// A stalled repair logs a warning this often.
 const WARNING_INTERVAL_US: u64 = 10_000_000;
-/// No question has this number.
+/// A sequence number that no request has.
 const NO_REQUEST: u64 = 0;
-/// If nothing new was told for so long, the state of another member is asked for instead.
+/// After this long without progress, the member fetches a snapshot instead.
 const STUCK_US: u64 = 3_000_000;
 
-/// A log that is being mended.
+/// The state of a log repair.
 #[derive(Debug)]
 pub(crate) struct LogRepair {
-    /// What Raft starts from in the end; its entries are those before the first hole.
+    /// The state that Raft will start from. Its entries are those before the first hole.
     restored: Restored,
     raft_config: raft::Config,
-    /// Entries behind the first hole.
+    /// The intact entries after the first hole.
     rest: BTreeMap<u64, Entry>,
-    /// Index ranges that are lost.
+    /// The lost index ranges.
     holes: Vec<(u64, u64)>,
-    /// The end of the log, lost or not.
+    /// The last entry of the log, even if it is lost.
     last: EntryId,
-    /// Other members and what they told: the voters of the checkpoint, and who was met since.
+    /// The logs of the checkpoint's voters, and of any other member that has connected.
     peer_logs: BTreeMap<u64, PeerLog>,
     phase: Phase,
     next_sequence: u64,
     next_warning_us: u64,
-    /// When the last news came, or when another member's state was asked for.
+    /// When the last new entry arrived, or a snapshot was last requested.
     progress_us: Option<u64>,
     has_progressed: bool,
 }
 
-/// What is being done about the holes.
+/// The phase of a log repair.
 #[derive(Debug)]
 enum Phase {
-    /// Looking for a log that agrees behind each hole.
+    /// Searching for a peer whose log matches the entry after each hole.
     Fill,
-    /// None does: reading all that the others hold behind the checkpoint.
+    /// No peer's log matches, so all of the peers' entries after the checkpoint are being fetched.
     Replace,
-    /// It is known what belongs there: it is being written.
+    /// The repaired entries are being written to the WAL.
     Write { raft: Box<RaftNode>, queue: VecDeque<Entry>, replaces: bool },
-    /// All is written, not yet synced.
+    /// The entries are written and wait for the sync.
     Sync { raft: Box<RaftNode> },
 }
 
-/// One other member's log, as far as it was told.
+/// The part of a peer's log that has been received.
 #[derive(Debug, Default)]
 struct PeerLog {
-    /// The checkpoint names it as a voter.
+    /// The peer is a voter in the checkpoint.
     is_voter: bool,
     entries: Vec<Entry>,
-    /// Number and time of the question under way.
+    /// The sequence number and time of the pending request.
     request: Option<(u64, u64)>,
-    /// Everything in the range was told, or the log ends.
+    /// The whole range was received, or the peer's log ends within it.
     is_complete: bool,
 }
 
 impl LogRepair {
-    /// Takes the holes behind the checkpoint out of what recovery found; none is left if all of
-    /// them lie in it. `restored` keeps the entries before the first hole.
+    /// Starts a repair of the holes after the checkpoint, if there are any. `restored` keeps the
+    /// entries before the first hole.
     pub fn begin(
         restored: &mut Restored,
         raft_config: &raft::Config,
@@ -103,7 +103,8 @@ impl LogRepair {
             .map(|(first, last)| ((*first).max(applied + 1), *last))
             .collect();
         if !missing.is_empty() {
-            // What a hole interrupts cannot be kept for followers that lag.
+            // Entries before the checkpoint are kept for lagging followers only if they are
+            // contiguous.
             restored.entries.retain(|entry| applied < entry.index.0);
             restored.log_base = restored.applied;
         }
@@ -131,7 +132,7 @@ impl LogRepair {
         })
     }
 
-    /// The indexes that are asked for.
+    /// The index range to request from peers.
     fn range(&self) -> (u64, u64) {
         let (first, _) = self.holes[0];
         match self.phase {
@@ -143,71 +144,72 @@ impl LogRepair {
         }
     }
 
-    /// The entry that a log has to hold to agree with this one in a hole.
+    /// The entry that a peer's log must contain for its entries to fill `hole`.
     fn anchor(&self, hole: (u64, u64)) -> EntryId {
         self.rest.get(&(hole.1 + 1)).map_or(self.last, Entry::id)
     }
 
-    /// What is to be asked next of a log: its last known entry once more, since a log may be cut
-    /// between two answers; if that entry is still there, so are all before it.
-    fn next_of(&self, walk: &PeerLog) -> u64 {
-        walk.entries.last().map_or(self.range().0, |entry| entry.index.0)
+    /// The first index of the next request. It repeats the last received entry, because the peer
+    /// may truncate its log between two responses. If that entry still matches, so do all earlier
+    /// ones.
+    fn next_of(&self, peer: &PeerLog) -> u64 {
+        peer.entries.last().map_or(self.range().0, |entry| entry.index.0)
     }
 
-    /// Takes an answer; it is dropped if nobody waits for it or if it makes no sense.
+    /// Handles a response. An unexpected or malformed one is dropped.
     fn on_entries(&mut self, member: u64, sequence: u64, entries: Vec<Entry>) {
         let (_, last) = self.range();
-        let Some(walk) = self.peer_logs.get(&member) else { return };
-        if walk.request.is_none_or(|(asked, _)| asked != sequence) {
+        let Some(peer) = self.peer_logs.get(&member) else { return };
+        if peer.request.is_none_or(|(pending, _)| pending != sequence) {
             return;
         }
-        let next = self.next_of(walk);
+        let next = self.next_of(peer);
         let is_dense = entries.iter().zip(next..).all(|(entry, index)| entry.index.0 == index);
         let is_inside = entries.last().is_none_or(|entry| entry.index.0 <= last);
-        let walk = self.peer_logs.get_mut(&member).expect("just looked at");
-        let had = walk.entries.len();
-        walk.request = None;
+        let peer = self.peer_logs.get_mut(&member).expect("just looked at");
+        let had = peer.entries.len();
+        peer.request = None;
         if !is_dense || !is_inside {
             return;
         }
-        let known = walk.entries.pop().map(|entry| entry.id());
+        let known = peer.entries.pop().map(|entry| entry.id());
         if known.is_some() && known != entries.first().map(Entry::id) {
-            // It was cut meanwhile: it is told again.
-            walk.entries.clear();
+            // The peer truncated its log, so fetch it again from the start.
+            peer.entries.clear();
             return;
         }
-        // Nothing but what was known, or nothing at all: the log ends there.
-        walk.is_complete = entries.len() <= usize::from(known.is_some());
-        walk.entries.extend(entries);
-        walk.is_complete |= walk.entries.last().is_some_and(|entry| entry.index.0 == last);
-        self.has_progressed |= had < walk.entries.len();
+        // A response without a new entry means that the peer's log ends here.
+        peer.is_complete = entries.len() <= usize::from(known.is_some());
+        peer.entries.extend(entries);
+        peer.is_complete |= peer.entries.last().is_some_and(|entry| entry.index.0 == last);
+        self.has_progressed |= had < peer.entries.len();
     }
 
-    /// Fills holes by logs that agree behind them; true when none is left.
+    /// Returns the entries of all holes, once each hole has a matching peer log.
     fn fill(&mut self) -> Option<VecDeque<Entry>> {
         let (first, _) = self.range();
         let mut found = VecDeque::new();
         for hole in &self.holes {
             let anchor = self.anchor(*hole);
             let slot = (anchor.index.0 - first) as usize;
-            let agrees = |walk: &&PeerLog| walk.entries.get(slot).map(Entry::id) == Some(anchor);
-            let walk = self.peer_logs.values().find(agrees)?;
+            let agrees = |peer: &&PeerLog| peer.entries.get(slot).map(Entry::id) == Some(anchor);
+            let peer = self.peer_logs.values().find(agrees)?;
             let part = (hole.0 - first) as usize..=(hole.1 - first) as usize;
-            found.extend(walk.entries[part].iter().cloned());
+            found.extend(peer.entries[part].iter().cloned());
         }
         Some(found)
     }
 
-    /// Asks everybody from the beginning, after a while.
+    /// Discards what was received, and requests it again from every peer after a delay.
     fn restart(&mut self, phase: Phase, now_us: u64) {
         self.phase = phase;
-        for walk in self.peer_logs.values_mut() {
-            let is_voter = walk.is_voter;
-            *walk = PeerLog { is_voter, request: Some((NO_REQUEST, now_us)), ..PeerLog::default() };
+        for peer in self.peer_logs.values_mut() {
+            let is_voter = peer.is_voter;
+            *peer = PeerLog { is_voter, request: Some((NO_REQUEST, now_us)), ..PeerLog::default() };
         }
     }
 
-    /// It is known what the log has to be: Raft is made of it, and it is written.
+    /// Creates the Raft node from the repaired log, and starts writing the entries.
     fn begin_write(
         &mut self,
         queue: VecDeque<Entry>,
@@ -230,7 +232,7 @@ impl LogRepair {
         }
         let hard_state = restored.hard_state;
         let Ok(raft) = RaftNode::new(self.raft_config.clone(), restored) else {
-            // What was told contradicts itself: it is told again.
+            // The received entries are inconsistent, so fetch them again.
             return self.restart(Phase::Fill, now_us);
         };
         if is_newer {
@@ -243,30 +245,30 @@ impl LogRepair {
         self.phase = Phase::Write { raft: Box::new(raft), queue, replaces };
     }
 
-    /// Whether members changed behind the checkpoint, as far as is known: then it is not known who
-    /// all the others are.
+    /// Whether a known entry after the checkpoint changes the membership. If so, the set of voters
+    /// is unknown.
     fn have_members_changed(&self) -> bool {
-        let told = self.peer_logs.values().flat_map(|walk| &walk.entries);
+        let received = self.peer_logs.values().flat_map(|peer| &peer.entries);
         let own = self.restored.entries.iter().chain(self.rest.values());
-        told.chain(own).any(|entry| entry.kind == EntryKind::ConfigChange)
+        received.chain(own).any(|entry| entry.kind == EntryKind::ConfigChange)
     }
 
-    /// The most complete log of the other voters; none where members changed meanwhile.
+    /// The most up-to-date log among the other voters, or `None` if the membership has changed.
     fn best(&self) -> Option<VecDeque<Entry>> {
         if self.have_members_changed() {
             return None;
         }
-        let end = |walk: &&PeerLog| walk.entries.last().map(|entry| (entry.term, entry.index));
-        let best = self.peer_logs.values().filter(|walk| walk.is_voter).max_by_key(end)?;
+        let end = |peer: &&PeerLog| peer.entries.last().map(|entry| (entry.term, entry.index));
+        let best = self.peer_logs.values().filter(|peer| peer.is_voter).max_by_key(end)?;
         Some(best.entries.iter().cloned().collect())
     }
 
-    /// Whether it is still not known what belongs into the holes.
+    /// Whether the contents of the holes are still unknown.
     pub fn is_fetching(&self) -> bool {
         matches!(self.phase, Phase::Fill | Phase::Replace)
     }
 
-    /// Whether nothing came for long; not again for as long.
+    /// Whether the repair has made no progress for `STUCK_US`. Returns true once per such period.
     fn is_stuck(&mut self, now_us: u64) -> bool {
         let since_us = *self.progress_us.get_or_insert(now_us);
         let is_stuck = !self.has_progressed && since_us + STUCK_US <= now_us;
@@ -293,7 +295,7 @@ impl LogRepair {
         }
     }
 
-    /// What the WAL holds, for a start from another state.
+    /// Returns the WAL's contents, for a start from a snapshot.
     pub fn into_group(self) -> (RecoveredGroup, u64) {
         let Restored { hard_state, mut entries, log_base, incarnation, .. } = self.restored;
         entries.extend(self.rest.into_values());
@@ -310,35 +312,37 @@ impl LogRepair {
         (group, incarnation)
     }
 
-    /// Whether all other voters told everything; never where the checkpoint knows none.
+    /// Whether every other voter has sent its whole range. False if the checkpoint names no other
+    /// voter.
     fn have_all_voters_responded(&self) -> bool {
-        let mut voters = self.peer_logs.values().filter(|walk| walk.is_voter).peekable();
-        voters.peek().is_some() && voters.all(|walk| walk.is_complete)
+        let mut voters = self.peer_logs.values().filter(|peer| peer.is_voter).peekable();
+        voters.peek().is_some() && voters.all(|peer| peer.is_complete)
     }
 
-    /// Who told everything may have more by now.
+    /// Requests more entries from peers that had sent everything, since their logs may have grown.
     fn reopen_requests(&mut self) {
-        self.peer_logs.values_mut().for_each(|walk| walk.is_complete = false);
+        self.peer_logs.values_mut().for_each(|peer| peer.is_complete = false);
     }
 
-    /// The number of the next question to a member, if it is time for one. One that was not answered
-    /// keeps its number: over a slow connection the answer comes after the question was repeated.
+    /// The sequence number of the next request to `member`, if one is due. A repeated request keeps
+    /// its number, because on a slow link the response arrives after the repetition.
     fn next_request(&mut self, member: u64, now_us: u64) -> Option<u64> {
         let is_filling = matches!(self.phase, Phase::Fill);
-        let walk = self.peer_logs.entry(member).or_default();
-        let is_waiting = walk.request.is_some_and(|(_, at_us)| now_us < at_us + RETRY_US);
-        if walk.is_complete || is_waiting || !(is_filling || walk.is_voter) {
+        let peer = self.peer_logs.entry(member).or_default();
+        let is_waiting = peer.request.is_some_and(|(_, at_us)| now_us < at_us + RETRY_US);
+        if peer.is_complete || is_waiting || !(is_filling || peer.is_voter) {
             return None;
         }
-        let repeated = walk.request.map(|(sequence, _)| sequence).filter(|it| *it != NO_REQUEST);
+        let repeated = peer.request.map(|(sequence, _)| sequence).filter(|it| *it != NO_REQUEST);
         Some(repeated.unwrap_or_else(|| {
             self.next_sequence += 1;
             self.next_sequence
         }))
     }
 
-    /// What this member can tell to another one that asks from `first` on; `None` where it does
-    /// not know. One entry alone says that the log ends behind it, so none is told before a hole.
+    /// Reads entries from `first` on for a peer's repair, or returns `None` if they are lost here
+    /// too. A response of one entry means that the log ends there, so the last entry before a hole
+    /// is never sent alone.
     pub(crate) fn read(&self, first: u64, out: &mut Vec<Entry>) -> Option<()> {
         let before = &self.restored.entries;
         let slot = before.partition_point(|entry| entry.index.0 < first);
@@ -381,11 +385,11 @@ impl LogRepair {
 }
 
 impl Phase {
-    /// From writing to waiting for the sync.
+    /// Moves from the `Write` phase to the `Sync` phase.
     fn written(&mut self) -> Phase {
         match std::mem::replace(self, Phase::Fill) {
             Phase::Write { raft, .. } => Phase::Sync { raft },
-            _ => unreachable!("the caller looked at it"),
+            _ => unreachable!("the caller checked the phase"),
         }
     }
 }

@@ -26,9 +26,9 @@ use crate::replica::store_state::StoreState;
 /// The interval between requests for another member's store.
 const REQUEST_INTERVAL_US: u64 = 1_000_000;
 
-/// A start that waits.
+/// A start that waits for a page repair.
 pub(crate) struct Opening {
-    lack: Lack,
+    needed: Missing,
     /// What the WAL holds.
     group: RecoveredGroup,
     incarnation: u64,
@@ -37,7 +37,7 @@ pub(crate) struct Opening {
 }
 
 /// What a start waits for.
-pub(crate) enum Lack {
+pub(crate) enum Missing {
     /// The last corrupt page that was found in this checkpoint.
     Page { meta: Box<Meta>, page: Corruption },
     /// An entire store, for this reason.
@@ -45,15 +45,15 @@ pub(crate) enum Lack {
 }
 
 impl Opening {
-    pub fn new(lack: Lack, group: RecoveredGroup, incarnation: u64) -> Box<Opening> {
-        Box::new(Opening { lack, group, incarnation, is_logged: false, next_request_us: 0 })
+    pub fn new(needed: Missing, group: RecoveredGroup, incarnation: u64) -> Box<Opening> {
+        Box::new(Opening { needed, group, incarnation, is_logged: false, next_request_us: 0 })
     }
 
     /// The interval of the checkpoint that lacks only some pages, or 0 if there is none.
     pub fn interval(&self) -> u64 {
-        match &self.lack {
-            Lack::Page { meta, .. } => meta.interval,
-            Lack::Store(_) => 0,
+        match &self.needed {
+            Missing::Page { meta, .. } => meta.interval,
+            Missing::Store(_) => 0,
         }
     }
 
@@ -71,12 +71,12 @@ impl Opening {
         if std::mem::replace(&mut self.is_logged, true) {
             return;
         }
-        match &self.lack {
-            Lack::Page { page, .. } => fx.warn(
+        match &self.needed {
+            Missing::Page { page, .. } => fx.warn(
                 "a page that the start needs is corrupt; fetching it from other members. Check this disk",
                 vec![("page", json!(page.page.0))],
             ),
-            Lack::Store(why) => fx.warn(
+            Missing::Store(why) => fx.warn(
                 "the store is lost; fetching a snapshot from another member. Check this disk",
                 vec![("reason", json!(why))],
             ),
@@ -84,8 +84,8 @@ impl Opening {
     }
 }
 
-/// The store as `meta` left it, or the page that keeps it from being opened; then the store is an
-/// empty one over the same file, to be opened when the page is mended.
+/// Opens the store at `meta`. If a needed page is corrupt, returns that page and an empty store
+/// over the same file, which is reopened after the repair.
 pub(crate) fn open_store<M: PageMap>(
     group: u64,
     map: M,
@@ -103,10 +103,10 @@ pub(crate) fn open_store<M: PageMap>(
     }
 }
 
-/// Opens the store and reads all that every start needs.
+/// Opens the store and reads the records that every start needs.
 pub(crate) fn reopen<M: PageMap>(engine: &mut Engine<M>, meta: &Meta) -> Result<(), OpenError> {
     if engine.store().durable_interval() == meta.interval {
-        // An earlier try opened the pages and failed on what they hold.
+        // An earlier attempt opened the checkpoint and then failed to read it.
         engine.rewind(meta)?;
     } else {
         engine.reopen(meta)?;
@@ -126,7 +126,7 @@ pub(crate) fn run<M: PageMap>(
     let is_installing = cx.store.is_installing();
     let Some(opening) = cx.store.opening_mut() else { return false };
     opening.log_once(fx);
-    if let Lack::Store(_) = opening.lack {
+    if let Missing::Store(_) = opening.needed {
         if opening.next_request_us <= cx.now_us {
             opening.next_request_us = cx.now_us + REQUEST_INTERVAL_US;
             receiver.request_store(cx);
@@ -148,7 +148,7 @@ fn try_open<M: PageMap>(cx: &mut Context<M>, fx: &mut Effects) -> Result<bool, S
     let StoreState::Opening(mut opening) = std::mem::take(&mut cx.store) else {
         unreachable!("the caller checked")
     };
-    let Lack::Page { meta, page } = &mut opening.lack else {
+    let Missing::Page { meta, page } = &mut opening.needed else {
         unreachable!("a lost store is replaced")
     };
     match reopen(&mut cx.engine, meta) {
@@ -170,5 +170,5 @@ fn try_open<M: PageMap>(cx: &mut Context<M>, fx: &mut Effects) -> Result<bool, S
 
 /// Ends the process, because what the repaired pages hold does not allow a start.
 pub(super) fn refuse_start(error: &StartError, fx: &mut Effects) {
-    fx.push(Effect::Fail { reason: format!("the member cannot start: {error}") });
+    fx.push(Effect::Fail { reason: format!("the member cannot start: {}", error.with_remedy()) });
 }

@@ -25,44 +25,45 @@ use crate::peers::Peers;
 use crate::replica::context::Context;
 use crate::replica::snapshot::receive::Receiver;
 
-/// Broken pages and runs that are mended at the same time; more are errors.
+/// Maximum number of concurrent repairs. Reads of further corrupt pages fail.
 const REPAIRS_MAX: usize = 64;
-/// Of those, asked for and not answered yet: less than a member lets wait on one connection.
+/// Maximum number of outstanding requests. It is below a peer's limit per connection.
 const REQUESTS_MAX: usize = 16;
-/// A question without an answer goes to the next member after this long.
+/// A request without a response goes to the next peer after this long.
 const RETRY_US: u64 = 250_000;
-/// Members that did not have a page are asked again after this long: it may be on its way to disk.
+/// Peers that lacked a page are tried again after this long, since they may be about to write it.
 const NEXT_ROUND_US: u64 = 500_000;
-/// A page that only reads wait for is given up after this long.
+/// A repair that only reads wait for is abandoned after this long.
 const GIVE_UP_US: u64 = 3_000_000;
-/// It is not asked for again for so long; reads of it are refused at once.
+/// After a repair is abandoned, reads of the page fail at once for this long.
 const GIVEN_UP_US: u64 = 10_000_000;
-/// Pages of which that is remembered.
+/// Maximum number of abandoned repairs that are remembered.
 const GIVEN_UP_MAX: usize = 1_024;
-/// That a page which apply waits for cannot be had is said this often.
+/// A repair that blocks apply logs a warning this often.
 const WARNING_INTERVAL_US: u64 = 10_000_000;
 
-/// Who asks for a page to be mended.
+/// What is waiting for a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// Something that can be refused.
+    /// A read, which may fail.
     Read,
-    /// Nothing is applied without it.
+    /// The apply loop, which cannot continue without the page.
     Apply,
 }
 
-/// Broken pages that are being mended.
+/// The page repairs in progress.
 #[derive(Debug, Default)]
 pub(crate) struct PageRepair {
-    /// By first page.
+    /// The corrupt runs, by first page.
     corrupt: BTreeMap<u64, CorruptRun>,
-    /// First pages of what is being written.
+    /// The first pages of the runs being written.
     writing: Vec<u64>,
-    /// Given up; else no interval would end while they are asked for.
+    /// Abandoned repairs. Without this list, repeated reads would keep the checkpoint interval open
+    /// forever.
     given_up: BTreeMap<u64, GivenUp>,
-    /// When it was looked at last.
+    /// The time of the last step.
     seen_us: u64,
-    /// Found broken since it was last told.
+    /// Corrupt pages found since the metrics were last updated.
     found_count: u64,
     next_sequence: u64,
 }
@@ -72,23 +73,23 @@ struct CorruptRun {
     count: u32,
     expected: Checksum,
     need: Need,
-    /// Members that are not asked for now: they do not have it, or cannot be reached.
+    /// Peers to skip in this round, because they lack the page or are unreachable.
     without: BTreeSet<u64>,
-    /// Members that said that they do not have it.
+    /// Peers that responded that they lack the page.
     denied: BTreeSet<u64>,
     request: Option<PageRequest>,
-    /// Who sent it, and its bytes, of the right checksum.
+    /// The sender and the verified bytes of the page.
     found: Option<(u64, Bytes)>,
-    /// When the members that did not have it are asked again.
+    /// When the next round over all peers begins.
     again_us: u64,
     next_warning_us: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct GivenUp {
-    /// It is not asked for again before.
+    /// No new repair starts before this time.
     until_us: u64,
-    /// Why what needs it is refused.
+    /// The error for calls that need the page.
     why: Unavailable,
 }
 
@@ -109,22 +110,22 @@ pub(crate) struct Overdue {
 }
 
 impl PageRepair {
-    /// Whether the own pages have to stay what they are.
+    /// Whether a repair needs the durable pages to stay unchanged.
     pub fn holds_pages(&self) -> bool {
         !self.corrupt.is_empty()
     }
 
-    /// Whether pages are being written by way of the side file.
+    /// Whether repaired pages are being written through the staging file.
     pub fn is_writing(&self) -> bool {
         !self.writing.is_empty()
     }
 
     /// Whether apply waits for a page.
     pub fn is_needed(&self) -> bool {
-        self.corrupt.values().any(|broken| broken.need == Need::Apply)
+        self.corrupt.values().any(|run| run.need == Need::Apply)
     }
 
-    /// Takes a page in. False if there is no room.
+    /// Starts the repair of a page. Returns false if too many repairs are running.
     pub fn add(&mut self, corruption: &Corruption, need: Need, now_us: u64) -> bool {
         let Corruption { page, count, expected, .. } = *corruption;
         if let Some(known) = self.corrupt.get_mut(&page.0) {
@@ -135,13 +136,13 @@ impl PageRepair {
         }
         let is_given_up = self.given_up.get(&page.0).is_some_and(|known| now_us < known.until_us);
         if need == Need::Read && (is_given_up || REPAIRS_MAX <= self.corrupt.len()) {
-            // Apply waits for one at a time: there is room for that.
+            // The limit applies only to reads: apply waits for one page at a time.
             return false;
         }
         if self.corrupt.is_empty() {
             self.seen_us = now_us;
         }
-        let broken = CorruptRun {
+        let run = CorruptRun {
             count,
             expected,
             need,
@@ -152,58 +153,60 @@ impl PageRepair {
             again_us: now_us + NEXT_ROUND_US,
             next_warning_us: now_us + GIVE_UP_US,
         };
-        self.corrupt.insert(page.0, broken);
+        self.corrupt.insert(page.0, run);
         self.found_count += 1;
         true
     }
 
-    /// A process that stood still has waited for nobody: what it did not live through does not count.
+    /// Extends the deadlines by the time during which the process was paused, since no response
+    /// could be received then.
     fn pass_over_pause(&mut self, now_us: u64) {
         let pause_us = (now_us - self.seen_us).saturating_sub(RETRY_US);
         self.seen_us = now_us;
         if pause_us == 0 {
             return;
         }
-        for broken in self.corrupt.values_mut() {
-            broken.again_us += pause_us;
-            broken.next_warning_us += pause_us;
-            if let Some(asked) = &mut broken.request {
-                asked.at_us += pause_us;
+        for run in self.corrupt.values_mut() {
+            run.again_us += pause_us;
+            run.next_warning_us += pause_us;
+            if let Some(request) = &mut run.request {
+                request.at_us += pause_us;
             }
         }
     }
 
-    /// Takes an answer of `member`. One that comes after the next member was asked is as good: the
-    /// checksum says so, and over a slow link there may be no other.
+    /// Handles a response from `member`. A late response is accepted too: the checksum proves it
+    /// correct, and on a slow link every response may be late.
     pub fn on_response(&mut self, member: u64, sequence: u64, pages: &[PageRun]) {
-        for run in pages {
-            let Some(broken) = self.corrupt.get_mut(&run.first.0) else { continue };
-            let bytes = run.bytes.as_ref().filter(|bytes| broken.matches(bytes));
-            if let (Some(bytes), None) = (bytes, &broken.found) {
-                broken.found = Some((member, bytes.clone()));
+        for received in pages {
+            let Some(run) = self.corrupt.get_mut(&received.first.0) else { continue };
+            let bytes = received.bytes.as_ref().filter(|bytes| run.matches(bytes));
+            if let (Some(bytes), None) = (bytes, &run.found) {
+                run.found = Some((member, bytes.clone()));
             }
         }
-        let is_answered = |broken: &CorruptRun| {
-            broken.request.is_some_and(|asked| (asked.member, asked.sequence) == (member, sequence))
+        let is_response_to = |run: &CorruptRun| {
+            run.request
+                .is_some_and(|request| (request.member, request.sequence) == (member, sequence))
         };
-        for broken in self.corrupt.values_mut().filter(|broken| is_answered(broken)) {
-            broken.request = None;
-            if broken.found.is_none() {
-                broken.without.insert(member);
-                broken.denied.insert(member);
+        for run in self.corrupt.values_mut().filter(|run| is_response_to(run)) {
+            run.request = None;
+            if run.found.is_none() {
+                run.without.insert(member);
+                run.denied.insert(member);
             }
         }
     }
 
-    /// Asks one member for each page that nobody is asked for.
+    /// Requests each page that has no pending request from one peer.
     fn send_requests(&mut self, members: &[u64], now_us: u64, peers: &mut Peers) {
-        let is_asked = |broken: &&CorruptRun| broken.request.is_some();
-        let mut asked_count = self.corrupt.values().filter(is_asked).count();
-        for (first, broken) in &mut self.corrupt {
-            if broken.request.is_some_and(|asked| asked.at_us + RETRY_US <= now_us) {
+        let is_requested = |run: &&CorruptRun| run.request.is_some();
+        let mut asked_count = self.corrupt.values().filter(is_requested).count();
+        for (first, run) in &mut self.corrupt {
+            if run.request.is_some_and(|request| request.at_us + RETRY_US <= now_us) {
                 asked_count -= 1;
             }
-            let Some(member) = broken.next_member(members, now_us) else { continue };
+            let Some(member) = run.next_member(members, now_us) else { continue };
             if REQUESTS_MAX <= asked_count {
                 continue;
             }
@@ -211,34 +214,35 @@ impl PageRepair {
             self.next_sequence += 1;
             let page = PageRunRequest {
                 first: PageNumber(*first),
-                count: broken.count,
-                checksum: broken.expected,
+                count: run.count,
+                checksum: run.expected,
             };
             let request = PeerMessage::PageRequest { sequence, pages: vec![page] };
             match peers.send(member, &request) {
                 Ok(()) => {
-                    broken.request = Some(PageRequest { member, sequence, at_us: now_us });
+                    run.request = Some(PageRequest { member, sequence, at_us: now_us });
                     asked_count += 1;
                 }
-                // Another one, for now.
+                // Try the next peer.
                 Err(_) => {
-                    broken.without.insert(member);
+                    run.without.insert(member);
                 }
             }
         }
     }
 
-    /// What was found and can be written: first page, bytes, ascending and disjoint.
+    /// Takes the received runs that can be written, as ascending and disjoint (first page, bytes)
+    /// pairs.
     fn take_found(&mut self) -> Vec<(u64, PageBytes)> {
         assert!(self.writing.is_empty());
         let mut pages = Vec::new();
         let mut end = 2;
-        for (first, broken) in &self.corrupt {
-            if let Some((_, bytes)) = &broken.found
+        for (first, run) in &self.corrupt {
+            if let Some((_, bytes)) = &run.found
                 && end <= *first
             {
-                assert!(broken.matches(bytes));
-                end = first + u64::from(broken.count);
+                assert!(run.matches(bytes));
+                end = first + u64::from(run.count);
                 pages.push((*first, PageBytes::copy_from_slice(bytes)));
                 self.writing.push(*first);
             }
@@ -315,19 +319,19 @@ impl PageRepair {
 }
 
 impl CorruptRun {
-    /// Whether these are the bytes that belong there.
+    /// Whether `bytes` have the expected checksum.
     fn matches(&self, bytes: &[u8]) -> bool {
         bytes.len() == self.count as usize * PAGE_SIZE_BYTES && checksum(bytes) == self.expected
     }
 
-    /// Whom to ask, if somebody is to be asked now.
+    /// The peer to send the next request to, if a request is due.
     fn next_member(&mut self, members: &[u64], now_us: u64) -> Option<u64> {
         if self.found.is_some() {
             return None;
         }
         let silent = match self.request {
-            Some(asked) if now_us < asked.at_us + RETRY_US => return None,
-            asked => asked.map_or(0, |asked| asked.member),
+            Some(request) if now_us < request.at_us + RETRY_US => return None,
+            request => request.map_or(0, |request| request.member),
         };
         self.request = None;
         if self.again_us <= now_us {
@@ -335,7 +339,7 @@ impl CorruptRun {
             self.without.clear();
         }
         let mut others = members.iter().filter(|member| !self.without.contains(member));
-        // The one behind the one that said nothing, else from the beginning.
+        // Take the peer after the one that did not respond, or else the first.
         let next = others.clone().find(|member| silent < **member);
         next.or_else(|| others.next()).copied()
     }
@@ -397,31 +401,32 @@ mod tests {
 
     const PAGE: u64 = 7;
 
-    /// Page 7 is broken, member 1 was asked first and member 2 is asked now; what belongs there.
+    /// A repair of page 7 that was requested from member 1 and then from member 2, and the page's
+    /// correct bytes.
     fn requested_twice() -> (PageRepair, Bytes) {
         let bytes = Bytes::from(vec![3; PAGE_SIZE_BYTES]);
         let expected = checksum(&bytes);
         let mut repair = PageRepair::default();
         let corruption = Corruption { page: PageNumber(PAGE), count: 1, expected, found: None };
         assert!(repair.add(&corruption, Need::Read, 0));
-        let asked = PageRequest { member: 2, sequence: 1, at_us: RETRY_US };
-        repair.corrupt.get_mut(&PAGE).unwrap().request = Some(asked);
+        let request = PageRequest { member: 2, sequence: 1, at_us: RETRY_US };
+        repair.corrupt.get_mut(&PAGE).unwrap().request = Some(request);
         (repair, bytes)
     }
 
     #[test]
     fn a_late_response_is_accepted() {
         let (mut repair, bytes) = requested_twice();
-        let run = |bytes: Option<Bytes>| PageRun { first: PageNumber(PAGE), bytes };
+        let page_run = |bytes: Option<Bytes>| PageRun { first: PageNumber(PAGE), bytes };
         let altered = Bytes::from(vec![4; PAGE_SIZE_BYTES]);
-        repair.on_response(1, 0, &[run(Some(altered))]);
-        repair.on_response(1, 0, &[run(None)]);
-        let broken = &repair.corrupt[&PAGE];
-        assert!(broken.found.is_none() && broken.without.is_empty() && broken.request.is_some());
-        repair.on_response(1, 0, &[run(Some(bytes.clone()))]);
+        repair.on_response(1, 0, &[page_run(Some(altered))]);
+        repair.on_response(1, 0, &[page_run(None)]);
+        let run = &repair.corrupt[&PAGE];
+        assert!(run.found.is_none() && run.without.is_empty() && run.request.is_some());
+        repair.on_response(1, 0, &[page_run(Some(bytes.clone()))]);
         assert_eq!(repair.corrupt[&PAGE].found, Some((1, bytes)));
-        repair.on_response(2, 1, &[run(None)]);
-        assert!(repair.corrupt[&PAGE].without.is_empty(), "it was found, whoever lacks it");
+        repair.on_response(2, 1, &[page_run(None)]);
+        assert!(repair.corrupt[&PAGE].without.is_empty(), "a found page needs no further round");
         assert_eq!(repair.take_found().len(), 1);
     }
 
@@ -431,8 +436,8 @@ mod tests {
         repair.pass_over_pause(RETRY_US);
         assert_eq!(repair.corrupt[&PAGE].next_warning_us, GIVE_UP_US, "it ran");
         repair.pass_over_pause(10 * GIVE_UP_US);
-        let broken = &repair.corrupt[&PAGE];
-        assert_eq!(broken.next_warning_us, 11 * GIVE_UP_US - 2 * RETRY_US);
-        assert_eq!(broken.request.unwrap().at_us, 10 * GIVE_UP_US - RETRY_US);
+        let run = &repair.corrupt[&PAGE];
+        assert_eq!(run.next_warning_us, 11 * GIVE_UP_US - 2 * RETRY_US);
+        assert_eq!(run.request.unwrap().at_us, 10 * GIVE_UP_US - RETRY_US);
     }
 }

@@ -16,7 +16,7 @@ use engine::page::map::{Corruption, PageMap};
 use engine::snapshot::manifest::Manifest;
 use raft::{Entry, EntryId, HardState, Index, Term};
 
-use super::opening::{Lack, Opening, refuse_start};
+use super::opening::{Missing, Opening, refuse_start};
 use crate::effect::Effects;
 use crate::replica::context::Context;
 use crate::replica::snapshot::install;
@@ -25,24 +25,24 @@ use crate::replica::start::{self, RecoveredGroup, RecoveredRaft};
 use crate::replica::store_state::StoreState;
 use crate::wal::ShardWal;
 
-/// What a state leaves of the log of the member that receives it.
+/// What happens to the receiver's log when it installs a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OwnLog {
-    /// Nothing: it ends before, or differs from it.
+    /// It is discarded, because it ends before the snapshot or conflicts with it.
     Replaced,
-    /// What lies behind it.
+    /// The entries after the snapshot are kept.
     Kept,
-    /// It cannot be known.
+    /// It cannot be determined whether the log matches the snapshot.
     Unknown,
 }
 
-/// The end of a member's own log and what it holds at an index.
+/// The end of this member's log, and its terms at one index.
 pub(crate) struct LogView {
-    /// The index before the first entry that was not dropped.
+    /// The index before the first retained entry.
     pub base: Index,
     pub last: EntryId,
     pub hard_state: HardState,
-    /// Terms of the entries at the index and behind it, where they are not lost.
+    /// The terms of the entry at the index and of the next one, unless they are lost.
     pub terms: [Option<Term>; 2],
 }
 
@@ -52,11 +52,11 @@ impl LogView {
             return OwnLog::Replaced;
         }
         match self.terms {
-            // Entries between the two are nowhere here.
+            // This member has none of the entries between the snapshot and its log.
             _ if state.index < self.base => OwnLog::Unknown,
             [Some(term), _] if term == state.term => OwnLog::Kept,
             [Some(_), _] if self.hard_state.commit < state.index => OwnLog::Replaced,
-            // The hole goes on behind it: who fills that one agrees with both.
+            // The hole extends past the snapshot. The log that fills it matches both sides.
             [None, None] => OwnLog::Kept,
             _ => OwnLog::Unknown,
         }
@@ -80,7 +80,7 @@ impl RecoveredGroup {
         }
     }
 
-    /// What goes on behind a received state.
+    /// The part of the log that remains after the snapshot at `state`.
     fn behind(mut self, state: EntryId, own_log: OwnLog) -> RecoveredGroup {
         match own_log {
             OwnLog::Kept => {
@@ -172,8 +172,8 @@ pub(crate) fn finish<M: PageMap>(
             Ok(placeholder) => (cx.raft, cx.durable) = (placeholder.raft, placeholder.durable),
             Err(error) => refuse_start(&error, fx),
         }
-        let lack = Lack::Page { meta: Box::new(manifest.meta()), page };
-        cx.store = StoreState::Opening(Opening::new(lack, group, incarnation));
+        let needed = Missing::Page { meta: Box::new(manifest.meta()), page };
+        cx.store = StoreState::Opening(Opening::new(needed, group, incarnation));
         return None;
     }
     let kept = group.entries.len();

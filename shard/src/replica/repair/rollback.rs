@@ -49,7 +49,7 @@ pub(crate) struct Rollback {
     next_warning_us: u64,
 }
 
-/// What is kept in the WAL, in a note under the member's own id.
+/// The WAL metadata record that is stored under the member's own ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Record {
     is_recovering: bool,
@@ -74,8 +74,8 @@ impl Record {
 impl Rollback {
     /// The guard of a start that has just opened `wal`.
     pub fn new(config: &Config, incarnation: u64, wal: &ShardWal) -> Rollback {
-        let note = wal.metadata_records().find(|(key, _)| *key == config.member_id);
-        let written = note.and_then(|(_, bytes)| Record::decode(bytes)).unwrap_or_default();
+        let record = wal.metadata_records().find(|(key, _)| *key == config.member_id);
+        let written = record.and_then(|(_, bytes)| Record::decode(bytes)).unwrap_or_default();
         // An operator who forces a new cluster accepts this directory as it is.
         let is_recovering = written.is_recovering && !config.raft.is_force_new_cluster;
         let start_id = Random::new(config.seed ^ 0x7374_6172).bits().max(1);

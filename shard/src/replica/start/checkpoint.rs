@@ -12,14 +12,14 @@ use super::error::StartError;
 
 /// The checkpoint to start from.
 pub(crate) enum CheckpointChoice {
-    /// Nothing was ever written to the page file: the log says everything.
+    /// The page file was never written, so the log holds all of the data.
     NoneYet,
-    /// The newest one whose meta page is whole, and the one before it if that is whole too.
+    /// The newest checkpoint with a valid meta page, and the previous one if it is valid too.
     Newest(Box<Meta>, Option<Box<Meta>>),
-    /// The first one was torn by a power cut, or broke later: it costs nothing as long as the log
-    /// begins at the first entry.
+    /// The only meta page is torn or corrupt. This is harmless if the log still begins at its first
+    /// entry.
     FirstCorrupt(MetaCorrupt),
-    /// Both meta pages are broken.
+    /// Both meta pages are corrupt.
     Corrupt(MetaCorrupt),
 }
 
@@ -43,29 +43,29 @@ impl CheckpointChoice {
         Some(corruption)
     }
 
-    /// The meta page to open the store with, none for an empty one; or why this member's store is
-    /// lost, given what its log holds.
+    /// Returns the meta page to open the store with, or `None` for an empty store. Fails if the log
+    /// cannot continue from the checkpoint.
     pub(super) fn for_log(self, group: &RecoveredGroup) -> Result<Option<Meta>, StartError> {
         let meta = match self {
             CheckpointChoice::NoneYet => None,
             CheckpointChoice::Newest(meta, _) => Some(*meta),
             CheckpointChoice::FirstCorrupt(_) if group.is_complete_log() => None,
-            CheckpointChoice::FirstCorrupt(broken) | CheckpointChoice::Corrupt(broken) => {
-                return Err(StartError::Meta(broken));
+            CheckpointChoice::FirstCorrupt(error) | CheckpointChoice::Corrupt(error) => {
+                return Err(StartError::Meta(error));
             }
         };
         let checkpoint_index = meta.as_ref().map_or(0, |meta| meta.applied_index);
         if let Some(Install { last, .. }) = group.install
             && checkpoint_index < last.index
         {
-            // Whoever opens the files copies what the side file holds before this.
+            // The driver copies the staging file into the page file before it opens the shard.
             return Err(StartError::InstallLost { index: last.index });
         }
         match meta {
             None if 0 < group.older_index => Err(StartError::PagesLost),
             Some(_) if checkpoint_index < group.older_index => {
-                // The newest meta page is broken, and the other one is from before a state that
-                // was received: its pages were written over.
+                // The newest meta page is corrupt. The other one predates a snapshot, which
+                // overwrote its pages.
                 let first_index = group.older_index + 1;
                 Err(StartError::WalGap { checkpoint_index, first_index })
             }
@@ -74,25 +74,25 @@ impl CheckpointChoice {
     }
 }
 
-/// What the two slots of the meta pages say.
+/// Chooses a checkpoint from the two meta pages.
 pub(crate) fn choose_checkpoint(meta_pages: &[Option<Vec<u8>>; 2]) -> CheckpointChoice {
     let slot = |number: usize| meta_pages[number].as_deref().unwrap_or(&[]);
     if slot(0).is_empty() && slot(1).is_empty() {
         return CheckpointChoice::NoneYet;
     }
     let zeros = [0; engine::page::map::PAGE_SIZE_BYTES];
-    let whole = |number: usize| if slot(number).is_empty() { &zeros[..] } else { slot(number) };
-    match choose_meta(whole(0), whole(1)) {
+    let or_zeros = |number: usize| if slot(number).is_empty() { &zeros[..] } else { slot(number) };
+    match choose_meta(or_zeros(0), or_zeros(1)) {
         Ok(Some(meta)) => {
             let other = 1 - meta.slot();
-            let older = check_meta(whole(other as usize), other);
+            let older = check_meta(or_zeros(other as usize), other);
             let older = older.filter(|older| older.interval + 1 == meta.interval);
             CheckpointChoice::Newest(Box::new(meta), older.map(Box::new))
         }
         Ok(None) => CheckpointChoice::NoneYet,
-        Err(broken) if broken.slots.contains(&SlotState::NeverWritten) => {
-            CheckpointChoice::FirstCorrupt(broken)
+        Err(error) if error.slots.contains(&SlotState::NeverWritten) => {
+            CheckpointChoice::FirstCorrupt(error)
         }
-        Err(broken) => CheckpointChoice::Corrupt(broken),
+        Err(error) => CheckpointChoice::Corrupt(error),
     }
 }

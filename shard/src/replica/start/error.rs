@@ -1,6 +1,4 @@
-//! Why a shard refuses to start, and what the operator can do about it.
-
-use std::fmt;
+//! The reasons why a shard refuses to start, each with the operator's remedy.
 
 use engine::engine::OpenError;
 use engine::page::map::Corruption;
@@ -10,82 +8,108 @@ use engine::wal::recovered::RecoverError;
 
 use crate::replica::repair::alarm::SALVAGE_REMEDY;
 
-/// Why a shard cannot start. Nothing was changed.
-#[derive(Clone, Debug)]
+/// Why a shard cannot start. No file was changed.
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum StartError {
     /// The WAL cannot be read at all.
+    #[error("the WAL cannot be recovered: {0}")]
     Wal(RecoverError),
     /// The WAL lost entries that were synced.
+    #[error(
+        "WAL corruption: entries {first_index} to {last_index} were synced, and their frames are \
+         corrupt or missing"
+    )]
     WalCorrupt {
-        /// First index of the first hole.
+        /// The first index of the first hole.
         first_index: u64,
-        /// Last index of it.
+        /// The last index of that hole.
         last_index: u64,
     },
-    /// A WAL segment is shorter than it was made: something cut it.
+    /// A WAL segment is shorter than when it was created.
+    #[error("WAL corruption: segment {segment} is truncated to {size_bytes} bytes")]
     WalSegmentTruncated {
-        /// Which one.
+        /// The segment's number.
         segment: u64,
-        /// Its size now.
+        /// The segment's current size.
         size_bytes: u64,
     },
     /// The disk cannot read a block of the WAL that the start needs.
+    #[error(
+        "the disk reports a read error in WAL segment {} at offset {}",
+        .0.segment().0,
+        .0.offset_bytes()
+    )]
     WalUnreadable(WalPosition),
-    /// The disk cannot read this meta page, and the other one does not do.
+    /// The disk cannot read this meta page, and the other one is not sufficient.
+    #[error("the disk reports a read error in meta page {0} of the page file")]
     MetaUnreadable(u64),
     /// The WAL lost a frame that may have held this group's vote.
+    #[error("WAL corruption: a synced frame and both copies of its header are unreadable")]
     HardStateLost,
     /// The WAL begins after the checkpoint ends.
+    #[error(
+        "WAL segments are missing: the WAL begins at entry {first_index}, but the checkpoint ends \
+         at entry {checkpoint_index}"
+    )]
     WalGap {
-        /// Applied index of the checkpoint.
+        /// The applied index of the checkpoint.
         checkpoint_index: u64,
-        /// First index in the WAL.
+        /// The first index in the WAL.
         first_index: u64,
     },
-    /// An entry of a kind that this version does not know.
+    /// The log has an entry of a kind that this release does not know.
+    #[error("entry {index} was written by a newer version")]
     UnknownEntry {
-        /// Its index.
+        /// The entry's index.
         index: u64,
     },
-    /// Both meta pages are broken.
+    /// Both meta pages are corrupt.
+    #[error("the page file is corrupt: {0}")]
     Meta(MetaCorrupt),
-    /// The pages of the checkpoint are gone: the page file has no valid meta page, and the log
-    /// does not begin at its first entry.
+    /// The page file has no valid meta page, and the log does not begin at its first entry.
+    #[error(
+        "the page file was lost or replaced: it holds no checkpoint, but the WAL was already \
+         trimmed after one"
+    )]
     PagesLost,
-    /// A page that every start reads is broken, or written by another version.
+    /// A page that every start reads is corrupt, or was written by a newer release.
+    #[error(
+        "the page file {}: {}",
+        if matches!(.0, OpenError::State) { "cannot be read" } else { "is corrupt" },
+        .0
+    )]
     Pages(OpenError),
-    /// A page with the members of the group is broken.
+    /// A page that holds the member list is corrupt.
+    #[error("the page file is corrupt: {0}")]
     Members(Corruption),
-    /// A state that was received is not in its place, and not in the side file any more.
+    /// A received snapshot is neither in the page file nor in the staging file.
+    #[error(
+        "the snapshot at entry {index} was not yet copied into the page file, and its staging \
+         file is lost or corrupt"
+    )]
     InstallLost {
-        /// The last entry it holds.
+        /// The snapshot's last entry.
         index: u64,
     },
-    /// What was found contradicts itself.
+    /// Raft rejected the recovered state.
+    #[error("the recovered log is inconsistent: {0}")]
     Raft(String),
 }
 
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Cause(self).fmt(f)?;
-        if self.is_corruption() {
-            write!(
-                f,
-                ". If other members still serve, remove this member from the cluster and add it again \
-                 with an empty data directory. Otherwise, {SALVAGE_REMEDY}"
-            )?;
-        }
-        Ok(())
-    }
-}
-
 impl StartError {
-    /// The error without its remedy.
-    pub(crate) fn cause(&self) -> String {
-        Cause(self).to_string()
+    /// The error and its remedy, as the operator is shown them.
+    pub fn with_remedy(&self) -> String {
+        if self.is_corruption() {
+            format!(
+                "{self}. If other members still serve, remove this member from the cluster and \
+                 add it again with an empty data directory. Otherwise, {SALVAGE_REMEDY}"
+            )
+        } else {
+            format!("{self}. Start this member with the release that wrote its data")
+        }
     }
 
-    /// False for files that are intact, but were written by a newer version.
+    /// False for files that are intact, but were written by a newer release.
     pub(crate) fn is_corruption(&self) -> bool {
         !matches!(
             self,
@@ -95,61 +119,3 @@ impl StartError {
         )
     }
 }
-
-struct Cause<'a>(&'a StartError);
-
-impl fmt::Display for Cause<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            StartError::WalUnreadable(at) => write!(
-                f,
-                "the disk reports a read error in WAL segment {} at offset {}",
-                at.segment().0,
-                at.offset_bytes()
-            ),
-            StartError::MetaUnreadable(page) => {
-                write!(f, "the disk reports a read error in meta page {page} of the page file")
-            }
-            StartError::Wal(error) => write!(f, "the WAL cannot be recovered: {error}"),
-            StartError::WalCorrupt { first_index, last_index } => write!(
-                f,
-                "the WAL is damaged: entries {first_index} to {last_index} were synced, and their \
-                 frames are corrupt or missing"
-            ),
-            StartError::WalSegmentTruncated { segment, size_bytes } => {
-                write!(f, "WAL segment {segment} is cut: {size_bytes} bytes are no segment's size")
-            }
-            StartError::HardStateLost => write!(
-                f,
-                "the WAL is damaged: a synced frame is lost with all that says what was in it"
-            ),
-            StartError::WalGap { checkpoint_index, first_index } => write!(
-                f,
-                "the WAL begins at entry {first_index}, the checkpoint ends at {checkpoint_index}: \
-                 WAL segments are missing"
-            ),
-            StartError::UnknownEntry { index } => {
-                write!(f, "entry {index} was written by a newer version")
-            }
-            StartError::Meta(broken) => write!(f, "the page file is damaged: {broken}"),
-            StartError::PagesLost => write!(
-                f,
-                "the page file holds no checkpoint, but the WAL was already trimmed behind one: \
-                 the page file was lost or replaced"
-            ),
-            StartError::Pages(error @ OpenError::State) => {
-                write!(f, "the page file cannot be read: {error}")
-            }
-            StartError::Pages(error) => write!(f, "the page file is damaged: {error}"),
-            StartError::Members(error) => write!(f, "the page file is damaged: {error}"),
-            StartError::InstallLost { index } => write!(
-                f,
-                "the state received up to entry {index} was not copied into the page file yet, and \
-                 its side file is lost or damaged"
-            ),
-            StartError::Raft(error) => write!(f, "the log contradicts itself: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for StartError {}

@@ -30,36 +30,36 @@ use super::membership::force::force;
 use super::membership::members::{Members, configuration_of};
 use super::repair::alarm::CorruptPages;
 use super::repair::log::LogRepair;
-use super::repair::opening::{Lack, Opening, open_store};
+use super::repair::opening::{Missing, Opening, open_store};
 use super::repair::pages::PageRepair;
 use super::store_state::StoreState;
 use crate::config::Config;
 use crate::wal::{ShardWal, kind_from_number};
 
-/// Longest tick.
+/// The longest Raft tick.
 const TICK_US_MAX: u64 = 10_000;
-/// Shortest tick but for a heartbeat that is shorter.
+/// The shortest Raft tick, unless the heartbeat interval is shorter.
 const TICK_US_MIN: u64 = 1_000;
 const TICKS_PER_ELECTION_MIN: u64 = 50;
 
-/// What recovery has of a group before its replica is made.
+/// What WAL recovery found for one group.
 pub(crate) struct RecoveredGroup {
     pub hard_state: HardState,
     pub entries: Vec<Entry>,
     /// Index ranges that were synced and are lost.
     pub missing: Vec<(u64, u64)>,
-    /// Log position of the older of the two checkpoints.
+    /// The log index of the older of the two checkpoints.
     pub older_index: u64,
-    /// The entry before the first of `entries`, as far as the WAL says.
+    /// The entry before the first of `entries`, if the WAL records it.
     pub log_base: EntryId,
     pub last_index: u64,
     pub last_term: u64,
-    /// A received state whose copying is not known to be complete.
+    /// A received snapshot whose installation may be incomplete.
     pub install: Option<Install>,
 }
 
 impl RecoveredGroup {
-    /// Takes a group out of what the WAL holds; `None` is a group that is being born.
+    /// Takes one group's data from the recovered WAL. `None` stands for a new group.
     pub fn from_wal(group: Option<&mut WalGroup>) -> Result<RecoveredGroup, StartError> {
         let Some(group) = group else {
             let hard_state = HardState::default();
@@ -110,7 +110,7 @@ impl RecoveredGroup {
         })
     }
 
-    /// Whether everything that ever was committed here is in these entries.
+    /// Whether the entries include everything that this member ever committed.
     pub fn is_complete_log(&self) -> bool {
         let begins = self.entries.first().is_some_and(|first| first.index == Index(1));
         begins && self.older_index == 0 && self.missing.is_empty() && self.install.is_none()
@@ -218,18 +218,18 @@ pub(super) fn open<M: PageMap>(
     };
     let (mut engine, corruption) = open_store(config.group, map, meta.as_ref())?;
     engine.respond_only_to(config.member_id, incarnation);
-    let lack = match (lost, corruption, &meta) {
-        (Some(error), ..) => Some(Lack::Store(error.cause())),
+    let needed = match (lost, corruption, &meta) {
+        (Some(error), ..) => Some(Missing::Store(error.to_string())),
         (None, Some(page), Some(meta)) if can_repair => {
-            Some(Lack::Page { meta: Box::new(meta.clone()), page })
+            Some(Missing::Page { meta: Box::new(meta.clone()), page })
         }
         (None, Some(page), _) => return Err(StartError::Pages(OpenError::Corruption(page))),
         (None, None, _) => None,
     };
     let mut members = Members::new(&config);
-    let (store, recovered) = match lack {
-        Some(lack) => {
-            let opening = Opening::new(lack, group, incarnation);
+    let (store, recovered) = match needed {
+        Some(needed) => {
+            let opening = Opening::new(needed, group, incarnation);
             (StoreState::Opening(opening), RecoveredRaft::placeholder(&config, incarnation)?)
         }
         None => {
@@ -286,8 +286,8 @@ pub(super) fn continue_from<M: PageMap>(
     Ok(())
 }
 
-/// Raft's settings are in ticks of ten milliseconds, or of a heartbeat where that is shorter; and of so
-/// little that election timeouts have many lengths to be drawn from.
+/// The length of a Raft tick: at most 10 ms and one heartbeat interval, and short enough that
+/// randomized election timeouts have many possible values.
 pub(super) fn tick_us(config: &Config) -> u64 {
     let of_election_us =
         (config.raft.election_timeout_us / TICKS_PER_ELECTION_MIN).max(TICK_US_MIN);
@@ -302,7 +302,7 @@ fn raft_config(config: &Config, incarnation: u64) -> raft::Config {
             .max(heartbeat_interval_ticks + 1),
         heartbeat_interval_ticks,
         is_pre_vote: config.raft.is_pre_vote,
-        // Nobody serves lease reads: no vote has to wait for a lease to end.
+        // Reads never rely on a leader lease, so a restarted member may vote at once.
         restart_quiet_ticks: 0,
         seed: config.seed ^ incarnation ^ config.member_id.rotate_left(17),
         ..raft::Config::new(ReplicaId(config.member_id))

@@ -1,7 +1,9 @@
-//! Reads the WAL at a start, and decides which damage to its files refuses the start.
+//! Reads the WAL at startup, and decides whether corruption in it prevents the start.
 //!
-//! Invariants: damage that can hide acknowledged entries is never taken for the end of the log; damage
-//! to a segment that holds nothing needed is ignored; a refusal caused by a read error says so.
+//! Invariants:
+//! - Corruption that could hide acknowledged entries is never mistaken for the end of the log.
+//! - Corruption in a segment that is no longer needed is ignored.
+//! - If a disk read error caused the refusal, the error message says so.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -23,7 +25,7 @@ const BLOCK_BYTES: u64 = BLOCK_SIZE_BYTES as u64;
 /// A frame with entries and the frame that confirms its sync take at least this many blocks. A shorter
 /// loss at the end of the log is what a power cut leaves.
 const CONFIRMED_FRAME_BLOCKS: u64 = 2;
-/// A blank segment is looked at in pieces of this size.
+/// A segment is checked for blankness in reads of this size.
 const BLANK_PIECE_SIZE_BYTES: usize = 1 << 20;
 const _: () = assert!(BLANK_PIECE_SIZE_BYTES.is_multiple_of(BLOCK_SIZE_BYTES));
 
@@ -57,7 +59,7 @@ impl<'a, S: SegmentSource> WalFiles<'a, S> {
         WalFiles { source, unreadable: RefCell::default() }
     }
 
-    /// What the WAL holds, or the beginning of one, and whether notes of it are lost.
+    /// Recovers the WAL, or starts a new one. The boolean says whether metadata records were lost.
     pub fn recover(
         &self,
         config: &Config,
@@ -66,7 +68,8 @@ impl<'a, S: SegmentSource> WalFiles<'a, S> {
         let mut segments = self.source.segments();
         segments.sort_unstable_by_key(|file| file.id);
         let sizes = config.storage.wal_segment_sizes;
-        // A segment gets its name when it has its full length, so a crash leaves no shorter one.
+        // A segment is named only once it has its full length, so a crash cannot leave a shorter
+        // one.
         let is_cut = |file: &&SegmentFile| {
             ![sizes.first_bytes, sizes.other_bytes].contains(&file.size_bytes)
         };
@@ -133,7 +136,7 @@ impl<'a, S: SegmentSource> WalFiles<'a, S> {
             (Meta(_) | PagesLost | WalGap { .. }, _, Some(page)) if !is_head(block) => {
                 MetaUnreadable(page as u64)
             }
-            // A head names the peers that could have repaired the rest.
+            // A readable segment header would have named the peers that could repair the rest.
             (_, Some(at), _) if is_head(block) && error.is_corruption() => WalUnreadable(at),
             _ => error,
         }
@@ -144,8 +147,8 @@ fn cut_error(file: &SegmentFile) -> StartError {
     StartError::WalSegmentTruncated { segment: file.id.0, size_bytes: file.size_bytes }
 }
 
-/// Whether nothing was ever written into a segment. All of it is looked at: a lost first block
-/// must not make an old log look like none.
+/// Whether a segment was never written. It reads the whole file, so that a lost first block cannot
+/// make an old log look empty.
 fn is_blank(source: &impl SegmentSource, file: &SegmentFile) -> bool {
     let mut piece = WalBuffer::zeroed(BLANK_PIECE_SIZE_BYTES);
     let mut offset_bytes = 0;

@@ -1,7 +1,10 @@
-//! Groups the deliveries of one list of events by core, within stream credit and the memory budget.
+//! Groups the watch events of one revision range into one message per core.
 //!
-//! Invariants: a delivery that is refused costs nothing, and its watch reads the events from history
-//! later; each batch is charged for the memory that encoding it will take, until its core has done so.
+//! Invariants:
+//! - A delivery that exceeds its stream's credit or the memory budget is not charged. Its watch
+//!   reads the events from history later.
+//! - Each batch is charged for the memory that encoding it will take, until its core has encoded
+//!   it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -135,9 +138,9 @@ impl<'m> Batches<'m> {
     }
 }
 
-/// Large deliveries stop at the high-water mark, which leaves room for reads. Small ones may use half of
-/// the reserve, so that slow clients do not delay the events of others. Either may overdraw its bound
-/// once, so an event of any size is delivered.
+/// Large deliveries stop at the high-water mark, which leaves memory for reads. Small ones may use
+/// half of the reserve, so that slow clients do not delay the events of others. Either may exceed
+/// its bound once, so an event of any size is delivered.
 fn fits_budget(memory: &MemoryBudget, used_bytes: usize, cost_bytes: usize) -> bool {
     match cost_bytes {
         0 => true,

@@ -444,7 +444,7 @@ impl Proposals {
     }
 }
 
-/// Sends a proposal to the leader of a term, if there is room on the way.
+/// Sends a proposal to the leader of `term`, or returns it if the connection is full.
 fn send_proposal(leader: u64, term: Term, held: Held, peers: &mut Peers) -> Result<Sent, Held> {
     let sequence = peers.next_sequence(leader).expect("it is open");
     let Held { counter, command } = held;
@@ -456,7 +456,7 @@ fn send_proposal(leader: u64, term: Term, held: Held, peers: &mut Peers) -> Resu
         *term = None;
         sent = peers.send(leader, &message);
     }
-    // The message has only lent the command.
+    // Take the command back out of the unsent message.
     let PeerMessage::Propose { term, command, .. } = message else { unreachable!("made above") };
     let held = Held { counter, command };
     match sent {
@@ -465,7 +465,7 @@ fn send_proposal(leader: u64, term: Term, held: Held, peers: &mut Peers) -> Resu
     }
 }
 
-/// What the origin of a proposal is told of one that Raft did not take.
+/// The reason to send to the proposing member when Raft refuses its proposal.
 fn reason_of(error: ProposeError) -> NotAppended {
     match error {
         ProposeError::TooManyUncommitted => NotAppended::Full,
@@ -499,7 +499,7 @@ pub(crate) fn leader_request_of(call: &Call) -> Option<LeaderRequest> {
     }
 }
 
-/// An answer for another member, as it travels.
+/// Converts an outcome into the response for a peer.
 pub(crate) fn leader_response_of(outcome: Outcome) -> LeaderResponse {
     match outcome {
         Outcome::LeaseKeepAlive { ttl_s, .. } => LeaderResponse::KeepAlive { ttl_s },
@@ -521,6 +521,6 @@ pub(crate) fn leader_response_of(outcome: Outcome) -> LeaderResponse {
                 _ => LeaderRequestError::TimedOut,
             },
         },
-        other => unreachable!("{other:?} answers no request of another member"),
+        other => unreachable!("{other:?} is not a response to a peer's request"),
     }
 }

@@ -1,8 +1,12 @@
-//! Proposals that wait to be applied, by the counter in their entries.
+//! Tracks this member's proposals until they are applied, by the counter stored in each entry.
 //!
-//! Invariants: counters rise by one; an entry of another life (member or incarnation) completes
-//! nothing; each proposal is answered once, by its entry or by its deadline; at most
-//! `PROPOSALS_PENDING_MAX` wait, and one that waits for long keeps nobody else out.
+//! Invariants:
+//! - Counters increase by one.
+//! - An entry from another member, or from an earlier start of this one, completes no proposal.
+//! - Each proposal completes exactly once: when its entry is applied, when it is lost, or at its
+//!   deadline.
+//! - At most `PROPOSALS_PENDING_MAX` client proposals wait, and one slow proposal does not block
+//!   new ones.
 
 use std::collections::VecDeque;
 
@@ -13,11 +17,11 @@ use crate::call::{Origin, ProposalClass};
 
 /// Proposals in flight; more are refused with "too many requests".
 pub(crate) const PROPOSALS_PENDING_MAX: usize = 16 * 1024;
-/// Proposals from the oldest that waits to the newest: as many as a core makes until the oldest one's
-/// deadline.
+/// Maximum distance between the oldest pending counter and the newest. A core cannot propose more
+/// before the oldest one's deadline.
 const SPAN_MAX: usize = 1 << 20;
 
-/// Who waits for a proposal.
+/// What waits for a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Waiter {
     /// A client's call.
@@ -28,14 +32,15 @@ pub(crate) enum Waiter {
     Renewals { batch: u64 },
     /// A tick of the lease clock.
     LeaseTick,
-    /// A step in the background.
+    /// A background task.
     Background,
-    /// A change of the members that the default keyspace made before.
+    /// A membership change copied from the default keyspace.
     Mirror,
 }
 
 impl Waiter {
-    /// Whether it is appended in the leader's own term or never: another leader may know better.
+    /// Whether the proposal is valid only in the term that made it, and so is never forwarded to
+    /// another leader.
     pub fn is_bound_to_term(&self) -> bool {
         matches!(
             self,
@@ -46,14 +51,14 @@ impl Waiter {
 
 #[derive(Clone, Copy, Debug)]
 struct Pending {
-    /// `None` once it was answered out of turn.
+    /// `None` if the proposal completed before an older one.
     waiter: Option<Waiter>,
     deadline_us: u64,
-    /// The term in whose leader's hands it is; 0 while it is in nobody's.
+    /// The term of the leader that has the proposal, or 0 if no leader has it.
     term: u64,
 }
 
-/// The table of pending proposals: a ring, since counters are dense.
+/// The pending proposals. Counters are consecutive, so the table is a ring.
 #[derive(Debug)]
 pub(crate) struct PendingProposals {
     member_id: u64,
@@ -61,26 +66,26 @@ pub(crate) struct PendingProposals {
     /// Counter of the ring's first element.
     counter_first: u64,
     ring: VecDeque<Pending>,
-    /// Of these, how many nobody has answered.
+    /// The number of elements that still have a waiter.
     waiting: usize,
 }
 
 impl PendingProposals {
-    /// Counters begin at a random number, because a data directory that was put back from a copy uses an
-    /// incarnation for the second time, and must not take an old entry for one of its own.
+    /// Counters start at a random number. A data directory restored from a copy reuses an
+    /// incarnation, and must not mistake an old entry for its own.
     pub fn new(member_id: u64, incarnation: u64, seed: u64) -> PendingProposals {
         let counter_first = 1 + (Random::new(seed).bits() >> 2);
         let (ring, waiting) = (VecDeque::new(), 0);
         PendingProposals { member_id, incarnation, counter_first, ring, waiting }
     }
 
-    /// How many wait.
+    /// The number of pending proposals.
     pub fn len(&self) -> usize {
         self.waiting
     }
 
-    /// Whether another client's proposal may be taken. The background always may: its number is
-    /// bounded by itself.
+    /// Whether another client proposal is allowed. Background proposals are always allowed, because
+    /// their number is bounded.
     pub fn has_capacity(&self) -> bool {
         self.waiting < PROPOSALS_PENDING_MAX && self.ring.len() < SPAN_MAX
     }
@@ -91,7 +96,7 @@ impl PendingProposals {
         ProposalId { member_id: self.member_id, incarnation: self.incarnation, counter }
     }
 
-    /// Remembers who waits for the proposal with `next_id`.
+    /// Records the waiter of the proposal with `next_id`.
     pub fn insert(&mut self, waiter: Waiter, deadline_us: u64, term: u64) {
         let earlier = self.ring.back().map_or(0, |pending| pending.deadline_us);
         self.ring.push_back(Pending {
@@ -102,8 +107,8 @@ impl PendingProposals {
         self.waiting += 1;
     }
 
-    /// An entry with this id was applied: who waited for it, if it is of this life and nobody
-    /// answered before.
+    /// Completes the proposal of an applied entry. Returns its waiter if this process proposed it
+    /// and it is still pending.
     pub fn complete(&mut self, id: ProposalId) -> Option<Waiter> {
         if (id.member_id, id.incarnation) != (self.member_id, self.incarnation) {
             return None;
@@ -115,7 +120,7 @@ impl PendingProposals {
         waiter
     }
 
-    /// A proposal went to the leader of `term`, or came back (0).
+    /// Records that a proposal went to the leader of `term`, or was returned (0).
     pub fn set_term(&mut self, counter: u64, term: u64) {
         let slot = counter.checked_sub(self.counter_first).and_then(|s| usize::try_from(s).ok());
         if let Some(pending) = slot.and_then(|slot| self.ring.get_mut(slot)) {
@@ -123,8 +128,8 @@ impl PendingProposals {
         }
     }
 
-    /// Takes those that were in the hands of a leader before `term`. When the first entry of a term is
-    /// applied, what earlier leaders had appended is applied too or will never be.
+    /// Removes the proposals that were sent to a leader before `term`. Once the first entry of a
+    /// term is applied, entries of earlier leaders are either applied or lost.
     pub fn take_lost(&mut self, term: u64) -> Vec<Waiter> {
         let is_lost = |pending: &&mut Pending| 0 < pending.term && pending.term < term;
         let lost = self.ring.iter_mut().filter(is_lost);
@@ -134,25 +139,25 @@ impl PendingProposals {
         lost
     }
 
-    /// The counter of the oldest that may still be waiting.
+    /// The counter of the oldest proposal that may be pending.
     pub fn counter_first(&self) -> u64 {
         self.counter_first
     }
 
-    /// Whether somebody still waits for the proposal with this counter.
+    /// Whether the proposal with this counter is pending.
     pub fn is_waiting(&self, counter: u64) -> bool {
         let slot = counter.checked_sub(self.counter_first).and_then(|s| usize::try_from(s).ok());
         let pending = slot.and_then(|slot| self.ring.get(slot));
         pending.is_some_and(|pending| pending.waiter.is_some())
     }
 
-    /// Takes who waits for a counter: the proposal will not be applied.
+    /// Removes a proposal that will not be applied, and returns its waiter.
     pub fn take(&mut self, counter: u64) -> Option<Waiter> {
         let (member_id, incarnation) = (self.member_id, self.incarnation);
         self.complete(ProposalId { member_id, incarnation, counter })
     }
 
-    /// Takes one that is past its deadline.
+    /// Removes one proposal that is past its deadline.
     pub fn take_overdue(&mut self, now_us: u64) -> Option<Waiter> {
         self.pop_completed();
         let first = self.ring.front_mut()?;
@@ -165,7 +170,7 @@ impl PendingProposals {
         waiter
     }
 
-    /// When the next one is overdue.
+    /// The earliest deadline.
     pub fn next_deadline_us(&self) -> Option<u64> {
         self.ring.front().map(|pending| pending.deadline_us)
     }
