@@ -1,0 +1,279 @@
+//! Checks the repository's own text: its vocabulary, its links and citations, its file names, and
+//! where it uses `unsafe`. Each test lists all of its findings, with what to do about them.
+
+use std::path::{Component, Path, PathBuf};
+use std::process::Command;
+use std::sync::LazyLock;
+
+use regex::Regex;
+
+/// Nonstandard words, as patterns for one lower-case word, each with its replacement.
+const DIALECT: &[(&str, &str)] = &[
+    ("mend(s|ed|ing)?", "repair"),
+    ("bury|buries|buried|burying|burial", "range tombstone"),
+    ("tells?|telling|told", "send, notify, log or report"),
+    ("hears?|hearing|heard", "receive"),
+    ("news", "notification or change"),
+    ("(un)?answer(s|ed|ing|able)?", "response, respond"),
+    ("askers?", "caller or requester"),
+    ("figures", "metrics or measurements"),
+    ("room", "capacity or disk space"),
+    ("crowded", "backpressure"),
+    ("seats?", "connection slot"),
+    ("doors?", "listener"),
+    ("born|newborn|founding", "bootstrap"),
+    ("parted", "removed"),
+    ("farewell", "cancellation"),
+    ("steward", "operator"),
+    ("ambush(es)?", "targeted fault"),
+    ("laws?", "invariant"),
+    ("anew", "again"),
+    ("seldom", "rarely"),
+    ("(no|some|any|every)body|whoever", "the subject's name, such as \"no client\""),
+];
+
+/// Phrases that are nonstandard, or that cite something a reader cannot open.
+const PHRASES: &[(&str, &str)] = &[
+    (r"side[ _]file", "write \"staging file\""),
+    (r"state transfer", "write \"snapshot\""),
+    (r"fact sheets?|\bissues? #?\d+", "state the fact instead"),
+];
+
+/// Public or stored names that contain a dialect word. docs/glossary.md explains them.
+const PUBLIC_NAMES: &str = r#"\bAnswer\b|\.answer\b|\banswer:|[`"]buried|\bburied[`"]"#;
+
+/// Files whose text is recorded from other programs or fixed by a format.
+const RECORDED: &[&str] =
+    &["LICENSE", "Cargo.lock", "/testdata/", "tests/fixtures/format-", "tests/tidy.rs"];
+
+/// The files that may use `unsafe`. Outside `server`, only test and benchmark code does.
+const UNSAFE_FILES: &[&str] = &[
+    "bench/src/floor.rs",
+    "bench/src/recorder.rs",
+    "net/tests/counting/mod.rs",
+    "server/src/driver/pages/checked_read.rs",
+    "server/src/driver/pages/fault_signal.rs",
+    "server/src/driver/pages/page_file.rs",
+    "server/src/driver/pages/write_back.rs",
+    "server/src/driver/uring/ring.rs",
+    "server/src/tls/peer_address.rs",
+    "tests/e2e/hostile/kernel.rs",
+    "tests/e2e/hostile/power_cut.rs",
+    "tests/e2e/hostile/threads.rs",
+];
+
+struct File {
+    /// The path from the repository's root.
+    path: String,
+    /// Empty for a binary or recorded file.
+    text: String,
+}
+
+/// Every file that is committed or could be.
+static FILES: LazyLock<Vec<File>> = LazyLock::new(|| {
+    let listing = Command::new("git")
+        .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
+        .current_dir(root())
+        .output()
+        .expect("git is installed");
+    assert!(listing.status.success(), "the tidy test needs a git checkout");
+    let listing = String::from_utf8(listing.stdout).expect("file names are UTF-8");
+    let read = |path: &str| {
+        let is_recorded = RECORDED.iter().any(|part| path.contains(part));
+        let text = std::fs::read_to_string(root().join(path)).ok().filter(|_| !is_recorded);
+        File { path: path.to_owned(), text: text.unwrap_or_default() }
+    };
+    listing.split_terminator('\0').filter(|path| root().join(path).exists()).map(read).collect()
+});
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is in the root")
+}
+
+fn regex(pattern: &str) -> Regex {
+    Regex::new(pattern).expect("the pattern is valid")
+}
+
+fn text_of(path: &str) -> Option<&'static str> {
+    FILES.iter().find(|file| file.path == path).map(|file| file.text.as_str())
+}
+
+/// Calls `check` with each line of each file, and fails if it returns any finding.
+fn check_lines(check: impl Fn(&File, &str) -> Vec<String>) {
+    let mut findings = Vec::new();
+    for file in FILES.iter() {
+        for (number, line) in (1..).zip(file.text.lines()) {
+            let locate = |finding| format!("{}:{number}: {finding}", file.path);
+            findings.extend(check(file, line).into_iter().map(locate));
+        }
+    }
+    assert_none(&findings);
+}
+
+fn assert_none(findings: &[String]) {
+    assert!(findings.is_empty(), "{} findings:\n{}", findings.len(), findings.join("\n"));
+}
+
+/// Finds the dialect in a line of prose or code. Identifiers are split into their words.
+fn dialect_in(line: &str) -> Vec<String> {
+    static WORD: LazyLock<Regex> = LazyLock::new(|| regex("[A-Z]?[a-z]+|[A-Z]+"));
+    static PUBLIC: LazyLock<Regex> = LazyLock::new(|| regex(PUBLIC_NAMES));
+    static RULES: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
+        DIALECT.iter().map(|(word, advice)| (regex(&format!("(?i)^({word})$")), *advice)).collect()
+    });
+    // One search for all words keeps the common case fast.
+    static ANY: LazyLock<Regex> = LazyLock::new(|| {
+        let words: Vec<_> = DIALECT.iter().map(|(word, _)| *word).collect();
+        regex(&format!("(?i){}", words.join("|")))
+    });
+    if !ANY.is_match(line) {
+        return Vec::new();
+    }
+    let line = PUBLIC.replace_all(line, " ");
+    let finding = |word: &str| {
+        let (_, advice) = RULES.iter().find(|(rule, _)| rule.is_match(word))?;
+        Some(format!("replace \"{word}\" with: {advice}"))
+    };
+    WORD.find_iter(&line).filter_map(|word| finding(word.as_str())).collect()
+}
+
+/// Resolves `link` against the folder of `from`, without touching the disk.
+fn resolve(from: &str, link: &str) -> String {
+    let mut path = PathBuf::from(from);
+    path.pop();
+    for component in Path::new(link).components() {
+        match component {
+            Component::ParentDir => drop(path.pop()),
+            Component::CurDir => {}
+            other => path.push(other),
+        }
+    }
+    path.to_string_lossy().into_owned()
+}
+
+/// The anchor that Markdown renderers give a heading.
+fn anchor_of(heading: &str) -> String {
+    let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    title.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).collect()
+}
+
+/// Whether `cited` is a file or folder, given in full or by its last components.
+fn exists(cited: &str) -> bool {
+    let cited = format!("/{}/", cited.trim_start_matches("../").trim_end_matches('/'));
+    FILES.iter().any(|file| format!("/{}/", file.path).contains(&cited))
+}
+
+#[test]
+fn the_checks_recognise_their_examples() {
+    assert_eq!(dialect_in("fn on_answer(told: PageMending) // Nobody").len(), 4);
+    assert_eq!(dialect_in("Answer::Put, an amendment, a mushroom"), [""; 0]);
+    assert_eq!(resolve("docs/design/a.md", "../b.md"), "docs/b.md");
+    assert_eq!(anchor_of("## What `ctl` can't do"), "what-ctl-cant-do");
+    assert!(exists("replica/mod.rs") && exists("raft/src/") && !exists("plica/mod.rs"));
+}
+
+#[test]
+fn text_and_names_use_standard_words() {
+    let phrases: Vec<_> =
+        PHRASES.iter().map(|(phrase, advice)| (regex(&format!("(?i){phrase}")), advice)).collect();
+    check_lines(|_, line| {
+        let found = phrases.iter().filter_map(|(phrase, advice)| {
+            Some(format!("\"{}\": {advice}", phrase.find(line)?.as_str()))
+        });
+        found.chain(dialect_in(line)).collect()
+    });
+}
+
+#[test]
+fn file_names_use_standard_words_and_no_dates() {
+    let date = regex(r"20\d\d-?[01]\d-?[0-3]\d");
+    let findings = FILES.iter().flat_map(|file| {
+        let dated = date.is_match(&file.path).then(|| "remove the date".to_owned());
+        let findings = dialect_in(&file.path).into_iter().chain(dated);
+        findings.map(|finding| format!("{}: {finding}", file.path))
+    });
+    assert_none(&findings.collect::<Vec<_>>());
+}
+
+#[test]
+fn markdown_links_lead_somewhere() {
+    let link = regex(r"\]\(([^):#]*)(?:#([^)]+))?\)");
+    check_lines(|file, line| {
+        let is_dead = |found: &regex::Captures<'_>| {
+            let target =
+                if found[1].is_empty() { file.path.clone() } else { resolve(&file.path, &found[1]) };
+            let Some(anchor) = found.get(2) else { return !root().join(target).exists() };
+            let mut headings = text_of(&target).unwrap_or_default().lines();
+            !headings.any(|line| line.starts_with('#') && anchor_of(line) == anchor.as_str())
+        };
+        let links = link.captures_iter(line).filter(|_| file.path.ends_with(".md"));
+        links.filter(is_dead).map(|found| format!("dead link {}", &found[0])).collect()
+    });
+}
+
+#[test]
+fn cited_files_exist() {
+    let file_name = r"[\w./-]*\w\.(?:md|rs|sh)\b";
+    let folder = r"`(?:api|bench|client|docs|engine|net|raft|server|shard|tests|tuning)/[\w/-]+`";
+    let citation = regex(&format!("{file_name}|{folder}"));
+    check_lines(|file, line| {
+        // In Rust and in scripts, only comments cite.
+        let prose = match Path::new(&file.path).extension().and_then(|it| it.to_str()) {
+            Some("md") => line,
+            Some("rs" | "proto" | "go") => line.split_once("// ").map_or_else(
+                || line.split_once("//! ").map_or("", |(_, comment)| comment),
+                |(_, comment)| comment,
+            ),
+            _ => line.split_once("# ").map_or("", |(_, comment)| comment),
+        };
+        let cited = citation.find_iter(prose).map(|found| found.as_str().trim_matches('`'));
+        let missing = cited.filter(|path| !exists(path));
+        missing.map(|path| format!("{path} is not in the repository")).collect()
+    });
+}
+
+#[test]
+fn every_rust_file_has_a_module_header() {
+    let lacks_header = |file: &&File| {
+        let is_generated = file.text.lines().next().is_some_and(|line| line.contains("enerated"));
+        file.path.ends_with(".rs")
+            && !file.text.is_empty()
+            && !is_generated
+            && !file.text.starts_with("//!")
+    };
+    let findings = FILES.iter().filter(lacks_header).map(|file| file.path.clone());
+    assert_none(&findings.collect::<Vec<_>>());
+}
+
+#[test]
+fn only_the_listed_files_use_unsafe() {
+    let keyword = regex(r"\bunsafe (\{|fn |impl |extern )");
+    let uses_unsafe = |file: &&File| file.path.ends_with(".rs") && keyword.is_match(&file.text);
+    let mut found: Vec<_> = FILES.iter().filter(uses_unsafe).map(|file| &file.path).collect();
+    found.sort();
+    assert_eq!(found, UNSAFE_FILES);
+}
+
+#[test]
+fn ci_runs_every_long_suite() {
+    let manifest = text_of("tests/Cargo.toml").expect("the manifest exists");
+    let long_suite = regex(r#"\[\[test\]\]\nname = "(\w+)"\npath = .*\ntest = false"#);
+    let long: Vec<_> = long_suite.captures_iter(manifest).map(|it| it[1].to_owned()).collect();
+    let line = format!("long_suites=({})", long.join(" "));
+    assert!(text_of(".ci/run").expect("the script exists").contains(&line), "expected {line}");
+}
+
+#[test]
+fn troubleshooting_quotes_messages_that_exist() {
+    let continuation = regex(r"\\\n\s*");
+    let is_product = |file: &&File| file.path.contains("/src/") && file.path.ends_with(".rs");
+    let sources = FILES.iter().filter(is_product);
+    let source: String = sources.map(|file| continuation.replace_all(&file.text, "")).collect();
+    let quoted = regex(r#""([^"]+)""#);
+    check_lines(|file, line| {
+        let first_cell = line.split('|').nth(1).filter(|_| file.path == "docs/troubleshooting.md");
+        let messages = quoted.captures_iter(first_cell.unwrap_or_default());
+        let missing = messages.filter(|message| !source.contains(&message[1]));
+        missing.map(|message| format!("no source file has {}", &message[0])).collect()
+    });
+}
