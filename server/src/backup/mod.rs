@@ -219,7 +219,7 @@ fn settings_of(arguments: &RestoreArguments) -> Result<Settings, SnapshotError> 
     let words = flags.iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", (*value)?)));
     // A restore contacts no peer and needs no certificates. This flag only lets https peer URLs
     // pass validation.
-    let words = words.chain(["--peer-auto-tls".to_owned()]);
+    let words = words.chain(["--auto-tls".to_owned(), "--peer-auto-tls".to_owned()]);
     match config::read(&words.collect::<Vec<_>>(), &[])? {
         Invocation::Run(values) => Ok(Settings::check(values)?),
         Invocation::Version | Invocation::Help(_) => unreachable!("neither flag is in the list"),
