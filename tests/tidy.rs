@@ -40,7 +40,7 @@ const PHRASES: &[(&str, &str)] = &[
 ];
 
 /// Public or stored names that contain a dialect word. docs/glossary.md explains them.
-const PUBLIC_NAMES: &str = r#"\bAnswer\b|\.answer\b|\banswer:|[`"]buried|\bburied[`"]"#;
+const PUBLIC_NAMES: &str = r#"\bAnswer\b|\.answer\b|fn answer\(|::answer\b|[`"]buried|\bburied[`"]"#;
 
 /// Files whose text is recorded from other programs or fixed by a format.
 const RECORDED: &[&str] =

@@ -223,7 +223,7 @@ fn open_owner(
     let (client_urls, binary_urls) = (client_urls.clone(), binary_urls.clone());
     let config = Config { client_urls, binary_urls, ..config };
     Shard::open(config, &wal, map, &meta, plan.clock.now_us())
-        .map_err(|error| StartError::Shard(error.to_string()))
+        .map_err(|error| StartError::Shard(error.with_remedy()))
 }
 
 /// Waits until every keyspace has opened its files and any identity change is durable.

@@ -5,7 +5,6 @@
 
 mod memory_limit;
 
-use std::fmt::Write;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -14,6 +13,7 @@ use std::path::{Path, PathBuf};
 pub use memory_limit::memory_limit_bytes;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use shard::metrics::process::ProcessUsage;
 
 /// The CPUs that this process may run on, and its CPU quota.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,41 +134,9 @@ pub fn process_metrics(start_time_s: f64) -> String {
     };
     let (virtual_bytes, resident_bytes) = (status_bytes("VmSize:"), status_bytes("VmRSS:"));
     let cpu_s = usage.tv_sec as f64 + usage.tv_nsec as f64 / 1e9;
-    let mut text = String::new();
-    for (name, kind, help, value) in [
-        (
-            "process_cpu_seconds_total",
-            "counter",
-            "Total user and system CPU time, in seconds.",
-            cpu_s,
-        ),
-        ("process_open_fds", "gauge", "Open file descriptors.", open as f64),
-        ("process_max_fds", "gauge", "Maximum number of open file descriptors.", files_max as f64),
-        // etcd also exports these two under its own names.
-        ("os_fd_used", "gauge", "Open file descriptors.", open as f64),
-        ("os_fd_limit", "gauge", "Maximum number of open file descriptors.", files_max as f64),
-        (
-            "process_virtual_memory_bytes",
-            "gauge",
-            "Virtual memory size, in bytes.",
-            virtual_bytes as f64,
-        ),
-        (
-            "process_resident_memory_bytes",
-            "gauge",
-            "Resident memory size, in bytes.",
-            resident_bytes as f64,
-        ),
-        (
-            "process_start_time_seconds",
-            "gauge",
-            "Start time of the process, in seconds since the Unix epoch.",
-            start_time_s,
-        ),
-    ] {
-        let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");
-    }
-    text
+    let open_files = open as u64;
+    ProcessUsage { cpu_s, open_files, files_max, virtual_bytes, resident_bytes, start_time_s }
+        .render()
 }
 
 /// Notifies systemd that the service is ready, if `NOTIFY_SOCKET` is set.

@@ -285,14 +285,14 @@ fn clients_cannot_exhaust_the_file_descriptors() {
     let mut serving = Serving::run(&mut limited);
     let connect = |port| TcpStream::connect(("127.0.0.1", port)).unwrap();
     let mut clients: Vec<_> = (0..150).map(|_| connect(ports[0])).collect();
-    serving.read_until("clients are turned away");
+    serving.read_until("rejecting clients");
     for (stream, path) in [(&mut clients[0], "/health"), (&mut connect(ports[1]), "/version")] {
         write!(stream, "GET {path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n\r\n").unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();
         assert!(response.contains("200 OK"), "{path}: {response}");
     }
-    assert!(!serving.log.contains("no file descriptors left"), "{}", serving.log);
+    assert!(!serving.log.contains("out of file descriptors"), "{}", serving.log);
 }
 
 /// Mounts a small file system, which needs root. Without it, the test prints that it was skipped.

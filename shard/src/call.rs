@@ -423,8 +423,8 @@ pub struct PutAck {
 
 impl From<PutAck> for CallResponse {
     /// Converts to the general form, for code without a fast path for puts.
-    fn from(answer: PutAck) -> CallResponse {
-        let PutAck { origin, raft_term, revision } = answer;
+    fn from(ack: PutAck) -> CallResponse {
+        let PutAck { origin, raft_term, revision } = ack;
         let put = api::PutResponse { revision, ..api::PutResponse::default() };
         let outcome = Outcome::Applied(api::Response::Put(put));
         CallResponse { origin, raft_term, outcome, charge: Charge::default() }

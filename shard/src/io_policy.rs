@@ -158,12 +158,12 @@ impl Thrifty {
         &mut self,
         leader: ReplicaId,
         term: u64,
-        news: CommitNoticeMode,
+        mode: CommitNoticeMode,
         peers: &mut Peers,
     ) {
-        match peers.send(leader.0, &PeerMessage::CommitNoticeMode { mode: news }) {
+        match peers.send(leader.0, &PeerMessage::CommitNoticeMode { mode }) {
             // A leader of an older release sends every notice at once.
-            Ok(()) | Err(SendError::Version) => self.preference = Some((leader, term, news)),
+            Ok(()) | Err(SendError::Version) => self.preference = Some((leader, term, mode)),
             Err(_) => {}
         }
     }

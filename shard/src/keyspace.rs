@@ -11,8 +11,8 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::replica::DEFAULT_GROUP;
-
+/// The ID of the default keyspace's Raft group.
+pub const DEFAULT_GROUP: u64 = 1;
 /// The name of the keyspace that every member has.
 pub const DEFAULT_NAME: &str = "default";
 /// The maximum length of a keyspace name, in bytes.

@@ -26,5 +26,6 @@ mod session;
 mod shard;
 mod wal;
 
-pub use replica::{DEFAULT_GROUP, StartError};
+pub use keyspace::DEFAULT_GROUP;
+pub use replica::StartError;
 pub use shard::{Shard, method_labels, pending_install};

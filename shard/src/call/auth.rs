@@ -28,7 +28,7 @@ impl std::fmt::Debug for Claim {
     /// Omits the token.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Claim::Anonymous => f.write_str("Nobody"),
+            Claim::Anonymous => f.write_str("Anonymous"),
             Claim::Token(_) => f.write_str("Token"),
             Claim::Certified(user) => f.debug_tuple("Certified").field(user).finish(),
             Claim::LoggedIn(login) => login.fmt(f),

@@ -76,8 +76,6 @@ use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::wal::ShardWal;
 
-/// The Raft group of the default keyspace.
-pub const DEFAULT_GROUP: u64 = 1;
 /// Units of engine work in a step. A unit is about one tree descent, and a step about a millisecond.
 const STEP_WORK_UNITS: u32 = 1_000;
 /// Raft is notified if the process was suspended for more than this many ticks.

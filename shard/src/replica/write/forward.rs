@@ -347,7 +347,7 @@ impl Proposals {
         self.refuse(cx, held.counter, why);
     }
 
-    /// Appends a proposal that another member forwarded, or tells that member why not.
+    /// Appends a proposal that another member forwarded, or sends that member the reason why not.
     #[inline(never)]
     pub fn on_peer_proposal<M: PageMap>(
         &mut self,
@@ -487,7 +487,7 @@ pub(crate) fn call_of(request: LeaderRequest) -> Call {
     }
 }
 
-/// The request that stands for a call, if only the leader answers it.
+/// The peer request for a call that only the leader can serve.
 pub(crate) fn leader_request_of(call: &Call) -> Option<LeaderRequest> {
     match call {
         Call::LeaseKeepAlive { id } => Some(LeaderRequest::LeaseKeepAlive { id: *id }),
