@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use crate::Command;
+
 /// A set of log entries and stored records that every member of a group understands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClusterVersion {
@@ -28,6 +30,36 @@ impl ClusterVersion {
     /// The number that is stored, sent and shown.
     pub fn number(self) -> u16 {
         self as u16
+    }
+}
+
+impl Command<'_> {
+    /// The lowest cluster version at which a member may propose this command.
+    pub fn first_version(&self) -> ClusterVersion {
+        match self {
+            Command::AsUser { command, .. } => command.first_version(),
+            Command::Genesis { .. }
+            | Command::Put(_)
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::Compact { .. }
+            | Command::CompactStep { .. }
+            | Command::LeaseGrant { .. }
+            | Command::LeaseRevoke { .. }
+            | Command::Alarm { .. }
+            | Command::MembersBootstrap { .. }
+            | Command::MemberPublish { .. }
+            | Command::MemberAdd { .. }
+            | Command::MemberRemove { .. }
+            | Command::MemberPromote { .. }
+            | Command::MemberUpdate { .. }
+            | Command::ClusterUpgrade(_)
+            | Command::Checkpoint
+            | Command::Auth(_) => ClusterVersion::V1,
+            Command::MembersReset(_) | Command::LeaseTick { .. } | Command::LeaseRenew { .. } => {
+                ClusterVersion::V2
+            }
+        }
     }
 }
 

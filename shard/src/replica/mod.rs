@@ -28,7 +28,7 @@ mod counters;
 mod disk_health;
 mod dispatch;
 mod gauges;
-pub(crate) mod lease;
+mod lease;
 mod lifecycle;
 mod membership;
 mod messages;

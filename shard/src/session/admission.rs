@@ -14,14 +14,13 @@ use api::{
 };
 use bytes::{Bytes, BytesMut};
 use engine::command;
-use engine::limits::{PUT_KEY_SIZE_BYTES_MAX, TXN_DEPTH_MAX};
+use engine::limits::{LEASE_TTL_S_MAX, PUT_KEY_SIZE_BYTES_MAX, TXN_DEPTH_MAX};
 use engine::page::limits::VALUE_SIZE_BYTES_MAX;
 use net::etcd::check;
 
-use super::Context;
-use crate::call::{Call, OwnedRange, ProposalClass};
+use super::{Context, errors};
+use crate::call::{Call, OwnedRange, ProposalClass, Unavailable};
 use crate::input::ConnectionId;
-use crate::replica::lease::clock::{TTL_S_MAX, ttl_s_min};
 
 /// The quota cost of a put besides its key and value, as in etcd.
 const PUT_COST_BYTES: u64 = 256;
@@ -109,9 +108,15 @@ pub(super) fn compact(context: &Context, revision: i64, physical: bool) -> Resul
     encode(context, &Command::Compact { revision }, class)
 }
 
+/// The minimum TTL in seconds: 1.5 election timeouts, rounded up, as in etcd.
+fn ttl_s_min(election_timeout_us: u64) -> i64 {
+    let us = election_timeout_us + election_timeout_us / 2;
+    i64::try_from(us.div_ceil(1_000_000)).expect("an election timeout is at most minutes")
+}
+
 #[inline(never)]
 pub(super) fn lease_grant(context: &mut Context, id: i64, ttl_s: i64) -> Result<Call, Status> {
-    if TTL_S_MAX < ttl_s {
+    if LEASE_TTL_S_MAX < ttl_s {
         return Err(status::LEASE_TTL_TOO_LARGE);
     }
     let ttl_s = ttl_s.max(ttl_s_min(context.config.raft.election_timeout_us));
@@ -142,6 +147,9 @@ pub(super) fn auth_change(context: &Context, change: AuthChange<'_>) -> Result<C
 }
 
 fn encode(context: &Context, command: &Command<'_>, class: ProposalClass) -> Result<Call, Status> {
+    if context.cluster_version < command.first_version() {
+        return Err(errors::status_of(Unavailable::ClusterVersionTooOld));
+    }
     let mut bytes = Vec::new();
     command::encode(command, ProposalId::default(), &mut bytes);
     propose(context, bytes, class)
@@ -251,6 +259,12 @@ mod tests {
             let want = command::decode(&entry).map(|_| ()).map_err(|_| status::TOO_MANY_OPS);
             assert_eq!(verdict, want, "{levels} levels");
         }
+    }
+
+    #[test]
+    fn the_shortest_ttl_follows_the_election_timeout() {
+        assert_eq!(ttl_s_min(1_000_000), 2);
+        assert_eq!(ttl_s_min(2_000_000), 3);
     }
 
     #[test]

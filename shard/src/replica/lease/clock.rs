@@ -11,15 +11,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The minimum TTL in seconds: 1.5 election timeouts, rounded up, as in etcd.
-pub fn ttl_s_min(election_timeout_us: u64) -> i64 {
-    let us = election_timeout_us + election_timeout_us / 2;
-    i64::try_from(us.div_ceil(1_000_000)).expect("an election timeout is at most minutes")
-}
-
-/// Longest TTL that etcd grants, seconds.
-pub const TTL_S_MAX: i64 = 9_000_000_000;
-
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     ttl_s: i64,
@@ -228,11 +219,5 @@ mod tests {
         clock.start(7, 5, 6 * SECOND_US);
         clock.restart([(1, 5, 0), (7, 5, 0)].into_iter(), 7 * SECOND_US, 0);
         assert_eq!(clock.ids_by_deadline(), [1, 7]);
-    }
-
-    #[test]
-    fn the_shortest_ttl_follows_the_election_timeout() {
-        assert_eq!(ttl_s_min(1_000_000), 2);
-        assert_eq!(ttl_s_min(2_000_000), 3);
     }
 }

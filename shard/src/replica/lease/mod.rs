@@ -8,7 +8,7 @@
 //!
 //! Source: docs/design/replication.md.
 
-pub(crate) mod clock;
+mod clock;
 mod renewals;
 
 use api::{AlarmType, ClusterVersion, Command, RevokeCause};
