@@ -9,21 +9,21 @@ const CHECK: &str = "log lines";
 
 /// The beginnings of expected warnings, each with the fault that may cause it.
 const EXPECTED: &[(Cause, &str)] = &[
-    (Cause::LostBytes, "closing a peer's connection: what came is not the protocol"),
-    (Cause::Rot, "the WAL is damaged"),
-    (Cause::Rot, "a page that the start needs is broken"),
+    (Cause::LostBytes, "closing a peer connection after a protocol error"),
+    (Cause::Rot, "the WAL is corrupt"),
+    (Cause::Rot, "a page that the start needs is corrupt"),
     (Cause::Rot, "the store is lost"),
-    (Cause::Rot, "a broken page was repaired from another member"),
-    (Cause::Rot, "the member starts from the state of another one"),
-    (Cause::Rot, "the installed state cannot be opened"),
+    (Cause::Rot, "repaired a corrupt page from another member"),
+    (Cause::Rot, "re-seeded this member from another member's snapshot; check this disk"),
+    (Cause::Rot, "the installed snapshot"),
     (Cause::Divergence, "re-seeding the store: it differs"),
     // Other checkers verify that these are served in the end.
-    (Cause::Rot, "no entry is applied: a broken page was found on no other member"),
-    (Cause::Rot, "a broken page was found on no other member"),
-    (Cause::Rot, "watches that are behind are not served"),
+    (Cause::Rot, "no other member supplied a corrupt page; applying"),
+    (Cause::Rot, "no other member supplied a corrupt page"),
+    (Cause::Rot, "watches cannot catch up"),
     (Cause::LostState, "the data directory is older than a peer remembers"),
     (Cause::LostState, "recovery waits for every other voter"),
-    (Cause::ForcedCluster, "the cluster goes on with this member alone"),
+    (Cause::ForcedCluster, "forced a new cluster with this member alone"),
     (Cause::MembershipChange, "the member has been permanently removed from the cluster"),
 ];
 
@@ -32,7 +32,7 @@ const EXPECTED: &[(Cause, &str)] = &[
 const HANDSHAKE_REFUSALS: &[&str] = &[
     "refused a peer's connection",
     "a peer refused the connection",
-    "a peer's answer is another's",
+    "a different member responded at a peer's URL",
 ];
 const REASONS: &[(Cause, &str)] = &[
     (Cause::MembershipChange, "Removed"),

@@ -339,7 +339,7 @@ fn a_truncated_segment_prevents_a_start_only_if_it_is_needed() {
                 assert_intact(single.member.kill(), &what);
             } else {
                 let refusal = Single::start(storage).err().expect(&what);
-                assert!(refusal.contains("is cut") && names_remedy(&refusal), "{refusal}");
+                assert!(refusal.contains("is truncated") && names_remedy(&refusal), "{refusal}");
             }
         }
     }

@@ -133,7 +133,7 @@ fn assert_reads(group: &mut Group, slot: usize, model: &Model) {
 
 fn repairs(group: &mut Group, slot: usize) -> usize {
     let warnings = &group.member(slot).warnings;
-    warnings.iter().filter(|line| line.contains("a broken page was repaired")).count()
+    warnings.iter().filter(|line| line.contains("repaired a corrupt page")).count()
 }
 
 /// Asserts that all members have the same meta pages, and that every page that reads need is
@@ -216,7 +216,7 @@ fn a_page_corrupt_on_all_members_is_refused_and_the_rest_is_served() {
     let failure = group.call(leader, &mut client, &Request::Range(all())).unwrap_err();
     assert!(failure.message.contains("corrupt cluster"), "{failure:?}");
     let warnings = &group.member(leader).warnings;
-    assert!(warnings.iter().any(|line| line.contains("on no other member")), "{warnings:?}");
+    assert!(warnings.iter().any(|line| line.contains("no other member supplied")), "{warnings:?}");
     assert!(group.http_get(leader, ListenerKind::Client, "/health").contains("ALARM CORRUPT"));
     let one = RangeRequest { key: b"key-0000", ..RangeRequest::default() };
     group.call(leader, &mut client, &Request::Range(one)).expect("that is on another page");
@@ -389,7 +389,7 @@ fn left_without_pages(
     group.advance(4_000_000);
     group.run_until("it is where the others are", |group| caught_up(group, [leader, follower]));
     let warnings = &group.member(follower).warnings;
-    assert!(warnings.iter().any(|line| line.contains("no entry is applied")), "{warnings:?}");
+    assert!(warnings.iter().any(|line| line.contains("applying waits")), "{warnings:?}");
     assert_reads(&mut group, follower, &model);
     (group, model, [leader, follower])
 }
@@ -505,7 +505,7 @@ fn a_compaction_over_corrupt_pages_does_not_end_a_single_member() {
     group.advance(20_000_000);
     assert_reads(&mut group, 0, &model);
     let warnings = &group.member(0).warnings;
-    let matching = warnings.iter().filter(|line| line.contains("is not removed")).count();
+    let matching = warnings.iter().filter(|line| line.contains("compaction is paused")).count();
     assert!((2..=4).contains(&matching), "{warnings:?}");
     // The member also survives its next start.
     group.kill(0);

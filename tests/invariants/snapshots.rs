@@ -206,7 +206,7 @@ fn a_snapshot_that_does_not_fit_on_the_disk_is_fetched_again_later() {
     let (mut group, [leader, follower], _) = with_one_behind();
     group.member(follower).set_staging_full(true);
     group.advance(30_000_000);
-    let is_reported = |line: &&String| line.contains("the disk has no room for the state");
+    let is_reported = |line: &&String| line.contains("the disk has no space for a snapshot");
     let member = group.member(follower);
     assert!(!member.has_exited && !member.disk_ops.contains(&DiskOp::PagesInstall));
     assert_eq!(member.warnings.iter().filter(is_reported).count(), 1, "{:?}", member.warnings);

@@ -135,7 +135,7 @@ fn a_partly_replaced_log_is_not_mistaken_for_a_complete_one() {
         let mut restarted = SimMember::start(config, storage, 1).expect("it starts");
         refuse_dials(&mut restarted);
         let is_complete = end <= restarted.raft_status().last.index.0;
-        let is_reported = restarted.warnings.iter().any(|line| line.contains("the WAL is damaged"));
+        let is_reported = restarted.warnings.iter().any(|line| line.contains("the WAL is corrupt"));
         assert!(is_complete || is_reported, "a part of the log is taken for all of it");
         partial += usize::from(is_reported && written.groups[&GROUP].missing.is_empty());
         group.pump();

@@ -152,22 +152,22 @@ impl Coverage {
         let leads = || fields.iter().any(|(name, value)| *name == "role" && value == "Leader");
         match message {
             "role changed" if leads() => self.add(Counter::Election),
-            "fetching the state of the cluster from a member" => {
+            "fetching a snapshot from another member" => {
                 self.add(Counter::SnapshotFetchBegun)
             }
-            "fetching the state of the cluster was interrupted" => {
+            "fetching a snapshot was interrupted; it will be retried" => {
                 self.add(Counter::SnapshotFetchInterrupted);
             }
-            "installed the state of the cluster" => self.add(Counter::SnapshotInstalled),
-            "a broken page was repaired from another member" => self.add(Counter::PageRepaired),
+            "installed a snapshot" => self.add(Counter::SnapshotInstalled),
+            "repaired a corrupt page from another member; check this disk" => self.add(Counter::PageRepaired),
             "refused a peer's connection"
                 if fields.iter().any(|(_, value)| value == "DataDirectory") =>
             {
                 self.add(Counter::DirectoryRefused);
             }
             _ if message.starts_with("re-seeding the store") => self.add(Counter::Reseed),
-            "the WAL is mended" => self.add(Counter::WalRepaired),
-            "the member starts from the state of another one" => {
+            "repaired the WAL" => self.add(Counter::WalRepaired),
+            "re-seeded this member from another member's snapshot; check this disk" => {
                 self.add(Counter::StartFromSnapshot)
             }
             _ => {}

@@ -282,7 +282,7 @@ fn files_of_other_kinds_are_named_as_such() {
     let backup = Backup::new().put(2, 0, b"a", b"").bytes();
     let cases = [
         (&b"\x1f\x8b\x08\x00"[..], "compressed with gzip"),
-        (&[b'x'; 9_000], "no backup of etcd"),
+        (&[b'x'; 9_000], "not an etcd backup"),
         (b"", "truncated"),
         (&backup[..backup.len() - 1], "truncated"),
     ];

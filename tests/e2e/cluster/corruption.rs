@@ -43,7 +43,7 @@ fn wals_corrupt_in_different_places_are_repaired_from_each_other() {
         }
         for member in 0..=round {
             let log = cluster.member(member).log();
-            assert!(log.contains("the WAL is mended"), "{}", log.tail(20));
+            assert!(log.contains("repaired the WAL"), "{}", log.tail(20));
         }
         verify(&cluster, &ALL, &records);
         assert_same_hash(&cluster, &ALL);
@@ -92,7 +92,7 @@ fn corrupt_pages_on_a_follower_and_on_a_leader_are_repaired_from_peers() {
         assert_same_hash(&cluster, &ALL);
         wait_for_metric(&urls[member], "corestone_pages_repaired_total", 1);
         let log = cluster.member(member).log();
-        assert!(log.contains("a broken page was repaired from another member"));
+        assert!(log.contains("repaired a corrupt page from another member"));
         assert!(cluster.member(member).is_running());
         wait_for_idle_frame(cluster.member(member));
         cluster.member(member).kill();

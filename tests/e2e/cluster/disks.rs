@@ -1,6 +1,6 @@
 //! Tests that a cluster keeps committing when one member's disk is slow or hangs.
 //!
-//! Test flags make that member delay its WAL sync completions (docs/test-flags.md). The data
+//! Test flags make that member delay its WAL sync completions (docs/configuration.md). The data
 //! directories are on tmpfs, so no real disk adds delay.
 
 use std::time::{Duration, Instant};

@@ -34,7 +34,7 @@ fn a_disk_that_runs_full_stops_writes_and_nothing_else() {
     let written = fill(&urls);
     assert!(50 < written, "{written} values before the disk was full");
     let log = cluster.member(0).log();
-    assert!(log.contains("the member lives on its space reserve"), "{}", log.tail(20));
+    assert!(log.contains("the member is using its space reserve"), "{}", log.tail(20));
     let (full, other) = (member_id(&urls[0]), member_id(&urls[1]));
     assert_ne!(full, other);
     let has_alarm = |url: &str| alarms(url).contains(&format!("{full}"));
@@ -61,7 +61,7 @@ fn a_disk_that_runs_full_stops_writes_and_nothing_else() {
     cluster.member(0).restart();
     assert!(is_refused(&urls[0]));
     mount.change(LARGER_DISK);
-    wait_until(|| cluster.member(0).log().contains("the space reserve is whole"));
+    wait_until(|| cluster.member(0).log().contains("the space reserve is restored"));
     retry_rpc(&urls[0], "Maintenance.Alarm", &disarm);
     for url in &urls {
         retry_rpc(url, "KV.Put", "key: 'after' value: '1'");
@@ -98,7 +98,7 @@ fn a_corrupt_page_on_a_full_disk_is_repaired_using_the_reserve() {
     let mut rest = std::fs::File::create(data.join("lost+found")).unwrap();
     while rest.write_all(&[0; 4096]).is_ok() {}
     cluster.member(0).restart();
-    let repaired = "a broken page was repaired from another member";
+    let repaired = "repaired a corrupt page from another member";
     wait_until(|| cluster.member(0).log().contains(repaired));
     let read = "key: 'corrupt/' range_end: 'corrupt0' serializable: true";
     assert!(format!("{:?}", retry_rpc(&url, "KV.Range", read)).contains("I64(20)"));

@@ -12,7 +12,7 @@ const ALL: [usize; 3] = [0, 1, 2];
 const LARGE_WRITES: usize = 150;
 const KEYS_PER_WRITE: usize = 100;
 const VALUE_SIZE_BYTES: usize = 11_000;
-const INSTALLED: &str = "installed the state of the cluster";
+const INSTALLED: &str = "installed a snapshot";
 const LOG_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Writes enough data that the leader discards its earlier entries.
@@ -47,7 +47,7 @@ fn a_lagging_member_catches_up_by_snapshot_while_clients_write() {
     cluster.member(lagging).kill();
     outgrow_the_log(&urls[0], 1);
     cluster.member(lagging).spawn();
-    cluster.members()[lagging].log().wait_for("fetching the state", LOG_TIMEOUT);
+    cluster.members()[lagging].log().wait_for("fetching a snapshot", LOG_TIMEOUT);
     cluster.member(lagging).kill();
     cluster.member(lagging).restart();
     load.wait_for_new(20);

@@ -41,11 +41,11 @@ fn a_member_repairs_a_corrupt_page_and_reseeds_a_diverged_store() {
         flip(&path, page * PAGE_BYTES + 3_000);
     }
     witness.check_reads(member);
-    assert!(member.log().wait_for("was repaired from another member", TIMEOUT).is_some());
+    assert!(member.log().wait_for("repaired a corrupt page from another member", TIMEOUT).is_some());
     member.kill();
     diverge(member);
     member.spawn();
-    for line in ["re-seeding the store", "installed the state of the cluster"] {
+    for line in ["re-seeding the store", "installed a snapshot"] {
         assert!(member.log().wait_for(line, TIMEOUT).is_some(), "{}", member.log().tail(20));
     }
     member.wait_until_ready().unwrap();

@@ -64,7 +64,7 @@ fn a_data_directory_of_etcd_is_refused_and_left_untouched() {
     std::fs::write(data.join("member/wal/0000000000000000-0000000000000000.wal"), b"x").unwrap();
     let before = tree(&data);
     let log = refused(&mut member);
-    assert!(log.contains("is one of etcd (it holds member/)"), "{log}");
+    assert!(log.contains("belongs to etcd (it contains member/)"), "{log}");
     assert_eq!(tree(&data), before);
     assert_eq!(std::fs::read_dir(&data).unwrap().count(), 1, "something was added");
 }
@@ -77,7 +77,7 @@ fn a_foreign_directory_is_refused_and_left_untouched() {
     std::fs::write(data.join("thesis.tex"), b"years of work").unwrap();
     let before = tree(&data);
     let log = refused(&mut member);
-    assert!(log.contains("not one of corestone") && log.contains("thesis.tex"), "{log}");
+    assert!(log.contains("does not belong to corestone") && log.contains("thesis.tex"), "{log}");
     assert_eq!(tree(&data), before);
 }
 

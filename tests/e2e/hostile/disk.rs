@@ -52,7 +52,7 @@ fn assert_reads_or_exit_for_space(member: &mut Member, witness: &Witness) {
 /// Asserts that the client got `error` because the member exited for lack of space.
 fn assert_exit_for_space(member: &mut Member, error: &Error) {
     assert!(member.wait_for_exit(crate::TIMEOUT).is_some(), "{error:?}");
-    let line = member.log().wait_for("the member ends", crate::TIMEOUT);
+    let line = member.log().wait_for("the member is exiting after a fatal error", crate::TIMEOUT);
     assert!(line.is_some_and(|line| line.contains("space")), "{}", member.log().tail(5));
 }
 

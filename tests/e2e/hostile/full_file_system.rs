@@ -41,7 +41,7 @@ pub fn check(program: &Program, file_system: &str) {
 
     std::fs::remove_file(&filler).unwrap();
     rustix::fs::syncfs(File::open(&data).unwrap()).unwrap();
-    let restored = member.log().wait_for("the space reserve is whole", TIMEOUT);
+    let restored = member.log().wait_for("the space reserve is restored", TIMEOUT);
     assert!(restored.is_some(), "{}", member.log().tail(10));
     let raised = alarm(&member, r#"{"action":"GET"}"#);
     let id = raised.split(r#""memberID":""#).nth(1).and_then(|rest| rest.split('"').next());

@@ -25,7 +25,7 @@ fn a_seccomp_filter_without_io_uring_is_lived_with() {
     member.terminate();
     member.set_program(Program::Corestone(IoDriver::Uring));
     let log = crate::directory::refused(&mut member);
-    assert!(log.contains("the driver cannot run"), "{log}");
+    assert!(log.contains("the io_uring driver cannot run"), "{log}");
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn cores_that_are_refused_io_uring_use_the_portable_driver() {
     let mut member = Member::unstarted(&Program::Corestone(IoDriver::Auto), &["--cores=24"]);
     member.set_command_hook(|command| lock_at_most(command, 512 << 10));
     member.restart();
-    if !member.log().contains("io_uring is refused to a core: it runs on the portable driver") {
+    if !member.log().contains("io_uring is unavailable for this core; using the portable driver") {
         println!("the locked-memory limit did not restrict io_uring here");
     }
     let mut witness = Witness::start(&member);
@@ -112,5 +112,5 @@ fn lock_at_most(command: &mut Command, size_bytes: u64) {
     }
 }
 
-const WARNING: &str = "io_uring cannot be used: the portable driver runs instead";
+const WARNING: &str = "io_uring is unavailable; using the portable driver";
 const CAP_IPC_LOCK: libc::c_ulong = 14;

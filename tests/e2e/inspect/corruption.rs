@@ -40,7 +40,7 @@ fn a_flipped_byte_in_any_kind_of_page_is_reported() {
         assert!(line.starts_with(&format!("{name}: ")), "{intact:?}");
     }
     assert!(lines[6].starts_with("store: revision "), "{intact:?}");
-    assert_eq!(lines[7], "every page is whole, reached once and in order", "{intact:?}");
+    assert_eq!(lines[7], "every page is intact and referenced once, and the keys are in order", "{intact:?}");
     let meta = inspect(&["meta"], &directory);
     assert_eq!(meta.status, 0, "{meta:?}");
     assert!(meta.text.contains("  keys: root ") && meta.text.contains("newest: slot "), "{meta:?}");
@@ -87,7 +87,7 @@ fn flipped_meta_pages(directory: &Path, path: &Path, bytes: &[u8]) {
     assert_eq!(both.status, 1, "{both:?}");
     assert!(both.text.contains("slot 1: DAMAGED: ") && both.text.contains("newest: none"));
     let pages = inspect(&["pages"], directory);
-    assert_eq!((pages.status, &pages.text[..]), (1, "DAMAGED: no meta page is whole\n"));
+    assert_eq!((pages.status, &pages.text[..]), (1, "DAMAGED: no meta page is valid\n"));
     std::fs::write(path, bytes).unwrap();
 }
 
@@ -145,7 +145,7 @@ fn a_corrupt_wal_is_distinguished_from_a_torn_one() {
     file.set_len(middle.offset).unwrap();
     let report = inspect(&["wal"], &directory);
     assert_eq!(report.status, 1, "{report:?}");
-    assert!(report.text.contains("DAMAGED: no segment is made of this size"), "{report:?}");
+    assert!(report.text.contains("DAMAGED: not a valid segment size"), "{report:?}");
     file.set_len(0).unwrap();
     let report = inspect(&["wal"], &directory);
     assert_eq!(report.status, 1, "{report:?}");

@@ -88,7 +88,7 @@ fn a_directory_that_is_not_a_data_directory_is_refused() {
     for subcommand in ["meta", "wal", "pages", "log"] {
         let report = inspect(&[subcommand], empty.path());
         assert_eq!(report.status, 2, "{subcommand}: {report:?}");
-        assert!(report.stderr.contains("no data directory"), "{report:?}");
+        assert!(report.stderr.contains("not a corestone data directory"), "{report:?}");
         assert_eq!(report.text, "");
         assert_eq!(files::tree(empty.path()).len(), 0, "{subcommand} made a file");
     }
@@ -112,7 +112,7 @@ fn a_member_without_a_checkpoint_is_reported_in_full() {
     assert_eq!(report.status, 0, "{report:?}");
     let lines: Vec<&str> = report.text.lines().collect();
     assert!(lines[0].starts_with("wal-0: log ") && lines[0].contains(", run 1, ends at 1:"));
-    let is_counted = lines[1].starts_with("  ") && lines[1].contains(" whole frames with ");
+    let is_counted = lines[1].starts_with("  ") && lines[1].contains(" intact frames with ");
     assert!(is_counted, "{report:?}");
     assert_eq!(&lines[2..4], ["  segment 1: 4194304 bytes", "  segment 2: 67108864 bytes"]);
     let of_group = "  group 1: term 1, vote ";

@@ -162,7 +162,7 @@ fn a_healthy_directory_gives_everything_that_was_acknowledged() {
     let cases: [(&[&Path], &str); 4] = [
         (&[&directory, &file], "the file exists"),
         (&[&directory, &inside], "outside of"),
-        (&[folder.path(), &inside], "no data directory"),
+        (&[folder.path(), &inside], "not a corestone data directory"),
         (&[&directory], "<FILE>"),
     ];
     for (paths, reason) in cases {
@@ -244,7 +244,7 @@ fn corrupt_pages_cost_nothing_while_the_log_reaches_back() {
     assert!(salvage(&member, &[]).expect(0, &["note: meta page"]).keys() == keys);
     flip(&page_file(&member), newest);
     flip_pages(&member, |_| true);
-    assert!(salvage(&member, &[]).expect(0, &["is damaged: page"]).keys() == keys);
+    assert!(salvage(&member, &[]).expect(0, &["is corrupt: page"]).keys() == keys);
 }
 
 #[test]
@@ -261,7 +261,7 @@ fn what_corrupt_pages_held_is_listed_and_the_rest_is_saved() {
     // The freelist's pages hold no data.
     let is_freelist = |page: &[u8]| (3..=5).contains(&page[24]);
     flip_pages(&member, is_freelist);
-    assert!(salvage(&member, &[]).expect(0, &["is damaged"]).keys() == keys);
+    assert!(salvage(&member, &[]).expect(0, &["is corrupt"]).keys() == keys);
     flip_pages(&member, is_freelist);
 
     let is_value = |page: &[u8]| page.starts_with(b"LARGE VALUE");

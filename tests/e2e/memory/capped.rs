@@ -16,7 +16,7 @@ pub const GROWTH_BYTES_MAX: usize = 30 * MIB;
 /// The size of the values that [`Capped::fill`] writes.
 pub const VALUE_BYTES: usize = 256 << 10;
 
-pub const TOO_LARGE: &str = "larger than the memory for answers";
+pub const TOO_LARGE: &str = "exceeds the response memory limit";
 pub const TOO_MANY: &str = "too many requests";
 
 pub struct Capped {
