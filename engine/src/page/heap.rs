@@ -175,10 +175,6 @@ impl PageMap for &HeapPages {
     ) -> Result<&[u8], Corruption> {
         HeapPages::pages(self, first, count, expected)
     }
-
-    fn forget(&self, _first: PageNumber, _count: u32) {
-        unreachable!("a read-only view is never written")
-    }
 }
 
 #[cfg(test)]

@@ -75,8 +75,6 @@ pub trait PageMap {
         self.pages(first, count, expected).map(<[u8]>::to_vec)
     }
 
-    /// The pages are about to be written again. Only maps that observe a store act on this.
-    fn forget(&self, _first: PageNumber, _count: u32) {}
 
     /// A hint that no checkpoint uses the pages any more, so their memory may be released.
     fn release(&self, _first: PageNumber, _count: u64) {}

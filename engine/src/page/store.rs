@@ -414,9 +414,6 @@ impl<M: PageMap> Store<M> {
         assert!(self.may_end_interval(), "the last checkpoint is not durable yet");
         self.release_images(usize::MAX);
         let plan = finish::end_interval(self, trees, applied_index, state);
-        for write in &plan.writes {
-            self.map.forget(write.first, (write.bytes.len() / PAGE_SIZE_BYTES) as u32);
-        }
         self.interval += 1;
         plan
     }

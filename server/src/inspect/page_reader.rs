@@ -173,10 +173,6 @@ impl PageMap for CopiedPages<'_> {
     ) -> Result<Vec<u8>, Corruption> {
         self.reader.pages(first, count, expected).map(Vec::from)
     }
-
-    fn forget(&self, _first: PageNumber, _count: u32) {
-        unreachable!("inspection never writes pages");
-    }
 }
 
 /// The amount of copied data above which [`CopiedPages::trim`] drops it.

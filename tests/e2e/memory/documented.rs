@@ -74,13 +74,13 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("INPUT_PENDING_BYTES_MAX", Bytes, "Binary input that waits"),
         ("WATCHES_MAX", Count, "Binary watches per connection"),
         ("WATCH_CREDIT_BYTES_MAX", Bytes, "Credit of a binary watch"),
-        ("REPLY_SIZE_BYTES_MAX", Bytes, "Response that `corestone-client` accepts"),
+        ("RESPONSE_SIZE_BYTES_MAX", Bytes, "Response that `corestone-client` accepts"),
         ("MEMBER_URLS_MAX", Count, "URLs of a member in a binary message"),
     ]),
     ("raft/src/quorum.rs", &[("MEMBERS_COUNT_MAX", Count, "Members")]),
     ("server/src/driver/workers/password.rs", &[("PASSWORD_SIZE_BYTES_MAX", Count, "Password")]),
     ("server/src/driver/net/slots.rs", &[
-        ("FILES_HELD_BACK", Count, "Client connections"),
+        ("FILES_RESERVED", Count, "Client connections"),
         ("FILES_PER_CORE", Count, "Client connections"),
     ]),
     ("shard/src/limits.rs", &[
@@ -100,23 +100,23 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ]),
     ("shard/src/replica/auth/passwords.rs", &[("PASSWORDS_MAX", Count, "Password checks in progress")]),
     ("shard/src/replica/auth/signed.rs", &[
-        ("ORDERS_MAX", Count, "Signed tokens being signed or verified"),
+        ("JOBS_MAX", Count, "Signed tokens being signed or verified"),
         ("TOKEN_SIZE_BYTES_MAX", Bytes, "Signed token"),
     ]),
     ("shard/src/replica/auth/tokens.rs", &[("TOKENS_MAX", Count, "Simple tokens")]),
-    ("shard/src/replica/background.rs", &[
+    ("shard/src/replica/compaction.rs", &[
         ("HELD_COMPACTIONS_MAX", Count, "Physical compactions that wait"),
     ]),
     ("shard/src/replica/read/backup.rs", &[("BACKUPS_MAX", Count, "Backups in progress")]),
     ("shard/src/replica/write/forward.rs", &[
         ("HELD_SIZE_BYTES_MAX", Bytes, "Writes that wait for a leader"),
-        ("ASKS_MAX", Count, "Lease requests forwarded to the leader"),
+        ("REQUESTS_MAX", Count, "Lease requests forwarded to the leader"),
     ]),
     ("shard/src/replica/write/add_gate.rs", &[
         ("HELD_MAX", Count, "Additions of members that wait for a checkpoint"),
     ]),
     ("shard/src/replica/write/preflight.rs", &[
-        ("LOOKS_MAX", Count, "Writes that wait for a page check after a start"),
+        ("CHECKS_MAX", Count, "Writes that wait for a page check after a start"),
     ]),
     ("shard/src/replica/write/pending.rs", &[("PROPOSALS_PENDING_MAX", Count, "Writes in progress")]),
     ("shard/src/replica/watch/mod.rs", &[
@@ -125,7 +125,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ("shard/src/session/context.rs", &[("INPUT_BUDGET_BYTES", Bytes, "Unfinished requests per core")]),
     ("shard/src/session/http/gateway.rs", &[
         ("REQUESTS_MAX", Count, "Requests in one body of a stream"),
-        ("BODY_ROOM_BYTES", Bytes, "Body or WebSocket message"),
+        ("BODY_OVERHEAD_BYTES", Bytes, "Body or WebSocket message"),
     ]),
     ("shard/src/session/grpc/mod.rs", &[("MESSAGE_SLACK_BYTES", Bytes, "Size of a gRPC request message")]),
     ("shard/src/session/grpc/request.rs", &[
