@@ -75,7 +75,6 @@ pub trait PageMap {
         self.pages(first, count, expected).map(<[u8]>::to_vec)
     }
 
-
     /// A hint that no checkpoint uses the pages any more, so their memory may be released.
     fn release(&self, _first: PageNumber, _count: u64) {}
 
