@@ -154,6 +154,33 @@ fn adding_a_caller_keeps_the_proposal_id() {
 }
 
 #[test]
+fn every_kind_has_a_sample_and_a_row_in_the_format_page() {
+    let genesis = |version_layout, range_tombstone_keys_min| Command::Genesis {
+        page_size_bytes: 4096,
+        value_inline_bytes_max: 640,
+        interval_pages_max: 10,
+        interval_bytes_max: 10,
+        range_tombstone_keys_min,
+        version_layout,
+    };
+    let older_layouts = [
+        genesis(VersionLayout::FullEvents, 0),
+        genesis(VersionLayout::FullEvents, 1),
+        genesis(VersionLayout::BareEvents, 1),
+        genesis(VersionLayout::CompactsReplaced, 1),
+    ];
+    let sampled: Vec<u8> =
+        samples().iter().chain(&older_layouts).map(|it| encoded(it)[1]).collect();
+    let page = include_str!("../../docs/format/command.md");
+    for line in include_str!("command/kind.rs").lines().filter(|it| it.contains("const KIND_")) {
+        let (_, number) = line.trim_end_matches(';').rsplit_once(' ').unwrap();
+        assert!(sampled.contains(&number.parse().unwrap()), "add to samples(): {line}");
+        let row = format!("\n| {number} | ");
+        assert!(page.contains(&row), "add to docs/format/command.md: {line}");
+    }
+}
+
+#[test]
 fn every_command_round_trips() {
     for command in samples() {
         let bytes = encoded(&command);

@@ -241,7 +241,21 @@ impl Auth {
                 self.check_root(caller)
             }
             // The rest are internal commands, or are checked before they are proposed.
-            _ => Ok(()),
+            Command::LeaseRevoke { cause: RevokeCause::Expired, .. }
+            | Command::Genesis { .. }
+            | Command::CompactStep { .. }
+            | Command::MembersBootstrap { .. }
+            | Command::MemberPublish { .. }
+            | Command::MemberAdd { .. }
+            | Command::MemberRemove { .. }
+            | Command::MemberPromote { .. }
+            | Command::MemberUpdate { .. }
+            | Command::MembersReset(_)
+            | Command::ClusterUpgrade(_)
+            | Command::LeaseTick { .. }
+            | Command::LeaseRenew { .. }
+            | Command::Checkpoint
+            | Command::AsUser { .. } => Ok(()),
         })
     }
 

@@ -6,7 +6,7 @@
 //! - The resulting pages depend neither on how an entry is sliced nor on which member sends the
 //!   response.
 //!
-//! Source: etcd's `server/etcdserver/apply` and `server/etcdserver/txn`.
+//! Source: etcd's server/etcdserver/apply and server/etcdserver/txn.
 
 use api::{
     AlarmAction, AlarmType, AuthChange, Caller, Charge, ClusterVersion, Command, EventList,
@@ -327,13 +327,9 @@ impl<M: PageMap> Engine<M> {
                 self.cluster_version = self.cluster_version.max(*version);
                 self.done()
             }
-            // No member proposes these before the upgrade, and version 1 cannot store their
-            // effects.
-            Command::LeaseTick { .. } | Command::LeaseRenew { .. } | Command::MembersReset(_)
-                if self.cluster_version < ClusterVersion::V2 =>
-            {
-                self.done()
-            }
+            // No member proposes a command before its version, and an older version could not
+            // store its effects.
+            _ if self.cluster_version < command.first_version() => self.done(),
             Command::LeaseTick { elapsed_ms } => {
                 self.lease_clock_ms += u64::from(LEASE_TICK_MS_MAX.min(*elapsed_ms));
                 self.done()
@@ -406,23 +402,33 @@ impl<M: PageMap> Engine<M> {
         if self.alarms.is_empty() {
             return None;
         }
-        let changes = matches!(
-            command,
-            Command::Put(_)
-                | Command::DeleteRange(_)
-                | Command::Txn(_)
-                | Command::Compact { .. }
-                | Command::LeaseGrant { .. }
-                | Command::LeaseRevoke { .. }
-        );
-        if changes && is_up(AlarmType::Corrupt) {
-            return Some(Reject::Corrupt);
-        }
         let takes_space = match command {
             Command::Put(_) | Command::LeaseGrant { .. } => true,
             Command::Txn(txn) => has_put(txn),
-            _ => false,
+            Command::DeleteRange(_) | Command::Compact { .. } | Command::LeaseRevoke { .. } => {
+                false
+            }
+            // No alarm forbids these.
+            Command::Genesis { .. }
+            | Command::CompactStep { .. }
+            | Command::Alarm { .. }
+            | Command::MembersBootstrap { .. }
+            | Command::MemberPublish { .. }
+            | Command::MemberAdd { .. }
+            | Command::MemberRemove { .. }
+            | Command::MemberPromote { .. }
+            | Command::MemberUpdate { .. }
+            | Command::MembersReset(_)
+            | Command::ClusterUpgrade(_)
+            | Command::LeaseTick { .. }
+            | Command::LeaseRenew { .. }
+            | Command::Checkpoint
+            | Command::Auth(_)
+            | Command::AsUser { .. } => return None,
         };
+        if is_up(AlarmType::Corrupt) {
+            return Some(Reject::Corrupt);
+        }
         (takes_space && is_up(AlarmType::NoSpace)).then_some(Reject::NoSpace)
     }
 

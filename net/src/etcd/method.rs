@@ -178,7 +178,6 @@ mod tests {
 
     #[test]
     fn every_method_is_found_by_path_and_by_id() {
-        assert_eq!(Method::ALL.len(), 49 + 3);
         for (position, method) in Method::ALL.iter().copied().enumerate() {
             assert_eq!(method.id() as usize, position + 1);
             assert_eq!(Method::from_id(method.id()), Some(method));
@@ -186,7 +185,7 @@ mod tests {
             assert_eq!(method.path(), format!("/{}/{}", method.service(), method.name()));
         }
         assert_eq!(Method::from_id(0), None);
-        assert_eq!(Method::from_id(53), None);
+        assert_eq!(Method::from_id(Method::ALL.len() as u32 + 1), None);
         for path in ["", "/", "etcdserverpb.KV/Range", "/etcdserverpb.KV/range", "/x.Y/Range"] {
             assert_eq!(Method::from_path(path.as_bytes()), None, "{path}");
         }

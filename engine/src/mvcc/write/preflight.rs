@@ -70,7 +70,23 @@ impl Preflight {
                 let sub = u32::try_from(*mark_sub).unwrap_or_default();
                 walk.compaction(Position { main: *mark_main, sub })
             }
-            _ => Ok(true),
+            Command::Genesis { .. }
+            | Command::Compact { .. }
+            | Command::LeaseGrant { .. }
+            | Command::Alarm { .. }
+            | Command::MembersBootstrap { .. }
+            | Command::MemberPublish { .. }
+            | Command::MemberAdd { .. }
+            | Command::MemberRemove { .. }
+            | Command::MemberPromote { .. }
+            | Command::MemberUpdate { .. }
+            | Command::MembersReset(_)
+            | Command::ClusterUpgrade(_)
+            | Command::LeaseTick { .. }
+            | Command::LeaseRenew { .. }
+            | Command::Checkpoint
+            | Command::Auth(_)
+            | Command::AsUser { .. } => Ok(true),
         }
     }
 }
