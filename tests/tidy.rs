@@ -40,11 +40,18 @@ const PHRASES: &[(&str, &str)] = &[
 ];
 
 /// Public or stored names that contain a dialect word. docs/glossary.md explains them.
-const PUBLIC_NAMES: &str = r#"\bAnswer\b|\.answer\b|fn answer\(|::answer\b|[`"]buried|\bburied[`"]"#;
+const PUBLIC_NAMES: &str =
+    r#"\bAnswer\b|\.answer\b|fn answer\(|::answer\b|[`"]buried|\bburied[`"]"#;
 
-/// Files whose text is recorded from other programs or fixed by a format.
-const RECORDED: &[&str] =
-    &["LICENSE", "Cargo.lock", "/testdata/", "tests/fixtures/format-", "tests/tidy.rs"];
+/// Files that are not checked: generated ones, recordings and their labels, and this file.
+const RECORDED: &[&str] = &[
+    "LICENSE",
+    "Cargo.lock",
+    "/testdata/",
+    "net/src/peer/golden_test.rs",
+    "tests/fixtures/format-",
+    "tests/tidy.rs",
+];
 
 /// The files that may use `unsafe`. Outside `server`, only test and benchmark code does.
 const UNSAFE_FILES: &[&str] = &[
@@ -200,8 +207,11 @@ fn markdown_links_lead_somewhere() {
     let link = regex(r"\]\(([^):#]*)(?:#([^)]+))?\)");
     check_lines(|file, line| {
         let is_dead = |found: &regex::Captures<'_>| {
-            let target =
-                if found[1].is_empty() { file.path.clone() } else { resolve(&file.path, &found[1]) };
+            let target = if found[1].is_empty() {
+                file.path.clone()
+            } else {
+                resolve(&file.path, &found[1])
+            };
             let Some(anchor) = found.get(2) else { return !root().join(target).exists() };
             let mut headings = text_of(&target).unwrap_or_default().lines();
             !headings.any(|line| line.starts_with('#') && anchor_of(line) == anchor.as_str())
@@ -214,7 +224,8 @@ fn markdown_links_lead_somewhere() {
 #[test]
 fn cited_files_exist() {
     let file_name = r"[\w./-]*\w\.(?:md|rs|sh)\b";
-    let folder = r"`(?:api|bench|client|docs|engine|net|raft|server|shard|tests|tuning)/[\w/-]+`";
+    let folder =
+        r"`(?:api|bench|client|docs|engine|net|raft|server|shard|tests|tuning)/[a-z0-9_/-]+`";
     let citation = regex(&format!("{file_name}|{folder}"));
     check_lines(|file, line| {
         // In Rust and in scripts, only comments cite.

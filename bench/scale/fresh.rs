@@ -17,7 +17,7 @@ pub(crate) fn measure(arguments: &Arguments, options: &MemberOptions) -> Result<
         let member = Member::start(&options)?;
         starts_ms.push(member.ready_after.as_secs_f64() * 1e3);
     }
-    println!("first start, from nothing to a read answered: {:.0} ms", median(starts_ms));
+    println!("first start, from nothing to a read served: {:.0} ms", median(starts_ms));
     measure_idle(&options)?;
     if 0 < arguments.kills {
         measure_kills(arguments.kills, &options)?;

@@ -246,23 +246,23 @@ fn removed_members_do_not_count_against_the_limit_of_unknown_peers() {
 #[test]
 fn requests_for_log_entries_are_rate_limited() {
     let mut member = start(Storage::default(), START_US);
-    let mut asker = Scripted::join(&mut member, 2);
+    let mut caller = Scripted::join(&mut member, 2);
     let (first, last) = (raft::Index(1), raft::Index(9));
     for sequence in 0..600 {
-        asker.send(&PeerMessage::EntriesRequest { sequence, first, last });
-        asker.flush(&mut member);
+        caller.send(&PeerMessage::EntriesRequest { sequence, first, last });
+        caller.flush(&mut member);
     }
-    asker.exchange(&mut member);
+    caller.exchange(&mut member);
     let is_response = |received: &PeerMessage| matches!(received, PeerMessage::Entries { .. });
     assert_eq!(
-        asker.received_all(&mut member).iter().filter(|received| is_response(received)).count(),
+        caller.received_all(&mut member).iter().filter(|received| is_response(received)).count(),
         512
     );
     member.advance(200_000);
-    asker.received_all(&mut member);
-    asker.send(&PeerMessage::EntriesRequest { sequence: 700, first, last });
-    asker.exchange(&mut member);
-    assert!(asker.received_all(&mut member).iter().any(is_response));
+    caller.received_all(&mut member);
+    caller.send(&PeerMessage::EntriesRequest { sequence: 700, first, last });
+    caller.exchange(&mut member);
+    assert!(caller.received_all(&mut member).iter().any(is_response));
 }
 
 /// A group of two, with the slots of its leader and its follower. The follower has the entry that

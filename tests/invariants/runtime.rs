@@ -210,7 +210,7 @@ fn ranges_in_a_write_count_against_the_response_budget() {
     };
     // The response exceeds the budget, which is only known once the transaction has been applied.
     let lost = client.call(&mut member, &txn(b"a", 100, 0)).expect_err("a hundred megabytes");
-    assert!(lost.message.contains("the transaction is done"), "{}", lost.message);
+    assert!(lost.message.contains("the transaction was applied"), "{}", lost.message);
     assert!(is_there(&mut member, &mut client, b"a"));
     let mut stalled = SimClient::connect(&mut member);
     member.stall(stalled.connection);

@@ -152,14 +152,14 @@ impl Coverage {
         let leads = || fields.iter().any(|(name, value)| *name == "role" && value == "Leader");
         match message {
             "role changed" if leads() => self.add(Counter::Election),
-            "fetching a snapshot from another member" => {
-                self.add(Counter::SnapshotFetchBegun)
-            }
+            "fetching a snapshot from another member" => self.add(Counter::SnapshotFetchBegun),
             "fetching a snapshot was interrupted; it will be retried" => {
                 self.add(Counter::SnapshotFetchInterrupted);
             }
             "installed a snapshot" => self.add(Counter::SnapshotInstalled),
-            "repaired a corrupt page from another member; check this disk" => self.add(Counter::PageRepaired),
+            "repaired a corrupt page from another member; check this disk" => {
+                self.add(Counter::PageRepaired)
+            }
             "refused a peer's connection"
                 if fields.iter().any(|(_, value)| value == "DataDirectory") =>
             {

@@ -11,7 +11,7 @@
 //! - A decoded manifest has passed a checksum over all of its content.
 //! - Integers are little-endian.
 //!
-//! Source: `docs/format/side.md`.
+//! Source: `docs/format/staging-file.md`.
 
 use zerocopy::little_endian::U64;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};

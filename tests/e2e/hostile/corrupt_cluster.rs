@@ -41,7 +41,9 @@ fn a_member_repairs_a_corrupt_page_and_reseeds_a_diverged_store() {
         flip(&path, page * PAGE_BYTES + 3_000);
     }
     witness.check_reads(member);
-    assert!(member.log().wait_for("repaired a corrupt page from another member", TIMEOUT).is_some());
+    assert!(
+        member.log().wait_for("repaired a corrupt page from another member", TIMEOUT).is_some()
+    );
     member.kill();
     diverge(member);
     member.spawn();

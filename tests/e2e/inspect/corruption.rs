@@ -40,7 +40,10 @@ fn a_flipped_byte_in_any_kind_of_page_is_reported() {
         assert!(line.starts_with(&format!("{name}: ")), "{intact:?}");
     }
     assert!(lines[6].starts_with("store: revision "), "{intact:?}");
-    assert_eq!(lines[7], "every page is intact and referenced once, and the keys are in order", "{intact:?}");
+    assert_eq!(
+        lines[7], "every page is intact and referenced once, and the keys are in order",
+        "{intact:?}"
+    );
     let meta = inspect(&["meta"], &directory);
     assert_eq!(meta.status, 0, "{meta:?}");
     assert!(meta.text.contains("  keys: root ") && meta.text.contains("newest: slot "), "{meta:?}");
@@ -124,8 +127,8 @@ fn a_corrupt_wal_is_distinguished_from_a_torn_one() {
     assert_eq!(report.status, 1, "{report:?}");
     let number = u64::from_str_radix(&segment.file_stem().unwrap().to_string_lossy(), 16).unwrap();
     let gap = format!(
-        "  DAMAGED: synced frames from {number}:{} to {number}:{} are lost; its directory says what \
-         it held",
+        "  DAMAGED: synced frames from {number}:{} to {number}:{} are lost; their contents are \
+         listed in the frame directory",
         middle.offset,
         middle.offset + middle.size
     );

@@ -66,7 +66,7 @@ fn json_responses_count_against_the_budget() {
         assert!(!served.is_empty(), "all {} were refused", refused.len());
         assert!(served.iter().all(|text| as_base64(12 * VALUE_BYTES) < text.len()));
         let deleted = send(&capped, "kv/deleterange", &format!(r#"{PREFIX},"prev_kv":true"#));
-        assert!(response(deleted).contains("the write is done"));
+        assert!(response(deleted).contains("the write was applied"));
         assert_eq!(capped.count().await, 0);
         capped.assert_grew_at_most(GROWTH_BYTES_MAX).await;
     });

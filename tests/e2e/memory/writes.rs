@@ -10,8 +10,8 @@ use crate::capped::{
 };
 use crate::grpc::Grpc;
 
-const TXN_DONE: &str = "the transaction is done";
-const WRITE_DONE: &str = "the write is done";
+const TXN_DONE: &str = "the transaction was applied";
+const WRITE_DONE: &str = "the write was applied";
 
 fn delete(range_end: &[u8]) -> DeleteRangeRequest<'_> {
     DeleteRangeRequest { key: b"k", range_end, prev_kv: true }

@@ -15,7 +15,7 @@
 //! - Non-urgent writes do not use the space reserve. A full disk fails the download, not the
 //!   process.
 //!
-//! Source: docs/format/side.md.
+//! Source: docs/format/staging-file.md.
 
 use std::fs::{File, OpenOptions};
 use std::io;
