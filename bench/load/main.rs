@@ -1,5 +1,6 @@
 //! `load`: runs one load against one member, and prints throughput, latency and server CPU time on
-//! one line. With one client, it also measures the latency floor (see [`bench::floor`]).
+//! one line. With one client, it also measures the lowest latency that the disk and the network
+//! allow (see [`bench::floor`]).
 //!
 //! Unless `--address` is given, it starts the `corestone` next to this program (or `--program`, or
 //! `--etcd`) with an empty data directory. The member is pinned to `--cores` cores, and the load

@@ -1,5 +1,6 @@
 //! Fills a member with keys, and measures its memory use, the time to count all keys, and its
-//! restart time. For the random-order fill, it then runs the latency measurements in `steady`.
+//! restart time. The keys are written either in order or shuffled. After the shuffled fill, the
+//! `steady` module also measures put latency.
 
 use std::time::{Duration, Instant};
 

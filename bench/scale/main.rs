@@ -1,8 +1,9 @@
 //! `scale`: measures a member that holds a million keys (memory, restart time, counting, and put
 //! latency during long operations) and an idle member.
 //!
-//! The loaded member runs on one core and the load on the others. The idle member may use all
-//! cores, as it does by default. With `--etcd`, the same measurements are then made on etcd.
+//! The member with the keys runs on one CPU core, and the load generator on the remaining ones. The
+//! idle member may use all cores, as it does by default. With `--etcd`, the same measurements are
+//! then made on etcd.
 
 mod filled;
 mod fresh;

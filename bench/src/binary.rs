@@ -1,4 +1,5 @@
-//! Generates load over the binary protocol, with one task and one [`Pipeline`] per connection.
+//! Generates load over corestone's own binary protocol, with one task and one [`Pipeline`] per
+//! connection.
 
 use std::collections::VecDeque;
 use std::rc::Rc;

@@ -1,5 +1,6 @@
-//! Generates load over etcd's gRPC API, with tonic channels on one thread. A closed loop runs one
-//! task per worker, and an open loop one task per request.
+//! Generates load over etcd's gRPC API, with tonic channels on one thread. A closed loop (each
+//! response triggers the next request) runs a fixed number of tasks. An open loop (requests at a
+//! fixed rate) starts one task per request.
 
 use std::rc::Rc;
 use std::time::Instant;

@@ -1,6 +1,6 @@
-//! The load generator. A [`Plan`] describes the requests and their pacing. It runs on its own
-//! thread until it is stopped or has sent all requests, and the caller measures time windows while
-//! it runs.
+//! The load generator. A [`Plan`] describes the requests and their pacing. The generator runs on
+//! its own thread until it is stopped or has sent all requests. Meanwhile, the caller takes
+//! measurements over time windows of its choice.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! The state of a running load: it supplies the next key, records latencies and failures for
-//! another thread to collect, and provides the timer that paces an open loop.
+//! The shared state of a running load generator. It supplies the next key, records latencies and
+//! failures for another thread to collect, and provides the timer that paces requests at a fixed
+//! rate.
 
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicBool, Ordering};

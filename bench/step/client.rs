@@ -1,5 +1,5 @@
-//! An in-memory client for one connection. It encodes puts for gRPC or the binary protocol, and
-//! counts the responses.
+//! The simulated client of the `step` benchmark: one connection, held in memory. It encodes puts
+//! for gRPC or the binary protocol, and counts the responses.
 
 use api::PutRequest;
 use api::wire::{ClientHello, ClientSession, Message, Request};

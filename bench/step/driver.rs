@@ -1,5 +1,5 @@
-//! Drives one shard without an operating system. Disk writes complete by the next step, and the
-//! network has no delay.
+//! Runs the server's deterministic state machine (`Shard`) with simulated I/O, for the `step`
+//! benchmark. Disk writes complete by the next call of `Shard::step`, and the network has no delay.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,9 @@
-//! `step`: measures the CPU cost of a put in the pure state machine. It calls `Shard::step`
-//! directly, on heap pages and without I/O, so the disk and the network do not affect the result.
+//! `step`: measures the CPU cost of a put in the server's deterministic state machine, `Shard`. It
+//! calls `Shard::step` directly, on heap pages and without I/O, so the disk and the network do not
+//! affect the result.
 //!
 //! `step [binary|grpc] [KEYS] [PUTS] [CONNECTIONS] [CALLS]` prints nanoseconds per put. It times
-//! only the shard's steps, not the client or the initial fill. To count instructions, which a busy
+//! only `Shard::step`, not the client or the initial fill. To count instructions, which a busy
 //! machine does not affect, run:
 //!
 //! ```text

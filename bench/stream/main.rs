@@ -1,8 +1,8 @@
 //! `stream`: measures how a snapshot transfer affects clients, and prints a Markdown table.
 //!
-//! One member of three is stopped while the others are filled, so that it needs a snapshot when it
-//! restarts. Puts go through the leader at a fixed rate before and during the transfer, and
-//! serializable reads go to the receiver.
+//! One member of three is stopped while the other two are filled with keys, so that it needs a
+//! snapshot when it restarts. Puts go through the leader at a fixed rate before and during the
+//! transfer, and serializable reads go to the member that receives the snapshot.
 //!
 //! The target is that the leader's p99 put latency at most doubles while 1 GiB is transferred.
 

@@ -1,5 +1,6 @@
-//! Measures the overhead of the drivers with a 64-byte echo server. Prints the throughput, the
-//! latency seen by a client on another CPU, and the server thread's CPU time per response.
+//! Measures the overhead of the server's two I/O drivers (`portable` and `uring`) with a 64-byte
+//! echo server. Prints the throughput, the latency seen by a client on another CPU, and the server
+//! thread's CPU time per response.
 //!
 //! Usage: `echo_cost raw|portable|uring CONNECTIONS SECONDS`. `raw` is a bare epoll loop, as a
 //! baseline.

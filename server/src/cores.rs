@@ -1,5 +1,8 @@
-//! Starts one core of a member: opens the files of the keyspace that it owns, if any, creates its
-//! shard, and runs it on the chosen driver.
+//! Starts one of a member's event-loop threads, which are called cores.
+//!
+//! A cluster can hold several independent stores (keyspaces), and within a member each is owned by
+//! one core. A core opens the files of its keyspace, if it owns one. It then creates its
+//! deterministic state machine (the shard) and runs it on the chosen I/O driver.
 //!
 //! Invariants:
 //! - A keyspace stays on one core for the life of the process, and has its own WAL and page file.

@@ -1,8 +1,10 @@
-//! Opens and locks a member's data directory, and reads and writes the identity file in it.
+//! Opens and locks a member's data directory, and reads and writes the identity file in it, which
+//! records the member and cluster IDs.
 //!
-//! The directory holds `corestone.json` (the identity), `lock`, `reserve`, `wal-0/` and
-//! `default.pages` for the default keyspace, and `wal-<name>/` and `<name>.pages` for each other
-//! keyspace.
+//! The directory holds `corestone.json` (the identity), `lock`, and `reserve` (space kept for when
+//! the disk is full). It also holds a WAL and a page file for each keyspace, which is an
+//! independent store within the cluster. These are `wal-0/` and `default.pages` for the default
+//! keyspace, and `wal-<name>/` and `<name>.pages` for each additional one.
 //!
 //! Invariants:
 //! - A directory that belongs to something else is refused before anything is written to it.

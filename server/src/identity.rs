@@ -1,7 +1,9 @@
-//! A member's persistent identity, stored as `corestone.json` in its data directory.
+//! A member's persistent identity, stored as `corestone.json` in its data directory. It records the
+//! member and cluster IDs, and the origin: whether the member founded its cluster or joined it.
 //!
-//! The file is written at bootstrap. It is rewritten only to raise the epoch for
-//! `--force-new-cluster`, or to add a keyspace.
+//! The file is written at the member's first start. It is rewritten only to count a use of
+//! `--force-new-cluster` (the count is called the epoch), or to add a keyspace (an independent
+//! store within the cluster).
 //!
 //! Invariants:
 //! - The IDs and the origin never change.

@@ -4,7 +4,8 @@
 //!
 //! - `config` parses the flags, and `member` runs one member from startup to exit.
 //! - `bootstrap`, `identity`, `data_directory` and `wal_base` create and guard a member's files.
-//! - `cores` starts a shard on each core, and `driver` is the event loop that performs its I/O.
+//! - `cores` starts the event-loop threads, each with one instance of the `shard` crate's state
+//!   machine. `driver` is the event loop, which performs the state machine's I/O.
 //! - `ctl` is the command-line client, `inspect` examines a member's files, and `backup` restores a
 //!   member from a backup.
 //!

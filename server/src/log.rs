@@ -2,8 +2,8 @@
 //! dedicated thread.
 //!
 //! Invariants:
-//! - Logging never blocks a core. If the bounded queue is full, the line is dropped and counted,
-//!   and the count is logged before the next line that fits.
+//! - Logging never blocks an event loop. If the bounded queue is full, the line is dropped and
+//!   counted, and the count is logged before the next line that fits.
 //! - Credentials in URLs are redacted from every line.
 
 use std::fmt::Write as _;

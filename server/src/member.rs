@@ -1,12 +1,12 @@
 //! Runs one member from startup to exit: opens the data directory, binds the listeners, starts the
-//! cores, and waits for a signal or a fault.
+//! event-loop threads, and waits for a signal or a fatal error.
 //!
 //! Invariants:
 //! - Until the startup checks have passed, nothing listens and only an empty, locked data directory
 //!   is created.
-//! - A new identity is written only after all ports are bound. An existing identity changes only
-//!   after every keyspace has opened its files.
-//! - The first fault on any core ends the process.
+//! - A new identity file (the member and cluster IDs) is written only after all ports are bound. An
+//!   existing one changes only after the files of every keyspace (independent store) are open.
+//! - The first fatal error on any event loop ends the process.
 //! - After a signal, the process ends within five seconds. Its exit status is that of the signal,
 //!   or 0 when it is process 1 of a container.
 //!

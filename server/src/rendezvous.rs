@@ -1,13 +1,16 @@
-//! A startup barrier for the cores that own keyspaces, used when the start changes the member's
-//! identity file.
+//! A barrier that makes a member's event-loop threads wait for each other at startup.
+//!
+//! A cluster can hold several independent stores (keyspaces), each owned by one thread and with its
+//! own Raft group. Those threads use the barrier when the start changes the member's identity file,
+//! `corestone.json`: to add a keyspace, or for `--force-new-cluster`.
 //!
 //! Invariants:
 //! - The change is written only if every keyspace opened its files, and it is durable before any of
-//!   these cores takes a step.
-//! - With `--force-new-cluster`, the member reports that it is ready only when every keyspace has
-//!   removed the other members. An operator who sees that report restarts without the flag, so a
-//!   keyspace that had not finished never would.
-//! - No core waits forever, because a failing core ends the process.
+//!   these threads runs its state machine.
+//! - With `--force-new-cluster`, the member reports that it is ready only when every Raft group has
+//!   removed all other members. The operator may then restart without the flag, which would leave
+//!   an unfinished removal incomplete for good.
+//! - No thread waits forever, because a failing thread ends the process.
 
 use std::sync::Barrier;
 

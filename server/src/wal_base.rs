@@ -1,10 +1,10 @@
-//! Guards the directory that holds a member's WALs, which `--wal-dir` can place outside the data
-//! directory.
+//! Locks the directory that holds a member's write-ahead logs (WALs), and checks that it belongs to
+//! this member. `--wal-dir` can place it outside the data directory.
 //!
 //! Invariants:
 //! - Two processes never use the same directory.
-//! - The first member to use a separate directory writes its data-directory ID there, and every
-//!   other member is refused.
+//! - The first member to use a separate directory writes the random ID of its own data directory
+//!   there, and every other member is refused.
 //! - A missing WAL, such as one on an unmounted disk, is an error. It is never silently replaced by
 //!   an empty one.
 //!

@@ -1,9 +1,10 @@
-//! Restores users, roles and the auth revision from a backup.
+//! Restores the authentication state from a backup: users, roles and etcd's auth revision, which
+//! determines whether an old token is still valid.
 //!
 //! Invariants:
 //! - No user gains access that the backup did not grant.
 //! - A token that was revoked before the backup stays revoked.
-//! - No message contains a password hash.
+//! - No warning or error contains a password hash.
 
 use std::collections::BTreeMap;
 use std::fmt;

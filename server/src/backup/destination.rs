@@ -1,11 +1,13 @@
 //! Prepares the directories that a restore writes to, and commits or rolls back the result.
 //!
 //! The member is built in a staging subdirectory of the data directory, which is on the same file
-//! system even if the data directory is a mount point. Its files move up once they are all durable.
+//! system even if the data directory is a mount point. Its files move up into the data directory
+//! once they are all durable.
 //!
 //! Invariants:
 //! - Files that a restore did not create are never changed or removed.
-//! - The identity file moves last, and no member starts on the restored files without it.
+//! - The identity file (`corestone.json`, with the member's IDs) moves last, and no member starts
+//!   on the restored files without it.
 //! - A failed or interrupted restore does not block the next one.
 
 use std::fs::File;

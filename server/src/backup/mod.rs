@@ -1,5 +1,5 @@
-//! `corestone snapshot`: summarises a backup, restores a member from one, or salvages one from a
-//! stopped member.
+//! `corestone snapshot`: summarises a backup, restores a member from a backup, or salvages a backup
+//! from the files of a stopped member.
 //!
 //! etcd calls a backup a snapshot. A running member serves one to `etcdctl snapshot save`. The
 //! flags of `restore` mean the same as those of `etcdutl snapshot restore`.
@@ -8,7 +8,8 @@
 //! - The backup is opened read-only.
 //! - A restore verifies the checksum before it loads any record, unless `--skip-hash-check` is
 //!   given.
-//! - The identity file appears last, so a data directory that has one is complete and durable.
+//! - The identity file (`corestone.json`, with the member's IDs) appears last, so a data directory
+//!   that has one is complete and durable.
 //!
 //! Source: etcd's `etcdutl/snapshot/v3_snapshot.go`.
 

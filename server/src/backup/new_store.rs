@@ -1,5 +1,5 @@
-//! A store in a new page file, to which restore and salvage apply commands directly, without Raft
-//! or a WAL.
+//! Builds a key-value store in a new page file (the file that holds its B+trees). `snapshot
+//! restore` and `snapshot salvage` apply commands to this store directly, without Raft or a WAL.
 
 use std::path::Path;
 

@@ -1,10 +1,11 @@
-//! Builds a member's data directory from a backup: a page file with the backup's contents, and an
-//! empty WAL that continues from it.
+//! Builds a member's data directory from a backup: a page file (the store's B+trees) with the
+//! backup's contents, and an empty WAL that continues from that state.
 //!
 //! Invariants:
 //! - Restoring is deterministic. All members restored from the same file with the same cluster
 //!   flags have identical pages, as if they had applied the same log.
-//! - Both checkpoints in the page file are at the index where the WAL begins.
+//! - A page file records its last two checkpoints. After a restore, both are at the log index where
+//!   the WAL begins.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Loads the versions of keys from a backup into a new store.
+//! Loads a backup's keys, with their values and revisions, into a new store.
 //!
 //! Invariants:
 //! - Every condition that `Engine::load` asserts is checked here first, so an invalid record causes

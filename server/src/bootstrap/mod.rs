@@ -7,8 +7,8 @@
 //! - All initial members of a new cluster compute the same IDs from the same flags.
 //! - A joining member takes the ID that the cluster assigned to it, and fails if
 //!   `--initial-cluster` does not match the cluster's member list.
-//! - A member that has already run cannot bootstrap again, if the first peer that responds knows of
-//!   it.
+//! - A member that has run before and lost its data is refused, provided that the first peer to
+//!   respond knows of that earlier run.
 //!
 //! Source: etcd's `server/etcdserver/bootstrap.go`.
 

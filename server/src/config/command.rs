@@ -2,7 +2,8 @@
 //! `--help`.
 //!
 //! Invariants:
-//! - The description of every ignored or refused flag begins by saying so.
+//! - Some etcd flags are not implemented, and are either ignored or refused. The description of
+//!   each such flag begins by saying so.
 
 use clap::{Arg, ArgAction, Command};
 

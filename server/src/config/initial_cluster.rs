@@ -1,7 +1,7 @@
 //! Parses and validates `--initial-cluster`, the member list that a new member starts with.
 //!
-//! The flag matters only at bootstrap: once the data directory has an identity file, it is not
-//! parsed. The error texts are those of etcd 3.7.
+//! The flag matters only at the first start. Once the data directory records the member's identity,
+//! the flag is not parsed. The error texts are those of etcd 3.7.
 //!
 //! Invariants:
 //! - Each name appears once, and its URLs are sorted.

@@ -1,6 +1,8 @@
-//! Parses the flags that declare keyspaces other than the default one.
+//! Parses the flags that declare additional keyspaces. A keyspace is an independent key-value store
+//! within the cluster, with its own Raft group and client URLs. Every cluster has a default
+//! keyspace, which needs none of these flags.
 //!
-//! Their values have the form `name=URL,name=URL`, like `--initial-cluster`.
+//! The flags' values have the form `name=URL,name=URL`, like `--initial-cluster`.
 //!
 //! Invariants:
 //! - The result is sorted by name, and each name appears once.

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - Validation writes no file and binds no port.
-//! - A flag that requests an unimplemented protection is refused, never ignored.
+//! - A flag that requests an unimplemented security or safety feature is refused, never ignored.
 
 pub mod auth_token;
 mod checks;

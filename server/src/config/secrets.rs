@@ -1,7 +1,8 @@
 //! Keeps secrets out of log lines and error messages.
 //!
 //! Messages leave out the values that are known to be secret. [`redact`] is also applied to every
-//! log line and configuration error, for secrets inside values that are normally shown.
+//! log line and configuration error, to catch secrets inside values that are normally shown, such
+//! as credentials in a URL.
 
 use std::borrow::Cow;
 use std::path::Path;

@@ -1,7 +1,8 @@
 //! `corestone ctl`, a command-line client.
 //!
 //! Its commands, flags, output and exit codes follow etcdctl 3.7.1, so that existing scripts keep
-//! working. It connects with the binary protocol, so its endpoints are the members' binary ports.
+//! working. It connects with corestone's own binary protocol instead of gRPC, so its endpoints are
+//! the members' binary ports.
 //!
 //! Source: etcd's `pkg/cobrautl/error.go` for the exit codes.
 

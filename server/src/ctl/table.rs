@@ -1,6 +1,6 @@
 //! The `table` output format of `corestone ctl`, which matches etcdctl 3.7.1.
 //!
-//! The simple format prints the same rows, separated by commas.
+//! The default format, `simple`, prints the same rows, separated by commas.
 
 use std::io::{self, Write};
 

@@ -1,9 +1,9 @@
 //! Chooses the CPUs that a member's threads run on.
 //!
 //! Invariants:
-//! - Only core threads are pinned. A worker thread may run on every CPU of the process, although it
-//!   inherits the affinity mask of the core that starts it.
-//! - Members on the same host put their first core on different CPUs.
+//! - Only the event-loop threads (called cores) are pinned. A worker thread may run on every CPU of
+//!   the process, although it inherits the affinity mask of the thread that starts it.
+//! - Members on the same host put their first event-loop thread, the busiest, on different CPUs.
 //!
 //! Source: sched_setaffinity(2); unix(7), abstract sockets.
 

@@ -1,4 +1,4 @@
-//! The driver's monotonic clock, which counts microseconds from the start of the process.
+//! The event loops' monotonic clock, which counts microseconds from the start of the process.
 
 use std::time::{Duration, Instant};
 

@@ -1,12 +1,14 @@
-//! Communication between the cores of a member.
+//! The mesh: the queues and shared state through which a member's event-loop threads (called cores)
+//! communicate.
 //!
-//! Each ordered pair of cores has a bounded message queue. The mesh also carries connections
-//! assigned or handed over to another core, each core's metrics, and the shutdown request.
+//! Each ordered pair of cores has a bounded message queue. The mesh also carries connections that
+//! move from one core to another, each core's metrics, and the shutdown request.
 //!
 //! Invariants:
 //! - When a message queue is full, the message stays with the sending core, which applies
 //!   backpressure to its connections until the queue has capacity.
-//! - When a core's arrival queue is full, a new connection stays on the core that accepted it.
+//! - When a core's queue of new connections is full, a connection meant for it stays on the core
+//!   that accepted the connection.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

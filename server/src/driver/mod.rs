@@ -1,12 +1,15 @@
-//! The driver performs all I/O for the pure shard: it runs one event loop per core, which turns
-//! socket, disk and timer events into the shard's inputs and carries out the shard's effects.
+//! The driver: performs all I/O for the server's deterministic state machine, the shard.
+//!
+//! A member has several event-loop threads (called cores), each with its own shard. The loop turns
+//! socket, disk and timer events into the shard's inputs, and carries out the actions that the
+//! shard requests (its effects).
 //!
 //! `portable` and `uring` are the two entry points. They share `event_loop` and differ only in how
 //! they write the WAL. `net`, `wal` and `pages` do the socket and file I/O, `workers` runs blocking
 //! jobs on other threads, and `mesh` connects the cores.
 //!
 //! The driver decides nothing about replication or data. It decides only how to schedule I/O, such
-//! as how much to read per turn and whether to send or write first.
+//! as how much to read per pass of the loop and whether to send or write first.
 //!
 //! Source: docs/design/runtime.md.
 

@@ -1,4 +1,4 @@
-//! The portable driver: runs a core's event loop on epoll and writes the WAL on a worker thread. It
+//! The portable I/O driver: runs an event loop on epoll and writes the WAL on a worker thread. It
 //! works on any Linux kernel and does not need io_uring.
 
 use super::event_loop::run_until_stopped;

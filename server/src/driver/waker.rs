@@ -1,5 +1,5 @@
-//! Lets other threads wake a sleeping core, through an eventfd that is written only when the core
-//! is asleep.
+//! Lets other threads wake a sleeping event-loop thread (called a core), through an eventfd that is
+//! written only when the core is asleep.
 //!
 //! A producer pushes its item to a queue and then calls `wake`, which sets a work flag. The core
 //! clears the flag and then drains its queues. Before sleeping, it calls `prepare_sleep` and then

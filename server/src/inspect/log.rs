@@ -1,9 +1,9 @@
-//! `corestone inspect log`: prints the replicated log as JSON lines, for checking tools.
+//! `corestone inspect log`: prints the replicated log as JSON lines, for tools that check it.
 //!
 //! There is one line per entry, in index order, with `index`, `term` and, for a client's request,
 //! `request`. If an index was overwritten, only its newest entry appears. The last line is
-//! `{"commit":N}`, the highest index that the hard state or a checkpoint proves to be committed. A
-//! torn tail is left out silently.
+//! `{"commit":N}`, the highest index that Raft's hard state or a checkpoint proves to be committed.
+//! A partly written end of the WAL is left out silently.
 //!
 //! Invariants:
 //! - The indexes have no gaps unless the WAL is corrupt.

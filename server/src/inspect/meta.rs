@@ -1,4 +1,6 @@
-//! `corestone inspect meta`: prints the checkpoints that the page file's two meta pages record.
+//! `corestone inspect meta`: prints the last two checkpoints of a member's store. A checkpoint is
+//! the store as written to disk at one log index. Each is recorded in one of the two meta pages of
+//! the B+tree file.
 
 use std::io::{self, Write};
 

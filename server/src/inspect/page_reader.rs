@@ -1,7 +1,7 @@
-//! Read-only access to a page file, which a running member may be writing.
+//! Read-only access to a page file (a store's B+trees), which a running member may be writing.
 //!
-//! [`PageReader`] reads meta pages and checksummed pages. [`CopiedPages`] lets the engine read a
-//! checkpoint through it.
+//! [`PageReader`] reads the two meta pages, which hold the tree roots, and the checksummed pages
+//! below them. [`CopiedPages`] lets the storage engine read the trees through a `PageReader`.
 //!
 //! Invariants:
 //! - Every page that is returned is a private copy with a verified checksum, so later writes to the

@@ -1,8 +1,10 @@
-//! Visits every page that a checkpoint references, and continues past corrupt pages so that all of
-//! them are reported.
+//! Visits every page of a checkpoint (the B+trees as written to disk at one log index), and
+//! continues past corrupt pages so that all of them are reported.
 //!
-//! The walk does not check key order, the ownership of overflow runs, or the runs of records in the
-//! system tree. [`super::pages`] runs the engine's own verification for those.
+//! A long key or value is stored in consecutive pages outside its tree, called an overflow run. The
+//! walk does not check key order or which entry owns each overflow run. It also skips the overflow
+//! runs of values in the system tree, which holds leases, users and members. [`super::pages`]
+//! leaves those checks to the storage engine's own verification.
 //!
 //! Source: docs/format/page.md and docs/format/versions.md.
 

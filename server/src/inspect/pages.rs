@@ -1,7 +1,9 @@
-//! `corestone inspect pages`: verifies every page of the newest checkpoint.
+//! `corestone inspect pages`: verifies every page of the newest checkpoint (the store's B+trees as
+//! last written to disk).
 //!
-//! A walk over the pages first lists all corrupt ones. If there are none, the engine verifies the
-//! whole store. That step copies the store into memory, so it is skipped for large stores.
+//! A walk over the pages first lists all corrupt ones. If there are none, the storage engine
+//! verifies the whole store. That second check copies the store into memory, so it is skipped for
+//! large stores.
 //!
 //! Invariants:
 //! - Corruption is reported only if the checkpoint is still the newest after the walk, because a

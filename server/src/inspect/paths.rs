@@ -1,4 +1,5 @@
-//! Locates the files of one keyspace in a data directory, without locking or creating anything.
+//! Locates the files of one keyspace (one of the independent stores that a cluster can hold) in a
+//! data directory, without locking or creating anything.
 
 use std::path::{Path, PathBuf};
 

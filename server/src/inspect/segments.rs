@@ -1,8 +1,9 @@
-//! Runs WAL recovery read-only, on segments that a running member may be writing.
+//! Runs WAL recovery read-only for `corestone inspect`, on segment files that a running member may
+//! be writing.
 //!
-//! A write between two reads looks like a gap, but that gap moves when the WAL is read again. So
-//! recovery is repeated until it finds no corruption or the same corruption twice in a row, at most
-//! [`READ_ATTEMPTS_MAX`] times.
+//! If the member writes while the files are being read, the log can appear to have a gap. Unlike
+//! real corruption, such a gap moves when the WAL is read again. So recovery is repeated until it
+//! finds no corruption or the same corruption twice in a row, at most [`READ_ATTEMPTS_MAX`] times.
 
 use std::path::Path;
 

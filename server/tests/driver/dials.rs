@@ -1,4 +1,5 @@
-//! Tests of outgoing connections on both drivers: successful, refused and timed-out dials.
+//! Tests of outgoing connections on both I/O drivers (portable and io_uring): successful, refused
+//! and timed-out dials.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

@@ -1,8 +1,8 @@
-//! Tests the contract between a program and its driver: how effects are carried out and which
-//! inputs result.
+//! Tests the I/O drivers, which run the event loop for the server's state machine: how they carry
+//! out its I/O requests (effects), and which events (inputs) they report back.
 //!
-//! Every test runs on both the portable and the io_uring driver, with a scripted `Program`, real
-//! sockets and real files.
+//! Every test runs on both the portable and the io_uring driver, with a scripted `Program` in place
+//! of the state machine, real sockets and real files.
 
 #![allow(clippy::unwrap_used, reason = "a step of a test that fails ends it")]
 

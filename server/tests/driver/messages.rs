@@ -1,4 +1,5 @@
-//! Tests that messages between cores survive a full queue.
+//! Tests that messages between a member's event-loop threads all arrive, in order, even if they
+//! overflow the queue between the threads.
 
 use std::sync::mpsc::channel;
 

@@ -1,5 +1,5 @@
-//! Tests of overload: the client connection limit, backpressure from the program, and the limit on
-//! TLS handshakes per turn.
+//! Tests the I/O drivers under overload: the client connection limit, backpressure that the state
+//! machine requests, and the limit on TLS handshakes per pass of the event loop.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;

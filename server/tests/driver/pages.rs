@@ -1,4 +1,5 @@
-//! Tests of page writes and of installing a staging file, on both drivers.
+//! Tests that both I/O drivers (portable and io_uring) write B+tree pages, and install pages from
+//! the staging file, which collects those received from a peer.
 
 use std::sync::Arc;
 use std::sync::mpsc::channel;

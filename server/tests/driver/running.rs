@@ -1,4 +1,5 @@
-//! The harness for the driver tests: runs one core on a thread, with a closure as its program.
+//! The harness for the I/O driver tests: runs one event loop on a thread, with a closure in place
+//! of the server's state machine.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};

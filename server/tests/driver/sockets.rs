@@ -1,5 +1,5 @@
-//! Tests of accepted connections and timers on both drivers: sending, pausing, closing and
-//! placement on cores.
+//! Tests of accepted connections and timers on both I/O drivers (portable and io_uring): sending,
+//! pausing, closing and assigning connections to event-loop threads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{Read, Write};

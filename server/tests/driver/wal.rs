@@ -1,5 +1,5 @@
-//! Tests of WAL writes on both drivers: completion order, I/O errors, injected disk faults, and
-//! stopping with writes in flight.
+//! Tests of WAL writes on both I/O drivers (portable and io_uring): completion order, I/O errors,
+//! injected disk faults, and stopping with writes in flight.
 
 use std::fs::File;
 use std::io::{Read, Write};

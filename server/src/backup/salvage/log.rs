@@ -1,5 +1,5 @@
-//! Reads the stopped member's WAL for `snapshot salvage`, applies the readable entries and reports
-//! the rest as lost.
+//! Replays a stopped member's WAL for `snapshot salvage`, the command that makes a backup from
+//! possibly corrupt files. It applies the readable entries and reports the rest as lost.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

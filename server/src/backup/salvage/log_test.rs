@@ -1,4 +1,5 @@
-//! Tests how `snapshot salvage` reports read errors and truncation in the WAL.
+//! Tests how `snapshot salvage` reports read errors and truncation in the WAL. That command makes a
+//! backup from a stopped member's possibly corrupt files.
 
 use std::ops::Range;
 

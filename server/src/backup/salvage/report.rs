@@ -1,4 +1,5 @@
-//! The report that `snapshot salvage` prints: `note:` lines, `lost:` lines and a summary.
+//! The report that `snapshot salvage` prints: `note:` lines, `lost:` lines and a summary. That
+//! command makes a backup from a stopped member's possibly corrupt files.
 
 use std::fmt;
 use std::path::Path;

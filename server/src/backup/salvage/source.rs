@@ -1,4 +1,6 @@
-//! Opens the stopped member's files for `snapshot salvage` and finds the checkpoints in them.
+//! Opens a stopped member's files for `snapshot salvage`, the command that makes a backup from
+//! possibly corrupt files. It also finds the checkpoints in them: the copies of the store that were
+//! written to disk, each at one log index.
 
 use std::fs::File;
 use std::io;

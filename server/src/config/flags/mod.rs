@@ -1,11 +1,13 @@
-//! The definition of every server flag: its name, default, description and level of support.
+//! The definition of every server flag: its name, default, description and level of support. An
+//! etcd flag that corestone does not implement is either ignored or refused (the member does not
+//! start).
 //!
 //! The command-line parser, the environment variables, the configuration file's keys, `--help` and
 //! docs/configuration.md are all derived from the table in [`SECTIONS`].
 //!
 //! Invariants:
 //! - Flag names and aliases are unique.
-//! - A flag that requests an unimplemented protection is refused, never ignored.
+//! - A flag that requests an unimplemented security or safety feature is refused, never ignored.
 //! - An ignored or refused flag that is set to its default, or to an empty value, is accepted
 //!   without a warning.
 

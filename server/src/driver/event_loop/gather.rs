@@ -1,5 +1,6 @@
-//! Collects the inputs for a core's next step from its sockets, its WAL writer, its worker threads
-//! and the other cores.
+//! Collects the events that an event loop passes to its state machine in one turn (one pass of the
+//! loop). They come from the loop's sockets, its WAL writer, its worker threads and the member's
+//! other event loops.
 //!
 //! Invariants:
 //! - A turn reads a bounded number of bytes from clients and advances a bounded number of TLS

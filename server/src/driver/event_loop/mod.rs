@@ -1,9 +1,12 @@
-//! The event loop of one core. Each turn waits for events, gathers them as inputs, steps the
-//! program once, and submits the resulting effects.
+//! The event loop that each of a member's main threads (called cores) runs.
+//!
+//! The loop performs the I/O for a `Program`: the server's deterministic state machine, or a script
+//! in a test. Each turn of the loop waits for events, passes them to the program in one call, and
+//! starts the I/O that the program requests.
 //!
 //! Invariants:
-//! - A stopped core keeps turning until its WAL writes and file jobs are complete.
-//! - After a fault, the core starts no further I/O.
+//! - After the program stops, the loop continues until its WAL writes and file jobs are complete.
+//! - After a fatal error, the loop starts no further I/O.
 
 mod gather;
 mod submit;

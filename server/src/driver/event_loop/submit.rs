@@ -1,5 +1,6 @@
-//! Carries out the effects of a step: queues and sends network data, starts the WAL write, and
-//! passes file and password jobs to the worker threads.
+//! Starts the I/O that the server's state machine has requested. One call of the state machine (a
+//! step) returns a list of such requests (effects). This module queues and sends network data,
+//! starts the WAL write, and passes file and password jobs to the worker threads.
 //!
 //! Invariants:
 //! - Effects are handled in order. Sends and the step's last WAL write are deferred until all

@@ -1,9 +1,9 @@
-//! Puts a core to sleep between two steps.
+//! Puts an event-loop thread to sleep until there is new input or a timer is due.
 //!
 //! Invariants:
-//! - A core announces that it will sleep and then checks once more for work from other threads, so
-//!   no wake-up is lost.
-//! - A core never sleeps past the time that its program requested.
+//! - The thread announces that it will sleep and then checks once more for work from other threads,
+//!   so no wake-up is lost.
+//! - The thread never sleeps past the wake-up time that its state machine requested.
 
 use std::time::Duration;
 

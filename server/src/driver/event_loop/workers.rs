@@ -1,8 +1,9 @@
-//! Owns the worker threads of one core, passes jobs to them, and turns their reports into inputs.
+//! Owns the worker threads of one event loop, passes blocking jobs to them, and turns their results
+//! into inputs for the loop's state machine.
 //!
 //! Invariants:
-//! - Page jobs reach their thread in the order of their effects. Consecutive page writes of a step
-//!   are sent as one job.
+//! - Jobs on the page file reach their thread in the order in which the state machine requested
+//!   them. Consecutive page writes from one call of the state machine are sent as one job.
 
 use std::io;
 

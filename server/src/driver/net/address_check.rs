@@ -1,4 +1,5 @@
-//! Checks that a peer's certificate matches its source address, without blocking the core on DNS.
+//! Checks that a peer's certificate matches its source address, without blocking the event loop on
+//! DNS.
 //!
 //! Invariants:
 //! - Every check produces exactly one verdict.

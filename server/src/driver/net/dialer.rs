@@ -1,4 +1,4 @@
-//! Opens outgoing connections to peer URLs without blocking the core.
+//! Opens outgoing connections to peer URLs without blocking the event loop.
 //!
 //! An IP address is dialed directly, `localhost` means its IPv4 and IPv6 addresses, and any other
 //! name is resolved on a separate thread. The addresses of a name are tried in order. Each gets an

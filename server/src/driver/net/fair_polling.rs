@@ -1,4 +1,4 @@
-//! Shares each turn of the event loop fairly among the ready connections.
+//! Shares each turn (one pass) of the event loop fairly among the ready connections.
 //!
 //! A TLS handshake costs up to a millisecond, so a thousand reconnecting clients could keep a
 //! leader busy until its followers call an election. Likewise, a few clients that send continuously

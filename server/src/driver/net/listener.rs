@@ -1,12 +1,15 @@
-//! Binds the listening sockets at startup, accepts connections, and assigns each one to a core.
+//! Binds the listening sockets at startup, accepts connections, and assigns each one to a core (one
+//! of the member's event-loop threads).
 //!
 //! Invariants:
-//! - Clients can connect only after `Effect::Serve`. Peers can connect from the start, because a
-//!   member needs them before it can serve. So can health probes, which would otherwise consider
-//!   the waiting member dead.
-//! - Peer connections go to core 0, which hands over those meant for other keyspaces.
-//!   `shard::placement` chooses the core for every other connection.
-//! - A client is rejected when no connection slot is free. A peer is never rejected.
+//! - Clients can connect only once the member is ready to serve (`Effect::Serve`). Peers can
+//!   connect from the start, because a member needs them to become ready. Health probes can also
+//!   connect from the start, because they would otherwise consider the waiting member dead.
+//! - Peer connections go to core 0. A cluster can hold several independent stores (keyspaces), and
+//!   core 0 passes a connection on if its keyspace runs on a different core. `shard::placement`
+//!   chooses the core for every other connection.
+//! - A client is rejected when the limit on client connections is reached. A peer is never
+//!   rejected.
 //! - If the process runs out of file descriptors anyway, accepting pauses instead of spinning.
 
 use std::io;

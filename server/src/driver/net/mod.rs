@@ -1,7 +1,8 @@
-//! Network I/O for a core: listening, dialing, TLS, and reading from and writing to connections.
+//! Network I/O for one event loop: listening, dialing, TLS, and reading from and writing to
+//! connections.
 //!
-//! The shard sees only connection IDs and plaintext bytes. Sockets are non-blocking and polled with
-//! epoll on both drivers.
+//! The server's state machine sees only connection IDs and plaintext bytes. Sockets are
+//! non-blocking and polled with epoll under both I/O drivers (`portable` and `uring`).
 
 pub mod address_check;
 pub mod connection;

@@ -2,11 +2,11 @@
 //! for its own use.
 //!
 //! Failing to open a WAL segment ends the process, and failing to connect to a peer costs that
-//! peer's vote. Each client therefore needs a slot, and there are fewer slots than file
-//! descriptors. Peer connections need no slot.
+//! peer's vote. Each client connection must therefore hold one of a fixed number of slots, and
+//! there are fewer slots than file descriptors. Peer connections need no slot.
 //!
 //! Invariants:
-//! - A slot is freed when its connection's socket is closed, on whichever core that happens.
+//! - A slot is freed when its connection's socket is closed, on whichever thread that happens.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

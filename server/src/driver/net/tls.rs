@@ -1,10 +1,10 @@
-//! The TLS session of one connection: turns the socket's ciphertext into the shard's plaintext and
-//! back.
+//! The TLS session of one connection: decrypts the bytes from the socket and encrypts the bytes for
+//! it.
 //!
 //! Invariants:
 //! - Ciphertext is sent in the order of its plaintext.
-//! - The plaintext size of every ciphertext buffer is tracked, because the shard counts plaintext
-//!   bytes for backpressure.
+//! - The plaintext size of every ciphertext buffer is tracked, because the server's state machine
+//!   counts plaintext bytes for backpressure.
 //! - A TLS error closes the connection after its alert is sent.
 //!
 //! Source: RFC 8446.

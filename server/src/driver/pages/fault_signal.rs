@@ -1,5 +1,7 @@
-//! The SIGBUS handler for page file maps. It logs the number of the unreadable page and ends the
-//! process, unless `checked_read` can turn the fault into an error.
+//! Handles SIGBUS, which the kernel raises when it cannot read a page of the memory-mapped B+tree
+//! file. The handler logs the number of the unreadable page and ends the process, unless the fault
+//! occurred while `checked_read` was computing a checksum. That module turns the fault into an
+//! ordinary error.
 //!
 //! Invariants:
 //! - The handler uses only async-signal-safe operations.

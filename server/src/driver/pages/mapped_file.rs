@@ -1,9 +1,12 @@
-//! Maps a page file into memory, and passes a replacement file from the page worker to the core
-//! after a snapshot is installed by rename.
+//! Maps the page file, which holds the store's B+trees, into memory.
+//!
+//! Installing a Raft snapshot can replace the whole file by a rename. The worker thread that does
+//! so passes the new file to the event-loop thread through a shared slot, `Exchange`, and gets the
+//! old file back the same way.
 //!
 //! Invariants:
 //! - A map is created once and is far larger than its file, so the file can grow without remapping.
-//! - A replacement file stays in the exchange until the core takes it, and the old file stays there
+//! - The new file stays in the slot until the event loop takes it, and the old file stays there
 //!   until the worker drops it.
 //!
 //! `page_file` explains why reading through the map is sound.

@@ -1,7 +1,8 @@
-//! File I/O for the page file, which holds a keyspace's B+tree pages.
+//! File I/O for the page file, which holds a store's B+tree pages.
 //!
-//! The core reads pages through a memory map, and a worker thread writes and syncs them. This
-//! module also contains the staging file for pages received from peers, and the disk space reserve.
+//! The event-loop thread reads pages through a memory map, and a worker thread writes and syncs
+//! them. This module also manages two related files: the staging file collects pages received from
+//! peers, and the space reserve holds disk space for when the disk is full.
 
 pub(crate) mod checked_read;
 pub(crate) mod fault_signal;

@@ -1,11 +1,12 @@
-//! The page file: the core reads it through a read-only memory map, and a worker thread writes it
-//! through the page cache.
+//! Reads and writes the page file, which holds a store's B+trees. The event-loop thread reads it
+//! through a read-only memory map, and a worker thread writes it through the kernel's page cache.
 //!
 //! Reading through the map is sound for these reasons, which the SAFETY comments cite by number:
 //! 1. No slice ever covers the whole map. Each read forms a slice over just the requested pages.
-//! 2. A page is written only while no reference to it can exist. Either no root reaches it, or
-//!    readers use its heap copy until `PagesSynced`. No reference outlives a step, and writes are
-//!    submitted after the step.
+//! 2. A page is written only while no reference to it can exist. Either no tree root reaches it, or
+//!    readers use its heap copy until the write is synced (`PagesSynced`). No reference outlives a
+//!    step (one call of the state machine that reads the pages), and writes are submitted after the
+//!    step.
 //! 3. The file never shrinks while it is mapped. The map is far larger than the file, and only
 //!    pages within the file's length are accessed. A snapshot may replace the whole file, but it
 //!    brings its own map, and the swap happens under an exclusive borrow.
@@ -14,8 +15,8 @@
 //!    map, so the map shows what was written.
 //!
 //! Invariants:
-//! - Every read verifies the pages against their parent's checksum, because the kernel may have
-//!   reloaded them from disk at any time.
+//! - Every read verifies the pages against the checksum stored in their parent page, because the
+//!   kernel may have reloaded them from disk at any time.
 //! - An unreadable page is returned as an error with its number. SIGBUS ends the process only if
 //!   the kernel evicts a page between its verification and its use in the same step, and then
 //!   cannot read it back.

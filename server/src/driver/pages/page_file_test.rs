@@ -1,5 +1,5 @@
-//! Tests of the page file: writing, verified reads through the map, hole punching and installing
-//! received pages.
+//! Tests I/O on the page file, which holds a store's B+trees: writing, checksum-verified reads
+//! through the memory map, hole punching, and installing pages received from a peer.
 
 use super::*;
 

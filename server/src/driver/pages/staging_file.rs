@@ -1,5 +1,6 @@
-//! The staging file, which collects pages received from a peer (a snapshot or a repair) until they
-//! are installed in the page file.
+//! The staging file, which collects pages received from a peer until they are installed in the page
+//! file, which holds the store's B+trees. The pages are either a Raft snapshot or replacements for
+//! corrupt pages.
 //!
 //! Each page is stored at the offset that it will have in the page file, and the page file keeps
 //! serving reads meanwhile. The install uses whichever of two methods writes less. It either copies
@@ -10,10 +11,11 @@
 //! - An install never modifies the received pages, so it can be repeated after a crash at any
 //!   point.
 //! - A missing page is an error. It never becomes zeros in the page file.
-//! - The file is deleted only at the shard's request, or at startup when no install needs it.
+//! - The staging file is deleted only when the server's state machine requests it, or at startup
+//!   when no install needs it.
 //! - Write-back starts as data arrives, so a sync never has much to flush.
-//! - Non-urgent writes do not use the space reserve. A full disk fails the download, not the
-//!   process.
+//! - Only replacements for corrupt pages may be written into the disk space that the member keeps
+//!   in reserve. For a snapshot, a full disk fails the download, not the process.
 //!
 //! Source: docs/format/staging-file.md.
 

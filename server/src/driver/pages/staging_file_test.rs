@@ -1,5 +1,6 @@
-//! Tests of the staging file: both install methods, resuming an install after a crash, and a full
-//! disk.
+//! Tests the staging file, which collects pages received from a peer until they are installed in
+//! the store. The tests cover installing by copy and by rename, resuming an install after a crash,
+//! and a full disk.
 
 use engine::page::layout::PageRef;
 use engine::page::limits::META_INDEXES_MAX;

@@ -1,10 +1,10 @@
-//! The io_uring driver: runs each core on a glommio executor and writes the WAL through a dedicated
-//! ring.
+//! The io_uring driver: runs each of the member's event loops on its own glommio executor, and
+//! writes the WAL through a dedicated ring.
 //!
 //! The ring must be created and used on one thread, which the executor owns. The event loop is the
-//! executor's only task and waits in epoll itself. Sockets, the waker and the ring's eventfd share
-//! one epoll set, so sleeping costs one system call, which is cheaper than waiting through the
-//! executor.
+//! executor's only task and waits in epoll itself. The sockets, the eventfd through which other
+//! threads wake the loop, and the ring's eventfd share one epoll set, so sleeping costs one system
+//! call, which is cheaper than waiting through the executor.
 //!
 //! Invariants:
 //! - Only this module and its children use glommio.

@@ -1,5 +1,5 @@
 //! Tests at startup whether io_uring works on this host, by using it on a temporary thread exactly
-//! as the driver will.
+//! as the io_uring driver will.
 //!
 //! Kernel versions do not predict the result. The default seccomp profile of containers returns
 //! EPERM, kernels before 6.1 EINVAL, gVisor ENOSYS, and a low memlock limit ENOMEM.

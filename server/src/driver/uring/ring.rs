@@ -1,16 +1,16 @@
 //! Writes the WAL through a dedicated io_uring.
 //!
-//! A write and its linked fdatasync form a chain, submitted with one system call. Where `RWF_DSYNC`
-//! is safe, the chain is the write alone. The ring belongs to one thread (`SINGLE_ISSUER`) and
-//! posts completions only when that thread enters it (`DEFER_TASKRUN`). An eventfd wakes the core
-//! when entering is necessary.
+//! A write and its linked fdatasync form a chain, submitted with one system call. Where the file
+//! system honours `RWF_DSYNC`, the chain is the write alone. The ring belongs to one thread
+//! (`SINGLE_ISSUER`) and posts completions only when that thread enters it (`DEFER_TASKRUN`). An
+//! eventfd wakes the thread when entering is necessary.
 //!
 //! Invariants:
 //! - On each wake-up, the ring is entered, then the eventfd is read, then the completions are
-//!   taken. Entering signals the eventfd again, so reading it first would cause a second, useless
-//!   wake-up.
+//!   taken. Entering signals the eventfd again, so reading the eventfd first would cause a second,
+//!   useless wake-up.
 //! - A completion between entering and reading is not lost. It either sets the ring's `TASKRUN`
-//!   flag or is in the completion queue, and both are checked before the core sleeps.
+//!   flag or is in the completion queue, and both are checked before the thread sleeps.
 //! - A chain is reported durable only after all earlier chains. A sync covers only completed
 //!   writes, and a link orders only its own chain.
 //! - Both results of a chain are checked, because a short write cancels its sync.

@@ -1,8 +1,8 @@
 //! Simulates a slow or hung WAL disk for tests, by delaying write completions or withholding them
 //! while a given file exists.
 //!
-//! The wrapped writer performs the writes immediately. Only the completions that the shard sees are
-//! late, and the core never blocks.
+//! This module wraps the real WAL writer, which still performs the writes immediately. Only the
+//! completions are reported late, and the event loop never blocks.
 //!
 //! Invariants:
 //! - Completions are reported in order, each exactly once.

@@ -1,10 +1,10 @@
 //! Defines [`WalWriter`], the interface for durable WAL writes, and implements it for the portable
-//! driver with a thread that writes and syncs.
+//! (non-io_uring) driver with a thread that writes and syncs.
 //!
 //! Invariants:
 //! - Writes are reported durable in submission order.
-//! - A failed write or sync ends the process. The only exception is a write that succeeds after the
-//!   space reserve is released.
+//! - A failed write or sync ends the process. The only exception is a write that finds the disk
+//!   full, and succeeds once the member has released disk space that it keeps in reserve.
 //!
 //! Source: docs/design/write-path.md.
 

@@ -1,5 +1,5 @@
-//! Worker threads for jobs that would block a core: the generic thread, password hashing and token
-//! signing.
+//! Worker threads for jobs that would block an event loop. `thread` is the generic worker thread,
+//! `password` hashes passwords, and `token` signs auth tokens.
 //!
 //! The workers for the page file and the WAL are in `driver::pages` and `driver::wal`.
 

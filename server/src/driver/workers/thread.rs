@@ -1,13 +1,14 @@
-//! A worker thread that runs a core's blocking jobs, such as file I/O and password hashing, and
-//! reports their results.
+//! A worker thread that runs an event loop's blocking jobs, such as file I/O and password hashing,
+//! and reports their results.
 //!
 //! Invariants:
 //! - Jobs run in submission order, and each produces at most one report.
 //! - An error ends the thread and is its last report.
-//! - Jobs that do not fit the queue wait in a backlog on the core. The page arena and the WAL's
-//!   segment limit bound the backlog, and jobs without such a bound are merged.
-//! - The thread wakes the core only for a report, when the backlog can move into the queue, or when
-//!   it becomes idle after the core has called `is_idle`.
+//! - Jobs that do not fit the queue wait in a backlog that the event loop keeps. The limits on
+//!   unwritten pages and on WAL segments bound the backlog, and jobs without such a bound are
+//!   merged.
+//! - The thread wakes the event loop only for a report, when the backlog can move into the queue,
+//!   or when it becomes idle after the loop has called `is_idle`.
 
 use std::collections::VecDeque;
 use std::io;

@@ -2,7 +2,8 @@
 //! the remote end a limited time to read before the socket is dropped.
 //!
 //! Invariants:
-//! - A closing connection is dropped after at most `LINGER_ROUNDS_MAX` deadlines.
+//! - The time is extended while the remote end keeps sending, but to at most `LINGER_ROUNDS_MAX`
+//!   periods in all.
 
 use std::os::fd::OwnedFd;
 

@@ -1,4 +1,5 @@
-//! Tests of buffer reuse, the TLS record limit and graceful closing, over a Unix socket pair.
+//! Tests the event loop's connection handling over a Unix socket pair: reuse of send buffers,
+//! closing at the limit on TLS records, and graceful closing.
 
 use std::io::Read as _;
 use std::sync::Arc;

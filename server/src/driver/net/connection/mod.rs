@@ -1,11 +1,13 @@
-//! The table of a core's connections: assigns connection IDs, turns socket events into inputs for
-//! the shard, batches sends, and closes connections gracefully.
+//! The table of one event loop's connections: assigns connection IDs, turns socket events into
+//! inputs for the server's state machine (the shard), batches sends, and closes connections
+//! gracefully.
 //!
-//! The shard decides how much data may be unsent, using the `Transmitted` inputs. epoll is
-//! level-triggered, so input that a turn does not read is reported again.
+//! The shard limits the amount of unsent data itself, and learns from `Transmitted` inputs how much
+//! has been sent. epoll is level-triggered, so data that one pass of the loop does not read is
+//! reported again.
 //!
 //! Invariants:
-//! - A core never reuses a connection ID.
+//! - An event loop never reuses a connection ID.
 //! - A connection's inputs are in the order of its bytes, and `Closed` is its last input.
 //! - Data is sent in order. `Transmitted` reports it once the kernel has accepted it, counting
 //!   plaintext bytes.

@@ -1,8 +1,11 @@
-//! Reads from connections into pooled buffers, decrypts TLS, and passes the plaintext to the shard.
+//! Reads from connections into pooled buffers, decrypts TLS, and passes the plaintext to the
+//! server's state machine (the shard).
 //!
 //! Invariants:
-//! - The shard sees no bytes from a connection whose enforced address check has not succeeded.
-//! - `Certified` is delivered before the connection's first `Received`.
+//! - Where a peer's certificate must match its source address, the shard sees no bytes from that
+//!   connection until the check has succeeded.
+//! - The shard learns which user a client certificate names (`Certified`) before it gets the
+//!   connection's first bytes (`Received`).
 
 use std::os::fd::{AsFd, OwnedFd};
 

@@ -1,5 +1,5 @@
-//! Queues the shard's outgoing data per connection, encrypts it if necessary, and sends it at the
-//! end of the step.
+//! Queues outgoing data per connection, encrypts it if necessary, and sends it at the end of each
+//! pass of the event loop.
 //!
 //! Invariants:
 //! - A send never blocks. What the socket does not accept stays queued until it is writable.
