@@ -1,4 +1,5 @@
-//! Counts the allocations of steady-state traffic between a leader and a follower.
+//! Tests that the member-to-member protocol allocates little in steady-state traffic between a
+//! leader and a follower.
 //!
 //! Heartbeats and responses must not allocate. Receiving appends may allocate only each append's
 //! list of entries and one shared copy of the frame.

@@ -1,5 +1,5 @@
-//! Builds the first two log entries of a new Raft group: the storage parameters and the initial
-//! members.
+//! Builds the first two log entries of a new Raft group. The first fixes the storage parameters,
+//! such as the page size. The second lists the initial members.
 //!
 //! The first leader of a new cluster and a restore from backup both write these entries.
 

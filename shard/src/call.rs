@@ -1,12 +1,16 @@
-//! The messages between the session layer and the replica, and between the cores of a member. Calls
-//! go to the core that owns the keyspace, and responses and watch events come back. The driver
-//! carries these messages without interpreting them.
+//! Defines the internal messages between the session layer, which serves client connections, and
+//! the replica, which runs Raft and the store.
+//!
+//! A *call* is a decoded client request. A member has several event-loop threads, called cores, and
+//! one of them runs the replica of a given keyspace (an independent store). Calls travel to that
+//! core, and responses and watch events travel back. The I/O layer carries these messages between
+//! cores without interpreting them.
 //!
 //! Invariants:
 //! - Every call carries the [`Origin`] to which its response is sent.
 //! - Every call gets exactly one response, except the calls that manage watches or abandon other
 //!   calls.
-//! - A progress notice follows the events that it covers, in the same queue.
+//! - A watch's progress notification follows the events that it covers, in the same queue.
 
 mod auth;
 mod properties;

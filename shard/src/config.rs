@@ -1,5 +1,5 @@
-//! The configuration of a shard. The server builds it from the command-line flags and the member's
-//! stored identity.
+//! The configuration of a shard, the state machine that runs on one of a member's event-loop
+//! threads. The server builds it from the command-line flags and the member's stored identity.
 
 use api::MemoryBudget;
 use engine::wal::writer::SegmentSizes;

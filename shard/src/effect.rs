@@ -1,8 +1,12 @@
-//! The output of a step: every action that a shard can request from the driver.
+//! Defines *effects*: the I/O actions, such as a socket or WAL write, that a shard can request.
+//!
+//! A shard is the state machine of one event-loop thread and does no I/O itself. Each call of
+//! `Shard::step` returns effects, and the *driver* (the server's I/O loop or the simulator)
+//! performs them.
 //!
 //! Invariants:
-//! - Effects are unconditional. An effect that depends on a durable write is emitted only after the
-//!   input that reports that write.
+//! - The driver never has to hold an effect back. If an effect depends on a durable write, the
+//!   shard emits it only after the driver has reported that write as complete.
 //! - The driver submits effects in order.
 
 use std::panic::Location;

@@ -1,9 +1,15 @@
-//! The input of a step: every event that the driver can report to a shard.
+//! Defines *inputs*: the events, such as received bytes or a completed disk write, that are
+//! reported to a shard.
+//!
+//! A shard is the state machine of one event-loop thread and does no I/O itself. The *driver* (the
+//! server's I/O loop or the simulator) performs the I/O and passes the resulting inputs to
+//! `Shard::step`.
 //!
 //! Invariants:
 //! - A connection's inputs arrive in the order of its bytes, and none follows `Closed`.
-//! - The positions in `WalSynced` increase.
-//! - Each effect that names a completion gets exactly one.
+//! - Each `WalSynced` reports a later log position than the one before.
+//! - If an I/O request (an `Effect`) is documented as "completed by" an input, it gets exactly one
+//!   such input.
 
 use engine::wal::buffer::WalBuffer;
 use engine::wal::position::{SegmentId, WalPosition};

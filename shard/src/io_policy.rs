@@ -1,17 +1,20 @@
-//! Decides when a core writes, applies, replicates and polls. All timing rules of the write path
-//! are here.
+//! Decides when an event-loop thread writes the WAL, applies committed entries, replicates and
+//! polls for I/O. All timing rules of the write path are here. A *step* is one pass of the event
+//! loop.
 //!
 //! Batches form without timers: one WAL write is in flight, and everything that arrives meanwhile
 //! goes into the next one (group commit). Three rules go beyond that:
 //!
-//! - **Overlap.** A step that would apply many entries while the disk is idle starts the next WAL
-//!   write first, and the following step applies them while the disk works.
-//! - **Thrifty replication.** A leader sends entries at once to a quorum only. The other followers,
-//!   and commit notices for followers without readers or watches, wait for a bounded time.
-//! - **Backpressure.** While received requests wait for a step, the driver reads no client socket.
+//! - **Overlap.** If a step has many entries to apply while the disk is idle, it starts the next
+//!   WAL write instead. The following step applies the entries while the disk works.
+//! - **Thrifty replication.** A leader sends entries at once to a quorum only. The other followers
+//!   get them after a bounded delay. A message that carries only a new commit index is delayed too,
+//!   if the follower has no readers or watches.
+//! - **Backpressure.** While received requests wait for a step, no client socket is read.
 //!
 //! Invariants:
-//! - Each step ends with one [`IoHint`], and each hint is counted in `corestone_io_steps_total`.
+//! - Each step ends with one [`IoHint`], which specifies what the I/O loop does before the next
+//!   step. Each hint is counted in `corestone_io_steps_total`.
 //! - Overlap postpones applying by one step, never by two in a row.
 //! - A follower learns of a commit within [`COMMIT_NOTICE_DELAY_US_MAX`].
 //!

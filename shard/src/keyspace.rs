@@ -1,11 +1,12 @@
-//! Keyspace names and IDs. A keyspace is an independent store with its own revisions, users, leases
-//! and Raft group.
+//! Validates the names of keyspaces and derives their IDs. A cluster can hold several keyspaces.
+//! Each is an independent store with its own revisions, users, leases and Raft group.
 //!
 //! Invariants:
-//! - A keyspace's IDs are derived from its name and the cluster ID alone, so all members agree on
-//!   them without communicating.
-//! - Clients and peers see each keyspace as a cluster with its own cluster ID, so traffic for one
-//!   keyspace is never accepted by another.
+//! - A keyspace has two IDs: that of its Raft group, and a cluster ID of its own. Both are derived
+//!   only from its name and the ID of the whole cluster, so all members agree on them without
+//!   communicating.
+//! - Clients and peers see each keyspace as a separate cluster, so traffic for one keyspace is
+//!   never accepted by another.
 //!
 //! Source: docs/design/keyspaces.md.
 

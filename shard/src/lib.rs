@@ -1,12 +1,14 @@
-//! The state machine that runs on each core: `Shard::step(now, inputs, &mut effects)`.
+//! The server's logic as a deterministic state machine without I/O. Each event-loop thread of a
+//! member runs one instance, called a *shard*. A shard is not a partition of the keys.
 //!
-//! The driver collects all completed I/O in `inputs`, calls `step` once, and performs the resulting
-//! effects in order. The server and the simulator are the two drivers.
+//! A *driver* runs the shard in a loop. It collects all completed I/O in `inputs` and calls
+//! `Shard::step(now, inputs, &mut effects)` once. It then performs the *effects*, which are the
+//! shard's I/O requests, in order. The server and the simulator each provide a driver.
 //!
 //! Invariants:
 //! - This crate uses no clock, thread, async, OS call or unseeded randomness.
-//! - Effects are unconditional. An effect that depends on durability is emitted only after the
-//!   input that reports the sync.
+//! - The driver never has to hold an effect back. An effect that depends on durability is emitted
+//!   only after the input that reports the sync.
 #![forbid(unsafe_code)]
 
 pub mod bootstrap;

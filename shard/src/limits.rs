@@ -1,5 +1,5 @@
-//! The fixed limits and timeouts of a shard, with compile-time checks of the relations between
-//! them.
+//! The fixed limits and timeouts of a shard (the state machine of one event-loop thread), with
+//! compile-time checks of the relations between them.
 
 /// The storage quota when the flag is 0, as in etcd.
 pub const QUOTA_DEFAULT_BYTES: u64 = 2 << 30;

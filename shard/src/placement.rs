@@ -1,11 +1,14 @@
-//! Chooses the core that serves each new client connection.
+//! Chooses which core (event-loop thread) serves each new client connection.
+//!
+//! One core, the *owner*, runs Raft and the store. The other cores forward their clients' requests
+//! to it.
 //!
 //! Invariants:
-//! - The core that owns the keyspace takes the first connections. A request that crosses to a
-//!   sleeping core pays for two wake-ups, so this gives a lone client the same latency however many
-//!   cores there are.
+//! - The owner takes the first few connections, because forwarding between sleeping cores costs two
+//!   thread wake-ups per request. A lone client therefore sees the same latency however many cores
+//!   there are.
 //! - Later connections go to the least loaded core.
-//! - Each placement counts towards the load at once.
+//! - A connection counts towards its core's load as soon as it is placed.
 
 use crate::input::CoreId;
 

@@ -1,9 +1,13 @@
-//! `Shard`: the state machine of one core. It connects client sessions, the replica, the WAL and
-//! the peer connections.
+//! Defines `Shard`, the state machine that runs on one of a member's event-loop threads. It ties
+//! together the client connections, the replica (this member's Raft node and store), the WAL and
+//! the connections to other members.
+//!
+//! A *step* is one call of `Shard::step`. It takes the I/O events since the previous call as
+//! inputs, and returns I/O requests, called *effects*.
 //!
 //! Invariants:
 //! - A step consumes all inputs: disk completions first, then the rest in order.
-//! - A step does no I/O. It returns every I/O request in `Effects`.
+//! - A step does no I/O itself.
 //! - The same inputs at the same times produce the same effects.
 
 use std::collections::BTreeSet;

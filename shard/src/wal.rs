@@ -1,13 +1,16 @@
 //! Drives the write-ahead log. It appends what Raft must persist, issues the writes (group commit),
-//! tracks what is durable, and prepares, recycles and deletes segment files.
+//! tracks what is durable, and prepares, recycles and deletes segment files. Each write is one
+//! checksummed *frame*.
 //!
 //! Invariants:
 //! - At most one write is in flight. Records appended in the meantime form the next write.
-//! - A Raft `Ready` is confirmed as soon as its last byte and everything before it are durable.
-//! - A commit index is never written before the entries that it covers, because frames become
-//!   durable one at a time.
-//! - If no frame follows the last one within 10 ms, a cover frame is written. It proves to recovery
-//!   that the frame before it was synced.
+//! - A Raft `Ready` (a batch of state to persist) is confirmed to Raft as soon as its last byte and
+//!   everything before it are durable.
+//! - A commit index is never written before the entries that it covers, because a crash between two
+//!   frames would leave it pointing at entries that are not on disk.
+//! - A frame is written only after the previous one is synced, so its presence proves that sync to
+//!   crash recovery. If no frame follows within 10 ms, an extra one (a *cover frame*) is written to
+//!   provide that proof.
 //!
 //! Source: docs/design/write-path.md.
 

@@ -1,12 +1,13 @@
 //! The texts of `WatchResponse.cancel_reason`, which explain why a watch was cancelled.
 //!
-//! The first seven are etcd's texts for a failed creation. They are sent with `created` and
-//! `canceled` set and watch ID -1, and the stream stays open. A watch overtaken by compaction gets
-//! `compact_revision` and no text.
+//! The first seven constants are etcd's texts for a watch that could not be created. They are sent
+//! with `created` and `canceled` set and watch ID -1, and the stream stays open. A watch whose next
+//! revision has been compacted gets `compact_revision` and no text.
 //!
 //! Invariants:
-//! - Only a watch that the client cancelled ends with neither a text nor `compact_revision`. Go
-//!   clients report any other such response as a "future revision" error.
+//! - Only a watch that the client cancelled ends with neither a text nor `compact_revision`. etcd's
+//!   Go client would report such a response as a "future revision" error if it had not cancelled
+//!   the watch itself.
 //!
 //! Source: etcd's server/etcdserver/api/v3rpc/watch.go.
 

@@ -1,4 +1,6 @@
-//! Converts between the generated protobuf types and the types of [`api`], for infrequent RPCs.
+//! Converts between the generated protobuf types of the etcd API and the server's own request and
+//! response types in the [`api`] crate. Only infrequent RPCs use these conversions; frequent ones
+//! have hand-written codecs.
 
 use api::status::{Code, Status};
 use api::{AlarmAction, AlarmType, KeyValue};

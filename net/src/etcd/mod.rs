@@ -1,4 +1,5 @@
-//! The etcd v3 API: converts between the protobuf messages of gRPC calls and the types of [`api`].
+//! The etcd v3 API: converts between the protobuf messages of gRPC calls and the server's own
+//! request and response types in the [`api`] crate.
 //!
 //! - [`method`] lists the RPCs.
 //! - [`decode`] parses frequent requests without copying, and [`encode`] writes responses straight

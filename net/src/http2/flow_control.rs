@@ -1,13 +1,14 @@
-//! Limits what an HTTP/2 client can make the server hold or do.
+//! Limits the memory and the work that an HTTP/2 client can demand of the server.
 //!
 //! - [`ReceiveWindow`] is the flow-control window of a stream or a connection.
-//! - [`InputBudget`] is the memory that all connections of a core share. A *grant* is a reservation
-//!   from it for one large message, and enlarges the windows by that message's size.
+//! - [`InputBudget`] is the memory that all connections of a thread share for incomplete requests.
+//!   A *grant* is a reservation from it for one large message, and enlarges the windows by that
+//!   message's size.
 //! - [`FrameBudget`] rate-limits frames that are cheap to send but make work for the server.
 //!
 //! Invariants:
-//! - Right after credit is given, `available + held <= base + reserved` holds for a window. What
-//!   the client may still send plus what is buffered never exceeds the memory set aside.
+//! - Right after a WINDOW_UPDATE, what the client may still send plus what is buffered is at most
+//!   the window's base size plus its grants (`available + held <= base + reserved`).
 //! - A partial message larger than the base window therefore stalls until it gets a grant, and a
 //!   message with a grant can always be completed.
 //!

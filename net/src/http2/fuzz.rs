@@ -1,8 +1,9 @@
-//! A fuzzing entry point for the HTTP/2 server. It feeds arbitrary bytes to a connection,
-//! interleaved with responses, ticks and drains.
+//! A fuzzing entry point for the HTTP/2 server. It feeds arbitrary bytes to a connection. Between
+//! pieces of input it sends responses, takes output, advances the clock or starts a graceful
+//! shutdown.
 //!
 //! Invariants:
-//! - No input causes a panic or leaks input budget.
+//! - No input causes a panic or leaks a memory reservation.
 
 use super::{
     Application, Connection, HttpRequest, InputBudget, InputPurpose, Limits, StreamId, Transmit,

@@ -2,8 +2,9 @@
 //! request or an error.
 //!
 //! Invariants:
-//! - An HPACK tag caches only what kind of field an entry is. It never caches a conclusion that can
-//!   expire, such as the validity of a token.
+//! - The classification of a field is cached as a *tag* on its entry in the HPACK table. A tag
+//!   records only what kind of field the entry is. It never caches a conclusion that can expire,
+//!   such as the validity of a token.
 //! - Errors are checked in grpc-go's order and use its texts.
 //!
 //! Source: RFC 9113, section 8; gRPC over HTTP/2, "Requests".

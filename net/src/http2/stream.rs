@@ -2,7 +2,8 @@
 //! connection's streams.
 //!
 //! Invariants:
-//! - A slot can be found by its stream ID exactly while it is in use.
+//! - Each stream occupies one slot of the table. A slot can be found by stream ID only while it is
+//!   occupied.
 //! - Freed slots keep their buffers for the next stream, up to a limit.
 //! - Iteration over all streams is in ID order, so it is deterministic.
 //!

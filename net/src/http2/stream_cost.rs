@@ -1,12 +1,14 @@
 //! Accounts for the cost of HTTP/2 streams: the memory of many open streams, and the work that
 //! resetting them causes.
 //!
-//! etcd sets no limit on concurrent streams by default, so memory limits their number instead. The
-//! cost of a reset defends against the rapid-reset attack (CVE-2023-44487).
+//! etcd sets no limit on concurrent streams by default, so memory limits their number instead.
+//! Resets count against the connection's rate limit on frames, which defends against the
+//! rapid-reset attack (CVE-2023-44487).
 //!
 //! Invariants:
-//! - The memory of a connection's stream table beyond [`STREAMS_SIZE_BYTES_FREE`] is reserved from
-//!   the core's input budget.
+//! - A connection's stream table may use [`STREAMS_SIZE_BYTES_FREE`] bytes without a reservation.
+//!   Anything more is reserved from `InputBudget`, the memory allowance that the connections of a
+//!   thread share.
 
 use super::application::Application;
 use super::flow_control::InputPurpose;

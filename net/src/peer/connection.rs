@@ -1,8 +1,8 @@
 //! One end of a sans-IO connection between two members: performs the handshake, then converts
 //! between bytes and peer messages.
 //!
-//! The dialer sends a hello, and the acceptor responds with its own hello or a refusal. After that,
-//! both sides send frames of messages.
+//! The dialing side sends a hello, which states its identity and protocol versions. The accepting
+//! side responds with its own hello or a refusal. After that, both sides send frames of messages.
 //!
 //! Invariants:
 //! - Messages are refused until the handshake is complete.

@@ -1,5 +1,6 @@
-//! Tests a pair of peer connections: the handshake, lanes and limits, and byte streams that are
-//! split, corrupted or reordered.
+//! Tests the member-to-member protocol by connecting two `PeerConnection`s. It covers the
+//! handshake, the priority of control messages over bulk messages, size limits, and byte streams
+//! that are split, corrupted or reordered.
 
 use bytes::Bytes;
 use proptest::prelude::*;

@@ -1,7 +1,8 @@
 //! Decodes peer messages from the body of a frame.
 //!
 //! The frame's checksum has been verified, but the peer may be faulty or malicious, so every size
-//! and value is checked. Whether a message makes sense is for Raft and the shard to decide.
+//! and value is checked. Whether a message makes sense in the member's current state is for the
+//! caller to decide.
 //!
 //! Invariants:
 //! - No input causes a panic.

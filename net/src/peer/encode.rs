@@ -1,4 +1,5 @@
-//! Encodes peer messages. The data of entries and pages is copied once.
+//! Encodes the messages that members send to each other. The payload of a log entry or a database
+//! page is copied only once.
 //!
 //! Invariants:
 //! - `check_size_bytes` returns exactly the size that `encode` appends. An oversized message is

@@ -1,4 +1,5 @@
-//! The frame header of the peer protocol: writes it, and verifies its checksums, number and size.
+//! The frame header of the peer protocol: writes it, and verifies its checksums, sequence number
+//! and frame size.
 //!
 //! The header has its own checksum, so the frame size can be trusted before the body arrives.
 //!

@@ -1,10 +1,12 @@
-//! The handshake of the peer protocol: the hello, in which each side gives its identity and
-//! protocol versions, and the refusal that an acceptor may send instead.
+//! The two handshake messages of the member-to-member protocol. In a *hello*, each side states its
+//! identity and the protocol versions that it supports. The accepting side may send a *refusal*
+//! instead of its hello.
 //!
 //! Invariants:
-//! - These parts never change: the magic, the frame header, the first four bytes of a hello (its
-//!   version range), the offset of its cluster ID, and the whole refusal. An old member can
-//!   therefore always route a newer member's connection and refuse it intelligibly.
+//! - These parts never change: the magic bytes that start a connection, the frame header, the first
+//!   four bytes of a hello (its version range), the offset of its cluster ID, and the whole
+//!   refusal. An old member can therefore always see which cluster a newer member wants to reach,
+//!   and send a refusal that the newer member can decode.
 //! - Bytes after the known fields of a hello are ignored, so later versions can add fields.
 //!
 //! Source: docs/format/peer.md.

@@ -1,10 +1,13 @@
 //! The messages that members exchange after the handshake: Raft messages, forwarded proposals,
-//! requests to the leader, and the messages for snapshots and repair.
+//! requests to the leader, and the messages that transfer snapshots or fetch replacements for
+//! corrupt data.
 //!
 //! Invariants:
-//! - Proposal sequence numbers increase by one on each connection, across all its groups.
-//! - Any other sequence number is chosen by the requester and repeated in the response.
-//! - The byte fields of a received message are slices of its frame.
+//! - Forwarded proposals are numbered consecutively per connection, whichever Raft group they
+//!   belong to.
+//! - Every other request has a sequence number that is chosen by the requester and repeated in the
+//!   response.
+//! - The byte strings in a received message share the buffer of the frame that carried it.
 //!
 //! Source: docs/format/peer.md.
 

@@ -1,12 +1,13 @@
 //! The peer protocol, which members use to talk to each other, as a sans-IO codec.
 //!
-//! [`PeerConnection`] is one end of a connection. It starts with an exchange of [`Hello`]s and then
-//! carries [`PeerMessage`]s, batched into checksummed frames.
+//! [`PeerConnection`] is one end of a connection. It starts with an exchange of [`Hello`]s
+//! (handshake messages that identify each side) and then carries [`PeerMessage`]s, batched into
+//! checksummed frames.
 //!
 //! Invariants:
-//! - The data of entries and pages is copied once when sent. When received, it is sliced from one
-//!   shared copy of the frame.
-//! - A frame without such data is decoded without allocating.
+//! - The payload of log entries and database pages is copied once when sent. When received, it is
+//!   sliced from one shared copy of the frame.
+//! - A frame without such a payload is decoded without allocating.
 //!
 //! Source: docs/format/peer.md.
 

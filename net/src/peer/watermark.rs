@@ -1,8 +1,10 @@
-//! The watermark, with which a member reports how far its durable state has advanced.
+//! Defines `Watermark`, a summary of how far a member's durable state has advanced: its start
+//! count, its Raft term and a committed log index. It is used to detect a member that was started
+//! from an older copy of its data directory.
 //!
-//! Each peer stores the last watermark that it received and repeats it in its next hello. If a
-//! member's data directory is behind its own watermark, the directory has been rolled back to an
-//! older copy.
+//! A member sends its watermark to its peers. Each peer stores the last one that it received, and
+//! sends it back in the next connection handshake. If the member's data directory is behind the
+//! watermark that comes back, the directory is an older copy.
 
 /// A point that a member's data directory has durably reached. All zeros means unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,5 +1,6 @@
-//! The authentication types that the session layer and the replica exchange: a caller's
-//! credentials, and the calls and responses about users and roles.
+//! The authentication types that pass between the code that serves client connections and the
+//! replica (this member's Raft node and store): a client's credentials, and the requests and
+//! responses about users and roles.
 //!
 //! Invariants:
 //! - `Debug` output never contains a password, a password hash or a token.

@@ -1,5 +1,5 @@
-//! The one table of how each [`Call`] is treated: what its caller waits for, whether it is a read,
-//! whether it needs credentials, and whether a learner serves it.
+//! Classifies each kind of [`Call`] (a decoded client request) in one table: what its caller waits
+//! for, whether it is a read, whether it needs credentials, and whether a Raft learner serves it.
 //!
 //! Invariant: the table is an exhaustive match, so a new call does not compile until it has a row.
 

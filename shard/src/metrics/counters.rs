@@ -1,10 +1,11 @@
-//! One core's metric values, in an array of atomics that any thread can read.
+//! Stores the metric values of one event-loop thread in an array of atomics that any thread can
+//! read.
 //!
-//! Sharing the array avoids publishing a copy after every step, which would touch more memory than
-//! most steps do.
+//! The alternative would be to publish a copy after every pass of the event loop. That would touch
+//! more memory than most passes do.
 //!
 //! Invariants:
-//! - Only the owning core writes, so an increment needs no locked instruction.
+//! - Only the owning thread writes, so an increment needs no locked instruction.
 //! - Each value is read atomically, but several values are not a consistent snapshot.
 
 use std::sync::Arc;

@@ -1,8 +1,9 @@
-//! Stores latency histograms in a core's counters and renders them in the Prometheus text format.
+//! Stores latency histograms in an event-loop thread's array of metric counters and renders them in
+//! the Prometheus text format.
 //!
 //! Invariants:
-//! - A histogram with `n` bounds occupies `n + 2` consecutive counters: one per bound, one for
-//!   `+Inf`, and the sum in microseconds.
+//! - A histogram with `n` bucket bounds occupies `n + 2` consecutive counters: one per bound, one
+//!   for `+Inf`, and the sum in microseconds.
 //! - Buckets are stored individually and made cumulative only when they are rendered.
 
 use std::fmt::Write;

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Each method has one contiguous block of counters, and the blocks are ordered by method ID.
 //! - Names, labels and buckets are etcd's.
-//! - Requests of the binary protocol are not counted here.
+//! - Requests of corestone's own binary client protocol are not counted here.
 
 use std::fmt::Write;
 

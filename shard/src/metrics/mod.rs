@@ -1,12 +1,13 @@
-//! Defines the metrics, stores each core's values, and renders the text of `/metrics`.
+//! Defines the metrics, stores their values separately for each event-loop thread, and renders the
+//! text of `/metrics`.
 //!
 //! The tables in this folder are the only definition of the metrics. docs/metrics.md is generated
 //! from them.
 //!
 //! Invariants:
-//! - Values are plain integers that only their own core writes.
-//! - Rendering copies the counters of all cores without messaging them, so a busy core cannot delay
-//!   it.
+//! - Values are plain integers that only their own thread writes.
+//! - Rendering copies the counters of all threads without messaging them, so a busy thread cannot
+//!   delay it.
 //! - Names, labels and buckets are etcd's wherever etcd has the metric, so that its dashboards and
 //!   alerts work.
 

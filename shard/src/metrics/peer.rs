@@ -1,5 +1,5 @@
 //! Metrics per peer: traffic, round-trip time and snapshots. They are kept in a fixed table within
-//! the core's counters, with one slot per peer.
+//! an event-loop thread's array of metric counters, with one slot per peer.
 //!
 //! Invariants:
 //! - A peer keeps its slot until it leaves the cluster. The slot is then zeroed.

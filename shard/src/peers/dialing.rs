@@ -3,8 +3,8 @@
 //! Invariants:
 //! - At most one dial per peer is in progress for Raft traffic.
 //! - After a failed dial the next one waits exponentially longer, up to a bound.
-//! - A lost connection is redialed at once. If that dial is refused, the peer's process has exited
-//!   and is not merely slow.
+//! - A lost connection is redialed at once. If that dial is refused, nothing listens on the peer's
+//!   port. The peer is then reported as having exited, rather than being merely slow.
 
 use net::peer::Purpose;
 use serde_json::json;

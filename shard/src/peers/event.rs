@@ -1,5 +1,6 @@
-//! The events that the peer connections report to the replica: connections that open and close,
-//! messages, and what a handshake reveals about this member.
+//! The events that the connections to other members report to the replica (this member's Raft node
+//! and store). They cover opened and closed connections, received messages, and what a peer's
+//! handshake reveals about this member, such as its removal from the cluster.
 
 use net::peer::{PeerMessage, Watermark};
 

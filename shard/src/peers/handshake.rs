@@ -1,15 +1,18 @@
-//! The peer handshake: validates a peer's hello, records the peer's identity in the WAL, and then
-//! opens the connection.
+//! Performs the handshake with another member: validates the peer's first message (its *hello*),
+//! records the peer's identity in the WAL, and then opens the connection for traffic.
+//!
+//! That identity includes the random ID of the peer's data directory and the peer's *incarnation*,
+//! a number that rises with each start.
 //!
 //! Invariants:
-//! - A hello is refused, with a log line, if it has another cluster ID or epoch, comes from a
-//!   removed member, has a known member ID with another data-directory ID, or comes from a release
-//!   that is too old for the cluster version.
-//! - No message is delivered before the peer's data-directory ID and incarnation (its start count)
-//!   are durable here.
-//! - A member that is not in the configuration yet is admitted, with the URLs from its hello.
-//! - A member that runs on an old copy of its data directory learns this from the hello and
-//!   recovers. Release 0.1 cannot recover, so it is refused.
+//! - A hello is refused, with a log line, if its cluster ID or its epoch (a number that
+//!   `--force-new-cluster` raises) differs from this member's.
+//! - It is also refused if the peer was removed, if its data-directory ID differs from the recorded
+//!   one, or if its release is too old for the cluster version.
+//! - No message is delivered before the peer's identity is durable in this member's WAL.
+//! - A peer that is not in the Raft configuration yet is admitted, with the URLs from its hello.
+//! - A peer that runs on an old copy of its data directory learns this from this member's hello and
+//!   recovers. A peer of release 0.1 cannot recover, so it is refused.
 //!
 //! Source: docs/design/replication.md.
 

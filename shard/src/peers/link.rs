@@ -2,9 +2,9 @@
 //! traffic.
 //!
 //! Invariants:
-//! - The unsent bytes handed to the driver are bounded.
-//! - Messages that arrive before the peer's identity is durable are held back, and the socket is
-//!   not read during that time.
+//! - The number of bytes that were handed to the I/O layer but are not sent yet is bounded.
+//! - The handshake records the peer's identity in the WAL. Until that record is durable, received
+//!   messages are held back and the socket is not read.
 
 use net::peer::{Event, Hello, PeerConnection, PeerMessage, Purpose};
 

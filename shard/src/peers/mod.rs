@@ -1,15 +1,16 @@
 //! Manages the connections to the other members: one per peer for Raft, dialed by either side, and
-//! extra ones for snapshots. Messages are delivered to the replica as [`PeerEvent`]s and are not
-//! interpreted here.
+//! extra ones for snapshots. Messages are delivered to the replica (this member's Raft node and
+//! store) as [`PeerEvent`]s and are not interpreted here.
 //!
 //! Invariants:
-//! - No message from a peer is delivered before its data-directory ID and incarnation are durable
-//!   here.
+//! - No message from a peer is delivered before the peer's identity is durable in this member's
+//!   WAL. The identity includes the random ID of its data directory and its start count.
 //! - Of two connections between the same members, the one dialed by the smaller member ID is kept.
-//! - A message from an earlier incarnation of either side is never delivered.
+//! - A message that was sent before either side restarted is never delivered.
 //! - A disconnected member is redialed indefinitely, at a bounded rate.
-//! - All keyspaces share one peer port. A connection for another keyspace moves to that keyspace's
-//!   core before anything is sent on it.
+//! - A cluster can hold several keyspaces (independent stores, each with its own Raft group), and
+//!   they share one peer port. An incoming connection moves to the thread that runs its keyspace
+//!   before anything is sent on it.
 //!
 //! Source: docs/design/replication.md.
 

@@ -1,7 +1,8 @@
 //! Accumulates one peer's traffic counts and heartbeat round trips, and publishes them as metrics.
 //!
 //! Invariants:
-//! - Counts accumulate during a step and are reset when they are published at its end.
+//! - Counts accumulate during one pass of the event loop. At the end of the pass they are published
+//!   and reset.
 //! - At most one heartbeat per peer is timed at a time.
 
 use crate::metrics::Metrics;

@@ -1,10 +1,11 @@
 //! Moves bytes on the peer connections: decodes input, queues outgoing messages, and hands output
-//! to the driver.
+//! to the I/O layer.
 //!
 //! Invariants:
 //! - A message is queued only on a connection whose handshake is complete.
 //! - A protocol error closes the connection.
-//! - Connections are flushed in the order of their IDs, so a step's effects are deterministic.
+//! - Connections are flushed in the order of their IDs, so the order of the socket writes is
+//!   deterministic.
 
 use net::peer::{PeerError, PeerMessage, SendError, Sniff, is_hello, peek_cluster_id};
 use serde_json::json;

@@ -1,11 +1,12 @@
-//! Validates decoded requests and turns them into calls to the replica. gRPC and the binary
-//! protocol both use this module, so they accept the same requests.
+//! Validates decoded client requests and turns them into *calls*, the internal requests to the
+//! replica (this member's Raft node and store). gRPC and corestone's own binary protocol both use
+//! this module, so they accept the same requests.
 //!
 //! Invariants:
 //! - Every call built here is well-formed.
 //! - An invalid request gets etcd's error text, and the checks run in etcd's order.
-//! - A command contains everything that applying it needs, such as a lease's ID and its clamped
-//!   TTL.
+//! - The Raft log command built for a write contains everything that is needed to apply it. For
+//!   example, a lease grant holds the lease's final ID and its clamped TTL.
 
 use api::status::Status;
 use api::{

@@ -1,8 +1,9 @@
 //! One client connection, whatever its protocol: detects the protocol from the first bytes, hands
-//! output to the driver, applies backpressure, and closes gracefully.
+//! output to the I/O layer, applies backpressure, and closes gracefully.
 //!
 //! Invariants:
-//! - No more output goes to the driver while it holds the maximum of unsent bytes.
+//! - The I/O layer gets no more output while the connection's unsent bytes there are at their
+//!   limit.
 //! - A closing connection stays open until its output is sent or its client stops reading.
 
 use net::http1::{self, Protocol};

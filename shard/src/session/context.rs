@@ -1,8 +1,10 @@
-//! The state that all sessions of a core share: the time, the queue of calls, the metrics, the
-//! memory budgets and the latest leader state.
+//! The state that all client connections of one event-loop thread share: the time, the queue of
+//! requests for the replica (this member's Raft node and store), the metrics, the memory limits and
+//! what is known about the leader.
 //!
 //! Invariants:
-//! - Every reservation from the input budget is released exactly once.
+//! - Memory for incomplete requests is reserved from a fixed budget, and every reservation is
+//!   released exactly once.
 
 use api::MemoryBudget;
 use api::random::Random;

@@ -1,8 +1,9 @@
 //! Allocates the buffers for proposed log entries from shared chunks, to avoid one allocation per
 //! put.
 //!
-//! The entries of one step travel together, into the log or to the leader, and are freed at about
-//! the same time. A single entry therefore rarely keeps a chunk alive.
+//! The entries proposed in one pass of the event loop travel together, into the log or to the
+//! leader, and are freed at about the same time. A single entry therefore rarely keeps a chunk
+//! alive.
 //!
 //! Invariants:
 //! - An entry's bytes never move and never overlap another entry's.

@@ -1,4 +1,4 @@
-//! Maps failed calls to the gRPC statuses that clients see, whichever protocol they use.
+//! Maps failed requests to the gRPC statuses that clients see, whichever protocol they use.
 //!
 //! Invariants:
 //! - An error that etcd also has keeps etcd's code and text, because clients match on both.

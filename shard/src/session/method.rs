@@ -1,4 +1,5 @@
-//! The properties of each gRPC method that the session layer depends on.
+//! Classifies each gRPC method for the code that serves client connections: for example, what must
+//! be released if an RPC ends early, and whether it can be logged as slow.
 //!
 //! Invariants:
 //! - [`properties`] lists every method, so a new one does not compile until it is classified.

@@ -1,7 +1,8 @@
-//! The session layer: a core's client connections. It decodes received bytes into calls for the
-//! replica, and encodes the replica's responses and watch events.
+//! Serves the client connections (*sessions*) of one event-loop thread. It decodes received bytes
+//! into requests for the replica (this member's Raft node and store), and encodes the replica's
+//! responses and watch events.
 //!
-//! Each protocol has a submodule: `grpc`, `binary` and `http`.
+//! Each protocol has a submodule: `grpc`, `binary` (corestone's own protocol) and `http`.
 //!
 //! Invariants:
 //! - A connection's input is handled in order.

@@ -1,5 +1,5 @@
-//! Charges a connection's output buffers to the memory budget, and detects a client that has
-//! stopped reading.
+//! Counts a connection's output buffers against the memory limit for responses, and detects a
+//! client that has stopped reading.
 
 use api::{Charge, MemoryBudget, UNCHARGED_RESPONSE_BYTES_MAX};
 

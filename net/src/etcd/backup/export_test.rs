@@ -1,5 +1,5 @@
-//! Tests that an exported backup holds the right records and is unaffected by page repairs during
-//! the export.
+//! Tests that an exported backup holds the right records, even if corrupt pages of the store are
+//! found and repaired during the export.
 
 use std::ops::ControlFlow;
 

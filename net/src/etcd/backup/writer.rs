@@ -1,15 +1,17 @@
 //! Writes a bbolt file sequentially from sorted keys, without seeking.
 //!
 //! The meta pages at the start refer to the root page at the end, so the caller writes the file
-//! twice: the first pass only computes the [`Plan`] and its output is discarded. Trees are built
-//! bottom-up. A page is written as soon as it is full, so only one partial page per level is in
-//! memory.
+//! twice. The first pass only computes the [`Plan`] (the root page's number and the file's size),
+//! and its output is discarded.
+//!
+//! Trees are built bottom-up. A page is written as soon as it is full, so only one partial page per
+//! level is in memory.
 //!
 //! Invariants:
 //! - Pages are written in the order of their numbers.
 //! - The keys of a bucket ascend.
-//! - A branch has at least two children, because etcd crashes when it merges a child that has no
-//!   sibling.
+//! - A branch page has at least two children, because etcd crashes when it merges a child that has
+//!   no sibling.
 //! - The second pass produces the same plan as the first.
 
 use std::collections::BTreeMap;

@@ -1,9 +1,9 @@
 //! Decodes etcd requests from their protobuf encoding.
 //!
 //! Frequent requests borrow from the message: nothing is copied, and only a transaction allocates
-//! (for its lists). Input that the types of [`api`] cannot represent, such as an unknown sort order
-//! or an empty operation, is refused here with etcd's error. All other validation is in
-//! [`super::check`].
+//! (for its lists). Input that the server's own request types (the [`api`] crate) cannot represent,
+//! such as an unknown sort order or an empty operation, is refused here with etcd's error. All
+//! other validation is in [`super::check`].
 //!
 //! Invariants:
 //! - Decoding follows the protobuf rules: fields may come in any order, the last value of a scalar

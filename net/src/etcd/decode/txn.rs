@@ -1,13 +1,15 @@
 //! Decodes a `TxnRequest`, including nested transactions.
 //!
-//! Some invalid operations cannot be represented in the types of [`api`]: an empty operation, or a
-//! range with an unknown sort order. They must still be reported in etcd's order relative to the
-//! transaction's other faults. The decoder therefore stores a placeholder ([`check::placeholder`])
-//! and runs the validation before it returns.
+//! Some invalid operations cannot be represented in the server's own request types (the [`api`]
+//! crate): an empty operation, or a range with an unknown sort order. The decoder cannot fail on
+//! them at once, because a transaction with several faults must get the error that etcd would
+//! report first. It stores a placeholder ([`check::placeholder`]) for such an operation, and
+//! validates the whole transaction before it returns.
 //!
 //! Invariants:
 //! - A transaction that contains a placeholder is never returned.
-//! - At most one element beyond the limit is kept of each list. Otherwise a message of empty
+//! - A list of comparisons or operations that exceeds the length limit is cut off one element past
+//!   the limit, which is enough for validation to refuse it. Without the cut, a message of empty
 //!   operations would take fifty times its size in memory.
 
 use api::status::Status;

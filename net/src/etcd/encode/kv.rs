@@ -1,7 +1,8 @@
 //! Encodes the responses of the KV service, except transactions.
 //!
-//! The header's revision comes from the response itself. Only a streamed range is given its header
-//! by the caller, because all its pieces are read at one pinned revision.
+//! The revision in each `ResponseHeader` is taken from the response that is being encoded. The
+//! exception is `RangeStream`, which returns one range in several messages. Its caller supplies the
+//! header, because all those messages are read at one fixed revision.
 
 use api::{DeleteRangeResponse, KeyValue, KvList, PutResponse, RangeResponse};
 

@@ -1,12 +1,13 @@
-//! Encodes a large response incrementally, as fast as the client reads it.
+//! Encodes a large protobuf response piece by piece, so that the caller can produce it only as fast
+//! as the client reads it.
 //!
-//! Protobuf puts each length before the data, so all sizes are computed first; key-value lists
-//! already know theirs. Small fields are encoded at once, and key-values only when their turn
-//! comes.
+//! Protobuf puts each length before the data, so all sizes are computed first. A list of key-values
+//! already records its size. Small fields are encoded up front, and each key-value only when the
+//! piece that contains it is requested.
 //!
 //! Invariants:
-//! - The concatenated pieces equal the response encoded in one step, and their total size is the
-//!   initial `size_bytes`.
+//! - The concatenated pieces equal the response encoded all at once.
+//! - Their total size is what `size_bytes` returns before the first piece.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,8 @@
 //! Encodes the responses on a watch stream: creation, cancellation, progress and events.
 //!
-//! The `fragment` flag is known only once a fragment is full, so it is written after the events
-//! although its field number is smaller. Protobuf decoders accept fields in any order.
+//! A large batch of events may be split over several responses, and the `fragment` flag marks all
+//! but the last. Its value is known only once a response is full, so the flag is written after the
+//! events although its field number is smaller. Protobuf decoders accept fields in any order.
 
 use std::iter::Peekable;
 

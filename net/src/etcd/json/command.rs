@@ -1,4 +1,5 @@
-//! Renders a log command as the JSON of the etcd request behind it, for checkers that replay a log.
+//! Renders a command from the Raft log as the JSON of the etcd request that produced it, for
+//! correctness checkers that replay the log.
 //!
 //! The output is one line of proto3 JSON, keyed by the request's name: `put`, `delete_range`,
 //! `txn`, `compaction`, `lease_grant` (with the granted ID) or `lease_revoke` (also for an expiry).

@@ -1,5 +1,5 @@
-//! Tests the JSON rendering of log commands: the gateway's request parser must read it back as the
-//! same command.
+//! Tests the rendering of Raft log commands as the JSON of etcd requests. The JSON gateway's
+//! request parser must read each rendering back as the same command.
 
 use api::{
     Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest,

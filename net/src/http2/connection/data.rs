@@ -1,7 +1,8 @@
 //! Reassembles gRPC messages from DATA frames and delivers them to the application.
 //!
-//! A large partial message needs a *grant*: a reservation of its full size from the core's input
-//! budget. The receive windows grow by the grant, so that the client can send the rest.
+//! A large partial message needs a *grant*: a reservation of its full size from the input budget,
+//! which is the memory that all connections of a thread share for incomplete requests. The receive
+//! windows grow by the grant, so that the client can send the rest.
 //!
 //! Invariants:
 //! - A message that arrives whole in one frame is delivered without copying.

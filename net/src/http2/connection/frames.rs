@@ -4,7 +4,8 @@
 //! Invariants:
 //! - Frames are handled whole and in order, however the input was split.
 //! - Every header block goes through the HPACK decoder, even if its stream is refused or closed.
-//! - Frames that are cheap to send and do no useful work are charged to the frame budget.
+//! - Frames that are cheap to send and do no useful work are rate-limited by a per-connection token
+//!   bucket (`FrameBudget`).
 //! - When a send window grows, everything that waited for it resumes at once.
 //!
 //! Source: RFC 9113, sections 3.4, 4, 5 and 6.

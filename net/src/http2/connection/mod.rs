@@ -7,7 +7,8 @@
 //! Invariants:
 //! - After a connection error, no more input is processed and the application has had an `aborted`
 //!   callback for every open stream.
-//! - `closed` returns every reservation to the core's input budget.
+//! - `closed` releases all memory that the connection reserved from `InputBudget`, the allowance
+//!   that the connections of a thread share.
 //!
 //! Source: RFC 9113, sections 5 and 6.8.
 

@@ -1,12 +1,12 @@
 //! The timers of an HTTP/2 connection: handshake and stall timeouts, keep-alive pings, the limit on
-//! client pings, and refilling the frame budget.
+//! client pings, and refilling the token bucket that rate-limits the client's frames.
 //!
 //! The ping rules are grpc-go's keep-alive enforcement, as etcd configures it.
 //!
 //! Invariants:
 //! - Every timestamp is the time that the caller last passed in, so timers are only as precise as
-//!   ticks are frequent.
-//! - No time passes before the first tick.
+//!   the interval between calls to `tick`.
+//! - Timers start at the first call to `tick`.
 
 use super::{CONNECTION, Connection, Drain, KEEP_ALIVE_PING, Outcome, Stage};
 use crate::grpc::status;

@@ -9,9 +9,9 @@
 //!   [`Decoder::repeated`].
 //!
 //! Invariants:
-//! - `size_bytes` is the size of `entries` as defined in RFC 7541, section 4.1, and `size_bytes <=
-//!   size_bytes_max <= size_bytes_limit`.
-//! - `arena` holds the names and values of the entries, oldest first.
+//! - `size_bytes` is the size of the dynamic table (`entries`) as defined in RFC 7541, section 4.1,
+//!   and `size_bytes <= size_bytes_max <= size_bytes_limit`.
+//! - The byte buffer `arena` holds the names and values of the entries, oldest first.
 //! - Decoding does not allocate in the steady state.
 //!
 //! Source: RFC 7541, sections 2 to 6.

@@ -1,10 +1,10 @@
 //! Closes HTTP/2 streams: writes the frame that ends a response, and frees a stream's buffers,
-//! queue entries and input budget.
+//! queue entries and memory reservations.
 //!
 //! Invariants:
 //! - A removed stream holds no bytes and no reservation.
-//! - A removed stream is in none of the connection's queues, except for stale entries in `ready`,
-//!   which are skipped.
+//! - A removed stream is in none of the connection's queues, except for stale entries in `ready`
+//!   (the streams that are waiting for their turn to send). Those entries are skipped.
 //!
 //! Source: RFC 9113, sections 5.1 and 8.1.
 

@@ -1,8 +1,8 @@
 //! Packs response bytes into DATA frames, within the client's flow-control windows and frame size.
 //!
 //! Invariants:
-//! - A stream is added to the `ready` queue only when it has both pending bytes and window, and is
-//!   not already queued.
+//! - Streams take turns to send through the `ready` queue. A stream joins it only if it has unsent
+//!   bytes, has space in its send window, and is not already queued.
 //! - The output is a sequence of whole frames. The last one may grow until the caller next asks for
 //!   the output.
 //!

@@ -1,5 +1,5 @@
 //! The fast path for unary gRPC responses: writes the headers, the message and the trailers in one
-//! step.
+//! call.
 //!
 //! Invariants:
 //! - The client receives the same bytes as from [`Transmit::send`] followed by

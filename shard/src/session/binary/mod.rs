@@ -1,10 +1,14 @@
-//! Serves one connection of the binary protocol: turns its requests into calls, and responses into
-//! frames.
+//! Serves one client connection of corestone's own binary protocol, the alternative to gRPC. It
+//! passes requests to the replica (this member's Raft node and store) and encodes the responses.
+//!
+//! Watches are flow-controlled by *credit*: the number of bytes of events that the receiver is
+//! willing to take.
 //!
 //! Invariants:
 //! - Every request gets exactly one response.
-//! - Events for which a watch has no client credit wait here in order. The replica's own credit
-//!   limit bounds them.
+//! - When a watch has used up the client's credit, its events wait here in order. That backlog is
+//!   bounded, because the replica in turn sends only as much as this connection gives it credit
+//!   for.
 //! - A watch's cancellation is sent after all its events.
 //!
 //! Source: docs/format/wire.md.

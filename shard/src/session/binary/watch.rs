@@ -1,5 +1,6 @@
-//! The backlog of one binary-protocol watch: events and notices that wait for client credit or
-//! output capacity.
+//! Queues the unsent events and notifications of one watch on corestone's binary client protocol.
+//! They wait until the client's flow-control allowance (its *credit*) and the connection's output
+//! buffer permit sending them.
 //!
 //! Invariants:
 //! - The backlog is sent in order, so a cancellation never overtakes events.

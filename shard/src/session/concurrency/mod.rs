@@ -1,15 +1,15 @@
-//! etcd's Lock and Election services. Each RPC runs as a recipe: a sequence of key, lease and watch
-//! calls that the server makes for the client.
+//! Implements etcd's Lock and Election services. Each RPC runs as a small state machine, called a
+//! *recipe*, that makes a sequence of key, lease and watch calls on the client's behalf.
 //!
 //! To take a lock, a client puts a key under the lock's name and waits until no older key exists
 //! there. An election is a lock whose keys have values.
 //!
 //! Invariants:
-//! - A recipe has one call outstanding at a time. The response, or an event of the latest watch,
-//!   triggers the next call.
-//! - A recipe that is canceled while it waits deletes its key.
-//! - The key is not deleted if the first write has had no response yet, because the client may
-//!   already hold the lock with that key.
+//! - A recipe has one call outstanding at a time. The response, or an event of the recipe's latest
+//!   watch, triggers the next call.
+//! - A recipe that is canceled while it waits for the lock deletes the client's key.
+//! - The key is not deleted if the write that puts it has had no response yet. The key may have
+//!   existed before, and the client may already hold the lock with it.
 //! - The key is not deleted if this member is shutting down, because the client retries on another
 //!   member.
 //!

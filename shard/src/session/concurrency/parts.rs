@@ -1,4 +1,5 @@
-//! Helpers that build the requests and response messages of the lock and election recipes.
+//! Helpers for etcd's Lock and Election services. They build the key-value requests from which
+//! those RPCs are composed, and the response messages for the client.
 
 use api::status::{Code, Status};
 use api::{

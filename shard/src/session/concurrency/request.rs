@@ -1,5 +1,5 @@
-//! Decodes the requests of etcd's Lock and Election services (`v3lockpb` and `v3electionpb`) into
-//! recipes that have not started.
+//! Decodes the requests of etcd's Lock and Election services (`v3lockpb` and `v3electionpb`). Each
+//! request becomes a `Recipe`, the state machine that will carry out the RPC.
 
 use api::status::{Code, Status};
 use net::etcd::decode;

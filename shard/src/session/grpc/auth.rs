@@ -1,5 +1,5 @@
-//! etcd's Auth service: turns its gRPC requests into calls, and encodes the responses about users
-//! and roles.
+//! Serves etcd's Auth service: turns its gRPC requests into internal requests to the replica (this
+//! member's Raft node and store), and encodes the responses about users and roles.
 
 use api::status::Status;
 use api::{Access, AuthChange, status};

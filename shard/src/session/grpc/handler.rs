@@ -1,9 +1,10 @@
-//! Handles what a client sends on an HTTP/2 connection: it opens gRPC streams, dispatches their
+//! Handles what a client sends on an HTTP/2 connection: opens gRPC streams, dispatches their
 //! messages, and cleans up after resets. Requests that are not gRPC go to the HTTP code.
 //!
 //! Invariants:
 //! - Only a bidirectional stream may carry more than one request message.
-//! - Half of the core's input budget is reserved for messages.
+//! - The connections of a thread share one memory budget for input. Enlarged receive windows and
+//!   stream state may use only half of it, so that the rest is left for request messages.
 
 use api::status;
 use api::status::{Code, Status};

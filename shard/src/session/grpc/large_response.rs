@@ -1,5 +1,6 @@
 //! Sends a large gRPC response in pieces, as fast as the client reads it. Encoding it all at once
-//! would make a long step, hold the data in memory twice, and delay the connection's other streams.
+//! would block the event loop, hold the data in memory twice, and delay the connection's other
+//! streams.
 //!
 //! Invariants:
 //! - A response that has been started is sent to its end, even if its deadline passes or the leader

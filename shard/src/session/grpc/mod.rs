@@ -1,12 +1,13 @@
-//! Serves one HTTP/2 client connection: turns gRPC streams into calls, and sends responses and
-//! watch events back on them.
+//! Serves gRPC on one HTTP/2 client connection. It passes requests to the replica (this member's
+//! Raft node and store), and sends the responses and watch events back on their streams.
 //!
 //! Invariants:
 //! - A unary stream gets exactly one response.
-//! - Responses on a lease keep-alive stream are in request order, except for leases that are
-//!   expiring.
-//! - Credit for watch events returns to the replica only when the stream is not congested.
-//! - The replica is notified when a stream ends for which it holds state.
+//! - Responses on a lease keep-alive stream are in request order, except that the response for an
+//!   expired lease waits for the outcome of its revocation.
+//! - The replica sends a stream only a limited number of bytes of watch events (its *credit*). That
+//!   credit is renewed only while the stream's unsent output is below its limit.
+//! - If the replica holds state for a stream, such as watches, it is notified when the stream ends.
 
 pub(crate) mod auth;
 pub(crate) mod backup;

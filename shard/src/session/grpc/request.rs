@@ -1,8 +1,10 @@
-//! Decodes a gRPC request message and decides what to do with it: call the replica, respond at
-//! once, or start a recipe.
+//! Decodes a gRPC request message and decides what to do with it: pass it to the replica (this
+//! member's Raft node and store), respond at once, or start the state machine of a Lock or Election
+//! RPC.
 //!
 //! Invariants:
-//! - `decode_action` has an arm for every method, so a new one does not compile until it is decoded.
+//! - `decode_action` has an arm for every method, so a new one does not compile until it is
+//!   decoded.
 
 use api::status;
 use api::status::Status;

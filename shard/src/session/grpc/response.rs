@@ -1,9 +1,10 @@
-//! Encodes the replica's responses, watch events and watch notices as gRPC messages.
+//! Encodes the results of requests, watch events and watch notifications (such as progress or
+//! cancellation) as gRPC messages.
 //!
 //! Invariants:
 //! - Response headers are filled in as etcd fills them.
-//! - An outcome is encoded directly into the connection's output. A large one is encoded in pieces
-//!   as the client reads it.
+//! - A result is encoded directly into the connection's output. A large one is encoded in pieces as
+//!   the client reads it.
 
 use api::{Member, Response, status};
 use net::etcd::cancel_reason;

@@ -1,8 +1,9 @@
-//! Encodes a batch's events once for all watches that receive the same events.
+//! Caches the encoding of watch events, so that events that go to many watches are encoded only
+//! once.
 //!
 //! Invariants:
-//! - A protobuf encoding is charged to the memory budget once, until the last connection has sent
-//!   it.
+//! - A shared protobuf encoding counts only once against the memory limit for responses. It counts
+//!   until the last connection has sent it.
 
 use std::sync::Arc;
 

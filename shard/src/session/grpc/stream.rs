@@ -1,5 +1,5 @@
-//! The state of one gRPC stream, and the operations that respond on it, return its watch credit and
-//! end it.
+//! The state of one gRPC stream, and the operations on it: sending a response, ending the stream,
+//! and reporting sent watch events so that the store may deliver more.
 //!
 //! Invariants:
 //! - Every status that is sent is also counted in the metrics of the stream's method.

@@ -4,11 +4,12 @@
 //! - The request's JSON is converted to a protobuf message and then takes the same path as a gRPC
 //!   request.
 //! - A unary call has one response.
-//! - A streaming call responds with lines of `{"result":...}` until its requests are complete or
-//!   the client disconnects.
-//! - Credit for watch events returns to the replica once the output has been taken.
-//! - Over WebSocket the first message is the request body, and later messages continue a request
-//!   stream.
+//! - A streaming call responds with lines of `{"result":...}` until all its requests have been
+//!   served or the client disconnects.
+//! - Watch events are flow-controlled: the store may deliver more only after the earlier output has
+//!   been taken for sending.
+//! - Over WebSocket the first message is the request body, and later messages are further requests
+//!   of a streaming RPC.
 //!
 //! etcd's behaviour is recorded in tests/e2e/etcd/scripts/gateway.txt.
 

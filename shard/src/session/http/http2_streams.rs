@@ -1,9 +1,9 @@
-//! Serves HTTP/2 requests that are not gRPC: probes and JSON gateway calls. curl and browsers send
-//! these on ports that use TLS.
+//! Serves HTTP/2 requests that are not gRPC: plain endpoints such as `/health` and `/metrics`, and
+//! calls to etcd's JSON gateway. curl and browsers send these on ports that use TLS.
 //!
 //! Invariants:
-//! - A gateway call starts only when its body is complete. Until then the body is charged to the
-//!   core's input budget.
+//! - A gateway call starts only when its body is complete. Until then the body counts against the
+//!   memory limit for incomplete requests, which the connections of a thread share.
 //! - A request that the server gives up on gets an error response.
 
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 //! responses as etcd does.
 //!
 //! Invariants:
-//! - A health verdict depends only on the replica's [`HealthReport`] and the request's parameters.
+//! - A health verdict depends only on the member's [`HealthReport`] and the request's parameters.
 
 use api::{AlarmType, Member};
 
