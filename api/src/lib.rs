@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - Requests borrow from the bytes they were parsed from.
-//! - Responses own their data, so they can be sent from one core to another.
+//! - Responses own their data, so they can be sent from one thread to another.
 //! - A replicated command that fails yields a [`Reject`] as part of its response, and every replica
 //!   yields the same one.
 #![forbid(unsafe_code)]

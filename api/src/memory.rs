@@ -1,7 +1,8 @@
-//! The memory budget that all responses and watch events of a keyspace share.
+//! A limit on the memory that responses and watch events may hold. A cluster can hold several
+//! independent keyspaces, and the output of one keyspace shares one such budget.
 //!
-//! Every buffer that holds output owns a [`Charge`], which returns its bytes to the budget when it
-//! is dropped, on whichever core that happens.
+//! Every buffer that holds output owns a [`Charge`], a guard that counts the buffer's bytes against
+//! the budget. Dropping the guard, on any thread, returns the bytes.
 //!
 //! Invariants:
 //! - The budget decides only what a client receives and when. It never changes what a log entry

@@ -1,5 +1,6 @@
 //! [`Pipeline`], a low-overhead connection for load generators. The caller submits many requests
-//! and then drives the socket itself.
+//! and then drives the socket itself. Each request is submitted with a *token*, which comes back
+//! with the request's result.
 //!
 //! Invariants:
 //! - There is no background task, no channel and no allocation per request.

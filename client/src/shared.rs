@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! - One mutex guards the state, and it is never held across an await.
-//! - At most one connection is current. Retired connections only finish their calls.
+//! - At most one connection is current. A *retired* connection takes no new calls and only finishes
+//!   those that it has.
 
 use std::ops::Deref;
 use std::pin::pin;

@@ -1,5 +1,5 @@
-//! [`WatchStream`], from which a user reads the messages of a watch. Reading a message returns its
-//! flow-control credit to the server.
+//! [`WatchStream`], from which a user reads the messages of a watch. Reading a message allows the
+//! server to send that many more bytes, as in HTTP/2 flow control.
 
 use std::sync::Arc;
 

@@ -5,7 +5,8 @@
 //! - A message holds complete revisions, in order.
 //! - A watch resumes after the last revision delivered (`next_revision`), however often the
 //!   connection fails.
-//! - The credit granted to the server plus the bytes queued for the user equals the watch's window.
+//! - The bytes that the server may still send (its *credit*) plus the bytes queued for the user
+//!   equal the watch's flow-control window.
 //!
 //! Source: docs/format/wire.md.
 

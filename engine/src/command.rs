@@ -1,9 +1,9 @@
 //! The binary encoding of commands as Raft log entries.
 //!
-//! An entry is a version byte, a kind byte, the proposal ID and then the command's fields. Integers
-//! are little-endian, and byte strings have a `u32` length prefix. An entry is encoded once, when
-//! it is proposed; the same bytes are logged, replicated and applied, and decoding borrows from
-//! them.
+//! An entry is a version byte, a kind byte, an ID that identifies the proposal and then the
+//! command's fields. Integers are little-endian, and byte strings have a `u32` length prefix. An
+//! entry is encoded once, when it is proposed; the same bytes are logged, replicated and applied,
+//! and decoding borrows from them.
 //!
 //! Invariants:
 //! - [`decode()`] returns exactly what [`encode()`] wrote, and accepts no trailing bytes.

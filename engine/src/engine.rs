@@ -2,9 +2,9 @@
 //! and watch events.
 //!
 //! Applying an entry reads only the entry and the replicated state, so replicas at the same applied
-//! index have identical pages. Long entries and long reads run in slices, each bounded by a
-//! [`WorkBudget`](crate::mvcc::budget::WorkBudget). A revision is *published*, that is, visible to reads, when its entry has been
-//! applied completely.
+//! index have identical pages. An entry or a read that takes long is split into *slices*: separate
+//! calls, each bounded by a [`WorkBudget`](crate::mvcc::budget::WorkBudget). A revision is
+//! *published*, that is, visible to reads, when its entry has been applied completely.
 //!
 //! Invariants:
 //! - The published revision never decreases.

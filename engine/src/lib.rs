@@ -1,5 +1,5 @@
-//! The storage engine: the state machine and page store of one Raft group, and the write-ahead log
-//! (WAL) of one shard.
+//! The storage engine: the state machine, the page store and the write-ahead log (WAL) of one Raft
+//! group.
 //!
 //! The crate does no I/O. It reads durable pages through [`page::map::PageMap`] and returns the
 //! writes that the caller must perform.

@@ -1,8 +1,10 @@
 //! Size and work limits of the state machine.
 //!
-//! Parameters that determine page contents are replicated in the group's first entry and are only
-//! validated against these limits. A limit marked "part of the log's meaning" affects the result of
-//! applying an entry, so changing it needs a new cluster version.
+//! The parameters that determine page contents are set by the first entry of the Raft log, and are
+//! only validated against these limits.
+//!
+//! A limit marked "part of the log's meaning" affects the result of applying an entry, so changing
+//! it needs a new cluster version.
 
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
 

@@ -1,4 +1,6 @@
-//! Tests the upgrade of the cluster version, and the commands that version 2 adds.
+//! Tests upgrades of the cluster version, the replicated number that determines which log entries
+//! may be used. Also tests the commands that version 2 adds: lease clock ticks, lease renewals and
+//! the membership reset.
 #![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
 
 mod common;

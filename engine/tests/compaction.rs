@@ -1,4 +1,5 @@
-//! Tests that a compaction step is idempotent, so that a duplicate proposal is harmless.
+//! Tests that applying a compaction step a second time changes nothing. Compaction proceeds in
+//! bounded steps, each a log entry, and a new leader may propose a step again.
 
 #![allow(clippy::unwrap_used)]
 

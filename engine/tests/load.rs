@@ -1,4 +1,4 @@
-//! Tests loading a store with the versions of another store or of a backup.
+//! Tests filling a new store with the key versions of an existing store or of a backup.
 #![allow(clippy::unwrap_used)]
 
 mod common;

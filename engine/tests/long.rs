@@ -1,5 +1,6 @@
-//! Tests on large stores: long entries applied in slices, old reads of hot keys, and the cost of
-//! compaction. Also compares HashKV with hashes recorded from etcd.
+//! Tests the engine on large stores: log entries that take many calls to apply, reads of
+//! often-changed keys at old revisions, and the cost of compaction. Also compares HashKV with
+//! hashes recorded from etcd.
 
 #![allow(clippy::unwrap_used)]
 

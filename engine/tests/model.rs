@@ -1,6 +1,6 @@
-//! Compares the engine with a naive reference store on random commands. It checks responses,
-//! events, reads at every revision, watches from every start revision and hashes, across restarts
-//! and slice sizes.
+//! Tests the engine against a naive reference store on random commands. It checks responses,
+//! events, reads at every revision, watches from every start revision and hashes. It does so across
+//! restarts, and with different limits on the work per call.
 
 #![allow(clippy::unwrap_used)]
 

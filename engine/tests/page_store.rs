@@ -1,5 +1,5 @@
-//! Tests of the page store alone: choosing a meta page, crashing during a checkpoint, and reusing
-//! freed space.
+//! Tests of the page store alone: choosing the newest valid checkpoint when a file is opened,
+//! crashing during a checkpoint, and reusing freed space.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,5 @@
-//! Tests the guarantee of a preflight: a command that passed it hits no corrupt page when it is
-//! applied.
+//! Tests the *preflight*, which reads the pages that a command will need before it is proposed. A
+//! command that passed its preflight must hit no corrupt page when it is applied.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,6 +1,6 @@
-//! Tests of range tombstones: a deletion of many keys is as fast as a small one, and behaves as if
-//! each key had been deleted separately. `model.rs` checks that responses, events and hashes are
-//! the same.
+//! Tests *range tombstones*, which delete many keys at once by moving their subtree aside. Such a
+//! deletion must be as fast as a small one, and behave as if each key had been deleted separately.
+//! `model.rs` checks that equivalence for responses, events and hashes.
 #![allow(clippy::unwrap_used)]
 
 mod common;

@@ -1,5 +1,5 @@
-//! Tests that the response memory budget limits what a response holds, and never affects what an
-//! entry writes.
+//! Tests that the memory budget for responses limits what a response holds, and never affects what
+//! a log entry writes.
 
 #![allow(clippy::unwrap_used)]
 

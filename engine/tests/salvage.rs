@@ -1,5 +1,5 @@
-//! Tests salvage by corrupting each page of a checkpoint in turn and rebuilding the store from the
-//! rest.
+//! Tests *salvage*, which rebuilds a store from the readable pages of a corrupt checkpoint. Each
+//! page of a checkpoint is corrupted in turn.
 #![allow(clippy::unwrap_used)]
 
 mod common;

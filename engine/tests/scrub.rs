@@ -1,5 +1,5 @@
-//! Tests the guarantee of a scrub: when it finishes, every page in use has been verified, even if
-//! the store changed meanwhile.
+//! Tests the *scrub*, the background pass that verifies a store's pages. When a scrub finishes,
+//! every page in use has been verified, even if the store changed meanwhile.
 
 #![allow(clippy::unwrap_used)]
 

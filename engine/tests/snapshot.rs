@@ -1,5 +1,5 @@
 //! Tests sending a snapshot between two stores while the sender keeps applying entries. It covers
-//! random logs, restarted walks, and reused or corrupt pages. In the end both stores must have
+//! random logs, restarted transfers, and reused or corrupt pages. In the end both stores must have
 //! identical pages.
 #![allow(clippy::unwrap_used)]
 

@@ -1,6 +1,6 @@
-//! Tests cutting ranges out of a B+tree, using ordered maps as the model. Both parts must be valid
-//! trees after any sequence of cuts, changes and checkpoints, and a cut must stay cheap however
-//! many entries it moves.
+//! Tests cutting ranges out of a B+tree, comparing the results with ordered maps. The part cut out
+//! and the remainder must be valid trees after any sequence of cuts, changes and checkpoints, and a
+//! cut must stay cheap however many entries it moves.
 #![allow(clippy::unwrap_used)]
 
 mod common;

@@ -1,7 +1,9 @@
-//! Compares the B+tree with an ordered map under random changes, cursor movements, trims,
-//! checkpoints and restarts. Two replicas of the same history must be identical byte for byte.
+//! Tests the B+tree against an ordered map under random changes, cursor movements, bulk removals
+//! from the left edge, checkpoints and restarts. Two replicas of the same history must be identical
+//! byte for byte.
 //!
-//! Every run is determined by its seed. Values may own overflow runs, as they do in the real store.
+//! Every test run is determined by its seed. Values may own overflow pages, as they do in the real
+//! store.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;

@@ -1,5 +1,8 @@
-//! Tests which pages B+tree operations read: a change reads only what its preflight read, and a
-//! trim reads no leaf without a visit flag.
+//! Tests which pages B+tree operations read.
+//!
+//! A change must read only pages that its *preflight* (an advance read that finds corruption early)
+//! has read. A *trim* (bulk removal from the left edge) must free a leaf unread, unless the leaf
+//! has an entry that is flagged to be visited.
 
 #![allow(clippy::unwrap_used)]
 

@@ -4,7 +4,7 @@
 //! The caller matches responses to its calls by request ID.
 //!
 //! Invariants:
-//! - The hello is the first frame sent.
+//! - The handshake message (the *hello*) is the first frame sent.
 //! - A response that arrives in several frames is reassembled before the caller sees it.
 
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! Golden bytes for every message of protocol version 1. A change that fails this test breaks
-//! deployed clients.
+//! Tests every message of version 1 of the binary protocol against recorded (golden) bytes. A
+//! change that fails this test breaks deployed clients.
 
 use std::fmt::Write;
 

@@ -1,5 +1,5 @@
-//! The handshake of the binary protocol. Each side sends one hello with its protocol versions,
-//! features and limits.
+//! The handshake of the binary protocol. Each side sends one message, its *hello*, with its
+//! protocol versions, features and limits.
 //!
 //! Invariants:
 //! - The frame header and the client hello's fields up to `version_max` never change, so an old

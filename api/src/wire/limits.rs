@@ -1,6 +1,6 @@
 //! Size and count limits of the binary protocol.
 //!
-//! Each side announces its own limits in its hello. The constants here are the defaults and the
+//! Each side announces its own limits in the handshake. The constants here are the defaults and the
 //! bounds on what a peer may announce.
 
 /// The size of every frame header.

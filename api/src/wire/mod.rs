@@ -4,7 +4,8 @@
 //! Each message travels in a frame with a 32-byte header (`frame`). A client starts with a
 //! handshake (`hello`) and then sends requests with strictly increasing IDs (`request`). The server
 //! responds to each request once, in any order (`response`). A watch sends events under the ID of
-//! the request that created it for as long as it has credit (`watch`).
+//! the request that created it (`watch`). It sends only while it has *credit*, a byte allowance
+//! that the client grants, like an HTTP/2 flow-control window.
 //!
 //! [`WireSession`] is the server side of a connection and [`ClientSession`] is the client side.
 //!

@@ -1,10 +1,13 @@
 //! The server's output on one binary-protocol connection. It encodes responses, watch events and
-//! notifications into one buffer, and tracks requests in flight and watch credit for flow control.
+//! notifications into one buffer.
+//!
+//! For flow control, it tracks the requests in flight and each watch's *credit*: the bytes that the
+//! client still allows the watch to send.
 //!
 //! Invariants:
 //! - Every request gets exactly one response. `in_flight` counts those that are still waiting.
-//! - Sending events reduces a watch's credit. One message may overdraw it, because otherwise an
-//!   event larger than the window could never be sent.
+//! - Sending events reduces a watch's credit. One message may overdraw the credit, because
+//!   otherwise an event larger than the watch's whole flow-control window could never be sent.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Binary-protocol encoding of responses: a header with the revision and Raft term, then a body
 //! that depends on the opcode.
 //!
-//! The cluster and member IDs are sent only once, in the hello. Key-values are sent in the packed
-//! layout of [`KvList`], so encoding them is a single copy.
+//! The cluster and member IDs are sent only once, in the handshake. Key-values are sent in the
+//! packed layout of [`KvList`], so encoding them is a single copy.
 //!
 //! Source: docs/format/wire.md.
 

@@ -2,7 +2,7 @@
 //! requests and passes them to a [`WireApplication`].
 //!
 //! Invariants:
-//! - The first message must be a hello.
+//! - The first message must be the client's handshake (its *hello*).
 //! - Request IDs strictly increase.
 //! - Input that cannot be processed yet waits in a bounded buffer.
 //! - Nothing is processed after the first protocol violation.

@@ -1,7 +1,9 @@
 //! Binary-protocol encoding of the requests that read or upgrade the cluster version, and of their
 //! response.
 //!
-//! A client sends them only to a server that announces [`FEATURE_VERSIONS`].
+//! The cluster version is the replicated number that determines which log entries and stored
+//! records may be used. A client sends these requests only to a server that announces
+//! [`FEATURE_VERSIONS`].
 //!
 //! Source: docs/format/wire.md.
 

@@ -1,8 +1,8 @@
 //! The replicated authentication state: users, roles and their permissions.
 //!
-//! The whole state is held in memory, and every change is written through to the system tree. Each
-//! replica checks a command's permissions when it applies the command, because the proposer may not
-//! have seen the latest changes.
+//! The whole state is held in memory, and every change is written through to the system tree (the
+//! B+tree that holds the store's metadata). Each replica checks a command's permissions when it
+//! applies the command, because the proposer may not have seen the latest changes.
 //!
 //! Invariants:
 //! - The state in memory equals the state in the system tree.

@@ -1,4 +1,5 @@
-//! Stores the authentication state in the system tree and loads it from there.
+//! Stores the authentication state (users, roles and permissions) in the system tree, the B+tree
+//! that holds the store's metadata, and loads it from there.
 //!
 //! Each user, role, permission and role grant is a separate tree entry, so that no entry outgrows a
 //! page.

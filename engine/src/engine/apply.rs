@@ -1,8 +1,9 @@
-//! Applies log entries to the store, one at a time. Long entries are applied in slices.
+//! Applies log entries to the store, one at a time. An entry that takes long is applied in
+//! *slices*: several calls that each do a bounded amount of work.
 //!
 //! Invariants:
 //! - All checks of an entry run before its first change.
-//! - An entry's revision is published with its last slice.
+//! - An entry's revision is published (made visible to reads) with its last slice.
 //! - The resulting pages depend neither on how an entry is sliced nor on which member sends the
 //!   response.
 //!

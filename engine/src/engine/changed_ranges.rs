@@ -1,5 +1,6 @@
-//! Computes the key ranges changed by an entry that has too many events to list. Watchers of other
-//! keys then need not read history for it.
+//! Computes the key ranges that a log entry changed, for an entry with too many events to pass to
+//! watchers directly. Watchers of these ranges must read the events from the stored history. All
+//! other watchers can skip the entry.
 //!
 //! Invariants:
 //! - Every key that the entry changed lies in one of the ranges. The ranges may also contain

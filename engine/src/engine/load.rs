@@ -1,7 +1,9 @@
-//! Fills a new store from a backup or a salvaged checkpoint, before it serves requests.
+//! Fills a new store from a backup or from the readable parts of a corrupt checkpoint, before it
+//! serves requests.
 //!
 //! Invariants:
-//! - Versions are loaded in the order in which they were written, so the revision never decreases.
+//! - Key versions are loaded in the order in which they were written, so the revision never
+//!   decreases.
 //! - Nothing is compacted while loading. A backup's compaction is repeated afterwards by ordinary
 //!   log entries.
 //! - Replicas that are loaded with the same input have identical pages.

@@ -2,10 +2,11 @@
 //! members.
 //!
 //! A read that may take long has a `_start` method, which returns its state, and a `_step` method,
-//! which advances it within a work budget.
+//! which advances it by a bounded amount of work.
 //!
 //! Invariants:
-//! - Reads of keys and events see only published revisions, even while a long entry is in progress.
+//! - Reads of keys and events see only the revisions of completely applied log entries, even while
+//!   a long entry is partly applied.
 
 use api::{
     Access, AlarmType, Caller, KeyValue, Member, RangeRequest, RangeResponse, Reject, TxnRequest,

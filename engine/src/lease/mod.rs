@@ -1,5 +1,6 @@
-//! The replicated part of leases: their records and attached keys in the system tree. The leader
-//! decides when a lease has expired and proposes the revoke.
+//! The replicated part of leases: their records and attached keys in the system tree (the B+tree
+//! that holds the store's metadata). The leader decides when a lease has expired and proposes the
+//! revoke.
 //!
 //! Since cluster version 2, a record also holds the time of the last renewal on the *lease clock*,
 //! which only `LeaseTick` entries advance. That clock never runs faster than real time and stops
@@ -7,8 +8,8 @@
 //!
 //! Invariants:
 //! - Every live key with a lease is attached to that lease.
-//! - Any other attachment belongs to a key under a range tombstone, and is removed when the
-//!   tombstone is compacted.
+//! - Any other attachment belongs to a deleted key in a *range tombstone*, the subtree that a large
+//!   deletion moved aside. Compacting the range tombstone removes the attachment.
 //! - A lease's attachments are stored in key order.
 //!
 //! Source: `docs/format/versions.md`.

@@ -1,10 +1,14 @@
-//! The version chain of a key: links a new version to older ones, and walks back to the version
-//! that an old read sees.
+//! Links the versions of a key into a chain, so that a read at an old revision finds its version
+//! quickly.
 //!
-//! Undo records lead back one change at a time. On top of them, jumps form a skew-binary list, so
-//! going back n changes takes O(log n) steps. Only *anchors*, every [`CHAIN_STRIDE`]th version, are
-//! in that list; the versions in between jump to the last anchor. Most changes therefore read no
-//! history pages, which are rarely in the cache. In groups created before
+//! Each change of a key is stored as an event in the history tree, together with the version that
+//! it replaced. Following those versions leads back one change at a time. A version can also hold a
+//! *jump*, a pointer to an older event of the key. The jumps form a skew-binary list, so going back
+//! n changes takes O(log n) lookups.
+//!
+//! Only every [`CHAIN_STRIDE`]th version, called an *anchor*, is in that list. The versions in
+//! between jump to the last anchor. Computing an anchor's jump may read history pages, which are
+//! rarely in the cache, but most changes need no such read. In stores created before
 //! [`VersionLayout::SparseJumps`], every version is in the list.
 //!
 //! Invariants:

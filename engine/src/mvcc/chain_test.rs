@@ -1,5 +1,5 @@
-//! Tests that version chains lead to every version, and that reads and writes need few history
-//! lookups.
+//! Tests the links from each version of a key to its older versions: that they lead to every
+//! version, and that reads and writes need few history lookups.
 
 use std::cell::Cell;
 

@@ -1,8 +1,9 @@
-//! Stores the group's members, and the IDs of removed members, in the system tree.
+//! Stores the Raft group's members, and the IDs of removed members, in the system tree (the B+tree
+//! that holds the store's metadata).
 //!
 //! Invariants:
-//! - An ID belongs to a member or to a removed member, never both. Only [`reset`] brings a removed
-//!   ID back.
+//! - An ID belongs to a member or to a removed member, never both. Only [`reset`], which reduces
+//!   the group to one given member, brings a removed ID back.
 //! - No two members share a peer URL.
 //! - A rejected change modifies nothing.
 //!

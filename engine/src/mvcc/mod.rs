@@ -1,15 +1,17 @@
 //! Multi-version concurrency control (MVCC): stores every version of a key, reads at any revision,
 //! and compacts old versions.
 //!
-//! A group has three trees:
+//! A store has three B+trees:
 //! - `keys` maps each key to its newest version.
-//! - `history` maps each position (main revision, sub-revision) to its event, which holds the
-//!   replaced version as an undo record.
+//! - `history` maps each position (main revision, sub-revision) to the event that happened there.
+//!   The event also holds the version that it replaced, as an *undo record*.
 //! - `system` holds leases, alarms, members and the authentication state.
 //!
 //! A read at revision R starts from the newest version and follows undo records back. Those records
-//! are all newer than R, so they cannot have been compacted. A deletion of many keys instead moves
-//! them into a separate tree, a *range tombstone*.
+//! are all newer than R, so they cannot have been compacted.
+//!
+//! A deletion of many keys writes no event per key. It moves the keys into a separate tree, a
+//! *range tombstone*.
 //!
 //! Source: `docs/format/versions.md`.
 

@@ -4,9 +4,10 @@
 //! Invariants:
 //! - When a scrub finishes, every page that was in use both at its start and at its end has been
 //!   verified.
-//! - The trees may change in any way between two steps.
-//! - The keys tree is scrubbed first and the range tombstones last, because data moves from the
-//!   keys tree to history or to a range tombstone, never back.
+//! - A scrub is spread over many calls, and the trees may change in any way between two of them.
+//! - Trees are scrubbed in the direction in which data moves, so that moving data is not missed.
+//!   The keys tree is first, because data moves from it to the history tree or to a *range
+//!   tombstone* (a subtree cut out by a large deletion), never back. Range tombstones are last.
 //!
 //! Source: `docs/design/repair.md`.
 

@@ -1,5 +1,9 @@
-//! Stores the alarms in the system tree, and encodes the group state (revisions, genesis and
-//! cluster version) that the meta page holds.
+//! Stores two kinds of metadata: the alarms, and the store-wide state of a checkpoint.
+//!
+//! Alarms are records in the system tree, the B+tree that holds the store's metadata. The
+//! store-wide state is encoded into the checkpoint's meta page, beside the tree roots. It includes
+//! the revisions, the cluster version and the *genesis*: the storage parameters that the first log
+//! entry set.
 //!
 //! Source: `docs/format/versions.md`.
 

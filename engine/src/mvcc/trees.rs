@@ -1,11 +1,17 @@
-//! The trees of a group (keys, history, system and range tombstones), with the basic operations on
-//! them: reading one key and writing one new version.
+//! The B+trees of one store, with the basic operations on them: reading one key and writing one new
+//! version.
+//!
+//! `keys` holds the newest version of each key. `history` holds one event per change, with the
+//! version that the change replaced (its *undo record*). `system` holds metadata such as leases. A
+//! *range tombstone* is a subtree that a large deletion cut out of `keys`.
 //!
 //! Invariants:
 //! - Every key that has an event in history has an entry in `keys` or in a range tombstone.
-//! - An event has the same position as the version that it wrote.
-//! - An overflow run is owned by exactly one keys entry or undo record.
-//! - In `keys`, live entries have weight 1 and tombstones have weight 0.
+//! - An event has the same position (revision and sub-revision) as the version that it wrote.
+//! - An overflow run (the consecutive pages of a long key or value) is owned by exactly one keys
+//!   entry or undo record.
+//! - In `keys`, live entries have weight 1 and deleted ones have weight 0, so the total weight of a
+//!   range is its number of live keys.
 //!
 //! Source: `docs/format/versions.md`.
 

@@ -1,4 +1,5 @@
-//! Tests that a deletion does not use a range tombstone when the keys tree is too high to be cut.
+//! Tests the height limit for large deletions. Such a deletion normally cuts its range out of the
+//! B+tree of keys (a *range tombstone*), but must not if that tree is too tall.
 
 use api::DeleteRangeRequest;
 

@@ -1,8 +1,11 @@
 //! A consistency check of a whole store. It is slow and meant for simulations and tests.
 //!
-//! It checks that every page is reached exactly once, so that every overflow run has one owner;
-//! that every run an event refers to is owned; and that entry flags, lease attachments and
-//! positions agree with the versions.
+//! It checks that:
+//! - every page is reached exactly once, so every overflow run (the consecutive pages of a long key
+//!   or value) has one owner;
+//! - every overflow run that a history event refers to has an owner;
+//! - the flags of tree entries, the lease attachments and the positions in history agree with the
+//!   stored key versions.
 
 use std::collections::BTreeMap;
 

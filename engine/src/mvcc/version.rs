@@ -1,13 +1,17 @@
-//! The encoding of versions in the keys tree and of events in the history tree.
+//! Encodes the entries of the store's two main B+trees: key versions in the keys tree, and events
+//! in the history tree.
 //!
-//! A keys entry is the newest version of a key. A history record is an event followed by its undo
-//! record, which is the keys entry that the event replaced. In current groups events are *bare*:
-//! the value that a put wrote is stored only in the keys entry, and later in the next undo record.
-//! In the oldest groups the event repeats it.
+//! A keys entry is the newest version of a key. A history record is an event followed by its *undo
+//! record*, which is the keys entry that the event replaced.
+//!
+//! The event of a put normally omits the value, and is then called *bare*. The value is stored only
+//! in the keys entry, and moves to an undo record when the key next changes. In stores created with
+//! the oldest layouts, the event repeats the value.
 //!
 //! Invariants:
-//! - A value's overflow run is owned by the keys entry, and after a change by the undo record. An
-//!   event only refers to the runs of its key and value.
+//! - A long key or value is stored in consecutive pages, an *overflow run*. A value's run is owned
+//!   by the keys entry, and after a change by the undo record. An event only refers to the runs of
+//!   its key and value.
 //! - A record with the longest inline key and values fits in a leaf.
 //!
 //! Source: `docs/format/versions.md`.

@@ -1,14 +1,18 @@
-//! Holds the in-memory images of pages that are not durable yet.
+//! Holds the contents (*images*) of modified pages in memory until a checkpoint has made them
+//! durable.
 //!
 //! An image is *open* while it is being modified, and *checksummed* once its checksum is known.
 //! Open images have their own table with one word per page, which stays in the CPU cache because
-//! every tree descent consults it. The buffers of released pages are reused, but only as many are
-//! kept as the last checkpoint interval needed, so an idle store keeps almost none.
+//! every tree descent consults it.
+//!
+//! An *interval* is the span between two checkpoints. The buffers of released pages are reused, but
+//! only as many are kept as the last interval needed, so an idle store keeps almost none.
 //!
 //! Invariants:
 //! - An image is either open or checksummed, never both.
 //! - An image of the current interval has one owner and may be modified, which reopens it.
-//! - An image of an earlier interval is shared with its checkpoint plan and never changes.
+//! - An image of an earlier interval is shared with the code that writes that interval's
+//!   checkpoint, and never changes.
 
 use std::hint::black_box;
 

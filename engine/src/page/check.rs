@@ -3,13 +3,13 @@
 //!
 //! A matching checksum proves only that the bytes are the ones the parent refers to. A faulty or
 //! malicious member can still send a malformed page with a correct checksum. Pages from other
-//! members and pages given to `inspect` are therefore checked here first. Key order, key heads and
-//! summaries are not checked.
+//! members and pages given to `inspect` are therefore checked here first. The order of the keys,
+//! the key bytes cached in the slots and the subtree counts and flags in branches are not checked.
 //!
 //! Invariants:
-//! - In a page that passes, every cell lies within the heap, and the cells and the garbage add up
-//!   to the heap's size.
-//! - All keys of such a page begin with its prefix.
+//! - In a page that passes, every cell (encoded entry) lies within the page's cell area. The cells
+//!   and the bytes of removed cells add up to the size of that area.
+//! - All keys of such a page begin with the same prefix, whose length the page's header gives.
 //!
 //! Source: `docs/format/page.md`.
 

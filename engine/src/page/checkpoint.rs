@@ -1,9 +1,10 @@
-//! The checkpoint plan: the writes that make one interval's changes durable.
+//! The checkpoint plan: the writes that make the changes since the previous checkpoint durable. The
+//! span between two checkpoints is an *interval*, and intervals are numbered.
 //!
 //! The caller must do the following, in this order:
 //! 1. Write all of `writes`, in any order and in pieces of any size.
 //! 2. Sync the page file.
-//! 3. Write `meta` at page `meta_slot`, and sync again.
+//! 3. Write `meta`, the page that holds the tree roots, at page `meta_slot`, and sync again.
 //! 4. Call `Store::checkpoint_durable(interval)`.
 //!
 //! No part of a plan may be written after a later plan has begun. A failed sync must end the

@@ -1,13 +1,14 @@
-//! Turns a finished checkpoint interval into a checkpoint plan: checksums the dirty pages bottom-up
-//! and builds the freelist pages and the meta page. It also reads the freelist back when a
-//! checkpoint is opened.
+//! Prepares the writes of a checkpoint. It checksums the modified (dirty) pages bottom-up, and
+//! builds the freelist pages and the meta page, which holds the tree roots. It also reads the
+//! freelist back when a checkpoint is opened.
 //!
 //! Leaves that are unlikely to change again may be checksummed early. The other pages are
-//! checksummed when the interval ends, over any number of calls, and each parent then receives its
-//! children's checksums.
+//! checksummed at the end of the *interval* (the span between two checkpoints), over any number of
+//! calls, and each parent then receives its children's checksums.
 //!
 //! Invariants:
-//! - Every dirty page is reached exactly once from the tree roots, or is part of an overflow run.
+//! - Every dirty page is reached exactly once from the tree roots, or is part of an overflow run
+//!   (the consecutive pages of a long key or value).
 //! - A checksummed page refers only to checksummed pages.
 //! - Only leaves are checksummed early.
 //! - No page changes between the first checksumming call and the end of the interval.

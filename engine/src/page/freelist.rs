@@ -1,20 +1,26 @@
 //! The page allocator: tracks which pages are free or about to become free, and chooses the next
 //! one to use.
 //!
-//! Bitmap pages hold one bit per page (1 is free). Index pages refer to the bitmap pages, and the
-//! meta page refers to the index pages. These pages are copy-on-write too: the first bit that
-//! changes in an interval immediately gives its bitmap page and index page new numbers. That may
-//! touch further bitmap pages, but each at most once per interval, so ending an interval needs no
-//! fixed-point iteration. Only the list of freed pages is allocated at the end of an interval.
+//! An *interval* is the span between two checkpoints. A freed page that a checkpoint still refers
+//! to is *pending*: it cannot be reused yet.
+//!
+//! The allocator's state is itself stored in pages. Bitmap pages hold one bit per page (1 is free).
+//! Index pages refer to the bitmap pages, and the checkpoint's meta page refers to the index pages.
+//!
+//! These pages are copy-on-write too, so changing a bit can itself allocate pages. The first change
+//! to a bitmap page in an interval immediately gives it and its index page new page numbers. Those
+//! allocations may change further bitmap pages, but each page moves at most once per interval.
+//! Ending an interval therefore needs no fixed-point iteration: only the list of freed pages
+//! remains to be allocated.
 //!
 //! Invariants:
 //! - A page is in exactly one state: used, free or pending.
-//! - A checkpointed page that is freed in interval k is pending in k and k + 1, and is reused in k
-//!   + 2 at the earliest.
-//! - The lowest free number is allocated first. A run comes from within one bitmap page, or else
-//!   from the end of the file.
-//! - Allocation depends only on the sequence of calls. Hints only skip pages that cannot be
-//!   allocated.
+//! - A checkpointed page that is freed in one interval stays pending during that interval and the
+//!   next. It is reused in the interval after those at the earliest.
+//! - The lowest free number is allocated first. A run of consecutive pages comes from within one
+//!   bitmap page, or else from the end of the file.
+//! - Allocation depends only on the sequence of calls. The allocator's search hints only skip pages
+//!   that cannot be allocated.
 
 use super::layout::{PAGE_CONTENT_BYTES, PageRef};
 use super::limits::{BITMAP_PAGES, INDEX_BITMAPS, META_INDEXES_MAX, PAGES_MAX, RUN_PAGES_MAX};

@@ -1,10 +1,11 @@
 //! An in-memory page file, for tests and the simulator.
 //!
-//! It caches successful verifications to keep tests fast.
+//! Reads verify checksums, as they do on a real page file. Successful verifications are cached to
+//! keep tests fast.
 //!
 //! Invariants:
 //! - Every page returned has been verified since it last changed.
-//! - A cached verification applies only to the same checksum and run length.
+//! - A cached verification applies only to the same checksum and the same number of pages.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

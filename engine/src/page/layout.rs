@@ -1,4 +1,6 @@
-//! The on-disk layout of page headers, page references and overflow-run references.
+//! The on-disk layout of page headers and of references. A reference names one page or one
+//! *overflow run* (the consecutive pages of a long key or value), and holds the checksum of its
+//! target.
 //!
 //! Invariants:
 //! - Integers are little-endian, and reserved bytes are zero.

@@ -4,8 +4,8 @@
 //! Invariants:
 //! - Every call verifies the bytes that it returns against the expected checksum, because a page
 //!   can become corrupt at any time.
-//! - No reference to a page outlives a step.
-//! - The pages of a run are contiguous in memory.
+//! - No reference to a page outlives one pass of the caller's event loop.
+//! - Consecutive pages that are read together (a *run*) are contiguous in memory.
 
 use std::fmt;
 

@@ -2,8 +2,8 @@
 //! and freelist; the newer valid one is current.
 //!
 //! Invariants:
-//! - The checkpoint of interval k is in slot k mod 2, so writing one meta page never touches the
-//!   other.
+//! - Checkpoints are numbered, and checkpoint k is described in page k mod 2, so writing one meta
+//!   page never touches the other.
 //! - A meta page is written only after every page that it refers to is synced.
 //!
 //! Source: `docs/format/page.md`.

@@ -11,7 +11,7 @@
 //! Invariants:
 //! - A page read here was either verified against its parent's checksum or built here, so its
 //!   offsets are trusted.
-//! - `count`, `heap_start` and `garbage` account exactly for the free space.
+//! - The header fields `count`, `heap_start` and `garbage` account exactly for the free space.
 //!
 //! Source: `docs/format/page.md`.
 

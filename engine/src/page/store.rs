@@ -1,10 +1,10 @@
-//! The page store of one group: reads, copy-on-write, allocation and checkpoints.
+//! The page store of one Raft group: reads, copy-on-write, allocation and checkpoints.
 //!
-//! A page is *dirty* if it was allocated in the current checkpoint interval. Only dirty pages are
+//! A page is *dirty* if it was allocated since the last checkpoint began. Only dirty pages are
 //! modified; any other page is first *touched*, that is, copied to a new page number. Dirty pages,
-//! and those of a checkpoint that is not durable yet, are read from the in-memory arena. Durable
-//! pages are read through the [`PageMap`], which verifies them on every read, or from a verified
-//! copy.
+//! and those of a checkpoint that is not durable yet, are read from memory. Durable pages are read
+//! through the [`PageMap`], which verifies them on every read, or from a cached copy that is
+//! already verified.
 //!
 //! Invariants:
 //! - The parent of a dirty page is dirty.

@@ -1,4 +1,5 @@
-//! Records what a salvaged store has lost, and decides which log entries can still be applied to it
+//! Records which keys and metadata were lost when a store was rebuilt (*salvaged*) from a corrupt
+//! checkpoint. From that it decides which log entries can still be applied to the rebuilt store
 //! safely.
 
 use std::collections::BTreeSet;

@@ -1,8 +1,9 @@
 //! Salvage: rebuilds a store from the readable pages of a corrupt checkpoint.
 //!
-//! The live keys and the system records are copied into an empty store. History, range tombstones
-//! and the freelist are not read, so corruption in them loses nothing. [`Losses`] reports what
-//! could not be copied, and whether that could change the outcome of a log entry.
+//! The live keys and the metadata (such as leases and users) are copied into an empty store.
+//! History, the subtrees set aside by large deletions, and the freelist are not read, so corruption
+//! in them loses nothing. [`Losses`] reports what could not be copied, and whether that could
+//! change the outcome of a log entry.
 //!
 //! Invariants:
 //! - Only bytes that match their parent's checksum are copied.

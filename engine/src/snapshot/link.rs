@@ -1,8 +1,8 @@
 //! Validates a page received in a snapshot and extracts its links, that is, the child pages and
-//! overflow runs that it refers to.
+//! overflow runs (consecutive pages of a long key or value) that it refers to.
 //!
-//! A matching checksum proves only that a page is the one the sender's meta page leads to, and the
-//! sender is not trusted.
+//! The sender is not trusted. It supplies the checksums as well as the pages, so a matching
+//! checksum does not prove that a page is well formed.
 //!
 //! Invariants:
 //! - A link carries the checksum stored in the parent.

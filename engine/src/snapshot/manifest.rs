@@ -1,9 +1,11 @@
-//! The manifest of a staging file, in which a received snapshot is kept until it is installed. It
-//! says which checkpoint the file holds and which pages were received.
+//! The manifest of a *staging file*, the file that holds the pages of a received snapshot until
+//! they are installed. The manifest says which checkpoint the pages belong to and which of them
+//! were received. Pages that the receiver already had are not sent.
 //!
-//! Pages 0 and 1 are laid out as in a page file: the checkpoint's meta page is in its slot, and the
-//! other slot is zero. A header and the list of received runs follow the checkpoint's last page.
-//! Adding the pages that were not received therefore turns a staging file into a valid page file.
+//! A staging file is laid out like a page file. One of pages 0 and 1 is the checkpoint's meta page,
+//! which holds the tree roots, and the other is zero. A header and the list of received page ranges
+//! follow the checkpoint's last page. Adding the pages that were not received therefore turns a
+//! staging file into a valid page file.
 //!
 //! Invariants:
 //! - The manifest is synced together with the pages, before the WAL record that names it by

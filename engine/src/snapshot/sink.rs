@@ -1,15 +1,16 @@
-//! The receiving side of a snapshot: walks the target checkpoint, lists the missing pages, and
-//! validates them as they arrive.
+//! The receiving side of a snapshot: walks the trees of the checkpoint being fetched (the
+//! *target*), lists the pages that the receiver lacks, and validates them as they arrive.
 //!
 //! Invariants:
 //! - A page is accepted only if it matches its parent's checksum, and the walk is complete only
-//!   when all its links have been followed.
+//!   when every reference from one page to another (a *link*) has been followed.
 //! - The walk is depth-first, so the number of pending links is bounded in proportion to the height
 //!   of the trees.
-//! - A matching local page that is no newer than the receiver's durable checkpoint vouches for its
-//!   whole subtree, because written pages never change and replicas have identical pages.
-//! - Pages received for an earlier target are kept, and are reused if the new target has the same
-//!   content there.
+//! - A whole subtree is skipped if the receiver already has its root page, with the right checksum,
+//!   and that page is no newer than the receiver's own durable checkpoint. This is safe because
+//!   written pages never change and replicas have identical pages.
+//! - The target may be replaced by a newer checkpoint. Pages received for the earlier target are
+//!   kept, and are reused if the new target has the same content there.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,9 +1,9 @@
 //! The sending side of a snapshot: reads requested pages from the page file.
 //!
-//! A checkpoint's pages stay unchanged while it is the newest durable one and for two more
-//! intervals, because freed pages are pending for that long. A receiver therefore has at least two
-//! intervals to fetch a checkpoint. If a page has been reused by then, the receiver is given a
-//! newer target.
+//! The sender keeps applying entries meanwhile. A checkpoint's pages stay unchanged while it is the
+//! newest durable one and for two more *intervals* (spans between checkpoints), because freed pages
+//! are not reused sooner. A receiver therefore has at least two intervals to fetch a checkpoint. If
+//! it requests a page that has been reused, it is directed to a newer checkpoint.
 //!
 //! Invariants:
 //! - The bytes returned always match the requested checksum.

@@ -1,12 +1,15 @@
 //! A fast path for appending entries at the right edge of a B+tree.
 //!
-//! The history tree grows only this way, by one entry per change. Its owner caches the path to the
-//! last leaf in an [`Edge`]. The summaries above that leaf are updated only when the leaf is full
-//! or the edge is closed.
+//! The store's history tree grows only this way, by one entry per change of a key. The tree's owner
+//! caches the path to the last leaf in an [`Edge`], which is *open* while it holds a path.
+//!
+//! Each entry has a weight of 0 or 1, and a *visit* flag that makes bulk removal read it. Each
+//! branch keeps a *summary* of each child: its entry count, its total weight, and whether any visit
+//! flag is set. The counts above the last leaf are updated only when the leaf is full or the edge
+//! is closed.
 //!
 //! Invariants:
-//! - While an edge is open, the tree changes only by appends along it, and the checkpoint interval
-//!   does not end.
+//! - While an edge is open, the tree changes only by appends along it, and no checkpoint begins.
 //! - All summaries above the last leaf, including the tree's own, omit the same entries of that
 //!   leaf, all of which have weight 0.
 //! - The visit flags of those summaries are always exact.

@@ -1,13 +1,14 @@
 //! Inserts, replaces and removes single entries of a B+tree.
 //!
 //! A change first reads the whole path to its leaf. It then copies the pages on the path from the
-//! root down, edits the leaf, and updates the summaries from the leaf up. If the leaf overflows or
-//! becomes underfull, `regroup` takes over.
+//! root down, edits the leaf, and updates the *summaries* (the counts and flags that a branch keeps
+//! for each child) from the leaf up. If the leaf overflows or becomes underfull, the `regroup`
+//! module rebalances it.
 //!
 //! Invariants:
-//! - The parent of a dirty page is dirty.
-//! - The summaries in the branches, including their visit flags, are exact, except along an open
-//!   edge (see `append`).
+//! - The parent of a dirty page (one modified since the last checkpoint) is dirty.
+//! - The summaries are exact, except on the path to the last leaf while `append` defers its
+//!   updates.
 
 use super::regroup::{self, Edit};
 use super::search::{Location, Path, Step, descend};

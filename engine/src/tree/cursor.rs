@@ -1,10 +1,10 @@
 //! A cursor that moves forwards and backwards over the entries of a B+tree.
 //!
 //! Invariants:
-//! - A cursor borrows the store, so it sees the tree as it was at its creation and lives no longer
-//!   than a step.
+//! - A cursor borrows the store, so it sees the tree as it was at its creation and cannot outlive
+//!   one pass of the caller's event loop.
 //! - A cursor holds the pages from the root to its leaf and allocates nothing. Keys and values are
-//!   borrowed from pages or overflow runs.
+//!   borrowed from the tree's pages or, if they are long, from their overflow pages.
 
 use std::cmp::Ordering;
 

@@ -2,8 +2,8 @@
 //! depend on the number of entries.
 //!
 //! The pages on the paths to both ends of the range are split; the subtrees between them move
-//! without being read. The two remaining parts are then joined: the lower tree becomes a child on
-//! the edge of the higher one, and equally high trees get a common root.
+//! without being read. The two remaining parts are then joined: the shorter tree becomes a child on
+//! the edge of the taller one, and trees of equal height get a common root.
 //!
 //! Invariants:
 //! - A page on the edge of a cut may be underfull, but is never empty.

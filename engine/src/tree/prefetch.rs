@@ -2,8 +2,8 @@
 //!
 //! A single descent stalls on memory about a dozen times, because each address depends on the
 //! previous read. Here several keys descend together, one level at a time, so that their cache
-//! misses overlap. The slots found are recorded as a [`PathHint`], which the later change follows
-//! instead of searching.
+//! misses overlap. The slots found are recorded as a [`PathHint`], which the later change of that
+//! key follows instead of searching.
 //!
 //! Invariants:
 //! - Prefetching changes nothing and affects no result.

@@ -1,10 +1,11 @@
 //! Rebalances B+tree pages by splitting, redistributing and merging. One algorithm serves both
 //! leaves and branches.
 //!
-//! The cells of a page, and possibly of one neighbour, are gathered in order with the edit applied,
-//! divided into one to three pages, and written back. The parent's cells for those pages are then
-//! replaced, which is the same kind of edit one level up. No step can fail for lack of space: if a
-//! separator grows too much, the parent is regrouped in turn.
+//! The cells (leaf entries or branch children) of a page, and possibly of one neighbour, are
+//! gathered in order with the edit applied, divided into one to three pages, and written back. The
+//! parent's cells for those pages are then replaced, which is the same kind of edit one level up.
+//! No step can fail for lack of space: if a separator grows too much, the parent is regrouped in
+//! turn.
 //!
 //! A full page first moves cells to a neighbour, which keeps pages fuller than splitting does, and
 //! splits otherwise. At the right edge, an appended cell gets a new page and the full page stays
@@ -12,7 +13,8 @@
 //!
 //! Invariants:
 //! - A separator is the shortest key that separates two leaves.
-//! - A separator's overflow run moves with it, and is freed when the separator is recomputed.
+//! - A long separator is stored in overflow pages. They move with it, and are freed when the
+//!   separator is recomputed.
 //!
 //! Source: B*-trees (Knuth, volume 3, 6.2.4).
 

@@ -2,9 +2,9 @@
 //! batches.
 //!
 //! Invariants:
-//! - After the last batch, every page and overflow run that the tree has kept since before the
-//!   first batch has been verified. This holds because changed pages are newly written, and entries
-//!   never move against the key order.
+//! - After the last batch, every page that the tree has kept since before the first batch has been
+//!   verified, including the overflow pages of long keys and values. Changes cannot make the scan
+//!   miss such a page: they write new pages, and entries never move against the key order.
 
 use super::Tree;
 use super::search::{full_key, search_branch, search_leaf};

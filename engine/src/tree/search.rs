@@ -1,8 +1,10 @@
-//! B+tree lookups: key comparison, binary search within a page, descent from the root, range
-//! totals, and the preflight of a change.
+//! B+tree lookups: key comparison, binary search within a page, descent from the root, and counting
+//! the entries of a range. It also has the *preflight* of a change, which reads in advance every
+//! page that the change may need.
 //!
 //! Invariants:
-//! - A long key is compared by its inline prefix first. Its overflow run is read only on a tie.
+//! - A long key keeps only a prefix in its tree page, and is compared by that prefix first. Its
+//!   overflow pages are read only on a tie.
 
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;

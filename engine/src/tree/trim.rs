@@ -1,9 +1,10 @@
-//! Removes entries from the left edge of a B+tree, a bounded number of pages at a time. Compaction
-//! uses it.
+//! Removes the entries below a given key from the left edge of a B+tree, a bounded number of pages
+//! at a time. Compaction uses it.
 //!
-//! Each round works on the leftmost parent of leaves. Its children that lie entirely below the key
-//! are freed together, without being read unless their visit flag is set. Finally, the leaf that
-//! contains the key's position is trimmed entry by entry.
+//! Each round works on the leftmost parent of leaves. Its leaves that lie entirely below the key
+//! are freed together. Such a leaf is read only if it has an entry with the *visit* flag, which
+//! marks the entries that must be examined before they are removed. Finally, the leaf that contains
+//! the key's position is trimmed entry by entry.
 //!
 //! Invariants:
 //! - A round reads all the pages it needs, and passes flagged entries to the caller, before its

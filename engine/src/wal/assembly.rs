@@ -1,8 +1,12 @@
-//! Rebuilds each group's log during WAL recovery, from records, segment heads and the surviving
-//! parts of corrupt frames.
+//! Rebuilds each Raft group's log and hard state while the write-ahead log (WAL) is recovered.
+//!
+//! The input is a sequence of *frames*, checksummed batches of records. The first frame of each WAL
+//! file repeats the full state of every group. If a frame's records are corrupt, its summary of
+//! them is used where that survives.
 //!
 //! Invariants:
-//! - A group's entries are sorted by index and come after its checkpoint, unless history is kept.
+//! - A group's entries are sorted by index and come after its checkpoint, unless the caller asks to
+//!   keep older ones.
 //! - An entry that a lost frame may have overwritten is discarded. Raft overwrites only entries
 //!   above the commit index, so an unreadable frame costs only those.
 

@@ -1,16 +1,17 @@
 //! The WAL frame: a checksummed batch of records that is written with one device write.
 //!
 //! A frame consists of a header, a directory, padding, the payload of records, more padding, and
-//! then copies of the directory and the header. The *directory* has one line per group that
+//! then copies of the directory and the header. The *directory* has one line per Raft group that
 //! summarises the payload, so either end of a frame is enough to know what it held.
 //!
 //! Invariants:
 //! - A frame starts and ends at a block boundary.
-//! - The header's checksum is seeded with the log's ID. It covers the frame's position and run
-//!   number, the previous frame's checksum, the position known to be synced, and the checksums of
-//!   the directory and the payload.
-//! - Therefore a leftover frame in a recycled segment, a misdirected write or a frame of a
-//!   discarded tail is never accepted as part of the chain.
+//! - The header's checksum is seeded with the log's random ID. It covers the frame's position, the
+//!   *run number* (which counts the starts of the member), the previous frame's checksum, the
+//!   position known to be synced, and the checksums of the directory and the payload.
+//! - Each frame is thus tied to its place and to its predecessor. Recovery never accepts a leftover
+//!   frame in a reused file, a misdirected write, or a frame from a tail that an earlier recovery
+//!   discarded.
 //!
 //! Source: `docs/format/wal.md`.
 

@@ -1,11 +1,15 @@
-//! The WAL writer's state for one Raft group: what a segment head must repeat, and which segments
-//! hold the group's entries.
+//! What the writer of the write-ahead log (WAL) tracks for one Raft group.
+//!
+//! The WAL is a sequence of *segment* files, written in checksummed batches called *frames*. The
+//! first frame of each segment (its *head*) repeats the group's hard state, checkpoint and log
+//! extent, so they are tracked here. So are the *spans*: ranges of log indexes, each with the
+//! segment that holds them.
 //!
 //! Invariants:
 //! - Spans are sorted by index and disjoint.
 //! - A span names the segment that holds the newest copy of its entries.
-//! - The state reflects only finished frames, never pending ones, so a segment head contains
-//!   nothing that a crash could undo.
+//! - The state reflects only finished frames, never those under construction, so a segment head
+//!   contains nothing that a crash could undo.
 
 use super::frame::GroupDirectory;
 use super::position::{GroupId, SegmentId};

@@ -1,10 +1,14 @@
-//! A WAL frame under construction: its records, encoded after space reserved for the header, and
-//! its future directory.
+//! Builds one *frame* of the write-ahead log (WAL): a checksummed batch of records that is written
+//! at once.
+//!
+//! The records (the *payload*) are encoded as they are added, after space reserved for the header
+//! and the *directory*. The directory summarises the payload in one line per Raft group, and is
+//! written when the frame is finished.
 //!
 //! Invariants:
 //! - Directory lines are sorted by group.
-//! - The payload starts at the default offset. It moves only when the frame is finished, if the
-//!   directory needs more space.
+//! - The payload moves only if the directory outgrows the reserved space, and only when the frame
+//!   is finished.
 
 use super::buffer::WalBuffer;
 use super::frame::{

@@ -1,4 +1,5 @@
-//! Identifiers in the write-ahead log: groups, logs, runs, segments and byte positions.
+//! Identifier types of the write-ahead log: for a Raft group, a whole log, a *run* (one start of
+//! the member), a *segment* (one file of the log) and a byte position.
 //!
 //! Invariants:
 //! - A segment ID is used only once in the life of a log, so a position is never reused.

@@ -1,4 +1,5 @@
-//! The records stored in WAL frames, and their encoding.
+//! The records of the write-ahead log (WAL), such as Raft entries and hard states, and their
+//! encoding.
 //!
 //! A record is a header, a body, and zero padding to a multiple of 8 bytes. Fixed-size bodies
 //! consist of little-endian `u64`s.

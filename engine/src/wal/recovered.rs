@@ -1,8 +1,8 @@
-//! The result of WAL recovery: each group's state and entries, what was lost, and where the next
-//! run continues.
+//! The result of WAL recovery: each Raft group's state and entries, what was lost, and where
+//! writing continues.
 //!
 //! Recovered data may have been read from the page cache and may not be durable yet. The caller
-//! must sync every segment before it acknowledges recovered entries, responds based on them or
+//! must sync every WAL file before it acknowledges recovered entries, responds based on them or
 //! writes after them.
 
 use std::collections::{BTreeMap, VecDeque};

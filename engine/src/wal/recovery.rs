@@ -1,14 +1,16 @@
-//! WAL recovery: follows the chain of frames through the segments and decides where the log ends.
+//! Recovers the write-ahead log (WAL) at startup and decides where it ends. The log is a chain of
+//! *frames* (checksummed batches of records) in a sequence of *segment* files.
 //!
-//! When a frame is unreadable, later frames decide what that means. If one of them records the
-//! frame as synced, it is corruption, which is reported as a gap and skipped. Otherwise it is a
-//! torn tail, and nothing from there on was ever acknowledged. A valid frame after the break proves
+//! Each frame records how far the log was known to be synced. When a frame is unreadable, the later
+//! frames therefore decide what that means. If one of them shows that the unreadable frame had been
+//! synced, that frame is corrupt, and is reported as a gap and skipped. Otherwise it is a torn
+//! tail, and nothing from there on was ever acknowledged. A valid frame after the break proves
 //! nothing by itself, because any subset of the unsynced sectors can survive a power cut.
 //!
 //! Invariants:
-//! - A tail that an earlier start discarded is never read again, however valid it looks. Each
-//!   segment head records where the previous frame ended, which bounds the valid part of the
-//!   segment before it.
+//! - A tail that an earlier start discarded is never read again, however valid it looks. The first
+//!   frame of each segment records where the previous frame ended, which bounds the valid part of
+//!   the segment before it.
 //!
 //! Source: `docs/format/wal.md` and `docs/design/repair.md`.
 

@@ -1,9 +1,9 @@
-//! Finds frames in WAL segment files, by the header in their first block or by its copy in their
-//! last block.
+//! Finds *frames* (checksummed batches of records) in the files of the write-ahead log. A frame is
+//! found by the header in its first block, or by the copy of that header in its last block.
 //!
 //! Invariants:
 //! - A header is returned only if this log wrote it at the position where it was found. The caller
-//!   decides whether it belongs to the chain.
+//!   decides whether the frame continues the frames before it.
 //! - A block that the device cannot read is treated as zeros, so it counts as corruption and not as
 //!   an I/O error.
 

@@ -1,4 +1,5 @@
-//! The interface through which WAL recovery reads segments: files in the server, memory in tests.
+//! The interface through which WAL recovery reads the log's segment files. The server backs it with
+//! real files, and tests with memory.
 
 use super::position::{SegmentFile, SegmentId};
 

@@ -1,5 +1,5 @@
-//! The WAL writer: batches records into frames, assigns the frames to segments, and tracks which
-//! segments can be recycled.
+//! The writer of the write-ahead log (WAL). It batches records into checksummed *frames*, assigns
+//! the frames to *segment* files, and tracks which segments can be recycled.
 //!
 //! The writer does no I/O. The caller must do the following:
 //! 1. Prepare the file that `wants_segment` names, then call `segment_ready`.
@@ -12,8 +12,8 @@
 //! Invariants:
 //! - No block is written twice.
 //! - A frame lies within one segment.
-//! - Every segment begins with a *head* frame that has the full state of each group, so releasing a
-//!   segment never loses a vote.
+//! - Every segment begins with a *head* frame that has the full state of each Raft group, so
+//!   releasing a segment never loses a vote.
 //!
 //! Source: `docs/format/wal.md`.
 

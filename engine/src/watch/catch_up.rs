@@ -1,18 +1,19 @@
-//! Delivers past events to unsynced watchers. One history scan serves many watchers.
+//! Delivers past events to watchers that are behind the store's revision (*unsynced*, as in etcd).
+//! One history scan serves many watchers.
 //!
-//! The caller drives the scan and owns its budget:
+//! The caller drives the scan and decides how much to scan at a time:
 //! 1. Call `begin` to select watchers.
 //! 2. Scan history from `position()` to the store's revision with the [`CatchUp`] as the sink, and
 //!    report the progress to `on_scanned`. Repeat while that returns `Scanning`.
 //! 3. Call `deliver`.
 //!
-//! A scan may span several steps while new revisions are published. `abort` ends it at any time
-//! without losing events.
+//! A scan may span several passes of the event loop while new revisions are applied. `abort` ends
+//! it at any time without losing events.
 //!
 //! Invariants:
 //! - Only whole revisions are delivered.
-//! - A watcher advances only past events that its owner accepted.
-//! - Watchers are served in queue order.
+//! - A watcher advances only past events that its client stream accepted.
+//! - Watchers are served in the order of the registry's queue of unsynced watchers.
 //! - A scan holds a bounded number of bytes. A watcher is canceled only if its own events of one
 //!   revision exceed that bound.
 //!

@@ -1,12 +1,13 @@
 //! Finds the watchers of a key, using an ordered map for single keys and an interval tree for
 //! ranges.
 //!
-//! Watchers of the same range share a *target*, so matching an event costs one search and not a
-//! pass over all watchers.
+//! Watchers of the same range share one index entry, a *target*, so matching an event costs one
+//! search and not a pass over all watchers.
 //!
 //! Invariants:
 //! - Every target has at least one watcher.
-//! - A watcher is in exactly one target, at the position that `add` or a later `remove` reported.
+//! - A watcher is in exactly one target, at a known position in the target's list. `add` returns
+//!   that position, and `remove` reports any watcher that it moves.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,10 +1,11 @@
-//! The registry of a keyspace's watchers. It delivers new revisions to synced watchers, queues
-//! unsynced ones for catch-up, and reports each stream's progress.
+//! The registry of one store's watchers. It delivers each new revision to the watchers that are up
+//! to date (*synced*). Watchers that are behind (*unsynced*) are queued to read the history. The
+//! registry also reports how far each client stream has progressed.
 //!
 //! Invariants:
-//! - A synced watcher has received every event that it wants up to `revision`.
-//! - An unsynced watcher is either in the queue or in a [`CatchUp`](super::catch_up::CatchUp), and
-//!   no events are buffered for it.
+//! - A synced watcher has received every event that it wants up to the registry's `revision`.
+//! - An unsynced watcher is either in the queue or in a history scan, a
+//!   [`CatchUp`](super::catch_up::CatchUp), and no events are buffered for it.
 //! - The events of one revision are delivered together or not at all.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,5 +1,5 @@
-//! The types that describe a watcher: its ID and owner, its options, its state, and a delivery of
-//! events to it.
+//! The types that describe a watcher: its ID, the client stream that owns it, its options, its
+//! state, and a delivery of events to it.
 
 use api::EventType;
 

@@ -1,5 +1,6 @@
-//! An in-memory page map that records which pages were read, and can fail reads of all other pages.
-//! Tests use it to check that a preflight reads everything a change needs.
+//! An in-memory page file that records which pages were read, and can fail reads of all other
+//! pages. Tests use it to check that a *preflight*, which reads pages ahead of a change to find
+//! corruption early, covers every page that the change needs.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -1,8 +1,9 @@
-//! A simulated disk for WAL tests, and a workload that writes Raft-like histories of a few groups
-//! to it. Crashes can happen at any moment, and recycled segments are full of valid old frames.
+//! A simulated disk for WAL tests, and a workload that writes Raft-like histories of a few Raft
+//! groups to it. Crashes can happen at any moment, and reused WAL files are full of valid old
+//! *frames* (checksummed batches of records).
 //!
-//! The model records the expected state of the log after each frame. A recovery is correct if it
-//! finds exactly the state after some frame that is no older than the last synced one.
+//! A reference model records the expected state of the log after each frame. A recovery is correct
+//! if it finds exactly the state after some frame that is no older than the last synced one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

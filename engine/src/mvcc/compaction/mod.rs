@@ -1,15 +1,16 @@
 //! Compaction: removes the versions before the compact revision, in bounded steps.
 //!
-//! Events are removed from the left edge of the history tree. A subtree that has no deletions and
-//! owns no overflow runs is freed without being read. If a removed event is the tombstone that is a
-//! key's newest version, the key's entry is removed too. The cost is proportional to the writes
-//! since the last compaction, not to the size of the store.
+//! The history tree holds one event per change, oldest first, so events are removed from its left
+//! edge. A subtree is freed without being read if it records no deletions and owns no overflow
+//! pages (which hold long keys and values). If a removed event is a deletion and its key has not
+//! been written since, the key is also removed from the keys tree. The cost is proportional to the
+//! writes since the last compaction, not to the size of the store.
 //!
 //! Invariants:
 //! - Events at the compact revision stay, so that a watch can start there. Only the versions that
 //!   they replaced are removed (see [`replaced`]).
-//! - A range tombstone is removed only after all earlier events, because those refer to runs that
-//!   its entries own.
+//! - A *range tombstone* (the subtree that a large deletion cut out of the keys tree) is removed
+//!   only after all earlier events. Those events may refer to overflow pages that it owns.
 //!
 //! Source: `docs/design/storage.md`.
 

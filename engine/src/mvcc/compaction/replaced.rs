@@ -1,15 +1,18 @@
 //! The last phase of compaction: removes the versions that the events at the compact revision
 //! replaced.
 //!
-//! Those events stay until the next compaction so that a watch can start there, but watchers never
-//! receive their previous values. Without this phase, an operator who deletes most keys and
-//! compacts because the store is full would get no disk space back.
+//! An event is stored together with the version of the key that it replaced. The events at the
+//! compact revision stay until the next compaction, so that a watch can start there. Their replaced
+//! versions are not needed, because watchers never receive previous values for that revision.
+//! Without this phase, an operator who deletes most keys from a full store and then compacts would
+//! get no disk space back.
 //!
 //! Invariants:
 //! - The events, their order and their keys do not change.
-//! - A version that was written and replaced within the compact revision stays, because an earlier
-//!   bare event may need its content.
-//! - The effect of a step depends only on its mark and the trees.
+//! - A version that was written and replaced within the compact revision stays, because the event
+//!   that wrote it may have no copy of the value.
+//! - The phase runs in bounded steps. The effect of a step depends only on the trees and on the
+//!   position at which it starts (its *mark*).
 //!
 //! Source: `docs/format/versions.md`.
 

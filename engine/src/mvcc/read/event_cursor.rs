@@ -1,5 +1,8 @@
-//! A cursor over all events in revision order. It merges the history tree with the deletions that
-//! range tombstones represent.
+//! A cursor over all events in revision order.
+//!
+//! Most events are stored in the history tree. A large deletion is instead stored as a *range
+//! tombstone*, a separate tree of the deleted keys. The cursor derives one delete event from each
+//! key that was live in that tree, and merges the two sources.
 //!
 //! Invariants:
 //! - The revision of a range tombstone has no events in the history tree, so the two sources never

@@ -1,5 +1,5 @@
-//! HashKV: a CRC-32C of the stored versions that equals etcd's, computed in slices and in bounded
-//! memory.
+//! Computes the result of a HashKV request: the same CRC-32C of the stored key versions that etcd
+//! computes. The work is spread over several calls and uses bounded memory.
 //!
 //! etcd hashes its versions in revision order. Up to the compact revision it includes only the
 //! versions that are newest at the hashed revision (or, if no key is live there, those that

@@ -1,8 +1,12 @@
 //! A cursor over the keys that may be visible at a revision, in key order.
 //!
-//! It merges the keys tree with the range tombstones that are newer than the revision. If several
-//! of them contain a key, the oldest range tombstone wins and the keys tree comes last, because the
-//! first tree with the key holds its state at that revision.
+//! The keys tree holds the newest version of each key. A large deletion moves its keys from there
+//! into a separate tree, a *range tombstone*. The cursor therefore merges the keys tree with the
+//! range tombstones that were created after the revision.
+//!
+//! A key that was deleted and written again can be in several of these trees. The cursor takes it
+//! from the oldest range tombstone that has it, because that entry leads back to the key's state at
+//! the revision. The keys tree is the last choice.
 
 use std::cmp::Ordering;
 

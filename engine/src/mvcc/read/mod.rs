@@ -1,8 +1,9 @@
 //! Reads of the multi-version store: ranges, read-only transactions, history scans, HashKV and
 //! backups.
 //!
-//! A read that may take long runs in slices bounded by a work budget. Between slices it holds only
-//! a revision and a key or position, so entries can be applied meanwhile.
+//! A read that may take long is split into *slices*, calls that each do a bounded amount of work.
+//! Between slices it holds only a revision and a key or position, so log entries can be applied
+//! meanwhile.
 
 pub(crate) mod event_cursor;
 pub mod hash;

@@ -1,9 +1,10 @@
-//! Finishes the response of a write transaction after its entry has been applied. Its long ranges
-//! are read afterwards, so that later entries do not wait for them.
+//! Finishes the response of a write transaction that contains long range reads. Those ranges are
+//! read after the transaction's log entry has been applied, so that later entries do not wait for
+//! them. Until they have been read, the transaction is *open*.
 //!
 //! Invariants:
 //! - Each range is read at the revision that it would have seen during the transaction.
-//! - The holder of an open transaction lets no compaction pass that revision.
+//! - The caller must hold back any compaction past that revision while the transaction is open.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,5 @@
-//! Range reads, executed in slices: gathering rows, counting and sorting.
+//! Range reads: gathers, counts and sorts the key-values of a key range. A read is split into
+//! *slices*, calls that each do a bounded amount of work.
 //!
 //! Invariants:
 //! - Between slices a read holds a revision and a key, never a page. It seeks again in each slice.

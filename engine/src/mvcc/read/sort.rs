@@ -1,7 +1,9 @@
-//! Sorts the rows of a range in slices, so that other clients are served in between.
+//! Sorts the rows (key-values) of a range read a little at a time, so that other clients are served
+//! in between.
 //!
-//! Rows are sorted in small batches, which become runs, and a heap merges the runs row by row. With a
-//! limit, the runs are merged and cut whenever they hold twice the limit, which bounds their memory.
+//! This is a merge sort. Small batches of rows are sorted into runs, and a heap merges the runs row
+//! by row. If the request has a limit, the runs are merged and cut whenever they hold twice that
+//! many rows, which bounds their memory.
 //!
 //! Invariant: rows that are equal in the sort column stay in ascending key order.
 

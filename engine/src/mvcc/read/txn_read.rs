@@ -1,7 +1,8 @@
-//! Executes a transaction without writes as a read, in slices and without a log entry.
+//! Executes a transaction without writes as a read, without a log entry. The work is spread over
+//! several bounded calls.
 //!
 //! Invariants:
-//! - All guards, and all ranges that name no revision, see the same revision.
+//! - All comparisons, and all ranges that name no revision, see the same revision.
 
 use api::{RangeRequest, Reject, RequestOp, ResponseOp, ResponseSize, TxnRequest, TxnResponse};
 

@@ -1,11 +1,12 @@
-//! Reads the versions that are live at a revision in the order in which they were written. Backups
+//! Reads the key versions that are live at a revision, ordered by when they were written. Backups
 //! and HashKV use it.
 //!
-//! The keys tree is in key order, so the read makes repeated passes over all keys. Each pass
-//! collects the next window of positions, which bounds the memory.
+//! The store keeps these versions in key order, and sorting them all at once would need unbounded
+//! memory. The read therefore makes repeated passes over all keys. Each pass collects a *window*:
+//! the earliest versions not emitted yet, up to a size limit.
 //!
 //! Invariants:
-//! - Every version is emitted once, in position order.
+//! - Every version is emitted once, in order of revision and sub-revision.
 //! - After a corrupt page is repaired, the read resumes where it stopped.
 
 use super::keys_at::KeysAt;

@@ -1,11 +1,12 @@
-//! Deletes the keys of a range, one leaf of the keys tree at a time.
+//! Deletes the keys of a range, one B+tree leaf at a time.
 //!
 //! A deletion of a million keys is a single log entry that blocks all other writes, so it must be
-//! fast. All versions in a leaf therefore become tombstones in one edit of the page.
+//! fast. All of the range's keys in one leaf are therefore marked as deleted in one edit of the
+//! page.
 //!
 //! Invariants:
-//! - The effect of a call depends only on the trees and the range, never on a budget, so replicas
-//!   that slice the entry differently have identical pages.
+//! - The effect of a call depends only on the trees and the range, never on the work budget.
+//!   Replicas therefore have identical pages, even if they pause the deletion at different points.
 
 use crate::mvcc::trees::{ChangeSink, Scratch, Trees};
 use crate::mvcc::version::{KeyRef, Position, Record, Version};

@@ -1,8 +1,8 @@
-//! Counts the key-values in the response of a write against the memory budget while the entry is
-//! applied.
+//! Limits the memory of a write's response. While the log entry is applied, the key-values that the
+//! response collects are counted against the memory budget for responses.
 //!
-//! Invariant: once the response is over budget, no more of it is collected. The entry's changes
-//! continue as on a member that sends no response for it.
+//! Invariant: once the response is over budget, no more of it is collected. The entry still makes
+//! all of its changes, exactly as on the members that send no response.
 
 use api::{Charge, MemoryBudget, OverBudget, ResponseSize};
 

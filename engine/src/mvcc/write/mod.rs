@@ -1,7 +1,8 @@
 //! Writes to the multi-version store: puts, deletions and transactions.
 //!
-//! [`preflight`] verifies the pages of a write before it is proposed. `prefetch` loads them into
-//! the CPU cache just before it is applied, and `run` executes it.
+//! [`preflight`] reads the pages that a write will need before it is proposed, to find corruption
+//! early. `prefetch` loads those pages into the CPU cache just before the write is applied, and
+//! `run` executes the write.
 
 pub(crate) mod deletion;
 pub(crate) mod metered;

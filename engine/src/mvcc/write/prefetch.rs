@@ -1,7 +1,8 @@
 //! Prefetches into the CPU cache the pages that the next few puts will read.
 //!
-//! If a put went through a preflight, as happens after a restart, its key has already been searched
-//! for. The path found then is kept in a [`HintCache`] and reused.
+//! Some puts, such as those after a restart, go through a *preflight*: their pages are read in
+//! advance, to find corruption early. The B+tree path that the preflight found is kept in a
+//! [`HintCache`], so that the key is not searched for twice.
 //!
 //! Invariants:
 //! - Prefetching changes no page, and no result of applying an entry depends on it.

@@ -1,11 +1,12 @@
-//! Preflight: reads, in slices, every page that applying a command may read.
+//! Finds corruption before a command is proposed, by reading every page that applying the command
+//! may read. This check is called a *preflight*.
 //!
 //! A committed entry that hits a corrupt page cannot be applied until the page is repaired, not
 //! even after a restart. The proposer therefore runs a preflight first.
 //!
 //! Invariants:
 //! - A preflight changes nothing.
-//! - Between slices it holds a key, never a page.
+//! - It is spread over several bounded calls. Between them it holds a key, never a page.
 //! - It covers everything that applying the command would read in the current state. Pages written
 //!   later are assumed to be intact.
 //!

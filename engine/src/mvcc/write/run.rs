@@ -1,10 +1,11 @@
-//! Executes the puts, deletions and ranges of one log entry, in slices. All its changes share one
-//! main revision and are numbered in order.
+//! Executes the puts, deletions and range reads of one log entry. The work is split into *slices*,
+//! calls that each do a bounded amount. All changes of the entry share one main revision and get
+//! consecutive sub-revisions.
 //!
 //! Invariants:
 //! - The entry has passed all its checks before execution begins.
-//! - Changes are written at the published revision plus one, so reads do not see them until that
-//!   revision is published.
+//! - Changes are written at one past the newest revision that reads can see, so they stay invisible
+//!   until the whole entry has been applied.
 //! - The order of the changes does not depend on how the entry is sliced.
 
 use std::collections::VecDeque;

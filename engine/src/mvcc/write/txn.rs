@@ -1,5 +1,5 @@
-//! Evaluates the guards of a transaction, flattens the chosen branches into a list of operations,
-//! and reassembles their responses.
+//! Evaluates the comparisons (*guards*) of a transaction, flattens the chosen branches into a list
+//! of operations, and reassembles their responses.
 //!
 //! A *path* records the chosen branches: one bit per transaction, nested ones included, in the
 //! order in which they are reached.
