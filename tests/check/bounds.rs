@@ -1,7 +1,11 @@
-//! Checks that a member's queues and buffers stay within their limits.
+//! Checks that a simulated member's queues and buffers stay within their limits.
 //!
-//! The simulator can observe four of them: unsent bytes per connection, WAL writes in flight,
-//! effects per step, and consecutive steps that each request another step at once.
+//! A member works in steps. A step is one pass of its event loop, and returns a list of I/O actions
+//! to perform, called effects. The simulator can observe four quantities:
+//! - the unsent bytes of each connection;
+//! - the WAL writes in flight;
+//! - the effects of one step;
+//! - the consecutive steps that each ask to run again at once, which reveal a busy loop.
 
 use super::history::Violation;
 

@@ -1,9 +1,10 @@
-//! Checks that compacted revisions are refused, that other revisions are served, and that the
-//! compact revision never decreases.
+//! Checks, in the recorded calls of a simulator run, that reads of compacted revisions are refused,
+//! that reads of retained revisions are served, and that the compact revision never decreases.
 //!
-//! At any moment the compact revision is at least the highest revision of a compaction that has
-//! returned, and at most the highest revision of one that has been invoked. A compaction with an
-//! unknown outcome counts only for the upper bound.
+//! The checker cannot see the compact revision, so it keeps two bounds. The lower bound is the
+//! highest revision among the compactions that have returned. The upper bound is the highest among
+//! those that have been invoked. A compaction with an unknown outcome counts only for the upper
+//! bound.
 
 use super::history::{Call, History, Outcome, Violation};
 use crate::model::failure::COMPACTED;

@@ -1,11 +1,12 @@
 //! Checks that no acknowledged write is lost, that none is applied twice, and that every revision
-//! has a cause.
+//! has a cause, in a simulator run.
 //!
-//! The inputs are the recorded calls and the events received by a watch on all keys. Each revision
-//! must have exactly one author:
-//! - an acknowledged call whose request, evaluated by the model at the previous revision, gives
-//!   exactly these events and this response;
-//! - the end of a lease, which deletes all of that lease's keys and nothing else; or
+//! The inputs are the recorded client calls and the events received by a watch on all keys. Each
+//! revision must have exactly one of these causes:
+//! - an acknowledged call whose request, evaluated at the previous revision by the reference model
+//!   of etcd (`model`), gives exactly the revision's events and the call's response;
+//! - the expiry or revocation of a lease, which deletes all of that lease's keys and nothing else;
+//!   or
 //! - a call with an unknown outcome. Each such call explains at most one revision, and any valid
 //!   assignment of calls to revisions is accepted.
 

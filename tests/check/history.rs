@@ -1,5 +1,6 @@
-//! The record of a run that the checkers read: every client call with its request, its outcome and
-//! its start and end in simulated time. Also defines [`Violation`], the checkers' error type.
+//! The record of all client calls in a simulator run, which the correctness checkers read. Each
+//! call has its request, its outcome, and its start and end in simulated time. Also defines
+//! [`Violation`], the checkers' error type.
 
 use std::fmt;
 

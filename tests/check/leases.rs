@@ -1,8 +1,11 @@
 //! Checks that lease operations are linearizable and that no lease expires early.
 //!
-//! A granted lease must exist until it is revoked or its TTL has elapsed on the fastest clock that
-//! a leader may have. Each lease gets its own linearizability search, whose state is whether the
-//! lease exists, when it was last renewed, and the time reached so far.
+//! A granted lease must exist until it is revoked or its TTL has elapsed. Simulated clocks run at
+//! different rates, so the TTL is measured on the fastest clock that a leader may have.
+//!
+//! Each lease gets its own linearizability search, which looks for a valid order of the calls on
+//! that lease. The search tracks whether the lease exists, its TTL, when it was last renewed, and
+//! the current time.
 //!
 //! That leases do expire eventually is checked by `sim::run`, which knows when renewals stopped.
 

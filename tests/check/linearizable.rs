@@ -3,11 +3,11 @@
 //!
 //! Revisions give the order, so no search is needed. A write is placed at its revision, and a read
 //! just after the write whose revision it returned. The checks are:
-//! - Each read equals the model's result at its revision.
+//! - Each read equals the result that the reference model of etcd (`model`) gives at its revision.
 //! - No call sees a write that was invoked after the call returned.
 //! - A call invoked after another returned is ordered after it.
 //! - Serializable reads may be stale, but revisions never decrease on one connection.
-//! - Each refusal is correct at some revision that the call could have seen.
+//! - Each error response is correct at some revision that the call could have seen.
 //!
 //! Leases and compacted revisions have their own checkers, `leases` and `compaction`.
 //!

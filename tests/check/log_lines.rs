@@ -1,5 +1,5 @@
-//! Checks that members log no warning or error, except those that a fault injected in this run
-//! explains. Such lines ask for an operator's attention, so a false one is a bug.
+//! Checks that simulated members log no warning or error unless an injected fault explains it.
+//! Warnings and errors ask for an operator's attention, so a false one is a bug.
 
 use shard::effect::LogLevel;
 

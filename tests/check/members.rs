@@ -1,5 +1,6 @@
-//! Checks the membership at the end of a run: it matches the changes confirmed to the operator, all
-//! members agree on it, and removed members have exited.
+//! Checks the cluster's membership at the end of a simulator run. It must match the changes that
+//! were confirmed to the operator, the simulated client that adds and removes members. All members
+//! must agree on it, and removed members must have exited.
 //!
 //! A change with an unknown outcome is accepted whether or not it took effect.
 

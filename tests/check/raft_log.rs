@@ -1,11 +1,11 @@
-//! Checks Raft's safety properties against what members report and what their disks hold.
+//! Checks Raft's safety properties against what simulated members report and what their disks hold.
 //!
 //! - Election safety: each term has at most one leader. On a member's disk the term never
 //!   decreases, and the vote of a term never changes.
 //! - Log matching: entries with the same index and term are equal and follow the same entry.
 //! - State machine safety: all disks agree on committed entries, also across restarts.
 //! - Leader completeness: a new leader's log reaches every index seen committed in an earlier term.
-//!   The two checks above cover the contents of those entries.
+//!   Log matching and state machine safety cover the contents of those entries.
 //!
 //! Source: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", figure 3.
 

@@ -1,8 +1,12 @@
-//! Checks that all members write byte-identical checkpoints for the same interval, also when a
-//! member writes one again after a restart.
+//! Checks that all simulated members write byte-identical checkpoints. A checkpoint is the store's
+//! B+trees at one log index, written to disk.
 //!
-//! Comparing meta pages is enough: a meta page covers every page that it reaches by checksum, so
-//! equal meta pages imply equal trees, freelists and histories.
+//! Checkpoints are numbered, and the code calls that number the interval. Two checkpoints with the
+//! same number must be equal, also when a member writes one again after a restart.
+//!
+//! Only the meta pages are compared. A checkpoint's meta page holds the checksums of its root
+//! pages, and each page holds those of its children. So equal meta pages imply equal trees,
+//! freelists and histories.
 //!
 //! Source: docs/design/storage.md.
 

@@ -1,8 +1,14 @@
-//! Checks that the newest checkpoint in a page file is well-formed: it opens, every page matches
-//! its parent's checksum, keys are sorted, subtree sums are correct, and each page is used exactly
-//! once, by a tree, a value or the freelist.
+//! Checks that the B+trees on a simulated member's disk are well-formed.
 //!
-//! A structural error in a tree panics inside the engine's verification instead of being returned.
+//! The check opens the newest checkpoint (the last complete version of the trees in the page file)
+//! and verifies that:
+//! - every page matches the checksum that its parent holds;
+//! - keys are sorted;
+//! - the totals stored for each subtree, such as its number of entries, are correct;
+//! - each page is used exactly once, by a tree, a long value or the freelist.
+//!
+//! The storage engine's own verification does the work. It panics on a structural error in a tree,
+//! so such an error is not returned as a violation.
 //!
 //! Source: docs/design/storage.md.
 

@@ -1,6 +1,6 @@
-//! Tests the detection of diverged stores, which members find by comparing checkpoint checksums. A
-//! member that differs from the majority re-seeds itself. Without a majority, the CORRUPT alarm
-//! stops all writes.
+//! Tests that members detect when their stores differ, which they do by comparing the checksums of
+//! their checkpoints. A member whose store differs from the majority's replaces it with a snapshot
+//! from a peer. If no majority agrees, the CORRUPT alarm stops all writes.
 
 use api::wire::{Answer, Request, WatchCreateRequest};
 use api::{KeyValue, PutRequest, RangeRequest};

@@ -1,6 +1,6 @@
 //! Tests the ordering between Raft messages and WAL syncs: which messages wait for the disk, what
-//! may be served before it is synced, and how messages from a member's earlier incarnation are
-//! treated.
+//! may be served before it is synced, and how messages that a member sent before its latest restart
+//! are treated. Each start of a member has a higher number, called its incarnation.
 
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest};

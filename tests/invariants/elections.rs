@@ -1,5 +1,5 @@
 //! Tests elections and leadership transfers: fast failover when the leader's process is gone,
-//! transfers away from a stuck disk, and the limit on bytes queued for a peer.
+//! transfers away from a leader whose disk is stuck, and the limit on bytes queued for a peer.
 
 use api::wire::Request;
 use api::{Command, ProposalId, PutRequest};

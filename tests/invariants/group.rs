@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - All members see about the same time.
-//! - Bytes between two members arrive in order, and not at all while their direction is held.
+//! - Bytes between two members arrive in order, and not at all while the test holds back that
+//!   direction.
 //! - Bytes move and time passes only when the test calls a method, such as `pump` or `advance`.
 
 use std::collections::BTreeSet;

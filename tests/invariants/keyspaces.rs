@@ -1,8 +1,9 @@
-//! Tests membership with several keyspaces: the default keyspace decides who the members are, and
-//! the other keyspaces mirror it.
+//! Tests membership in a cluster with several keyspaces. A keyspace is an independent key-value
+//! store with its own Raft group. The default keyspace decides who the members are, and each
+//! additional keyspace copies its membership.
 //!
-//! Each member has two cores here, one per keyspace, with separate peer connections. So a member
-//! can be partitioned in one keyspace and not in the other.
+//! In these tests each member has two keyspaces, each with its own event loop ("core") and its own
+//! peer connections. So a member can be partitioned in one keyspace and not in the other.
 
 use api::wire::{Answer, ClusterRequest, Request};
 use api::{Member, PutRequest, RangeRequest};

@@ -1,5 +1,5 @@
-//! Checks the list of invariants in README.md: every invariant names a test, every test that it
-//! names exists, and every test in this directory is named.
+//! Checks the list of invariants in this directory's README.md: every invariant names a test, every
+//! named test exists, and every test in this directory is in the list.
 
 use std::fs;
 use std::path::Path;

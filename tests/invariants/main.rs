@@ -1,9 +1,9 @@
-//! Scripted tests for the invariants of replication, storage and the runtime. Each test sets up the
-//! specific interleaving that would break one invariant.
+//! Deterministic tests for the invariants of replication, storage and request scheduling. Each test
+//! sets up the specific interleaving that would break one invariant.
 //!
-//! The tests run the production shard code in one process, either as a cluster (`group`) or as one
-//! member whose peers the test plays (`scripted`). README.md in this directory lists the invariants
-//! with their tests, and `listed` checks that list.
+//! The tests run the production server logic in one process, with simulated I/O. They use either a
+//! whole cluster (`group`) or one member whose peers the test plays (`scripted`). README.md in this
+//! directory lists the invariants with their tests, and `listed` checks that list.
 #![allow(clippy::unwrap_used)]
 
 mod auth;

@@ -1,5 +1,6 @@
 //! Tests membership changes and the peer handshake: which changes are refused, which peers are
-//! accepted, whose votes count, and how removed and forced members behave.
+//! accepted, whose votes count, and how a member behaves after its removal or after
+//! `--force-new-cluster`.
 
 use api::wire::{Answer, ClusterRequest, Request, WatchCreateRequest};
 use api::{PutRequest, RangeRequest};

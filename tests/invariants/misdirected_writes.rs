@@ -1,5 +1,6 @@
-//! Tests that a single member reports, and never serves, a page whose write the disk lost or
-//! misdirected, or that it cannot read.
+//! Tests three disk faults on a single member: a page write that is lost, a page write that lands
+//! at the wrong offset, and a page that cannot be read. The member must report the affected B+tree
+//! page and never serve its contents.
 
 use std::collections::BTreeMap;
 

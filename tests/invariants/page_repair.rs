@@ -1,5 +1,6 @@
-//! Tests page repair: a corrupt page is fetched from another member, and the reads, writes, watches
-//! and compactions that need it wait. Also covers pages that no member can supply.
+//! Tests page repair: a member fetches an intact copy of a corrupt B+tree page from a peer. Reads,
+//! writes, watches and compactions that need the page wait for the repair. Also covers pages that
+//! no member can supply.
 
 use std::collections::BTreeMap;
 

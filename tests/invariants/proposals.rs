@@ -1,5 +1,6 @@
-//! Tests proposals that a follower forwards to the leader: each is applied at most once, completes
-//! only through its own entry, and has the same effect on every member.
+//! Tests the writes (Raft proposals) that a follower forwards to the leader. Each must be applied
+//! at most once and have the same effect on every member. A waiting request must not be completed
+//! by the log entry of a different proposal, such as one from before the follower restarted.
 
 use api::wire::{Answer, ClusterRequest, Request};
 use api::{Command, ProposalId, PutRequest, RangeRequest};

@@ -1,5 +1,5 @@
-//! Tests linearizable reads and leases: which heartbeat round may confirm a read or a renewal, the
-//! limit on waiting reads, and when a leader may expire a lease.
+//! Tests linearizable reads and leases: which round of heartbeats may confirm leadership for a read
+//! or a lease renewal, the limit on waiting reads, and when a leader may expire a lease.
 
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest};

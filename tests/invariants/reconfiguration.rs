@@ -1,5 +1,6 @@
 //! Tests the limits on membership changes: `--strict-reconfig-check`, which refuses changes that
-//! could lose the quorum, and the limits on learners and on records of peers.
+//! could lose the quorum, the limit on learners, and the limit on the records that a member keeps
+//! about its peers in its WAL.
 
 use api::wire::{Answer, ClusterRequest};
 use engine::wal::limits::METADATA_RECORDS_MAX;

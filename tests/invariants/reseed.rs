@@ -1,5 +1,6 @@
-//! Tests re-seeding: a member whose disk is too corrupt to start from, and whose missing pages or
-//! entries no peer still has, replaces its store with a snapshot from another member.
+//! Tests re-seeding, in which a member discards its store and replaces it with a snapshot from a
+//! peer. A member does this when its disk is too corrupt to start from, and no peer still has the
+//! B+tree pages or log entries that it lost.
 
 use engine::engine::Engine;
 use engine::page::heap::HeapPages;

@@ -1,5 +1,6 @@
-//! Tests how one core shares its time and memory: long requests yield to others, responses stay
-//! within the memory budget, and the I/O policy chooses the right mode.
+//! Tests how one event loop of a member shares its time and memory among requests. Long requests
+//! must yield to other requests, and responses must stay within their memory budget. The next WAL
+//! write must start before a long batch of entries is applied.
 
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest};

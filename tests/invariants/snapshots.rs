@@ -1,5 +1,6 @@
-//! Tests snapshots: a member that needs entries the leader has discarded receives the pages of a
-//! checkpoint, and then the log after it. Covers crashes and disk faults during the install.
+//! Tests Raft snapshots. A member that needs entries the leader has discarded receives the B+tree
+//! pages of a checkpoint (the store as saved at one log index), and then the log after that index.
+//! Also covers crashes and disk faults while the snapshot is installed.
 
 use api::wire::Request;
 use api::{DeleteRangeRequest, PutRequest};

@@ -1,5 +1,5 @@
-//! Tests storage through whole members: the order of their disk operations, checkpoints, the size
-//! of the WAL, the release of free space, and full disks.
+//! Tests how a running member uses its disk: the order of its disk operations, checkpoints, the
+//! size of the WAL, the release of free space, and full disks.
 
 use api::wire::{Answer, Request};
 use api::{DeleteRangeRequest, PutRequest, RangeRequest};

@@ -1,5 +1,5 @@
 //! Tests behaviour that depends on timing: short election timeouts, paused processes, disks that
-//! hang for a long time, and wake-up intervals.
+//! hang for a long time, and a leader's heartbeats when it has only learners as peers.
 
 use std::collections::BTreeSet;
 

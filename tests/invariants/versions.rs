@@ -1,4 +1,6 @@
-//! Tests the cluster version: its value in a new cluster, and when it may be raised.
+//! Tests the cluster version, the replicated number that determines which formats of log entries
+//! and records the members may use. A new cluster starts at the newest version, and an older
+//! cluster's version rises only when every member supports the new one.
 
 use api::wire::VersionRequest;
 use net::peer::{Hello, Refusal};

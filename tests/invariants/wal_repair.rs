@@ -1,5 +1,8 @@
-//! Tests WAL repair from peers in two hard cases: the membership has changed since the corrupt
-//! member's last checkpoint, or the member crashes while its log is being replaced.
+//! Tests how a member with a corrupt WAL fetches the lost entries from its peers, in two hard
+//! cases:
+//! - The membership has changed since the member's last checkpoint, so the peers that have the
+//!   entries are not listed in that checkpoint.
+//! - The member crashes while it replaces its log with a peer's.
 
 use api::PutRequest;
 use api::wire::{Answer, ClusterRequest, Request};

@@ -1,7 +1,8 @@
-//! The errors that a client can receive, as a gRPC code and etcd's message text.
+//! The errors that the reference model of etcd expects a client to receive, each as a gRPC code and
+//! etcd's message text.
 //!
-//! The texts are deliberately written out again here, so that a typo in the server's copy fails a
-//! test.
+//! The texts are deliberately written out here and not imported from the server, so that a typo in
+//! the server's copy fails a test.
 
 /// An error response.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,11 +1,12 @@
 //! A reference model of etcd's key-value semantics as a client sees them: an ordered map with
-//! history, transactions and watches. The checkers compare the real store's responses with it.
+//! history, transactions and watches. The simulator's checkers compare the real server's responses
+//! with the model's.
 //!
 //! Invariants:
 //! - The model shares no code with the storage engine, so it does not repeat the engine's bugs.
 //! - Evaluating a request changes nothing. Only [`store::Store::commit`] changes the store, by one
 //!   revision at a time.
-//! - A committed version never changes.
+//! - A committed version of a key never changes.
 
 pub mod failure;
 pub mod request;

@@ -1,7 +1,8 @@
-//! The model's request types, and conversions to the binary protocol's requests.
+//! The request types of the tests' reference model of etcd, and their conversion to requests of
+//! corestone's own binary protocol.
 //!
-//! The types own their bytes, because a history outlives the buffers that its requests were sent
-//! from.
+//! The types own their bytes, because the tests keep each request for checking after its send
+//! buffer is gone.
 
 use api::{
     self, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest, RangeRequest,

@@ -1,6 +1,8 @@
-//! The model's response types, and conversions from the binary protocol's responses.
+//! The response types of the tests' reference model of etcd, and their conversion from responses of
+//! corestone's own binary protocol.
 //!
-//! Key-values stay in their packed form, because a run keeps every response until it ends.
+//! A simulator run keeps every response until the run ends. To save memory, each list of key-value
+//! pairs stays packed in a single buffer (`KvList`).
 
 use api::{self, KeyValue, KvList, ResponseOp, wire};
 

@@ -1,4 +1,5 @@
-//! The model's store: an ordered map that keeps every version of every key.
+//! The store of the tests' reference model of etcd: an ordered map that keeps every version of
+//! every key.
 //!
 //! A request can be evaluated at any past revision, so one store can check responses that were
 //! given at different times.

@@ -1,4 +1,4 @@
-//! Validates and evaluates transactions for the model store.
+//! Validates and evaluates transactions for the tests' reference model of etcd.
 //!
 //! Invariants:
 //! - All comparisons, nested ones included, see the state before the transaction.

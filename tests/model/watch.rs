@@ -1,4 +1,4 @@
-//! Derives from the model store the events that a watch must receive.
+//! Computes the events that a watch must receive, according to the tests' reference model of etcd.
 
 use std::sync::Arc;
 

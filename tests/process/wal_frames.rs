@@ -1,4 +1,5 @@
-//! Locates the frames in a member's WAL segment files, so that tests can corrupt chosen bytes.
+//! Locates the frames (checksummed disk writes) in a member's WAL files, so that tests can corrupt
+//! chosen bytes.
 //!
 //! Source: docs/format/wal.md.
 

@@ -1,5 +1,5 @@
-//! Scripted tests of one simulated member: writes, reads, leases, crashes, restarts and clean
-//! stops.
+//! Tests one simulated member with fixed sequences of operations: writes, reads, leases, crashes,
+//! restarts and clean stops.
 
 use api::wire::{Answer, Request};
 use api::{KvList, PutRequest, RangeRequest};

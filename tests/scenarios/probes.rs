@@ -1,5 +1,5 @@
-//! Scripted tests of one simulated member's HTTP/1 endpoints (health probes, version and metrics),
-//! and of the timeout for connections that send nothing.
+//! Tests one simulated member's HTTP/1 endpoints (health probes, version and metrics), and its
+//! timeout for connections that send nothing.
 
 use shard::input::ListenerKind;
 use tests::sim::member::{SimMember, Storage, config};

@@ -1,4 +1,4 @@
-//! Scripted tests of watches on one simulated member, over the binary protocol.
+//! Tests watches on one simulated member, over corestone's own binary client protocol.
 
 use api::wire::{Request, WatchCreateRequest};
 use api::{DeleteRangeRequest, PutRequest};

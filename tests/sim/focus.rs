@@ -1,8 +1,8 @@
-//! Focus modes (`sim --focus`), which bias a seed's plan towards one area, such as elections or
+//! Implements `sim --focus`, which biases simulator runs towards one area, such as elections or
 //! disk corruption.
 //!
-//! A focused plan is first drawn like any other and then adjusted, so the chosen area still meets
-//! every combination of the other settings.
+//! A run's settings (its plan) are first drawn from the seed as usual, and then adjusted for the
+//! area. So the area is still tested with every combination of the remaining settings.
 
 use super::plan::{CORRUPTIONS, Churn, FaultKind, Plan, VOTERS_MIN_WITH_CORRUPTION, needs_peers};
 use super::random::Random;

@@ -1,5 +1,5 @@
-//! The `sim` command: runs seeds of the simulated cluster in parallel until one fails or all have
-//! passed. `sim --help` lists the options.
+//! The `sim` command: runs the deterministic cluster simulation once per random seed, several seeds
+//! in parallel, until one fails or all have passed. `sim --help` lists the options.
 
 use std::cell::Cell;
 use std::ops::Range;

@@ -1,8 +1,8 @@
-//! A single simulated member for scripted tests: the production shard with an in-memory disk and
-//! connections that the test drives by hand.
+//! A single simulated member that a test drives directly. It runs the production server logic
+//! (`Shard`, a state machine without I/O) with an in-memory disk and in-memory connections.
 //!
-//! All I/O completes by the next step, unless the test holds it back. For seeded runs with latency
-//! and random faults, see `world`.
+//! All I/O completes by the next step (one call of that state machine), unless the test holds it
+//! back. For whole clusters with latency and random faults, see `world`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

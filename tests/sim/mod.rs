@@ -1,9 +1,9 @@
-//! The deterministic simulator: runs the production shard code with simulated time, network and
+//! The deterministic simulator: runs the production server logic with simulated time, network and
 //! disks.
 //!
 //! It has two entry points. [`run::run`] runs a whole cluster with clients and faults drawn from a
 //! seed, and then checks the result. [`member::SimMember`] is a single member whose I/O completes
-//! at once, for scripted tests.
+//! at once, for tests that drive it directly.
 
 pub mod clients;
 pub mod coverage;

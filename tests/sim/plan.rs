@@ -1,8 +1,8 @@
 //! The plan of a simulator run, drawn from its seed: the cluster's configuration, the clients'
 //! workload, and which faults occur how often.
 //!
-//! Following swarm testing, each seed leaves out most kinds of fault and request, so that the
-//! remaining ones meet in many combinations.
+//! Following swarm testing, each seed leaves out most kinds of fault and request, so that different
+//! seeds test many different combinations of the remaining kinds.
 //!
 //! Source: Groce et al., "Swarm Testing" (2012).
 

@@ -1,4 +1,5 @@
-//! Runs one plan to its end, and then runs the checkers that need the whole history.
+//! Executes one simulator run from its settings (`Plan`) to its end. Then runs the correctness
+//! checks that need the complete record of client calls.
 
 use super::clients::Program;
 use super::clients::watcher::Watcher;

@@ -1,5 +1,5 @@
 //! Runs a few simulator seeds as part of `cargo test`. Each must pass all checks, and running it
-//! twice must give the same trace hash.
+//! twice must give the same hash of all simulated events.
 
 use tests::sim::coverage::{Counter, Coverage};
 use tests::sim::focus::Focus;

@@ -1,6 +1,6 @@
-//! Corrupts the WAL and page files of stopped members, and tests that they repair themselves from
-//! their peers. No acknowledged write may be lost, even when every member has lost a different
-//! entry.
+//! Tests that members repair themselves from their peers after their WAL or B+tree page files were
+//! corrupted while they were stopped. No acknowledged write may be lost, even when every member has
+//! lost a different log entry.
 //!
 //! Source: docs/design/repair.md.
 

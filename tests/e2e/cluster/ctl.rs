@@ -1,5 +1,7 @@
-//! Tests `corestone ctl --cluster`. Given one member, it finds the others through the
-//! binary-protocol URLs that members publish and that etcd clients do not see.
+//! Tests that `corestone ctl --cluster`, given one member's address, finds and queries all members.
+//!
+//! The command uses corestone's own binary protocol instead of gRPC. Members publish their URLs for
+//! that protocol in the member list, and the list that etcd clients get must omit those URLs.
 
 use std::process::{Command, Output};
 

@@ -1,5 +1,6 @@
-//! Fills the disk of one member of three. The member must raise etcd's NOSPACE alarm and keep
-//! running. Writes resume once there is disk space and an operator disarms the alarm.
+//! Tests a three-member cluster in which one member's disk fills up. That member must raise etcd's
+//! NOSPACE alarm and keep running. Writes resume once there is disk space and an operator disarms
+//! the alarm.
 //!
 //! Source: docs/design/storage.md.
 

@@ -1,4 +1,5 @@
-//! Tests clusters with two keyspaces, which hold independent data but share one membership.
+//! Tests clusters with two keyspaces. A keyspace is an independent key-value store with its own
+//! Raft group. All keyspaces of a cluster have the same members.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
-//! Sends SIGKILL to the leader, a follower and then every member, while clients write through all
-//! of them. Each acknowledged write must survive exactly once, revisions must never decrease, and
-//! all members must end with the same data.
+//! Tests that a cluster survives SIGKILL of the leader, of a follower and then of every member,
+//! while clients write through all members. Each acknowledged write must survive exactly once,
+//! revisions must never decrease, and all members must end with the same data.
 
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, leader, without};

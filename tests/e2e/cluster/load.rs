@@ -1,9 +1,10 @@
 //! A background write load that retries through failures, and a check that every acknowledged write
 //! was applied exactly once.
 //!
-//! Writer `w` writes the numbers 1, 2, 3, ... Each write is a transaction that puts `all/w/n` and
-//! `last/w` unless `all/w/n` exists, so it is safe to resend when the response is lost. Each writer
-//! asserts that the revisions in its responses never decrease.
+//! Writer `w` writes the numbers 1, 2, 3, ... The write of number `n` is a transaction that puts
+//! the keys `all/w/n` and `last/w`. It does nothing if `all/w/n` already exists, so it is safe to
+//! resend when the response is lost. Each writer asserts that the revisions in its responses never
+//! decrease.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};

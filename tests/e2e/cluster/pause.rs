@@ -1,5 +1,6 @@
-//! Suspends members with SIGSTOP for longer than the election timeout. A resumed leader must serve
-//! no stale read, and a member without a quorum must serve only serializable reads.
+//! Tests reads in a cluster whose members are suspended with SIGSTOP for longer than the election
+//! timeout. A resumed leader must serve no stale read, and a member without a quorum must serve
+//! only serializable reads.
 
 use ::tests::process::Member;
 

@@ -1,5 +1,5 @@
-//! A model of the store's revision history. After a crash, it checks that exactly one request
-//! explains each revision.
+//! The crash tests' record of what each revision of the store must contain. After a crash, it
+//! checks that each revision was produced by exactly one client request.
 //!
 //! Invariants:
 //! - The revision of an acknowledged request holds the effect of that request.

@@ -1,5 +1,5 @@
-//! Runs one round of the crash test's load (pipelined writers, readers and a watch), kills the
-//! member, and returns what the clients observed.
+//! Runs one round of the crash test: loads a member with pipelined writers, readers and a watch,
+//! kills the member, and returns what the clients observed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

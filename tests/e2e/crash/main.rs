@@ -1,5 +1,6 @@
-//! Kills a single member with SIGKILL at random times, under load and during start-up, on both I/O
-//! drivers. After each restart the tests check these properties:
+//! Tests crash recovery by killing a single member with SIGKILL at random times, under load and
+//! during start-up. The tests cover both I/O drivers: io_uring and the portable fallback. After
+//! each restart the tests check these properties:
 //!
 //! - Everything that was acknowledged, watched or read is still there, at the same revision.
 //! - A request that got no response was applied completely or not at all.

@@ -1,5 +1,5 @@
 //! Checks a member after a crash. Its keys, history, leases and compaction state must agree with
-//! everything that clients observed before.
+//! everything that clients observed before the crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Tests corestone with the third-party `etcd-client` crate. This library only re-exports the
-//! workspace's process harness; the tests are in `scenarios.rs`.
+//! workspace's helpers that start server processes; the tests are in `scenarios.rs`.
 
 #[path = "../../process/mod.rs"]
 pub mod process;

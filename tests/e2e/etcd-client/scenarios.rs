@@ -1,4 +1,4 @@
-//! Typical uses of the `etcd-client` crate: configuration, caching, service registration,
+//! Tests typical uses of the `etcd-client` crate: configuration, caching, service registration,
 //! compaction and maintenance. Each runs against corestone, and against etcd if it is installed.
 
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Tests authentication on the binary protocol, with passwords and with TLS client certificates.
+//! Tests authentication with passwords and with TLS client certificates on the binary protocol,
+//! corestone's own alternative to gRPC.
 
 use std::process::Command;
 

@@ -1,5 +1,6 @@
-//! Kills a member during gRPC writes. After a restart, every acknowledged transaction must be
-//! present exactly once, and an unacknowledged one must be either complete or absent.
+//! Tests that gRPC writes survive when the member is killed while they are in progress. After a
+//! restart, every acknowledged transaction must be present exactly once, and an unacknowledged one
+//! must be either complete or absent.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

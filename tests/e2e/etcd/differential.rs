@@ -1,10 +1,13 @@
 //! Differential test: sends the same random requests to corestone and etcd. Every response must
-//! match, as must the final hash and the history that a watch replays.
+//! match. At the end, so must the hash of the store and the history that a watch replays.
 //!
-//! The generator avoids what may legitimately differ, which the scripts cover instead: the order of
-//! equal sort keys, the lease in a keys-only range, and versions before a compaction. It also
-//! avoids a put after an open-ended deletion in one transaction, because etcd loses that key when
-//! it compacts at that revision, and crashes when the key is read.
+//! The request generator avoids what may legitimately differ between the two servers: the order of
+//! results with equal sort keys, the lease field in a keys-only range, and versions from before a
+//! compaction. The request scripts (see `script`) cover those cases instead.
+//!
+//! The generator also avoids a transaction that deletes an open-ended range and then puts a key.
+//! etcd loses that key when it compacts at the transaction's revision, and crashes when the key is
+//! read.
 //!
 //! A failure prints its seed. Set `CORESTONE_TEST_SEEDS=7..100` to run other seeds.
 

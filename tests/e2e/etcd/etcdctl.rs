@@ -1,4 +1,5 @@
-//! Runs `etcdctl` against corestone or etcd, and compares its output with a recorded script.
+//! Tests that `etcdctl` prints the expected output against corestone or etcd. Scripts list the
+//! commands, each with its recorded output.
 //!
 //! The scripts use the format of [`crate::script`], with etcdctl commands in place of RPCs:
 //! - `ctl get a` runs a command to completion.

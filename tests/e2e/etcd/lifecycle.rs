@@ -1,6 +1,8 @@
-//! Single-member tests that a request script cannot express, because they depend on restarts,
-//! signals, elapsed time or large data: the quota, lease expiry, lock timeouts and progress
-//! notifications.
+//! Tests a single member's quota, lease expiry, lock timeouts and watch progress notifications, and
+//! what survives a restart.
+//!
+//! These tests depend on restarts, signals, elapsed time or large data, so they cannot be written
+//! as scripts of requests and recorded responses (see `script`).
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,6 @@
 //! Tests etcd API compatibility against real processes. Most tests run three times with the same
-//! expected responses: on each of corestone's two I/O drivers, and on etcd if it is installed.
+//! expected responses: on corestone with io_uring, on corestone with its portable I/O driver, and
+//! on etcd if it is installed.
 
 #![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 

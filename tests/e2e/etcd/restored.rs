@@ -1,5 +1,8 @@
-//! Tests that existing tokens and watches behave correctly after a restore, with backups moved
-//! between corestone and etcd in both directions.
+//! Tests that auth tokens and watches carry over to a member that was restored from a backup. A JWT
+//! issued before the restore must stay valid or revoked as it was. A watch from the backup's last
+//! revision must receive all events of that revision.
+//!
+//! Backups are moved between corestone and etcd in both directions.
 
 use std::path::Path;
 use std::process::Command;

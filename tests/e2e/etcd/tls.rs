@@ -1,5 +1,6 @@
 //! Tests TLS for clients and peers: certificate verification and reloading, protocol options, and
-//! self-signed certificates. The plaintext gRPC test client connects through a local TLS tunnel.
+//! self-signed certificates. The tests' gRPC client has no TLS support, so it connects through a
+//! local proxy that adds TLS.
 
 use std::net::TcpListener;
 use std::process::Command;

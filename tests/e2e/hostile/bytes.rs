@@ -1,5 +1,6 @@
-//! Sends malformed input to the client and binary ports: random bytes, other protocols, oversized
-//! frames and unsupported versions.
+//! Tests how a member handles malformed input: random bytes, other protocols, oversized frames and
+//! unsupported versions. The input goes to the etcd client port and to the port of corestone's own
+//! binary protocol.
 
 use std::io::{Read, Write};
 

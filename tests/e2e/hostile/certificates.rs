@@ -1,5 +1,6 @@
-//! Tests that the peer port refuses a certificate if its CA has expired, the CRL is unreadable, or
-//! it does not match the peer's address. Some tests also run against etcd, if it is installed.
+//! Tests that the peer port refuses a certificate if its CA has expired, if the revocation list
+//! (CRL) is unreadable, or if the certificate does not match the peer's address. Some tests also
+//! run against etcd, if it is installed.
 
 use std::time::{Duration, SystemTime};
 

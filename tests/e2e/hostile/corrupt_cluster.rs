@@ -1,5 +1,6 @@
-//! Corrupts one member's store in a three-member cluster. The member must repair a bad page from a
-//! peer, and replace a diverged store with a snapshot. No client may get a wrong value.
+//! Tests a three-member cluster in which one member's store is corrupted. That member must repair a
+//! bad B+tree page with a peer's copy. If its store differs from its peers' stores, it must replace
+//! the store with a snapshot. No client may get a wrong value.
 
 use std::os::unix::fs::FileExt;
 

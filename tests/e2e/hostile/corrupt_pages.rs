@@ -1,5 +1,6 @@
-//! Corrupts the page file of a single member, running or stopped. Requests that need a corrupt page
-//! must fail, and no response may contain wrong data.
+//! Tests a single member whose page file, which holds its B+trees, is corrupted while the member is
+//! running or stopped. Requests that need a corrupt page must fail, and no response may contain
+//! wrong data.
 //!
 //! Source: docs/format/page.md.
 

@@ -1,7 +1,8 @@
-//! Corrupts or truncates the WAL of a stopped single member.
+//! Tests how a single member starts after its WAL was corrupted or truncated.
 //!
-//! A torn last frame is normal after a crash, and recovery must succeed. If a synced frame is
-//! corrupt, the member must refuse to start and leave its files unchanged.
+//! The WAL is a sequence of frames, each one checksummed disk write. A torn last frame is normal
+//! after a crash, and recovery must succeed. If a synced frame is corrupt, the member must refuse
+//! to start and leave its files unchanged.
 //!
 //! Source: docs/format/wal.md.
 

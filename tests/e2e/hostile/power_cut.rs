@@ -1,6 +1,8 @@
-//! Acknowledged writes survive a power cut when another file system lies between the member and the
-//! disk. The disk is ext4 on a loop device, and the cut is ext4's shutdown ioctl, which drops
-//! everything that was not synced. Needs root.
+//! Tests that acknowledged writes survive a power cut when the data directory is on an overlay file
+//! system (the kernel's overlayfs or fuse-overlayfs). Requires root.
+//!
+//! The overlay lies on ext4 on a loop device. The power cut is simulated with ext4's shutdown
+//! ioctl, which drops everything that was not synced.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;

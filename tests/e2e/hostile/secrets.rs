@@ -1,5 +1,8 @@
-//! Tests that passwords, keys and tokens never appear in logs or error messages, and that a member
-//! warns about a keyspace that was left without authentication.
+//! Tests that passwords, keys and tokens never appear in logs or error messages.
+//!
+//! Also tests a warning about authentication. A cluster can hold several independent stores, called
+//! keyspaces. A member must warn if authentication is on in the default keyspace but off in an
+//! additional one.
 
 use std::process::Command;
 

@@ -1,5 +1,7 @@
-//! Tests CPU pinning. Only core threads are pinned, so that a busy CPU cannot starve the worker
-//! threads, and two members on one machine pick different CPUs.
+//! Tests how a member pins its threads to CPUs.
+//!
+//! Only the event-loop threads ("cores") may be pinned. Background threads stay unpinned, so that
+//! one busy CPU cannot starve them. Two members on the same machine must pick different CPUs.
 
 use ::tests::process::{IoDriver, Member, Program};
 use rustix::process::{Pid, getpriority_process};

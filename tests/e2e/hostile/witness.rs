@@ -1,5 +1,6 @@
-//! A well-behaved client that runs alongside each fault. It remembers its acknowledged writes, and
-//! checks that they are intact and that the member still serves it.
+//! A well-behaved client that a test uses to show that an injected fault or bad input did no harm.
+//! The client remembers its acknowledged writes, and checks that they are intact and that the
+//! member still accepts its requests.
 
 use ::tests::process::Member;
 use corestone_client::{Client, Error, Options};

@@ -1,5 +1,5 @@
-//! Tests that `corestone inspect` finds and locates corrupt pages and WAL frames, and does not
-//! mistake the torn write that a crash leaves for corruption.
+//! Tests that `corestone inspect` finds and locates corrupt B+tree pages and corrupt WAL writes. It
+//! must not report the torn write that a crash leaves as corruption.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;

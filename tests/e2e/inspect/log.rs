@@ -1,5 +1,5 @@
-//! Tests that `corestone inspect log` prints each client request as a line of JSON, in order,
-//! whether the member is running, killed or stopped. Also tests `--log-retention`.
+//! Tests that `corestone inspect log` prints each client request in the Raft log as a line of JSON,
+//! in order, whether the member is running, killed or stopped. Also tests `--log-retention`.
 
 use std::path::Path;
 use std::time::Instant;

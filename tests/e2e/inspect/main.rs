@@ -1,5 +1,6 @@
 //! Tests `corestone inspect` and `corestone snapshot salvage` on the files of running, stopped and
-//! killed members, both intact and corrupt.
+//! killed members, both intact and corrupt. The first command reports on a data directory. The
+//! second makes a backup from its readable parts.
 //!
 //! The tests check that the report is right, that the exit status shows whether there is
 //! corruption, and that the command changes no file.

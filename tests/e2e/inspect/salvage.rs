@@ -1,5 +1,6 @@
-//! Tests `corestone snapshot salvage` on intact and corrupt data directories. Each salvaged backup
-//! is restored, and its keys are compared with the expected ones.
+//! Tests `corestone snapshot salvage`, which makes a backup from the readable parts of a data
+//! directory. The tests use both intact and corrupt directories. Each salvaged backup is restored,
+//! and its keys are compared with the expected ones.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Starts a member with a small response memory budget, limits its heap, and measures how much its
-//! resident memory grows.
+//! A test fixture that starts a member with a limited heap and a small memory budget for responses,
+//! and measures how much its resident memory grows.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! Tests that the response memory budget defaults to an eighth of the cgroup's memory limit.
+//! Tests that a member's memory budget for responses (`--response-memory-bytes`) defaults to an
+//! eighth of the cgroup's memory limit.
 //!
 //! The member runs in its own mount namespace, where a tmpfs covers the cgroup hierarchy and holds
 //! a fake limit. The machine's real cgroups are not changed.

@@ -1,5 +1,6 @@
-//! Tests that JSON gateway responses, over HTTP/1.1 and WebSocket, count against the response
-//! memory budget, and that a value larger than the budget can still be read on every protocol.
+//! Tests that JSON gateway responses, over HTTP/1.1 and WebSocket, count against the member's
+//! memory budget for responses. Also tests that a value larger than the budget can still be read on
+//! every protocol.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,8 +1,8 @@
 //! Tests that large requests and slow clients cannot exhaust a member's memory.
 //!
-//! Each test starts a real member with a small response memory budget and a kernel limit on its
-//! heap. It requests many times that budget, and checks the responses and the member's peak
-//! resident memory.
+//! Each test starts a real member with a kernel limit on its heap and a small budget for the memory
+//! that all responses share (`--response-memory-bytes`). The test requests many times more data
+//! than that budget, and checks the responses and the member's peak resident memory.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,5 @@
-//! Tests that reads stay within the response memory budget: ranges, sorted ranges, read-only
-//! transactions, and the key lists of leases.
+//! Tests that reads stay within a member's memory budget for responses: ranges, sorted ranges,
+//! read-only transactions, and the key lists of leases.
 
 use corestone_client::{
     PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, Txn, TxnRequest,

@@ -1,5 +1,5 @@
-//! Tests that watches stay within the response memory budget when an event goes to many watches, a
-//! revision has many events, or clients stop reading.
+//! Tests that watches stay within a member's memory budget for responses when an event goes to many
+//! watches, a revision has many events, or clients stop reading.
 
 use corestone_client::{DeleteRangeRequest, Error, WatchRequest};
 use net::etcd::proto::etcdserverpb::{self as pb, WatchCreateRequest, WatchResponse};

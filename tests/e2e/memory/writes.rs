@@ -1,5 +1,5 @@
-//! Tests that writes that return key-values stay within the response memory budget. An accepted
-//! write is applied in full even if its response is too large to send.
+//! Tests that a member stays within its memory budget for responses when a write returns key-value
+//! pairs. An accepted write must be applied in full even if its response is too large to send.
 
 use corestone_client::{DeleteRangeRequest, PutRequest, RequestOp, ResponseOp, Txn};
 use net::etcd::proto::etcdserverpb as pb;

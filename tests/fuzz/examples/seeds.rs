@@ -1,6 +1,7 @@
 //! Writes a starting corpus for every fuzz target, from corestone's encoders and golden files.
 //!
-//! Usage: `seeds DIRECTORY`. Each target's header describes the input format used here.
+//! Usage: `seeds DIRECTORY`. The module header of each fuzz target describes that target's input
+//! format.
 
 use std::path::PathBuf;
 use std::{env, fs, io};

@@ -1,4 +1,5 @@
-//! The input format that the fuzz targets and the seed writer share.
+//! The input format that the fuzz targets share with the `seeds` program, which writes their
+//! starting corpus.
 //!
 //! An input is a sequence of control bytes and fields. A field is a little-endian `u16` length
 //! followed by that many bytes. Reading never fails: a short input yields zeros and short fields.

@@ -1,7 +1,8 @@
 //! Fuzzes the reader of etcd's backup files (bbolt) and the decoders of the records in them.
 //!
-//! Input: a mode byte, then a raw file or a list of fields. The first field is the meta page, to
-//! which the target adds the checksum. Each further field is the start of one page.
+//! Input: a mode byte, which selects whether the rest is a raw file or a list of length-prefixed
+//! fields. The first field is bbolt's meta page, to which the target adds the checksum. Each
+//! further field is the start of one page.
 //!
 //! Invariants:
 //! - The reader visits a bucket's keys in ascending order, even in a corrupt file.

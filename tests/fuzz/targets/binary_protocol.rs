@@ -1,8 +1,8 @@
-//! Fuzzes the server and client sides of the binary client protocol.
+//! Fuzzes the server and client sides of corestone's own binary client protocol.
 //!
-//! Input: a chunk pattern, then a list of frames. A frame is an opcode, flags, a request id and a
-//! field with the body. The target adds the size and the checksums. Opcode 255 passes the field
-//! through unframed.
+//! Input: a byte that selects how the stream is split into reads, then a list of frames. A frame is
+//! an opcode, flags, a request id and a length-prefixed body. The target adds the size and the
+//! checksums. With opcode 255, the body is sent as raw bytes, without a frame around it.
 //!
 //! Invariants:
 //! - Each side decodes the same messages however the bytes are split.

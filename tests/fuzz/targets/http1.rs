@@ -1,6 +1,7 @@
 //! Fuzzes the HTTP/1.1 server and its WebSocket upgrade.
 //!
-//! Input: a chunk pattern, a mode byte, then the bytes from the client.
+//! Input: a byte that selects how the stream is split into reads, a mode byte, then the bytes from
+//! the client.
 //!
 //! Invariants:
 //! - The same requests and messages are parsed however the bytes are split.

@@ -1,7 +1,11 @@
 //! Fuzzes the HTTP/2 server, including HPACK, gRPC message framing and gzip.
 //!
-//! Input: a mode byte, then raw bytes or a list of frames. A frame is a schedule byte for
-//! `fuzz_feed`, its type, flags and stream, and a field with its payload.
+//! The server is driven by its test helper `fuzz_feed`, which feeds bytes to a connection in pieces
+//! and performs an action after each piece.
+//!
+//! Input: a mode byte, which selects whether the rest is raw input for `fuzz_feed`, gzip data or a
+//! list of frames. A frame starts with a byte that selects the size of its pieces and the action
+//! after the last one. Its type, flags, stream and length-prefixed payload follow.
 //!
 //! Invariants:
 //! - A closed connection has released all its streams and memory (checked by `fuzz_feed`).

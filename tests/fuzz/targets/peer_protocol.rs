@@ -1,8 +1,9 @@
 //! Fuzzes the protocol between members: the handshake, the frames and the messages in them.
 //!
-//! Input: a chunk pattern, a byte that selects the dialing or the accepting side, then a list of
-//! frames. A frame is a kind, a message count and a field with the body. The target adds the
-//! magic, frame numbers, sizes and checksums. Kind 255 passes the field through unframed.
+//! Input: a byte that selects how the stream is split into reads, a byte that selects the dialing
+//! or the accepting side, then a list of frames. A frame is a kind, a message count and a
+//! length-prefixed body. The target adds the magic bytes, frame numbers, sizes and checksums. With
+//! kind 255, the body is sent as raw bytes, without a frame around it.
 //!
 //! Invariants:
 //! - The same events are decoded however the bytes are split.

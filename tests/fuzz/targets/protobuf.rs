@@ -1,9 +1,12 @@
-//! Fuzzes the zero-copy decoders of etcd's requests and the static checks that follow them.
+//! Fuzzes corestone's zero-copy protobuf decoders for etcd requests, and the validation of the
+//! decoded requests.
 //!
 //! Input: one protobuf message, which every decoder reads.
 //!
-//! Invariant: if prost and a decoder both accept a message, the decoder reads the same request
-//! from prost's canonical encoding of it. The decoder never rejects only the canonical encoding.
+//! The prost crate serves as the reference. If prost and a decoder both accept a message, prost
+//! encodes the message again.
+//!
+//! Invariant: the decoder accepts prost's encoding too, and reads the same request from it.
 
 #![no_main]
 

@@ -1,12 +1,21 @@
 //! Fuzzes recovery from the write-ahead log (docs/format/wal.md).
 //!
-//! Input: a mode byte, then one raw segment or a list of frames. A frame is a control byte, a run
-//! number, and fields with its directory, its payload and the corruption to apply after sealing.
-//! The target computes positions and checksums and chains the frames.
+//! The log consists of segment files. Each holds a sequence of frames, and a frame is one
+//! checksummed disk write. One log holds the entries of several Raft groups.
+//!
+//! Input: a mode byte, which selects whether the rest is one raw segment or a list of frames. Each
+//! frame in the list is given as:
+//! - a control byte (see `build_log`);
+//! - a byte that says which start of the member wrote the frame;
+//! - three length-prefixed fields: the frame's summary of its payload (the "directory"), the
+//!   payload, and the corruption to apply to the finished frame.
+//!
+//! The target computes the positions and checksums, and links each frame to the previous one.
 //!
 //! Invariants:
-//! - A recovered group's entries ascend and follow its checkpoint.
-//! - Every index up to a group's last one is either recovered or reported missing.
+//! - The recovered entries of a Raft group have ascending indexes, all after that of the group's
+//!   checkpoint.
+//! - Every index from there up to the group's last one is either recovered or reported missing.
 
 #![no_main]
 

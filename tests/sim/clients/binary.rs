@@ -1,5 +1,5 @@
-//! A client for scripted tests that talks to one [`SimMember`] over the binary protocol, using the
-//! production codec and no sockets.
+//! A client with which a test sends requests to a single simulated member ([`SimMember`]). It
+//! speaks corestone's own binary protocol, using the production codec and no sockets.
 
 use api::wire::{
     Answer, ClientHello, ClientRequest, ClientSession, Message, Opcode, Request, Versions,

@@ -1,5 +1,5 @@
-//! A simulated client that sends random key-value and lease requests and records each call in the
-//! history.
+//! A simulated client that sends random key-value and lease requests. It records each call in the
+//! history, the list of calls that is checked for correctness after the simulator run.
 //!
 //! Invariants:
 //! - A call enters the history before its bytes are sent, with an unknown outcome until a response

@@ -1,8 +1,13 @@
-//! The simulated clients of a run. [`Clients`] creates them from the plan, and holds their timers
-//! and the history of their calls.
+//! The clients of a simulator run. [`Clients`] creates them from the run's randomly drawn settings
+//! (its plan), and holds their timers and the record of their calls.
 //!
-//! `caller`, `watcher`, `operator` and `leader_mover` are the kinds of client. `binary` is a
-//! separate client for scripted tests.
+//! There are four kinds of client:
+//! - `caller` sends key-value and lease requests.
+//! - `watcher` keeps a watch open.
+//! - `operator` changes the membership.
+//! - `leader_mover` requests leadership transfers.
+//!
+//! `binary` is a separate client, for tests that drive a single simulated member directly.
 
 pub mod binary;
 pub mod caller;

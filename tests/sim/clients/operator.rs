@@ -1,12 +1,16 @@
 //! A simulated operator that changes the cluster's membership. It repeatedly fetches the member
 //! list and requests one change: an addition, removal, promotion or leadership transfer.
 //!
+//! The operator can also have the simulator wipe a member's data directory, as if its disk were
+//! lost.
+//!
 //! Invariants:
 //! - At most one request is outstanding.
-//! - Every member in a list that the operator receives gets a process.
+//! - The simulator starts a process for every new member in a list that the operator receives.
 //! - A member whose directory was wiped is removed before any other change.
 //! - No directory is wiped while a removal has an unknown outcome or has not been applied by the
-//!   running members, because that removal could take effect later and cost the quorum.
+//!   running members. That removal could take effect later and, together with the wipe, leave no
+//!   quorum.
 //!
 //! Source: docs/design/replication.md.
 

@@ -1,7 +1,9 @@
-//! The `GET /members` request to a peer port, and a parser for its response.
+//! The HTTP request `GET /members`, which fetches the member list from a member's peer port, and a
+//! parser for its response.
 //!
-//! A member without a quorum accepts no clients but still serves this request. The simulated
-//! operator uses it to learn the result of an addition whose response was lost.
+//! A member without a quorum accepts no clients but still serves this request. The simulated client
+//! that changes the membership (`operator`) uses it to learn whether a member was added when the
+//! response to the addition was lost.
 //!
 //! Source: RFC 9112 sections 3 and 6.
 

@@ -1,7 +1,8 @@
-//! One interface to the binary protocol and gRPC for simulated clients.
+//! Gives simulated clients one interface to both client protocols: gRPC and corestone's own binary
+//! protocol.
 //!
 //! Invariants:
-//! - A call is recorded for the checkers in the same form whichever protocol carried it.
+//! - A call is recorded for the correctness checks in the same form whichever protocol carried it.
 
 use api::wire;
 use api::wire::{

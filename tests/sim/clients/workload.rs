@@ -1,8 +1,8 @@
 //! Generates the random requests of a simulated client.
 //!
 //! Invariants:
-//! - Every put in a run writes a unique value, so the checkers can identify a write whose response
-//!   was lost.
+//! - Every put in a simulator run writes a unique value, so the correctness checks can identify a
+//!   write whose response was lost.
 
 use crate::model::{Compare, Delete, Op, Put, Range, Relation, Request, Txn, Value};
 use crate::sim::plan::Shares;

@@ -1,10 +1,14 @@
-//! Injects corruption that a member cannot notice at start-up: a bit flip in a page under a running
-//! process, and a store that differs from the others' although all its checksums are valid.
+//! Injects two kinds of corruption that a simulated member cannot notice at start-up:
+//! - A bit flips in a B+tree page while the process is running.
+//! - The member's store diverges: it differs from its peers' stores although all its checksums are
+//!   valid.
 //!
-//! Only the plan's `corrupt_member` is affected. Divergence is injected by setting a reserved bit
-//! in the root page of the system tree. Every later copy of that page inherits the bit, so the
-//! member's checkpoints differ from the others' until it re-seeds. Its responses stay correct, so
-//! the history can be checked as usual.
+//! Only one member is affected: `corrupt_member`, chosen in the simulator run's settings (`Plan`).
+//!
+//! To make a store diverge, the fault sets a reserved bit in the root page of the system tree, the
+//! B+tree that holds leases, users and members. Every later copy of that page inherits the bit. So
+//! the member's checkpoints differ from its peers' until it replaces its store with a snapshot. The
+//! bit changes no response, so the clients' calls can be checked as usual.
 
 use engine::page::layout::{checksum_page, header_mut};
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber, checksum};

@@ -1,12 +1,16 @@
-//! Injects two operator actions from disaster recovery: restoring a data directory from an old
-//! copy, and forcing a new cluster.
+//! Injects two disaster-recovery actions into a simulator run: restoring a data directory from an
+//! old copy (a rollback), and restarting a member with `--force-new-cluster`.
+//!
+//! Members detect a rollback because each one records in its WAL the term and log index that its
+//! peers have made durable. Such a record is called a watermark.
 //!
 //! Invariants:
-//! - A rollback affects one member of at least three, and only uses a copy that every other member
-//!   can detect as old from the watermark in its WAL. A newer copy is indistinguishable from a
-//!   crash.
-//! - A new cluster is forced from a member with the most complete log, so no acknowledged write may
-//!   be lost. That member may be a voter, a learner or a removed member. The others never restart.
+//! - A rollback affects one member of at least three. The restored copy is always behind the
+//!   watermark that every peer holds for that member. A newer copy would be indistinguishable from
+//!   a crash.
+//! - A new cluster is forced from a member with the most complete log, so the checks still require
+//!   every acknowledged write to survive. That member may be a voter, a learner or a removed
+//!   member. The remaining members never restart.
 
 use engine::wal::position::GroupId;
 use engine::wal::recovery::recover;

@@ -1,13 +1,17 @@
-//! Injects latent sector errors: 4 KiB blocks of the page file, the WAL or the staging file that
-//! return a read error until they are written again.
+//! Injects latent sector errors into a simulated disk: 4 KiB blocks that return a read error until
+//! they are written again. A bad block can be in the B+tree page file, in the WAL, or in the
+//! staging file that receives a snapshot.
 //!
-//! A running process sees a bad page at once if the page is not in the page cache, and otherwise at
-//! its next start. It reads its WAL only at start-up. A small frame loses both copies of its header
-//! with one block; a member that then cannot recover its vote refuses to start, and stays down for
-//! the rest of the run.
+//! A running process notices a bad page at once if the page is not in the page cache, and otherwise
+//! at its next start. It reads its WAL only at start-up.
+//!
+//! Each WAL write (a frame) stores its header twice, but a small frame has both copies in one
+//! block. If losing that block leaves a member unable to recover its Raft vote, the member refuses
+//! to start. It then stays down for the rest of the simulator run.
 //!
 //! Invariants:
-//! - Only the plan's `corrupt_member` is affected.
+//! - Only one member is affected: `corrupt_member`, chosen in the simulator run's settings
+//!   (`Plan`).
 //! - The newest WAL frames are never affected.
 //!
 //! Source: docs/design/repair.md.

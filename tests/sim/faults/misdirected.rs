@@ -1,13 +1,15 @@
-//! Injects lost and misdirected page writes: the disk reports a write as durable, but dropped it or
-//! put it at another page's offset.
+//! Injects lost and misdirected writes of B+tree pages: the simulated disk reports a write as
+//! durable, but dropped it or put it at another page's offset.
 //!
-//! Until the sync, the page cache shows the written data. After it, the disk holds the page's old
-//! contents, which are valid in themselves. The process sees this at once if the page is evicted
-//! from the cache, and otherwise after its next start. A meta page can be the write that is lost,
-//! or the page that is overwritten.
+//! Until the sync, the page cache shows the written data. After the sync, the disk still holds the
+//! page's old contents, which look like a valid page. The process sees the old contents at once if
+//! the page is evicted from the cache, and otherwise after its next start. The fault can also hit a
+//! meta page, which holds the roots of the trees: its write may be lost, or a misdirected write may
+//! overwrite it.
 //!
 //! Invariants:
-//! - Only the plan's `corrupt_member` is affected.
+//! - Only one member is affected: `corrupt_member`, chosen in the simulator run's settings
+//!   (`Plan`).
 //!
 //! Source: docs/design/repair.md.
 

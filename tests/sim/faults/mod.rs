@@ -1,8 +1,9 @@
-//! Schedules and injects the faults of a run's plan, and removes them all when the fault phase
-//! ends.
+//! Schedules and injects the faults of a simulator run, and removes them all when the run's fault
+//! phase ends.
 //!
-//! Each kind of fault in the plan recurs at random intervals. This module handles the simple kinds
-//! (pauses, partitions, slow and failing disks), and its submodules handle the others.
+//! The run's settings (`Plan`) select the kinds of fault, and each selected kind recurs at random
+//! intervals. This module handles the simple kinds (pauses, partitions, slow and failing disks),
+//! and its submodules handle the others.
 
 pub(crate) mod decay;
 pub(crate) mod disaster;

@@ -1,9 +1,12 @@
-//! Injects bit rot: kills a member and flips one bit in its synced WAL or its page file.
+//! Injects bit rot: kills a simulated member and flips one bit in the synced part of its WAL or in
+//! its B+tree page file.
 //!
 //! Invariants:
-//! - Only the plan's `corrupt_member` is affected, so the others keep an intact copy of every
-//!   committed entry, and a quorum keeps its hard state.
-//! - Each WAL frame is hit at most once, so one of the two copies of its header survives.
+//! - Only one member is affected: `corrupt_member`, chosen in the simulator run's settings
+//!   (`Plan`). So its peers keep an intact copy of every committed entry, and a quorum keeps its
+//!   Raft term and vote.
+//! - Each WAL frame (one checksummed write) is hit at most once. A frame stores its header twice,
+//!   so one copy survives.
 //! - The newest frames are never hit. Until a later frame confirms their sync, corruption in them
 //!   is indistinguishable from a torn write.
 //!

@@ -1,9 +1,9 @@
-//! Injects targeted faults: short sequences of partitions, pauses and crashes aimed at the leader
-//! or a candidate at critical moments.
+//! Injects targeted faults into a simulator run: short sequences of partitions, pauses and crashes
+//! aimed at the leader or a candidate at critical moments.
 //!
-//! Independent random faults rarely coincide in the way that consensus bugs need. For example, a
-//! lost vote shows only if the winner disappears before its first entry and another candidate runs
-//! in the same term.
+//! Independent random faults rarely coincide in the way that consensus bugs need. For example,
+//! suppose that a member forgets its vote in a crash. That bug shows only if the election's winner
+//! disappears before its first entry, and a second candidate then campaigns in the same term.
 //!
 //! Invariants:
 //! - Every sequence could also arise from independent faults.

@@ -1,8 +1,8 @@
-//! Feeds the checkers that observe a run in progress (limits, log lines, Raft safety and
-//! checkpoints), and keeps the first violation that they find. Also checks the members' final
-//! state.
+//! Runs the correctness checks that apply while a simulator run is in progress, and keeps the first
+//! violation that they find. They cover buffer limits, logged warnings, Raft safety and the
+//! checkpoints on disk. Also checks the members' final state.
 //!
-//! The checkers that need the whole history of calls are run by `sim::run`.
+//! The checks that need the complete record of client calls are run by `sim::run`.
 
 use std::collections::BTreeMap;
 

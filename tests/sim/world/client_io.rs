@@ -1,5 +1,6 @@
 //! Runs the simulated clients when their timers fire or their connections change, and carries out
-//! their requests: connecting, sending, and the operator's changes to the cluster.
+//! what they ask of the simulator. Clients ask to connect and to send bytes. The client that
+//! changes the membership also asks to start members and to wipe data directories.
 //!
 //! Invariants:
 //! - A client affects the cluster only through its [`WorldRequest`]s.

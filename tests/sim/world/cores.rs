@@ -1,12 +1,13 @@
-//! Simulates the cores of a process: schedules their steps, routes inputs to them, and carries
-//! messages between them.
+//! Simulates the event-loop threads ("cores") of a member's process. It schedules their steps
+//! (passes of the event loop), routes inputs to them, and carries messages between them.
 //!
 //! Invariants:
-//! - Each connection belongs to one core, which its ID determines.
+//! - Each connection belongs to one core, which the connection's ID determines.
 //! - Messages from one core to another arrive in order, each after a random delay.
 //! - Pausing a process pauses all its cores.
-//! - A core follows the [`IoHint`] of its last step as the real driver does. Under backpressure it
-//!   receives no bytes from clients, while bytes from peers still arrive.
+//! - Each step returns an [`IoHint`] that says what I/O to do next, and the simulator follows it as
+//!   the real server does. If the hint asks for backpressure, the core receives no bytes from
+//!   clients, while bytes from peers still arrive.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

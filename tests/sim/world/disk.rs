@@ -1,5 +1,6 @@
-//! An in-memory WAL directory for scripted tests, which tracks what was written and what is
-//! durable. Seeded runs use the more detailed `storage` module.
+//! An in-memory WAL directory for tests that drive a simulated member directly. It tracks what was
+//! written and what is durable. The randomized cluster simulation uses the more detailed `storage`
+//! module.
 //!
 //! A power cut keeps every synced sector and any subset of the others. A process crash keeps
 //! everything that was written.

@@ -1,5 +1,5 @@
-//! Performs a shard's disk effects on the simulated disk, and reports their completion after a
-//! random latency.
+//! Performs the disk operations that a simulated member requests (its disk "effects"), and reports
+//! their completion after a random latency.
 //!
 //! Invariants:
 //! - A write is readable at once, and durable only when its sync completes.

@@ -1,5 +1,6 @@
-//! Performs the effects that a shard emits in a step, as the real driver would. Disk effects are
-//! passed to `disk_io`.
+//! Performs the actions that a simulated member requests, such as sending bytes or writing a log
+//! line, in place of the real server's I/O code. These actions are called effects. Those that
+//! concern the disk are passed to `disk_io`.
 
 use shard::effect::{Effect, LogLevel};
 use shard::input::Input;

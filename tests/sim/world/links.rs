@@ -1,5 +1,6 @@
-//! Connects processes and clients to the simulated network: opens and closes their connections, and
-//! turns arriving bytes into their inputs. A link is the network's record of one connection.
+//! Connects member processes and clients to the simulated network: opens and closes their
+//! connections, and delivers arriving bytes to them. A link is the network's record of one
+//! connection.
 
 use shard::input::{ConnectionId, DialFailure, Input, ListenerKind};
 

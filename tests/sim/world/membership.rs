@@ -1,16 +1,18 @@
-//! Mirrors membership changes in the simulator: starts added members, retires removed ones, and
-//! wipes data directories at the operator's request.
+//! Makes the simulator's processes follow the cluster's membership: starts added members and
+//! retires removed ones. Also wipes a data directory when the simulated operator (the client that
+//! changes the membership) asks for it.
 //!
-//! A wiped directory loses all its entries and votes. A process is then started in the empty
-//! directory under the old member ID, and the cluster must refuse it. The host may later be reused
-//! for a new member.
+//! A wiped directory loses all its log entries and votes. A process is then started in the empty
+//! directory under the old member ID, and the cluster must refuse that process. The host may later
+//! be reused for a new member.
 //!
 //! Invariants:
 //! - Only one directory is wiped at a time, and only with at least three voters, so every
 //!   acknowledged write keeps a copy.
-//! - A member is wiped only if every other voter has recorded its data-directory ID. Otherwise it
-//!   would be indistinguishable from a new member.
-//! - A member that was bootstrapped alone is never wiped.
+//! - A member is wiped only if every other voter has recorded the random ID of its data directory.
+//!   Otherwise the wiped member would be indistinguishable from a new member.
+//! - A member that was bootstrapped alone is never wiped, because it would then bootstrap a cluster
+//!   of its own.
 //!
 //! Source: docs/design/replication.md.
 

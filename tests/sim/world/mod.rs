@@ -1,13 +1,15 @@
-//! The simulated cluster: [`World`] holds the members, network, disks and clients of a run, and its
-//! event loop drives them.
+//! The simulated cluster: [`World`] holds the members, network, disks and clients of a simulator
+//! run, and its event loop drives them.
 //!
-//! Each kind of event is handled by functions in a submodule. `cores` steps the shards, `effects`
-//! and `disk_io` perform what the shards request, `links` moves bytes, `client_io` runs the
-//! clients, and `lifecycle` starts and ends processes. Faults are injected by `sim::faults`.
+//! Each kind of event is handled by functions in a submodule. `cores` runs the members' event
+//! loops, `effects` and `disk_io` perform the I/O that the members request, `links` moves bytes,
+//! `client_io` runs the clients, and `lifecycle` starts and ends processes. Faults are injected by
+//! `sim::faults`.
 //!
 //! Invariants:
 //! - All events come from one queue, in its order, and nothing else advances time.
-//! - All randomness comes from the plan's seed, so a run is a function of the code and the plan.
+//! - All randomness comes from the seed in the run's settings (`Plan`), so the code and those
+//!   settings determine the run.
 
 pub mod checks;
 mod client_io;

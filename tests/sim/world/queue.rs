@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - Events with the same time are popped in the order in which they were pushed.
-//! - Each core has at most one step in the queue. Pushing another replaces it.
+//! - A step event runs one pass of a member's event loop (a "core"). The queue holds at most one
+//!   step event per core, and a newly pushed one replaces it.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

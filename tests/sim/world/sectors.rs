@@ -5,9 +5,11 @@
 //! unreadable, or drop a write that is then reported as synced.
 //!
 //! Invariants:
-//! - `before` holds the durable version of every sector that was written and not synced.
-//! - Each slot of `sectors` except the first is referenced exactly once: by a block, by `before` or
-//!   by the free list. So writes and syncs do not allocate in the steady state.
+//! - The field `before` holds the durable version of every sector that was written and not synced.
+//! - The contents of sectors are kept in a pool, the field `sectors`, whose first slot stands for
+//!   all zero-filled sectors. Every other slot is referenced exactly once: by a 4 KiB block of the
+//!   file, by `before` or by the free list. Slots are reused, so writes and syncs do not allocate
+//!   in the steady state.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,9 @@
-//! The simulated data directory of one member: its WAL segments, page file and staging file.
+//! The simulated data directory of one member: its WAL files (segments), its B+tree page file, and
+//! the staging file that receives a snapshot.
 //!
-//! `sectors` models the contents of the files, and this module their names. A new segment appears
-//! only once it is complete. A power cut may undo a rename or a deletion until the directory is
-//! synced, which happens whenever a segment becomes ready.
+//! This module models the files' names, and the `sectors` module their contents. A new segment
+//! appears only once it is complete. A power cut may undo a rename or a deletion until the
+//! directory is synced. That sync happens whenever a new segment becomes ready for use.
 
 use std::collections::BTreeMap;
 

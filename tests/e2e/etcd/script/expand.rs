@@ -1,5 +1,6 @@
-//! Expands the placeholders in a script's request, such as `$+3` for a revision and `$member` for
-//! the member's ID.
+//! Expands the placeholders in a request of a test script. For example, `$+3` becomes the third
+//! revision of the test case, and `$member` the member's ID. The parent module describes the script
+//! format.
 
 use crate::normalize::Normalizer;
 

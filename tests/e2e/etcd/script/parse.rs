@@ -1,5 +1,6 @@
-//! Parses a request script into cases and steps, and writes it back with newly recorded responses.
-//! The parent module describes the format.
+//! Parses an etcd compatibility test script into test cases, each a list of requests with their
+//! expected responses. Also writes a script back with newly recorded responses. The parent module
+//! describes the format.
 
 use ::tests::process::Program;
 

@@ -1,4 +1,5 @@
-//! Executes a script's commands against a member, one at a time, and formats the responses as text.
+//! Executes the commands of an etcd compatibility test script against a member, one at a time, and
+//! formats the responses as text.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

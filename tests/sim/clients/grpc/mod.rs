@@ -1,7 +1,8 @@
 //! A gRPC client for the simulator, without I/O.
 //!
 //! `http2` handles frames, flow control and header blocks. `session` handles calls and watches.
-//! `request` and `response` convert between the model's types and etcd's protobuf messages.
+//! `request` and `response` convert between the types of the tests' reference model of etcd
+//! (`model`) and etcd's protobuf messages.
 //!
 //! The simulated network never drops or alters bytes on these connections, so any protocol
 //! violation is the member's and causes a panic.

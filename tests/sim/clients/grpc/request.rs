@@ -1,7 +1,8 @@
-//! Encodes the model's requests as etcd's protobuf messages.
+//! Encodes a simulated gRPC client's requests, given as the types of `model::request`, as etcd's
+//! protobuf messages.
 //!
-//! The generated prost types do the encoding, so the server's hand-written decoders are tested
-//! against an independent encoder.
+//! The generated prost types do the encoding, so the server's own decoders, which do not use prost,
+//! are tested against an independent encoder.
 
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb as pb;

@@ -1,7 +1,8 @@
-//! Decodes etcd's protobuf responses into the model's response types.
+//! Decodes etcd's protobuf responses for a simulated gRPC client, into the types of
+//! `model::response`.
 //!
-//! A message that does not decode, lacks its header or has the wrong type is a server bug, so it
-//! panics.
+//! A message that does not decode, lacks its header or has the wrong type is a server bug, so the
+//! decoder panics.
 
 use api::{Event, EventType, KeyValue, KvList};
 use net::etcd::method::Method;

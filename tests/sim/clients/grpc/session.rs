@@ -1,5 +1,5 @@
 //! A simulated client's gRPC connection: carries unary calls, lease renewals and one watch, using
-//! the model's request and response types.
+//! the request and response types of the tests' reference model of etcd (`model`).
 //!
 //! Invariants:
 //! - Each call gets at most one result.

@@ -1,4 +1,5 @@
-//! Tests the simulated gRPC client against the real server code in a single `SimMember`.
+//! Tests the simulated gRPC client against the real server code in a single simulated member
+//! (`SimMember`).
 
 use api::{EventType, KvList};
 use shard::input::{ConnectionId, ListenerKind};
