@@ -1,13 +1,14 @@
-//! Heartbeat rounds and the leader lease that is derived from them.
+//! The leader lease, which lets a leader serve reads on its own, and the heartbeats that renew it.
 //!
-//! The leader numbers its heartbeats in rounds. If it serves lease reads, a follower that
+//! The leader sends its heartbeats in numbered rounds. If lease reads are enabled, a follower that
 //! acknowledges a round promises not to help elect another leader for one election timeout. While a
 //! quorum is bound by such promises, the leader can serve reads without contacting any follower.
 //!
 //! Invariants:
 //! - A lease is measured from the tick at which its round was sent, and ends
 //!   [`Config::lease_margin_ticks`] before the followers' promises.
-//! - A round that was sent before a jump of the clock supports no lease.
+//! - The clock jumps when the process or the machine was suspended, and ticks do not count that
+//!   time. A round that was sent before such a jump therefore supports no lease.
 //! - A follower's promise survives a change of term.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", section 6.4.1.

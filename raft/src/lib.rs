@@ -4,11 +4,11 @@
 //! transport and ticks.
 //!
 //! # Driving a node
-//! In each of its steps, the caller passes on its inputs in this order: [`RaftNode::step`] for
-//! messages, [`RaftNode::propose`], [`RaftNode::read_index`], and [`RaftNode::tick`] last. If the
-//! clock has jumped since the previous step, [`RaftNode::clock_jumped`] comes first. Then, while
-//! [`RaftNode::has_ready`], the caller has [`RaftNode::ready`] fill a [`Ready`] and handles it as
-//! follows.
+//! In each pass of its event loop, the caller gives the node its inputs in this order:
+//! [`RaftNode::step`] for messages, [`RaftNode::propose`], [`RaftNode::read_index`], and
+//! [`RaftNode::tick`] last. If the process or the machine was suspended since the previous pass,
+//! [`RaftNode::clock_jumped`] comes first. Then, while [`RaftNode::has_ready`], the caller has
+//! [`RaftNode::ready`] fill a [`Ready`], a batch of work, and handles it as follows.
 //!
 //! 1. **Persist** `hard_state`, `snapshot` and `entries`, in this order or atomically, and
 //!    successive Readys in order. An entry replaces the stored entries at its index and after it. A
@@ -18,8 +18,9 @@
 //! 2. **Send** `messages_now` immediately, in parallel with the write. Send
 //!    `messages_after_persist` only after calling `persisted` for that Ready, and drop them in a
 //!    crash. Any message may be lost, duplicated or reordered. A [`Body::Snapshot`] message is
-//!    special: copy that checkpoint to the receiver, call [`RaftNode::report_snapshot`], and have
-//!    the receiver `step` the message once it holds the data.
+//!    special: copy the checkpoint that it names (see 6) to the receiver, call
+//!    [`RaftNode::report_snapshot`], and have the receiver `step` the message once it holds the
+//!    data.
 //! 3. **Install** `snapshot` before applying any later entry. If a snapshot message was stepped and
 //!    no Ready carries it, Raft does not need the data. A caller that installs it anyway, because
 //!    its own state is corrupt, calls [`RaftNode::snapshot_adopted`].
@@ -30,12 +31,13 @@
 //! 5. **Serve** each read in `read_states` once its index has been applied, and retry those in
 //!    `reads_lost`. A proposal may still commit after a change of leader. Its outcome is known when
 //!    an entry is applied at its index: it succeeded only if that entry has the proposal's term.
-//! 6. **Checkpoint** the state from time to time. Report each durable checkpoint with
-//!    [`RaftNode::checkpointed`], then free memory with [`RaftNode::compact_log`].
+//! 6. **Checkpoint** the state from time to time, by writing it to disk. Report each durable
+//!    checkpoint with [`RaftNode::checkpointed`], then free memory with [`RaftNode::compact_log`].
 //!
 //! After a restart, sync the recovered data once, because what recovery reads may not be durable
 //! yet. Then pass the newest hard state, checkpoint and entries to [`RaftNode::new`], with a higher
-//! incarnation than any before. Messages from or to an earlier incarnation must not reach `step`.
+//! incarnation (a durable count of starts) than any before. Messages from or to an earlier
+//! incarnation must not reach `step`.
 //!
 //! A group with one voter needs no special handling. After `campaign()`, the node becomes leader
 //! once its term and vote are persisted, and each entry commits once it is persisted.

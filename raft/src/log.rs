@@ -1,7 +1,9 @@
 //! The in-memory Raft log of one replica, with its commit and applied indexes.
 //!
 //! Invariants:
-//! - base <= applied <= applying <= commit <= last, and persisted <= last.
+//! - The indexes are ordered: `base` (just before the first entry in memory) <= `applied` <=
+//!   `applying` (handed to the caller to apply) <= `commit` <= the last index.
+//! - The last durable index is at most the last index.
 //! - The commit and applied indexes never decrease.
 //! - An entry at or below the commit index is never replaced.
 //! - Terms never decrease along the log.

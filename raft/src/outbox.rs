@@ -1,7 +1,10 @@
 //! Collects a replica's outgoing messages until the caller takes the next [`Ready`].
 //!
+//! There are two queues: messages that may be sent immediately, and messages that must wait until
+//! the replica's earlier writes are durable.
+//!
 //! Invariants:
-//! - Each of the two queues keeps its messages in the order in which they were sent.
+//! - Each queue keeps its messages in the order in which they were added.
 
 use crate::message::{Body, Message};
 use crate::ready::Ready;

@@ -2,11 +2,12 @@
 //! flow-control window.
 //!
 //! Invariants:
-//! - `matched` is less than `next`.
-//! - In `Probe`, at most one append is in flight. A lost one is resent only after a heartbeat
-//!   response.
-//! - In `Replicate`, `next` advances as appends are sent, within the window.
-//! - In `Snapshot`, no append is sent.
+//! - `matched`, the last index that the follower is known to have, is less than `next`, the next
+//!   index to send.
+//! - In the state `Probe` (searching for where the logs match), at most one append is in flight. A
+//!   lost one is resent only after a heartbeat response.
+//! - In `Replicate` (pipelining), `next` advances as appends are sent, within the window.
+//! - In `Snapshot` (sending a snapshot), no append is sent.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", section 10.2.
 

@@ -1,13 +1,14 @@
 //! The queue of linearizable reads that are waiting for a read index.
 //!
-//! On the leader, a read waits until a quorum has acknowledged a heartbeat round. On a follower, it
-//! waits for the leader's response to a read-index request. All reads of one step share a round or
-//! a request.
+//! On the leader, a read waits until a quorum has acknowledged a round of heartbeats. On a
+//! follower, it waits for the leader's response to a read-index request. Reads that arrive together
+//! share one round or one request.
 //!
 //! Invariants:
 //! - A read joins only a round or request that is sent after the read arrived.
 //! - Acknowledging a round or request also confirms all earlier ones.
-//! - Every local read is reported exactly once, as confirmed or as lost.
+//! - Every read that began on this replica is reported to the caller exactly once: as confirmed, or
+//!   as lost and to be retried.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", section 6.4.
 

@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! - A Ready holds only decisions that were made before it was filled.
-//! - `messages_after_persist` wait for the write that `number` identifies.
+//! - Each Ready has a `number`. The caller sends its `messages_after_persist` only after reporting
+//!   the write with that number as durable.
 
 use crate::message::Message;
 use crate::types::{Entry, HardState, Index, ReadState, ReadyNumber, Snapshot, SoftState};

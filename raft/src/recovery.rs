@@ -1,12 +1,13 @@
 //! Recovery of a replica that may have lost votes or log entries, for example because its disk was
 //! rolled back to an older copy.
 //!
-//! The replica collects the term and last log entry of every other voter. Those voters include any
-//! candidate that it voted for, and another holder of every entry that it helped to commit.
+//! The replica requests a report from every other voter, with that voter's term and last log entry.
+//! The reports cover what it may have forgotten. Any candidate that it voted for is among those
+//! voters, and every entry that it helped to commit is also held by one of them.
 //!
 //! Invariants:
 //! - Until every other voter has reported, the replica acknowledges nothing and grants no vote.
-//! - It never votes in a term that was reported.
+//! - It never votes in a term that was reported, because it may have voted in that term already.
 //! - Until its log is as up to date as every reported log, it does not campaign, and it votes only
 //!   for a candidate whose log is. A group can therefore elect a leader while several replicas are
 //!   recovering.

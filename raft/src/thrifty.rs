@@ -1,5 +1,6 @@
-//! Thrifty replication and commit notices: decides which followers the leader contacts immediately
-//! and which can wait. Both save the CPU that a follower spends on waking up for every entry.
+//! Decides which followers the leader contacts immediately and which can wait. Two things may be
+//! delayed: a new commit index, and new entries. Either delay saves the CPU that a follower spends
+//! on waking up for every entry.
 //!
 //! # Commit notices
 //! The commit index travels with every append and heartbeat. When there is no append to carry it,
@@ -10,8 +11,8 @@
 //! # Thrifty replication
 //! An entry commits as soon as a quorum has it. The leader therefore sends new entries immediately
 //! only to one quorum. The other followers are *deferred*: they get the entries later, in batches.
-//! The quorum is chosen again at every flush. It prefers replicas that have kept up, then those
-//! that need the entries anyway, then its previous members.
+//! The quorum is chosen again for every batch of sends. The leader prefers replicas that have kept
+//! up, then those that need the entries anyway, then the members of the previous quorum.
 //!
 //! # Bounding the delay
 //! This crate does not time either delay. The caller starts a timer and, when it expires, calls

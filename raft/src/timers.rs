@@ -1,6 +1,6 @@
 //! A replica's logical clock and its timers for elections, heartbeats and failover hints.
 //!
-//! A failover hint is the caller's report that the leader's process is down. It schedules a few
+//! A failover hint is the caller's report that the leader's process is down. A hint schedules a few
 //! pre-votes at short random intervals, well before the election timeout.
 //!
 //! Invariants:

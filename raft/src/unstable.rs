@@ -1,11 +1,12 @@
-//! Tracks the writes that the caller has been given and has not yet reported as durable.
+//! Tracks the log writes that the Raft node has handed to its caller, until the caller reports them
+//! as durable.
 //!
 //! Invariants:
-//! - persisted <= submitted <= the last index of the log.
-//! - Several writes may be pending, and each records how far it reaches.
-//! - Truncating the log also limits what pending writes can confirm. A write whose entries were
-//!   overwritten therefore never marks their replacements as durable, even if the same index and
-//!   term have returned.
+//! - The last durable index <= the last index handed out for writing <= the last index of the log.
+//! - Several writes may be pending, and each records the last entry that it contains.
+//! - When the log is truncated, a pending write that reaches the removed entries no longer confirms
+//!   any entry. It therefore cannot mark their replacements as durable, even if those have the same
+//!   index and term.
 
 use std::collections::VecDeque;
 

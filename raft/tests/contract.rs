@@ -1,5 +1,5 @@
-//! Tests of the contract between a node and its caller: which messages wait for a sync, overlapping
-//! writes, restarts, failover hints, and members that join.
+//! Tests of the contract between a Raft node and the code that drives it: which messages wait for a
+//! disk sync, overlapping writes, restarts, reports that the leader is down, and members that join.
 #![allow(clippy::unwrap_used)]
 
 mod harness;

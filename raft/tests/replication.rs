@@ -1,4 +1,5 @@
-//! Tests of log replication, the commit rules, flow control and commit notices.
+//! Tests of log replication, the commit rules, flow control and commit notices (messages that carry
+//! only a new commit index).
 #![allow(clippy::unwrap_used)]
 
 mod harness;

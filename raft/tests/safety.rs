@@ -1,9 +1,9 @@
-//! Randomised tests: runs a group under random faults, checks Raft's safety properties throughout,
-//! and checks that the group makes progress once the faults end.
+//! Randomised tests of Raft's safety and liveness. They run a group under random faults, check the
+//! safety properties throughout, and check that the group makes progress once the faults end.
 //!
-//! The harness checks election safety, state-machine safety and leader completeness at every step.
-//! This file adds log matching and linearizable reads. A failure prints its seed, which `run_one`
-//! replays.
+//! The shared harness (`harness/mod.rs`) checks election safety, state-machine safety and leader
+//! completeness. This file adds log matching and linearizable reads. A failure prints its seed,
+//! which `run_one` replays.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", figure 3.2.
 #![allow(clippy::unwrap_used)]

@@ -1,5 +1,5 @@
-//! Tests of a group with one voter, driven directly through `Ready`: durability, restarts, byte
-//! limits and log compaction.
+//! Tests of a Raft group with one voter: durability, restarts, byte limits and log compaction. They
+//! handle the node's output (`Ready`) directly.
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;

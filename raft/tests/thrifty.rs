@@ -1,5 +1,6 @@
-//! Tests of thrifty replication: which followers get new entries immediately, and when the others
-//! get them.
+//! Tests of thrifty replication, in which the leader sends new entries immediately only to a
+//! quorum. They check which followers are in that quorum, and when the remaining followers get the
+//! entries.
 #![allow(clippy::unwrap_used)]
 
 mod harness;

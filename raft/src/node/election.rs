@@ -1,5 +1,8 @@
-//! Decides which replica leads: elections with pre-vote and check-quorum, fast failover on a hint,
-//! leader transfer, and the voting restrictions during recovery.
+//! Decides which replica leads: elections with pre-vote and check-quorum, and leader transfer.
+//!
+//! Two special cases are also here. If the caller reports that the leader's process is down, an
+//! election starts before the timeout. A replica that is recovering from a loss of votes or log
+//! entries may vote only under restrictions (`recovery.rs`).
 //!
 //! Invariants:
 //! - A replica grants one vote per term, and only to a candidate whose log is at least as up to

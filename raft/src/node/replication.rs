@@ -1,12 +1,13 @@
-//! Log replication on the leader and on followers: appends, commit notices, heartbeats, snapshots,
-//! and advancing the commit index.
+//! Log replication on the leader and on followers: appends, heartbeats, snapshots, and advancing
+//! and announcing the commit index.
 //!
 //! Invariants:
 //! - A leader commits by counting replicas only for entries of its own term, and counts itself only
 //!   for entries that are durable on its disk.
 //! - A follower acknowledges only entries that match the leader's log, and only after they are
 //!   durable.
-//! - The entries proposed in one step are sent together, when the caller takes the next `Ready`.
+//! - Proposed entries are sent together, when the caller takes the next `Ready` (the node's batch
+//!   of output).
 //! - No append is sent to a follower while it is being sent a snapshot.
 //! - A snapshot never lowers the commit index. Its data travels outside this crate.
 //!

@@ -1,7 +1,7 @@
 //! An in-memory Raft group for tests. Its disks lose unsynced writes in a crash, and its network
 //! can drop, duplicate and reorder messages.
 //!
-//! Invariants, checked at every step:
+//! Invariants, checked whenever a replica becomes leader or applies an entry:
 //! - There is at most one leader per term (election safety).
 //! - All replicas apply the same entry at each index (state-machine safety).
 //! - A new leader has every entry that any replica has applied (leader completeness).

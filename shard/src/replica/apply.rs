@@ -1,9 +1,10 @@
-//! Applies committed entries to the store, and passes each result to the parts that wait for it:
-//! the proposer, the watches, the leases and the membership.
+//! Applies committed log entries to the store. Each result goes to the code that waits for it: the
+//! entry's proposer, the watches, the leases and the cluster membership.
 //!
 //! Invariants:
-//! - Entries are applied in order, each once. A long entry is applied in slices over several steps.
-//! - An entry's response and events are sent in the step that applies its last slice.
+//! - Entries are applied in order, each once.
+//! - A long entry is applied piece by piece, over several passes of the event loop. Its response
+//!   and its watch events are sent in the pass that applies the last piece.
 
 use api::{Reject, Response, ResponseOp, TxnResponse};
 use engine::command;

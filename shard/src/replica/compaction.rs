@@ -1,9 +1,11 @@
-//! Drives compaction on the leader: it proposes automatic compactions, and the steps that remove
-//! compacted versions from the store.
+//! Drives the compaction of key history on the leader. The leader proposes automatic compactions,
+//! and after any compaction it proposes the removal of the compacted versions from the store.
 //!
 //! Invariants:
-//! - Removal changes replicated state, so each step of it is a log entry, one at a time.
-//! - A physical compaction gets its response when the removal is complete, or has stalled.
+//! - The removal changes replicated state, so it goes through the log. It is split into batches of
+//!   one entry each, which are proposed one at a time.
+//! - A compaction request with etcd's `physical` flag gets its response when the removal is
+//!   complete, or an error if the removal stalls.
 
 use std::collections::VecDeque;
 

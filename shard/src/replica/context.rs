@@ -1,7 +1,8 @@
-//! The state that all parts of a replica share: the time, the Raft node, the engine, and the facts
-//! that every part must respect, such as whether the store may be read.
+//! `Context`, the state that the components of a replica (reads, writes, leases, watches and so on)
+//! share. It holds the current time, the Raft node, the storage engine, and conditions that all
+//! components must respect, such as whether the store may be read.
 //!
-//! A part owns its own queues and timers, and borrows the context for the length of one call.
+//! Each component owns its queues and timers, and borrows the context for the length of one call.
 
 use std::collections::VecDeque;
 

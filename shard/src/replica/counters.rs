@@ -1,11 +1,11 @@
-//! Collects metric updates during a step, for code that has no access to the core's `Metrics`.
+//! Buffers metric updates for code that has no access to its thread's `Metrics`.
 //!
-//! It also derives the snapshot metrics. A snapshot transfer lasts from the first page request
-//! until the receiver has installed it or has been silent for `ABANDONED_US`, even across several
-//! connections.
+//! This module also derives the metrics of snapshot transfers. A transfer begins with the
+//! receiver's first request for pages. It ends when the receiver has installed the snapshot or has
+//! been silent for `ABANDONED_US`, and may span several connections.
 //!
 //! Invariants:
-//! - Each update is published exactly once, at the end of the step.
+//! - Each update is published exactly once, at the end of the current pass of the event loop.
 //! - Memory is bounded by the number of metrics and the number of members.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,10 @@
-//! Measures this member's disk for Raft, which decides when a leader gives up its leadership.
+//! Measures the health of this member's disk and reports it to Raft, which decides whether a leader
+//! should give up its leadership.
 //!
-//! A slow disk is not a stuck one: the followers form a quorum without the leader's disk.
+//! A disk is *slow* if its median sync time is high. The leader can still commit, because the
+//! followers form a quorum without it. A disk is *stuck* if a write has been unsynced for far
+//! longer than usual, the WAL's backlog is large, or applying has waited too long for the store's
+//! pages to be written.
 //!
 //! Invariant: a member whose disk is stuck does not campaign, is not the target of a leader
 //! transfer, and accepts no proposals.

@@ -1,11 +1,14 @@
-//! Routes what reaches a replica from outside to the part that handles it: calls from sessions,
-//! messages from peers and other keyspaces, and the results of password and token jobs.
+//! Routes each input of a replica to the component that handles it.
+//!
+//! The inputs are client calls, messages from peers, the results of background work on passwords
+//! and tokens, and messages from this member's other keyspaces. (A cluster can hold several
+//! independent stores, called keyspaces, each with its own Raft group.)
 //!
 //! Invariants:
 //! - A call is authenticated before it is routed. Reads are authorized when they execute, writes
 //!   when they are applied, and all other calls here.
-//! - The matches over [`Call`] and [`PeerMessage`] are exhaustive, so a new variant does not compile
-//!   until it is routed.
+//! - The matches over [`Call`] and [`PeerMessage`] are exhaustive, so a new variant does not
+//!   compile until it is routed.
 
 use api::{ClusterVersion, Reject};
 use engine::page::map::PageMap;

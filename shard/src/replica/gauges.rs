@@ -1,4 +1,5 @@
-//! Publishes a replica's gauges. They are sampled on a timer, because most steps change them.
+//! Publishes a replica's gauge metrics. Their values change on most passes of the event loop, so
+//! they are sampled on a timer rather than at each change.
 
 use api::ClusterVersion;
 use engine::page::map::PageMap;

@@ -1,8 +1,10 @@
-//! Moves a replica's store between the states in `store_state.rs`, and updates the parts that each
-//! transition affects.
+//! Takes a replica's store out of service and puts it back, for example around a repair or the
+//! installation of a snapshot.
 //!
-//! The steps of each state are in `repair/` and `snapshot/`. This file has what crosses parts: an
-//! outage fails the waiting requests, and a new store resets the watches, leases and tokens.
+//! `store_state.rs` defines the store's states, and `repair/` and `snapshot/` do the work within
+//! each. This file handles the transitions, which affect several components at once. When the store
+//! goes out of service, the waiting requests fail. When it is replaced, the watches, leases and
+//! auth tokens are reset.
 //!
 //! Invariant: data that cannot be verified is never served, and never the basis of a vote.
 //!

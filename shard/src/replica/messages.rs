@@ -1,8 +1,8 @@
 //! Carries Raft's messages between the Raft node and the peer connections.
 //!
 //! Invariants:
-//! - A message that depends on the disk is sent only when its Ready is durable, and is lost in a
-//!   crash before that.
+//! - A message that depends on a disk write, such as a vote, is sent only when that write is
+//!   durable. A crash before then loses the message.
 //! - A message that cannot be sent is dropped, and Raft is notified.
 
 use std::collections::VecDeque;

@@ -1,23 +1,26 @@
-//! One Raft group on this member: consensus, storage, and the request paths between them.
+//! This member's replica of one Raft group: the Raft node, the store, and the code that serves
+//! requests from them.
 //!
-//! [`Replica`] only coordinates. Each folder holds a part that owns its state and borrows the shared
-//! [`Context`]. The replica's own methods are in four files:
+//! [`Replica`] only coordinates. Each folder holds a component that owns its state and borrows the
+//! shared [`Context`]. The replica works in steps, one per pass of its thread's event loop. Its own
+//! methods are in four files:
 //!
 //! | file | job |
 //! |---|---|
 //! | this one | the order of a step, ticks, and the Raft loop |
-//! | `dispatch.rs` | routes calls and peer messages to the parts |
-//! | `apply.rs` | applies committed entries and notifies the parts |
+//! | `dispatch.rs` | routes calls and peer messages to the components |
+//! | `apply.rs` | applies committed entries and notifies the components |
 //! | `lifecycle.rs` | moves the store between the states in `store_state.rs` |
 //!
 //! Invariants:
 //! - A proposal gets its response only after its entry is applied.
-//! - The events of a revision are sent before any progress notice that covers it.
-//! - Applying never passes the end of a checkpoint interval until the previous checkpoint is durable.
-//! - Every decision is a function of the inputs and of the time that the driver passes in.
+//! - The watch events of a revision are sent before any progress notification that covers it.
+//! - One checkpoint (a write of the store's changed pages) runs at a time. If the next one becomes
+//!   due meanwhile, no further entry is applied until the running one is durable.
+//! - Every decision is a function of the inputs and of the time that the caller passes in.
 //!
-//! Most steps have work for few parts, and a core that has slept has cold instruction caches. So each
-//! part has an inlined check for work, and keeps the work itself out of line.
+//! Most steps have work for few components, and a CPU that has slept has cold instruction caches.
+//! So each component has an inlined check for work, and keeps the work itself out of line.
 
 mod apply;
 mod auth;

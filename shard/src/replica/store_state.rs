@@ -1,4 +1,8 @@
-//! The lifecycle of a replica's store: open, or unavailable for one of four reasons.
+//! The states of a replica's store. It is either `Open`, or unavailable for one of four reasons:
+//! - `Opening`: data that is needed to open it is corrupt or lost, and is being fetched from peers.
+//! - `Replaying`: it goes back to its last durable state, and the later entries are applied again.
+//! - `Outage`: it is unusable, and cannot be rebuilt from this member's own files.
+//! - `Installing`: a snapshot from another member is being copied over it.
 //!
 //! ```text
 //! Opening ----------------------------> Open    the start's corrupt pages are repaired

@@ -1,9 +1,11 @@
-//! Decides whether a caller may make a call, by the users and roles that are applied on this member.
+//! Decides whether a caller may make a request, according to the users and roles in this member's
+//! store.
 //!
-//! A read is authorized when it executes, by the state that it reads. A write is authorized when its
-//! entry is applied, by every member alike, so the entry names the caller.
+//! A read is authorized when it executes, against the same state that it reads. A write is
+//! authorized when its log entry is applied. The entry names the caller, so that every member
+//! reaches the same decision.
 //!
-//! Invariant: other members, and the replica itself, may do everything.
+//! Invariant: requests from other cluster members, and from the replica itself, are always allowed.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! Holds calls whose auth token cannot be checked yet, and later calls on the same streams.
+//! Queues client calls whose auth token cannot be checked yet. Later calls on the same stream queue
+//! behind them.
 //!
-//! A token is unknown until the entry that created it is applied on this member, or until its
-//! signature is verified.
+//! A simple token cannot be checked until this member has applied the log entry that created it. A
+//! signed token (JWT) has to wait until its signature is verified.
 //!
 //! Invariants:
 //! - The calls of one stream leave in the order in which they arrived.

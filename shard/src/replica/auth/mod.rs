@@ -1,10 +1,16 @@
-//! Authenticates callers, and serves the Auth service's reads. `access.rs` then authorizes them.
+//! Authenticates clients, and serves the read-only requests of etcd's Auth service. What an
+//! authenticated client may do is decided in `access.rs`.
 //!
-//! A client identifies itself by a simple token, which a log entry brings to all members
-//! (`tokens.rs`), by a signed token (`signed.rs`), by a password given on its connection
-//! (`passwords.rs`), or by its certificate. None of this costs anything while authentication is off.
+//! A client identifies itself in one of four ways:
+//! - a simple token, which reaches all members in a log entry (`tokens.rs`);
+//! - a signed token (`signed.rs`);
+//! - a password given on its connection (`passwords.rs`);
+//! - its TLS certificate.
 //!
-//! Invariant: the calls of one stream are admitted in order, also when one waits for its token.
+//! None of this costs anything while authentication is off.
+//!
+//! Invariant: the calls of one stream are admitted in order, even when one of them has to wait
+//! until its token can be checked.
 //!
 //! Source: docs/design/security.md.
 

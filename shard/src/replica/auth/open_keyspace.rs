@@ -1,8 +1,12 @@
-//! Warns of a keyspace that is open to any client while the default keyspace has authentication on.
+//! Logs a warning if authentication is on in the cluster's default keyspace but off in another
+//! keyspace.
 //!
-//! Each keyspace has its own users and roles, so `auth enable` in the default one protects no other.
+//! A cluster can hold several independent key-value stores, called keyspaces, one of which is the
+//! default. Each has its own users and roles. Running `auth enable` in the default keyspace
+//! therefore leaves the rest open to any client.
 //!
-//! Invariant: the warning is logged once each time that state begins, and once after each start in it.
+//! Invariant: the warning is logged once each time this situation arises, and once after each
+//! restart while it lasts.
 
 use engine::page::map::PageMap;
 

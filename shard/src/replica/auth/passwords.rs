@@ -1,8 +1,9 @@
-//! Hashes and compares passwords. One bcrypt operation takes as long as thousands of puts, so the
-//! driver runs it on another thread.
+//! Hashes and compares passwords. One bcrypt operation takes as long as thousands of puts, so it is
+//! handed as a job to the driver (the server's I/O layer), which runs it on another thread.
 //!
 //! Invariants:
-//! - A password is handed to the driver once, is kept no longer than its job runs, and is never printed.
+//! - A password is handed to the driver once, is kept no longer than its job runs, and is never
+//!   printed.
 //! - The number of jobs in progress is bounded.
 
 use std::collections::BTreeMap;

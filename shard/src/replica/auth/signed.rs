@@ -1,9 +1,10 @@
-//! Issues and verifies signed tokens (JWT). A signed token names its user, so it needs no log entry.
-//! The driver does the cryptography on another thread, and the results are cached here.
+//! Issues and verifies signed tokens (JWT). A signed token names its user, so it needs no log
+//! entry. The cryptography runs as jobs on another thread, and the results are cached here.
 //!
 //! Invariants:
 //! - A token is accepted only after its signature is verified.
-//! - A token stands for its user at the auth revision at which it was issued, until it expires.
+//! - Until it expires, a token identifies its user and the auth revision (the version of the users
+//!   and roles) at which it was issued.
 //! - The cache and the jobs in progress are bounded.
 //!
 //! Source: RFC 7519.

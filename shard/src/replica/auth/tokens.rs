@@ -1,4 +1,5 @@
-//! The in-memory table of simple auth tokens.
+//! The in-memory table of simple auth tokens: etcd's opaque kind, as opposed to signed tokens
+//! (JWT).
 //!
 //! Every member learns of a token from the log. As in etcd, a restart forgets all tokens.
 //!

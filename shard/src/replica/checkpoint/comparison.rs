@@ -1,13 +1,17 @@
 //! Detects members whose stores differ, by comparing the checksums of their checkpoints.
 //!
-//! The log decides where a checkpoint ends and what its pages are, and the meta page covers their
-//! checksums. So two stores are equal at an entry if their meta pages are, and comparing them reads
-//! nothing. A difference means a bug or faulty hardware. A member that differs from a majority of
-//! the voters re-seeds itself. Without such a majority, the leader raises the CORRUPT alarm.
+//! A checkpoint is the store at one log index, written to disk. The log alone determines its pages,
+//! so they should be identical on all members. Its meta page (the root of the checkpoint) covers
+//! the checksums of all those pages. Comparing meta pages therefore compares entire stores without
+//! reading them.
+//!
+//! A difference means a bug or faulty hardware. A member that differs from a majority of the voters
+//! discards its store and fetches another member's. If no majority agrees, the leader raises the
+//! CORRUPT alarm.
 //!
 //! Invariants:
 //! - Only checkpoints that end at the same entry are compared.
-//! - A majority is one of all voters, not of those that have reported.
+//! - A majority is counted among all voters, not only among those that have sent a checksum.
 //!
 //! Source: docs/design/repair.md.
 

@@ -1,7 +1,9 @@
-//! Remembers the newest durable checkpoint, and decides how much of the log stays in memory.
+//! Remembers the newest durable checkpoint (the store as written to disk at one log index), and
+//! decides how much of the Raft log stays in memory.
 //!
-//! Invariant: while the group has peers, the log in memory reaches back at least to that checkpoint,
-//! so that a snapshot and the log together bring any follower up to date.
+//! Invariant: while there are other members, the log in memory reaches back at least to that
+//! checkpoint. Any follower can then be brought up to date by sending it the checkpoint and the
+//! entries after it.
 
 use engine::page::checkpoint::PageBytes;
 use engine::page::meta::{Meta, check_meta};

@@ -1,6 +1,8 @@
-//! Paces the page writes of a checkpoint, because the WAL's syncs queue behind them on the disk.
+//! Spreads the page writes of a checkpoint over time. A checkpoint writes the store's changed pages
+//! to disk. Written all at once, they would delay the WAL's syncs, which queue behind them.
 //!
-//! Invariant: pages are written in small pieces, and all are written before the next interval ends.
+//! Invariant: the pages are written in small batches, and all are written before the next
+//! checkpoint is due.
 
 use engine::page::checkpoint::CheckpointPlan;
 use engine::page::map::PAGE_SIZE_BYTES;

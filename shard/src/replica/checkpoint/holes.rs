@@ -1,11 +1,12 @@
-//! Tracks the holes punched in the page file, so that its size on disk can be reported.
+//! Tracks the holes punched in the page file (the file that holds the store's B+trees), so that its
+//! size on disk can be reported. Each hole is a range of consecutive free pages.
 //!
-//! The set is not stored. After a restart, an idle store or a defragmentation punches the same
-//! holes again.
+//! The list of holes is kept only in memory. After a restart, the same holes are punched again when
+//! the store is idle or is defragmented.
 //!
 //! Invariants:
-//! - The runs are disjoint.
-//! - A page that has been written again is in no run.
+//! - The recorded holes do not overlap.
+//! - A page that has been written again is in no hole.
 
 use std::collections::BTreeMap;
 

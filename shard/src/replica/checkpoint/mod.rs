@@ -1,11 +1,14 @@
-//! Writes checkpoints. When an interval of the log is full, its changed pages are written and synced,
-//! and then a meta page that points to them.
+//! Writes checkpoints, which make the store durable as of one log index.
+//!
+//! The log entries between two checkpoints are called an interval. An interval is full when its
+//! entries, or the pages that they changed, reach a size limit. The changed pages are then written,
+//! followed by a meta page, which holds the roots of the store's B+trees.
 //!
 //! Invariants:
 //! - The order is pages, sync, meta page, sync.
 //! - A meta page is written only when the WAL is durable up to the checkpoint's last entry.
-//! - One checkpoint is written at a time. Applying waits at the end of an interval until the previous
-//!   checkpoint is durable.
+//! - One checkpoint is written at a time. If the next interval fills up meanwhile, no further entry
+//!   is applied until that checkpoint is durable.
 //!
 //! Source: docs/design/storage.md.
 

@@ -1,8 +1,11 @@
-//! Decides when the leader proposes a checkpoint before its interval is full.
+//! Decides when the leader proposes an early checkpoint. A checkpoint writes the store's changed
+//! pages to disk, and normally happens only once enough changes have accumulated.
 //!
-//! There are two reasons. An idle store is checkpointed so that its dirty pages leave memory, a
-//! restart has nothing to replay, and free space can be released. And small writes, each taking a
-//! block of the WAL, fill the WAL long before they fill an interval.
+//! There are two reasons for an early one:
+//! - The store is idle. After a checkpoint its dirty pages leave memory, a restart has nothing to
+//!   replay, and free space can be released.
+//! - The WAL has grown long. Even a small write takes a whole block of the WAL, so small writes
+//!   fill the WAL long before they cause a normal checkpoint.
 
 use api::{AlarmType, Command};
 use engine::command;

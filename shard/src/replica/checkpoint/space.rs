@@ -1,8 +1,10 @@
-//! Returns the space of free pages to the file system, by punching holes in the page file.
+//! Returns the space of free pages to the file system, by punching holes in the file that holds the
+//! store's pages.
 //!
-//! It runs when the store is idle, when most of the file is free, and on `etcdctl defrag`.
+//! This happens when the store is idle, when most of the file is free, and on `etcdctl defrag`.
 //!
-//! Invariant: a page is released only when neither meta page refers to it.
+//! Invariant: the file holds the two newest checkpoints (durable versions of the store), and a page
+//! is released only when neither uses it.
 
 use engine::engine::Engine;
 use engine::page::limits::PUNCH_PAGES_MIN;

@@ -1,10 +1,11 @@
 //! Tracks when each lease expires, on the leader's clock.
 //!
-//! A lease's keys and TTL are replicated state in the engine. Only its deadline is kept here.
+//! A lease's keys and TTL are replicated state in the store. Only its deadline is kept here.
 //!
 //! Invariants:
 //! - A lease never expires until its TTL has passed since its last acknowledged renewal.
-//! - A new leader counts only the time that the log proves to have passed.
+//! - A new leader cannot know its predecessor's deadlines. It deducts from a TTL only the elapsed
+//!   time that earlier leaders recorded in the log (`renewals.rs`).
 //! - A lease whose revocation was proposed is never renewed.
 //!
 //! Source: docs/format/cluster-version.md.

@@ -1,10 +1,11 @@
-//! Renews and expires leases on the leader. A lease's keys and TTL are replicated state of the
-//! engine; its deadline is on the leader's clock (`clock.rs`).
+//! Renews and expires leases on the leader. A lease's keys and TTL are replicated state in the
+//! store. Its deadline is kept in memory, on the leader's clock (`clock.rs`).
 //!
 //! Invariants:
 //! - A new leader expires nothing until it has applied the first entry of its term and loaded the
 //!   deadlines.
-//! - An expiry is a log entry, appended in the leader's own term or never.
+//! - An expiry is a log entry. Only the leader that decided on it may append it, and only in the
+//!   same term.
 //!
 //! Source: docs/design/replication.md.
 

@@ -1,13 +1,16 @@
-//! Writes lease time to the log: batches of renewals, and ticks of the lease clock.
+//! Records lease renewals and the passing of time in the Raft log, so that each lease keeps its
+//! remaining TTL across a leader change or a restart.
 //!
-//! They let the next leader, or the next start, continue each lease's TTL. Cluster version 1 has
-//! neither.
+//! The leader proposes two kinds of entry: a batch of renewals, and a tick, which holds the time
+//! elapsed since the previous tick. Neither is used while the cluster runs at version 1 of the
+//! replicated format (the cluster version).
 //!
 //! Invariants:
-//! - A renewal is acknowledged only after its entry is applied, so no later leader expires the lease
-//!   early.
-//! - Responses are sent in the order in which the requests were confirmed.
-//! - Both kinds of entry are appended in the leader's own term or never.
+//! - A renewal is acknowledged only after its entry is applied, so no later leader expires the
+//!   lease early.
+//! - Each renewal first passes a read-index check of the leadership. Responses are sent in the
+//!   order in which the renewals passed it.
+//! - Only the leader that made an entry may append it, and only in the same term.
 //! - The ticks of a term add up to no more than the time that its leader has led.
 //!
 //! Source: docs/format/cluster-version.md.

@@ -1,5 +1,8 @@
-//! Proposes the entries that must be applied before a member serves: a new group's storage settings,
-//! cluster version and initial members, and then this member's name and client URLs.
+//! Proposes the log entries that must be applied before a member serves clients.
+//!
+//! A new Raft group first records its storage settings, its cluster version (the version of the
+//! replicated format) and its initial members. Each member then publishes its own name and client
+//! URLs.
 //!
 //! Invariant: the entries are proposed one at a time, each after the previous one is applied.
 

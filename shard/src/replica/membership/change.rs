@@ -1,9 +1,12 @@
-//! Checks requests to add, remove, update or promote a member, and turns them into commands.
+//! Checks requests to add, remove, update or promote a member, and turns them into commands for the
+//! Raft log.
 //!
-//! The member that receives a request makes etcd's checks. The leader then checks what only it
-//! knows, and every replica checks the rest when it applies the entry.
+//! A request is checked in three places. The member that receives it makes the same checks as etcd.
+//! The leader then makes the checks that need a leader's knowledge. Every replica makes the
+//! remaining ones when it applies the entry.
 //!
-//! Source: etcd's server/etcdserver/server.go (`mayAddMember`, `mayRemoveMember`, `mayPromoteMember`).
+//! Source: etcd's server/etcdserver/server.go (`mayAddMember`, `mayRemoveMember`,
+//! `mayPromoteMember`).
 
 use api::{Command, Member};
 use bytes::BytesMut;

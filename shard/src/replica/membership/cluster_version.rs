@@ -1,8 +1,14 @@
-//! Raises the cluster version: on an operator's request, and in other keyspaces after the default one.
+//! Upgrades the cluster version, the replicated number that determines which kinds of log entries
+//! and records may be used.
+//!
+//! A cluster can hold several independent keyspaces, each with its own Raft group and its own
+//! cluster version. An operator requests the upgrade of the default keyspace. The remaining
+//! keyspaces then follow automatically.
 //!
 //! Invariants:
-//! - A switch is proposed only while every member is connected and supports the new version.
-//! - Another keyspace never has a higher version than the default one has committed, except where
+//! - A requested upgrade is proposed only while every member is connected and supports the new
+//!   version.
+//! - No keyspace has a higher version than the default keyspace has committed, except where
 //!   `--force-new-cluster` needs it.
 //!
 //! Source: docs/format/cluster-version.md.

@@ -1,15 +1,18 @@
-//! Implements `--force-new-cluster`: a cluster that has lost its quorum for good continues with this
-//! member alone. Any intact data directory will do: a voter's, a learner's or a removed member's.
+//! Implements `--force-new-cluster`: a cluster that has lost its quorum for good continues with
+//! this member alone. Any intact data directory will do: a voter's, a learner's or a removed
+//! member's.
 //!
 //! Invariants:
-//! - The entire log is kept, including entries that were not known to be committed. Cutting it at the
-//!   commit index would lose acknowledged writes.
-//! - The member list is changed by further entries, in a term far above any that the others can reach.
-//!   Meanwhile this member is the only voter, whatever the entries say.
-//! - The member serves only after a checkpoint holds the new list, so a restart without the flag does
-//!   not depend on replaying the old cluster's changes.
+//! - The entire log is kept, including entries that were not known to be committed. Cutting it at
+//!   the commit index would lose acknowledged writes.
+//! - The other members are removed by new log entries, in a term far above any that those members
+//!   can reach. Until then this member acts as the only voter, whatever the log says.
+//! - The member serves clients only after the new member list is in a checkpoint (the store as
+//!   written to disk). A restart without the flag then does not depend on replaying the old
+//!   cluster's membership changes.
 //!
-//! The server has raised the epoch in the peer handshake, which keeps the old members away.
+//! Before this code runs, the server has raised the epoch, a number that peers compare when they
+//! connect. The old members have a lower epoch, so their connections are refused.
 //!
 //! Source: docs/disaster-recovery.md.
 

@@ -1,6 +1,8 @@
-//! The group's members as applied on this member, and which of them are connected.
+//! The list of cluster members as of this replica's last applied entry, and which of them are
+//! connected.
 //!
-//! Invariant: the list is a copy of the store's member records, so reading it cannot hit a corrupt page.
+//! Invariant: the list is an in-memory copy of the store's member records, so reading it cannot hit
+//! a corrupt page.
 
 use std::collections::BTreeMap;
 

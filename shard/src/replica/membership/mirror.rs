@@ -1,16 +1,19 @@
-//! Mirrors the default keyspace's membership into the Raft group of another keyspace.
+//! Keeps the membership of each additional keyspace equal to that of the default keyspace.
 //!
-//! Membership is decided in the default keyspace, but each group has its configuration in its own
-//! log. So each other group's leader reads the default keyspace's member list, and proposes one change
-//! at a time until the two lists are equal.
+//! A cluster can hold several independent keyspaces, each with its own Raft group and its own
+//! member list. Operators change only the default keyspace's list. The leader of each additional
+//! keyspace reads that list, and proposes one change at a time to its own group until the two lists
+//! are equal.
 //!
 //! Invariants:
-//! - The list is read linearizably, after the leader has applied the first entry of its term, and a
-//!   change is appended in that term or never. So a group never returns to an older list.
-//! - Any change of either list makes the leader read it again.
-//! - A member is added only once its replica of the keyspace has connected, and votes only once it has
-//!   caught up.
-//! - A member that was removed from the default keyspace gives up its leadership of the others.
+//! - A group never returns to an older list. Its leader reads the default keyspace's list
+//!   linearizably, after applying the first entry of its term. A resulting change can be appended
+//!   only in that term.
+//! - Any change of either list makes the leader read the default keyspace's list again.
+//! - A member is added only once its replica of the keyspace has connected, and votes only once it
+//!   has caught up.
+//! - A member that was removed from the default keyspace gives up its leadership of any additional
+//!   keyspace.
 //!
 //! Source: docs/design/keyspaces.md.
 

@@ -1,10 +1,13 @@
-//! Handles the removal of members: when this one may exit, and when the others are disconnected.
+//! Handles the removal of members from the cluster: when a removed member may exit, and when the
+//! remaining members disconnect it.
 //!
-//! A removed member may be the only one that knows its removal to be committed, and the rest may
-//! need its vote to find that out.
+//! A removed member cannot exit at once. It may be the only member that knows that its removal is
+//! committed. The remaining members may then need its vote to elect a leader and commit the removal
+//! themselves.
 //!
 //! Invariants:
-//! - A removed member exits only after another member has confirmed the removal.
+//! - A removed member exits only after a remaining member has confirmed the removal, by refusing
+//!   its connection.
 //! - A member confirms a removal only when its own WAL durably records it as committed.
 
 use engine::page::map::PageMap;

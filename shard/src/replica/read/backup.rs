@@ -1,7 +1,8 @@
 //! Produces the pieces of a backup that a client is downloading.
 //!
 //! Invariants:
-//! - A piece is made only when the client requests it, so a slow client holds one piece of memory.
+//! - A piece is made only when the client requests it, so a slow client occupies only one piece's
+//!   worth of memory.
 
 use api::Reject;
 use engine::engine::Engine;

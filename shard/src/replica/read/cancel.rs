@@ -1,8 +1,9 @@
-//! Collects the streams and connections that closed while their reads were pending.
+//! Collects the client streams and connections that have closed, so that their pending reads can be
+//! cancelled together.
 //!
 //! Invariants:
-//! - The read queue is searched once per step, however many callers left. One connection can close
-//!   with thousands of pending reads.
+//! - The read queue is searched once per pass of the event loop, however many callers have gone.
+//!   One connection can close with thousands of pending reads.
 
 use crate::call::Origin;
 use crate::input::{ConnectionId, CoreId};

@@ -1,9 +1,14 @@
-//! Executes the reads that are ready, in slices, within a step's work budget and the memory budget.
+//! Executes client reads against the store, once they no longer wait for Raft.
+//!
+//! Each pass of the event loop may do a limited amount of work, so a long read is spread over
+//! several passes. The memory for responses is limited too.
 //!
 //! Invariants:
-//! - Every response comes from applied state, and the caller is authorized by that same state.
-//! - A read that outlives a step holds a revision and a key, never a page.
-//! - A read that waits for memory holds none. A response that lacks key-values is never sent.
+//! - Every response comes from applied state, and the caller is authorized against that same state.
+//! - Between passes, a read keeps its position as a revision and a key, never as a reference to a
+//!   page.
+//! - A read that waits for memory holds none meanwhile. A response is never cut short for lack of
+//!   memory.
 //! - A read that hits a corrupt page waits for its repair, if there is a member to repair from.
 
 use api::{Charge, OverBudget, Response, ResponseSize};

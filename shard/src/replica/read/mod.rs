@@ -2,9 +2,10 @@
 //! them linearizable; `queue.rs` holds them while they wait, and `execute.rs` runs them.
 //!
 //! Invariants:
-//! - A linearizable read joins only a round that begins after it arrived. All reads of a step share one.
-//! - It is served from a state that includes the round's commit index.
-//! - A serializable read waits for no round, and not behind reads that do.
+//! - A linearizable read joins only a round that begins after it arrived. The reads that arrive in
+//!   one pass of the event loop share a round.
+//! - Such a read is served from a state that includes the round's commit index.
+//! - A serializable read needs no round, and does not queue behind reads that wait for one.
 //!
 //! Source: Raft thesis, section 6.4.
 

@@ -1,12 +1,12 @@
-//! The queues that a read passes through.
+//! The queues in which client reads wait until they have been served.
 //!
-//! A linearizable read waits for a ReadIndex round, then for its index to be applied, and then runs
-//! in slices. A serializable read starts at once. A running read may pause for memory or for a page
-//! repair.
+//! A linearizable read waits for a ReadIndex round, then for its index to be applied, and then
+//! runs. A long read runs piece by piece. A serializable read starts at once. A running read may
+//! pause for memory or for a page repair.
 //!
 //! Invariants:
-//! - `count` is the number of reads that await a response. It excludes backups whose next piece has
-//!   not been requested.
+//! - `count` is the number of reads that await a response. A backup download is queued as a read
+//!   too, but counts only while its client has requested the next piece.
 
 use std::collections::VecDeque;
 

@@ -1,11 +1,11 @@
-//! Decides what becomes of a corrupt page, and keeps this member's own CORRUPT alarm for the pages
-//! that cannot be repaired.
+//! Handles reports of corrupt pages: starts a repair where one is possible, and otherwise raises a
+//! CORRUPT alarm for this member alone.
 //!
-//! The alarm is local. It needs no log entry, so it works when the log cannot be applied, and it stops
-//! no write that can do without the corrupt pages. It is not persistent: the scrub after a start
-//! raises it again.
+//! This alarm is not replicated. It needs no log entry, so it works even when the log cannot be
+//! applied. It blocks only the writes that need a corrupt page. It is not stored either: after a
+//! restart, the scrub (a background pass that verifies every page) raises it again.
 //!
-//! Invariant: the alarm clears only after a complete scrub during which no corrupt page was found.
+//! Invariant: the alarm clears only after a complete scrub that found no corrupt page.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,11 @@
-//! Serves log entries to members that are repairing their logs.
+//! Sends log entries to other members that have lost them to disk corruption and request them
+//! (`log.rs`).
 //!
 //! Invariants:
-//! - A response shows the log exactly as it is. If this member cannot know, it sends none, and the
-//!   request is repeated.
-//! - The bytes served per tick are bounded, so that requests cannot starve the member's own work.
+//! - A response shows this member's log exactly as it is. If this member cannot be sure what its
+//!   log holds, it does not respond, and the requester tries again.
+//! - The bytes served per timer tick are bounded, so that requests cannot starve the member's own
+//!   work.
 
 use engine::page::map::PageMap;
 use net::peer::PeerMessage;

@@ -1,15 +1,19 @@
-//! Repairs a log with holes from the other members, before this member takes part in Raft.
+//! Fills holes in this member's Raft log (entries lost to disk corruption) with entries from other
+//! members, before this member takes part in Raft.
 //!
-//! Two logs that have the same entry, by index and term, agree on everything before it. So a hole is
-//! filled from any log that has the entry that follows the hole here, or that ended the log. All
-//! connected members are consulted, because the local checkpoint may know none of the current ones.
+//! Two logs that have the same entry, by index and term, agree on everything before it. A hole can
+//! therefore be filled from any peer whose log has the local entry that follows the hole. For a
+//! hole at the end of the log, the peer must have the last lost entry, whose index and term are
+//! still known. All connected members are consulted, because the local member list may be entirely
+//! out of date.
 //!
 //! Invariants:
-//! - Until the repair is durable, this replica neither votes nor acknowledges entries. It does serve
-//!   the entries that it has to other members that repair their logs.
-//! - The lost entries count as never committed only if every other voter has sent its entire log, none
-//!   agrees, and the membership has not changed. Then the most complete of those logs replaces
-//!   everything after the checkpoint.
+//! - Until the repair is durable, this replica neither votes nor acknowledges entries. It does
+//!   serve the entries that it has to other members that repair their logs.
+//! - The lost entries count as never committed only if every other voter has sent its entire log,
+//!   none of those logs can fill the hole, and the membership has not changed. The most up-to-date
+//!   of those logs then replaces all local entries after the last checkpoint (the store as written
+//!   to disk).
 //!
 //! Source: Raft thesis, section 3.5; docs/design/repair.md.
 

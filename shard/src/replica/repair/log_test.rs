@@ -1,4 +1,5 @@
-//! Tests when log repair fills a hole from a peer, replaces the log, or keeps waiting.
+//! Tests of the repair of a Raft log that has lost entries: when it takes them from a peer, when it
+//! replaces the log with a peer's, and when it keeps waiting.
 
 use bytes::Bytes;
 use raft::{Configuration, HardState, ReplicaId, Term};

@@ -1,16 +1,16 @@
-//! Repairs what a member's disk has lost, from the other members.
+//! Repairs a member's lost or corrupt log entries and store pages with copies from other members.
 //!
 //! | problem | module |
 //! |---|---|
-//! | the WAL lacks entries at a start | `log` fetches them; `entry_server` is the other side |
+//! | the WAL lacks entries at a start | `log` fetches them; `entry_server` serves them on the peer |
 //! | a page is corrupt | `pages` fetches it from a member that has the same page |
 //! | a page is corrupt and not needed yet | `scrub` finds it by reading all pages after a start |
-//! | an entry hit a corrupt page | `replay` goes back to the checkpoint and applies the entries again |
-//! | a page that the start needs is corrupt | `opening` waits for it |
-//! | no member has the lost entries or pages any more | `reseed` continues from a snapshot |
-//! | a page cannot be repaired | `alarm` raises this member's own CORRUPT alarm |
-//! | the store has diverged, or the log cannot be applied | `outage` re-seeds it, or halts |
-//! | the data directory was put back from a copy | `rollback` stops voting until it has caught up |
+//! | an entry hit a corrupt page | `replay` returns to the store's last durable state and applies the entries again |
+//! | a page that the start needs is corrupt | `opening` delays the start until it is repaired |
+//! | no member has the lost entries or pages any more | `reseed` starts from a peer's snapshot |
+//! | a page cannot be repaired | `alarm` raises a CORRUPT alarm for this member alone |
+//! | the store differs from the majority's, or the log cannot be applied | `outage` replaces the store with a peer's, or stops serving |
+//! | the data directory was put back from an older copy | `rollback` stops voting until it has caught up |
 //!
 //! Invariant: data that cannot be verified is never served, and never the basis of a vote.
 //!

@@ -1,12 +1,15 @@
-//! Holds up a start whose store is corrupt or missing until other members have supplied what it lacks.
+//! Delays a member's startup while its store is corrupt or missing, until other members have
+//! supplied the lost data.
 //!
-//! Every start reads the meta pages, the freelist, the roots, and the records of alarms, members and
-//! leases. While one of those pages is corrupt, the replica takes no part in Raft. To the others it
-//! is down, which is always safe. A store that is lost entirely is replaced (`reseed.rs`).
+//! To open the store, a member must read its meta pages (which point to everything else), its
+//! freelist, its B+tree roots, and the records of alarms, members and leases. While one of those
+//! pages is corrupt, the member takes no part in Raft. Its peers see it as down, which is always
+//! safe. A store that is lost entirely is replaced by a peer's (`reseed.rs`).
 //!
 //! Invariants:
 //! - Nothing reads the store before it is open.
-//! - A member that has never had a peer refuses to start instead, because it has no member to repair from.
+//! - A member that has never had a peer has no source for a repair, so it refuses to start instead
+//!   of waiting.
 
 use engine::engine::{Engine, OpenError};
 use engine::page::map::{Corruption, PageMap};

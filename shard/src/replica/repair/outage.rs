@@ -1,11 +1,13 @@
-//! Takes a store out of service that cannot be used, and cannot be rebuilt from its own checkpoint and log.
+//! Takes a store out of service when it is unusable and cannot be rebuilt from this member's own
+//! files. This state is called an outage.
 //!
-//! A member with peers re-seeds itself: it fetches a newer checkpoint from one of them. A member
-//! without peers halts: it keeps running to report the cause, and serves no data.
+//! A member with peers then replaces its store with a newer copy from one of them. A member without
+//! peers halts: it keeps running to report the cause, and serves no data.
 //!
 //! Invariants:
 //! - During an outage nothing is read from the store or applied to it.
-//! - A re-seeding member still votes and appends, but does not campaign, and gives up its leadership.
+//! - While a member replaces its store, it still votes and appends entries. It does not campaign,
+//!   and it gives up its leadership.
 
 use api::Command;
 use engine::page::map::{Corruption, PageMap};

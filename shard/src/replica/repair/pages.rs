@@ -1,12 +1,17 @@
-//! Repairs corrupt pages by fetching them from other members, whose stores are identical page by page.
+//! Repairs corrupt pages by fetching them from other members, whose stores are identical page by
+//! page.
 //!
 //! Invariants:
-//! - A page is written only if it has the checksum that its parent records, so it does not matter which
-//!   member sent it.
-//! - No interval ends during a repair, so the page cannot be freed and reused meanwhile.
-//! - Repairs are written through the staging file, and never while a snapshot uses it.
-//! - Whatever waits for a page continues when it is repaired, and fails when it is given up.
-//! - If applying needs a page that no member has any more, a snapshot replaces the entire store.
+//! - A page is written only if it has the checksum that its parent in the B+tree records, so it
+//!   does not matter which member sent it.
+//! - No checkpoint (a write of the store's changed pages) begins during a repair. Freed pages
+//!   become reusable only through checkpoints, so the corrupt page cannot be reused meanwhile.
+//! - Fetched pages are written by way of the staging file, the temporary file that also receives
+//!   snapshots. The two uses never overlap.
+//! - A request that waits for a page continues when the page is repaired, and fails when the repair
+//!   is abandoned.
+//! - If applying an entry needs a page that no member has any more, a snapshot replaces the entire
+//!   store.
 //!
 //! Source: docs/design/repair.md.
 

@@ -1,12 +1,13 @@
-//! Recovers from an entry that hit a corrupt page, by going back to the last checkpoint and applying
-//! the entries after it again.
+//! Recovers from a log entry that hit a corrupt page while it was being applied. The store goes
+//! back to its last checkpoint (its durable state at an earlier log index), and the entries since
+//! then are applied again.
 //!
-//! An entry that fails halfway leaves a store that is neither the one before it nor the one after it.
-//! Once the page is repaired, the store is reopened at its newest durable checkpoint. The entries after
-//! that are in memory, and give the same result, because applying depends only on the entry and the state.
+//! This is necessary because the failed entry leaves the store half changed. The replay begins once
+//! the page is repaired. The entries are still in memory. They give the same results as before,
+//! because applying depends only on the entry and the state.
 //!
 //! Invariants:
-//! - Nothing reads the store until it is back where it was.
+//! - Nothing reads the store until the replay has reached the entry that failed.
 //! - Responses and events of replayed entries are not sent again.
 //! - The entry that failed is the next one to be applied normally.
 

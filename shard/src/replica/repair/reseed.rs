@@ -1,13 +1,15 @@
-//! Continues a start from another member's snapshot, when no member has the entries or pages that
-//! this one has lost.
+//! Lets a member start from another member's snapshot, when it has lost log entries or pages that
+//! no peer can supply individually.
 //!
-//! The snapshot replaces the store, and the log as far as it reaches. Until it is installed, this
-//! member takes no part in Raft.
+//! The snapshot replaces the store, and the log up to the snapshot's last entry. Until the snapshot
+//! is installed, this member takes no part in Raft.
 //!
 //! Invariants:
-//! - An entry that this member has acknowledged stays durable. Entries after the snapshot are dropped
-//!   only if the log conflicts with the snapshot's last entry, because then none of them was committed.
-//! - If the log has lost that very entry but has the next one, the snapshot is not used.
+//! - An entry that this member has acknowledged stays durable. Entries after the snapshot are
+//!   dropped only if the log conflicts with the snapshot's last entry, because then none of them
+//!   was committed.
+//! - If the log has lost its entry at the snapshot's last index but has the next one, a conflict
+//!   cannot be ruled out, so the snapshot is not used.
 //! - The term never decreases, and the vote is kept unless the term rises.
 //!
 //! Source: Raft thesis, section 3.5; docs/design/repair.md.

@@ -1,13 +1,18 @@
-//! Detects that this member's data directory was put back from an older copy, and drives the recovery.
+//! Detects that this member's data directory was put back from an older copy, and drives the
+//! recovery.
 //!
-//! A member sends each peer a watermark of its durable state about once a second. The peer stores it and
-//! repeats it in its next hello. A member that is behind its own watermark may have forgotten votes and
-//! entries, and goes through Raft's recovery (`raft/src/recovery.rs`).
+//! About once a second, a member sends each peer a watermark: a summary of its durable state,
+//! including its term and a committed index. The peer stores the watermark, and sends it back in
+//! the handshake of their next connection. A member whose state is older than its returned
+//! watermark may have forgotten votes and entries. It then goes through Raft's recovery
+//! (`raft/src/recovery.rs`).
 //!
 //! Invariants:
-//! - A peer's watermark is checked before any of its Raft messages is handled.
+//! - The watermark that a peer returns is checked before any Raft message from that peer is
+//!   handled.
 //! - The recovery is recorded in the WAL, so a restart does not end it.
-//! - No watermark is sent during a recovery, so the peers keep their evidence until it is over.
+//! - No watermark is sent during a recovery, so the peers keep the old one, which proves the
+//!   rollback, until the recovery is over.
 //!
 //! Source: docs/disaster-recovery.md.
 

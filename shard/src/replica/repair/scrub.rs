@@ -1,8 +1,9 @@
-//! Reads and verifies every page once, in the background: after a start, after a snapshot, and after a
-//! page was lost.
+//! The scrub: a background pass that reads every page of the store and verifies its checksum. It
+//! runs after a start, after a snapshot is installed, and after a page could not be repaired.
 //!
-//! Until then any page may be corrupt, so each command is preflighted, which costs it a tree search.
-//! The scrub finds corrupt pages before a client needs them, and ends that cost.
+//! The scrub finds corrupt pages before a client needs them. Until it ends, any page may be
+//! corrupt, so the pages that a write will need are verified before the write is proposed. That
+//! check costs a tree search per write, and stops when the scrub ends.
 //!
 //! Invariants:
 //! - A scrub ends only when every page in use has been verified.

@@ -1,9 +1,12 @@
-//! Copies a staged snapshot over the store.
+//! Installs a received snapshot, by copying its pages over the store from the staging file (the
+//! temporary file that received them).
 //!
 //! Invariants:
-//! - The order is: the staging file is durable, the WAL's install record is durable, the pages are
-//!   copied and durable, the meta page is durable, the store is opened.
-//! - From the record on, nothing reads the store and nothing is applied.
+//! - Each of these is durable before the next begins: the staging file, a WAL record that announces
+//!   the install, the copied pages, and the meta page that points to them. Only then is the store
+//!   opened.
+//! - From the WAL record until the store is opened, nothing reads the store and no entry is
+//!   applied.
 //! - After a crash at any point, the next start repeats the copy or finds it complete.
 
 use engine::engine::OpenError;

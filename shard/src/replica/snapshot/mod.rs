@@ -1,7 +1,8 @@
-//! Snapshots: copying one member's checkpoint to a member that lags behind the log or has lost data.
+//! Snapshots: copying one member's checkpoint (its store as written to disk) to a member that is
+//! too far behind to catch up from the log, or that has lost data.
 //!
 //! Replicas are identical page by page, so only the pages that differ are transferred. `send.rs`
-//! serves pages, `receive.rs` fetches them into the staging file (`staging.rs`), and `install.rs`
+//! serves pages, `receive.rs` fetches them into a temporary file (`staging.rs`), and `install.rs`
 //! copies them over the store.
 //!
 //! Invariant: the local store is unchanged until everything that was received is durable.

@@ -1,13 +1,17 @@
-//! Fetches another member's checkpoint into the staging file.
+//! The receiving side of a snapshot: fetches another member's checkpoint (its store as written to
+//! disk) into a temporary file.
 //!
-//! The receiver walks the sender's trees and requests the pages whose checksums differ from its own.
+//! The receiver walks the sender's B+trees, and requests only the pages whose checksums differ from
+//! those of its own pages.
 //!
 //! Invariants:
-//! - There is one attempt at a time. Meanwhile the local store keeps serving, and no interval ends, so a
-//!   page that was found to be equal stays equal.
-//! - The pages that are requested and not yet synced are bounded.
-//! - A failed attempt leaves its pages to the next one in this process.
-//! - Raft learns of the snapshot only when all its pages and its manifest are durable.
+//! - There is one attempt at a time.
+//! - During an attempt the local store keeps serving, but begins no checkpoint of its own. A local
+//!   page that was found equal to the sender's is therefore not overwritten.
+//! - The number of pages that are requested and not yet synced is bounded.
+//! - The next attempt reuses the pages that a failed one fetched, unless the process has restarted.
+//! - Raft learns of the snapshot only when all its pages, and the manifest that lists them, are
+//!   durable.
 
 use bytes::Bytes;
 use engine::page::checkpoint::PageBytes;

@@ -1,10 +1,14 @@
-//! Serves the pages of durable checkpoints to members that fetch a snapshot or repair a page.
+//! Sends pages of this member's on-disk store to members that are fetching a snapshot or repairing
+//! a corrupt page.
 //!
 //! Invariants:
-//! - A page that is sent has the requested checksum. Otherwise the response says that it is gone.
-//! - Pages are sent at a bounded rate, so that the group's own work continues.
-//! - The requests that wait are bounded, and a snapshot connection that exceeds the bound is closed.
-//! - A receiver that falls silent is reported to Raft, which then decides again what it needs.
+//! - A request names each page's checksum. If the local page does not have that checksum, the
+//!   response says that the page is gone.
+//! - Pages are sent at a bounded rate, so that replication and client requests continue.
+//! - The requests that wait are bounded, and a snapshot connection that exceeds the bound is
+//!   closed.
+//! - A receiver that falls silent is reported to Raft, which then decides again what that follower
+//!   needs.
 
 use std::collections::{BTreeMap, VecDeque};
 

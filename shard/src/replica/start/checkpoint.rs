@@ -1,6 +1,10 @@
-//! Chooses the checkpoint that a start continues from, given the two meta pages and the log.
+//! Chooses the checkpoint (a durable version of the store) from which a member starts.
 //!
-//! Invariant: a checkpoint is used only if the log reaches back to it.
+//! The store's file holds up to two checkpoints, each described by a meta page. The choice depends
+//! on which of them are intact, and on which entries the log still has.
+//!
+//! Invariant: a checkpoint is used only if the log reaches back to it, so that the later entries
+//! can be replayed.
 
 use engine::page::map::{Corruption, PageMap};
 use engine::page::meta::{Meta, MetaCorrupt, SlotState, check_meta, choose_meta};

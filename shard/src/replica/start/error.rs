@@ -1,4 +1,4 @@
-//! The reasons why a shard refuses to start, each with the operator's remedy.
+//! The reasons why a replica refuses to start from its files, each with the operator's remedy.
 
 use engine::engine::OpenError;
 use engine::page::map::Corruption;

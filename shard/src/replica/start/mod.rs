@@ -1,9 +1,13 @@
-//! Recovers a replica from its files: the newest valid checkpoint, then the WAL after it, then Raft.
+//! Recovers a replica from its files at startup. It opens the newest valid checkpoint (the store as
+//! written to disk at one log index), reads the later entries from the WAL, and creates the Raft
+//! node.
 //!
 //! Invariants:
-//! - Everything that is read here has been synced again by the driver, so it survives the next crash.
+//! - Everything that is read here was first synced again by the server's I/O layer, so it survives
+//!   the next crash.
 //! - Entries that the checkpoint contains are never applied again.
-//! - A hole in the log after the checkpoint is never skipped. It is repaired, or the start is refused.
+//! - Entries that are missing from the log after the checkpoint are never skipped. They are fetched
+//!   from peers, or the start is refused.
 //!
 //! Source: docs/design/storage.md.
 

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - Corruption that could hide acknowledged entries is never mistaken for the end of the log.
-//! - Corruption in a segment that is no longer needed is ignored.
-//! - If a disk read error caused the refusal, the error message says so.
+//! - Corruption in a WAL file that is no longer needed is ignored.
+//! - If a disk read error prevents the start, the error message says so.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

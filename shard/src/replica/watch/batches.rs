@@ -1,10 +1,11 @@
-//! Groups the watch events of one revision range into one message per core.
+//! Groups outgoing watch events into one message per core (event-loop thread). Each core then
+//! encodes the events for the watch streams that it serves.
 //!
 //! Invariants:
-//! - A delivery that exceeds its stream's credit or the memory budget is not charged. Its watch
-//!   reads the events from history later.
-//! - Each batch is charged for the memory that encoding it will take, until its core has encoded
-//!   it.
+//! - A watch gets no events here if its stream's flow-control window is used up, or if they do not
+//!   fit in the memory budget. It reads them from the store's history later.
+//! - The memory that encoding a message will take counts against the budget until its core has
+//!   encoded it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

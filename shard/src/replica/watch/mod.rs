@@ -1,13 +1,15 @@
 //! Serves watch streams: creates and cancels watches, publishes the events of applied entries, and
 //! lets watches that have fallen behind catch up from history.
 //!
-//! The engine's registry decides which events match which watch.
+//! The storage engine's registry of watches decides which events match which watch.
 //!
 //! Invariants:
-//! - A stream is sent no more bytes of events than it has credit for, except that the last delivery
-//!   may overdraw it.
-//! - Nothing is buffered for a watch without credit or memory. It becomes unsynced instead.
-//! - Events and notices share one queue, so a progress notice follows the events that it covers.
+//! - Each stream has a flow-control window in bytes, its credit. Events are sent only while credit
+//!   is left, although the last delivery may exceed it.
+//! - Nothing is buffered for a watch when credit or memory runs out. The watch falls behind (etcd's
+//!   "unsynced") and catches up later.
+//! - Events and progress notifications share one queue, so a notification follows the events that
+//!   it covers.
 
 mod batches;
 

@@ -1,13 +1,17 @@
-//! Delays the addition of a member until the leader has a checkpoint to send it.
+//! Delays the addition of a cluster member until the leader has a checkpoint (its store as written
+//! to disk) that it can send to the new member as a snapshot.
 //!
-//! A new member starts empty and needs a snapshot, yet its vote counts as soon as its addition is
-//! applied. Suppose a group without a checkpoint adds a voter and then loses another. Its quorum
-//! needs the new member, the new member needs a checkpoint, and a checkpoint is a command that
-//! needs the quorum: the group would be stuck forever.
+//! A new voter starts empty, yet it counts towards the quorum as soon as its addition is applied.
+//! Suppose that a group without a checkpoint adds a voter, and one of the old voters then fails.
+//! The quorum now needs the new member, and the new member needs a checkpoint. But a checkpoint is
+//! requested through a log entry, which needs the quorum. The group would be stuck forever.
 //!
 //! Invariants:
-//! - The leader appends no addition until it has a durable checkpoint that reaches the start of its
-//!   log. So any member that holds the addition knows that checkpoint's command to be committed.
+//! - The leader appends an addition only when it has a durable checkpoint and all log entries after
+//!   it.
+//! - The entry for that checkpoint is thus committed before the addition is sent. A follower that
+//!   receives the addition also receives that commit index, so it needs no quorum to write the
+//!   checkpoint.
 //! - The additions that wait are bounded, and no other command waits behind them.
 //!
 //! Source: docs/design/replication.md.

@@ -1,10 +1,12 @@
-//! Forwards proposals and lease requests to the leader, and accepts forwarded proposals on the leader.
+//! Forwards proposals and lease requests to the leader, and accepts forwarded proposals on the
+//! leader.
 //!
 //! Invariants:
-//! - A proposal is sent once, to one leader, for that leader's term. No other leader appends that
-//!   copy, nor does the same leader in a later term.
-//! - A proposal that was not sent, was refused by the receiver, or whose term ended without it is
-//!   held for the next leader. Clients see a pause rather than an error. The held bytes are bounded.
+//! - A forwarded proposal is addressed to one leader and one term, and is sent to that leader once.
+//!   It cannot be appended in any other term.
+//! - A proposal is held for the next leader if it could not be sent, if the leader refused it, or
+//!   if the term ended without committing it. Clients see a pause rather than an error. The held
+//!   bytes are bounded.
 //! - A member never forwards a proposal that was forwarded to it.
 //!
 //! Source: docs/design/replication.md.

@@ -1,7 +1,8 @@
 //! The write path of a replica, from a client's command to the leader's log.
 //!
 //! A command passes these stages in order:
-//! 1. [`Writes::submit`] checks capacity, names the caller, and checks the quota (`quota.rs`).
+//! 1. [`Writes::submit`] checks that there is capacity for another proposal, adds the caller's
+//!    identity to the command, and checks the storage quota (`quota.rs`).
 //! 2. `preflight.rs` verifies the pages that the command needs, if any may be corrupt.
 //! 3. `propose.rs` appends it on the leader, or `forward.rs` sends it there.
 //! 4. `pending.rs` remembers the client until `../apply.rs` applies the entry.

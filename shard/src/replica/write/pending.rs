@@ -1,8 +1,11 @@
-//! Tracks this member's proposals until they are applied, by the counter stored in each entry.
+//! Tracks this member's proposals until they are applied. Each proposal gets a number from a
+//! counter. The number is stored in its log entry, and identifies the waiting client when the entry
+//! is applied.
 //!
 //! Invariants:
-//! - Counters increase by one.
-//! - An entry from another member, or from an earlier start of this one, completes no proposal.
+//! - The numbers are consecutive.
+//! - An entry from another member, or from before this member's last restart, completes no
+//!   proposal.
 //! - Each proposal completes exactly once: when its entry is applied, when it is lost, or at its
 //!   deadline.
 //! - At most `PROPOSALS_PENDING_MAX` client proposals wait, and one slow proposal does not block

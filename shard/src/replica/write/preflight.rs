@@ -1,11 +1,14 @@
-//! Verifies the pages that a command will need before it is proposed.
+//! Checks, before a write command is proposed, that the store pages that it will need are not
+//! corrupt.
 //!
 //! An entry that hits a corrupt page cannot be applied, and cannot be taken out of the log either.
-//! So while the scrub has not verified all pages, each command is checked first.
+//! Each command is therefore checked first, until the scrub (a background pass over the whole
+//! store) has verified all pages.
 //!
 //! Invariants:
 //! - A command that would hit a corrupt page waits until the page is repaired, or is refused.
-//! - A long check runs in slices, and the commands that wait are bounded in number and size.
+//! - A long check is spread over several passes of the event loop.
+//! - The commands that wait are bounded in number and size.
 //! - A command may overtake one whose check takes longer. The two are concurrent, so their clients
 //!   must expect either order.
 //!

@@ -1,13 +1,15 @@
 //! Appends commands to the leader's log, and tracks this member's proposals until they are applied
 //! or lost.
 //!
-//! Besides clients' commands, a replica proposes tasks of its own, such as checkpoints and
-//! compaction steps, and alarms. At most one task and one alarm are in flight.
+//! Besides clients' commands, a replica proposes commands of its own: alarms, and background tasks
+//! such as writing the store to disk or removing compacted history. At most one alarm and one task
+//! are in flight.
 //!
 //! Invariants:
 //! - A proposal is appended at most once.
-//! - The replicated bytes are those that the session encoded, with the proposal ID filled in.
-//! - A proposal does not overtake one that is held for the next leader.
+//! - A client's command is encoded once, by the code that serves its connection. Those bytes are
+//!   replicated, with the proposal's ID filled in.
+//! - A proposal does not overtake an earlier one that is waiting for a leader.
 
 use std::collections::VecDeque;
 

@@ -3,8 +3,8 @@
 //! The quota counts pages in use rather than the size of the file. Freed pages are reused, so no
 //! defragmentation is needed to get back under it.
 //!
-//! Invariant: a write is refused only after the alarm is up or has failed, so that its client finds
-//! the alarm.
+//! Invariant: the refusal of a write is sent only after the alarm has been raised, or the attempt
+//! to raise it has failed. A client that then lists the alarms therefore finds it.
 
 use api::AlarmType;
 use engine::page::map::PageMap;
