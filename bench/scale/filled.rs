@@ -1,6 +1,6 @@
-//! Fills a member with keys, and measures its memory use, the time to count all keys, and its
-//! restart time. The keys are written either in order or shuffled. After the shuffled fill, the
-//! `steady` module also measures put latency.
+//! Fills a member with keys, in key order or shuffled, and measures its memory use and the time to
+//! count all keys. After a shuffled fill it also measures the restart time, and runs the
+//! put-latency benchmark in `steady.rs`.
 
 use std::time::{Duration, Instant};
 

@@ -2,11 +2,10 @@
 //! watch must resume after a reconnect.
 //!
 //! Invariants:
-//! - A message holds complete revisions, in order.
-//! - A watch resumes after the last revision delivered (`next_revision`), however often the
-//!   connection fails.
-//! - The bytes that the server may still send (its *credit*) plus the bytes queued for the user
-//!   equal the watch's flow-control window.
+//! - Each message on a watch's stream holds complete revisions, in order.
+//! - A watch resumes after the last revision delivered, however often the connection fails.
+//! - Each watch has a flow-control window. Its size equals the bytes queued for the user plus the
+//!   watch's *credit*, the bytes that the server may still send.
 //!
 //! Source: docs/format/wire.md.
 

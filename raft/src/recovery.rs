@@ -1,16 +1,16 @@
 //! Recovery of a replica that may have lost votes or log entries, for example because its disk was
 //! rolled back to an older copy.
 //!
-//! The replica requests a report from every other voter, with that voter's term and last log entry.
-//! The reports cover what it may have forgotten. Any candidate that it voted for is among those
-//! voters, and every entry that it helped to commit is also held by one of them.
+//! The replica asks every other voter to report its term and last log entry. That bounds what the
+//! replica may have forgotten: any candidate that it voted for is among those voters, and every
+//! entry that it helped to commit is also held by one of them.
 //!
 //! Invariants:
 //! - Until every other voter has reported, the replica acknowledges nothing and grants no vote.
 //! - It never votes in a term that was reported, because it may have voted in that term already.
-//! - Until its log is as up to date as every reported log, it does not campaign, and it votes only
-//!   for a candidate whose log is. A group can therefore elect a leader while several replicas are
-//!   recovering.
+//! - It campaigns only once its own log is as up to date as every reported log.
+//! - Before then it may vote, but only for a candidate whose log is as up to date as every reported
+//!   log. A group can therefore elect a leader while several replicas are recovering.
 //! - A leader that sends a report forgets what the recovering replica had acknowledged.
 //!
 //! Source: Michael, Ports, Sharma and Szekeres, "Recovering Shared Objects Without Stable Storage"

@@ -1,10 +1,10 @@
 //! Locks the directory that holds a member's write-ahead logs (WALs), and checks that it belongs to
-//! this member. `--wal-dir` can place it outside the data directory.
+//! this member. It is the data directory, unless `--wal-dir` names another.
 //!
 //! Invariants:
 //! - Two processes never use the same directory.
-//! - The first member to use a separate directory writes the random ID of its own data directory
-//!   there, and every other member is refused.
+//! - A `--wal-dir` directory belongs to the first member that uses it, and every other member is
+//!   refused. A file in it identifies the owner by the random ID of the owner's data directory.
 //! - A missing WAL, such as one on an unmounted disk, is an error. It is never silently replaced by
 //!   an empty one.
 //!

@@ -5,8 +5,9 @@
 //! just after the write whose revision it returned. The checks are:
 //! - Each read equals the result that the reference model of etcd (`model`) gives at its revision.
 //! - No call sees a write that was invoked after the call returned.
-//! - A call invoked after another returned is ordered after it.
-//! - Serializable reads may be stale, but revisions never decrease on one connection.
+//! - A call invoked after another returned is ordered after it, unless it is a read with etcd's
+//!   `serializable` flag, which may be stale.
+//! - Revisions never decrease on one connection, even for stale reads.
 //! - Each error response is correct at some revision that the call could have seen.
 //!
 //! Leases and compacted revisions have their own checkers, `leases` and `compaction`.

@@ -3,9 +3,9 @@
 //!
 //! Invariants:
 //! - All checks of an entry run before its first change.
-//! - An entry's revision is published (made visible to reads) with its last slice.
-//! - The resulting pages depend neither on how an entry is sliced nor on which member sends the
-//!   response.
+//! - An entry's revision becomes visible to reads only with its last slice.
+//! - An entry produces the same B+tree pages however it is sliced, and whether or not this member
+//!   builds the client's response.
 //!
 //! Source: etcd's server/etcdserver/apply and server/etcdserver/txn.
 

@@ -1,11 +1,12 @@
 //! A consistency check of a whole store. It is slow and meant for simulations and tests.
 //!
 //! It checks that:
-//! - every page is reached exactly once, so every overflow run (the consecutive pages of a long key
-//!   or value) has one owner;
-//! - every overflow run that a history event refers to has an owner;
-//! - the flags of tree entries, the lease attachments and the positions in history agree with the
-//!   stored key versions.
+//! - every page is reached exactly once from the tree roots;
+//! - each long key or value that is stored in pages of its own (an overflow run) belongs to exactly
+//!   one tree entry;
+//! - the history of events refers only to overflow runs that belong to an entry;
+//! - the history of events, the keys attached to each lease and the flags of tree entries all agree
+//!   with the stored key versions.
 
 use std::collections::BTreeMap;
 

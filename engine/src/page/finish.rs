@@ -1,17 +1,16 @@
-//! Prepares the writes of a checkpoint. It checksums the modified (dirty) pages bottom-up, and
-//! builds the freelist pages and the meta page, which holds the tree roots. It also reads the
-//! freelist back when a checkpoint is opened.
+//! Prepares the writes of a checkpoint: checksums the modified (dirty) pages, and builds the
+//! freelist pages and the meta page, which holds the tree roots. It also reads the freelist back
+//! when a checkpoint is opened.
 //!
-//! Leaves that are unlikely to change again may be checksummed early. The other pages are
-//! checksummed at the end of the *interval* (the span between two checkpoints), over any number of
-//! calls, and each parent then receives its children's checksums.
+//! A parent stores its children's checksums, so pages are checksummed bottom-up, in one pass that
+//! may take several calls. Leaves that are unlikely to change again may be checksummed before that
+//! pass. Branches never are.
 //!
 //! Invariants:
 //! - Every dirty page is reached exactly once from the tree roots, or is part of an overflow run
 //!   (the consecutive pages of a long key or value).
 //! - A checksummed page refers only to checksummed pages.
-//! - Only leaves are checksummed early.
-//! - No page changes between the first checksumming call and the end of the interval.
+//! - Once the pass has begun, no page changes until the checkpoint's writes are prepared.
 
 use zerocopy::little_endian::{U16, U64};
 use zerocopy::{FromBytes, IntoBytes};

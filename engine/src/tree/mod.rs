@@ -1,8 +1,9 @@
 //! A copy-on-write B+tree with byte-string keys.
 //!
-//! Each entry has a value and two flags: a weight of 0 or 1, and a *visit* flag that makes bulk
-//! removal read the entry. Every branch stores a [`Summary`] of each child (entry count, total
-//! weight, any visit flag), so ranges can be counted in logarithmic time.
+//! Every branch stores the totals of each child's entries (a [`Summary`]), so a range can be
+//! counted in logarithmic time. An entry has a *weight* of 0 or 1, which lets a count leave out
+//! entries such as tombstones. Bulk removal frees whole leaves without reading them, so an entry
+//! that needs cleanup carries a *visit* flag, which forces the read.
 //!
 //! A [`Tree`] is a small value, and every operation takes the [`Store`] that holds its pages. If a
 //! modifying operation returns `Corruption`, the tree and the store may be partly modified and must

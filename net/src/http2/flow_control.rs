@@ -2,15 +2,16 @@
 //!
 //! - [`ReceiveWindow`] is the flow-control window of a stream or a connection.
 //! - [`InputBudget`] is the memory that all connections of a thread share for incomplete requests.
-//!   A *grant* is a reservation from it for one large message, and enlarges the windows by that
-//!   message's size.
 //! - [`FrameBudget`] rate-limits frames that are cheap to send but make work for the server.
 //!
+//! A message that is larger than the normal window stalls until memory for all of it is reserved
+//! from the `InputBudget`. That reservation is called a *grant*, and it enlarges the stream's and
+//! the connection's window by the message's size.
+//!
 //! Invariants:
-//! - Right after a WINDOW_UPDATE, what the client may still send plus what is buffered is at most
-//!   the window's base size plus its grants (`available + held <= base + reserved`).
-//! - A partial message larger than the base window therefore stalls until it gets a grant, and a
-//!   message with a grant can always be completed.
+//! - A WINDOW_UPDATE never lets a client fill more buffer space than the normal window plus the
+//!   grants.
+//! - A message with a grant can always be completed.
 //!
 //! Source: RFC 9113, section 5.2.
 
@@ -18,6 +19,9 @@ use super::frame::{ConnectionError, ErrorCode};
 use super::limits::{BUDGET_MAX, BUDGET_PER_MESSAGE, WINDOW_BYTES_MAX};
 
 /// The receive window of a stream or of the connection. All fields are in bytes.
+///
+/// Right after a WINDOW_UPDATE, `available + held <= base + reserved`: what the client may still
+/// send plus what is buffered is at most the normal window plus its grants.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReceiveWindow {
     available: i64,

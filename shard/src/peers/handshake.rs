@@ -2,17 +2,13 @@
 //! records the peer's identity in the WAL, and then opens the connection for traffic.
 //!
 //! That identity includes the random ID of the peer's data directory and the peer's *incarnation*,
-//! a number that rises with each start.
+//! a number that rises with each start. They reveal a data directory that was replaced or rolled
+//! back to an old copy.
 //!
 //! Invariants:
-//! - A hello is refused, with a log line, if its cluster ID or its epoch (a number that
-//!   `--force-new-cluster` raises) differs from this member's.
-//! - It is also refused if the peer was removed, if its data-directory ID differs from the recorded
-//!   one, or if its release is too old for the cluster version.
 //! - No message is delivered before the peer's identity is durable in this member's WAL.
-//! - A peer that is not in the Raft configuration yet is admitted, with the URLs from its hello.
-//! - A peer that runs on an old copy of its data directory learns this from this member's hello and
-//!   recovers. A peer of release 0.1 cannot recover, so it is refused.
+//! - A hello that fails validation is refused and logged. `check_hello` lists the reasons.
+//! - A peer need not be in the Raft configuration yet. Its URLs are then taken from its hello.
 //!
 //! Source: docs/design/replication.md.
 
@@ -167,6 +163,14 @@ impl Peers {
         self.warn(warning, fields, fx);
     }
 
+    /// Decides whether to refuse a hello. The main reasons are:
+    /// - Its cluster ID or its epoch (which `--force-new-cluster` raises) is not this member's.
+    /// - The peer was removed, or its release is too old for the cluster version.
+    /// - Its data-directory ID differs from the recorded one.
+    ///
+    /// A peer that runs on an old copy of its data directory is admitted, because it detects the
+    /// rollback from this member's hello and recovers. Release 0.1 cannot do that, so such a peer
+    /// of that release is refused.
     fn check_hello(&self, hello: &Hello, context: &HandshakeContext<'_>) -> Result<(), Refusal> {
         self.own_hello.check(hello)?;
         if context.removed_ids.binary_search(&hello.from_member).is_ok() {

@@ -1,15 +1,14 @@
 //! Fuzzes the HTTP/2 server, including HPACK, gRPC message framing and gzip.
 //!
-//! The server is driven by its test helper `fuzz_feed`, which feeds bytes to a connection in pieces
-//! and performs an action after each piece.
+//! The server's test helper `fuzz_feed` passes bytes to a connection in pieces. Between pieces it
+//! may advance time, send a response or start a shutdown, as the input directs.
 //!
-//! Input: a mode byte, which selects whether the rest is raw input for `fuzz_feed`, gzip data or a
-//! list of frames. A frame starts with a byte that selects the size of its pieces and the action
-//! after the last one. Its type, flags, stream and length-prefixed payload follow.
+//! Input: the first byte selects whether the rest is raw input for `fuzz_feed`, gzip data, or a
+//! list of HTTP/2 frames (see `frames`).
 //!
 //! Invariants:
 //! - A closed connection has released all its streams and memory (checked by `fuzz_feed`).
-//! - Inflating a message never exceeds the given limit.
+//! - A decompressed message never exceeds the size limit.
 
 #![no_main]
 
@@ -32,6 +31,9 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
 });
 
 /// Builds a preface and frames with correct lengths, in the input format of `fuzz_feed`.
+///
+/// In `input`, each frame is a schedule byte (see `push_chunks`), then its type, flags, stream and
+/// length-prefixed payload.
 fn frames(mut input: Input<'_>) -> Vec<u8> {
     let mut script = Vec::new();
     push_chunks(&mut script, PREFACE, IDLE | 2);

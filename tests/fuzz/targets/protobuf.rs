@@ -3,10 +3,8 @@
 //!
 //! Input: one protobuf message, which every decoder reads.
 //!
-//! The prost crate serves as the reference. If prost and a decoder both accept a message, prost
-//! encodes the message again.
-//!
-//! Invariant: the decoder accepts prost's encoding too, and reads the same request from it.
+//! Invariant: if a decoder and the prost crate both accept the input, the decoder reads the same
+//! request from the input as from prost's re-encoding of it.
 
 #![no_main]
 

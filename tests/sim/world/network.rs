@@ -1,8 +1,8 @@
 //! The simulated network: TCP connections with latency, bandwidth limits, partitions and breaks.
 //!
-//! A partition blocks one direction between two hosts. It delays bytes in flight until it heals,
-//! unless the connection breaks first. A connection may break in the middle of a frame, and bytes
-//! may be dropped from it, as by a faulty middlebox.
+//! A partition blocks one direction between two hosts. Bytes in flight arrive after the partition
+//! heals, unless the connection breaks first. A connection may break in the middle of a message. It
+//! may also lose bytes without breaking, as it would behind a faulty middlebox.
 //!
 //! Invariants:
 //! - The bytes of one connection arrive in order. Different connections have independent delays.

@@ -1,12 +1,10 @@
-//! A cursor over all events in revision order.
+//! A cursor over all of the store's events (puts and deletions) in revision order.
 //!
-//! Most events are stored in the history tree. A large deletion is instead stored as a *range
-//! tombstone*, a separate tree of the deleted keys. The cursor derives one delete event from each
-//! key that was live in that tree, and merges the two sources.
+//! It merges two sources. Most events are entries of the *history tree*, a B+tree ordered by
+//! revision. A large deletion instead moves its keys into a tree of their own, called a *range
+//! tombstone*. The cursor yields one delete event for each key that this deletion removed.
 //!
-//! Invariants:
-//! - The revision of a range tombstone has no events in the history tree, so the two sources never
-//!   interleave within a revision.
+//! Invariant: all events of one revision come from the same source.
 
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Content, Position, Record, Version};

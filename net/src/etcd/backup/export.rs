@@ -1,17 +1,12 @@
 //! Exports the store's newest revision as an etcd backup file. The export is incremental: each call
 //! does a bounded amount of work and returns at most one piece of the file.
 //!
-//! The file holds what etcd would hold after a compaction at that revision: the key versions from
-//! earlier revisions that are still current, then every put and deletion of the revision itself.
-//! Deletions are included because a watch may start at that revision. If the revision has no put or
-//! deletion, a deletion without a key is written instead, because etcd's tools read the store's
-//! revision from the last record.
-//!
-//! The first pages of the file refer to its last page, so the store is read twice: once to measure
-//! the file and once to write it.
+//! The file holds what etcd would hold after a compaction at that revision. The first pages of the
+//! file refer to its last page, so the store is read twice: once to measure the file and once to
+//! write it.
 //!
 //! Invariants:
-//! - Both passes see the same versions.
+//! - Both passes see the same key versions.
 //! - A call that hits a corrupt page can be repeated after the page is repaired from another
 //!   member's copy.
 //! - A compaction past the backup's revision ends the export with an error.
@@ -145,6 +140,11 @@ impl Export {
     }
 
     /// Continues writing the key bucket. Returns true when it is complete.
+    ///
+    /// The bucket holds the older key versions that are still current, then every put and deletion
+    /// of the backup's revision. Deletions are included because a watch may start at that revision.
+    /// If the revision has no put or deletion, a deletion without a key is written instead, because
+    /// etcd's tools read the store's revision from the last record.
     fn write_keys<M: PageMap>(
         &mut self,
         engine: &Engine<M>,

@@ -1,10 +1,12 @@
 //! The messages of the etcd v3 API as owned structs, generated from `net/proto/*.proto`, where
 //! their fields are documented.
 //!
-//! The generated files are committed, so a build needs no generator; `tests/proto_generated.rs`
-//! checks that they are current. They serve infrequent RPCs and are the reference in tests.
-//! Frequent requests and responses have hand-written codecs in [`super::decode`] and
-//! [`super::encode`].
+//! The server uses these structs for infrequent RPCs. Frequent requests and responses have
+//! hand-written codecs in [`super::decode`] and [`super::encode`], which tests compare with these
+//! structs.
+//!
+//! The generated files are committed, so a build needs no generator. `tests/proto_generated.rs`
+//! checks that they are current.
 #![allow(missing_docs)]
 
 #[rustfmt::skip]

@@ -1,13 +1,12 @@
 //! Maps the page file, which holds the store's B+trees, into memory.
 //!
-//! Installing a Raft snapshot can replace the whole file by a rename. The worker thread that does
-//! so passes the new file to the event-loop thread through a shared slot, `Exchange`, and gets the
-//! old file back the same way.
+//! Installing a Raft snapshot can replace the whole file by a rename. A worker thread then puts the
+//! new file into a shared slot, `Exchange`. The event-loop thread takes it and leaves the old file
+//! in its place, for the worker to close.
 //!
 //! Invariants:
 //! - A map is created once and is far larger than its file, so the file can grow without remapping.
-//! - The new file stays in the slot until the event loop takes it, and the old file stays there
-//!   until the worker drops it.
+//! - A file stays in the slot until the thread that it is meant for takes it.
 //!
 //! `page_file` explains why reading through the map is sound.
 

@@ -1,15 +1,15 @@
 //! Upgrades the cluster version, the replicated number that determines which kinds of log entries
 //! and records may be used.
 //!
-//! A cluster can hold several independent keyspaces, each with its own Raft group and its own
-//! cluster version. An operator requests the upgrade of the default keyspace. The remaining
+//! A cluster can hold several independent stores, called keyspaces, each with its own Raft group
+//! and its own cluster version. An operator requests the upgrade of the default keyspace. The other
 //! keyspaces then follow automatically.
 //!
 //! Invariants:
 //! - A requested upgrade is proposed only while every member is connected and supports the new
 //!   version.
-//! - No keyspace has a higher version than the default keyspace has committed, except where
-//!   `--force-new-cluster` needs it.
+//! - This module upgrades another keyspace only to a version that the default keyspace has
+//!   committed. (`--force-new-cluster` may raise a keyspace's version separately, in `force.rs`.)
 //!
 //! Source: docs/format/cluster-version.md.
 

@@ -1,9 +1,9 @@
-//! Sends log entries to other members that have lost them to disk corruption and request them
-//! (`log.rs`).
+//! Responds to requests for Raft log entries from members that have lost them to disk corruption.
+//! The requesting side is in `log.rs`.
 //!
 //! Invariants:
-//! - A response shows this member's log exactly as it is. If this member cannot be sure what its
-//!   log holds, it does not respond, and the requester tries again.
+//! - A response never misrepresents this member's log. If this member cannot be sure what the log
+//!   holds at the requested index, it does not respond, and the requester tries again.
 //! - The bytes served per timer tick are bounded, so that requests cannot starve the member's own
 //!   work.
 

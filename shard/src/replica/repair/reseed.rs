@@ -5,11 +5,10 @@
 //! is installed, this member takes no part in Raft.
 //!
 //! Invariants:
-//! - An entry that this member has acknowledged stays durable. Entries after the snapshot are
-//!   dropped only if the log conflicts with the snapshot's last entry, because then none of them
-//!   was committed.
-//! - If the log has lost its entry at the snapshot's last index but has the next one, a conflict
-//!   cannot be ruled out, so the snapshot is not used.
+//! - Log entries after the snapshot are dropped only if the log conflicts with the snapshot, which
+//!   proves that they were never committed. Other acknowledged entries stay durable.
+//! - A snapshot is not used if lost entries make it impossible to decide whether the log conflicts
+//!   with it.
 //! - The term never decreases, and the vote is kept unless the term rises.
 //!
 //! Source: Raft thesis, section 3.5; docs/design/repair.md.
@@ -34,7 +33,8 @@ enum OwnLog {
     Replaced,
     /// The entries after the snapshot are kept.
     Kept,
-    /// It cannot be determined whether the log matches the snapshot.
+    /// It cannot be determined whether the log matches the snapshot, for example because the log
+    /// has lost its entry at the snapshot's last index but has the next one.
     Unknown,
 }
 

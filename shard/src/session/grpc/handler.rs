@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! - Only a bidirectional stream may carry more than one request message.
-//! - The connections of a thread share one memory budget for input. Enlarged receive windows and
-//!   stream state may use only half of it, so that the rest is left for request messages.
+//! - The connections of a thread share one memory budget for input. Half of it is reserved for
+//!   request messages, so opening streams and enlarging flow-control windows cannot use it up.
 
 use api::status;
 use api::status::{Code, Status};
