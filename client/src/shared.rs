@@ -1,13 +1,15 @@
 //! The state that a client's handles and background tasks share: its connections, its watches and
 //! the retry logic for calls.
 //!
+//! New calls go to the *current* connection. A connection that is being replaced is *retired*: it
+//! only finishes the calls that it already has.
+//!
 //! Callers encode requests directly into the current connection's output buffer. The connection's
 //! task takes the whole buffer for one write.
 //!
 //! Invariants:
 //! - One mutex guards the state, and it is never held across an await.
-//! - At most one connection is current. A *retired* connection takes no new calls and only finishes
-//!   those that it has.
+//! - At most one connection is current.
 
 use std::ops::Deref;
 use std::pin::pin;

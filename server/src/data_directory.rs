@@ -7,10 +7,12 @@
 //! keyspace, and `wal-<name>/` and `<name>.pages` for each additional one.
 //!
 //! Invariants:
-//! - A directory that belongs to something else is refused before anything is written to it.
-//! - The identity is replaced atomically. Only the lock file and self-signed certificates are
-//!   created before it, so a first start that is killed at any point can be repeated.
-//! - A refused start neither creates nor changes an identity.
+//! - A directory that has unknown files and no identity file is refused before anything is written
+//!   to it.
+//! - The identity file is replaced atomically.
+//! - A first start creates only the lock file and self-signed certificates before it writes the
+//!   identity file, so it can be repeated if it is killed at any point.
+//! - A start that is refused neither creates nor changes the identity file.
 //! - Two processes never use the same directory.
 //!
 //! Source: docs/format/directory.md.

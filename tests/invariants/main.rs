@@ -1,9 +1,12 @@
 //! Deterministic tests for the invariants of replication, storage and request scheduling. Each test
 //! sets up the specific interleaving that would break one invariant.
 //!
-//! The tests run the production server logic in one process, with simulated I/O. They use either a
-//! whole cluster (`group`) or one member whose peers the test plays (`scripted`). README.md in this
-//! directory lists the invariants with their tests, and `listed` checks that list.
+//! The tests run the production server logic in one process, with simulated I/O. There are two
+//! harnesses: `group` runs a whole cluster, and `scripted` runs one member and lets the test act as
+//! its peers.
+//!
+//! README.md in this directory lists the invariants with their tests. The module `listed` checks
+//! that the list matches the tests.
 #![allow(clippy::unwrap_used)]
 
 mod auth;

@@ -1,11 +1,11 @@
-//! Fills a new store from a backup or from the readable parts of a corrupt checkpoint, before it
-//! serves requests.
+//! Fills a new store that does not serve requests yet. The data comes from a backup, or from the
+//! readable parts of a corrupt checkpoint.
 //!
 //! Invariants:
 //! - Key versions are loaded in the order in which they were written, so the revision never
 //!   decreases.
-//! - Nothing is compacted while loading. A backup's compaction is repeated afterwards by ordinary
-//!   log entries.
+//! - Loading never compacts. If a backup was compacted, the caller compacts the new store
+//!   afterwards with ordinary log entries.
 //! - Replicas that are loaded with the same input have identical pages.
 
 use std::collections::BTreeMap;

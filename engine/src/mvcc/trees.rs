@@ -1,17 +1,19 @@
-//! The B+trees of one store, with the basic operations on them: reading one key and writing one new
-//! version.
+//! The three B+trees of one store, with the basic operations on them: reading one key and writing
+//! one new version.
 //!
-//! `keys` holds the newest version of each key. `history` holds one event per change, with the
-//! version that the change replaced (its *undo record*). `system` holds metadata such as leases. A
-//! *range tombstone* is a subtree that a large deletion cut out of `keys`.
+//! - `keys` holds the newest version of each key.
+//! - `history` holds one event per change. The event includes an *undo record*: the version that
+//!   the change replaced.
+//! - `system` holds metadata such as leases.
 //!
 //! Invariants:
-//! - Every key that has an event in history has an entry in `keys` or in a range tombstone.
-//! - An event has the same position (revision and sub-revision) as the version that it wrote.
-//! - An overflow run (the consecutive pages of a long key or value) is owned by exactly one keys
-//!   entry or undo record.
-//! - In `keys`, live entries have weight 1 and deleted ones have weight 0, so the total weight of a
-//!   range is its number of live keys.
+//! - Every key that has an event in `history` has an entry in `keys`, or in a subtree that a large
+//!   deletion cut out of `keys` (a *range tombstone*).
+//! - An event has the same revision and sub-revision as the version that it wrote.
+//! - The overflow pages of a long key or value have exactly one owner: an entry of `keys` or an
+//!   undo record.
+//! - A tree sums the *weights* of its entries. In `keys`, a live key weighs 1 and a deleted key 0,
+//!   so the sum over a range is its number of live keys.
 //!
 //! Source: `docs/format/versions.md`.
 

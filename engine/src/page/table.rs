@@ -1,4 +1,5 @@
-//! A sparse two-level table indexed by page number. A lookup takes two memory reads.
+//! A sparse table indexed by page number. It is an array of *chunks*, each of which holds the
+//! entries of a fixed range of pages, so a lookup takes two memory reads.
 //!
 //! Invariants:
 //! - A chunk is allocated only while it has at least one entry.

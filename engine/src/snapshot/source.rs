@@ -1,12 +1,13 @@
-//! The sending side of a snapshot: reads requested pages from the page file.
+//! The sending side of a snapshot: reads from the page file the pages that the receiver requests. A
+//! request names the pages and their expected checksum.
 //!
-//! The sender keeps applying entries meanwhile. A checkpoint's pages stay unchanged while it is the
-//! newest durable one and for two more *intervals* (spans between checkpoints), because freed pages
-//! are not reused sooner. A receiver therefore has at least two intervals to fetch a checkpoint. If
-//! it requests a page that has been reused, it is directed to a newer checkpoint.
+//! The sender keeps applying entries and writing checkpoints during the transfer. Freed pages are
+//! reused only after a delay, so a checkpoint stays intact for two checkpoint intervals after a
+//! newer one becomes durable. A receiver that takes longer may request a page that has been reused,
+//! and is then directed to a newer checkpoint.
 //!
 //! Invariants:
-//! - The bytes returned always match the requested checksum.
+//! - The bytes returned always match the checksum in the request.
 
 use super::RunRequest;
 use crate::page::checkpoint::PageWrite;

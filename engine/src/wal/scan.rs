@@ -1,9 +1,10 @@
 //! Finds *frames* (checksummed batches of records) in the files of the write-ahead log. A frame is
-//! found by the header in its first block, or by the copy of that header in its last block.
+//! found by the header in its first block, or by the copy of that header in its last block. Whether
+//! the frames form an unbroken sequence is for the caller to check.
 //!
 //! Invariants:
-//! - A header is returned only if this log wrote it at the position where it was found. The caller
-//!   decides whether the frame continues the frames before it.
+//! - A header is returned only if it holds this log's ID and the position at which its frame was
+//!   found.
 //! - A block that the device cannot read is treated as zeros, so it counts as corruption and not as
 //!   an I/O error.
 

@@ -1,14 +1,14 @@
-//! The send queue of a connection to another member. It batches messages into frames.
+//! Queues the messages to send on a connection to another member, and batches them into frames.
 //!
-//! There are two queues, called *lanes*. The control lane holds small, urgent messages such as
-//! votes and heartbeats. The bulk lane holds log appends and large messages.
+//! Each message waits in one of two queues, called *lanes*. The control lane holds small, urgent
+//! messages such as votes and heartbeats. The bulk lane holds log appends and large messages.
 //!
 //! Invariants:
 //! - Control frames are sent before bulk frames, and each lane keeps its order.
 //! - A frame's header is filled in when the frame is taken for sending, because only then is its
 //!   sequence number known.
-//! - A full lane accepts no message. A lane that is not yet full accepts a message even if that
-//!   takes it over its limit, because otherwise a large message could never be sent.
+//! - A lane accepts messages until it has reached its size limit. The last one may take it over the
+//!   limit, because otherwise a large message could never be sent.
 
 use std::collections::VecDeque;
 

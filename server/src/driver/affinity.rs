@@ -1,9 +1,11 @@
 //! Chooses the CPUs that a member's threads run on.
 //!
 //! Invariants:
-//! - Only the event-loop threads (called cores) are pinned. A worker thread may run on every CPU of
-//!   the process, although it inherits the affinity mask of the thread that starts it.
-//! - Members on the same host put their first event-loop thread, the busiest, on different CPUs.
+//! - Only the event-loop threads (called cores) are pinned.
+//! - A worker thread may run on every CPU of the process. It resets the affinity mask that it
+//!   inherited, because the thread that started it may be pinned.
+//! - A member's first event-loop thread is its busiest. Members on the same host spread these
+//!   threads over different CPUs.
 //!
 //! Source: sched_setaffinity(2); unix(7), abstract sockets.
 

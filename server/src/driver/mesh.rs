@@ -1,14 +1,15 @@
 //! The mesh: the queues and shared state through which a member's event-loop threads (called cores)
 //! communicate.
 //!
-//! Each ordered pair of cores has a bounded message queue. The mesh also carries connections that
-//! move from one core to another, each core's metrics, and the shutdown request.
+//! Each ordered pair of cores has a bounded message queue. Each core also has bounded queues for
+//! the connections that other cores pass to it. The shared state includes each core's metrics and
+//! the shutdown request.
 //!
 //! Invariants:
 //! - When a message queue is full, the message stays with the sending core, which applies
 //!   backpressure to its connections until the queue has capacity.
-//! - When a core's queue of new connections is full, a connection meant for it stays on the core
-//!   that accepted the connection.
+//! - A newly accepted connection stays on the core that accepted it if the queue of its intended
+//!   core is full.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -1,5 +1,6 @@
-//! The state of one connection to a peer, from protocol detection through the handshake to normal
-//! traffic.
+//! The state of one connection to another member, from its first bytes through the handshake to
+//! normal traffic. On an accepted connection, the first bytes show whether the other end speaks the
+//! member-to-member protocol at all.
 //!
 //! Invariants:
 //! - The number of bytes that were handed to the I/O layer but are not sent yet is bounded.

@@ -1,17 +1,19 @@
 //! The states of a replica's store. It is either `Open`, or unavailable for one of four reasons:
 //! - `Opening`: data that is needed to open it is corrupt or lost, and is being fetched from peers.
-//! - `Replaying`: it goes back to its last durable state, and the later entries are applied again.
+//! - `Replaying`: applying a log entry hit a corrupt page. The store goes back to its last
+//!   checkpoint, and the later entries are applied again.
 //! - `Outage`: it is unusable, and cannot be rebuilt from this member's own files.
 //! - `Installing`: a snapshot from another member is being copied over it.
 //!
 //! ```text
-//! Opening ----------------------------> Open    the start's corrupt pages are repaired
-//! Open -----> Replaying --------------> Open    an entry hit a corrupt page, which is repaired
-//! Open or Replaying -----> Outage               the page cannot be repaired, or the store diverged
+//! Opening ----------------------------> Open    pages found corrupt at startup are repaired
+//! Open -----> Replaying --------------> Open    the corrupt page is repaired
+//! Open or Replaying -----> Outage               repair fails, or the store differs from its peers'
 //! any state -----> Installing --------> Open    a snapshot replaces the store
 //! ```
 //!
-//! A snapshot that turns out to have corrupt pages leads to `Opening` or `Replaying` instead.
+//! If an installed snapshot turns out to have corrupt pages, `Installing` is followed by `Opening`
+//! or `Replaying`, not by `Open`.
 //!
 //! Invariant: the store is read, and new entries are applied to it, only in the state `Open`.
 

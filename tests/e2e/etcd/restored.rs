@@ -1,8 +1,10 @@
-//! Tests that auth tokens and watches carry over to a member that was restored from a backup. A JWT
-//! issued before the restore must stay valid or revoked as it was. A watch from the backup's last
-//! revision must receive all events of that revision.
+//! Tests auth tokens and watches on a member that was restored from a backup.
 //!
-//! Backups are moved between corestone and etcd in both directions.
+//! A JWT that was valid before the restore must still be accepted, and a revoked one must still be
+//! refused. A new watch that starts at the backup's last revision must receive all events of that
+//! revision.
+//!
+//! The tests restore corestone's backups into etcd, and etcd's into corestone.
 
 use std::path::Path;
 use std::process::Command;

@@ -6,16 +6,17 @@
 //! Input: a mode byte, which selects whether the rest is one raw segment or a list of frames. Each
 //! frame in the list is given as:
 //! - a control byte (see `build_log`);
-//! - a byte that says which start of the member wrote the frame;
-//! - three length-prefixed fields: the frame's summary of its payload (the "directory"), the
-//!   payload, and the corruption to apply to the finished frame.
+//! - a byte for the run number, which distinguishes frames written before and after a restart;
+//! - the frame's directory (a summary of its payload), length-prefixed;
+//! - the payload, length-prefixed;
+//! - the corruption to apply to the finished frame, length-prefixed.
 //!
 //! The target computes the positions and checksums, and links each frame to the previous one.
 //!
 //! Invariants:
-//! - The recovered entries of a Raft group have ascending indexes, all after that of the group's
-//!   checkpoint.
-//! - Every index from there up to the group's last one is either recovered or reported missing.
+//! - A Raft group's recovered entries have ascending indexes, all above its checkpoint index.
+//! - Every index between a group's checkpoint and the end of its log is either recovered or
+//!   reported missing.
 
 #![no_main]
 

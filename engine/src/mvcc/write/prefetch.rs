@@ -1,8 +1,9 @@
 //! Prefetches into the CPU cache the pages that the next few puts will read.
 //!
-//! Some puts, such as those after a restart, go through a *preflight*: their pages are read in
-//! advance, to find corruption early. The B+tree path that the preflight found is kept in a
-//! [`HintCache`], so that the key is not searched for twice.
+//! Prefetching needs the B+tree path to each key. That path may already be known from a
+//! *preflight*, a separate, earlier check that reads a put's pages to find corruption (for example,
+//! after a restart). The preflight leaves its paths in this module's [`HintCache`], which saves a
+//! second search.
 //!
 //! Invariants:
 //! - Prefetching changes no page, and no result of applying an entry depends on it.

@@ -1,14 +1,14 @@
 //! The io_uring driver: runs each of the member's event loops on its own glommio executor, and
 //! writes the WAL through a dedicated ring.
 //!
-//! The ring must be created and used on one thread, which the executor owns. The event loop is the
-//! executor's only task and waits in epoll itself. The sockets, the eventfd through which other
-//! threads wake the loop, and the ring's eventfd share one epoll set, so sleeping costs one system
-//! call, which is cheaper than waiting through the executor.
+//! The event loop sleeps in epoll, which takes one system call and is cheaper than waiting through
+//! the executor. One epoll set covers the sockets, the WAL ring's eventfd, and an eventfd through
+//! which other threads wake the loop.
 //!
 //! Invariants:
 //! - Only this module and its children use glommio.
-//! - No other task runs on these executors, so blocking in the loop delays nothing else.
+//! - A WAL ring is created and used only on its executor's thread.
+//! - The event loop is its executor's only task, so blocking in the loop delays nothing else.
 //! - All I/O has completed before an executor ends.
 //!
 //! Source: docs/design/runtime.md.

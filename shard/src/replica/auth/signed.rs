@@ -1,11 +1,13 @@
-//! Issues and verifies signed tokens (JWT). A signed token names its user, so it needs no log
-//! entry. The cryptography runs as jobs on another thread, and the results are cached here.
+//! Issues and verifies signed auth tokens (JWT). The cryptography runs as jobs on another thread,
+//! and the results are cached here.
+//!
+//! A signed token holds its user's name, so unlike etcd's simple tokens it is not replicated
+//! through the Raft log. It also holds the auth revision at which it was issued, that is, the
+//! version of the users and roles.
 //!
 //! Invariants:
-//! - A token is accepted only after its signature is verified.
-//! - Until it expires, a token identifies its user and the auth revision (the version of the users
-//!   and roles) at which it was issued.
-//! - The cache and the jobs in progress are bounded.
+//! - A token is accepted only after its signature is verified, and only until it expires.
+//! - The size of the cache and the number of jobs in progress are bounded.
 //!
 //! Source: RFC 7519.
 

@@ -1,11 +1,12 @@
 //! Tracks when each lease expires, on the leader's clock.
 //!
-//! A lease's keys and TTL are replicated state in the store. Only its deadline is kept here.
+//! A lease's keys and TTL are replicated state in the store. Only its deadline is kept here, so a
+//! new leader has to compute the deadlines again.
 //!
 //! Invariants:
-//! - A lease never expires until its TTL has passed since its last acknowledged renewal.
-//! - A new leader cannot know its predecessor's deadlines. It deducts from a TTL only the elapsed
-//!   time that earlier leaders recorded in the log (`renewals.rs`).
+//! - A lease lasts at least its TTL after its last acknowledged renewal.
+//! - When a new leader computes a deadline, it counts as elapsed only the time that earlier leaders
+//!   recorded in the log (`renewals.rs`).
 //! - A lease whose revocation was proposed is never renewed.
 //!
 //! Source: docs/format/cluster-version.md.

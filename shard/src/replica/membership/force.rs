@@ -2,17 +2,17 @@
 //! this member alone. Any intact data directory will do: a voter's, a learner's or a removed
 //! member's.
 //!
+//! The old members cannot connect afterwards. Peers compare a number called the epoch when they
+//! connect, and the server raises this member's epoch before this code runs.
+//!
 //! Invariants:
 //! - The entire log is kept, including entries that were not known to be committed. Cutting it at
 //!   the commit index would lose acknowledged writes.
-//! - The other members are removed by new log entries, in a term far above any that those members
-//!   can reach. Until then this member acts as the only voter, whatever the log says.
-//! - The member serves clients only after the new member list is in a checkpoint (the store as
-//!   written to disk). A restart without the flag then does not depend on replaying the old
-//!   cluster's membership changes.
-//!
-//! Before this code runs, the server has raised the epoch, a number that peers compare when they
-//! connect. The old members have a lower epoch, so their connections are refused.
+//! - This member acts as the only voter from the start, whatever its log says.
+//! - The other members are removed by new log entries, in a term far above any that they can reach.
+//! - Clients are served only once the store has been checkpointed to disk with the new member list.
+//!   This way, a later start without the flag does not have to replay the old cluster's membership
+//!   changes.
 //!
 //! Source: docs/disaster-recovery.md.
 

@@ -1,9 +1,8 @@
 //! Collects the client streams and connections that have closed, so that their pending reads can be
 //! cancelled together.
 //!
-//! Invariants:
-//! - The read queue is searched once per pass of the event loop, however many callers have gone.
-//!   One connection can close with thousands of pending reads.
+//! One connection can close with thousands of pending reads. Collecting the closures lets the
+//! replica search its read queue once per pass of the event loop, instead of once per stream.
 
 use crate::call::Origin;
 use crate::input::{ConnectionId, CoreId};

@@ -1,12 +1,8 @@
 //! The queues in which client reads wait until they have been served.
 //!
 //! A linearizable read waits for a ReadIndex round, then for its index to be applied, and then
-//! runs. A long read runs piece by piece. A serializable read starts at once. A running read may
-//! pause for memory or for a page repair.
-//!
-//! Invariants:
-//! - `count` is the number of reads that await a response. A backup download is queued as a read
-//!   too, but counts only while its client has requested the next piece.
+//! runs. A serializable read skips both waits. A long read runs piece by piece, and may pause until
+//! memory is available or a corrupt page is repaired. A backup download is queued as a read too.
 
 use std::collections::VecDeque;
 
@@ -48,6 +44,8 @@ pub(crate) struct ReadQueue {
     /// Callers that closed their stream or connection.
     pub(super) cancellations: Cancellations,
     pub(super) next_context: u64,
+    /// The number of reads that await a response. A backup download counts only while its client
+    /// waits for the next piece.
     pub(super) count: usize,
     /// Backups that began before the last outage, from a store that is gone.
     pub(super) interrupted_backups: Vec<Origin>,

@@ -1,8 +1,5 @@
-//! Encodes the HPACK header blocks of a simulated gRPC client's requests, either with the dynamic
-//! table, as grpc-go does, or without it.
-//!
-//! Invariants:
-//! - `table` mirrors the dynamic table of the member's decoder, newest entry first.
+//! Encodes the HPACK header blocks of a simulated gRPC client's requests. A client either uses the
+//! dynamic table, as grpc-go does, or does without it.
 //!
 //! Source: RFC 7541 sections 2.3 and 6; "gRPC over HTTP2", section "Requests".
 
@@ -18,6 +15,7 @@ type Field = (&'static str, String);
 #[derive(Debug)]
 pub struct CallHeaders {
     uses_table: bool,
+    /// A copy of the dynamic table in the server's HPACK decoder, newest entry first.
     table: VecDeque<Field>,
     table_bytes: usize,
 }

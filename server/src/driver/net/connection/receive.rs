@@ -2,9 +2,9 @@
 //! server's state machine (the shard).
 //!
 //! Invariants:
-//! - Where a peer's certificate must match its source address, the shard sees no bytes from that
-//!   connection until the check has succeeded.
-//! - The shard learns which user a client certificate names (`Certified`) before it gets the
+//! - The server can require that a peer's certificate match the address that it connects from. In
+//!   that case the shard sees none of the peer's bytes until the match is confirmed.
+//! - If a client's certificate names a user, the shard gets that name (`Certified`) before the
 //!   connection's first bytes (`Received`).
 
 use std::os::fd::{AsFd, OwnedFd};
