@@ -1,8 +1,9 @@
-//! Shared code of the benchmark programs: starting pinned members, generating load over either
-//! protocol, and measuring latency, CPU time and memory.
+//! Shared code of the benchmark programs: starting cluster members pinned to CPUs, generating load
+//! over gRPC or corestone's own binary protocol, and measuring latency, CPU time and memory.
 //!
 //! Invariants:
-//! - The member and the load share a core only if the member was given all cores.
+//! - The member under test and the load generator run on different CPUs, unless the member was
+//!   given all of them.
 //! - A request is counted only if its response arrives within the measured window.
 //! - Latency is measured from the time a request was scheduled, not from the time it was sent,
 //!   which avoids coordinated omission.

@@ -1,5 +1,7 @@
-//! Tests that the memory budget for responses limits what a response holds, and never affects what
-//! a log entry writes.
+//! Tests the memory budget for responses. A command whose response exceeds the budget gets an error
+//! instead, but writes the same pages and events as with no limit.
+//!
+//! Also tests that a large sorted range read is split into bounded steps.
 
 #![allow(clippy::unwrap_used)]
 

@@ -4,9 +4,9 @@
 //! The crate documentation says how the caller must handle it.
 //!
 //! Invariants:
-//! - A Ready holds only decisions that were made before it was filled.
-//! - Each Ready has a `number`. The caller sends its `messages_after_persist` only after reporting
-//!   the write with that number as durable.
+//! - A Ready holds only the work that had accumulated when `RaftNode::ready` filled it.
+//! - The caller sends a Ready's `messages_after_persist` only after it has reported that Ready as
+//!   durable, by passing its `number` to `persisted`.
 
 use crate::message::Message;
 use crate::types::{Entry, HardState, Index, ReadState, ReadyNumber, Snapshot, SoftState};

@@ -1,31 +1,22 @@
-//! Decides which followers the leader contacts immediately and which can wait. Two things may be
-//! delayed: a new commit index, and new entries. Either delay saves the CPU that a follower spends
-//! on waking up for every entry.
+//! Decides which followers the leader contacts immediately and which can wait. Waiting saves the
+//! CPU that a follower spends on waking up for every entry.
 //!
-//! # Commit notices
-//! The commit index travels with every append and heartbeat. When there is no append to carry it,
-//! the leader sends it in a message of its own, a commit notice. That is only worthwhile if a
-//! client of the follower is waiting, so a follower can opt out with
-//! [`CommitNoticeMode::Piggybacked`].
+//! Two things can be delayed:
+//! - A new commit index. Normally the leader sends it in a message of its own, a *commit notice*,
+//!   if no append carries it. When delayed, it travels with the next append or heartbeat.
+//! - New entries (*thrifty replication*). The leader sends them immediately only to one quorum,
+//!   which is enough to commit them. The other followers are *deferred*: they get the entries
+//!   later, in batches, so their serializable reads are staler. Until then, a committed entry may
+//!   exist on only a bare majority.
 //!
-//! # Thrifty replication
-//! An entry commits as soon as a quorum has it. The leader therefore sends new entries immediately
-//! only to one quorum. The other followers are *deferred*: they get the entries later, in batches.
-//! The quorum is chosen again for every batch of sends. The leader prefers replicas that have kept
-//! up, then those that need the entries anyway, then the members of the previous quorum.
-//!
-//! # Bounding the delay
 //! This crate does not time either delay. The caller starts a timer and, when it expires, calls
 //! - `RaftNode::release_held_entries` if `has_held_entries`: the quorum is slow to commit;
 //! - `RaftNode::broadcast_commit` if `has_unsent_commit`: a follower lags behind the commit index.
 //!
-//! Until then, a committed entry may exist on only a bare majority, and a deferred follower's
-//! serializable reads are correspondingly stale.
-//!
 //! Invariants:
-//! - Nothing is delayed for a follower unless it has opted in.
-//! - A follower is sent a commit immediately if it waits for it, for a proposal or a read, or while
-//!   a configuration change is pending.
+//! - Both delays apply only to followers that have chosen [`CommitNoticeMode::Piggybacked`].
+//! - The commit index is not delayed if a proposal or a read on the follower is waiting for it, or
+//!   if a configuration change is pending.
 //! - A follower is deferred only while a quorum without it gets the entries immediately.
 //! - No follower is deferred in a joint configuration, during a configuration change or during a
 //!   leader transfer.
@@ -147,6 +138,9 @@ pub(crate) fn include_all(peers: &mut Peers) {
 /// Chooses the quorum that gets entries immediately. The configuration must not be joint, and the
 /// leader must be one of its voters. If `is_leader_late`, the quorum prefers followers to the
 /// leader.
+///
+/// The quorum is chosen again for every batch of sends. It prefers replicas that have kept up, then
+/// those that need the entries anyway, then the members of the previous quorum.
 pub(crate) fn choose_quorum(
     peers: &mut Peers,
     configuration: &Configuration,

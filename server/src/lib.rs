@@ -1,6 +1,6 @@
-//! The `corestone` binary: the only server crate that calls the operating system, for flags, files,
-//! sockets, time and threads. Decisions about Raft terms, revisions and keys are made in the
-//! `shard` crate.
+//! The library behind the `corestone` binary. It makes all of a member's calls to the operating
+//! system: for flags, files, sockets, time and threads. Decisions about Raft terms, revisions and
+//! keys are made in the `shard` crate.
 //!
 //! - `config` parses the flags, and `member` runs one member from startup to exit.
 //! - `bootstrap`, `identity`, `data_directory` and `wal_base` create and guard a member's files.

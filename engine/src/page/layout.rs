@@ -4,8 +4,8 @@
 //!
 //! Invariants:
 //! - Integers are little-endian, and reserved bytes are zero.
-//! - The checksum in a page's header covers the rest of the page.
-//! - The checksum in a reference covers whole pages.
+//! - A page's header starts with a checksum of all the page's bytes after that field.
+//! - A reference holds a separate checksum, which covers every byte of its target's pages.
 //!
 //! Source: `docs/format/page.md`.
 

@@ -1,10 +1,11 @@
-//! Verifies the pages of one B+tree in key order, a batch at a time. The tree may change between
-//! batches.
+//! Verifies the pages of one B+tree in key order, a batch at a time, including the overflow pages
+//! of long keys and values.
+//!
+//! The tree may change between batches. Changes write new pages and keep the entries in key order,
+//! so they cannot move an existing page behind the scan's position.
 //!
 //! Invariants:
-//! - After the last batch, every page that the tree has kept since before the first batch has been
-//!   verified, including the overflow pages of long keys and values. Changes cannot make the scan
-//!   miss such a page: they write new pages, and entries never move against the key order.
+//! - A complete scan verifies every page that was in the tree from the scan's start to its end.
 
 use super::Tree;
 use super::search::{full_key, search_branch, search_leaf};

@@ -1,15 +1,15 @@
-//! What the writer of the write-ahead log (WAL) tracks for one Raft group.
+//! The state that the write-ahead log (WAL) writer keeps for one Raft group: its hard state,
+//! checkpoint and last entry, and where its entries are stored.
 //!
 //! The WAL is a sequence of *segment* files, written in checksummed batches called *frames*. The
-//! first frame of each segment (its *head*) repeats the group's hard state, checkpoint and log
-//! extent, so they are tracked here. So are the *spans*: ranges of log indexes, each with the
-//! segment that holds them.
+//! first frame of each segment repeats the group's hard state, checkpoint and range of log indexes.
+//! A *span* records which segment holds a range of entries.
 //!
 //! Invariants:
 //! - Spans are sorted by index and disjoint.
 //! - A span names the segment that holds the newest copy of its entries.
-//! - The state reflects only finished frames, never those under construction, so a segment head
-//!   contains nothing that a crash could undo.
+//! - A frame changes this state only when it is handed over for writing. A new segment therefore
+//!   never repeats records that are still being batched, which a crash could undo.
 
 use super::frame::GroupDirectory;
 use super::position::{GroupId, SegmentId};

@@ -1,16 +1,16 @@
 //! Recovers the write-ahead log (WAL) at startup and decides where it ends. The log is a chain of
 //! *frames* (checksummed batches of records) in a sequence of *segment* files.
 //!
-//! Each frame records how far the log was known to be synced. When a frame is unreadable, the later
-//! frames therefore decide what that means. If one of them shows that the unreadable frame had been
-//! synced, that frame is corrupt, and is reported as a gap and skipped. Otherwise it is a torn
-//! tail, and nothing from there on was ever acknowledged. A valid frame after the break proves
-//! nothing by itself, because any subset of the unsynced sectors can survive a power cut.
+//! An unreadable frame is either corruption or a torn write. Valid frames after it do not prove
+//! corruption, because any subset of the unsynced sectors can survive a power cut. So each frame
+//! records how far the log was known to be synced:
+//! - If a later frame shows that the unreadable one had been synced, it is corrupt. Recovery
+//!   reports it as a gap and skips it.
+//! - Otherwise it is a torn write, and the log ends there. Nothing from there on was acknowledged.
 //!
 //! Invariants:
-//! - A tail that an earlier start discarded is never read again, however valid it looks. The first
-//!   frame of each segment records where the previous frame ended, which bounds the valid part of
-//!   the segment before it.
+//! - A tail that an earlier recovery discarded is never read again, however valid it looks. The
+//!   first frame of each segment records where the previous segment's valid frames end.
 //!
 //! Source: `docs/format/wal.md` and `docs/design/repair.md`.
 

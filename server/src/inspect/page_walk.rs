@@ -1,10 +1,11 @@
-//! Visits every page of a checkpoint (the B+trees as written to disk at one log index), and
-//! continues past corrupt pages so that all of them are reported.
+//! Walks the pages of a checkpoint (the B+trees as written to disk at one log index). It continues
+//! past corrupt pages, so that `corestone inspect` can report all of them.
 //!
-//! A long key or value is stored in consecutive pages outside its tree, called an overflow run. The
-//! walk does not check key order or which entry owns each overflow run. It also skips the overflow
-//! runs of values in the system tree, which holds leases, users and members. [`super::pages`]
-//! leaves those checks to the storage engine's own verification.
+//! The walk omits three checks, which [`super::pages`] leaves to the storage engine's own
+//! verification:
+//! - whether keys are in order;
+//! - which entry owns each overflow run (the consecutive pages of a long key or value);
+//! - whether the overflow runs of metadata values, such as leases, users and members, are intact.
 //!
 //! Source: docs/format/page.md and docs/format/versions.md.
 

@@ -6,7 +6,8 @@
 //! goes out of service, the waiting requests fail. When it is replaced, the watches, leases and
 //! auth tokens are reset.
 //!
-//! Invariant: data that cannot be verified is never served, and never the basis of a vote.
+//! Invariant: a member never serves data that it cannot verify, and never relies on such data to
+//! vote in an election.
 //!
 //! Source: docs/design/repair.md.
 

@@ -1,16 +1,16 @@
 //! Injects two disaster-recovery actions into a simulator run: restoring a data directory from an
 //! old copy (a rollback), and restarting a member with `--force-new-cluster`.
 //!
-//! Members detect a rollback because each one records in its WAL the term and log index that its
-//! peers have made durable. Such a record is called a watermark.
+//! To detect rollbacks, each member keeps a *watermark* for each peer in its WAL: the term and log
+//! index that the peer has made durable.
 //!
 //! Invariants:
-//! - A rollback affects one member of at least three. The restored copy is always behind the
-//!   watermark that every peer holds for that member. A newer copy would be indistinguishable from
-//!   a crash.
-//! - A new cluster is forced from a member with the most complete log, so the checks still require
-//!   every acknowledged write to survive. That member may be a voter, a learner or a removed
-//!   member. The remaining members never restart.
+//! - A rollback affects only one member, in a cluster of at least three.
+//! - The restored copy is behind the watermark that every peer holds for that member. A newer copy
+//!   would be indistinguishable from a crash.
+//! - `--force-new-cluster` is given to the member with the most complete log, whether it is a
+//!   voter, a learner or a removed member. Every acknowledged write must therefore survive.
+//! - After `--force-new-cluster`, the other members of the old cluster never restart.
 
 use engine::wal::position::GroupId;
 use engine::wal::recovery::recover;

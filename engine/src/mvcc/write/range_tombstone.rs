@@ -1,19 +1,18 @@
-//! Range tombstones: delete many keys at once by moving their subtree aside instead of writing a
-//! tombstone per key.
+//! Deletes a large key range at once, instead of writing one tombstone per key.
 //!
-//! A deletion of a million keys is a single log entry that blocks all other writes. The range is
-//! therefore cut out of the keys tree and kept as a separate tree, whose entries are the versions
-//! that were newest when they were deleted. Reads at earlier revisions consult that tree first
-//! ([`crate::mvcc::read::keys_at`]). The deletion's events are derived from it, one per live entry
-//! in key order ([`crate::mvcc::read::event_cursor`]). Compaction frees it leaf by leaf.
+//! Deleting a million keys one by one would block all other writes. The range is therefore cut out
+//! of the B+tree that holds each key's newest version, and kept as a separate tree called a *range
+//! tombstone*. Reads at earlier revisions consult it first ([`crate::mvcc::read::keys_at`]).
+//! Compaction frees it leaf by leaf.
 //!
 //! Invariants:
-//! - The revision of a range tombstone has no other events, and none of its events are in the
-//!   history tree.
+//! - The deletion's watch events are not stored. They are derived from the range tombstone, one per
+//!   deleted key in key order ([`crate::mvcc::read::event_cursor`]).
+//! - No other change shares the deletion's revision.
 //! - Range tombstones are ordered by revision.
-//! - Whether a deletion uses a range tombstone depends only on the log.
-//! - A deleted key stays attached to its lease until compaction. An attachment counts only while
-//!   the key's newest version names the lease.
+//! - Whether a deletion uses a range tombstone depends only on the Raft log.
+//! - A key deleted this way stays in its lease's key list until compaction. A listed key belongs to
+//!   the lease only while its newest version names that lease.
 //!
 //! Source: `docs/design/storage.md`.
 

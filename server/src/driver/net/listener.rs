@@ -1,16 +1,16 @@
 //! Binds the listening sockets at startup, accepts connections, and assigns each one to a core (one
 //! of the member's event-loop threads).
 //!
+//! Peer connections go to core 0, which passes each one on if its Raft group runs on a different
+//! core. `shard::placement` chooses the core for every other connection.
+//!
 //! Invariants:
-//! - Clients can connect only once the member is ready to serve (`Effect::Serve`). Peers can
-//!   connect from the start, because a member needs them to become ready. Health probes can also
-//!   connect from the start, because they would otherwise consider the waiting member dead.
-//! - Peer connections go to core 0. A cluster can hold several independent stores (keyspaces), and
-//!   core 0 passes a connection on if its keyspace runs on a different core. `shard::placement`
-//!   chooses the core for every other connection.
+//! - Clients can connect only once the member is ready to serve (`Effect::Serve`).
+//! - Peers and health probes can connect from the start. The member needs its peers to become
+//!   ready, and a refused probe would consider it dead.
 //! - A client is rejected when the limit on client connections is reached. A peer is never
 //!   rejected.
-//! - If the process runs out of file descriptors anyway, accepting pauses instead of spinning.
+//! - If the process runs out of file descriptors, accepting pauses instead of spinning.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr};

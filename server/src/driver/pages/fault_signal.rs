@@ -1,7 +1,8 @@
 //! Handles SIGBUS, which the kernel raises when it cannot read a page of the memory-mapped B+tree
-//! file. The handler logs the number of the unreadable page and ends the process, unless the fault
-//! occurred while `checked_read` was computing a checksum. That module turns the fault into an
-//! ordinary error.
+//! file.
+//!
+//! If the `checked_read` module was computing a checksum, the fault becomes an ordinary read error.
+//! Otherwise the handler logs the number of the unreadable page and ends the process.
 //!
 //! Invariants:
 //! - The handler uses only async-signal-safe operations.

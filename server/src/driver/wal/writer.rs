@@ -1,10 +1,12 @@
 //! Defines [`WalWriter`], the interface for durable WAL writes, and implements it for the portable
 //! (non-io_uring) driver with a thread that writes and syncs.
 //!
+//! A write that finds the disk full is retried after the member has released disk space that it
+//! keeps in reserve.
+//!
 //! Invariants:
 //! - Writes are reported durable in submission order.
-//! - A failed write or sync ends the process. The only exception is a write that finds the disk
-//!   full, and succeeds once the member has released disk space that it keeps in reserve.
+//! - A failed sync, a failed retry or any other write error ends the process.
 //!
 //! Source: docs/design/write-path.md.
 

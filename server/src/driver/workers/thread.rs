@@ -1,14 +1,14 @@
 //! A worker thread that runs an event loop's blocking jobs, such as file I/O and password hashing,
 //! and reports their results.
 //!
+//! Jobs reach the thread through a bounded queue. While it is full, they wait in a backlog on the
+//! event loop's side.
+//!
 //! Invariants:
 //! - Jobs run in submission order, and each produces at most one report.
 //! - An error ends the thread and is its last report.
-//! - Jobs that do not fit the queue wait in a backlog that the event loop keeps. The limits on
-//!   unwritten pages and on WAL segments bound the backlog, and jobs without such a bound are
-//!   merged.
-//! - The thread wakes the event loop only for a report, when the backlog can move into the queue,
-//!   or when it becomes idle after the loop has called `is_idle`.
+//! - The thread wakes the event loop in three cases only: it has a report, it needs jobs from the
+//!   backlog, or it has finished its last job after the loop called `is_idle`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -230,6 +230,9 @@ impl<W: Worker> Drop for WorkerThread<W> {
 
 const QUEUED_JOBS_MAX: usize = 1024;
 /// The most jobs in the backlog: two checkpoint intervals of single-page writes.
+///
+/// The limits on unwritten pages and on WAL segments keep the backlog below this. Kinds of job that
+/// have no such limit are combined by `Worker::merge`.
 const BACKLOG_MAX: usize = 1 << 20;
 
 #[cfg(test)]

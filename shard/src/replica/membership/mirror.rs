@@ -1,17 +1,17 @@
 //! Keeps the membership of each additional keyspace equal to that of the default keyspace.
 //!
-//! A cluster can hold several independent keyspaces, each with its own Raft group and its own
-//! member list. Operators change only the default keyspace's list. The leader of each additional
-//! keyspace reads that list, and proposes one change at a time to its own group until the two lists
-//! are equal.
+//! A cluster can hold several independent stores, called keyspaces, each with its own Raft group
+//! and member list. Operators change only the default keyspace's list. The leader of each
+//! additional keyspace reads that list, and proposes one change at a time to its own group until
+//! the two lists are equal.
 //!
 //! Invariants:
-//! - A group never returns to an older list. Its leader reads the default keyspace's list
-//!   linearizably, after applying the first entry of its term. A resulting change can be appended
-//!   only in that term.
-//! - Any change of either list makes the leader read the default keyspace's list again.
-//! - A member is added only once its replica of the keyspace has connected, and votes only once it
-//!   has caught up.
+//! - The leader reads the default keyspace's list linearizably, after applying the first entry of
+//!   its term, and again whenever either list changes.
+//! - A change is appended only in the term in which the list was read, so a group never returns to
+//!   an older list.
+//! - A member is added to a keyspace only once its replica of that keyspace has connected. It
+//!   becomes a voter only once it has caught up.
 //! - A member that was removed from the default keyspace gives up its leadership of any additional
 //!   keyspace.
 //!

@@ -2,17 +2,18 @@
 //!
 //! | problem | module |
 //! |---|---|
-//! | the WAL lacks entries at a start | `log` fetches them; `entry_server` serves them on the peer |
+//! | the WAL lacks entries at startup | `log` fetches them; `entry_server` serves them on the peer |
 //! | a page is corrupt | `pages` fetches it from a member that has the same page |
-//! | a page is corrupt and not needed yet | `scrub` finds it by reading all pages after a start |
-//! | an entry hit a corrupt page | `replay` returns to the store's last durable state and applies the entries again |
-//! | a page that the start needs is corrupt | `opening` delays the start until it is repaired |
+//! | a page is corrupt and not needed yet | `scrub` finds it by reading all pages after startup |
+//! | applying a log entry hits a corrupt page | `replay` returns to the store's last durable state and applies the entries again |
+//! | a page needed at startup is corrupt | `opening` delays startup until it is repaired |
 //! | no member has the lost entries or pages any more | `reseed` starts from a peer's snapshot |
 //! | a page cannot be repaired | `alarm` raises a CORRUPT alarm for this member alone |
 //! | the store differs from the majority's, or the log cannot be applied | `outage` replaces the store with a peer's, or stops serving |
-//! | the data directory was put back from an older copy | `rollback` stops voting until it has caught up |
+//! | the data directory was restored from an older copy | `rollback` keeps the member from voting until it has caught up |
 //!
-//! Invariant: data that cannot be verified is never served, and never the basis of a vote.
+//! Invariant: a member never serves data that it cannot verify, and never relies on such data to
+//! vote in an election.
 //!
 //! Source: docs/design/repair.md.
 

@@ -3,11 +3,11 @@
 //! node.
 //!
 //! Invariants:
-//! - Everything that is read here was first synced again by the server's I/O layer, so it survives
-//!   the next crash.
+//! - The server syncs the files before this module reads them, so everything that is recovered
+//!   survives the next crash.
 //! - Entries that the checkpoint contains are never applied again.
-//! - Entries that are missing from the log after the checkpoint are never skipped. They are fetched
-//!   from peers, or the start is refused.
+//! - If entries after the checkpoint are missing from the WAL, the replica fetches them from peers
+//!   or refuses to start. It never skips them.
 //!
 //! Source: docs/design/storage.md.
 

@@ -2,10 +2,10 @@
 //! encodes the events for the watch streams that it serves.
 //!
 //! Invariants:
-//! - A watch gets no events here if its stream's flow-control window is used up, or if they do not
-//!   fit in the memory budget. It reads them from the store's history later.
-//! - The memory that encoding a message will take counts against the budget until its core has
-//!   encoded it.
+//! - A watch is skipped if its stream's flow-control window is used up, or if its events do not fit
+//!   in the memory budget for responses. It reads those events from the store's history later.
+//! - Each message is charged to that budget in advance for the memory needed to encode it. The
+//!   charge lasts until its core has encoded it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,18 +1,17 @@
 //! Delays the addition of a cluster member until the leader has a checkpoint (its store as written
 //! to disk) that it can send to the new member as a snapshot.
 //!
-//! A new voter starts empty, yet it counts towards the quorum as soon as its addition is applied.
-//! Suppose that a group without a checkpoint adds a voter, and one of the old voters then fails.
-//! The quorum now needs the new member, and the new member needs a checkpoint. But a checkpoint is
-//! requested through a log entry, which needs the quorum. The group would be stuck forever.
+//! Without the delay, the group could be stuck forever. A new voter starts empty, yet it counts
+//! towards the quorum as soon as its addition is applied. If an old voter then fails, the quorum
+//! needs the new member, which needs a checkpoint. But a checkpoint is requested through a log
+//! entry, which needs the quorum.
 //!
 //! Invariants:
 //! - The leader appends an addition only when it has a durable checkpoint and all log entries after
-//!   it.
-//! - The entry for that checkpoint is thus committed before the addition is sent. A follower that
-//!   receives the addition also receives that commit index, so it needs no quorum to write the
-//!   checkpoint.
-//! - The additions that wait are bounded, and no other command waits behind them.
+//!   that checkpoint.
+//! - A follower that receives an addition also learns that the checkpoint's request is committed,
+//!   so it can write the same checkpoint without a quorum.
+//! - The number of delayed additions is bounded, and other commands do not wait for them.
 //!
 //! Source: docs/design/replication.md.
 
