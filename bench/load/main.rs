@@ -1,10 +1,10 @@
-//! `load`: runs one load against one member, and prints throughput, latency and server CPU time on
+//! `load`: sends one workload to one member, and prints throughput, latency and server CPU time on
 //! one line. With one client, it also measures the lowest latency that the disk and the network
 //! allow (see [`bench::floor`]).
 //!
-//! Unless `--address` is given, it starts the `corestone` next to this program (or `--program`, or
-//! `--etcd`) with an empty data directory. The member is pinned to `--cores` cores, and the load
-//! runs on the others.
+//! Unless `--address` names a running member, it starts one with an empty data directory. It runs
+//! the `corestone` binary next to this program, or the binary given with `--program` or `--etcd`.
+//! The member is pinned to `--cores` cores, and the load generator runs on the others.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

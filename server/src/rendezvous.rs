@@ -1,15 +1,15 @@
 //! A barrier that makes a member's event-loop threads wait for each other at startup.
 //!
-//! A cluster can hold several independent stores (keyspaces), each owned by one thread and with its
-//! own Raft group. Those threads use the barrier when the start changes the member's identity file,
-//! `corestone.json`: to add a keyspace, or for `--force-new-cluster`.
+//! A cluster can hold several independent stores, called keyspaces. Each has its own Raft group and
+//! is owned by one thread. These threads use the barrier when the member must update its identity
+//! file, `corestone.json`, which happens when a keyspace is added or `--force-new-cluster` is
+//! given.
 //!
 //! Invariants:
-//! - The change is written only if every keyspace opened its files, and it is durable before any of
-//!   these threads runs its state machine.
-//! - With `--force-new-cluster`, the member reports that it is ready only when every Raft group has
-//!   removed all other members. The operator may then restart without the flag, which would leave
-//!   an unfinished removal incomplete for good.
+//! - The identity file is updated only after every keyspace has opened its files. The update is
+//!   durable before any of the threads runs its state machine.
+//! - With `--force-new-cluster`, the member reports that it is ready only after every Raft group
+//!   has removed all other members. It is then safe to restart without the flag.
 //! - No thread waits forever, because a failing thread ends the process.
 
 use std::sync::Barrier;
@@ -45,6 +45,9 @@ impl Rendezvous {
     }
 
     /// Called when this core's keyspace is ready to serve. Returns when all keyspaces are.
+    ///
+    /// After `--force-new-cluster`, the operator may restart without the flag as soon as the member
+    /// is ready. A Raft group that had not yet removed the other members would then never do so.
     pub fn wait_until_all_ready(&self) {
         self.owners.wait();
     }

@@ -1,12 +1,12 @@
 //! Checks that all simulated members write byte-identical checkpoints. A checkpoint is the store's
 //! B+trees at one log index, written to disk.
 //!
-//! Checkpoints are numbered, and the code calls that number the interval. Two checkpoints with the
-//! same number must be equal, also when a member writes one again after a restart.
+//! Each checkpoint has a sequence number, `interval`. Two checkpoints with the same number must be
+//! equal, whether two members wrote them or one member wrote both, before and after a restart.
 //!
-//! Only the meta pages are compared. A checkpoint's meta page holds the checksums of its root
-//! pages, and each page holds those of its children. So equal meta pages imply equal trees,
-//! freelists and histories.
+//! Only the top page of each checkpoint, its meta page, is compared. It holds the checksums of the
+//! root pages, and each page holds those of its children. So equal meta pages imply equal
+//! checkpoints.
 //!
 //! Source: docs/design/storage.md.
 

@@ -1,18 +1,15 @@
-//! Encodes the entries of the store's two main B+trees: key versions in the keys tree, and events
-//! in the history tree.
+//! Encodes the entries of the store's two main B+trees, the keys tree and the history tree.
 //!
-//! A keys entry is the newest version of a key. A history record is an event followed by its *undo
-//! record*, which is the keys entry that the event replaced.
-//!
-//! The event of a put normally omits the value, and is then called *bare*. The value is stored only
-//! in the keys entry, and moves to an undo record when the key next changes. In stores created with
-//! the oldest layouts, the event repeats the value.
+//! The keys tree holds the newest version of each key, called its *keys entry*. The history tree
+//! holds one record per change: the event, followed by an *undo record* with the version that the
+//! change replaced.
 //!
 //! Invariants:
-//! - A long key or value is stored in consecutive pages, an *overflow run*. A value's run is owned
-//!   by the keys entry, and after a change by the undo record. An event only refers to the runs of
-//!   its key and value.
-//! - A record with the longest inline key and values fits in a leaf.
+//! - A value is stored in the keys entry, and moves to an undo record when the key next changes.
+//!   The event of a put is *bare*: it omits the value, except in stores that use an older format.
+//! - A long key or value is stored outside the tree, in consecutive pages called an *overflow run*.
+//!   The keys entry or undo record that holds a value owns that value's run. An event owns no run.
+//! - The largest possible history record fits in a leaf.
 //!
 //! Source: `docs/format/versions.md`.
 

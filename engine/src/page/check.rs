@@ -1,15 +1,13 @@
 //! Validates the structure of an untrusted tree page, so that [`Node`] can read it without
 //! panicking.
 //!
-//! A matching checksum proves only that the bytes are the ones the parent refers to. A faulty or
-//! malicious member can still send a malformed page with a correct checksum. Pages from other
-//! members and pages given to `inspect` are therefore checked here first. The order of the keys,
-//! the key bytes cached in the slots and the subtree counts and flags in branches are not checked.
+//! A faulty or malicious member can send a malformed page with a correct checksum. Pages from other
+//! members, and pages that `corestone inspect` reads, are therefore checked here first.
 //!
 //! Invariants:
-//! - In a page that passes, every cell (encoded entry) lies within the page's cell area. The cells
-//!   and the bytes of removed cells add up to the size of that area.
-//! - All keys of such a page begin with the same prefix, whose length the page's header gives.
+//! - In a valid page, every cell (encoded entry) lies within the part of the page that holds cells.
+//!   The size of that part equals the sizes of the cells plus the space left by removed cells.
+//! - All keys of a valid page share a prefix of the length that the page's header states.
 //!
 //! Source: `docs/format/page.md`.
 
@@ -32,6 +30,11 @@ struct Cell<'p> {
 }
 
 /// Validates an untrusted tree page.
+///
+/// These are not checked:
+/// - the order of the keys;
+/// - the key bytes that are cached in the slots;
+/// - the entry counts and flags that a branch stores for its subtrees.
 ///
 /// # Errors
 /// [`Malformed`] if the page cannot be read safely.

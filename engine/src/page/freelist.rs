@@ -2,25 +2,16 @@
 //! one to use.
 //!
 //! An *interval* is the span between two checkpoints. A freed page that a checkpoint still refers
-//! to is *pending*: it cannot be reused yet.
-//!
-//! The allocator's state is itself stored in pages. Bitmap pages hold one bit per page (1 is free).
-//! Index pages refer to the bitmap pages, and the checkpoint's meta page refers to the index pages.
-//!
-//! These pages are copy-on-write too, so changing a bit can itself allocate pages. The first change
-//! to a bitmap page in an interval immediately gives it and its index page new page numbers. Those
-//! allocations may change further bitmap pages, but each page moves at most once per interval.
-//! Ending an interval therefore needs no fixed-point iteration: only the list of freed pages
-//! remains to be allocated.
+//! to is *pending*: it cannot be reused yet. The allocator stores its own state in copy-on-write
+//! pages. The checkpoint's meta page refers to index pages, which refer to bitmap pages, which hold
+//! one bit per page (1 is free).
 //!
 //! Invariants:
 //! - A page is in exactly one state: used, free or pending.
-//! - A checkpointed page that is freed in one interval stays pending during that interval and the
-//!   next. It is reused in the interval after those at the earliest.
-//! - The lowest free number is allocated first. A run of consecutive pages comes from within one
-//!   bitmap page, or else from the end of the file.
-//! - Allocation depends only on the sequence of calls. The allocator's search hints only skip pages
-//!   that cannot be allocated.
+//! - If a checkpointed page is freed in interval N, it is pending until interval N + 1 ends.
+//! - The lowest free page number is allocated first. A run of consecutive pages is taken from the
+//!   range of a single bitmap page, or else from the end of the file.
+//! - Which page is allocated depends only on the sequence of calls.
 
 use super::layout::{PAGE_CONTENT_BYTES, PageRef};
 use super::limits::{BITMAP_PAGES, INDEX_BITMAPS, META_INDEXES_MAX, PAGES_MAX, RUN_PAGES_MAX};
@@ -65,6 +56,9 @@ pub(super) struct Index {
 }
 
 /// The free and pending pages of a store.
+///
+/// The search hints, here and in each bitmap, skip only pages that cannot be allocated. They never
+/// affect which page is chosen.
 #[derive(Debug, Default)]
 pub(super) struct Freelist {
     pub page_count: u64,
@@ -229,6 +223,11 @@ impl Freelist {
     }
 
     /// Gives a bitmap page and its index page numbers of this interval.
+    ///
+    /// Both are copy-on-write, so they move before the first change to the bitmap in an interval.
+    /// Allocating their new numbers may touch further bitmaps, but each page moves at most once per
+    /// interval. So `end_interval` need not repeat until the bitmaps stop changing: it has only the
+    /// pages of the pending list left to allocate.
     fn touch(&mut self, slot: usize) {
         if self.bitmaps[slot].touched {
             return;

@@ -1,16 +1,17 @@
-//! The receiving side of a snapshot: walks the trees of the checkpoint being fetched (the
+//! The receiving side of a snapshot: walks the B+trees of the checkpoint being fetched (the
 //! *target*), lists the pages that the receiver lacks, and validates them as they arrive.
 //!
+//! A *link* is a reference from one page to another. It includes the checksum of the page that it
+//! refers to.
+//!
 //! Invariants:
-//! - A page is accepted only if it matches its parent's checksum, and the walk is complete only
-//!   when every reference from one page to another (a *link*) has been followed.
-//! - The walk is depth-first, so the number of pending links is bounded in proportion to the height
-//!   of the trees.
-//! - A whole subtree is skipped if the receiver already has its root page, with the right checksum,
-//!   and that page is no newer than the receiver's own durable checkpoint. This is safe because
-//!   written pages never change and replicas have identical pages.
-//! - The target may be replaced by a newer checkpoint. Pages received for the earlier target are
-//!   kept, and are reused if the new target has the same content there.
+//! - A page is accepted only if it matches the checksum in its link.
+//! - The walk is complete only when the receiver has every page of the target.
+//! - A subtree is skipped if the receiver already has its root page, and that page is no newer than
+//!   the receiver's own durable checkpoint. This is safe because written pages never change and
+//!   replicas have identical pages.
+//! - If a newer checkpoint becomes the target, the pages received so far are kept. Those that the
+//!   new target also contains are not fetched again.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -49,6 +50,8 @@ pub struct Sink {
     staged: BTreeMap<u64, StagedRun>,
     /// Links still to examine, the next one last. Children are pushed in reverse, so that adjacent
     /// pages are requested, read and written in file order.
+    ///
+    /// The walk is depth-first, so the stack is bounded by a multiple of the trees' height.
     stack: Vec<Link>,
     /// Missing runs that have not been requested yet.
     missing: VecDeque<Link>,

@@ -1,15 +1,15 @@
-//! Prefetches the B+tree paths of several keys into the CPU cache at once.
+//! Prefetches the B+tree paths of several keys into the CPU cache, before those keys are written.
 //!
 //! A single descent stalls on memory about a dozen times, because each address depends on the
 //! previous read. Here several keys descend together, one level at a time, so that their cache
-//! misses overlap. The slots found are recorded as a [`PathHint`], which the later change of that
-//! key follows instead of searching.
+//! misses overlap. Each key's path is recorded as a [`PathHint`], so that the write need not search
+//! the tree again.
 //!
 //! Invariants:
 //! - Prefetching changes nothing and affects no result.
-//! - A corrupt page ends the prefetch of its keys silently. The change reports it, if it needs the
-//!   page.
-//! - A hint is used only if it ends at exactly the key sought, so a stale hint costs only time.
+//! - Prefetching stops silently at a corrupt page. The write reports the corruption if it needs
+//!   that page.
+//! - A hint is used only if it leads to exactly the key sought, so a stale hint costs only time.
 
 use super::Tree;
 use super::search::{Heads, Location, Step, search_branch_by, search_leaf, search_leaf_by};

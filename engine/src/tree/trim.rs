@@ -1,14 +1,13 @@
 //! Removes the entries below a given key from the left edge of a B+tree, a bounded number of pages
 //! at a time. Compaction uses it.
 //!
-//! Each round works on the leftmost parent of leaves. Its leaves that lie entirely below the key
-//! are freed together. Such a leaf is read only if it has an entry with the *visit* flag, which
-//! marks the entries that must be examined before they are removed. Finally, the leaf that contains
-//! the key's position is trimmed entry by entry.
+//! Leaves that lie entirely below the key are freed whole, in batches that share a parent. Such a
+//! leaf is not even read, unless one of its entries has the *visit* flag, which means that the
+//! caller must see the entry before it is removed. The last leaf is trimmed entry by entry.
 //!
 //! Invariants:
-//! - A round reads all the pages it needs, and passes flagged entries to the caller, before its
-//!   first change. The exception is a neighbour that an underfull page merges with.
+//! - Before a batch changes the tree, it reads the pages that it needs and passes its flagged
+//!   entries to the caller. Only a sibling page that is needed for a merge may be read later.
 
 use std::cmp::Ordering;
 

@@ -1,17 +1,15 @@
 //! The WAL frame: a checksummed batch of records that is written with one device write.
 //!
 //! A frame consists of a header, a directory, padding, the payload of records, more padding, and
-//! then copies of the directory and the header. The *directory* has one line per Raft group that
-//! summarises the payload, so either end of a frame is enough to know what it held.
+//! then copies of the directory and the header. The *directory* summarises the payload, with one
+//! line per Raft group. So either end of a frame is enough to know what the frame held.
 //!
 //! Invariants:
 //! - A frame starts and ends at a block boundary.
-//! - The header's checksum is seeded with the log's random ID. It covers the frame's position, the
-//!   *run number* (which counts the starts of the member), the previous frame's checksum, the
-//!   position known to be synced, and the checksums of the directory and the payload.
-//! - Each frame is thus tied to its place and to its predecessor. Recovery never accepts a leftover
-//!   frame in a reused file, a misdirected write, or a frame from a tail that an earlier recovery
-//!   discarded.
+//! - The header's checksum ties a frame to its log, its position, the previous frame and the *run
+//!   number*, which counts the member's starts.
+//! - Recovery never accepts a leftover frame in a reused file, a misdirected write, or a frame that
+//!   an earlier recovery discarded.
 //!
 //! Source: `docs/format/wal.md`.
 
@@ -29,7 +27,8 @@ use super::record::{EntryId, HardState, Install};
 )]
 #[repr(C)]
 pub(crate) struct FrameHeader {
-    /// The checksum of the rest of the header. The next frame repeats it.
+    /// The checksum of the rest of the header, seeded with the log's random ID. The next frame
+    /// repeats it.
     checksum: U64,
     magic: U32,
     version: U16,
@@ -39,6 +38,7 @@ pub(crate) struct FrameHeader {
     position: U64,
     previous_checksum: U64,
     previous_end: U64,
+    /// The position up to which the log was known to be synced.
     synced: U64,
     directory_checksum: U64,
     payload_checksum: U64,

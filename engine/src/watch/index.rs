@@ -1,13 +1,13 @@
 //! Finds the watchers of a key, using an ordered map for single keys and an interval tree for
 //! ranges.
 //!
-//! Watchers of the same range share one index entry, a *target*, so matching an event costs one
-//! search and not a pass over all watchers.
+//! The index has one entry, a *target*, per watched key or range, and each target lists its
+//! watchers. Matching an event therefore costs one search, not a pass over all watchers.
 //!
 //! Invariants:
 //! - Every target has at least one watcher.
-//! - A watcher is in exactly one target, at a known position in the target's list. `add` returns
-//!   that position, and `remove` reports any watcher that it moves.
+//! - Every watcher is in exactly one target's list. The caller remembers its position there, which
+//!   can change when another watcher is removed.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,14 +1,13 @@
-//! Accounts for the cost of HTTP/2 streams: the memory of many open streams, and the work that
-//! resetting them causes.
+//! Limits what a client can consume through HTTP/2 streams: memory by keeping many open, and work
+//! by resetting them.
 //!
-//! etcd sets no limit on concurrent streams by default, so memory limits their number instead.
-//! Resets count against the connection's rate limit on frames, which defends against the
-//! rapid-reset attack (CVE-2023-44487).
+//! Like etcd, the server sets no limit on concurrent streams by default, so memory limits their
+//! number instead. Resets are charged to a per-connection token bucket (`FrameBudget`), which
+//! defends against the rapid-reset attack (CVE-2023-44487).
 //!
 //! Invariants:
-//! - A connection's stream table may use [`STREAMS_SIZE_BYTES_FREE`] bytes without a reservation.
-//!   Anything more is reserved from `InputBudget`, the memory allowance that the connections of a
-//!   thread share.
+//! - If a connection's streams need more than [`STREAMS_SIZE_BYTES_FREE`] bytes, the excess is
+//!   reserved from `InputBudget`, the memory allowance that the connections of a thread share.
 
 use super::application::Application;
 use super::flow_control::InputPurpose;

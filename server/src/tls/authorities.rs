@@ -5,8 +5,10 @@
 //! those checks.
 //!
 //! Invariants:
-//! - The CA file is read once at startup, and its validity dates are checked at every handshake.
-//! - A trusted certificate that is not a CA is accepted only as an end certificate.
+//! - The CA file is read once, at startup. The validity dates of a trusted certificate are checked
+//!   at every handshake that uses it.
+//! - A trusted certificate that is not a CA can be presented as a peer's own certificate, but
+//!   cannot sign others.
 //!
 //! Source: RFC 5280, sections 4.2.1 and 6.
 

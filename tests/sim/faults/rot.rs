@@ -2,13 +2,12 @@
 //! its B+tree page file.
 //!
 //! Invariants:
-//! - Only one member is affected: `corrupt_member`, chosen in the simulator run's settings
-//!   (`Plan`). So its peers keep an intact copy of every committed entry, and a quorum keeps its
-//!   Raft term and vote.
+//! - Only one member per simulator run is affected (`Plan::corrupt_member`). The other members
+//!   therefore keep every committed entry, and a quorum of members keep their terms and votes.
 //! - Each WAL frame (one checksummed write) is hit at most once. A frame stores its header twice,
 //!   so one copy survives.
-//! - The newest frames are never hit. Until a later frame confirms their sync, corruption in them
-//!   is indistinguishable from a torn write.
+//! - The newest frames are never hit. Recovery can distinguish corruption from a torn write only if
+//!   a later frame records that the corrupt one was synced.
 //!
 //! Source: docs/design/repair.md.
 

@@ -1,16 +1,14 @@
-//! Makes the simulator's processes follow the cluster's membership: starts added members and
-//! retires removed ones. Also wipes a data directory when the simulated operator (the client that
-//! changes the membership) asks for it.
+//! Starts simulated members when they are added to the cluster, and retires them when they are
+//! removed. It also wipes a member's data directory when the simulated operator asks for that.
 //!
-//! A wiped directory loses all its log entries and votes. A process is then started in the empty
-//! directory under the old member ID, and the cluster must refuse that process. The host may later
-//! be reused for a new member.
+//! A wiped member loses all its log entries and votes. It is restarted under its old member ID, and
+//! the cluster must refuse it. Its host may later be reused for a new member.
 //!
 //! Invariants:
-//! - Only one directory is wiped at a time, and only with at least three voters, so every
-//!   acknowledged write keeps a copy.
-//! - A member is wiped only if every other voter has recorded the random ID of its data directory.
-//!   Otherwise the wiped member would be indistinguishable from a new member.
+//! - Only one member is wiped at a time, and only if there are at least three voters. So a copy of
+//!   every acknowledged write survives.
+//! - A member is wiped only after every other voter has recorded the random ID of that member's
+//!   data directory. Otherwise they could not distinguish it from a new member.
 //! - A member that was bootstrapped alone is never wiped, because it would then bootstrap a cluster
 //!   of its own.
 //!

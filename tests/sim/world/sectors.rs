@@ -5,11 +5,8 @@
 //! unreadable, or drop a write that is then reported as synced.
 //!
 //! Invariants:
-//! - The field `before` holds the durable version of every sector that was written and not synced.
-//! - The contents of sectors are kept in a pool, the field `sectors`, whose first slot stands for
-//!   all zero-filled sectors. Every other slot is referenced exactly once: by a 4 KiB block of the
-//!   file, by `before` or by the free list. Slots are reused, so writes and syncs do not allocate
-//!   in the steady state.
+//! - When a sector is overwritten, its last durable contents are kept until it is synced.
+//! - Sector buffers are reused, so writes and syncs do not allocate in the steady state.
 
 use std::collections::BTreeSet;
 
@@ -71,6 +68,8 @@ pub struct SectorFile {
     /// The blocks, up to the last one ever written.
     blocks: Vec<Block>,
     /// The contents of all sectors, by slot. Slot 0 is all zeros.
+    ///
+    /// Every other slot is referenced exactly once: by `blocks`, `before` or `free`.
     sectors: Vec<Sector>,
     /// The unused slots of `sectors`.
     free: Vec<u32>,

@@ -1,16 +1,15 @@
 //! Compaction: removes the versions before the compact revision, in bounded steps.
 //!
-//! The history tree holds one event per change, oldest first, so events are removed from its left
-//! edge. A subtree is freed without being read if it records no deletions and owns no overflow
-//! pages (which hold long keys and values). If a removed event is a deletion and its key has not
-//! been written since, the key is also removed from the keys tree. The cost is proportional to the
-//! writes since the last compaction, not to the size of the store.
+//! The store keeps the newest version of each key in the *keys tree*, and one event per change,
+//! oldest first, in the *history tree*. Compaction removes events from the left edge of the history
+//! tree. It also removes a deleted key from the keys tree, unless the key has been written again.
+//! The cost is proportional to the writes since the last compaction, not to the size of the store.
 //!
 //! Invariants:
 //! - Events at the compact revision stay, so that a watch can start there. Only the versions that
 //!   they replaced are removed (see [`replaced`]).
-//! - A *range tombstone* (the subtree that a large deletion cut out of the keys tree) is removed
-//!   only after all earlier events. Those events may refer to overflow pages that it owns.
+//! - A large deletion leaves a *range tombstone*, a subtree cut out of the keys tree. It is freed
+//!   only after all earlier events are removed, because they may refer to its long keys and values.
 //!
 //! Source: `docs/design/storage.md`.
 
@@ -89,6 +88,9 @@ pub(crate) fn step<M: PageMap>(
 }
 
 /// Removes some events before `bound`.
+///
+/// A leaf is freed without being read if it records no deletions and owns no overflow pages, which
+/// hold long keys and values.
 fn trim_history<M: PageMap>(
     trees: &mut Trees<M>,
     mark: Position,

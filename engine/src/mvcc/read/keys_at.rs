@@ -1,12 +1,12 @@
-//! A cursor over the keys that may be visible at a revision, in key order.
+//! A cursor over the keys that may be visible at a given revision, in key order.
 //!
 //! The keys tree holds the newest version of each key. A large deletion moves its keys from there
 //! into a separate tree, a *range tombstone*. The cursor therefore merges the keys tree with the
 //! range tombstones that were created after the revision.
 //!
-//! A key that was deleted and written again can be in several of these trees. The cursor takes it
-//! from the oldest range tombstone that has it, because that entry leads back to the key's state at
-//! the revision. The keys tree is the last choice.
+//! A key that was deleted and written again can be in several of these trees. The cursor then takes
+//! it from the oldest of these range tombstones that has it. The key's state at the revision is
+//! that version or one of its predecessors.
 
 use std::cmp::Ordering;
 

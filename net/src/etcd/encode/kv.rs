@@ -1,8 +1,8 @@
 //! Encodes the responses of the KV service, except transactions.
 //!
-//! The revision in each `ResponseHeader` is taken from the response that is being encoded. The
-//! exception is `RangeStream`, which returns one range in several messages. Its caller supplies the
-//! header, because all those messages are read at one fixed revision.
+//! The encoders for range, put and delete build the `ResponseHeader` themselves, from the revision
+//! in the result. For `RangeStream` the caller supplies the header, because one range is returned
+//! in several messages that are all read at one fixed revision.
 
 use api::{DeleteRangeResponse, KeyValue, KvList, PutResponse, RangeResponse};
 

@@ -1,19 +1,16 @@
 //! Writes the WAL through a dedicated io_uring.
 //!
-//! A write and its linked fdatasync form a chain, submitted with one system call. Where the file
-//! system honours `RWF_DSYNC`, the chain is the write alone. The ring belongs to one thread
-//! (`SINGLE_ISSUER`) and posts completions only when that thread enters it (`DEFER_TASKRUN`). An
-//! eventfd wakes the thread when entering is necessary.
+//! Each write is linked to an fdatasync, and the pair, a *chain*, is submitted with one system
+//! call. Where the file system honours `RWF_DSYNC`, the chain is the write alone. The ring belongs
+//! to one thread (`SINGLE_ISSUER`), and the kernel posts completions only when that thread calls
+//! `io_uring_enter` (`DEFER_TASKRUN`). An eventfd wakes the thread when that call is needed.
 //!
 //! Invariants:
-//! - On each wake-up, the ring is entered, then the eventfd is read, then the completions are
-//!   taken. Entering signals the eventfd again, so reading the eventfd first would cause a second,
-//!   useless wake-up.
-//! - A completion between entering and reading is not lost. It either sets the ring's `TASKRUN`
-//!   flag or is in the completion queue, and both are checked before the thread sleeps.
-//! - A chain is reported durable only after all earlier chains. A sync covers only completed
-//!   writes, and a link orders only its own chain.
-//! - Both results of a chain are checked, because a short write cancels its sync.
+//! - A chain is reported durable only after all earlier chains, because its sync may not cover
+//!   their writes.
+//! - The results of both the write and the sync are checked, because a short write cancels its
+//!   sync.
+//! - The thread never sleeps while a completion is waiting to be handled.
 //! - No buffer is freed while the kernel may still read it.
 //!
 //! Source: io_uring_setup(2), io_uring_enter(2).
@@ -134,6 +131,10 @@ impl RingWalWriter {
     }
 
     /// Whether the ring has completions, or deferred work that will produce some.
+    ///
+    /// A completion that arrives just before the eventfd is reset is not lost. It either sets the
+    /// ring's `TASKRUN` flag or is in the completion queue, and this checks both before the thread
+    /// sleeps.
     fn has_work(&mut self) -> bool {
         self.has_event || self.ring.submission().taskrun() || !self.ring.completion().is_empty()
     }
@@ -178,6 +179,8 @@ impl WalWriter for RingWalWriter {
         self.has_event = true;
     }
 
+    /// Enters the ring, then reads the eventfd, then takes the completions. Entering signals the
+    /// eventfd again, so reading it first would cause a second, useless wake-up.
     fn completed(&mut self, inputs: &mut Vec<Input>) -> Result<(), Fault> {
         if !self.has_work() {
             return Ok(());

@@ -1,14 +1,14 @@
 //! Queues client calls whose auth token cannot be checked yet. Later calls on the same stream queue
 //! behind them.
 //!
-//! A simple token cannot be checked until this member has applied the log entry that created it. A
-//! signed token (JWT) has to wait until its signature is verified.
+//! etcd has two kinds of token. A call with a "simple" token waits until this member has applied
+//! the log entry that created the token. A call with a JWT waits until the signature is verified.
 //!
 //! Invariants:
-//! - The calls of one stream leave in the order in which they arrived.
+//! - The calls of one stream are released in the order in which they arrived.
 //! - No call waits past its deadline. When a call times out, the calls behind it on its stream fail
 //!   too.
-//! - The held calls are bounded in number and in bytes.
+//! - The queue is bounded in calls and in bytes.
 
 use std::collections::{BTreeSet, VecDeque};
 

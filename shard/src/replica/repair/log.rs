@@ -1,19 +1,18 @@
 //! Fills holes in this member's Raft log (entries lost to disk corruption) with entries from other
 //! members, before this member takes part in Raft.
 //!
-//! Two logs that have the same entry, by index and term, agree on everything before it. A hole can
-//! therefore be filled from any peer whose log has the local entry that follows the hole. For a
-//! hole at the end of the log, the peer must have the last lost entry, whose index and term are
-//! still known. All connected members are consulted, because the local member list may be entirely
-//! out of date.
+//! Two logs that have the same entry, by index and term, agree on everything before it. So a peer
+//! can fill a hole if it has the entry that follows the hole. If the hole is at the end of the log,
+//! the peer must have the last lost entry, whose index and term are still known. All connected
+//! members are asked, because the local member list may be out of date.
 //!
 //! Invariants:
-//! - Until the repair is durable, this replica neither votes nor acknowledges entries. It does
-//!   serve the entries that it has to other members that repair their logs.
-//! - The lost entries count as never committed only if every other voter has sent its entire log,
-//!   none of those logs can fill the hole, and the membership has not changed. The most up-to-date
-//!   of those logs then replaces all local entries after the last checkpoint (the store as written
-//!   to disk).
+//! - Until the repair is durable, this member neither votes nor acknowledges entries. It still
+//!   sends its intact entries to members that are repairing their own logs.
+//! - The repair gives up on a hole only if every other voter has responded in full, none can fill
+//!   the hole, and the membership has not changed. The lost entries were then never committed.
+//! - After giving up, this member replaces all entries since its last checkpoint with those of the
+//!   most up-to-date other voter.
 //!
 //! Source: Raft thesis, section 3.5; docs/design/repair.md.
 

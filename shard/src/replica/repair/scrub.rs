@@ -1,13 +1,13 @@
 //! The scrub: a background pass that reads every page of the store and verifies its checksum. It
-//! runs after a start, after a snapshot is installed, and after a page could not be repaired.
+//! runs at startup, after a snapshot is installed, and after a page could not be repaired.
 //!
 //! The scrub finds corrupt pages before a client needs them. Until it ends, any page may be
-//! corrupt, so the pages that a write will need are verified before the write is proposed. That
-//! check costs a tree search per write, and stops when the scrub ends.
+//! corrupt, so the write path (`write/preflight.rs`) verifies the pages of each write before
+//! proposing it. That costs one extra tree search per write.
 //!
 //! Invariants:
 //! - A scrub ends only when every page in use has been verified.
-//! - It reads at a bounded rate, so that clients do not wait for it.
+//! - A scrub reads at a bounded rate, so that clients do not wait for it.
 
 use engine::mvcc::scrub::Scrub;
 use engine::page::map::{PageMap, PageNumber};

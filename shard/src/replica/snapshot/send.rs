@@ -2,13 +2,13 @@
 //! a corrupt page.
 //!
 //! Invariants:
-//! - A request names each page's checksum. If the local page does not have that checksum, the
-//!   response says that the page is gone.
+//! - A request gives the checksum of each page that it wants. If the local page has a different
+//!   checksum, the response says that the page is gone.
 //! - Pages are sent at a bounded rate, so that replication and client requests continue.
-//! - The requests that wait are bounded, and a snapshot connection that exceeds the bound is
-//!   closed.
-//! - A receiver that falls silent is reported to Raft, which then decides again what that follower
-//!   needs.
+//! - The queue of requests is bounded. When it is full, a new request is dropped, and its
+//!   connection is closed if it is dedicated to a snapshot.
+//! - If a follower stops fetching its snapshot, the snapshot is reported to Raft as failed. Raft
+//!   then decides again what that follower needs.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,8 +1,8 @@
 //! The state of one gRPC stream, and the operations on it: sending a response, ending the stream,
-//! and reporting sent watch events so that the store may deliver more.
+//! and returning flow-control credit to the store after watch events have been sent.
 //!
 //! Invariants:
-//! - Every status that is sent is also counted in the metrics of the stream's method.
+//! - Every gRPC status that is sent is also counted in the metrics of the stream's method.
 
 use api::status::{Code, Status};
 use net::etcd::method::{Kind, Method};
