@@ -1,7 +1,7 @@
-//! A limit on the memory that responses and watch events may hold. A cluster can hold several
-//! independent keyspaces, and the output of one keyspace shares one such budget.
+//! A budget that limits the memory held by responses and watch events. Each keyspace (one of a
+//! cluster's independent key-value stores) has its own budget.
 //!
-//! Every buffer that holds output owns a [`Charge`], a guard that counts the buffer's bytes against
+//! A buffer that holds such data owns a [`Charge`], a guard that counts the buffer's bytes against
 //! the budget. Dropping the guard, on any thread, returns the bytes.
 //!
 //! Invariants:

@@ -2,7 +2,8 @@
 //! length needs only a few allocations.
 //!
 //! Invariants:
-//! - A list tracks its length and sizes as it grows, so reading them never iterates over the list.
+//! - A list keeps its item count and its encoded size up to date as it grows, so both are available
+//!   in constant time.
 
 use std::fmt;
 

@@ -1,10 +1,10 @@
-//! Size and work limits of the state machine.
+//! The storage engine's limits on sizes and on the work done in one step.
 //!
-//! The parameters that determine page contents are set by the first entry of the Raft log, and are
-//! only validated against these limits.
+//! A limit marked "part of the log's meaning" affects the result of applying a Raft log entry. All
+//! members must agree on it, so changing it needs a new cluster version.
 //!
-//! A limit marked "part of the log's meaning" affects the result of applying an entry, so changing
-//! it needs a new cluster version.
+//! A store takes its page-layout parameters, such as the largest inline value, from the first entry
+//! of its Raft log. For those parameters, the constants here only bound the valid values.
 
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
 

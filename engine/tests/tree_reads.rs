@@ -1,8 +1,8 @@
-//! Tests which pages B+tree operations read.
-//!
-//! A change must read only pages that its *preflight* (an advance read that finds corruption early)
-//! has read. A *trim* (bulk removal from the left edge) must free a leaf unread, unless the leaf
-//! has an entry that is flagged to be visited.
+//! Tests which pages B+tree operations read. There are two rules:
+//! - A change is preceded by a *preflight*, which reads pages in advance to find corruption early.
+//!   The change must read no page that its preflight did not read.
+//! - A *trim* removes entries in bulk from the left edge of a tree. It must free whole leaves
+//!   without reading them, except for leaves with an entry that is flagged as needing to be read.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,13 +1,12 @@
 //! Chooses which core (event-loop thread) serves each new client connection.
 //!
 //! One core, the *owner*, runs Raft and the store. The other cores forward their clients' requests
-//! to it.
+//! to it, which under light load costs two thread wake-ups per request. The owner is therefore
+//! preferred, so that a lone client sees the same latency however many cores there are.
 //!
 //! Invariants:
-//! - The owner takes the first few connections, because forwarding between sleeping cores costs two
-//!   thread wake-ups per request. A lone client therefore sees the same latency however many cores
-//!   there are.
-//! - Later connections go to the least loaded core.
+//! - A connection goes to the owner while the owner has fewer than `OWNER_CONNECTIONS_FIRST`, and
+//!   otherwise to the least loaded core.
 //! - A connection counts towards its core's load as soon as it is placed.
 
 use crate::input::CoreId;

@@ -1,21 +1,15 @@
 //! Links the versions of a key into a chain, so that a read at an old revision finds its version
 //! quickly.
 //!
-//! Each change of a key is stored as an event in the history tree, together with the version that
-//! it replaced. Following those versions leads back one change at a time. A version can also hold a
-//! *jump*, a pointer to an older event of the key. The jumps form a skew-binary list, so going back
-//! n changes takes O(log n) lookups.
-//!
-//! Only every [`CHAIN_STRIDE`]th version, called an *anchor*, is in that list. The versions in
-//! between jump to the last anchor. Computing an anchor's jump may read history pages, which are
-//! rarely in the cache, but most changes need no such read. In stores created before
-//! [`VersionLayout::SparseJumps`], every version is in the list.
+//! The store's history records each change of a key together with the version that it replaced, so
+//! a read can step back one change at a time. A version can also hold a *jump*, a pointer to an
+//! older change. Jumps form a skew-binary list, so going back n changes takes O(log n) lookups.
 //!
 //! Invariants:
-//! - A jump leads to an older event of the same key.
-//! - A jump is followed only if its target is newer than the position sought, so it never leads to
-//!   a compacted event.
-//! - No response depends on which jumps exist.
+//! - A jump leads to an older change of the same key.
+//! - A read follows a jump only if the target is newer than the point in history that it reads. It
+//!   therefore never reaches a compacted change.
+//! - Jumps affect only the speed of a read, never its result.
 //!
 //! Source: `docs/format/versions.md`; Myers, An applicative random-access stack (1983).
 
@@ -129,6 +123,11 @@ impl<M: PageMap> Trees<M> {
     }
 }
 
+/// Only every `CHAIN_STRIDE`th version, called an *anchor*, is in the skew-binary list. The
+/// versions in between jump to the last anchor. Computing an anchor's jump may read history pages,
+/// which are rarely in the cache, but most changes need no such read. In stores created before
+/// `VersionLayout::SparseJumps`, every version is in the list.
+///
 /// The first version of a chain is not an anchor, so keys that rarely change carry no jumps.
 fn is_anchor(depth: u32) -> bool {
     0 < depth && depth.is_multiple_of(CHAIN_STRIDE)

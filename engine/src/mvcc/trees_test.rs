@@ -1,5 +1,6 @@
-//! Tests the height limit for large deletions. Such a deletion normally cuts its range out of the
-//! B+tree of keys (a *range tombstone*), but must not if that tree is too tall.
+//! Tests that a large deletion does not use a *range tombstone* when the B+tree of keys has reached
+//! the height `CUT_HEIGHT_MAX`. A range tombstone cuts the whole deleted range out of the tree at
+//! once.
 
 use api::DeleteRangeRequest;
 

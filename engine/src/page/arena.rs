@@ -1,18 +1,14 @@
 //! Holds the contents (*images*) of modified pages in memory until a checkpoint has made them
 //! durable.
 //!
-//! An image is *open* while it is being modified, and *checksummed* once its checksum is known.
-//! Open images have their own table with one word per page, which stays in the CPU cache because
-//! every tree descent consults it.
-//!
-//! An *interval* is the span between two checkpoints. The buffers of released pages are reused, but
-//! only as many are kept as the last interval needed, so an idle store keeps almost none.
+//! An *interval* is the span between two checkpoints. An image is *open* while it is being
+//! modified, and *checksummed* once its checksum has been computed.
 //!
 //! Invariants:
 //! - An image is either open or checksummed, never both.
-//! - An image of the current interval has one owner and may be modified, which reopens it.
-//! - An image of an earlier interval is shared with the code that writes that interval's
-//!   checkpoint, and never changes.
+//! - An image from the current interval is not shared. Modifying it discards its checksum and makes
+//!   it open again.
+//! - An image from an earlier interval never changes, because the checkpoint writer shares it.
 
 use std::hint::black_box;
 
@@ -25,12 +21,15 @@ use super::table::PageTable;
 /// Images by the number of their first page.
 #[derive(Debug, Default)]
 pub(super) struct Arena {
+    /// Open images have their own table, with one word per page. Every tree descent consults it, so
+    /// it stays in the CPU cache.
     open: PageTable<Box<[u8; PAGE_SIZE_BYTES]>, OPEN_CHUNK_PAGES>,
     checksummed: PageTable<Checksummed, CHECKSUMMED_CHUNK_PAGES>,
     bytes: u64,
     /// Checksums invalidated by a later change during the current interval.
     checksums_invalidated: usize,
-    /// Buffers of released pages, kept for reuse.
+    /// Buffers of released pages, kept for reuse. Only as many are kept as the last interval
+    /// needed, so an idle store keeps almost none.
     spare: Vec<Memory>,
     /// The number of new pages for which the allocator already has memory.
     reserved_pages: usize,

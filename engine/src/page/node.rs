@@ -1,16 +1,15 @@
 //! Reads and modifies one B+tree page: a slotted page whose cells are leaf entries or branch
 //! children.
 //!
-//! The slots follow the header, in key order. Each holds a cell's offset and its key's *head*, the
-//! two bytes after the prefix that all keys of the page share. Most comparisons in a search are
-//! decided by the head and never touch the cell. Cells grow down from the end of the page. Their
-//! encoding is position-independent, so they move between pages unchanged. The first cell of a
-//! branch has an empty key, which means "less than the next key" and is ignored for the prefix and
-//! the heads.
+//! The slots follow the page header, in key order, and the cells grow down from the end of the
+//! page. Each slot holds a cell's offset and its key's *head*: the two bytes after the prefix that
+//! all keys of the page share. Most comparisons in a search are decided by the head and never touch
+//! the cell.
 //!
 //! Invariants:
 //! - A page read here was either verified against its parent's checksum or built here, so its
 //!   offsets are trusted.
+//! - A cell's encoding does not depend on its position, so cells move between pages unchanged.
 //! - The header fields `count`, `heap_start` and `garbage` account exactly for the free space.
 //!
 //! Source: `docs/format/page.md`.
@@ -68,7 +67,8 @@ pub struct StoredKey<'p> {
 }
 
 impl StoredKey<'_> {
-    /// The key of a branch's first cell.
+    /// The key of a branch's first cell. It means "less than the next key", and is ignored when the
+    /// page's prefix and heads are computed.
     pub const EMPTY: StoredKey<'static> = StoredKey { inline: &[], run: None };
 
     /// Whether the stored key is entirely inline and equals `key`.

@@ -1,12 +1,12 @@
 //! Salvage: rebuilds a store from the readable pages of a corrupt checkpoint.
 //!
-//! The live keys and the metadata (such as leases and users) are copied into an empty store.
-//! History, the subtrees set aside by large deletions, and the freelist are not read, so corruption
-//! in them loses nothing. [`Losses`] reports what could not be copied, and whether that could
-//! change the outcome of a log entry.
+//! The live keys and the metadata (such as leases and users) are copied into an empty store. Key
+//! history, ranges of deleted keys and the freelist are not read, so corruption in them does not
+//! affect the result. [`Losses`] lists what could not be copied, and determines whether a later
+//! Raft log entry can still be applied safely without that data.
 //!
 //! Invariants:
-//! - Only bytes that match their parent's checksum are copied.
+//! - Data is copied only from pages that match the checksum stored in their parent.
 
 mod losses;
 mod walk;

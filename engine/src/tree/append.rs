@@ -1,18 +1,14 @@
-//! A fast path for appending entries at the right edge of a B+tree.
+//! A fast path for appending entries at the right edge of a B+tree. The tree that records every
+//! change of a key (the history tree) grows only this way.
 //!
-//! The store's history tree grows only this way, by one entry per change of a key. The tree's owner
-//! caches the path to the last leaf in an [`Edge`], which is *open* while it holds a path.
-//!
-//! Each entry has a weight of 0 or 1, and a *visit* flag that makes bulk removal read it. Each
-//! branch keeps a *summary* of each child: its entry count, its total weight, and whether any visit
-//! flag is set. The counts above the last leaf are updated only when the leaf is full or the edge
-//! is closed.
+//! An [`Edge`] caches the path to the last leaf, and is *open* while it holds that path. Branches
+//! store the entry count of each child. Most appends leave those counts stale, and they are
+//! corrected when the leaf is full or the edge is closed.
 //!
 //! Invariants:
-//! - While an edge is open, the tree changes only by appends along it, and no checkpoint begins.
-//! - All summaries above the last leaf, including the tree's own, omit the same entries of that
-//!   leaf, all of which have weight 0.
-//! - The visit flags of those summaries are always exact.
+//! - While an edge is open, the tree changes only by appends through it, and no checkpoint begins.
+//! - The count in every ancestor of the last leaf, and the tree's total, are too low by the same
+//!   amount.
 
 use super::change::{Delta, VisitDelta, leaf_depth};
 use super::regroup::{self, Edit};
@@ -27,6 +23,9 @@ use crate::page::node::{
 use crate::page::store::Store;
 
 /// The cached path to the last leaf of a tree. All pages on it are dirty.
+///
+/// Only the entry counts in the summaries above the leaf can be stale. Their weights and visit
+/// flags (see `EntryFlags`) are always exact: an append that changes either updates them at once.
 #[derive(Debug, Default)]
 pub(crate) struct Edge {
     /// The path, whose height is 0 while the edge is closed.

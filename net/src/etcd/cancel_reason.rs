@@ -5,9 +5,8 @@
 //! revision has been compacted gets `compact_revision` and no text.
 //!
 //! Invariants:
-//! - Only a watch that the client cancelled ends with neither a text nor `compact_revision`. etcd's
-//!   Go client would report such a response as a "future revision" error if it had not cancelled
-//!   the watch itself.
+//! - When the server cancels a watch on its own initiative, it sends a text or `compact_revision`.
+//!   Without either, etcd's Go client would report a "future revision" error.
 //!
 //! Source: etcd's server/etcdserver/api/v3rpc/watch.go.
 

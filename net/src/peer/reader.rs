@@ -1,8 +1,11 @@
 //! A bounds-checked cursor over the body of a received peer frame.
 //!
+//! Most reads borrow from the body. A read can instead return owned `Bytes`, for data that must
+//! outlive the frame. The first such read copies the whole body, and all of them return slices of
+//! that copy.
+//!
 //! Invariants:
-//! - Bytes that must outlive the frame are slices of one shared copy of it. That copy is made on
-//!   first use, so frames without such bytes are never copied.
+//! - A body is copied at most once, and not at all if every read borrows.
 
 use bytes::Bytes;
 use raft::{INDEX_MAX, Index, TERM_MAX, Term};

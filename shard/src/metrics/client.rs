@@ -1,9 +1,9 @@
-//! Counts gRPC calls by the etcd API version that the client reports.
+//! Counts gRPC calls by the etcd API version that the client reports. The metric has the same name
+//! and labels as in etcd.
 //!
 //! Invariants:
-//! - A client can report any version, so everything other than 3.0 to 3.15 is counted as `unknown`.
-//!   The table therefore has a fixed size.
-//! - The metric's name and labels are etcd's.
+//! - Any version other than 3.0 to 3.15 is counted as `unknown`, so clients cannot increase the
+//!   number of counters.
 
 use std::fmt::Write;
 

@@ -1,10 +1,14 @@
 //! Measures the health of this member's disk and reports it to Raft, which decides whether a leader
 //! should give up its leadership.
 //!
-//! A disk is *slow* if its median sync time is high. The leader can still commit, because the
-//! followers form a quorum without it. A disk is *stuck* if a write has been unsynced for far
-//! longer than usual, the WAL's backlog is large, or applying has waited too long for the store's
-//! pages to be written.
+//! A disk is *slow* if its median sync time is high. A leader with a slow disk can still commit,
+//! because its followers form a quorum without it.
+//!
+//! A disk is *stuck* in any of these cases:
+//! - A WAL write has been unsynced for far longer than usual.
+//! - The WAL has a large backlog.
+//! - Committed entries have waited too long for a checkpoint of the store before they can be
+//!   applied.
 //!
 //! Invariant: a member whose disk is stuck does not campaign, is not the target of a leader
 //! transfer, and accepts no proposals.

@@ -6,11 +6,10 @@
 //!
 //! Invariants:
 //! - At most one request is outstanding.
-//! - The simulator starts a process for every new member in a list that the operator receives.
+//! - When a fetched list shows a new member, the simulator starts a process for it.
 //! - A member whose directory was wiped is removed before any other change.
-//! - No directory is wiped while a removal has an unknown outcome or has not been applied by the
-//!   running members. That removal could take effect later and, together with the wipe, leave no
-//!   quorum.
+//! - A directory is wiped only when every earlier removal is known to have failed or has been
+//!   applied by the running members. Otherwise a late removal plus the wipe could leave no quorum.
 //!
 //! Source: docs/design/replication.md.
 

@@ -2,17 +2,14 @@
 //! they are written again. A bad block can be in the B+tree page file, in the WAL, or in the
 //! staging file that receives a snapshot.
 //!
-//! A running process notices a bad page at once if the page is not in the page cache, and otherwise
-//! at its next start. It reads its WAL only at start-up.
-//!
-//! Each WAL write (a frame) stores its header twice, but a small frame has both copies in one
-//! block. If losing that block leaves a member unable to recover its Raft vote, the member refuses
-//! to start. It then stays down for the rest of the simulator run.
+//! A running member notices a bad B+tree page at once, unless the page is in the page cache. It
+//! notices a cached page or a bad WAL block at its next start. If a bad WAL block has destroyed its
+//! Raft vote, the member refuses to start and stays down for the rest of the simulator run.
 //!
 //! Invariants:
 //! - Only one member is affected: `corrupt_member`, chosen in the simulator run's settings
 //!   (`Plan`).
-//! - The newest WAL frames are never affected.
+//! - The most recent WAL writes are never affected.
 //!
 //! Source: docs/design/repair.md.
 
@@ -81,7 +78,8 @@ fn break_frame(world: &mut World, slot: usize) {
 }
 
 /// Whether an injected read error explains a refusal to start: both copies of a frame's header
-/// are unreadable, and no later frame records the member's vote.
+/// are unreadable, and no later frame records the member's vote. A frame is one WAL write. It
+/// stores its header twice, but a small frame has both copies in one block.
 pub(crate) fn is_expected_refusal(world: &World, slot: usize, refusal: &StartError) -> bool {
     let is_lost = matches!(refusal, StartError::WalUnreadable(_));
     is_lost && world.plan.may_be_corrupt(slot) && world.plan.has(FaultKind::LatentError)

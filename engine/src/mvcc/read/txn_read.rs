@@ -1,8 +1,9 @@
-//! Executes a transaction without writes as a read, without a log entry. The work is spread over
-//! several bounded calls.
+//! Executes a read-only transaction directly on the store, with no Raft log entry. The caller runs
+//! it in slices, each of which does a bounded amount of work.
 //!
 //! Invariants:
-//! - All comparisons, and all ranges that name no revision, see the same revision.
+//! - The transaction reads one fixed revision in all its slices. Only a range that names its own
+//!   revision reads a different one.
 
 use api::{RangeRequest, Reject, RequestOp, ResponseOp, ResponseSize, TxnRequest, TxnResponse};
 

@@ -1,8 +1,8 @@
-//! Limits the memory of a write's response. While the log entry is applied, the key-values that the
-//! response collects are counted against the memory budget for responses.
+//! Limits the memory that the response to a write can use. While the write's log entry is applied,
+//! the key-values collected for the response are counted against the memory budget for responses.
 //!
-//! Invariant: once the response is over budget, no more of it is collected. The entry still makes
-//! all of its changes, exactly as on the members that send no response.
+//! Invariant: exceeding the budget only stops the collection of the response. The entry still makes
+//! all of its changes, so every member ends with the same data.
 
 use api::{Charge, MemoryBudget, OverBudget, ResponseSize};
 

@@ -1,17 +1,16 @@
 //! Decodes HPACK header blocks.
 //!
 //! Three caches make repeated headers cheap:
-//! - Each table entry has a *tag*, in which the caller stores its classification of the field. An
-//!   indexed field then needs no string comparison.
+//! - Each table entry has a *tag*, a number in which the caller records which header it is. When
+//!   the client refers to that entry again, the caller needs no string comparison.
 //! - Known `:path` literals are cached in encoded form, because clients built on the h2 crate send
 //!   the path unindexed and Huffman-coded with every call.
 //! - A block that is identical to the previous one need not be decoded at all; see
 //!   [`Decoder::repeated`].
 //!
 //! Invariants:
-//! - `size_bytes` is the size of the dynamic table (`entries`) as defined in RFC 7541, section 4.1,
-//!   and `size_bytes <= size_bytes_max <= size_bytes_limit`.
-//! - The byte buffer `arena` holds the names and values of the entries, oldest first.
+//! - The dynamic table never exceeds the size that the client chose, and the client cannot choose
+//!   more than the server's limit.
 //! - Decoding does not allocate in the steady state.
 //!
 //! Source: RFC 7541, sections 2 to 6.
@@ -37,12 +36,16 @@ pub enum DecodeError {
 /// The dynamic table and caches of one connection.
 pub struct Decoder {
     entries: VecDeque<Entry>,
+    /// The names and values of `entries`, oldest first.
     arena: Vec<u8>,
     /// The number of bytes that have been dropped from the front of `arena`. Entry offsets include
     /// them.
     arena_begin: u64,
+    /// The size of the dynamic table, as defined in RFC 7541, section 4.1.
     size_bytes: usize,
+    /// The bound on `size_bytes` that the client chose.
     size_bytes_max: usize,
+    /// The server's bound on `size_bytes_max`.
     size_bytes_limit: usize,
     scratch: Vec<u8>,
     static_tags: [Tag; STATIC_ENTRIES],

@@ -3,7 +3,8 @@
 //! Invariants:
 //! - The decoder processes every header block, even for refused or closed streams, so its table
 //!   stays in step with the client's encoder.
-//! - The server adds at most two entries to the client's table.
+//! - Responses add only two entries to the client's dynamic table: the gRPC `content-type` and
+//!   `grpc-status: 0`.
 //!
 //! Source: RFC 7541.
 

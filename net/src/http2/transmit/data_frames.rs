@@ -3,8 +3,9 @@
 //! Invariants:
 //! - Streams take turns to send through the `ready` queue. A stream joins it only if it has unsent
 //!   bytes, has space in its send window, and is not already queued.
-//! - The output is a sequence of whole frames. The last one may grow until the caller next asks for
-//!   the output.
+//! - The output buffer holds only complete frames.
+//! - A message can be appended to the last DATA frame in the output buffer, but only until the
+//!   caller asks for that buffer.
 //!
 //! Source: RFC 9113, sections 5.2 and 6.9.
 

@@ -1,10 +1,10 @@
-//! Starts the I/O that the server's state machine has requested. One call of the state machine (a
-//! step) returns a list of such requests (effects). This module queues and sends network data,
-//! starts the WAL write, and passes file and password jobs to the worker threads.
+//! Starts the I/O that the server's state machine has requested: network sends, WAL writes, and
+//! file and password jobs for the worker threads.
 //!
-//! Invariants:
-//! - Effects are handled in order. Sends and the step's last WAL write are deferred until all
-//!   effects have been seen, so that each connection needs only one system call.
+//! One call of the state machine (a *step*) returns a list of such requests (*effects*), which this
+//! module processes in order. Outgoing data is only queued at first, so that each connection needs
+//! one system call per step. After the last effect, the module sends that data and starts the WAL
+//! write, in whichever order suits the load.
 
 use shard::effect::{Effect, SegmentOrigin};
 use shard::input::Input;

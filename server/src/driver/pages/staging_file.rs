@@ -1,21 +1,18 @@
-//! The staging file, which collects pages received from a peer until they are installed in the page
-//! file, which holds the store's B+trees. The pages are either a Raft snapshot or replacements for
-//! corrupt pages.
+//! The staging file: temporary storage for B+tree pages received from a peer, either as a Raft
+//! snapshot or as replacements for corrupt pages.
 //!
-//! Each page is stored at the offset that it will have in the page file, and the page file keeps
-//! serving reads meanwhile. The install uses whichever of two methods writes less. It either copies
-//! the received pages into the page file, or copies the remaining pages into the staging file and
-//! renames that over the page file.
+//! The store's own file (the page file) keeps serving reads during the download. An *install* then
+//! moves the received pages into the page file.
 //!
 //! Invariants:
+//! - Each page is staged at the offset that it will have in the page file.
 //! - An install never modifies the received pages, so it can be repeated after a crash at any
 //!   point.
-//! - A missing page is an error. It never becomes zeros in the page file.
+//! - A page that is missing from the staging file fails the install. It is never copied as zeros.
 //! - The staging file is deleted only when the server's state machine requests it, or at startup
 //!   when no install needs it.
-//! - Write-back starts as data arrives, so a sync never has much to flush.
-//! - Only replacements for corrupt pages may be written into the disk space that the member keeps
-//!   in reserve. For a snapshot, a full disk fails the download, not the process.
+//! - If the disk fills up during a snapshot download, the download fails and the process keeps
+//!   running.
 //!
 //! Source: docs/format/staging-file.md.
 
@@ -113,6 +110,9 @@ impl StagingFile {
 
     /// Writes whole pages, creating the file if necessary. Once the disk has been found full,
     /// non-urgent writes are skipped and [`StagingFile::sync`] returns false.
+    ///
+    /// Only urgent writes (replacements for corrupt pages) may use the disk space that the member
+    /// keeps in reserve. Write-back starts as data arrives, so a sync never has much to flush.
     pub fn write(&mut self, first: u64, bytes: &[u8], is_urgent: bool) -> Result<(), Fault> {
         assert!(bytes.len().is_multiple_of(PAGE_SIZE_BYTES));
         if self.is_out_of_space && !is_urgent {
@@ -199,6 +199,9 @@ impl StagingFile {
     }
 
     /// Durably installs the received pages in the page file `pages`.
+    ///
+    /// It either copies them into the page file, or copies the page file's other pages into the
+    /// staging file and renames that over the page file. It prefers the method that writes less.
     pub fn install(
         &mut self,
         pages: &File,

@@ -1,17 +1,17 @@
 //! Records lease renewals and the passing of time in the Raft log, so that each lease keeps its
 //! remaining TTL across a leader change or a restart.
 //!
-//! The leader proposes two kinds of entry: a batch of renewals, and a tick, which holds the time
-//! elapsed since the previous tick. Neither is used while the cluster runs at version 1 of the
-//! replicated format (the cluster version).
+//! The leader proposes two kinds of entry: a batch of renewals, and a *tick*, which holds the time
+//! elapsed since the previous tick. Both need cluster version 2 or later.
 //!
 //! Invariants:
+//! - A renewal is queued only after a read-index round has confirmed the leadership. Responses are
+//!   sent in queue order.
 //! - A renewal is acknowledged only after its entry is applied, so no later leader expires the
 //!   lease early.
-//! - Each renewal first passes a read-index check of the leadership. Responses are sent in the
-//!   order in which the renewals passed it.
-//! - Only the leader that made an entry may append it, and only in the same term.
-//! - The ticks of a term add up to no more than the time that its leader has led.
+//! - These proposals are valid only in the term that created them. They are never passed on to
+//!   another leader.
+//! - The ticks of one term add up to no more than the time that its leader has been in office.
 //!
 //! Source: docs/format/cluster-version.md.
 

@@ -1,9 +1,8 @@
 //! Closes connections gracefully: sends the remaining data, shuts down the sending side, and gives
-//! the remote end a limited time to read before the socket is dropped.
+//! the remote end one second to read before the socket is dropped.
 //!
-//! Invariants:
-//! - The time is extended while the remote end keeps sending, but to at most `LINGER_ROUNDS_MAX`
-//!   periods in all.
+//! A remote end that sent data during that second gets another one, up to `LINGER_ROUNDS_MAX`
+//! seconds in total.
 
 use std::os::fd::OwnedFd;
 

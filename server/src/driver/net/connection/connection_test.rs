@@ -1,5 +1,6 @@
 //! Tests the event loop's connection handling over a Unix socket pair: reuse of send buffers,
-//! closing at the limit on TLS records, and graceful closing.
+//! graceful closing, and closing a TLS 1.2 connection whose key has encrypted as many records as
+//! its cipher allows.
 
 use std::io::Read as _;
 use std::sync::Arc;
