@@ -54,7 +54,7 @@ impl Single {
     /// A member that accepts clients, or the text of its refusal to start.
     fn start(storage: Storage) -> Result<Single, String> {
         let started = SimMember::start(small_config(), storage, 1_000_000);
-        let mut member = started.map_err(|error| error.to_string())?;
+        let mut member = started.map_err(|error| error.with_remedy())?;
         (0..20).for_each(|_| member.advance(2_000));
         assert!(member.is_serving, "{:?}", member.warnings);
         let client = SimClient::connect(&mut member);
@@ -349,6 +349,6 @@ fn a_truncated_segment_prevents_a_start_only_if_it_is_needed() {
 fn unreadable_meta_pages_are_not_reported_as_a_lost_page_file() {
     let storage = Single::at_rest().member.kill();
     let opened = Shard::open(small_config(), &storage.wal, storage.pages, &[None, None], 0);
-    let refusal = opened.err().expect("there is no checkpoint").to_string();
+    let refusal = opened.err().expect("there is no checkpoint").with_remedy();
     assert!(refusal.contains("read error in meta page") && names_remedy(&refusal), "{refusal}");
 }
