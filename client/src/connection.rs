@@ -1,10 +1,10 @@
-//! The state of one client connection: its protocol session, the calls that wait for a response,
-//! and the watches that it carries.
+//! The state of one connection from the client to a server: its protocol state, the calls that wait
+//! for a response, and the watches that it carries.
 //!
 //! Invariants:
-//! - Every ID in `waiters` and `watch_keys` belongs to a request of this session.
-//! - A request that has been taken from the session's output may have been executed. One that is
-//!   still in the output has not.
+//! - Waiting calls and watches are identified by the IDs of requests made on this connection.
+//! - A request counts as possibly executed as soon as its bytes are taken for writing to the
+//!   socket. Until then it has certainly not been executed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,6 +95,7 @@ pub(crate) struct Connection {
     pub(crate) pinged_at: Option<Instant>,
     /// A retired connection accepts no new calls, and closes when its last call completes.
     pub(crate) retired: bool,
+    /// The calls that wait for a response, by request ID.
     waiters: BTreeMap<u64, Waiter>,
     pub(crate) watch_keys: BTreeMap<u64, u64>,
     opened_id_last: u64,

@@ -5,10 +5,10 @@
 //! quorum is bound by such promises, the leader can serve reads without contacting any follower.
 //!
 //! Invariants:
-//! - A lease is measured from the tick at which its round was sent, and ends
-//!   [`Config::lease_margin_ticks`] before the followers' promises.
-//! - The clock jumps when the process or the machine was suspended, and ticks do not count that
-//!   time. A round that was sent before such a jump therefore supports no lease.
+//! - A lease is measured from the tick at which its round was sent. It ends
+//!   [`Config::lease_margin_ticks`] before the followers' promises expire.
+//! - When the caller reports that the process or the machine was suspended, all earlier rounds stop
+//!   supporting a lease, because ticks did not count the time that passed.
 //! - A follower's promise survives a change of term.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", section 6.4.1.

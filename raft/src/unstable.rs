@@ -4,9 +4,9 @@
 //! Invariants:
 //! - The last durable index <= the last index handed out for writing <= the last index of the log.
 //! - Several writes may be pending, and each records the last entry that it contains.
-//! - When the log is truncated, a pending write that reaches the removed entries no longer confirms
-//!   any entry. It therefore cannot mark their replacements as durable, even if those have the same
-//!   index and term.
+//! - If a truncation of the log removes an entry of a pending write, completing that write marks no
+//!   entry as durable. Otherwise it could mark an unwritten replacement with the same index and
+//!   term.
 
 use std::collections::VecDeque;
 

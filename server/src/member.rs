@@ -2,10 +2,12 @@
 //! event-loop threads, and waits for a signal or a fatal error.
 //!
 //! Invariants:
-//! - Until the startup checks have passed, nothing listens and only an empty, locked data directory
-//!   is created.
-//! - A new identity file (the member and cluster IDs) is written only after all ports are bound. An
-//!   existing one changes only after the files of every keyspace (independent store) are open.
+//! - Until the startup checks have passed, the member binds no port. On disk it at most creates and
+//!   locks an empty data directory.
+//! - A new member writes its identity file (the member and cluster IDs) only after all ports are
+//!   bound.
+//! - An existing identity file is changed only after the member has opened the files of all its
+//!   stores (one per keyspace).
 //! - The first fatal error on any event loop ends the process.
 //! - After a signal, the process ends within five seconds. Its exit status is that of the signal,
 //!   or 0 when it is process 1 of a container.

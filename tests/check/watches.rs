@@ -1,11 +1,13 @@
 //! Checks the watch guarantees that etcd documents: events are ordered, unique, reliable, atomic,
 //! resumable and bookmarkable, and carry the correct previous values.
 //!
-//! Each watch is compared with the store's history of revisions, which the `durable` checker
-//! reconstructs. The watch must receive every revision in its key range once, in order and within
-//! one message. No revision may be missing before a progress notification that covers it, or at the
-//! end of the simulator run. A previous value may be missing only if a compaction may have removed
-//! it.
+//! What each watch received in a simulator run is compared with the store's history of revisions,
+//! as reconstructed by `durable.rs`:
+//! - Each event in the watched key range must arrive once and in order.
+//! - The events of one revision must arrive in one message.
+//! - No event may be missing after a progress notification that covers it, or at the end of the
+//!   run.
+//! - A previous value may be missing only if a compaction may have removed it.
 
 use api::EventList;
 

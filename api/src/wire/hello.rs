@@ -2,8 +2,9 @@
 //! protocol versions, features and limits.
 //!
 //! Invariants:
-//! - The frame header and the client hello's fields up to `version_max` never change, so an old
-//!   server can always report that a client is too new.
+//! - The frame header and the start of the client's hello (a magic number and the range of
+//!   supported versions) have the same layout in every protocol version. An old server can
+//!   therefore always report that a client is too new.
 
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};

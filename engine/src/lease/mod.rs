@@ -1,15 +1,15 @@
-//! The replicated part of leases: their records and attached keys in the system tree (the B+tree
-//! that holds the store's metadata). The leader decides when a lease has expired and proposes the
-//! revoke.
+//! Stores the replicated part of leases: one record per lease, and one *attachment* per key that
+//! uses it. Both are in the system tree, the B+tree that holds the store's metadata.
 //!
-//! Since cluster version 2, a record also holds the time of the last renewal on the *lease clock*,
-//! which only `LeaseTick` entries advance. That clock never runs faster than real time and stops
-//! while the group has no leader, so a lease's age on it is a lower bound of its real age.
+//! The leader decides when a lease has expired and proposes the revoke. Since version 2 of the
+//! replicated format (the cluster version), a record also holds the time of the last renewal on the
+//! *lease clock*. Only `LeaseTick` log entries advance that clock. It never runs faster than real
+//! time and stops while there is no leader, so it never overstates a lease's age.
 //!
 //! Invariants:
 //! - Every live key with a lease is attached to that lease.
-//! - Any other attachment belongs to a deleted key in a *range tombstone*, the subtree that a large
-//!   deletion moved aside. Compacting the range tombstone removes the attachment.
+//! - A deleted key stays attached only if a large deletion moved it aside in a whole subtree (a
+//!   *range tombstone*). Compacting that subtree removes the attachment.
 //! - A lease's attachments are stored in key order.
 //!
 //! Source: `docs/format/versions.md`.

@@ -1,13 +1,14 @@
 //! Scrubbing: verifies every page of a store once, in the background, so that corruption is found
 //! before a request needs the page.
 //!
+//! A scrub walks the store's B+trees one after another. It is spread over many calls, and the trees
+//! may change in any way between two calls.
+//!
 //! Invariants:
 //! - When a scrub finishes, every page that was in use both at its start and at its end has been
 //!   verified.
-//! - A scrub is spread over many calls, and the trees may change in any way between two of them.
-//! - Trees are scrubbed in the direction in which data moves, so that moving data is not missed.
-//!   The keys tree is first, because data moves from it to the history tree or to a *range
-//!   tombstone* (a subtree cut out by a large deletion), never back. Range tombstones are last.
+//! - The tree of current keys is scrubbed first. Writes move data from it to the other trees and
+//!   never back, so data that moves during a scrub is not missed.
 //!
 //! Source: `docs/design/repair.md`.
 
@@ -29,7 +30,8 @@ pub struct Scrub {
     pages: u64,
 }
 
-/// The tree being scrubbed.
+/// The tree being scrubbed, in the order of scrubbing. Data moves from the keys tree to the history
+/// tree or to a range tombstone (a subtree cut out by a large deletion), so those come later.
 #[derive(Clone, Copy, Debug, Default)]
 enum Phase {
     #[default]

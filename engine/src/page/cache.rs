@@ -1,7 +1,7 @@
 //! CPU prefetch hints for memory that will be needed soon.
 //!
-//! A read that misses the cache soon stalls the instructions after it. A hint does not, so the
-//! memory arrives while other work continues.
+//! An ordinary load that misses the CPU cache stalls the instructions after it. A prefetch does
+//! not, so the memory arrives while other work continues.
 //!
 //! Invariants:
 //! - A hint changes nothing and never faults, so no result depends on one.

@@ -1,15 +1,13 @@
-//! The manifest of a *staging file*, the file that holds the pages of a received snapshot until
-//! they are installed. The manifest says which checkpoint the pages belong to and which of them
-//! were received. Pages that the receiver already had are not sent.
+//! Encodes and decodes the manifest of a *staging file*, which holds the pages of a received
+//! snapshot until they are installed.
 //!
-//! A staging file is laid out like a page file. One of pages 0 and 1 is the checkpoint's meta page,
-//! which holds the tree roots, and the other is zero. A header and the list of received page ranges
-//! follow the checkpoint's last page. Adding the pages that were not received therefore turns a
-//! staging file into a valid page file.
+//! A snapshot is a copy of a checkpoint (the sender's store as written to disk), without the pages
+//! that the receiver already has. The manifest says which checkpoint it is and which pages were
+//! received.
 //!
 //! Invariants:
-//! - The manifest is synced together with the pages, before the WAL record that names it by
-//!   checksum. After a crash, an install can therefore start again.
+//! - The manifest and the pages are synced before the install is recorded in the WAL. That record
+//!   identifies the manifest by checksum, so the install can start again after a crash.
 //! - A decoded manifest has passed a checksum over all of its content.
 //! - Integers are little-endian.
 //!
@@ -36,6 +34,11 @@ pub struct Manifest {
 
 impl Manifest {
     /// The pages to write into the staging file, each with its page number.
+    ///
+    /// A staging file is laid out like the store's page file, and adding the pages that were not
+    /// received would make it a valid one. The checkpoint's meta page, which holds the tree roots,
+    /// is page 0 or page 1, and the other of the two is zero. A header and the list of received
+    /// page ranges follow the checkpoint's last page.
     ///
     /// Panics if `meta_page` is invalid.
     pub fn encode(&self) -> Vec<(u64, PageBytes)> {

@@ -1,14 +1,15 @@
 //! Rebuilds each Raft group's log and hard state while the write-ahead log (WAL) is recovered.
 //!
 //! The input is a sequence of *frames*, checksummed batches of records. The first frame of each WAL
-//! file repeats the full state of every group. If a frame's records are corrupt, its summary of
-//! them is used where that survives.
+//! file repeats the full state of every group. A frame also carries a summary of its records,
+//! called its *directory*. If the records are corrupt but the directory is intact, the directory is
+//! used instead.
 //!
 //! Invariants:
-//! - A group's entries are sorted by index and come after its checkpoint, unless the caller asks to
-//!   keep older ones.
-//! - An entry that a lost frame may have overwritten is discarded. Raft overwrites only entries
-//!   above the commit index, so an unreadable frame costs only those.
+//! - A group's entries are sorted by index. Entries that the group's checkpoint already covers are
+//!   dropped, unless the caller asks to keep them.
+//! - If a whole frame is lost, every earlier entry that is not known to be committed is discarded,
+//!   because the lost frame may have overwritten it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

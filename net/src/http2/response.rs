@@ -1,12 +1,12 @@
 //! Writes the HEADERS frames of responses.
 //!
-//! `content-type: application/grpc` and `grpc-status: 0` are added to the client's HPACK table
-//! once. After that, the headers of a successful response take two bytes and its trailers take one.
+//! `content-type: application/grpc` and `grpc-status: 0` are added to the client's HPACK dynamic
+//! table once. After that, the headers of a successful response take two bytes and its trailers
+//! take one.
 //!
 //! Invariants:
-//! - `table` records which of the two entries the client has. `grpc-status` is always the newer
-//!   one.
-//! - If the client shrinks its table, the next block starts with a size update to 0, and the
+//! - `content-type` is always added before `grpc-status`, so their table indexes are known.
+//! - If the client shrinks its table, the next header block starts with a size update to 0, and the
 //!   dynamic table is not used again.
 //!
 //! Source: RFC 7541, sections 4.2 and 6; gRPC over HTTP/2, "Responses".

@@ -1,5 +1,6 @@
-//! Tests the I/O drivers under overload: the client connection limit, backpressure that the state
-//! machine requests, and the limit on TLS handshakes per pass of the event loop.
+//! Tests the I/O drivers under overload: the limit on client connections, backpressure (which must
+//! delay input from clients but not from peers), and the limit on TLS handshakes per pass of the
+//! event loop.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;

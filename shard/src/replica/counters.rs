@@ -1,8 +1,9 @@
-//! Buffers metric updates for code that has no access to its thread's `Metrics`.
+//! Collects a replica's metric updates until they can be published. The code that makes them has no
+//! access to its thread's `Metrics`.
 //!
-//! This module also derives the metrics of snapshot transfers. A transfer begins with the
-//! receiver's first request for pages. It ends when the receiver has installed the snapshot or has
-//! been silent for `ABANDONED_US`, and may span several connections.
+//! To count and time snapshot transfers, this module also tracks the ones in progress. A transfer
+//! begins with the receiver's first request for pages, and may span several connections. It ends
+//! when the receiver has installed the snapshot or has been silent for too long (`ABANDONED_US`).
 //!
 //! Invariants:
 //! - Each update is published exactly once, at the end of the current pass of the event loop.

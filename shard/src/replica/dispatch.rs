@@ -5,8 +5,9 @@
 //! independent stores, called keyspaces, each with its own Raft group.)
 //!
 //! Invariants:
-//! - A call is authenticated before it is routed. Reads are authorized when they execute, writes
-//!   when they are applied, and all other calls here.
+//! - A call is authenticated before it is routed.
+//! - This module checks the permissions of every call that is neither a read nor a write. Reads are
+//!   checked when they execute, and writes when they are applied.
 //! - The matches over [`Call`] and [`PeerMessage`] are exhaustive, so a new variant does not
 //!   compile until it is routed.
 

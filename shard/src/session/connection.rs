@@ -2,8 +2,8 @@
 //! output to the I/O layer, applies backpressure, and closes gracefully.
 //!
 //! Invariants:
-//! - The I/O layer gets no more output while the connection's unsent bytes there are at their
-//!   limit.
+//! - Output is handed to the I/O layer only while that layer holds less than a set number of unsent
+//!   bytes for this connection.
 //! - A closing connection stays open until its output is sent or its client stops reading.
 
 use net::http1::{self, Protocol};

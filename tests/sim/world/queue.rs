@@ -1,9 +1,10 @@
 //! The simulator's event queue, ordered by simulated time.
 //!
+//! A simulated member has one event loop per core. A *step event* runs one pass of one such loop.
+//!
 //! Invariants:
 //! - Events with the same time are popped in the order in which they were pushed.
-//! - A step event runs one pass of a member's event loop (a "core"). The queue holds at most one
-//!   step event per core, and a newly pushed one replaces it.
+//! - The queue holds at most one step event per core. Pushing another replaces it.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -1,18 +1,17 @@
-//! The last phase of compaction: removes the versions that the events at the compact revision
-//! replaced.
+//! The last phase of compaction: frees the old values that were overwritten or deleted at exactly
+//! the compact revision.
 //!
-//! An event is stored together with the version of the key that it replaced. The events at the
-//! compact revision stay until the next compaction, so that a watch can start there. Their replaced
-//! versions are not needed, because watchers never receive previous values for that revision.
-//! Without this phase, an operator who deletes most keys from a full store and then compacts would
-//! get no disk space back.
+//! Each watch event is stored together with the previous version of its key. Compaction keeps the
+//! events at the compact revision, so that a watch can start there, but such a watch never receives
+//! their previous versions. Without this phase, deleting most keys of a full store and then
+//! compacting would free no disk space.
 //!
 //! Invariants:
 //! - The events, their order and their keys do not change.
-//! - A version that was written and replaced within the compact revision stays, because the event
-//!   that wrote it may have no copy of the value.
-//! - The phase runs in bounded steps. The effect of a step depends only on the trees and on the
-//!   position at which it starts (its *mark*).
+//! - A previous version stays if it was itself written at the compact revision, because the event
+//!   that wrote it may have no other copy of the value.
+//! - The phase runs in bounded steps. The effect of a step depends only on the store's contents and
+//!   on the position at which the step starts (its *mark*).
 //!
 //! Source: `docs/format/versions.md`.
 

@@ -1,9 +1,10 @@
 //! Computes the result of a HashKV request: the same CRC-32C of the stored key versions that etcd
 //! computes. The work is spread over several calls and uses bounded memory.
 //!
-//! etcd hashes its versions in revision order. Up to the compact revision it includes only the
-//! versions that are newest at the hashed revision (or, if no key is live there, those that
-//! compaction left). After the compact revision it includes all of them.
+//! For a request at revision R, versions are hashed in revision order, in two phases:
+//! - The first covers the versions written up to the compact revision, but only those still live at
+//!   R. If no key at all is live at R, it covers those live at the compact revision instead.
+//! - The second covers every version written after the compact revision, up to R.
 //!
 //! Source: etcd's `server/storage/mvcc/hash.go`.
 

@@ -4,7 +4,8 @@
 //! Invariants:
 //! - Between slices a read holds a revision and a key, never a page. It seeks again in each slice.
 //! - The result is the state at a single revision.
-//! - `count` ignores the limit and the filters, and `more` depends only on the limit.
+//! - The response's `count` ignores the request's limit and revision filters.
+//! - The response's `more` flag is set only if the limit cut the result short.
 //!
 //! Source: etcd's `server/etcdserver/txn/range.go`.
 

@@ -5,8 +5,8 @@
 //! page.
 //!
 //! Invariants:
-//! - The effect of a call depends only on the trees and the range, never on the work budget.
-//!   Replicas therefore have identical pages, even if they pause the deletion at different points.
+//! - A deletion can pause between leaves, but where it pauses never affects the pages that it
+//!   writes. Replicas therefore have identical pages, even if they pause at different points.
 
 use crate::mvcc::trees::{ChangeSink, Scratch, Trees};
 use crate::mvcc::version::{KeyRef, Position, Record, Version};

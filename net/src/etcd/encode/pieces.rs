@@ -1,13 +1,12 @@
 //! Encodes a large protobuf response piece by piece, so that the caller can produce it only as fast
 //! as the client reads it.
 //!
-//! Protobuf puts each length before the data, so all sizes are computed first. A list of key-values
-//! already records its size. Small fields are encoded up front, and each key-value only when the
-//! piece that contains it is requested.
+//! Protobuf puts each length before the data, so all sizes are computed first. Small fields are
+//! encoded up front, and each key-value only when the piece that contains it is requested.
 //!
 //! Invariants:
 //! - The concatenated pieces equal the response encoded all at once.
-//! - Their total size is what `size_bytes` returns before the first piece.
+//! - The total size of the pieces is known before the first one is encoded.
 
 use std::collections::VecDeque;
 

@@ -1,6 +1,8 @@
-//! The definition of every server flag: its name, default, description and level of support. An
-//! etcd flag that corestone does not implement is either ignored or refused (the member does not
-//! start).
+//! The definition of every server flag: its name, default, description and level of support.
+//!
+//! An etcd flag that corestone does not implement is either ignored or refused (the member does not
+//! start). This applies only to a value that asks for something: the flag's default and an empty
+//! value are accepted without a warning.
 //!
 //! The command-line parser, the environment variables, the configuration file's keys, `--help` and
 //! docs/configuration.md are all derived from the table in [`SECTIONS`].
@@ -8,8 +10,6 @@
 //! Invariants:
 //! - Flag names and aliases are unique.
 //! - A flag that requests an unimplemented security or safety feature is refused, never ignored.
-//! - An ignored or refused flag that is set to its default, or to an empty value, is accepted
-//!   without a warning.
 
 #[cfg(test)]
 mod reference_test;

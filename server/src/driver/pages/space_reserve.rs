@@ -2,8 +2,9 @@
 //! full, so that the member can still store what it has already accepted.
 //!
 //! Invariants:
-//! - `held_bytes` equals the file's length, and all of it is allocated.
-//! - After releasing any space, the reserve counts as depleted until it is fully restored.
+//! - The file is never sparse: its length is the amount of space that it holds.
+//! - Once any space is released, the reserve reports itself as depleted until it is back at its
+//!   full size.
 //! - If the file system cannot preallocate, the reserve has size zero and is never depleted.
 //!
 //! Source: docs/design/storage.md.
@@ -42,6 +43,7 @@ const SLACK_EIGHTHS: u64 = 2;
 pub struct SpaceReserve {
     file: File,
     size_bytes: u64,
+    /// The file's length, all of which is allocated.
     held_bytes: Mutex<u64>,
     /// The number of pieces released so far.
     released_count: AtomicU64,

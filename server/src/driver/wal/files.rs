@@ -1,12 +1,12 @@
 //! Manages the segment files of one WAL: opens them at startup, and creates, recycles and deletes
-//! them on a worker thread.
+//! them on a worker thread. Recycling reuses an old segment's file under a new number, without
+//! erasing its contents.
 //!
 //! Invariants:
 //! - A segment gets its final name only when it is complete. It is filled under another name,
-//!   synced and renamed, and then the directory is synced. A recycled segment still contains its
-//!   old frames.
-//! - All segments are synced before recovery reads them. After a process kill, the page cache still
-//!   holds data that a power failure would lose.
+//!   synced and renamed, and then the directory is synced.
+//! - All segments are synced before recovery reads them. Otherwise, after a process kill, recovery
+//!   could read data from the page cache that a power failure would still lose.
 //!
 //! Source: docs/format/wal.md.
 

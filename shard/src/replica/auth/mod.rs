@@ -9,8 +9,8 @@
 //!
 //! None of this costs anything while authentication is off.
 //!
-//! Invariant: the calls of one stream are admitted in order, even when one of them has to wait
-//! until its token can be checked.
+//! Invariant: if a request has to wait until its token can be checked, later requests on the same
+//! client stream wait behind it, so they stay in order.
 //!
 //! Source: docs/design/security.md.
 

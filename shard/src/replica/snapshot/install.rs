@@ -1,5 +1,5 @@
-//! Installs a received snapshot, by copying its pages over the store from the staging file (the
-//! temporary file that received them).
+//! Installs a received snapshot. Its pages are in a temporary *staging file*, and are copied from
+//! there into the store's file.
 //!
 //! Invariants:
 //! - Each of these is durable before the next begins: the staging file, a WAL record that announces

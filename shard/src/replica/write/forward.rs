@@ -1,12 +1,13 @@
 //! Forwards proposals and lease requests to the leader, and accepts forwarded proposals on the
 //! leader.
 //!
+//! A proposal is held and sent later if it could not be sent, if the leader refused it, or if the
+//! leader's term ended without committing it. Clients then see a pause rather than an error.
+//!
 //! Invariants:
-//! - A forwarded proposal is addressed to one leader and one term, and is sent to that leader once.
-//!   It cannot be appended in any other term.
-//! - A proposal is held for the next leader if it could not be sent, if the leader refused it, or
-//!   if the term ended without committing it. Clients see a pause rather than an error. The held
-//!   bytes are bounded.
+//! - Each attempt to forward a proposal is sent once, and names one leader and one term. It cannot
+//!   be appended in any other term.
+//! - The total size of the held proposals is bounded.
 //! - A member never forwards a proposal that was forwarded to it.
 //!
 //! Source: docs/design/replication.md.

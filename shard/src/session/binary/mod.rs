@@ -1,14 +1,14 @@
 //! Serves one client connection of corestone's own binary protocol, the alternative to gRPC. It
 //! passes requests to the replica (this member's Raft node and store) and encodes the responses.
 //!
-//! Watches are flow-controlled by *credit*: the number of bytes of events that the receiver is
-//! willing to take.
+//! Watches are flow-controlled by *credit*: the number of bytes of events that a receiver is
+//! willing to take. The client grants credit to this connection, and this connection grants credit
+//! to the replica.
 //!
 //! Invariants:
 //! - Every request gets exactly one response.
-//! - When a watch has used up the client's credit, its events wait here in order. That backlog is
-//!   bounded, because the replica in turn sends only as much as this connection gives it credit
-//!   for.
+//! - When a watch has used up the client's credit, its events wait here in order. The credit
+//!   granted to the replica bounds that backlog.
 //! - A watch's cancellation is sent after all its events.
 //!
 //! Source: docs/format/wire.md.

@@ -7,11 +7,8 @@
 //! Invariants:
 //! - A recipe has one call outstanding at a time. The response, or an event of the recipe's latest
 //!   watch, triggers the next call.
-//! - A recipe that is canceled while it waits for the lock deletes the client's key.
-//! - The key is not deleted if the write that puts it has had no response yet. The key may have
-//!   existed before, and the client may already hold the lock with it.
-//! - The key is not deleted if this member is shutting down, because the client retries on another
-//!   member.
+//! - A canceled recipe deletes the client's key only if it was already waiting for the lock and
+//!   this member is not shutting down.
 //!
 //! etcd's behaviour is recorded in tests/e2e/etcd/scripts/concurrency.txt.
 
@@ -325,6 +322,9 @@ impl Recipe {
 
     /// Releases the recipe's watch. If the RPC failed or was canceled while it waited, its key is
     /// deleted so that it does not block others.
+    ///
+    /// The key stays if the write that puts it has had no response yet. It may have existed before,
+    /// and the client may already hold the lock with it.
     ///
     /// During shutdown the key stays. The client at once requests the same key from another member,
     /// and a late deletion would leave the lock with two holders.
