@@ -360,7 +360,7 @@ fn lost_peer_records_are_reported_and_written_again() {
     group.start(follower);
     group.run_until("it serves", |group| group.member(follower).is_serving);
     let warnings = group.member(follower).warnings.clone();
-    assert!(warnings.iter().any(|line| line.contains("births")), "{warnings:?}");
+    assert!(warnings.iter().any(|line| line.contains("peers' data directories")), "{warnings:?}");
     group.advance(100_000);
     let noted = recover(&group.member(follower).storage().wal).unwrap().metadata;
     assert_eq!(noted.len(), 2, "each of the others is noted again");
@@ -549,7 +549,7 @@ fn a_watch_over_corrupt_history_is_served_after_the_repair() {
         if count == 1 {
             // No other member has the pages, so the member logs a warning and keeps running.
             let warnings = &group.member(slot).warnings;
-            assert!(warnings.iter().any(|line| line.contains("not served")), "{warnings:?}");
+            assert!(warnings.iter().any(|line| line.contains("watches cannot catch up")), "{warnings:?}");
             continue;
         }
         assert!(0 < repairs(&mut group, slot));
