@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! - Waiting calls and watches are identified by the IDs of requests made on this connection.
-//! - A request counts as possibly executed as soon as its bytes are taken for writing to the
-//!   socket. Until then it has certainly not been executed.
+//! - Once a request's bytes have been handed to the task that writes the socket, the server may
+//!   have executed the request. Before that, it certainly has not.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

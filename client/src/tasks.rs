@@ -1,5 +1,6 @@
-//! The client's background tasks: one that reconnects whenever necessary, and one per connection
-//! that reads, writes and pings.
+//! The client's background tasks. One task opens a connection whenever the client needs one. Each
+//! connection has its own task, which reads from the socket, writes to it and sends keep-alive
+//! pings.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Tests filling a new store with the key versions of an existing store or of a backup.
+//! Tests loading a new store with the MVCC history (the stored versions of each key) of an existing
+//! store or of a backup.
 #![allow(clippy::unwrap_used)]
 
 mod common;

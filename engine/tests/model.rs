@@ -1,6 +1,6 @@
-//! Tests the engine against a naive reference store on random commands. It checks responses,
-//! events, reads at every revision, watches from every start revision and hashes. It does so across
-//! restarts, and with different limits on the work per call.
+//! Tests the engine against a naive reference store on random commands. The two must agree on
+//! responses, events, hashes, reads at every revision, and watches from every start revision. The
+//! tests also restart the engine and vary how much work it may do per call.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,6 +1,8 @@
-//! Tests cutting ranges out of a B+tree, comparing the results with ordered maps. The part cut out
-//! and the remainder must be valid trees after any sequence of cuts, changes and checkpoints, and a
-//! cut must stay cheap however many entries it moves.
+//! Tests *cuts*, which move a key range out of a B+tree into a tree of its own. The results are
+//! compared with ordered maps.
+//!
+//! Both trees must be valid after any sequence of cuts, writes and checkpoints. A cut must stay
+//! cheap however many entries the range has.
 #![allow(clippy::unwrap_used)]
 
 mod common;

@@ -1,7 +1,8 @@
-//! A replica's logical clock and its timers for elections, heartbeats and failover hints.
+//! A replica's logical clock, and the timers that trigger its elections and heartbeats.
 //!
-//! A failover hint is the caller's report that the leader's process is down. A hint schedules a few
-//! pre-votes at short random intervals, well before the election timeout.
+//! The caller can report that the leader's process is down; this is a *failover hint*. The hint
+//! starts another timer, which triggers a few pre-votes at short random intervals, well before the
+//! election timeout.
 //!
 //! Invariants:
 //! - Time advances only through [`Timers::tick`].

@@ -1,9 +1,9 @@
 //! A member's persistent identity, stored as `corestone.json` in its data directory. It records the
 //! member and cluster IDs, and the origin: whether the member founded its cluster or joined it.
 //!
-//! The file is written at the member's first start. It is rewritten only to count a use of
-//! `--force-new-cluster` (the count is called the epoch), or to add a keyspace (an independent
-//! store within the cluster).
+//! The file is written at the member's first start. It is rewritten in only two cases:
+//! - `--force-new-cluster` increments the *epoch*, which counts the uses of that flag.
+//! - A keyspace (an independent store within the cluster) is added.
 //!
 //! Invariants:
 //! - The IDs and the origin never change.

@@ -1,9 +1,10 @@
-//! The library behind the `corestone` binary. It makes all of a member's calls to the operating
-//! system: for flags, files, sockets, time and threads. Decisions about Raft terms, revisions and
-//! keys are made in the `shard` crate.
+//! The library behind the `corestone` binary. It handles everything that a member needs from the
+//! operating system: command-line flags, files, sockets, time and threads. Decisions about Raft
+//! terms, revisions and keys are made in the `shard` crate.
 //!
 //! - `config` parses the flags, and `member` runs one member from startup to exit.
-//! - `bootstrap`, `identity`, `data_directory` and `wal_base` create and guard a member's files.
+//! - `bootstrap` and `identity` determine and record the member and cluster IDs. `data_directory`
+//!   and `wal_base` open and lock the member's directories.
 //! - `cores` starts the event-loop threads, each with one instance of the `shard` crate's state
 //!   machine. `driver` is the event loop, which performs the state machine's I/O.
 //! - `ctl` is the command-line client, `inspect` examines a member's files, and `backup` restores a

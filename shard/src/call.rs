@@ -1,16 +1,17 @@
 //! Defines the internal messages between the session layer, which serves client connections, and
 //! the replica, which runs Raft and the store.
 //!
-//! A *call* is a decoded client request. A member has several event-loop threads, called cores, and
-//! one of them runs the replica of a given keyspace (an independent store). Calls travel to that
-//! core, and responses and watch events travel back. The I/O layer carries these messages between
-//! cores without interpreting them.
+//! A *call* is a decoded client request. It addresses one keyspace (an independent store). A member
+//! has several event-loop threads, called cores, and each keyspace's replica runs on one core.
+//! Calls travel from the connection's core to the replica's core, and responses and watch events
+//! travel back. The I/O layer carries these messages without interpreting them.
 //!
 //! Invariants:
 //! - Every call carries the [`Origin`] to which its response is sent.
 //! - Every call gets exactly one response, except the calls that manage watches or abandon other
 //!   calls.
-//! - A watch's progress notification follows the events that it covers, in the same queue.
+//! - A watch's events and progress notifications share one queue, so a notification never overtakes
+//!   the events that it covers.
 
 mod auth;
 mod properties;

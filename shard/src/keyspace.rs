@@ -2,11 +2,10 @@
 //! Each is an independent store with its own revisions, users, leases and Raft group.
 //!
 //! Invariants:
-//! - A keyspace has two IDs: that of its Raft group, and a cluster ID of its own. Both are derived
-//!   only from its name and the ID of the whole cluster, so all members agree on them without
-//!   communicating.
-//! - Clients and peers see each keyspace as a separate cluster, so traffic for one keyspace is
-//!   never accepted by another.
+//! - Clients and peers see each keyspace as a separate cluster with its own cluster ID, so traffic
+//!   for one keyspace is never accepted by another.
+//! - A keyspace's cluster ID and Raft group ID depend only on its name and on the ID of the cluster
+//!   that hosts it. All members therefore agree on them without communicating.
 //!
 //! Source: docs/design/keyspaces.md.
 

@@ -1,8 +1,8 @@
 //! Implements `sim --focus`, which biases simulator runs towards one area, such as elections or
 //! disk corruption.
 //!
-//! A run's settings (its plan) are first drawn from the seed as usual, and then adjusted for the
-//! area. So the area is still tested with every combination of the remaining settings.
+//! A run's settings (its plan) are first drawn from the seed as usual. Only those that matter to
+//! the area are then adjusted, so the others still vary from seed to seed.
 
 use super::plan::{CORRUPTIONS, Churn, FaultKind, Plan, VOTERS_MIN_WITH_CORRUPTION, needs_peers};
 use super::random::Random;

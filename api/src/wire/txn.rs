@@ -1,9 +1,11 @@
-//! Binary-protocol encoding of transactions and their responses. A transaction is three counts
-//! followed by its comparisons and operations.
+//! Binary-protocol encoding of transactions and their responses. A transaction has three lists:
+//! comparisons, operations on success, and operations on failure. It is encoded as the three
+//! lengths, followed by the items.
 //!
 //! Invariants:
 //! - The nesting depth is bounded.
-//! - A list is allocated only for as many items as the rest of the body can hold.
+//! - The decoder never allocates a list for more items than the remaining bytes of the message
+//!   could hold.
 
 use zerocopy::little_endian::{I64, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};

@@ -1,5 +1,6 @@
-//! The log encoding of a change to users and roles: a kind byte and three byte strings, of which
-//! the unused ones are empty.
+//! Encodes changes to users and roles for the Raft log. Each change is one byte for its kind,
+//! followed by three byte strings for its arguments. A kind with fewer arguments leaves the
+//! remaining strings empty.
 //!
 //! Source: `docs/format/command.md`.
 

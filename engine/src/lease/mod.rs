@@ -1,15 +1,18 @@
 //! Stores the replicated part of leases: one record per lease, and one *attachment* per key that
 //! uses it. Both are in the system tree, the B+tree that holds the store's metadata.
 //!
-//! The leader decides when a lease has expired and proposes the revoke. Since version 2 of the
-//! replicated format (the cluster version), a record also holds the time of the last renewal on the
-//! *lease clock*. Only `LeaseTick` log entries advance that clock. It never runs faster than real
-//! time and stops while there is no leader, so it never overstates a lease's age.
+//! The leader decides when a lease has expired and proposes the revoke.
+//!
+//! From cluster version 2 on, a lease's record also holds the time of its last renewal. That time
+//! is measured on the *lease clock*, which only `LeaseTick` log entries advance. The clock never
+//! runs faster than real time and stops while there is no leader, so it never overstates a lease's
+//! age.
 //!
 //! Invariants:
 //! - Every live key with a lease is attached to that lease.
-//! - A deleted key stays attached only if a large deletion moved it aside in a whole subtree (a
-//!   *range tombstone*). Compacting that subtree removes the attachment.
+//! - Deleting a key removes its attachment, except in a large range deletion. Such a deletion cuts
+//!   a whole subtree (a *range tombstone*) out of the tree of keys. The attachments of those keys
+//!   remain until the subtree is compacted.
 //! - A lease's attachments are stored in key order.
 //!
 //! Source: `docs/format/versions.md`.

@@ -2,8 +2,9 @@
 //! that holds the store's metadata).
 //!
 //! Invariants:
-//! - An ID belongs to a member or to a removed member, never both. Only [`reset`], which reduces
-//!   the group to one given member, brings a removed ID back.
+//! - No ID is listed as both current and removed.
+//! - A removed ID becomes a member again only through [`reset`], which reduces the group to one
+//!   given member.
 //! - No two members share a peer URL.
 //! - A rejected change modifies nothing.
 //!

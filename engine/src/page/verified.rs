@@ -1,12 +1,13 @@
 //! A cache of verified copies of frequently read pages, so that a hot page is not checksummed on
 //! every read.
 //!
-//! The kernel may drop a mapped page and read it from the disk again at any time, so a verification
-//! of mapped bytes holds for one use only. A private copy stays valid. Copies are keyed by page
-//! number and checksum and therefore never need invalidation.
+//! The page file is memory-mapped, and the kernel may drop a page and read it from the disk again
+//! at any time. A mapped page must therefore be checksummed on each use, whereas a private copy
+//! needs it only once. Copies are keyed by page number and checksum, so they never need
+//! invalidation.
 //!
 //! Invariants:
-//! - Every copy was verified after it was made.
+//! - The checksum is verified on the copy, not on the mapped page from which it was made.
 //! - There are at most `SLOTS` copies (16 MiB).
 
 use std::cell::{Cell, OnceCell, RefCell};

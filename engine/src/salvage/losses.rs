@@ -1,6 +1,6 @@
 //! Records which keys and metadata were lost when a store was rebuilt (*salvaged*) from a corrupt
-//! checkpoint. From that it decides which log entries can still be applied to the rebuilt store
-//! safely.
+//! checkpoint. The recorded losses determine which log entries can still be applied safely to the
+//! rebuilt store.
 
 use std::collections::BTreeSet;
 

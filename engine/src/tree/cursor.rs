@@ -1,8 +1,8 @@
 //! A cursor that moves forwards and backwards over the entries of a B+tree.
 //!
 //! Invariants:
-//! - A cursor borrows the page store, so the tree cannot change while the cursor exists. A caller
-//!   therefore cannot keep one from one pass of its event loop to the next.
+//! - A cursor borrows the page store, so the tree cannot change while the cursor exists. A cursor
+//!   therefore cannot be kept between passes of the event loop.
 //! - A cursor holds the pages from the root to its leaf and allocates nothing. Keys and values are
 //!   borrowed from the tree's pages or, if they are long, from their overflow pages.
 

@@ -1,13 +1,16 @@
 //! Removes the entries below a given key from the left edge of a B+tree, a bounded number of pages
 //! at a time. Compaction uses it.
 //!
-//! Leaves that lie entirely below the key are freed whole, in batches that share a parent. Such a
-//! leaf is not even read, unless one of its entries has the *visit* flag, which means that the
-//! caller must see the entry before it is removed. The last leaf is trimmed entry by entry.
+//! Leaves that lie entirely below the key are freed whole, in batches of leaves with the same
+//! parent. The leaf that straddles the key is trimmed entry by entry.
+//!
+//! An entry can carry a *visit* flag, which means that the caller must see the entry before it is
+//! removed. A whole leaf without such entries is freed without being read.
 //!
 //! Invariants:
-//! - Before a batch changes the tree, it reads the pages that it needs and passes its flagged
-//!   entries to the caller. Only a sibling page that is needed for a merge may be read later.
+//! - For each batch, the flagged entries are passed to the caller before the tree is changed.
+//! - The pages that a batch needs are also read before the tree is changed, except for a sibling
+//!   page that is needed for a merge.
 
 use std::cmp::Ordering;
 

@@ -6,11 +6,11 @@
 //! 2. Submit the writes from `finish_frame` in order, and sync them.
 //! 3. Call `synced` after each sync, and return the buffer with `recycle`.
 //!
-//! Never call `synced` before the device has confirmed the sync. Later frames record that position,
-//! and recovery uses it to distinguish a torn tail from corruption.
+//! Never call `synced` before the device has confirmed the sync. Later frames record the position
+//! that was passed to `synced`, and recovery uses it to distinguish a torn tail from corruption.
 //!
 //! Invariants:
-//! - No block is written twice.
+//! - No disk block is written twice.
 //! - A frame lies within one segment.
 //! - Every segment begins with a *head* frame that has the full state of each Raft group, so
 //!   releasing a segment never loses a vote.

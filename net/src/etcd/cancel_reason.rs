@@ -1,8 +1,9 @@
 //! The texts of `WatchResponse.cancel_reason`, which explain why a watch was cancelled.
 //!
-//! The first seven constants are etcd's texts for a watch that could not be created. They are sent
-//! with `created` and `canceled` set and watch ID -1, and the stream stays open. A watch whose next
-//! revision has been compacted gets `compact_revision` and no text.
+//! A watch that cannot be created gets one of etcd's texts, from `START_REVISION_NEGATIVE` to
+//! `USER_EMPTY` below. That response has `created` and `canceled` set and watch ID -1, and the
+//! stream stays open. A watch that needs events that have been compacted gets `compact_revision`
+//! and no text.
 //!
 //! Invariants:
 //! - When the server cancels a watch on its own initiative, it sends a text or `compact_revision`.

@@ -7,8 +7,8 @@
 //! - All initial members of a new cluster compute the same IDs from the same flags.
 //! - A joining member takes the ID that the cluster assigned to it, and fails if
 //!   `--initial-cluster` does not match the cluster's member list.
-//! - A member that has run before and lost its data is refused, provided that the first peer to
-//!   respond knows of that earlier run.
+//! - An initial member that has lost its data must not bootstrap again. Its startup fails if the
+//!   first peer to respond reports that this member has run before.
 //!
 //! Source: etcd's `server/etcdserver/bootstrap.go`.
 

@@ -1,9 +1,9 @@
-//! Builds the server's clap command from the flag table. It parses the command line and renders
-//! `--help`.
+//! Builds the `clap` command that parses the server's command line and renders `--help`. The flags
+//! come from the flag table.
 //!
 //! Invariants:
-//! - Some etcd flags are not implemented, and are either ignored or refused. The description of
-//!   each such flag begins by saying so.
+//! - An etcd flag that is not implemented is either ignored or refused, and its help text begins by
+//!   stating which.
 
 use clap::{Arg, ArgAction, Command};
 

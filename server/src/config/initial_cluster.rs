@@ -4,7 +4,7 @@
 //! the flag is not parsed. The error texts are those of etcd 3.7.
 //!
 //! Invariants:
-//! - Each name appears once, and its URLs are sorted.
+//! - The parsed list has one entry per member name, with that member's URLs in sorted order.
 //! - After validation, no URL belongs to two members.
 //!
 //! Source: etcd's `server/config/config.go`, `VerifyBootstrap` and `VerifyJoinExisting`.

@@ -3,7 +3,7 @@
 //! member-to-member protocol at all.
 //!
 //! Invariants:
-//! - The number of bytes that were handed to the I/O layer but are not sent yet is bounded.
+//! - The I/O layer holds a bounded number of unsent bytes for the connection.
 //! - The handshake records the peer's identity in the WAL. Until that record is durable, received
 //!   messages are held back and the socket is not read.
 

@@ -1,8 +1,9 @@
-//! A hash map keyed by connection ID, with a cheap deterministic hash. Every response looks up its
-//! connection in one.
+//! A hash map keyed by connection ID. Sending any response needs a lookup in such a map, so the
+//! hash function is cheap. It is also deterministic.
 //!
 //! Invariants:
-//! - The map has no defined order, so code that visits every entry uses [`connections_of`].
+//! - Code that visits every entry does so in ID order, using [`connections_of`], because the map's
+//!   own order is undefined.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};

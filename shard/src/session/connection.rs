@@ -1,9 +1,9 @@
-//! One client connection, whatever its protocol: detects the protocol from the first bytes, hands
-//! output to the I/O layer, applies backpressure, and closes gracefully.
+//! Handles what all client connections have in common: detecting the protocol from the first bytes,
+//! passing output to the I/O layer, applying backpressure, and closing gracefully.
 //!
 //! Invariants:
-//! - Output is handed to the I/O layer only while that layer holds less than a set number of unsent
-//!   bytes for this connection.
+//! - Output is held back while the connection's unsent bytes in the I/O layer are at or above a
+//!   limit.
 //! - A closing connection stays open until its output is sent or its client stops reading.
 
 use net::http1::{self, Protocol};

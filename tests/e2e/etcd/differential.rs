@@ -1,5 +1,6 @@
 //! Differential test: sends the same random requests to corestone and etcd. Every response must
-//! match. At the end, so must the hash of the store and the history that a watch replays.
+//! match. At the end, the two servers must also have the same store hash and replay the same
+//! history to a watch.
 //!
 //! The request generator avoids what may legitimately differ between the two servers: the order of
 //! results with equal sort keys, the lease field in a keys-only range, and versions from before a

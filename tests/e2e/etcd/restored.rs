@@ -1,8 +1,8 @@
 //! Tests auth tokens and watches on a member that was restored from a backup.
 //!
-//! A JWT that was valid before the restore must still be accepted, and a revoked one must still be
-//! refused. A new watch that starts at the backup's last revision must receive all events of that
-//! revision.
+//! A JWT that was valid before the restore must still be accepted. A JWT that a password change had
+//! invalidated must still be refused. A new watch that starts at the backup's last revision must
+//! receive all events of that revision.
 //!
 //! The tests restore corestone's backups into etcd, and etcd's into corestone.
 

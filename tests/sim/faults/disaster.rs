@@ -1,15 +1,15 @@
 //! Injects two disaster-recovery actions into a simulator run: restoring a data directory from an
 //! old copy (a rollback), and restarting a member with `--force-new-cluster`.
 //!
-//! To detect rollbacks, each member keeps a *watermark* for each peer in its WAL: the term and log
-//! index that the peer has made durable.
+//! Members detect a rollback with *watermarks*. A watermark is the term and log index that a peer
+//! is known to have made durable. Each member records one per peer in its own WAL.
 //!
 //! Invariants:
 //! - A rollback affects only one member, in a cluster of at least three.
-//! - The restored copy is behind the watermark that every peer holds for that member. A newer copy
-//!   would be indistinguishable from a crash.
-//! - `--force-new-cluster` is given to the member with the most complete log, whether it is a
-//!   voter, a learner or a removed member. Every acknowledged write must therefore survive.
+//! - A copy is restored only if it is older than every other member's watermark for the affected
+//!   member. Otherwise the rollback could not be distinguished from a crash.
+//! - `--force-new-cluster` is given to the member with the most complete log, so every acknowledged
+//!   write is expected to survive. That member can be a voter, a learner or a removed member.
 //! - After `--force-new-cluster`, the other members of the old cluster never restart.
 
 use engine::wal::position::GroupId;

@@ -2,16 +2,16 @@
 //! the compact revision.
 //!
 //! Each watch event is stored together with the previous version of its key. Compaction keeps the
-//! events at the compact revision, so that a watch can start there, but such a watch never receives
-//! their previous versions. Without this phase, deleting most keys of a full store and then
-//! compacting would free no disk space.
+//! events at the compact revision, so that a watch can start there. That watch never receives
+//! previous versions for those events, so this phase removes them. Otherwise, deleting most keys of
+//! a full store and compacting at that revision would leave all the deleted values on disk.
 //!
 //! Invariants:
 //! - The events, their order and their keys do not change.
 //! - A previous version stays if it was itself written at the compact revision, because the event
 //!   that wrote it may have no other copy of the value.
-//! - The phase runs in bounded steps. The effect of a step depends only on the store's contents and
-//!   on the position at which the step starts (its *mark*).
+//! - The phase runs in bounded steps. A step's effect depends only on the store's contents and on
+//!   the position at which the step starts, called the *mark*.
 //!
 //! Source: `docs/format/versions.md`.
 

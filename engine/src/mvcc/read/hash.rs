@@ -2,9 +2,10 @@
 //! computes. The work is spread over several calls and uses bounded memory.
 //!
 //! For a request at revision R, versions are hashed in revision order, in two phases:
-//! - The first covers the versions written up to the compact revision, but only those still live at
-//!   R. If no key at all is live at R, it covers those live at the compact revision instead.
-//! - The second covers every version written after the compact revision, up to R.
+//! - Phase 1 hashes the versions that were written at or before the compact revision and are still
+//!   live at R. As a special case, if the store has no live key at R, it hashes the versions that
+//!   were live at the compact revision.
+//! - Phase 2 hashes every version written after the compact revision, up to R.
 //!
 //! Source: etcd's `server/storage/mvcc/hash.go`.
 

@@ -1,9 +1,8 @@
 //! Prefetches into the CPU cache the pages that the next few puts will read.
 //!
-//! Prefetching needs the B+tree path to each key. That path may already be known from a
-//! *preflight*, a separate, earlier check that reads a put's pages to find corruption (for example,
-//! after a restart). The preflight leaves its paths in this module's [`HintCache`], which saves a
-//! second search.
+//! Prefetching needs the B+tree path to each key. To save a search, it reuses the paths that
+//! *preflights* have left in [`HintCache`]. A preflight is a check for corrupt pages that may run
+//! before a put is proposed; this module does not perform it.
 //!
 //! Invariants:
 //! - Prefetching changes no page, and no result of applying an entry depends on it.

@@ -1,8 +1,8 @@
 //! Writes a bbolt file sequentially from sorted keys, without seeking.
 //!
-//! The meta pages at the start refer to the root page at the end, so the caller writes the file
-//! twice. The first pass only computes the [`Plan`] (the root page's number and the file's size),
-//! and its output is discarded.
+//! The meta pages come first in the file, but they refer to the root page, which comes last. The
+//! caller therefore runs the writer twice. The first pass discards its output and only computes a
+//! [`Plan`]: the root page's number and the file's size. The second pass writes the file.
 //!
 //! Trees are built bottom-up. A page is written as soon as it is full, so only one partial page per
 //! level is in memory.

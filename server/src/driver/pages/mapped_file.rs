@@ -1,12 +1,15 @@
 //! Maps the page file, which holds the store's B+trees, into memory.
 //!
-//! Installing a Raft snapshot can replace the whole file by a rename. A worker thread then puts the
-//! new file into a shared slot, `Exchange`. The event-loop thread takes it and leaves the old file
-//! in its place, for the worker to close.
+//! Installing a Raft snapshot can replace the whole file by a rename. Two threads then swap files
+//! through a shared slot, `Exchange`. A worker thread puts the new file into the slot. The
+//! event-loop thread takes the new file and puts the old one into the slot, and the worker closes
+//! the old file.
 //!
 //! Invariants:
-//! - A map is created once and is far larger than its file, so the file can grow without remapping.
-//! - A file stays in the slot until the thread that it is meant for takes it.
+//! - Each file is mapped once. The mapping is far larger than the file, so the file can grow
+//!   without remapping.
+//! - Only the event-loop thread takes a new file from the slot, and only the worker takes an old
+//!   one.
 //!
 //! `page_file` explains why reading through the map is sound.
 

@@ -1,12 +1,13 @@
-//! Starts write-back of buffered file writes in small batches, instead of leaving all of it to the
-//! final sync.
+//! Makes the kernel write a file's dirty pages to disk in small batches while the file is being
+//! written, so that they do not all go out in one burst when the file is synced.
 //!
-//! A sync of another file on the same disk, above all the WAL, queues behind the writes in
-//! progress. Small batches delay it less than one large burst. The kernel merges adjacent pages of
-//! a batch into one request. Write-back does not make data durable; only a sync does.
+//! A sync of another file on the same disk, such as the WAL, queues behind the writes in progress,
+//! so small batches delay that sync less. The kernel merges adjacent pages of a batch into one
+//! request. Write-back does not make data durable; only a sync does.
 //!
 //! Invariants:
-//! - Each writer has at most two batches outstanding.
+//! - Each `WriteBack` has at most two unfinished batches: one that is being filled, and one that is
+//!   being written to disk.
 //!
 //! Source: sync_file_range(2).
 

@@ -1,8 +1,8 @@
 //! Detects members whose stores differ, by comparing the checksums of their checkpoints.
 //!
-//! A checkpoint is the store at one log index, written to disk. The log alone determines its pages,
-//! so they should be identical on all members. Its meta page (the root of the checkpoint) covers
-//! the checksums of all those pages. Comparing meta pages therefore compares entire stores without
+//! A checkpoint is the store at one log index, written to disk. Its pages depend only on the log,
+//! so they should be identical on all members. A checkpoint's root, the *meta page*, depends on the
+//! checksums of all the other pages. Comparing meta pages therefore compares entire stores without
 //! reading them.
 //!
 //! A difference means a bug or faulty hardware. A member that differs from a majority of the voters

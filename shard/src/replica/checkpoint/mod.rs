@@ -5,10 +5,11 @@
 //! followed by a meta page, which holds the roots of the store's B+trees.
 //!
 //! Invariants:
-//! - The order is pages, sync, meta page, sync.
+//! - The changed pages are synced before the meta page is written. The meta page is then synced
+//!   too.
 //! - A meta page is written only when the WAL is durable up to the checkpoint's last entry.
 //! - One checkpoint is written at a time. If the next interval fills up meanwhile, no further entry
-//!   is applied until that checkpoint is durable.
+//!   is applied until the checkpoint in progress is durable.
 //!
 //! Source: docs/design/storage.md.
 

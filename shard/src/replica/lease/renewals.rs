@@ -5,11 +5,12 @@
 //! elapsed since the previous tick. Both need cluster version 2 or later.
 //!
 //! Invariants:
-//! - A renewal is queued only after a read-index round has confirmed the leadership. Responses are
-//!   sent in queue order.
+//! - A renewal joins the queue for the next batch only after a read-index round has confirmed that
+//!   this member is the leader.
+//! - Queued renewals get their responses in queue order.
 //! - A renewal is acknowledged only after its entry is applied, so no later leader expires the
 //!   lease early.
-//! - These proposals are valid only in the term that created them. They are never passed on to
+//! - A batch or tick is valid only in the term in which it was created. It is never forwarded to
 //!   another leader.
 //! - The ticks of one term add up to no more than the time that its leader has been in office.
 //!

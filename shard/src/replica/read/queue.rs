@@ -1,8 +1,9 @@
-//! The queues in which client reads wait until they have been served.
+//! The queues that hold client reads from their arrival until they finish.
 //!
-//! A linearizable read waits for a ReadIndex round, then for its index to be applied, and then
-//! runs. A serializable read skips both waits. A long read runs piece by piece, and may pause until
-//! memory is available or a corrupt page is repaired. A backup download is queued as a read too.
+//! Before it runs, a linearizable read waits twice: for a ReadIndex round, and then for the log to
+//! be applied up to the read index. A serializable read skips both waits. A long read runs piece by
+//! piece, and may pause until memory is available or a corrupt page is repaired. A backup download
+//! is queued as a read too.
 
 use std::collections::VecDeque;
 

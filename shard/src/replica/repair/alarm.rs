@@ -1,9 +1,9 @@
 //! Handles reports of corrupt pages: starts a repair where one is possible, and otherwise raises a
 //! CORRUPT alarm for this member alone.
 //!
-//! This alarm is not replicated. It needs no log entry, so it works even when the log cannot be
-//! applied. It blocks only the writes that need a corrupt page. It is not stored either: after a
-//! restart, the scrub (a background pass that verifies every page) raises it again.
+//! The alarm is local and is kept only in memory. It needs no log entry, so it works even when the
+//! log cannot be applied. While it is raised, writes that need no corrupt page still succeed. After
+//! a restart, the alarm is raised again by the *scrub*, a background pass that verifies every page.
 //!
 //! Invariant: the alarm clears only after a complete scrub that found no corrupt page.
 

@@ -1,15 +1,15 @@
 //! Delays a member's startup while its store is corrupt or missing, until other members have
 //! supplied the lost data.
 //!
-//! To open the store, a member must read its meta pages (which point to everything else), its
-//! freelist, its B+tree roots, and the records of alarms, members and leases. While one of those
-//! pages is corrupt, the member takes no part in Raft. Its peers see it as down, which is always
-//! safe. A store that is lost entirely is replaced by a peer's (`reseed.rs`).
+//! Opening the store reads its meta pages, its freelist, its B+tree roots, and the records of
+//! alarms, members and leases. If one of these pages is corrupt, the member fetches it from a peer.
+//! If the whole store is lost, the member copies a peer's store (`reseed.rs`). Meanwhile it takes
+//! no part in Raft, so its peers see it as down, which is always safe.
 //!
 //! Invariants:
 //! - Nothing reads the store before it is open.
-//! - A member that has never had a peer has no source for a repair, so it refuses to start instead
-//!   of waiting.
+//! - A member that has always been alone in its cluster has no peer to fetch from. It fails to
+//!   start instead of waiting.
 
 use engine::engine::{Engine, OpenError};
 use engine::page::map::{Corruption, PageMap};

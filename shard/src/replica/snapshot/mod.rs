@@ -1,9 +1,9 @@
-//! Snapshots: copying one member's checkpoint (its store as written to disk) to a member that is
-//! too far behind to catch up from the log, or that has lost data.
+//! Transfers Raft snapshots to a member that has lost data or is too far behind to catch up from
+//! the log. A snapshot is another member's *checkpoint*: its store as written to disk.
 //!
-//! Replicas are identical page by page, so only the pages that differ are transferred. `send.rs`
-//! serves pages, `receive.rs` fetches them into a temporary file (`staging.rs`), and `install.rs`
-//! copies them over the store.
+//! The same log produces the same pages on every member, so the receiver fetches only the pages
+//! that it does not already have. `send.rs` serves pages, `receive.rs` fetches them into a
+//! temporary file (`staging.rs`), and `install.rs` copies them over the store.
 //!
 //! Invariant: the local store is unchanged until everything that was received is durable.
 //!

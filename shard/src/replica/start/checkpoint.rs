@@ -3,8 +3,8 @@
 //! The store's file holds up to two checkpoints, each described by a meta page. The choice depends
 //! on which of them are intact, and on which entries the log still has.
 //!
-//! Invariant: a checkpoint is used only if the log reaches back to it, so that the later entries
-//! can be replayed.
+//! Invariant: a checkpoint is used only if there is no gap between its last entry and the start of
+//! the log, so that all later entries can be replayed.
 
 use engine::page::map::{Corruption, PageMap};
 use engine::page::meta::{Meta, MetaCorrupt, SlotState, check_meta, choose_meta};

@@ -1,16 +1,15 @@
-//! Checks, before a write command is proposed, that the store pages that it will need are not
-//! corrupt.
+//! Checks a write command before it is proposed: the store pages that it needs must not be corrupt.
 //!
 //! An entry that hits a corrupt page cannot be applied, and cannot be taken out of the log either.
-//! Each command is therefore checked first, until the scrub (a background pass over the whole
-//! store) has verified all pages.
+//! Commands are therefore checked for as long as the store may have a corrupt page. The checks stop
+//! once the *scrub*, a background pass over the whole store, has verified all pages.
 //!
 //! Invariants:
 //! - A command that would hit a corrupt page waits until the page is repaired, or is refused.
 //! - A long check is spread over several passes of the event loop.
 //! - The commands that wait are bounded in number and size.
-//! - A command may overtake one whose check takes longer. The two are concurrent, so their clients
-//!   must expect either order.
+//! - A command may overtake one whose check takes longer. This is safe because the two requests are
+//!   concurrent, so either order is valid.
 //!
 //! Source: docs/design/repair.md.
 

@@ -1,8 +1,8 @@
 //! Streams a backup to the client as the messages of etcd's `Maintenance.Snapshot`.
 //!
 //! Invariants:
-//! - The next piece of the file is requested from the store only while the stream's unsent output
-//!   is below its limit, so a slow client slows the export down.
+//! - The store produces the backup piece by piece. The next piece is requested only while the gRPC
+//!   stream has space for more output, so a slow client slows the backup down.
 
 use net::etcd::encode::encode_snapshot;
 use net::http2::{StreamId, Transmit};

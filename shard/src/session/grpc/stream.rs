@@ -1,5 +1,8 @@
-//! The state of one gRPC stream, and the operations on it: sending a response, ending the stream,
-//! and returning flow-control credit to the store after watch events have been sent.
+//! The state of one gRPC stream, and the operations on it, such as sending a response and ending
+//! the stream.
+//!
+//! For flow control, a watch stream reports to the replica how many bytes of events it has sent.
+//! This *credit* allows the replica to deliver more events.
 //!
 //! Invariants:
 //! - Every gRPC status that is sent is also counted in the metrics of the stream's method.

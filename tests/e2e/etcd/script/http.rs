@@ -1,5 +1,6 @@
-//! Implements the `http` command of the etcd compatibility test scripts: sends a raw HTTP/1.1
-//! request, and formats the response as one line that is the same across runs and servers.
+//! Implements the `http` command of the etcd compatibility test scripts. The command sends a raw
+//! HTTP/1.1 request and formats the response as one line. Values that vary between runs, or between
+//! corestone and etcd, are normalised.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -2,15 +2,16 @@
 //! inputs for the server's state machine (the shard), batches sends, and closes connections
 //! gracefully.
 //!
-//! The shard limits the amount of unsent data itself, and learns from `Transmitted` inputs how much
-//! has been sent. epoll is level-triggered, so data that one pass of the loop does not read is
-//! reported again.
+//! This module does not limit unsent data. The shard does that, using the `Transmitted` inputs that
+//! report how many bytes have been sent. epoll is level-triggered, so data that one pass of the
+//! loop does not read is reported again.
 //!
 //! Invariants:
 //! - An event loop never reuses a connection ID.
 //! - A connection's inputs are in the order of its bytes, and `Closed` is its last input.
-//! - Data is sent in order. `Transmitted` reports it once the kernel has accepted it, counting
-//!   plaintext bytes.
+//! - Data is sent in order.
+//! - `Transmitted` counts only data that the kernel has accepted. With TLS, it counts the bytes
+//!   before encryption.
 
 mod close;
 mod receive;
