@@ -1,17 +1,18 @@
 //! Recovery of a replica that may have lost votes or log entries, for example because its disk was
 //! rolled back to an older copy.
 //!
-//! The replica asks every other voter to report its term and last log entry. That bounds what the
-//! replica may have forgotten: any candidate that it voted for is among those voters, and every
-//! entry that it helped to commit is also held by one of them.
+//! The replica first asks every other voter to report its term and last log entry. The reports
+//! bound what the replica may have forgotten: any candidate that it voted for is among those
+//! voters, and one of them holds each entry that it helped to commit. The replica then *catches
+//! up*, until its own log is as up to date as every reported log.
 //!
 //! Invariants:
 //! - Until every other voter has reported, the replica acknowledges nothing and grants no vote.
+//! - While it catches up, the replica does not campaign.
+//! - While it catches up, it may vote, so that a group with several recovering replicas can elect a
+//!   leader. The candidate's log must be as up to date as every reported log.
 //! - It never votes in a term that was reported, because it may have voted in that term already.
-//! - It campaigns only once its own log is as up to date as every reported log.
-//! - Before then it may vote, but only for a candidate whose log is as up to date as every reported
-//!   log. A group can therefore elect a leader while several replicas are recovering.
-//! - A leader that sends a report forgets what the recovering replica had acknowledged.
+//! - A leader that sends a report forgets which entries the recovering replica had acknowledged.
 //!
 //! Source: Michael, Ports, Sharma and Szekeres, "Recovering Shared Objects Without Stable Storage"
 //! (2017), on why a replica that lost its state must contact the others before it takes part.

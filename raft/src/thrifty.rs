@@ -1,17 +1,18 @@
-//! Decides which followers the leader contacts immediately and which can wait. Waiting saves the
-//! CPU that a follower spends on waking up for every entry.
+//! Decides which messages from the leader to a follower can be delayed. Delaying them saves the CPU
+//! that a follower spends on waking up for every entry.
 //!
 //! Two things can be delayed:
-//! - A new commit index. Normally the leader sends it in a message of its own, a *commit notice*,
-//!   if no append carries it. When delayed, it travels with the next append or heartbeat.
-//! - New entries (*thrifty replication*). The leader sends them immediately only to one quorum,
+//! - A new commit index. If no append is about to carry it, the leader normally sends it in a
+//!   separate message, a *commit notice*. When delayed, it travels with the next append or
+//!   heartbeat.
+//! - New entries (*thrifty replication*). The leader sends them immediately to just one quorum,
 //!   which is enough to commit them. The other followers are *deferred*: they get the entries
-//!   later, in batches, so their serializable reads are staler. Until then, a committed entry may
-//!   exist on only a bare majority.
+//!   later, in batches. As a result, their serializable reads are staler, and a committed entry may
+//!   briefly exist on only a bare majority.
 //!
-//! This crate does not time either delay. The caller starts a timer and, when it expires, calls
-//! - `RaftNode::release_held_entries` if `has_held_entries`: the quorum is slow to commit;
-//! - `RaftNode::broadcast_commit` if `has_unsent_commit`: a follower lags behind the commit index.
+//! The caller must bound both delays with timers. `RaftNode::has_unsent_commit` reports a delayed
+//! commit index, and `broadcast_commit` sends it. `RaftNode::has_held_entries` reports delayed
+//! entries that are not committed yet, and `release_held_entries` sends them.
 //!
 //! Invariants:
 //! - Both delays apply only to followers that have chosen [`CommitNoticeMode::Piggybacked`].

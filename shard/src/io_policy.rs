@@ -2,15 +2,17 @@
 //! polls for I/O. All timing rules of the write path are here. A *step* is one pass of the event
 //! loop.
 //!
-//! Batches form without timers: one WAL write is in flight, and everything that arrives meanwhile
-//! goes into the next one (group commit). Three rules go beyond that:
+//! One WAL write is in flight at a time, and everything that arrives meanwhile goes into the next
+//! write (group commit, without a timer). There are three further rules:
 //!
 //! - **Overlap.** If a step has many entries to apply while the disk is idle, it starts the next
-//!   WAL write instead. The following step applies the entries while the disk works.
-//! - **Thrifty replication.** A leader sends entries at once to a quorum only. The other followers
-//!   get them after a bounded delay. A message that carries only a new commit index is delayed too,
-//!   if the follower has no readers or watches.
-//! - **Backpressure.** While received requests wait for a step, no client socket is read.
+//!   WAL write and leaves the entries to the following step. They are then applied while the disk
+//!   works.
+//! - **Thrifty replication.** A leader sends entries immediately to just one quorum, and to the
+//!   other followers after a bounded delay. If a follower has no readers or watches, a message that
+//!   carries only a new commit index is delayed too.
+//! - **Backpressure.** If a step leaves received requests unprocessed, no client socket is read
+//!   before the next step.
 //!
 //! Invariants:
 //! - Each step ends with one [`IoHint`], which specifies what the I/O loop does before the next

@@ -1,10 +1,12 @@
-//! Checks, in the recorded calls of a simulator run, that reads of compacted revisions are refused,
-//! that reads of retained revisions are served, and that the compact revision never decreases.
+//! Checks compaction in the recorded calls of a simulator run. Reads of compacted revisions must be
+//! refused, reads of retained revisions must be served, and the compact revision must never
+//! decrease.
 //!
-//! The checker cannot see the compact revision, so it keeps two bounds. The lower bound is the
-//! highest revision among the compactions that have returned. The upper bound is the highest among
-//! those that have been invoked. A compaction with an unknown outcome counts only for the upper
-//! bound.
+//! The checker cannot see the server's compact revision, so it keeps two bounds:
+//! - The lower bound is the highest revision of any compaction that has returned.
+//! - The upper bound is the highest revision of any compaction that has been invoked.
+//!
+//! A compaction with an unknown outcome counts only for the upper bound.
 
 use super::history::{Call, History, Outcome, Violation};
 use crate::model::failure::COMPACTED;

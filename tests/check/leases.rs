@@ -7,7 +7,8 @@
 //! that lease. The search tracks whether the lease exists, its TTL, when it was last renewed, and
 //! the current time.
 //!
-//! That leases do expire eventually is checked by `sim::run`, which knows when renewals stopped.
+//! This module does not check that leases eventually expire. `sim::run` does, because it knows when
+//! renewals stopped.
 
 use std::collections::BTreeMap;
 

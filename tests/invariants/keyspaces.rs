@@ -1,6 +1,6 @@
 //! Tests membership in a cluster with several keyspaces. A keyspace is an independent key-value
-//! store with its own Raft group. The default keyspace decides who the members are, and each
-//! additional keyspace copies its membership.
+//! store with its own Raft group. Membership is decided in the default keyspace, and the other
+//! keyspaces follow its member list.
 //!
 //! In these tests each member has two keyspaces, each with its own event loop ("core") and its own
 //! peer connections. So a member can be partitioned in one keyspace and not in the other.

@@ -1,6 +1,6 @@
-//! Tests the cluster version, the replicated number that determines which formats of log entries
-//! and records the members may use. A new cluster starts at the newest version, and an older
-//! cluster's version rises only when every member supports the new one.
+//! Tests the cluster version, the replicated number that determines which data formats the members
+//! may use in log entries and stored records. A new cluster starts at the newest version. An
+//! existing cluster moves to a higher version only when every member supports that version.
 
 use api::wire::VersionRequest;
 use net::peer::{Hello, Refusal};

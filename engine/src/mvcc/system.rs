@@ -1,9 +1,10 @@
-//! Stores two kinds of metadata: the alarms, and the store-wide state of a checkpoint.
+//! Stores two kinds of metadata:
+//! - etcd's alarms. They are records in the system tree, the B+tree for the store's metadata.
+//! - Store-wide values (`GroupState`), such as the current revision, the compact revision and the
+//!   cluster version. They are encoded into each checkpoint's meta page, beside the tree roots.
 //!
-//! Alarms are records in the system tree, the B+tree that holds the store's metadata. The
-//! store-wide state is encoded into the checkpoint's meta page, beside the tree roots. It includes
-//! the revisions, the cluster version and the *genesis*: the storage parameters that the first log
-//! entry set.
+//! The store-wide values include the *genesis*: the storage parameters that the first log entry
+//! set.
 //!
 //! Source: `docs/format/versions.md`.
 

@@ -1,19 +1,19 @@
 //! The three B+trees of one store, with the basic operations on them: reading one key and writing
 //! one new version.
 //!
-//! - `keys` holds the newest version of each key.
+//! - `keys` holds the newest version of each key. A large deletion may cut its range out of `keys`,
+//!   into a separate tree called a *range tombstone*.
 //! - `history` holds one event per change. The event includes an *undo record*: the version that
 //!   the change replaced.
 //! - `system` holds metadata such as leases.
 //!
 //! Invariants:
-//! - Every key that has an event in `history` has an entry in `keys`, or in a subtree that a large
-//!   deletion cut out of `keys` (a *range tombstone*).
-//! - An event has the same revision and sub-revision as the version that it wrote.
+//! - Every key that has an event in `history` has an entry in `keys` or in a range tombstone.
+//! - An event has the same revision and sub-revision as the version that the change wrote.
 //! - The overflow pages of a long key or value have exactly one owner: an entry of `keys` or an
 //!   undo record.
-//! - A tree sums the *weights* of its entries. In `keys`, a live key weighs 1 and a deleted key 0,
-//!   so the sum over a range is its number of live keys.
+//! - An entry of `keys` has *weight* 1 if its key is live, and 0 if it is deleted. The tree sums
+//!   these weights to count the live keys in a range.
 //!
 //! Source: `docs/format/versions.md`.
 

@@ -1,6 +1,6 @@
-//! Tests that a large deletion does not use a *range tombstone* when the B+tree of keys has reached
-//! the height `CUT_HEIGHT_MAX`. A range tombstone cuts the whole deleted range out of the tree at
-//! once.
+//! Tests the height limit on *range tombstones*, which delete a large range by cutting it out of
+//! the B+tree of keys at once. A cut can make the tree taller, so a deletion must not use a range
+//! tombstone once the tree's height has reached `CUT_HEIGHT_MAX`.
 
 use api::DeleteRangeRequest;
 

@@ -1,12 +1,12 @@
 //! A consistency check of a whole store. It is slow and meant for simulations and tests.
 //!
-//! It checks that:
+//! A long key or value is stored in pages of its own, an *overflow run*. Past changes are stored as
+//! events in the *history tree*. The check verifies that:
 //! - every page is reached exactly once from the tree roots;
-//! - each long key or value that is stored in pages of its own (an overflow run) belongs to exactly
-//!   one tree entry;
-//! - the history of events refers only to overflow runs that belong to an entry;
-//! - the history of events, the keys attached to each lease and the flags of tree entries all agree
-//!   with the stored key versions.
+//! - each overflow run is owned by exactly one tree entry;
+//! - the history tree refers only to overflow runs that have an owner;
+//! - the stored key versions agree with the history tree, with each lease's list of keys, and with
+//!   the flags of the tree entries.
 
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@
 //! not, so the memory arrives while other work continues.
 //!
 //! Invariants:
-//! - A hint changes nothing and never faults, so no result depends on one.
+//! - A prefetch affects only speed. It changes no data and never faults.
 
 use prefetch_index::prefetch_index;
 

@@ -2,15 +2,16 @@
 //! freelist pages and the meta page, which holds the tree roots. It also reads the freelist back
 //! when a checkpoint is opened.
 //!
-//! A parent stores its children's checksums, so pages are checksummed bottom-up, in one pass that
-//! may take several calls. Leaves that are unlikely to change again may be checksummed before that
-//! pass. Branches never are.
+//! A parent stores its children's checksums, so the dirty pages are checksummed in one bottom-up
+//! pass, which may be spread over several calls.
 //!
 //! Invariants:
-//! - Every dirty page is reached exactly once from the tree roots, or is part of an overflow run
-//!   (the consecutive pages of a long key or value).
+//! - Only leaves may be checksummed ahead of the pass. The store does that for leaves that are
+//!   unlikely to change again.
+//! - Every dirty page is reachable by exactly one path from the tree roots, unless it is an
+//!   overflow page of a long key or value.
 //! - A checksummed page refers only to checksummed pages.
-//! - Once the pass has begun, no page changes until the checkpoint's writes are prepared.
+//! - No page changes from the start of the pass until the checkpoint's writes are prepared.
 
 use zerocopy::little_endian::{U16, U64};
 use zerocopy::{FromBytes, IntoBytes};

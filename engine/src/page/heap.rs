@@ -1,11 +1,11 @@
 //! An in-memory page file, for tests and the simulator.
 //!
-//! Reads verify checksums, as they do on a real page file. Successful verifications are cached to
-//! keep tests fast.
+//! A read names a run of consecutive pages and the checksum that it expects. The checksum is
+//! verified, as on a real page file. Successful verifications are cached to keep tests fast.
 //!
 //! Invariants:
 //! - Every page returned has been verified since it last changed.
-//! - A cached verification applies only to the same checksum and the same number of pages.
+//! - A read uses a cached verification only if it names the same run and expects the same checksum.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

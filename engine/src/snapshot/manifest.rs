@@ -1,14 +1,14 @@
-//! Encodes and decodes the manifest of a *staging file*, which holds the pages of a received
-//! snapshot until they are installed.
+//! Encodes and decodes the manifest that describes a received snapshot.
 //!
-//! A snapshot is a copy of a checkpoint (the sender's store as written to disk), without the pages
-//! that the receiver already has. The manifest says which checkpoint it is and which pages were
-//! received.
+//! A snapshot is a copy of the sender's on-disk store (a checkpoint), without the pages that the
+//! receiver already has. The received pages wait in a *staging file* until they are installed as
+//! the receiver's store. The manifest names the checkpoint and lists the pages in that file.
 //!
 //! Invariants:
-//! - The manifest and the pages are synced before the install is recorded in the WAL. That record
-//!   identifies the manifest by checksum, so the install can start again after a crash.
-//! - A decoded manifest has passed a checksum over all of its content.
+//! - The manifest and the pages are synced before the install is recorded in the WAL.
+//! - That WAL record identifies the manifest by checksum, so the install can start again after a
+//!   crash.
+//! - Decoding verifies a checksum over the whole manifest.
 //! - Integers are little-endian.
 //!
 //! Source: `docs/format/staging-file.md`.

@@ -1,11 +1,12 @@
 //! Verifies the pages of one B+tree in key order, a batch at a time, including the overflow pages
 //! of long keys and values.
 //!
-//! The tree may change between batches. Changes write new pages and keep the entries in key order,
-//! so they cannot move an existing page behind the scan's position.
+//! Each batch resumes at the key where the previous batch stopped, so the tree may change in
+//! between. A change writes new pages. The pages that remain keep their keys, so the scan cannot
+//! skip them.
 //!
 //! Invariants:
-//! - A complete scan verifies every page that was in the tree from the scan's start to its end.
+//! - A complete scan verifies every page that stayed in the tree throughout the scan.
 
 use super::Tree;
 use super::search::{full_key, search_branch, search_leaf};

@@ -1,13 +1,17 @@
 //! The WAL frame: a checksummed batch of records that is written with one device write.
 //!
-//! A frame consists of a header, a directory, padding, the payload of records, more padding, and
-//! then copies of the directory and the header. The *directory* summarises the payload, with one
-//! line per Raft group. So either end of a frame is enough to know what the frame held.
+//! A frame's *directory* summarises its records, with one fixed-size summary (a *line*) per Raft
+//! group. The header and the directory are stored at both ends of the frame, so either end shows
+//! what the frame held:
+//!
+//! ```text
+//! header | directory | padding | records | padding | directory | header
+//! ```
 //!
 //! Invariants:
 //! - A frame starts and ends at a block boundary.
-//! - The header's checksum ties a frame to its log, its position, the previous frame and the *run
-//!   number*, which counts the member's starts.
+//! - The header's checksum covers the log's ID, the frame's position, the previous frame's checksum
+//!   and a count of the member's starts (the *run number*).
 //! - Recovery never accepts a leftover frame in a reused file, a misdirected write, or a frame that
 //!   an earlier recovery discarded.
 //!

@@ -1,9 +1,9 @@
 //! The result of WAL recovery: each Raft group's state and entries, what was lost, and where
 //! writing continues.
 //!
-//! Recovered data may have been read from the page cache and may not be durable yet. The caller
-//! must sync every WAL file before it acknowledges recovered entries, responds based on them or
-//! writes after them.
+//! Recovered data may have come from the page cache, so it may not be durable yet. The caller must
+//! therefore sync every WAL file first. Only then may it acknowledge recovered entries, send a
+//! response that depends on them, or append to the WAL.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,13 +1,13 @@
-//! Limits what a client can consume through HTTP/2 streams: memory by keeping many open, and work
-//! by resetting them.
+//! Limits the memory that a client's open HTTP/2 streams use, and the work that the client can
+//! cause by resetting streams.
 //!
-//! Like etcd, the server sets no limit on concurrent streams by default, so memory limits their
-//! number instead. Resets are charged to a per-connection token bucket (`FrameBudget`), which
-//! defends against the rapid-reset attack (CVE-2023-44487).
+//! Like etcd, the server sets no limit on concurrent streams by default, so only memory limits
+//! their number. Resets are charged to a per-connection token bucket (`FrameBudget`), which defends
+//! against the rapid-reset attack (CVE-2023-44487).
 //!
 //! Invariants:
-//! - If a connection's streams need more than [`STREAMS_SIZE_BYTES_FREE`] bytes, the excess is
-//!   reserved from `InputBudget`, the memory allowance that the connections of a thread share.
+//! - A connection's streams may use [`STREAMS_SIZE_BYTES_FREE`] bytes without a reservation. Any
+//!   more must be reserved from `InputBudget`, which all connections of a thread share.
 
 use super::application::Application;
 use super::flow_control::InputPurpose;

@@ -2,11 +2,14 @@
 //! identity and the protocol versions that it supports. The accepting side may send a *refusal*
 //! instead of its hello.
 //!
+//! An old member must be able to see which cluster a newer member wants to reach, and to send a
+//! refusal that the newer member can decode.
+//!
 //! Invariants:
-//! - These parts never change: the magic bytes that start a connection, the frame header, the first
-//!   four bytes of a hello (its version range), the offset of its cluster ID, and the whole
-//!   refusal. An old member can therefore always see which cluster a newer member wants to reach,
-//!   and send a refusal that the newer member can decode.
+//! - Every version has the same frame header, and starts a connection with the same magic bytes.
+//! - In every version, a hello starts with its four-byte version range and has the cluster ID at
+//!   the same offset.
+//! - The format of a refusal never changes.
 //! - Bytes after the known fields of a hello are ignored, so later versions can add fields.
 //!
 //! Source: docs/format/peer.md.

@@ -1,6 +1,6 @@
-//! The authentication types that pass between the code that serves client connections and the
-//! replica (this member's Raft node and store): a client's credentials, and the requests and
-//! responses about users and roles.
+//! Types for authentication: a client's credentials, and the requests and responses about users and
+//! roles. The code that serves client connections exchanges them with the replica (this member's
+//! Raft node and store).
 //!
 //! Invariants:
 //! - `Debug` output never contains a password, a password hash or a token.

@@ -1,5 +1,8 @@
-//! Renders the operating system's statistics for the process, under the names that Prometheus client
-//! libraries use. The server reads the values, because this crate makes no system calls.
+//! Renders the process's resource usage (CPU time, memory, file descriptors) as metrics, under the
+//! names that Prometheus client libraries use.
+//!
+//! This crate makes no system calls, so the `server` crate obtains the values from the operating
+//! system.
 
 use std::fmt::Write;
 

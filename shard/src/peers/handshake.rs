@@ -1,14 +1,15 @@
 //! Performs the handshake with another member: validates the peer's first message (its *hello*),
 //! records the peer's identity in the WAL, and then opens the connection for traffic.
 //!
-//! That identity includes the random ID of the peer's data directory and the peer's *incarnation*,
-//! a number that rises with each start. They reveal a data directory that was replaced or rolled
-//! back to an old copy.
+//! The identity is recorded to detect a peer whose data directory was replaced or rolled back to an
+//! old copy. It includes the directory's random ID and the peer's *incarnation*, a number that
+//! rises with each start.
 //!
 //! Invariants:
 //! - No message is delivered before the peer's identity is durable in this member's WAL.
 //! - A hello that fails validation is refused and logged. `check_hello` lists the reasons.
-//! - A peer need not be in the Raft configuration yet. Its URLs are then taken from its hello.
+//! - A peer that is not yet in the Raft configuration may connect. Its URLs are taken from its
+//!   hello.
 //!
 //! Source: docs/design/replication.md.
 

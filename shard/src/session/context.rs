@@ -1,6 +1,7 @@
-//! The state that all client connections of one event-loop thread share: the time, the queue of
-//! requests for the replica (this member's Raft node and store), the metrics, the memory limits and
-//! what is known about the leader.
+//! The state that all client connections of one event-loop thread share.
+//!
+//! It holds the time, the metrics, the memory limits and what is known about the leader. It also
+//! queues the clients' requests for the replica, which is this member's Raft node and store.
 //!
 //! Invariants:
 //! - Memory for incomplete requests is reserved from a fixed budget, and every reservation is

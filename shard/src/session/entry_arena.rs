@@ -1,13 +1,13 @@
 //! Allocates the buffers for proposed log entries from shared chunks, to avoid one allocation per
 //! put.
 //!
-//! The entries proposed in one pass of the event loop travel together, into the log or to the
-//! leader, and are freed at about the same time. A single entry therefore rarely keeps a chunk
-//! alive.
+//! A chunk is freed only with its last entry. That rarely wastes memory, because the entries
+//! proposed in one pass of the event loop are logged or sent to the leader together, and freed at
+//! about the same time.
 //!
 //! Invariants:
 //! - An entry's bytes never move and never overlap another entry's.
-//! - An entry keeps at most one chunk alive. A large entry gets an allocation of its own size.
+//! - An entry never spans chunks. A large entry gets its own allocation instead of part of a chunk.
 
 use bytes::BytesMut;
 

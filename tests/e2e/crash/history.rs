@@ -1,10 +1,10 @@
-//! The crash tests' record of what each revision of the store must contain. After a crash, it
-//! checks that each revision was produced by exactly one client request.
+//! Records what each revision of the store must contain during a crash test. After each crash, this
+//! module checks that every revision was produced by exactly one client request.
 //!
 //! Invariants:
-//! - The revision of an acknowledged request holds the effect of that request.
-//! - Any other revision holds the complete effect of a request that was in flight at the crash, and
-//!   each such request is applied at most once.
+//! - If a request was acknowledged with a revision, that revision holds the request's effect.
+//! - Every other revision holds the complete effect of a request that was in flight at the crash.
+//! - A request that was in flight is applied at most once.
 //! - A revision never changes once it has been observed.
 
 use std::collections::{BTreeMap, BTreeSet};

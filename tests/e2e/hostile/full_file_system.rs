@@ -1,5 +1,7 @@
-//! Tests a member whose ext4, XFS or btrfs file system is filled by another program. File systems
-//! differ in what fails then: creating a file on XFS, overwriting one on btrfs. Requires root.
+//! Tests a member whose file system is filled by another program. Requires root.
+//!
+//! The test runs on ext4, XFS and btrfs, because different operations fail when they are full. For
+//! example, XFS cannot create a file, and btrfs cannot overwrite an existing file.
 
 use std::fs::File;
 use std::io::Write;

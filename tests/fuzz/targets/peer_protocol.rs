@@ -1,12 +1,15 @@
 //! Fuzzes the protocol between members: the handshake, the frames and the messages in them.
 //!
-//! Input: a byte that selects how the stream is split into reads, a byte that selects the dialing
-//! or the accepting side, then a list of frames. A frame is a kind, a message count and a
-//! length-prefixed body. The target adds the magic bytes, frame numbers, sizes and checksums. With
-//! kind 255, the body is sent as raw bytes, without a frame around it.
+//! The fuzzer's input consists of:
+//! - one byte that selects how the stream is split into reads;
+//! - one byte that selects the dialing or the accepting side;
+//! - a list of frames, each given as a kind, a message count and a length-prefixed body.
+//!
+//! This module adds the magic bytes, frame numbers, sizes and checksums. Kind 255 is special: its
+//! body is sent as raw bytes, without a frame around it.
 //!
 //! Invariants:
-//! - The same events are decoded however the bytes are split.
+//! - Decoding gives the same result however the stream is split.
 //! - A decoded message is unchanged by encoding and decoding it again.
 
 #![no_main]

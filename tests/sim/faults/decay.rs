@@ -5,10 +5,10 @@
 //!
 //! Only one member is affected: `corrupt_member`, chosen in the simulator run's settings (`Plan`).
 //!
-//! To make a store diverge, the fault sets a reserved bit in the root page of the system tree, the
-//! B+tree that holds leases, users and members. Every later copy of that page inherits the bit. So
-//! the member's checkpoints differ from its peers' until it replaces its store with a snapshot. The
-//! bit changes no response, so the clients' calls can be checked as usual.
+//! A store is made to diverge by setting a reserved bit in the root page of the B+tree that holds
+//! leases, users and members. Copy-on-write preserves the bit, so the member's checkpoints differ
+//! from its peers' until a snapshot replaces its store. The bit changes no response, so the
+//! clients' calls can be checked as usual.
 
 use engine::page::layout::{checksum_page, header_mut};
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber, checksum};

@@ -1,10 +1,11 @@
 //! Injects latent sector errors into a simulated disk: 4 KiB blocks that return a read error until
-//! they are written again. A bad block can be in the B+tree page file, in the WAL, or in the
-//! staging file that receives a snapshot.
+//! they are written again. A bad block can be in the B+tree file, in the WAL, or in the staging
+//! file that receives a snapshot.
 //!
-//! A running member notices a bad B+tree page at once, unless the page is in the page cache. It
-//! notices a cached page or a bad WAL block at its next start. If a bad WAL block has destroyed its
-//! Raft vote, the member refuses to start and stays down for the rest of the simulator run.
+//! A running member can hit a bad B+tree block only if the block is not in the simulated page
+//! cache. Cached blocks and WAL blocks go unnoticed until the member restarts. If a bad WAL block
+//! has destroyed the member's Raft vote, the member refuses to start and stays down for the rest of
+//! the simulator run.
 //!
 //! Invariants:
 //! - Only one member is affected: `corrupt_member`, chosen in the simulator run's settings

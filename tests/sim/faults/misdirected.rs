@@ -1,11 +1,12 @@
 //! Injects lost and misdirected writes of B+tree pages: the simulated disk reports a write as
 //! durable, but dropped it or put it at another page's offset.
 //!
-//! Until the sync, the page cache shows the written data. After the sync, the disk still holds the
-//! page's old contents, which look like a valid page. The process sees the old contents at once if
-//! the page is evicted from the cache, and otherwise after its next start. The fault can also hit a
-//! meta page, which holds the roots of the trees: its write may be lost, or a misdirected write may
-//! overwrite it.
+//! The fault takes effect at the next sync. The intended offset then still holds its old contents,
+//! which look like a valid page. The simulated page cache hides that from the member until the page
+//! is evicted or the member restarts.
+//!
+//! The meta pages, which hold the tree roots, are not exempt: a write to a meta page may be lost,
+//! and a misdirected write may overwrite a meta page.
 //!
 //! Invariants:
 //! - Only one member is affected: `corrupt_member`, chosen in the simulator run's settings

@@ -2,8 +2,9 @@
 //! their completion after a random latency.
 //!
 //! Invariants:
-//! - A write is readable at once, and durable only when its sync completes.
-//! - A process whose write or sync fails is ended before it receives any result.
+//! - Written data is readable at once, but durable only when its sync completes.
+//! - If a write or sync fails, the simulator ends the member's process instead of reporting a
+//!   result.
 
 use engine::page::checkpoint::PageWrite;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};

@@ -5,12 +5,12 @@
 //! the cluster must refuse it. Its host may later be reused for a new member.
 //!
 //! Invariants:
-//! - Only one member is wiped at a time, and only if there are at least three voters. So a copy of
-//!   every acknowledged write survives.
-//! - A member is wiped only after every other voter has recorded the random ID of that member's
-//!   data directory. Otherwise they could not distinguish it from a new member.
-//! - A member that was bootstrapped alone is never wiped, because it would then bootstrap a cluster
-//!   of its own.
+//! - A copy of every acknowledged write survives a wipe: wiping requires at least three voters, and
+//!   affects one member at a time.
+//! - A member is wiped only after every other voter has recorded the random ID of its data
+//!   directory. Without that ID, the voters could not detect the wipe.
+//! - A member that bootstrapped the cluster alone is never wiped, because its restart would
+//!   bootstrap a second cluster.
 //!
 //! Source: docs/design/replication.md.
 

@@ -1,10 +1,9 @@
 //! The simulator's event queue, ordered by simulated time.
 //!
-//! A simulated member has one event loop per core. A *step event* runs one pass of one such loop.
-//!
 //! Invariants:
 //! - Events with the same time are popped in the order in which they were pushed.
-//! - The queue holds at most one step event per core. Pushing another replaces it.
+//! - Each event loop (*core*) of a simulated member has at most one queued *step*, the event that
+//!   runs one pass of that loop. Pushing a new step replaces the queued one.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -1,7 +1,7 @@
 //! Decodes the requests of the KV service, except transactions.
 //!
-//! Each `merge_*` function decodes fields into an existing request, because protobuf merges an
-//! embedded message that appears twice.
+//! If an embedded message appears twice, protobuf requires the two to be merged. The `merge_*`
+//! functions therefore decode into an existing request instead of returning a new one.
 
 use api::status::Status;
 use api::{DeleteRangeRequest, PutRequest, RangeRequest, SortOrder, SortTarget, status};

@@ -1,7 +1,8 @@
 //! Encodes a `TxnResponse`, including nested transactions.
 //!
-//! As in etcd, the response to each operation has a header with only the revision, which old
-//! Kubernetes API servers read. A nested transaction's header is present but all zero.
+//! As in etcd, each operation's response has a header that holds only the revision. Old Kubernetes
+//! API servers read that revision. The exception is a nested transaction, whose header is present
+//! but all zero.
 
 use api::{ResponseOp, TxnResponse};
 

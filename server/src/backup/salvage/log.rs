@@ -1,5 +1,5 @@
-//! Replays a stopped member's WAL for `snapshot salvage`, the command that makes a backup from
-//! possibly corrupt files. It applies the readable entries and reports the rest as lost.
+//! Replays a stopped member's possibly corrupt WAL, so that `corestone snapshot salvage` can make a
+//! backup from the result. Readable entries are applied, and the rest are reported as lost.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

@@ -1,10 +1,10 @@
 //! `corestone snapshot salvage`: writes a backup from the files of a stopped, possibly corrupt
 //! member.
 //!
-//! The member's state is its newest checkpoint (the store as written to disk at one log index) plus
-//! the log after it. If computing that state needs a corrupt page, the same state is computed from
-//! the previous checkpoint or from the whole log, provided that the WAL reaches back far enough. As
-//! a last resort, the store is rebuilt from the readable pages.
+//! The command applies the member's log to its newest checkpoint (the store as written to disk at
+//! one log index). If that hits a corrupt page, it starts again from the previous checkpoint or
+//! from an empty store, provided that the WAL reaches back far enough. As a last resort, it
+//! rebuilds the store from the readable pages.
 //!
 //! Invariants:
 //! - The member's files are opened read-only.

@@ -1,5 +1,6 @@
-//! The report that `snapshot salvage` prints: `note:` lines, `lost:` lines and a summary. That
-//! command makes a backup from a stopped member's possibly corrupt files.
+//! The report that `corestone snapshot salvage` prints after making a backup from a member's
+//! possibly corrupt files. It has `lost:` lines for missing data, `note:` lines for other findings,
+//! and a summary.
 
 use std::fmt;
 use std::path::Path;

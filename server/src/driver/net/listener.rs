@@ -1,15 +1,15 @@
 //! Binds the listening sockets at startup, accepts connections, and assigns each one to a core (one
 //! of the member's event-loop threads).
 //!
-//! Peer connections go to core 0, which passes each one on if its Raft group runs on a different
-//! core. `shard::placement` chooses the core for every other connection.
+//! A peer connection goes to core 0 first, and from there to the core that runs its Raft group.
+//! `shard::placement` chooses the core for every other connection.
 //!
 //! Invariants:
 //! - Clients can connect only once the member is ready to serve (`Effect::Serve`).
-//! - Peers and health probes can connect from the start. The member needs its peers to become
-//!   ready, and a refused probe would consider it dead.
-//! - A client is rejected when the limit on client connections is reached. A peer is never
-//!   rejected.
+//! - Peers can connect from the start, because the member needs them to become ready.
+//! - Health probes can connect from the start, because a refused connection would make the member
+//!   look dead.
+//! - The limit on client connections rejects only clients, never peers.
 //! - If the process runs out of file descriptors, accepting pauses instead of spinning.
 
 use std::io;

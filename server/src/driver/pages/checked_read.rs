@@ -1,9 +1,9 @@
-//! Computes the checksum of memory-mapped pages, and turns a disk read error during it into an
-//! ordinary error.
+//! Computes the checksum of memory-mapped pages, and returns an ordinary error if the disk cannot
+//! read them.
 //!
-//! The kernel reports a failed read of a mapped file as SIGBUS. While a checksum runs, the signal
-//! handler maps zeros at the faulting address so that the checksum can finish. The file is mapped
-//! there again before the caller learns of the failure.
+//! The kernel reports a failed read of a mapped file as SIGBUS. If that happens during a checksum,
+//! the signal handler maps zeros at the faulting address so that the computation can finish. The
+//! file's mapping is restored before the error is returned.
 //!
 //! Invariants:
 //! - The zeros are never visible outside [`checksum_mapped`].

@@ -1,8 +1,9 @@
 //! Handles SIGBUS, which the kernel raises when it cannot read a page of the memory-mapped B+tree
 //! file.
 //!
-//! If the `checked_read` module was computing a checksum, the fault becomes an ordinary read error.
-//! Otherwise the handler logs the number of the unreadable page and ends the process.
+//! A fault during the computation of a page checksum becomes an ordinary read error (see
+//! `checked_read`). On any other fault, the handler logs the number of the unreadable page and ends
+//! the process.
 //!
 //! Invariants:
 //! - The handler uses only async-signal-safe operations.

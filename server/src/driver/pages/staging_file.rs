@@ -2,13 +2,13 @@
 //! snapshot or as replacements for corrupt pages.
 //!
 //! The store's own file (the page file) keeps serving reads during the download. An *install* then
-//! moves the received pages into the page file.
+//! copies the received pages into the page file, or replaces the page file with the staging file.
 //!
 //! Invariants:
 //! - Each page is staged at the offset that it will have in the page file.
 //! - An install never modifies the received pages, so it can be repeated after a crash at any
 //!   point.
-//! - A page that is missing from the staging file fails the install. It is never copied as zeros.
+//! - If a page is missing from the staging file, the install fails instead of copying zeros.
 //! - The staging file is deleted only when the server's state machine requests it, or at startup
 //!   when no install needs it.
 //! - If the disk fills up during a snapshot download, the download fails and the process keeps

@@ -1,5 +1,5 @@
-//! Simulates a slow or hung WAL disk for tests, by delaying write completions or withholding them
-//! while a given file exists.
+//! Simulates a slow or hung WAL disk for tests. A slow disk completes each write after an extra
+//! delay. A hung disk completes no write for as long as a given file exists.
 //!
 //! This module wraps the real WAL writer, which still performs the writes immediately. Only the
 //! completions are reported late, and the event loop never blocks.

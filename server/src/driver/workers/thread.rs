@@ -1,14 +1,14 @@
 //! A worker thread that runs an event loop's blocking jobs, such as file I/O and password hashing,
 //! and reports their results.
 //!
-//! Jobs reach the thread through a bounded queue. While it is full, they wait in a backlog on the
-//! event loop's side.
+//! Jobs reach the thread through a bounded queue. While the queue is full, new jobs wait in a
+//! backlog that the event loop holds.
 //!
 //! Invariants:
 //! - Jobs run in submission order, and each produces at most one report.
 //! - An error ends the thread and is its last report.
-//! - The thread wakes the event loop in three cases only: it has a report, it needs jobs from the
-//!   backlog, or it has finished its last job after the loop called `is_idle`.
+//! - The thread wakes the event loop only to deliver a report, to get jobs from the backlog, or to
+//!   signal that all jobs are done. The loop opts in to that signal by calling `is_idle`.
 
 use std::collections::VecDeque;
 use std::io;

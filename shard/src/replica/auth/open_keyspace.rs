@@ -1,9 +1,9 @@
-//! Logs a warning if authentication is on in the cluster's default keyspace but off in another
-//! keyspace.
+//! Logs a warning if authentication protects only part of a cluster's data.
 //!
-//! A cluster can hold several independent key-value stores, called keyspaces, one of which is the
-//! default. Each has its own users and roles. Running `auth enable` in the default keyspace
-//! therefore leaves the rest open to any client.
+//! A cluster can hold several independent key-value stores, called keyspaces, each with its own
+//! users and roles. Running `auth enable` in the default keyspace therefore leaves the others open
+//! to any client. The warning means that authentication is on in the default keyspace but off in
+//! another.
 //!
 //! Invariant: the warning is logged once each time this situation arises, and once after each
 //! restart while it lasts.

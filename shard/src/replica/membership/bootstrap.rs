@@ -1,8 +1,8 @@
 //! Proposes the log entries that must be applied before a member serves clients.
 //!
-//! A new Raft group first records its storage settings, its cluster version (the version of the
-//! replicated format) and its initial members. Each member then publishes its own name and client
-//! URLs.
+//! The first entries of a new Raft group record its storage settings, its cluster version and its
+//! initial members. The cluster version determines which formats the replicated data may use. After
+//! those entries, each member proposes one with its own name and client URLs.
 //!
 //! Invariant: the entries are proposed one at a time, each after the previous one is applied.
 

@@ -1,5 +1,6 @@
-//! Tests of the repair of a Raft log that has lost entries: when it takes them from a peer, when it
-//! replaces the log with a peer's, and when it keeps waiting.
+//! Tests the repair of a Raft log that has lost entries. Depending on the peers' responses, the
+//! repair must fill the holes with a peer's entries, replace the log with a peer's log, or keep
+//! waiting.
 
 use bytes::Bytes;
 use raft::{Configuration, HardState, ReplicaId, Term};

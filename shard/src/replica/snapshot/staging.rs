@@ -1,6 +1,8 @@
-//! Tracks the writes and syncs of the staging file, which holds a snapshot's pages until all have arrived.
+//! Tracks the writes and syncs of the staging file, which holds the pages of an incoming snapshot
+//! until all have arrived.
 //!
-//! Invariant: the bytes that are written and not yet synced are bounded.
+//! Invariant: no more pages are requested from the sender while the file's unsynced data is at its
+//! limit, `UNSYNCED_SIZE_BYTES_MAX`.
 
 use engine::page::checkpoint::PageBytes;
 
