@@ -1,8 +1,9 @@
-//! `three`: measures puts on a three-member cluster of corestone and of etcd, and prints a Markdown
-//! table of medians and their ratios.
+//! `three`: measures puts on a three-member corestone cluster and on a three-member etcd cluster.
+//! It prints a Markdown table with the medians of each, and the ratios between the two.
 //!
-//! All three members share one core, and the load runs on the others. Puts are sent either to the
-//! leader only or to all members. CPU time per put is the sum over the three processes.
+//! All three members share one CPU core, and the load generator runs on the remaining cores. Puts
+//! are sent either to the leader only or to all members. CPU time per put is the sum over the three
+//! processes.
 
 use std::fmt::Write;
 use std::path::PathBuf;

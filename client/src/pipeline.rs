@@ -5,7 +5,8 @@
 //! Invariants:
 //! - There is no background task, no channel and no allocation per request.
 //! - Each token is returned exactly once, unless the connection fails.
-//! - The only await is for socket readiness, so dropping a future loses nothing.
+//! - The methods wait only for the socket to become ready, so dropping one of their futures loses
+//!   no request or result.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;

@@ -3,8 +3,9 @@
 //! A limit marked "part of the log's meaning" affects the result of applying a Raft log entry. All
 //! members must agree on it, so changing it needs a new cluster version.
 //!
-//! A store takes its page-layout parameters, such as the largest inline value, from the first entry
-//! of its Raft log. For those parameters, the constants here only bound the valid values.
+//! Some page-layout parameters, such as the size of the largest inline value, are set per store by
+//! the first entry of its Raft log. The corresponding constants here only bound what that entry may
+//! set.
 
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
 

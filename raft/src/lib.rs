@@ -10,15 +10,15 @@
 //! [`RaftNode::clock_jumped`] comes first. Then, while [`RaftNode::has_ready`], the caller has
 //! [`RaftNode::ready`] fill a [`Ready`], a batch of work, and handles it as follows.
 //!
-//! 1. **Persist** `hard_state`, `snapshot` and `entries`, in this order or atomically, and
+//! 1. **Persist** `hard_state`, `snapshot` and `entries`, in this order or atomically. Persist
 //!    successive Readys in order. An entry replaces the stored entries at its index and after it. A
 //!    snapshot replaces everything before it. Once a Ready and all earlier ones are synced, call
 //!    [`RaftNode::persisted`] with its number. Several Readys may be outstanding. A failed sync
 //!    must end the process.
 //! 2. **Send** `messages_now` immediately, in parallel with the write. Send
-//!    `messages_after_persist` only after calling `persisted` for that Ready, and drop them in a
-//!    crash. Any message may be lost, duplicated or reordered. A [`Body::Snapshot`] message is
-//!    special: copy the checkpoint that it names (see 6) to the receiver, call
+//!    `messages_after_persist` only after calling `persisted` for that Ready, so a crash before
+//!    then drops them. Any message may be lost, duplicated or reordered. A [`Body::Snapshot`]
+//!    message is special: copy the checkpoint that it names (see step 6) to the receiver, call
 //!    [`RaftNode::report_snapshot`], and have the receiver `step` the message once it holds the
 //!    data.
 //! 3. **Install** `snapshot` before applying any later entry. If a snapshot message was stepped and

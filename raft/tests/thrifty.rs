@@ -1,6 +1,6 @@
-//! Tests of thrifty replication, in which the leader sends new entries immediately only to a
-//! quorum. They check which followers are in that quorum, and when the remaining followers get the
-//! entries.
+//! Tests of thrifty replication: the leader sends new entries to just enough followers for a
+//! quorum, and to the other followers later. The tests check which followers are chosen, and when
+//! the others get the entries.
 #![allow(clippy::unwrap_used)]
 
 mod harness;

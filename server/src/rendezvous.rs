@@ -1,9 +1,9 @@
 //! A barrier that makes a member's event-loop threads wait for each other at startup.
 //!
 //! A cluster can hold several independent stores, called keyspaces. Each has its own Raft group and
-//! is owned by one thread. These threads use the barrier when the member must update its identity
-//! file, `corestone.json`, which happens when a keyspace is added or `--force-new-cluster` is
-//! given.
+//! is owned by one thread. The threads that own keyspaces use the barrier when the member must
+//! update its identity file, `corestone.json`. Such an update is needed when a keyspace is added or
+//! `--force-new-cluster` is given.
 //!
 //! Invariants:
 //! - The identity file is updated only after every keyspace has opened its files. The update is

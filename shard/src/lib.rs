@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! - This crate uses no clock, thread, async, OS call or unseeded randomness.
-//! - The driver never has to hold an effect back. An effect that depends on durability is emitted
-//!   only after the input that reports the sync.
+//! - The driver may perform every effect immediately. If an effect must wait for a disk sync, the
+//!   shard emits it only after an input has reported that sync as complete.
 #![forbid(unsafe_code)]
 
 pub mod bootstrap;

@@ -5,8 +5,8 @@
 //! preferred, so that a lone client sees the same latency however many cores there are.
 //!
 //! Invariants:
-//! - A connection goes to the owner while the owner has fewer than `OWNER_CONNECTIONS_FIRST`, and
-//!   otherwise to the least loaded core.
+//! - A connection goes to the owner while the owner has fewer than `OWNER_CONNECTIONS_FIRST`
+//!   connections. Otherwise it goes to the least loaded core.
 //! - A connection counts towards its core's load as soon as it is placed.
 
 use crate::input::CoreId;

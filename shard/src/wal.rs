@@ -1,17 +1,17 @@
 //! Drives the write-ahead log. It appends what Raft must persist, issues the writes (group commit),
 //! tracks what is durable, and prepares, recycles and deletes segment files.
 //!
-//! Each write is one checksummed *frame*. Crash recovery knows that a frame was synced if it finds
-//! another frame after it. So when no frame follows within 10 ms, an extra one (a *cover frame*) is
-//! written.
+//! Each write is one checksummed *frame*. Crash recovery can be sure that a frame was synced only
+//! if it finds a later frame. To give the last frame such a successor, an extra *cover frame* is
+//! written after 10 ms without a write.
 //!
 //! Invariants:
 //! - A frame is written only after the previous one is synced. Records appended in the meantime
 //!   form the next frame.
 //! - A Raft `Ready` (a batch of state to persist) is confirmed to Raft as soon as its last byte and
 //!   everything before it are durable.
-//! - A commit index is never written before the entries that it covers, because a crash between two
-//!   frames would leave it pointing at entries that are not on disk.
+//! - A commit index is never written before the entries that it covers. Otherwise a crash could
+//!   leave a commit index on disk without its entries.
 //!
 //! Source: docs/design/write-path.md.
 

@@ -4,8 +4,8 @@
 //!   decreases, and the vote of a term never changes.
 //! - Log matching: entries with the same index and term are equal and follow the same entry.
 //! - State machine safety: all disks agree on committed entries, also across restarts.
-//! - Leader completeness: a new leader's log reaches every index seen committed in an earlier term.
-//!   Log matching and state machine safety cover the contents of those entries.
+//! - Leader completeness: a new leader's last log index is at least the highest commit index
+//!   observed in any earlier term. The two previous checks cover the contents of those entries.
 //!
 //! Source: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", figure 3.
 

@@ -1,6 +1,6 @@
 //! Tests re-seeding, in which a member discards its store and replaces it with a snapshot from a
-//! peer. A member does this when its disk is too corrupt to start from, and no peer still has the
-//! B+tree pages or log entries that it lost.
+//! peer. A member does this if it cannot start from its corrupt disk and also cannot fetch the lost
+//! B+tree pages or log entries from any peer.
 
 use engine::engine::Engine;
 use engine::page::heap::HeapPages;

@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! - A jump leads to an older change of the same key.
-//! - A read follows a jump only if the target is newer than the point in history that it reads. It
-//!   therefore never reaches a compacted change.
+//! - A read of a past state follows a jump only if the jump leads to a change made after that
+//!   state. Such a change cannot have been compacted.
 //! - Jumps affect only the speed of a read, never its result.
 //!
 //! Source: `docs/format/versions.md`; Myers, An applicative random-access stack (1983).

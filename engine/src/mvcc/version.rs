@@ -1,14 +1,16 @@
 //! Encodes the entries of the store's two main B+trees, the keys tree and the history tree.
 //!
 //! The keys tree holds the newest version of each key, called its *keys entry*. The history tree
-//! holds one record per change: the event, followed by an *undo record* with the version that the
-//! change replaced.
+//! holds one record per change. A record has two parts: the *event*, which describes the change,
+//! and an *undo record*, which holds the version that the change replaced.
 //!
 //! Invariants:
 //! - A value is stored in the keys entry, and moves to an undo record when the key next changes.
-//!   The event of a put is *bare*: it omits the value, except in stores that use an older format.
+//! - The event of a put omits the value, and is then called *bare*. Only stores in an older format
+//!   repeat the value in the event.
 //! - A long key or value is stored outside the tree, in consecutive pages called an *overflow run*.
-//!   The keys entry or undo record that holds a value owns that value's run. An event owns no run.
+//!   A value's run belongs to the keys entry or undo record that holds the value, never to an
+//!   event.
 //! - The largest possible history record fits in a leaf.
 //!
 //! Source: `docs/format/versions.md`.

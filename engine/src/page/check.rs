@@ -5,8 +5,10 @@
 //! members, and pages that `corestone inspect` reads, are therefore checked here first.
 //!
 //! Invariants:
-//! - In a valid page, every cell (encoded entry) lies within the part of the page that holds cells.
-//!   The size of that part equals the sizes of the cells plus the space left by removed cells.
+//! - A valid page keeps all its cells (encoded entries) in its *heap*, the area at the end of the
+//!   page.
+//! - The heap of a valid page is exactly as large as its cells plus the space left by removed
+//!   cells.
 //! - All keys of a valid page share a prefix of the length that the page's header states.
 //!
 //! Source: `docs/format/page.md`.

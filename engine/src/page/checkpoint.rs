@@ -1,8 +1,10 @@
-//! The checkpoint plan: the writes that make the changes since the previous checkpoint durable. The
-//! span between two checkpoints is an *interval*, and intervals are numbered.
+//! Builds the *plan* of a checkpoint: the page writes that make the store's changes since the
+//! previous checkpoint durable. Each plan has a number, `interval`, which identifies the span
+//! between the two checkpoints.
 //!
 //! The caller must do the following, in this order:
-//! 1. Write all of `writes`, in any order and in pieces of any size.
+//! 1. Write all pages in the plan's `writes` to the page file, in any order and in pieces of any
+//!    size.
 //! 2. Sync the page file.
 //! 3. Write `meta`, the page that holds the tree roots, at page `meta_slot`, and sync again.
 //! 4. Call `Store::checkpoint_durable(interval)`.

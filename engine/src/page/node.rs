@@ -7,10 +7,11 @@
 //! the cell.
 //!
 //! Invariants:
-//! - A page read here was either verified against its parent's checksum or built here, so its
-//!   offsets are trusted.
+//! - The offsets in a page are trusted. Every page that this module reads was either built by it or
+//!   verified against the checksum in the parent page.
 //! - A cell's encoding does not depend on its position, so cells move between pages unchanged.
-//! - The header fields `count`, `heap_start` and `garbage` account exactly for the free space.
+//! - The page's free space follows exactly from three header fields: the number of cells (`count`),
+//!   where the cells begin (`heap_start`), and the bytes left by removed cells (`garbage`).
 //!
 //! Source: `docs/format/page.md`.
 

@@ -1,14 +1,14 @@
-//! Validates a page received in a snapshot and extracts its links, that is, the child pages and
-//! overflow runs (consecutive pages of a long key or value) that it refers to.
+//! Validates a page received in a snapshot and extracts its *links*. A link refers to a child page
+//! or to an overflow run (consecutive pages that hold a long key or value).
 //!
 //! The sender is not trusted. It supplies the checksums as well as the pages, so a matching
 //! checksum does not prove that a page is well formed.
 //!
 //! Invariants:
-//! - A link carries the checksum stored in the parent.
+//! - A link carries the checksum that the parent page records for the linked page or run.
 //! - An accepted page has the kind, level and page number that its parent requires, and is
 //!   structurally valid.
-//! - All links of an accepted page lie within the file.
+//! - All links of an accepted page point to pages within the snapshot's page file.
 //!
 //! Source: `docs/format/page.md` and `docs/format/versions.md`.
 

@@ -5,11 +5,11 @@
 //! refers to.
 //!
 //! Invariants:
-//! - A page is accepted only if it matches the checksum in its link.
+//! - A page is accepted only if it matches the checksum in the link that refers to it.
 //! - The walk is complete only when the receiver has every page of the target.
-//! - A subtree is skipped if the receiver already has its root page, and that page is no newer than
-//!   the receiver's own durable checkpoint. This is safe because written pages never change and
-//!   replicas have identical pages.
+//! - A subtree is skipped if the receiver already has its root page from a checkpoint that the
+//!   receiver completed. The pages below that root are then present too, because written pages
+//!   never change and replicas have identical pages.
 //! - If a newer checkpoint becomes the target, the pages received so far are kept. Those that the
 //!   new target also contains are not fetched again.
 

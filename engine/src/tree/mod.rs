@@ -1,14 +1,17 @@
 //! A copy-on-write B+tree with byte-string keys.
 //!
-//! Every branch stores the totals of each child's entries (a [`Summary`]), so a range can be
-//! counted in logarithmic time. An entry has a *weight* of 0 or 1, which lets a count leave out
-//! entries such as tombstones. Bulk removal frees whole leaves without reading them, so an entry
-//! that needs cleanup carries a *visit* flag, which forces the read.
+//! Every branch page stores a [`Summary`] of each child's subtree, which includes the number of
+//! entries. A range can therefore be counted in logarithmic time. Each entry has two attributes
+//! that the summaries also cover:
+//! - Its *weight* is 0 or 1. A sum of weights is a count that leaves out entries such as
+//!   tombstones.
+//! - Its *visit* flag means that it needs cleanup when removed. Bulk removal reads the leaves that
+//!   hold such entries, and can free other leaves without reading them.
 //!
 //! A [`Tree`] is a small value, and every operation takes the [`Store`] that holds its pages. If a
 //! modifying operation returns `Corruption`, the tree and the store may be partly modified and must
-//! be reopened from their checkpoint. To avoid that, [`Tree::preflight`] reads in advance every
-//! page that a change may need.
+//! be reopened from their checkpoint. A caller can find the corruption before modifying anything
+//! with [`Tree::preflight`], which reads every page that a change may need.
 //!
 //! `search` finds entries. `change`, [`append`], [`cut`] and [`trim`] modify pages, and `regroup`
 //! splits and merges pages that are too full or too empty.

@@ -2,14 +2,14 @@
 //!
 //! The input is a sequence of *frames*, checksummed batches of records. The first frame of each WAL
 //! file repeats the full state of every group. A frame also carries a summary of its records,
-//! called its *directory*. If the records are corrupt but the directory is intact, the directory is
-//! used instead.
+//! called its *directory*. If a frame's records are corrupt but its directory is intact, the groups
+//! are updated from the directory.
 //!
 //! Invariants:
 //! - A group's entries are sorted by index. Entries that the group's checkpoint already covers are
 //!   dropped, unless the caller asks to keep them.
-//! - If a whole frame is lost, every earlier entry that is not known to be committed is discarded,
-//!   because the lost frame may have overwritten it.
+//! - If a frame loses both its records and its directory, every earlier entry that is not known to
+//!   be committed is discarded, because the lost frame may have overwritten that entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 

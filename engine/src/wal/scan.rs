@@ -3,8 +3,8 @@
 //! the frames form an unbroken sequence is for the caller to check.
 //!
 //! Invariants:
-//! - A header is returned only if it holds this log's ID and the position at which its frame was
-//!   found.
+//! - A header records a log ID and its frame's position. It is returned only if the ID is this
+//!   log's and the frame was found at that position.
 //! - A block that the device cannot read is treated as zeros, so it counts as corruption and not as
 //!   an I/O error.
 

@@ -3,8 +3,8 @@
 //!
 //! The caller drives the scan and decides how much to scan at a time:
 //! 1. Call `begin` to select watchers.
-//! 2. Scan history from `position()` to the store's revision with the [`CatchUp`] as the sink, and
-//!    report the progress to `on_scanned`. Repeat while that returns `Scanning`.
+//! 2. Scan history from `position()` towards the store's revision, passing the events to the
+//!    [`CatchUp`]. Report the progress to `on_scanned`, and repeat while it returns `Scanning`.
 //! 3. Call `deliver`.
 //!
 //! A scan may span several passes of the event loop while new revisions are applied. `abort` ends
@@ -13,9 +13,9 @@
 //! Invariants:
 //! - Only whole revisions are delivered.
 //! - A watcher advances only past events that its client stream accepted.
-//! - Watchers are served in the order of the registry's queue of unsynced watchers.
-//! - A scan holds a bounded number of bytes. A watcher is canceled only if its own events of one
-//!   revision exceed that bound.
+//! - Unsynced watchers wait in a queue, and are served in its order.
+//! - A scan holds a bounded number of bytes. A watcher is canceled for exceeding that bound only if
+//!   its own events in a single revision do not fit.
 //!
 //! Source: etcd's `server/storage/mvcc/watchable_store.go`.
 

@@ -6,8 +6,9 @@
 //!
 //! Invariants:
 //! - Every target has at least one watcher.
-//! - Every watcher is in exactly one target's list. The caller remembers its position there, which
-//!   can change when another watcher is removed.
+//! - Every watcher is in exactly one target's list.
+//! - The caller stores each watcher's position in that list. Removing a watcher can move another
+//!   into its position, and `remove` returns the watcher that moved.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -2,10 +2,11 @@
 //! request or an error.
 //!
 //! Invariants:
-//! - The classification of a field is cached as a *tag* on its entry in the HPACK table. A tag
-//!   records only what kind of field the entry is. It never caches a conclusion that can expire,
-//!   such as the validity of a token.
-//! - Errors are checked in grpc-go's order and use its texts.
+//! - Each HPACK table entry caches a *tag* that says which kind of field it is, such as the path or
+//!   an auth token. A tag never records anything that can expire, such as whether the token is
+//!   valid.
+//! - A request is checked for errors in the same order as in grpc-go, and gets the same error
+//!   texts.
 //!
 //! Source: RFC 9113, section 8; gRPC over HTTP/2, "Requests".
 

@@ -1,8 +1,9 @@
 //! Loads a backup's keys, with their values and revisions, into a new store.
 //!
 //! Invariants:
-//! - Every condition that `Engine::load` asserts is checked here first, so an invalid record causes
-//!   an error that names its key, never a panic.
+//! - An invalid record in the backup causes an error that names its key, never a panic. The store's
+//!   loader (`Engine::load`) asserts that its input is valid, so this module checks the same
+//!   conditions first.
 
 use api::KeyValue;
 use engine::limits::PUT_KEY_SIZE_BYTES_MAX;

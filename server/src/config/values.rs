@@ -7,7 +7,8 @@
 //! occurrence wins.
 //!
 //! Invariants:
-//! - Every name in [`Values`] is in the flag table; aliases are resolved on the way in.
+//! - Every name in [`Values`] is the name of a flag declared in the `flags` module. An alias is
+//!   replaced by that name before the value is stored.
 
 use std::collections::BTreeMap;
 

@@ -4,8 +4,8 @@
 //! - Only the event-loop threads (called cores) are pinned.
 //! - A worker thread may run on every CPU of the process. It resets the affinity mask that it
 //!   inherited, because the thread that started it may be pinned.
-//! - A member's first event-loop thread is its busiest. Members on the same host spread these
-//!   threads over different CPUs.
+//! - Members on the same host try to pin their first event-loop thread to different CPUs, because
+//!   that thread is a member's busiest.
 //!
 //! Source: sched_setaffinity(2); unix(7), abstract sockets.
 

@@ -2,15 +2,19 @@
 //! extra ones for snapshots. Messages are delivered to the replica (this member's Raft node and
 //! store) as [`PeerEvent`]s and are not interpreted here.
 //!
+//! A cluster can hold several keyspaces, which are independent stores with their own Raft groups.
+//! All keyspaces of a member share one peer port.
+//!
 //! Invariants:
-//! - No message from a peer is delivered before the peer's identity is durable in this member's
-//!   WAL. The identity includes the random ID of its data directory and its start count.
-//! - Of two connections between the same members, the one dialed by the smaller member ID is kept.
+//! - No message from a peer is delivered before this member has recorded the peer's identity
+//!   durably in the WAL. The identity includes the random ID of the peer's data directory and the
+//!   number of times the peer has started.
+//! - Of two connections between the same members, the one dialed by the member with the smaller ID
+//!   is kept.
 //! - A message that was sent before either side restarted is never delivered.
 //! - A disconnected member is redialed indefinitely, at a bounded rate.
-//! - A cluster can hold several keyspaces (independent stores, each with its own Raft group), and
-//!   they share one peer port. An incoming connection moves to the thread that runs its keyspace
-//!   before anything is sent on it.
+//! - An incoming connection moves to the thread that runs its keyspace before anything is sent on
+//!   it.
 //!
 //! Source: docs/design/replication.md.
 

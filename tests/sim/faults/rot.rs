@@ -6,8 +6,9 @@
 //!   therefore keep every committed entry, and a quorum of members keep their terms and votes.
 //! - Each WAL frame (one checksummed write) is hit at most once. A frame stores its header twice,
 //!   so one copy survives.
-//! - The newest frames are never hit. Recovery can distinguish corruption from a torn write only if
-//!   a later frame records that the corrupt one was synced.
+//! - The newest WAL frames are never hit, because recovery would take the corruption for a torn
+//!   write. It recognizes a frame as corrupt only if a later frame records that the frame was
+//!   synced.
 //!
 //! Source: docs/design/repair.md.
 

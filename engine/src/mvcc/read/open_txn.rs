@@ -4,7 +4,8 @@
 //!
 //! Invariants:
 //! - Each range is read at the revision that it would have seen during the transaction.
-//! - The caller must hold back any compaction past that revision while the transaction is open.
+//! - While the transaction is open, the caller must not let compaction remove a revision that its
+//!   ranges read.
 
 use std::collections::VecDeque;
 

@@ -1,9 +1,9 @@
-//! Sorts the rows (key-values) of a range read a little at a time, so that other clients are served
-//! in between.
+//! Sorts the rows (key-values) that a range request returns. The work is done in short steps, so
+//! that other clients are served in between.
 //!
 //! This is a merge sort. Small batches of rows are sorted into runs, and a heap merges the runs row
-//! by row. If the request has a limit, the runs are merged and cut whenever they hold twice that
-//! many rows, which bounds their memory.
+//! by row. A request's limit bounds the memory used: whenever the runs hold twice the limit, they
+//! are merged and the rows beyond the limit are dropped.
 //!
 //! Invariant: rows that are equal in the sort column stay in ascending key order.
 

@@ -2,8 +2,7 @@
 //! it in slices, each of which does a bounded amount of work.
 //!
 //! Invariants:
-//! - The transaction reads one fixed revision in all its slices. Only a range that names its own
-//!   revision reads a different one.
+//! - All slices read at the same fixed revision, except for ranges whose request names a revision.
 
 use api::{RangeRequest, Reject, RequestOp, ResponseOp, ResponseSize, TxnRequest, TxnResponse};
 

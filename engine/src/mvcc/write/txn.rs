@@ -1,8 +1,8 @@
 //! Evaluates the comparisons (*guards*) of a transaction, flattens the chosen branches into a list
-//! of operations, and reassembles their responses.
+//! of operations, and builds the nested response from the results of those operations.
 //!
-//! A *path* records the chosen branches: one bit per transaction, nested ones included, in the
-//! order in which they are reached.
+//! A *path* records which branches were chosen. It has one bit for the outer transaction and one
+//! for each nested transaction that is reached, in execution order.
 //!
 //! Invariants:
 //! - All guards, including those of nested transactions, see the state before the transaction.

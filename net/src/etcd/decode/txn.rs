@@ -1,16 +1,15 @@
 //! Decodes a `TxnRequest`, including nested transactions.
 //!
-//! Some invalid operations cannot be represented in the server's own request types (the [`api`]
-//! crate): an empty operation, or a range with an unknown sort order. The decoder cannot fail on
-//! them at once, because a transaction with several faults must get the error that etcd would
-//! report first. It stores a placeholder ([`check::placeholder`]) for such an operation, and
-//! validates the whole transaction before it returns.
+//! A transaction with several faults must get the error that etcd would report first, so validation
+//! runs after the whole transaction is decoded. Until then, a placeholder ([`check::placeholder`])
+//! stands in for each invalid operation that the server's request types (the [`api`] crate) cannot
+//! represent. These are empty operations and ranges with an unknown sort order.
 //!
 //! Invariants:
 //! - A transaction that contains a placeholder is never returned.
-//! - A list of comparisons or operations that exceeds the length limit is cut off one element past
-//!   the limit, which is enough for validation to refuse it. Without the cut, a message of empty
-//!   operations would take fifty times its size in memory.
+//! - Of an overlong list of comparisons or operations, the decoder keeps only enough for validation
+//!   to refuse it: the length limit plus one. Otherwise a message of empty operations would take
+//!   fifty times its size in memory.
 
 use api::status::Status;
 use api::{

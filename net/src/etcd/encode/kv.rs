@@ -1,8 +1,8 @@
 //! Encodes the responses of the KV service, except transactions.
 //!
-//! The encoders for range, put and delete build the `ResponseHeader` themselves, from the revision
-//! in the result. For `RangeStream` the caller supplies the header, because one range is returned
-//! in several messages that are all read at one fixed revision.
+//! For range, put and delete, the `ResponseHeader` is built from the revision in the response being
+//! encoded. For `RangeStream` the caller supplies the header, because the range is read at one
+//! fixed revision but returned in several messages.
 
 use api::{DeleteRangeResponse, KeyValue, KvList, PutResponse, RangeResponse};
 

@@ -1,10 +1,11 @@
-//! The timers of an HTTP/2 connection: handshake and stall timeouts, keep-alive pings, the limit on
-//! client pings, and refilling the token bucket that rate-limits the client's frames.
+//! Runs the handshake and stall timeouts of an HTTP/2 connection, and sends its keep-alive pings.
+//! Also refills the token bucket that rate-limits the client's frames.
 //!
-//! The ping rules are grpc-go's keep-alive enforcement, as etcd configures it.
+//! How often a client may ping is checked here too, by grpc-go's keep-alive rules as etcd
+//! configures them.
 //!
 //! Invariants:
-//! - Every timestamp is the time that the caller last passed in, so timers are only as precise as
+//! - Events are stamped with the time that the caller last passed in. Timers are only as precise as
 //!   the interval between calls to `tick`.
 //! - Timers start at the first call to `tick`.
 

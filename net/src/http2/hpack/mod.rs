@@ -3,8 +3,8 @@
 //! Invariants:
 //! - The decoder processes every header block, even for refused or closed streams, so its table
 //!   stays in step with the client's encoder.
-//! - Responses add only two entries to the client's dynamic table: the gRPC `content-type` and
-//!   `grpc-status: 0`.
+//! - The encoder asks the client's decoder to add only two fields to its dynamic table: the gRPC
+//!   `content-type` and `grpc-status: 0`.
 //!
 //! Source: RFC 7541.
 

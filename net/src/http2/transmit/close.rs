@@ -1,10 +1,10 @@
-//! Closes HTTP/2 streams: writes the frame that ends a response, and frees a stream's buffers,
-//! queue entries and memory reservations.
+//! Closes HTTP/2 streams: writes the frame that ends a response, and removes finished streams from
+//! the connection.
 //!
 //! Invariants:
-//! - A removed stream holds no bytes and no reservation.
-//! - A removed stream is in none of the connection's queues, except for stale entries in `ready`
-//!   (the streams that are waiting for their turn to send). Those entries are skipped.
+//! - A removed stream has no buffered bytes and no memory reserved for it.
+//! - A removed stream is taken out of all of the connection's queues except `ready`, where streams
+//!   wait for their turn to send. Its stale entry in `ready` is skipped.
 //!
 //! Source: RFC 9113, sections 5.1 and 8.1.
 

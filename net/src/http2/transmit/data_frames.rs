@@ -1,11 +1,12 @@
 //! Packs response bytes into DATA frames, within the client's flow-control windows and frame size.
 //!
 //! Invariants:
-//! - Streams take turns to send through the `ready` queue. A stream joins it only if it has unsent
-//!   bytes, has space in its send window, and is not already queued.
+//! - Streams send in round-robin order. A stream joins the queue for a turn (`ready`) only if it
+//!   has unsent bytes, has space in its send window, and is not already queued.
 //! - The output buffer holds only complete frames.
-//! - A message can be appended to the last DATA frame in the output buffer, but only until the
-//!   caller asks for that buffer.
+//! - The last DATA frame in the output buffer may be extended with another message of the same
+//!   stream. Once the caller has asked for the buffer in order to send it, that frame no longer
+//!   changes.
 //!
 //! Source: RFC 9113, sections 5.2 and 6.9.
 

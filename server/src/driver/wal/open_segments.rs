@@ -6,8 +6,8 @@
 //! without sending FSYNC.
 //!
 //! Invariants:
-//! - `RWF_DSYNC` is used only on the file systems in `HONOUR_DSYNC`.
-//! - A write is retried only if it ran out of disk space, and then in full.
+//! - `RWF_DSYNC` is used only on ext4 and XFS, which are known to honour it.
+//! - A failed write is retried only if the disk was full. The retry repeats the whole write.
 //! - A failed sync is never retried.
 //!
 //! Source: open(2), O_DSYNC; the kernel's documentation of block queues (fua, write_cache).

@@ -5,7 +5,8 @@
 //! authorized when its log entry is applied. The entry names the caller, so that every member
 //! reaches the same decision.
 //!
-//! Invariant: requests from other cluster members, and from the replica itself, are always allowed.
+//! Invariant: requests that come from a cluster member rather than a client are always allowed.
+//! This includes the member's own internal requests.
 
 use std::sync::Arc;
 

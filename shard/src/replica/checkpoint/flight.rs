@@ -1,5 +1,5 @@
 //! Spreads the page writes of a checkpoint over time. A checkpoint writes the store's changed pages
-//! to disk. Written all at once, they would delay the WAL's syncs, which queue behind them.
+//! to disk. If all pages were written at once, the WAL's syncs would queue behind those writes.
 //!
 //! Invariant: the pages are written in small batches, and all are written before the next
 //! checkpoint is due.

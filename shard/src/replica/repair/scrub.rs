@@ -1,13 +1,13 @@
 //! The scrub: a background pass that reads every page of the store and verifies its checksum. It
 //! runs at startup, after a snapshot is installed, and after a page could not be repaired.
 //!
-//! The scrub finds corrupt pages before a client needs them. Until it ends, any page may be
-//! corrupt, so the write path (`write/preflight.rs`) verifies the pages of each write before
-//! proposing it. That costs one extra tree search per write.
+//! The scrub finds corrupt pages before a client needs them. While a scrub is running, the store is
+//! not known to be intact. During that time `write/preflight.rs` verifies the pages that a write
+//! needs before the write is proposed, which costs one extra tree search per write.
 //!
 //! Invariants:
 //! - A scrub ends only when every page in use has been verified.
-//! - A scrub reads at a bounded rate, so that clients do not wait for it.
+//! - A scrub reads at a bounded rate, so that it does not hold up client requests.
 
 use engine::mvcc::scrub::Scrub;
 use engine::page::map::{PageMap, PageNumber};

@@ -1,13 +1,16 @@
-//! Installs a received snapshot. Its pages are in a temporary *staging file*, and are copied from
-//! there into the store's file.
+//! Installs a received snapshot: copies its pages from a temporary *staging file* into the store's
+//! file, and then opens the store.
 //!
 //! Invariants:
-//! - Each of these is durable before the next begins: the staging file, a WAL record that announces
-//!   the install, the copied pages, and the meta page that points to them. Only then is the store
-//!   opened.
-//! - From the WAL record until the store is opened, nothing reads the store and no entry is
-//!   applied.
+//! - The staging file is made durable first, then a WAL record that announces the install, then the
+//!   copied pages, and last the meta page that points to those pages.
+//! - The store is opened only after the meta page is durable.
+//! - Once the install is announced, nothing reads the store and no entry is applied until the new
+//!   store is open.
 //! - After a crash at any point, the next start repeats the copy or finds it complete.
+//!
+//! A snapshot that only replaces corrupt pages, and leaves the log intact, is installed without the
+//! WAL record. After a crash during that install, the store is still corrupt and is replaced again.
 
 use engine::engine::OpenError;
 use engine::page::checkpoint::PageBytes;

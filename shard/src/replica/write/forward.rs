@@ -5,8 +5,8 @@
 //! leader's term ended without committing it. Clients then see a pause rather than an error.
 //!
 //! Invariants:
-//! - Each attempt to forward a proposal is sent once, and names one leader and one term. It cannot
-//!   be appended in any other term.
+//! - A forwarding message names one leader and one term, and is never retransmitted. The proposal
+//!   in that message can be appended only in the named term.
 //! - The total size of the held proposals is bounded.
 //! - A member never forwards a proposal that was forwarded to it.
 //!

@@ -1,10 +1,11 @@
 //! Enforces the storage quota, and raises the NOSPACE alarm when the quota or the disk is full.
 //!
 //! The quota counts pages in use rather than the size of the file. Freed pages are reused, so no
-//! defragmentation is needed to get back under it.
+//! defragmentation is needed to get back under the quota.
 //!
-//! Invariant: the refusal of a write is sent only after the alarm has been raised, or the attempt
-//! to raise it has failed. A client that then lists the alarms therefore finds it.
+//! Invariant: a client receives the error for a refused write only after the alarm has been raised,
+//! so listing the alarms afterwards shows NOSPACE. If raising the alarm fails, the error is still
+//! sent.
 
 use api::AlarmType;
 use engine::page::map::PageMap;

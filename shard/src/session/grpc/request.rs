@@ -3,8 +3,8 @@
 //! RPC.
 //!
 //! Invariants:
-//! - `decode_action` has an arm for every method, so a new one does not compile until it is
-//!   decoded.
+//! - `decode_action` matches exhaustively on the gRPC method. Adding a method without decoding its
+//!   request is a compile error.
 
 use api::status;
 use api::status::Status;

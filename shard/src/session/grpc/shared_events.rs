@@ -2,8 +2,8 @@
 //! once.
 //!
 //! Invariants:
-//! - A shared protobuf encoding counts only once against the memory limit for responses. It counts
-//!   until the last connection has sent it.
+//! - A protobuf encoding that several connections share counts only once against the memory limit
+//!   for responses. It counts until all of those connections have sent it.
 
 use std::sync::Arc;
 
