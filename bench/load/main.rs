@@ -2,9 +2,10 @@
 //! one line. With one client, it also measures the lowest latency that the disk and the network
 //! allow (see [`bench::floor`]).
 //!
-//! Unless `--address` names a running member, it starts one with an empty data directory. It runs
-//! the `corestone` binary next to this program, or the binary given with `--program` or `--etcd`.
-//! The member is pinned to `--cores` cores, and the load generator runs on the others.
+//! Unless `--address` names a running member, `load` starts a member with an empty data directory.
+//! The server binary is the `corestone` in the same directory as `load`, unless `--program` or
+//! `--etcd` names another. The member is pinned to `--cores` cores, and the load generator runs on
+//! the remaining cores.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

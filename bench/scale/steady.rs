@@ -1,5 +1,7 @@
-//! Sends puts at a fixed rate, and measures their latency during a compaction, a transaction that
-//! reads many large key ranges, and a deletion of all keys.
+//! Sends puts at a fixed rate, and measures their latency while each of these runs:
+//! - a compaction;
+//! - a transaction that reads many large key ranges;
+//! - a deletion of all keys.
 
 use std::time::{Duration, Instant};
 

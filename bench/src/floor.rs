@@ -1,9 +1,11 @@
-//! Measures the latency floor of a durable put: one durable 4 KiB write plus one 64-byte loopback
-//! round trip. No server that syncs before it responds can be faster than their sum.
+//! Measures the lowest latency that the disk and the network allow for a durable put. It takes two
+//! measurements:
 //!
-//! That sum is optimistic, because a disk that has been idle for 50 us is slower than one written
-//! in a tight loop. So this module also measures an echo server that does a durable write before
-//! each response.
+//! - The *floor* is one durable 4 KiB write plus one 64-byte loopback round trip, timed separately.
+//!   No server that syncs before it responds can be faster.
+//! - The second is a round trip to an echo server that does a durable write before each response.
+//!   It is more realistic, because the disk idles between writes. A disk that has been idle for 50
+//!   us is slower than a disk written in a tight loop.
 
 use std::fs::File;
 use std::io::{IoSlice, Read, Write};

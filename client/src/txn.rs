@@ -1,4 +1,5 @@
-//! Builders for transactions and their comparisons, and [`prefix_end`].
+//! Builders for transactions and their comparisons. Also has [`prefix_end`], which computes the end
+//! of the key range that a prefix selects.
 
 use api::{
     Compare as Guard, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest,

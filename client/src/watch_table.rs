@@ -4,8 +4,8 @@
 //! Invariants:
 //! - Each message on a watch's stream holds complete revisions, in order.
 //! - A watch resumes after the last revision delivered, however often the connection fails.
-//! - Each watch has a flow-control window. Its size equals the bytes queued for the user plus the
-//!   watch's *credit*, the bytes that the server may still send.
+//! - A watch's *credit* is the number of bytes that the server may still send for it. The credit
+//!   equals the watch's flow-control window minus the bytes that the user has not read yet.
 //!
 //! Source: docs/format/wire.md.
 

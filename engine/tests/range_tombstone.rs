@@ -1,6 +1,8 @@
-//! Tests *range tombstones*, which delete many keys at once by moving their subtree aside. Such a
-//! deletion must be as fast as a small one, and behave as if each key had been deleted separately.
-//! `model.rs` checks that equivalence for responses, events and hashes.
+//! Tests *range tombstones*, which delete many keys at once by cutting their range out of the
+//! B+tree and keeping it as a separate tree.
+//!
+//! Such a deletion must be as fast as deleting a few keys. It must also behave as if each key had
+//! been deleted separately, which `model.rs` checks for responses, events and hashes.
 #![allow(clippy::unwrap_used)]
 
 mod common;

@@ -1,13 +1,15 @@
 //! Decides when a leader should transfer leadership because of its disk, and to which follower.
 //!
-//! Followers report their sync age, the age of their oldest unsynced write, in every response. The
-//! leader transfers leadership if its own disk is stuck and a follower's is healthy, or if a
-//! follower's disk has been clearly faster for several election timeouts in a row.
+//! Every response from a follower includes its *sync age*: the age of its oldest unsynced write.
+//! The leader transfers leadership in two cases:
+//! - Its own disk is stuck and a follower's is healthy.
+//! - A follower's disk has been clearly faster for several election timeouts in a row.
 //!
 //! Invariants:
 //! - A single slow sync causes no transfer, and neither does slowness that all disks share.
 //! - A follower whose disk is stuck is never the target.
-//! - A leader that was elected through a transfer waits before it starts another.
+//! - A leader that was elected through a transfer waits several election timeouts before it passes
+//!   leadership on because of its disk.
 //!
 //! Source: docs/design/replication.md.
 

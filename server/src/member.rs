@@ -2,15 +2,15 @@
 //! event-loop threads, and waits for a signal or a fatal error.
 //!
 //! Invariants:
-//! - Until the startup checks have passed, the member binds no port. On disk it at most creates and
-//!   locks an empty data directory.
+//! - Until the startup checks have passed, the member binds no port and changes nothing on disk,
+//!   except to create and lock an empty data directory.
 //! - A new member writes its identity file (the member and cluster IDs) only after all ports are
 //!   bound.
 //! - An existing identity file is changed only after the member has opened the files of all its
-//!   stores (one per keyspace).
+//!   key-value stores.
 //! - The first fatal error on any event loop ends the process.
-//! - After a signal, the process ends within five seconds. Its exit status is that of the signal,
-//!   or 0 when it is process 1 of a container.
+//! - After a signal, the process ends within five seconds. It exits as if killed by that signal, or
+//!   with status 0 if it is process 1 of a container.
 //!
 //! Source: docs/design/runtime.md.
 

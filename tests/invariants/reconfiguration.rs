@@ -1,6 +1,7 @@
-//! Tests the limits on membership changes: `--strict-reconfig-check`, which refuses changes that
-//! could lose the quorum, the limit on learners, and the limit on the records that a member keeps
-//! about its peers in its WAL.
+//! Tests three limits on membership changes:
+//! - `--strict-reconfig-check` refuses changes that could lose the quorum.
+//! - The number of learners is limited.
+//! - A member keeps a limited number of records about its peers in its WAL.
 
 use api::wire::{Answer, ClusterRequest};
 use engine::wal::limits::METADATA_RECORDS_MAX;

@@ -1,9 +1,9 @@
-//! Work budgets, which bound how long one call may run. The engine has no clock, so it counts work
-//! units; one unit is about one tree descent.
+//! Work budgets, which bound how long one call into the engine may run. The engine has no clock, so
+//! it counts work units. One unit is about one tree descent.
 //!
 //! Invariants:
-//! - Every call that takes a budget makes progress, however little is left, so repeated calls
-//!   always finish.
+//! - A call makes progress however little of its budget is left, so repeated calls always finish an
+//!   operation.
 
 /// The work units that a call may still spend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

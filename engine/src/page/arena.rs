@@ -1,14 +1,15 @@
 //! Holds the contents (*images*) of modified pages in memory until a checkpoint has made them
 //! durable.
 //!
-//! An *interval* is the span between two checkpoints. An image is *open* while it is being
-//! modified, and *checksummed* once its checksum has been computed.
+//! An *interval* is the span between two checkpoints. When an interval ends, its images are shared
+//! with the checkpoint writer.
 //!
 //! Invariants:
-//! - An image is either open or checksummed, never both.
-//! - An image from the current interval is not shared. Modifying it discards its checksum and makes
-//!   it open again.
-//! - An image from an earlier interval never changes, because the checkpoint writer shares it.
+//! - An image is either *open* (being modified) or *checksummed*, never both.
+//! - An image from the current interval belongs to the arena alone and may be modified. Modifying
+//!   it discards its checksum and makes it open again.
+//! - An image from an earlier interval never changes, because the checkpoint writer may be reading
+//!   it.
 
 use std::hint::black_box;
 

@@ -2,9 +2,9 @@
 //! page numbers, checksums and corruption.
 //!
 //! Invariants:
-//! - Every call verifies the bytes that it returns against the expected checksum, because a page
-//!   can become corrupt at any time.
-//! - No reference to a page outlives one pass of the caller's event loop.
+//! - Every read verifies the pages against the checksum that the caller expects, because a page can
+//!   become corrupt at any time.
+//! - The caller keeps no reference to a page from one pass of its event loop to the next.
 //! - Consecutive pages that are read together (a *run*) are contiguous in memory.
 
 use std::fmt;

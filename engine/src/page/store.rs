@@ -1,10 +1,11 @@
 //! The page store of one Raft group: reads, copy-on-write, allocation and checkpoints.
 //!
 //! A page is *dirty* if it was allocated since the last checkpoint began. Only dirty pages are
-//! modified; any other page is first *touched*, that is, copied to a new page number. Dirty pages,
-//! and those of a checkpoint that is not durable yet, are read from memory. Durable pages are read
-//! through the [`PageMap`], which verifies them on every read, or from a cached copy that is
-//! already verified.
+//! modified in place. To change any other page, the store first copies it to a new page number,
+//! which is called *touching* the page.
+//!
+//! Pages that are not durable yet are read from memory. Durable pages come from the [`PageMap`],
+//! which verifies them on every read, or from a cached copy that is already verified.
 //!
 //! Invariants:
 //! - The parent of a dirty page is dirty.

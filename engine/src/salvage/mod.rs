@@ -2,8 +2,10 @@
 //!
 //! The live keys and the metadata (such as leases and users) are copied into an empty store. Key
 //! history, ranges of deleted keys and the freelist are not read, so corruption in them does not
-//! affect the result. [`Losses`] lists what could not be copied, and determines whether a later
-//! Raft log entry can still be applied safely without that data.
+//! affect the result.
+//!
+//! [`Losses`] lists what could not be copied. It also decides which of the Raft log entries after
+//! the checkpoint can be applied safely without the lost data.
 //!
 //! Invariants:
 //! - Data is copied only from pages that match the checksum stored in their parent.

@@ -1,11 +1,12 @@
-//! Snapshots: copies a checkpoint from one member's page file to another's, requesting pages by
-//! number and checksum.
+//! Snapshots: copies a checkpoint of the store from one member's page file to another's.
 //!
-//! The receiver ([`sink`]) walks the checkpoint from its meta page (which holds the tree roots),
-//! requests the pages that it lacks, and stores them in a temporary *staging file*. The sender
-//! ([`source`]) serves them from its page file. The staging file has a [`manifest`], so that an
-//! install can resume after a crash. Replicas have identical pages at the same log index, so pages
-//! that the receiver already has are not sent.
+//! The receiver ([`sink`]) walks the checkpoint's B+trees from their roots, and requests pages by
+//! number and checksum. It skips the pages that it already has, which works because replicas have
+//! identical pages at the same log index. The sender ([`source`]) serves the requests from its page
+//! file.
+//!
+//! Received pages are collected in a temporary *staging file*, and then installed in the receiver's
+//! page file. A [`manifest`] lists them, so that the install can start again after a crash.
 //!
 //! Source: `docs/design/replication.md`.
 

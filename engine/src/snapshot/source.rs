@@ -1,10 +1,10 @@
-//! The sending side of a snapshot: reads from the page file the pages that the receiver requests. A
+//! The sending side of a snapshot: serves the receiver's requests for pages of a checkpoint. A
 //! request names the pages and their expected checksum.
 //!
 //! The sender keeps applying entries and writing checkpoints during the transfer. Freed pages are
 //! reused only after a delay, so a checkpoint stays intact for two checkpoint intervals after a
-//! newer one becomes durable. A receiver that takes longer may request a page that has been reused,
-//! and is then directed to a newer checkpoint.
+//! newer one becomes durable. If the transfer outlasts that delay and a requested page has been
+//! reused, the receiver is directed to a newer checkpoint.
 //!
 //! Invariants:
 //! - The bytes returned always match the checksum in the request.

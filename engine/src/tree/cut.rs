@@ -1,12 +1,12 @@
 //! Cuts a key range out of a B+tree and returns it as a separate tree, at a cost that does not
 //! depend on the number of entries.
 //!
-//! The pages on the paths to both ends of the range are split; the subtrees between them move
-//! without being read. The two remaining parts are then joined: the shorter tree becomes a child on
-//! the edge of the taller one, and trees of equal height get a common root.
+//! The pages on the paths to both ends of the range are split, and the subtrees between those paths
+//! move without being read. The parts to the left and right of the range are then joined. The
+//! shorter part becomes a subtree of the taller part, and parts of equal height get a common root.
 //!
 //! Invariants:
-//! - A page on the edge of a cut may be underfull, but is never empty.
+//! - A page that was split by a cut may be underfull, but is never empty.
 //!
 //! Source: splitting and concatenation of balanced trees (Knuth, volume 3, 6.2.3).
 

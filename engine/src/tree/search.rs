@@ -1,10 +1,12 @@
 //! B+tree lookups: key comparison, binary search within a page, descent from the root, and counting
-//! the entries of a range. It also has the *preflight* of a change, which reads in advance every
-//! page that the change may need.
+//! the entries of a range.
+//!
+//! A *preflight* is a lookup made before a change to the tree. It reads every page that the change
+//! may need, so that a corrupt page is found before anything is modified.
 //!
 //! Invariants:
-//! - A long key keeps only a prefix in its tree page, and is compared by that prefix first. Its
-//!   overflow pages are read only on a tie.
+//! - A tree page holds only a prefix of a long key. A comparison reads the key's overflow pages
+//!   only if the prefix gives a tie.
 
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;

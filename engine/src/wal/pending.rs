@@ -1,14 +1,14 @@
 //! Builds one *frame* of the write-ahead log (WAL): a checksummed batch of records that is written
 //! at once.
 //!
-//! The records (the *payload*) are encoded as they are added, after space reserved for the header
-//! and the *directory*. The directory summarises the payload in one line per Raft group, and is
-//! written when the frame is finished.
+//! A frame consists of a header, a *directory* and the records. The directory summarises the
+//! records in one line per Raft group, so it is written last, into space reserved at the front of
+//! the buffer.
 //!
 //! Invariants:
 //! - Directory lines are sorted by group.
-//! - The payload moves only if the directory outgrows the reserved space, and only when the frame
-//!   is finished.
+//! - Records are encoded in place as they are added. Finishing the frame moves them only if the
+//!   directory does not fit in the reserved space.
 
 use super::buffer::WalBuffer;
 use super::frame::{

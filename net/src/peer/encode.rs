@@ -1,9 +1,10 @@
-//! Encodes the messages that members send to each other. The payload of a log entry or a database
-//! page is copied only once.
+//! Encodes the messages that members send to each other. Encoding copies the contents of log
+//! entries and database pages only once.
 //!
 //! Invariants:
-//! - `check_size_bytes` returns exactly the size that `encode` appends. An oversized message is
-//!   therefore refused before any of it is copied, and the output buffer grows only once.
+//! - `check_size_bytes` returns exactly the number of bytes that `encode` appends. This lets an
+//!   oversized message be refused before any of it is copied, and lets the output buffer grow only
+//!   once.
 //!
 //! Source: docs/format/peer.md.
 

@@ -5,9 +5,9 @@
 //! Invariants:
 //! - Forwarded proposals are numbered consecutively per connection, whichever Raft group they
 //!   belong to.
-//! - Every other request has a sequence number that is chosen by the requester and repeated in the
-//!   response.
-//! - The byte strings in a received message share the buffer of the frame that carried it.
+//! - For requests other than proposals, the requester chooses a sequence number and the response
+//!   repeats it.
+//! - The byte strings in a received message share the buffer of the frame that carried the message.
 //!
 //! Source: docs/format/peer.md.
 

@@ -1,9 +1,9 @@
-//! Lets other threads wake a sleeping event-loop thread (called a core), through an eventfd that is
-//! written only when the core is asleep.
+//! Lets other threads wake a sleeping event-loop thread (called a core). Waking writes to an
+//! eventfd, and the write is skipped if the core is awake.
 //!
-//! A producer pushes its item to a queue and then calls `wake`, which sets a work flag. The core
-//! clears the flag and then drains its queues. Before sleeping, it calls `prepare_sleep` and then
-//! checks the flag again.
+//! A producer pushes an item to one of the core's queues and then calls `wake`, which sets a work
+//! flag. The core clears the flag before it drains its queues. To go to sleep, the core calls
+//! `prepare_sleep`, and then sleeps only if the flag is still clear.
 //!
 //! Invariants:
 //! - No item stays in the queue of a sleeping core. Both sides use sequentially consistent

@@ -1,14 +1,14 @@
-//! Loads the trusted certificates and verifies certificate chains against them.
+//! Loads the trusted certificates from the CA file, and verifies certificate chains against them.
 //!
-//! webpki checks every certificate of a chain except its root. Go's `crypto/x509`, which etcd uses,
-//! also checks the root's validity dates, path length and extended key usage. This module adds
-//! those checks.
+//! The webpki crate checks every certificate of a chain except the root. Go's `crypto/x509`, which
+//! etcd uses, also checks the root's validity dates, path length and extended key usage. This
+//! module adds those checks.
 //!
 //! Invariants:
-//! - The CA file is read once, at startup. The validity dates of a trusted certificate are checked
-//!   at every handshake that uses it.
-//! - A trusted certificate that is not a CA can be presented as a peer's own certificate, but
-//!   cannot sign others.
+//! - The CA file is read once, at startup.
+//! - The validity dates of a trusted certificate are checked at every handshake that uses it.
+//! - If a trusted certificate is not a CA, a peer may present it directly, but certificates signed
+//!   by it are refused.
 //!
 //! Source: RFC 5280, sections 4.2.1 and 6.
 

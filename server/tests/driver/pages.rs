@@ -1,5 +1,5 @@
-//! Tests that both I/O drivers (portable and io_uring) write B+tree pages, and install pages from
-//! the staging file, which collects those received from a peer.
+//! Tests of page I/O on both drivers (portable and io_uring): writing B+tree pages, and installing
+//! pages received from a peer. Received pages wait in a *staging file* until they are installed.
 
 use std::sync::Arc;
 use std::sync::mpsc::channel;

@@ -7,8 +7,8 @@
 //! A disk is *stuck* in any of these cases:
 //! - A WAL write has been unsynced for far longer than usual.
 //! - The WAL has a large backlog.
-//! - Committed entries have waited too long for a checkpoint of the store before they can be
-//!   applied.
+//! - An unfinished checkpoint of the store has blocked the applying of committed entries for too
+//!   long.
 //!
 //! Invariant: a member whose disk is stuck does not campaign, is not the target of a leader
 //! transfer, and accepts no proposals.

@@ -1,8 +1,9 @@
-//! Classifies each gRPC method for the code that serves client connections: for example, what must
-//! be released if an RPC ends early, and whether it can be logged as slow.
+//! A table of the properties of each gRPC method that matter when serving a client connection.
+//! Examples are the state to release if an RPC ends early, and whether an RPC can be logged as
+//! slow.
 //!
 //! Invariants:
-//! - [`properties`] lists every method, so a new one does not compile until it is classified.
+//! - [`properties`] lists every method, so a new method does not compile until it is added there.
 
 use net::etcd::method::Method;
 

@@ -1,8 +1,7 @@
 //! Tests that passwords, keys and tokens never appear in logs or error messages.
 //!
-//! Also tests a warning about authentication. A cluster can hold several independent stores, called
-//! keyspaces. A member must warn if authentication is on in the default keyspace but off in an
-//! additional one.
+//! Also tests that a member logs a warning if authentication is on in the default keyspace but off
+//! in another keyspace. Keyspaces are the independent stores that one cluster can hold.
 
 use std::process::Command;
 

@@ -1,9 +1,9 @@
 //! Reads of the multi-version store: ranges, read-only transactions, history scans, HashKV and
 //! backups.
 //!
-//! A read that may take long is split into *slices*, calls that each do a bounded amount of work.
-//! Between slices it holds only a revision and a key or position, so log entries can be applied
-//! meanwhile.
+//! A long read is split into several calls (*slices*) that each do a bounded amount of work.
+//! Between slices the read keeps only its revision and the key or position that it has reached, so
+//! log entries can be applied meanwhile.
 
 pub(crate) mod event_cursor;
 pub mod hash;

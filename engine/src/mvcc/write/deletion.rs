@@ -1,12 +1,11 @@
 //! Deletes the keys of a range, one B+tree leaf at a time.
 //!
 //! A deletion of a million keys is a single log entry that blocks all other writes, so it must be
-//! fast. All of the range's keys in one leaf are therefore marked as deleted in one edit of the
-//! page.
+//! fast. One edit of a leaf therefore marks all of that leaf's keys in the range as deleted.
 //!
 //! Invariants:
-//! - A deletion can pause between leaves, but where it pauses never affects the pages that it
-//!   writes. Replicas therefore have identical pages, even if they pause at different points.
+//! - A deletion can pause between leaves. It writes the same pages wherever it pauses, so all
+//!   replicas end with identical pages.
 
 use crate::mvcc::trees::{ChangeSink, Scratch, Trees};
 use crate::mvcc::version::{KeyRef, Position, Record, Version};

@@ -1,8 +1,8 @@
 //! Encodes the responses on a watch stream: creation, cancellation, progress and events.
 //!
 //! A large batch of events may be split over several responses, and the `fragment` flag marks all
-//! but the last. Its value is known only once a response is full, so the flag is written after the
-//! events although its field number is smaller. Protobuf decoders accept fields in any order.
+//! but the last. The encoder knows whether to set the flag only once a response is full. It
+//! therefore writes the flag after the events, out of field-number order, which protobuf allows.
 
 use std::iter::Peekable;
 

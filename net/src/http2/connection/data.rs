@@ -1,15 +1,15 @@
 //! Reassembles gRPC messages from DATA frames and delivers them to the application.
 //!
-//! A large partial message needs a *grant*: a reservation of its full size from the input budget,
-//! which is the memory that all connections of a thread share for incomplete requests. The receive
-//! windows grow by the grant, so that the client can send the rest.
+//! All connections of a thread share one memory budget for incomplete requests. A large message
+//! must reserve its full size from that budget, and the reservation is called a *grant*. The
+//! receive windows grow by the grant, so that the client can send the rest of the message.
 //!
 //! Invariants:
 //! - A message that arrives whole in one frame is delivered without copying.
-//! - Any other message is buffered in its stream and counts against both the stream's and the
-//!   connection's window.
+//! - A message that has to be buffered counts against both its stream's and the connection's
+//!   window.
 //! - The messages of a stream are delivered in order.
-//! - No message is delivered while the connection's unsent responses are at their limit.
+//! - No message is delivered while the connection's unsent responses are at their size limit.
 //!
 //! Source: RFC 9113, sections 5.2 and 6.1; gRPC over HTTP/2, "Length-Prefixed-Message". The error
 //! texts are grpc-go's.

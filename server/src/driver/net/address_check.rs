@@ -1,5 +1,5 @@
-//! Checks that a peer's certificate matches its source address, without blocking the event loop on
-//! DNS.
+//! Checks that a peer's certificate matches the address that the peer connects from, without
+//! blocking the event loop on DNS. Successful matches are cached.
 //!
 //! Invariants:
 //! - Every check produces exactly one verdict.

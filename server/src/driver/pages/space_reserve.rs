@@ -1,5 +1,5 @@
 //! Reserves disk space in a preallocated file, and releases it piece by piece when the disk is
-//! full, so that the member can still store what it has already accepted.
+//! full. The released space lets the member finish storing the writes that it has already accepted.
 //!
 //! Invariants:
 //! - The file is never sparse: its length is the amount of space that it holds.

@@ -1,8 +1,11 @@
 //! Tests at startup whether io_uring works on this host, by using it on a temporary thread exactly
 //! as the io_uring driver will.
 //!
-//! Kernel versions do not predict the result. The default seccomp profile of containers returns
-//! EPERM, kernels before 6.1 EINVAL, gVisor ENOSYS, and a low memlock limit ENOMEM.
+//! Checking the kernel version is not enough, because io_uring can fail in several ways:
+//! - with EPERM under the default seccomp profile of containers;
+//! - with EINVAL on kernels before 6.1;
+//! - with ENOSYS under gVisor;
+//! - with ENOMEM if the memlock limit is low.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,12 +1,11 @@
-//! Defines [`WalWriter`], the interface for durable WAL writes, and implements it for the portable
-//! (non-io_uring) driver with a thread that writes and syncs.
-//!
-//! A write that finds the disk full is retried after the member has released disk space that it
-//! keeps in reserve.
+//! Defines [`WalWriter`], the interface for durable WAL writes. Also implements it for the portable
+//! (non-io_uring) driver, with a thread that writes and syncs.
 //!
 //! Invariants:
 //! - Writes are reported durable in submission order.
-//! - A failed sync, a failed retry or any other write error ends the process.
+//! - An I/O error ends the process, with one exception. If a write finds the disk full, the member
+//!   releases disk space that it keeps in reserve and retries. The process then ends only if the
+//!   retry fails.
 //!
 //! Source: docs/design/write-path.md.
 

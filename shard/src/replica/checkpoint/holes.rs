@@ -1,12 +1,12 @@
-//! Tracks the holes punched in the page file (the file that holds the store's B+trees), so that its
-//! size on disk can be reported. Each hole is a range of consecutive free pages.
+//! Tracks the holes punched in the page file, so that the file's size on disk can be reported. The
+//! page file holds the store's B+trees, and each hole is a range of consecutive free pages.
 //!
 //! The list of holes is kept only in memory. After a restart, the same holes are punched again when
 //! the store is idle or is defragmented.
 //!
 //! Invariants:
 //! - The recorded holes do not overlap.
-//! - A page that has been written again is in no hole.
+//! - Once a page is written again, it no longer counts as part of a hole.
 
 use std::collections::BTreeMap;
 

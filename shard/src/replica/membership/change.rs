@@ -1,9 +1,10 @@
 //! Checks requests to add, remove, update or promote a member, and turns them into commands for the
 //! Raft log.
 //!
-//! A request is checked in three places. The member that receives it makes the same checks as etcd.
-//! The leader then makes the checks that need a leader's knowledge. Every replica makes the
-//! remaining ones when it applies the entry.
+//! A request is checked in three places:
+//! 1. The member that receives the request makes the same checks as etcd.
+//! 2. The leader checks what only it knows, such as whether a learner has caught up.
+//! 3. Every replica makes the final checks when it applies the log entry.
 //!
 //! Source: etcd's server/etcdserver/server.go (`mayAddMember`, `mayRemoveMember`,
 //! `mayPromoteMember`).

@@ -1,9 +1,10 @@
-//! Cluster membership as one replica sees it: who the members are, how they change, and what follows
-//! from a change for Raft and for the peer connections.
+//! Tracks the cluster's members on one replica, and updates Raft and the peer connections when the
+//! membership changes.
 //!
 //! Invariants:
 //! - The member records in the store and Raft's configuration agree at every applied index.
-//! - Until the initial members are applied, the configuration is that of `--initial-cluster`.
+//! - A new cluster's store has no member records at first. Until they are written, Raft's
+//!   configuration comes from `--initial-cluster`.
 //!
 //! Source: docs/design/replication.md.
 

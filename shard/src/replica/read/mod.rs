@@ -1,11 +1,12 @@
 //! The read path of a replica. This file admits reads and starts the read-index rounds that make
-//! them linearizable; `queue.rs` holds them while they wait, and `execute.rs` runs them.
+//! them linearizable. `queue.rs` holds the reads while they wait, and `execute.rs` runs them.
 //!
 //! Invariants:
-//! - A linearizable read joins only a round that begins after it arrived. The reads that arrive in
-//!   one pass of the event loop share a round.
-//! - Such a read is served from a state that includes the round's commit index.
-//! - A serializable read needs no round, and does not queue behind reads that wait for one.
+//! - A linearizable read waits for a round that begins after the read arrived. It is served from a
+//!   state that includes that round's commit index.
+//! - Linearizable reads that arrive in one pass of the event loop share a round.
+//! - A serializable read needs no round, and does not queue behind linearizable reads that are
+//!   waiting for theirs.
 //!
 //! Source: Raft thesis, section 6.4.
 

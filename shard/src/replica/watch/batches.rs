@@ -3,9 +3,9 @@
 //!
 //! Invariants:
 //! - A watch is skipped if its stream's flow-control window is used up, or if its events do not fit
-//!   in the memory budget for responses. It reads those events from the store's history later.
-//! - Each message is charged to that budget in advance for the memory needed to encode it. The
-//!   charge lasts until its core has encoded it.
+//!   in the memory budget for responses. A skipped watch catches up later from the store's history.
+//! - The memory needed to encode a message is reserved from the budget for responses in advance. It
+//!   stays reserved until the receiving core has encoded the message.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

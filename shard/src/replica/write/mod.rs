@@ -3,8 +3,10 @@
 //! A command passes these stages in order:
 //! 1. [`Writes::submit`] checks that there is capacity for another proposal, adds the caller's
 //!    identity to the command, and checks the storage quota (`quota.rs`).
-//! 2. `preflight.rs` verifies the pages that the command needs, if any may be corrupt.
-//! 3. `propose.rs` appends it on the leader, or `forward.rs` sends it there.
+//! 2. `preflight.rs` checks that the store pages that the command needs are not corrupt. This stage
+//!    is skipped once a background scan has verified the whole store.
+//! 3. On the leader, `propose.rs` appends the command to the log. On other members, `forward.rs`
+//!    sends it to the leader.
 //! 4. `pending.rs` remembers the client until `../apply.rs` applies the entry.
 //!
 //! Invariant: a command that is refused here was not appended to any log.

@@ -1,15 +1,14 @@
-//! Tracks this member's proposals until they are applied. Each proposal gets a number from a
-//! counter. The number is stored in its log entry, and identifies the waiting client when the entry
-//! is applied.
+//! Tracks this member's proposals until they are applied. Each proposal gets a number, which is
+//! stored in its log entry and identifies the waiting client when the entry is applied.
 //!
 //! Invariants:
-//! - The numbers are consecutive.
-//! - An entry from another member, or from before this member's last restart, completes no
-//!   proposal.
+//! - Proposals are numbered consecutively.
+//! - Applying an entry completes a proposal only if this member proposed the entry since its last
+//!   restart.
 //! - Each proposal completes exactly once: when its entry is applied, when it is lost, or at its
 //!   deadline.
-//! - At most `PROPOSALS_PENDING_MAX` client proposals wait, and one slow proposal does not block
-//!   new ones.
+//! - At most `PROPOSALS_PENDING_MAX` client proposals wait at a time. A completed proposal stops
+//!   counting at once, even if an older proposal is still waiting.
 
 use std::collections::VecDeque;
 

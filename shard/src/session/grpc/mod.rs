@@ -3,11 +3,12 @@
 //!
 //! Invariants:
 //! - A unary stream gets exactly one response.
-//! - Responses on a lease keep-alive stream are in request order, except that the response for an
-//!   expired lease waits for the outcome of its revocation.
-//! - The replica sends a stream only a limited number of bytes of watch events (its *credit*). That
-//!   credit is renewed only while the stream's unsent output is below its limit.
-//! - If the replica holds state for a stream, such as watches, it is notified when the stream ends.
+//! - Responses on a lease keep-alive stream are in request order. The exception is the response for
+//!   an expired lease, which waits for the outcome of the lease's revocation.
+//! - Each watch stream has a *credit*: the bytes of events that the replica may still send to it.
+//!   The credit is renewed only while the stream's unsent output is below a size limit.
+//! - When a stream ends, the replica is notified if it holds state for that stream, such as
+//!   watches.
 
 pub(crate) mod auth;
 pub(crate) mod backup;

@@ -1,5 +1,7 @@
-//! A simulated client's gRPC connection: carries unary calls, lease renewals and one watch, using
-//! the request and response types of the tests' reference model of etcd (`model`).
+//! A simulated client's gRPC connection, which carries unary calls, lease renewals and one watch.
+//!
+//! Its request and response types come from `model`, the reference model of etcd that the tests
+//! use.
 //!
 //! Invariants:
 //! - Each call gets at most one result.

@@ -1,6 +1,8 @@
-//! Tests the event loop's connection handling over a Unix socket pair: reuse of send buffers,
-//! graceful closing, and closing a TLS 1.2 connection whose key has encrypted as many records as
-//! its cipher allows.
+//! Tests the event loop's connection handling over a Unix socket pair:
+//! - Send buffers are reused.
+//! - Connections close gracefully.
+//! - A TLS 1.2 connection closes when it has encrypted as many records as its cipher allows for one
+//!   key.
 
 use std::io::Read as _;
 use std::sync::Arc;
