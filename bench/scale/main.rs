@@ -1,9 +1,11 @@
-//! `scale`: measures a member that holds a million keys (memory, restart time, counting, and put
-//! latency during long operations) and an idle member.
+//! The `scale` benchmark: measures one member that holds a million keys, and another that is idle.
 //!
-//! The member with the keys runs on one CPU core, and the load generator on the remaining ones. The
-//! idle member may use all cores, as it does by default. With `--etcd`, the same measurements are
-//! then made on etcd.
+//! For the member with the keys, it reports memory use, restart time, the time to count all keys,
+//! and put latency during long operations.
+//!
+//! That member runs on one CPU core, and the load generator on the remaining ones. The idle member
+//! may use all cores, as it does by default. With `--etcd`, the same measurements are then made on
+//! etcd.
 
 mod filled;
 mod fresh;

@@ -1,5 +1,7 @@
-//! [`WatchStream`], from which a user reads the messages of a watch. Reading a message allows the
-//! server to send that many more bytes, as in HTTP/2 flow control.
+//! [`WatchStream`], from which a user reads the messages of a watch.
+//!
+//! A watch is flow-controlled like an HTTP/2 stream. When the user reads events, the server may
+//! send more: the size of those events is added back to the watch's window.
 
 use std::sync::Arc;
 

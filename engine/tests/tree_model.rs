@@ -1,9 +1,9 @@
 //! Tests the B+tree against an ordered map under random changes, cursor movements, bulk removals
-//! from the left edge, checkpoints and restarts. Two replicas of the same history must be identical
-//! byte for byte.
+//! from the left edge, checkpoints and restarts. The same operations are applied to two stores,
+//! which must stay identical byte for byte.
 //!
-//! Every test run is determined by its seed. Values may own overflow pages, as they do in the real
-//! store.
+//! Every test run is determined by its seed. As in the real store, a value may refer to overflow
+//! pages that hold its data.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;

@@ -4,9 +4,8 @@
 //! Invariants:
 //! - The last durable index <= the last index handed out for writing <= the last index of the log.
 //! - Several writes may be pending, and each records the last entry that it contains.
-//! - If a truncation of the log removes an entry of a pending write, completing that write marks no
-//!   entry as durable. Otherwise it could mark an unwritten replacement with the same index and
-//!   term.
+//! - A pending write that contains a truncated entry marks no entry as durable when it completes.
+//!   The log may by then hold an entry with the same index and term that still has to be written.
 
 use std::collections::VecDeque;
 

@@ -10,8 +10,8 @@
 //! - A directory that has unknown files and no identity file is refused before anything is written
 //!   to it.
 //! - The identity file is replaced atomically.
-//! - A first start creates only the lock file and self-signed certificates before it writes the
-//!   identity file, so it can be repeated if it is killed at any point.
+//! - Until a member's first start has written the identity file, it creates only the lock file and
+//!   self-signed certificates. A first start that is killed at any point can therefore be repeated.
 //! - A start that is refused neither creates nor changes the identity file.
 //! - Two processes never use the same directory.
 //!

@@ -4,8 +4,9 @@
 //! to perform, called effects. The simulator can observe four quantities:
 //! - the unsent bytes of each connection;
 //! - the WAL writes in flight;
-//! - the effects of one step;
-//! - the consecutive steps that each ask to run again at once, which reveal a busy loop.
+//! - the number of effects of one step;
+//! - the number of steps in a row that ask for another step immediately. A high number reveals a
+//!   busy loop.
 
 use super::history::Violation;
 

@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - A checker uses only observed behaviour, never a member's internal state.
-//! - A checker never passes for lack of evidence. Its module header names what it cannot see.
+//! - A checker that cannot reach a verdict does not report success.
+//! - If a checker cannot observe part of its property, its module header says so.
 
 pub mod bounds;
 pub mod compaction;

@@ -1,6 +1,8 @@
-//! Tests the ordering between Raft messages and WAL syncs: which messages wait for the disk, what
-//! may be served before it is synced, and how messages that a member sent before its latest restart
-//! are treated. Each start of a member has a higher number, called its incarnation.
+//! Tests the ordering between Raft messages and WAL syncs: which messages wait for a sync, and
+//! which entries a member may serve before it has synced them.
+//!
+//! Also tests *incarnations*, the increasing numbers that identify each start of a member. Messages
+//! from a member's earlier incarnation must be dropped.
 
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest};

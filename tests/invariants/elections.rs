@@ -1,5 +1,8 @@
-//! Tests elections and leadership transfers: fast failover when the leader's process is gone,
-//! transfers away from a leader whose disk is stuck, and the limit on bytes queued for a peer.
+//! Tests elections and leadership transfers, such as fast failover when the leader's process is
+//! gone, and a transfer away from a leader whose disk is stuck.
+//!
+//! One further test checks that a member queues a bounded number of bytes for a peer that does not
+//! read them.
 
 use api::wire::Request;
 use api::{Command, ProposalId, PutRequest};

@@ -9,8 +9,9 @@
 //! Invariants:
 //! - A page is in exactly one state: used, free or pending.
 //! - If a checkpointed page is freed in interval N, it is pending until interval N + 1 ends.
-//! - The lowest free page number is allocated first. A run of consecutive pages is taken from the
-//!   range of a single bitmap page, or else from the end of the file.
+//! - The lowest free page number is allocated first.
+//! - An allocation of several consecutive pages uses free pages only if one bitmap page tracks them
+//!   all. Otherwise it takes pages at the end of the file.
 //! - Which page is allocated depends only on the sequence of calls.
 
 use super::layout::{PAGE_CONTENT_BYTES, PageRef};

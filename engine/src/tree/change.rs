@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! - The parent of a dirty page (one modified since the last checkpoint) is dirty.
-//! - The summaries are exact, except on the path to the last leaf while `append` defers its
-//!   updates.
+//! - The summaries are exact, with one exception: the `append` module lets the entry counts on the
+//!   path to the last leaf fall behind, and corrects them later.
 
 use super::regroup::{self, Edit};
 use super::search::{Location, Path, Step, descend};

@@ -1,5 +1,7 @@
-//! Identifier types of the write-ahead log: for a Raft group, a whole log, a *run* (one start of
-//! the member), a *segment* (one file of the log) and a byte position.
+//! The identifier types of the write-ahead log. They identify a Raft group, a whole log, a run, a
+//! segment and a byte position.
+//!
+//! A *run* is one start of the member. A *segment* is one file of the log.
 //!
 //! Invariants:
 //! - A segment ID is used only once in the life of a log, so a position is never reused.

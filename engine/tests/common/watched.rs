@@ -1,6 +1,8 @@
-//! An in-memory page file that records which pages were read, and can fail reads of all other
-//! pages. Tests use it to check that a *preflight*, which reads pages ahead of a change to find
-//! corruption early, covers every page that the change needs.
+//! An in-memory page file that records which pages were read. It can then be set to fail the read
+//! of any page that it has not recorded.
+//!
+//! A *preflight* reads pages ahead of a change, to find corruption early. Tests use this page file
+//! to check that the preflight reads every page that the change needs.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -1,8 +1,8 @@
 //! A bounds-checked cursor over the body of a received peer frame.
 //!
 //! Most reads borrow from the body. A read can instead return owned `Bytes`, for data that must
-//! outlive the frame. The first such read copies the whole body, and all of them return slices of
-//! that copy.
+//! outlive the frame. The first owned read copies the whole body, and every owned read returns a
+//! slice of that copy.
 //!
 //! Invariants:
 //! - A body is copied at most once, and not at all if every read borrows.

@@ -1,5 +1,6 @@
 //! Builds put, range and delete requests from `corestone ctl` arguments, with etcdctl's checks and
-//! error texts. The command line and the text of a transaction both use it.
+//! error texts. The arguments come from the command line, or from one operation in the input of the
+//! `txn` command.
 
 use std::ffi::OsString;
 use std::io::Read;

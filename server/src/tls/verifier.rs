@@ -1,5 +1,7 @@
-//! Verifies the remote certificate in a TLS handshake: its chain, its host name if this end dialed,
-//! and the requirements set by flags.
+//! Verifies the remote certificate in a TLS handshake.
+//!
+//! Both clients and servers check the chain, the revocation list and the allowed names
+//! (`requirements.rs`). A client also checks that the certificate matches the host that it dialed.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;

@@ -1,13 +1,13 @@
 //! Defines the metrics, stores their values separately for each event-loop thread, and renders the
 //! text of `/metrics`.
 //!
-//! The tables in this folder are the only definition of the metrics. docs/metrics.md is generated
-//! from them.
+//! Each metric is defined once, as a row of a table in this folder's source files. docs/metrics.md
+//! is generated from those tables.
 //!
 //! Invariants:
 //! - Values are plain integers that only their own thread writes.
-//! - Rendering copies the counters of all threads without messaging them, so a busy thread cannot
-//!   delay it.
+//! - Rendering reads every thread's values directly. It sends no message to those threads, so a
+//!   busy thread cannot delay it.
 //! - Names, labels and buckets are etcd's wherever etcd has the metric, so that its dashboards and
 //!   alerts work.
 

@@ -1,10 +1,11 @@
 //! Decides when to dial each peer, and times out handshakes.
 //!
 //! Invariants:
-//! - At most one dial per peer is in progress for Raft traffic.
+//! - At most one dial of a peer's Raft connection is in progress. Snapshots dial a separate
+//!   connection.
 //! - After a failed dial the next one waits exponentially longer, up to a bound.
 //! - A lost connection is redialed at once. If that dial is refused, nothing listens on the peer's
-//!   port. The peer is then reported as having exited, rather than being merely slow.
+//!   port, so the peer's process is reported as gone (`PeerEvent::Gone`).
 
 use net::peer::Purpose;
 use serde_json::json;

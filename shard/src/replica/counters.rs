@@ -1,7 +1,7 @@
-//! Collects a replica's metric updates until they can be published. The code that makes them has no
-//! access to its thread's `Metrics`.
+//! Buffers a replica's metric updates until they can be published to its thread's `Metrics`, which
+//! the code that records the updates cannot access.
 //!
-//! To count and time snapshot transfers, this module also tracks the ones in progress. A transfer
+//! This module also tracks the snapshot transfers in progress, to count and time them. A transfer
 //! begins with the receiver's first request for pages, and may span several connections. It ends
 //! when the receiver has installed the snapshot or has been silent for too long (`ABANDONED_US`).
 //!

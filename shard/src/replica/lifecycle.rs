@@ -1,13 +1,13 @@
 //! Takes a replica's store out of service and puts it back, for example around a repair or the
 //! installation of a snapshot.
 //!
-//! `store_state.rs` defines the store's states, and `repair/` and `snapshot/` do the work within
-//! each. This file handles the transitions, which affect several components at once. When the store
-//! goes out of service, the waiting requests fail. When it is replaced, the watches, leases and
-//! auth tokens are reset.
+//! `store_state.rs` defines the store's states, and `repair/` and `snapshot/` do the work in each
+//! state. This file handles the transitions between states, which affect several components at
+//! once. When the store goes out of service, the waiting requests fail. When the store is replaced,
+//! the watches, leases and auth tokens are reset.
 //!
-//! Invariant: a member never serves data that it cannot verify, and never relies on such data to
-//! vote in an election.
+//! Invariant: a member neither serves data that it cannot verify, nor bases an election vote on
+//! such data.
 //!
 //! Source: docs/design/repair.md.
 

@@ -1,7 +1,8 @@
 //! Tests that `corestone ctl --cluster`, given one member's address, finds and queries all members.
 //!
 //! The command uses corestone's own binary protocol instead of gRPC. Members publish their URLs for
-//! that protocol in the member list, and the list that etcd clients get must omit those URLs.
+//! that protocol in the member list. The tests also check that those URLs are hidden from etcd
+//! clients.
 
 use std::process::{Command, Output};
 

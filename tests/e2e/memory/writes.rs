@@ -1,5 +1,6 @@
-//! Tests that a member stays within its memory budget for responses when a write returns key-value
-//! pairs. An accepted write must be applied in full even if its response is too large to send.
+//! Tests writes with large responses, such as a transaction that also reads ranges, or a write that
+//! returns the previous values. The member must stay within its memory budget for responses. An
+//! accepted write must be applied in full even if its response is too large to send.
 
 use corestone_client::{DeleteRangeRequest, PutRequest, RequestOp, ResponseOp, Txn};
 use net::etcd::proto::etcdserverpb as pb;

@@ -7,9 +7,10 @@
 //! Invariants:
 //! - At most one request is outstanding.
 //! - When a fetched list shows a new member, the simulator starts a process for it.
-//! - A member whose directory was wiped is removed before any other change.
-//! - A directory is wiped only when every earlier removal is known to have failed or has been
-//!   applied by the running members. Otherwise a late removal plus the wipe could leave no quorum.
+//! - After a wipe, the operator's next change is the removal of the wiped member.
+//! - The operator wipes a directory only when every removal that it requested earlier has failed or
+//!   has been applied by the running members. A removal that took effect after the wipe could leave
+//!   too few members for a quorum.
 //!
 //! Source: docs/design/replication.md.
 

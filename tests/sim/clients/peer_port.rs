@@ -1,9 +1,9 @@
-//! The HTTP request `GET /members`, which fetches the member list from a member's peer port, and a
-//! parser for its response.
+//! Builds the HTTP request `GET /members` and parses its response. The request fetches the member
+//! list from a member's peer port.
 //!
-//! A member without a quorum accepts no clients but still serves this request. The simulated client
-//! that changes the membership (`operator`) uses it to learn whether a member was added when the
-//! response to the addition was lost.
+//! A member without a quorum accepts no clients but still serves this request. The simulated
+//! operator (`operator`) sends it after losing the response to a member addition, to learn whether
+//! the addition took effect.
 //!
 //! Source: RFC 9112 sections 3 and 6.
 

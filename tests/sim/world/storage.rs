@@ -1,9 +1,12 @@
 //! The simulated data directory of one member: its WAL files (segments), its B+tree page file, and
 //! the staging file that receives a snapshot.
 //!
-//! This module models the files' names, and the `sectors` module their contents. A new segment
-//! appears only once it is complete. A power cut may undo a rename or a deletion until the
-//! directory is synced. That sync happens whenever a new segment becomes ready for use.
+//! This module models the creation, renaming and deletion of the files. The `sectors` module models
+//! their contents.
+//!
+//! A new segment appears only once it is complete. A power cut may undo a rename or a deletion
+//! until the directory is synced. The directory is synced whenever a new segment becomes ready for
+//! use.
 
 use std::collections::BTreeMap;
 

@@ -6,10 +6,11 @@
 //! The cost is proportional to the writes since the last compaction, not to the size of the store.
 //!
 //! Invariants:
-//! - Events at the compact revision stay, so that a watch can start there. Only the versions that
-//!   they replaced are removed (see [`replaced`]).
-//! - A large deletion leaves a *range tombstone*, a subtree cut out of the keys tree. It is freed
-//!   only after all earlier events are removed, because they may refer to its long keys and values.
+//! - Events at the compact revision stay, so that a watch can start there. The old values that
+//!   those events overwrote or deleted are freed (see [`replaced`]).
+//! - A large deletion leaves a *range tombstone*, a subtree cut out of the keys tree. That subtree
+//!   is freed only after all earlier events are removed, because those events may refer to long
+//!   keys and values that it owns.
 //!
 //! Source: `docs/design/storage.md`.
 

@@ -1,8 +1,10 @@
 //! Writes to the multi-version store: puts, deletions and transactions.
 //!
-//! [`preflight`] reads the pages that a write will need before it is proposed, to find corruption
-//! early. `prefetch` loads those pages into the CPU cache just before the write is applied, and
-//! `run` executes the write.
+//! Three modules handle a write, in this order:
+//! - Before the write is proposed, [`preflight`] reads the pages that it will need, to find
+//!   corruption early.
+//! - Just before the write is applied, `prefetch` loads those pages into the CPU cache.
+//! - `run` executes the write.
 
 pub(crate) mod deletion;
 pub(crate) mod metered;

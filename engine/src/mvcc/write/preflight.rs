@@ -6,9 +6,10 @@
 //!
 //! Invariants:
 //! - A preflight changes nothing.
-//! - It is spread over several bounded calls. Between them it holds a key, never a page.
-//! - It covers everything that applying the command would read in the current state. Pages written
-//!   later are assumed to be intact.
+//! - A preflight is spread over several bounded calls. Between calls it remembers its position as a
+//!   key, and keeps no reference to a page.
+//! - A preflight reads everything that the command would read if it were applied now. Pages written
+//!   between the preflight and the apply are assumed to be intact.
 //!
 //! Source: `docs/design/repair.md`.
 

@@ -2,17 +2,19 @@
 //!
 //! Deleting a million keys one by one would block all other writes. The range is therefore cut out
 //! of the B+tree that holds each key's newest version, and kept as a separate tree called a *range
-//! tombstone*. Reads at earlier revisions consult it first ([`crate::mvcc::read::keys_at`]).
-//! Compaction frees it leaf by leaf.
+//! tombstone*. A read at a revision before the deletion finds the keys in the range tombstone
+//! ([`crate::mvcc::read::keys_at`]). Compaction frees the range tombstone leaf by leaf.
 //!
 //! Invariants:
 //! - The deletion's watch events are not stored. They are derived from the range tombstone, one per
 //!   deleted key in key order ([`crate::mvcc::read::event_cursor`]).
 //! - No other change shares the deletion's revision.
 //! - Range tombstones are ordered by revision.
-//! - Whether a deletion uses a range tombstone depends only on the Raft log.
-//! - A key deleted this way stays in its lease's key list until compaction. A listed key belongs to
-//!   the lease only while its newest version names that lease.
+//! - The choice between a range tombstone and per-key tombstones depends only on the Raft log, so
+//!   all replicas choose alike.
+//! - Each lease has a list of its keys, and a key deleted this way stays on that list until
+//!   compaction. A listed key therefore counts as attached only if its newest version names the
+//!   lease.
 //!
 //! Source: `docs/design/storage.md`.
 

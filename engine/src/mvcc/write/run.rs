@@ -4,8 +4,8 @@
 //!
 //! Invariants:
 //! - The entry has passed all its checks before execution begins.
-//! - Changes are written at one past the newest revision that reads can see, so they stay invisible
-//!   until the whole entry has been applied.
+//! - The entry's revision is one higher than the newest revision that reads can see. Its changes
+//!   therefore stay invisible until the whole entry has been applied.
 //! - The order of the changes does not depend on how the entry is sliced.
 
 use std::collections::VecDeque;

@@ -1,9 +1,9 @@
 //! Exports the store's newest revision as an etcd backup file. The export is incremental: each call
 //! does a bounded amount of work and returns at most one piece of the file.
 //!
-//! The file holds what etcd would hold after a compaction at that revision. The first pages of the
-//! file refer to its last page, so the store is read twice: once to measure the file and once to
-//! write it.
+//! The file holds what etcd would hold after a compaction at that revision. The file's first pages
+//! refer to its last page, so its size must be known before it is written. The export therefore
+//! makes two passes over the store: one to measure the file and one to write it.
 //!
 //! Invariants:
 //! - Both passes see the same key versions.

@@ -1,5 +1,5 @@
-//! Encodes the responses of the Maintenance and Health services that are frequent or simple enough
-//! to write without the generated types.
+//! Encodes the frequent or simple responses of the Maintenance and Health services. It writes the
+//! protobuf bytes directly, without the message types that prost generates.
 
 use api::AlarmType;
 

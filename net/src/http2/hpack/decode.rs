@@ -1,8 +1,8 @@
 //! Decodes HPACK header blocks.
 //!
 //! Three caches make repeated headers cheap:
-//! - Each table entry has a *tag*, a number in which the caller records which header it is. When
-//!   the client refers to that entry again, the caller needs no string comparison.
+//! - The caller can store a number, the *tag*, with each HPACK table entry. When the client refers
+//!   to that entry again, the caller recognises the header by its tag, without comparing strings.
 //! - Known `:path` literals are cached in encoded form, because clients built on the h2 crate send
 //!   the path unindexed and Huffman-coded with every call.
 //! - A block that is identical to the previous one need not be decoded at all; see

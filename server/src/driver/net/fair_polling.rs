@@ -2,7 +2,8 @@
 //!
 //! A TLS handshake costs up to a millisecond, so a thousand reconnecting clients could keep a
 //! leader busy until its followers call an election. Likewise, a few clients that send continuously
-//! could use up every turn's read budget and starve the others.
+//! could use up every turn's read budget and starve the others. Each turn therefore does a limited
+//! amount of handshaking and reading, and skips the connections beyond that limit.
 //!
 //! Invariants:
 //! - The first connection skipped in one turn is served first in the next, so no connection

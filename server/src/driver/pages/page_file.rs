@@ -3,13 +3,13 @@
 //!
 //! Reading through the map is sound for these reasons, which the SAFETY comments cite by number:
 //! 1. No slice ever covers the whole map. Each read forms a slice over just the requested pages.
-//! 2. A page is written only while no reference to it can exist. Either no tree root reaches it, or
-//!    readers use its heap copy until the write is synced (`PagesSynced`). No reference outlives a
-//!    step (one call of the state machine that reads the pages), and writes are submitted after the
-//!    step.
+//! 2. A page is written only while no reference into its part of the map can exist. Either no tree
+//!    root reaches the page, or readers use an in-memory copy of it until the write is synced
+//!    (`PagesSynced`). No reference outlives a step (one call of the state machine that reads the
+//!    pages), and writes are submitted after the step.
 //! 3. The file never shrinks while it is mapped. The map is far larger than the file, and only
-//!    pages within the file's length are accessed. A snapshot may replace the whole file, but it
-//!    brings its own map, and the swap happens under an exclusive borrow.
+//!    pages within the file's length are accessed. Installing a snapshot may replace the file and
+//!    its map together, which happens under an exclusive borrow.
 //! 4. Only this process uses the file, because the data directory is locked.
 //! 5. The file is written with pwrite through the page cache, never with direct I/O or through the
 //!    map, so the map shows what was written.

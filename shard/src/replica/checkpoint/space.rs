@@ -1,10 +1,11 @@
 //! Returns the space of free pages to the file system, by punching holes in the file that holds the
 //! store's pages.
 //!
-//! This happens when the store is idle, when most of the file is free, and on `etcdctl defrag`.
+//! Any of three conditions starts a release: the store is idle, most of the file is free, or an
+//! operator runs `etcdctl defrag`.
 //!
 //! Invariant: the file holds the two newest checkpoints (durable versions of the store), and a page
-//! is released only when neither uses it.
+//! is released only when neither checkpoint uses it.
 
 use engine::engine::Engine;
 use engine::page::limits::PUNCH_PAGES_MIN;

@@ -5,8 +5,8 @@
 //!
 //! Invariants:
 //! - A lease lasts at least its TTL after its last acknowledged renewal.
-//! - When a new leader computes a deadline, it counts as elapsed only the time that earlier leaders
-//!   recorded in the log (`renewals.rs`).
+//! - Leaders record the passing of time in the Raft log (`renewals.rs`). A new leader deducts only
+//!   that recorded time from a lease's TTL.
 //! - A lease whose revocation was proposed is never renewed.
 //!
 //! Source: docs/format/cluster-version.md.

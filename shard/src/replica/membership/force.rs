@@ -8,10 +8,11 @@
 //! Invariants:
 //! - The entire log is kept, including entries that were not known to be committed. Cutting it at
 //!   the commit index would lose acknowledged writes.
-//! - This member acts as the only voter from the start, whatever its log says.
-//! - The other members are removed by new log entries, in a term far above any that they can reach.
+//! - Raft starts with this member as the only voter, whatever membership the log records.
+//! - The other members are removed by new log entries, in a term far above any term that the old
+//!   cluster can reach.
 //! - Clients are served only once the store has been checkpointed to disk with the new member list.
-//!   This way, a later start without the flag does not have to replay the old cluster's membership
+//!   A later start without the flag then does not have to replay the old cluster's membership
 //!   changes.
 //!
 //! Source: docs/disaster-recovery.md.

@@ -6,10 +6,10 @@
 //! the two lists are equal.
 //!
 //! Invariants:
-//! - The leader reads the default keyspace's list linearizably, after applying the first entry of
-//!   its term, and again whenever either list changes.
-//! - A change is appended only in the term in which the list was read, so a group never returns to
-//!   an older list.
+//! - The leader of an additional keyspace reads the default keyspace's list linearizably. It does
+//!   so after applying the first entry of its term, and again whenever either list changes.
+//! - A leader appends a change only in the term in which it read the list, so a delayed change
+//!   cannot restore an outdated membership.
 //! - A member is added to a keyspace only once its replica of that keyspace has connected. It
 //!   becomes a voter only once it has caught up.
 //! - A member that was removed from the default keyspace gives up its leadership of any additional

@@ -9,10 +9,10 @@
 //! Invariants:
 //! - Until the repair is durable, this member neither votes nor acknowledges entries. It still
 //!   sends its intact entries to members that are repairing their own logs.
-//! - The repair gives up on a hole only if every other voter has responded in full, none can fill
-//!   the hole, and the membership has not changed. The lost entries were then never committed.
-//! - After giving up, this member replaces all entries since its last checkpoint with those of the
-//!   most up-to-date other voter.
+//! - The repair stops trying to fill a hole only if every other voter has sent all the requested
+//!   entries that it has, no voter can fill the hole, and the membership has not changed.
+//! - Such a hole means that the lost entries were never committed. This member then replaces all
+//!   its entries after its last checkpoint with those of the most up-to-date other voter.
 //!
 //! Source: Raft thesis, section 3.5; docs/design/repair.md.
 

@@ -2,14 +2,15 @@
 //! disk) into a temporary file.
 //!
 //! The receiver walks the sender's B+trees, and requests only the pages whose checksums differ from
-//! those of its own pages.
+//! those of its own pages. Each try at fetching a snapshot is called an *attempt*.
 //!
 //! Invariants:
-//! - There is one attempt at a time.
+//! - At most one attempt is in progress.
 //! - During an attempt the local store keeps serving, but begins no checkpoint of its own. A local
 //!   page that was found equal to the sender's is therefore not overwritten.
-//! - The number of pages that are requested and not yet synced is bounded.
-//! - The next attempt reuses the pages that a failed one fetched, unless the process has restarted.
+//! - The number of pages that have been requested but are not yet durable is bounded.
+//! - The next attempt reuses the pages that a failed attempt fetched, unless the process has
+//!   restarted.
 //! - Raft learns of the snapshot only when all its pages, and the manifest that lists them, are
 //!   durable.
 

@@ -3,14 +3,14 @@
 //!
 //! Without the delay, the group could be stuck forever. A new voter starts empty, yet it counts
 //! towards the quorum as soon as its addition is applied. If an old voter then fails, the quorum
-//! needs the new member, which needs a checkpoint. But a checkpoint is requested through a log
-//! entry, which needs the quorum.
+//! needs the new member, which needs a checkpoint. But members write a checkpoint only when they
+//! apply a checkpoint command from the log, and committing that command needs the quorum.
 //!
 //! Invariants:
 //! - The leader appends an addition only when it has a durable checkpoint and all log entries after
 //!   that checkpoint.
-//! - A follower that receives an addition also learns that the checkpoint's request is committed,
-//!   so it can write the same checkpoint without a quorum.
+//! - A follower that receives an addition also learns that the preceding checkpoint command is
+//!   committed, so it can write the same checkpoint without a quorum.
 //! - The number of delayed additions is bounded, and other commands do not wait for them.
 //!
 //! Source: docs/design/replication.md.

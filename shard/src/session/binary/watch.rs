@@ -3,7 +3,8 @@
 //! buffer permit sending them.
 //!
 //! Invariants:
-//! - The backlog is sent in order, so a cancellation never overtakes events.
+//! - Queued messages are sent in order, so the notice that a watch was canceled never overtakes its
+//!   events.
 //!
 //! Source: docs/format/wire.md.
 

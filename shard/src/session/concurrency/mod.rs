@@ -7,8 +7,8 @@
 //! Invariants:
 //! - A recipe has one call outstanding at a time. The response, or an event of the recipe's latest
 //!   watch, triggers the next call.
-//! - A canceled recipe deletes the client's key only if it was already waiting for the lock and
-//!   this member is not shutting down.
+//! - If an RPC is canceled while it waits for the lock, the client's key is deleted, unless this
+//!   member is shutting down. A cancellation at any other point leaves the key in place.
 //!
 //! etcd's behaviour is recorded in tests/e2e/etcd/scripts/concurrency.txt.
 

@@ -3,8 +3,9 @@
 //!
 //! Invariants:
 //! - Only a bidirectional stream may carry more than one request message.
-//! - The connections of a thread share one memory budget for input. Half of it is reserved for
-//!   request messages, so opening streams and enlarging flow-control windows cannot use it up.
+//! - The connections of a thread share one memory budget for input. Open streams and enlarged
+//!   flow-control windows may take at most half of that budget. The rest is reserved for request
+//!   messages.
 
 use api::status;
 use api::status::{Code, Status};

@@ -6,8 +6,8 @@
 //! - A unary call has one response.
 //! - A streaming call responds with lines of `{"result":...}` until all its requests have been
 //!   served or the client disconnects.
-//! - Watch events are flow-controlled: the store may deliver more only after the earlier output has
-//!   been taken for sending.
+//! - Watch events are flow-controlled: the store delivers more events only after the connection has
+//!   taken the earlier ones from the gateway's output.
 //! - Over WebSocket the first message is the request body, and later messages are further requests
 //!   of a streaming RPC.
 //!

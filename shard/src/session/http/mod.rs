@@ -1,9 +1,9 @@
-//! Serves one HTTP/1 connection: health probes, metrics, version information and the JSON gateway,
-//! including its WebSocket form.
+//! Serves one HTTP/1 connection: health probes, metrics, version information and etcd's JSON
+//! gateway. A gateway request may upgrade the connection to a WebSocket.
 //!
 //! Invariants:
 //! - Requests are handled one at a time, so responses are in request order.
-//! - A WebSocket carries one RPC, and when either ends, so does the other.
+//! - A WebSocket carries one RPC. It closes when the RPC ends, and closing it ends the RPC.
 
 pub(crate) mod gateway;
 pub(crate) mod http2_streams;
