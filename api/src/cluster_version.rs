@@ -1,7 +1,10 @@
-//! The cluster version: which log entries and stored records a Raft group may use.
+//! Defines the cluster version, a number that determines which formats of log entries and stored
+//! records the members of a Raft group may write.
 //!
-//! The version is replicated state. It only rises, and only through a log entry, so all members
-//! change their behaviour at the same log index. Source: `docs/format/cluster-version.md`.
+//! The version is replicated state and never decreases. It is raised by a log entry, so all members
+//! change their behaviour at the same log index.
+//!
+//! Source: `docs/format/cluster-version.md`.
 
 use std::fmt;
 

@@ -6,8 +6,8 @@
 //! Invariants:
 //! - Requests borrow from the bytes they were parsed from.
 //! - Responses own their data, so they can be sent from one thread to another.
-//! - A replicated command that fails yields a [`Reject`] as part of its response, and every replica
-//!   yields the same one.
+//! - If a replicated command fails, its response carries the reason as a [`Reject`]. Every replica
+//!   computes the same reason.
 #![forbid(unsafe_code)]
 
 mod auth;

@@ -1,8 +1,9 @@
 //! Tests that the member-to-member protocol allocates little in steady-state traffic between a
 //! leader and a follower.
 //!
-//! Heartbeats and responses must not allocate. Receiving appends may allocate only each append's
-//! list of entries and one shared copy of the frame.
+//! Heartbeats and responses must not allocate. Receiving a frame (a batch of messages) that
+//! contains appends may allocate one list of entries per append, plus one copy of the frame that
+//! all the entries share.
 #![allow(clippy::unwrap_used)]
 
 mod counting;

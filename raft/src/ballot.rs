@@ -1,4 +1,4 @@
-//! A replica's current term and vote, and how far they have been persisted.
+//! Holds a replica's current term and vote, and tracks whether they have been written to disk.
 //!
 //! Invariants:
 //! - The term never decreases.

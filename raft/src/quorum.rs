@@ -1,9 +1,9 @@
-//! Quorum arithmetic for simple and joint configurations: counts votes and finds the highest value
-//! that a majority has reached.
+//! Quorum arithmetic for simple and joint configurations: decides elections, and finds the highest
+//! value (such as a log index) that a majority of the voters has reached.
 //!
 //! Invariants:
-//! - An empty set of voters agrees to everything, so a simple configuration behaves like a joint
-//!   one with an empty half.
+//! - An empty set of voters always counts as having a majority. A simple configuration can
+//!   therefore be treated as a joint configuration with one empty half.
 //! - No function here allocates.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", sections 3.3 and 4.3.

@@ -1,12 +1,12 @@
 //! The queue of linearizable reads that are waiting for a read index.
 //!
-//! On the leader, a read waits until a quorum has acknowledged a round of heartbeats. On a
-//! follower, it waits for the leader's response to a read-index request. Reads that arrive together
-//! share one round or one request.
+//! Reads are confirmed in *rounds*, and reads that arrive together share a round. On the leader, a
+//! round is a heartbeat that a quorum must acknowledge. On a follower, it is a read-index request
+//! to the leader.
 //!
 //! Invariants:
-//! - A read joins only a round or request that is sent after the read arrived.
-//! - Acknowledging a round or request also confirms all earlier ones.
+//! - A read joins only a round that is sent after the read arrived.
+//! - Confirming a round also confirms all earlier rounds.
 //! - Every read that began on this replica is reported to the caller exactly once: as confirmed, or
 //!   as lost and to be retried.
 //!

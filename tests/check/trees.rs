@@ -1,14 +1,14 @@
 //! Checks that the B+trees on a simulated member's disk are well-formed.
 //!
-//! The check opens the newest checkpoint (the last complete version of the trees in the page file)
-//! and verifies that:
+//! The check opens the newest checkpoint (the last complete version of the trees on disk), and has
+//! the storage engine verify that:
 //! - every page matches the checksum that its parent holds;
 //! - keys are sorted;
 //! - the totals stored for each subtree, such as its number of entries, are correct;
 //! - each page is used exactly once, by a tree, a long value or the freelist.
 //!
-//! The storage engine's own verification does the work. It panics on a structural error in a tree,
-//! so such an error is not returned as a violation.
+//! A wrong checksum is returned as a `Violation`. A structural error makes the engine panic
+//! instead.
 //!
 //! Source: docs/design/storage.md.
 

@@ -1,11 +1,11 @@
-//! Fills a new store that does not serve requests yet. The data comes from a backup, or from the
-//! readable parts of a corrupt checkpoint.
+//! Fills a new store before it starts to serve requests. The data comes from a backup, or from the
+//! readable parts of a corrupt store.
 //!
 //! Invariants:
 //! - Key versions are loaded in the order in which they were written, so the revision never
 //!   decreases.
-//! - Loading never compacts. If a backup was compacted, the caller compacts the new store
-//!   afterwards with ordinary log entries.
+//! - Loading never compacts. To restore a backup's compaction revision, the caller applies ordinary
+//!   compaction entries afterwards.
 //! - Replicas that are loaded with the same input have identical pages.
 
 use std::collections::BTreeMap;

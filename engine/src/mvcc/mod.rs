@@ -3,15 +3,15 @@
 //!
 //! A store has three B+trees:
 //! - `keys` maps each key to its newest version.
-//! - `history` maps each position (main revision, sub-revision) to the event that happened there.
-//!   The event also holds the version that it replaced, as an *undo record*.
+//! - `history` maps each (main revision, sub-revision) to the put or deletion made there. This
+//!   event includes the key's previous version, as an *undo record*.
 //! - `system` holds leases, alarms, members and the authentication state.
 //!
-//! A read at revision R starts from the newest version and follows undo records back. Those records
-//! are all newer than R, so they cannot have been compacted.
+//! A read at revision R starts from a key's newest version and follows undo records back. It needs
+//! only events newer than R, which compaction keeps for as long as R is readable.
 //!
-//! A deletion of many keys writes no event per key. It moves the keys into a separate tree, a
-//! *range tombstone*.
+//! A deletion of many keys is a special case. Instead of writing an event per key, it moves the
+//! keys into an additional tree, a *range tombstone*.
 //!
 //! Source: `docs/format/versions.md`.
 

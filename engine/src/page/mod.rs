@@ -1,10 +1,10 @@
-//! The page store: fixed-size copy-on-write pages, with their layout, checksums, allocation and
-//! checkpoints.
+//! The page store: fixed-size copy-on-write pages, with their layout, checksums and allocation.
+//! [`crate::tree`] builds B+trees from these pages.
 //!
-//! Changes are grouped into checkpoint *intervals*, each of which ends with one checkpoint. A
-//! [`store::Store`] reads durable pages through a [`map::PageMap`], and keeps modified pages in
-//! memory until their checkpoint is durable. Data too large for a page goes to an overflow *run* of
-//! contiguous pages. [`crate::tree`] builds B+trees from these pages.
+//! A [`store::Store`] reads durable pages through a [`map::PageMap`], and keeps modified pages in
+//! memory until a *checkpoint* has made them durable. The period from one checkpoint to the next is
+//! an *interval*. Data too large for one page is stored in contiguous overflow pages, called a
+//! *run*.
 
 mod arena;
 pub(crate) mod cache;

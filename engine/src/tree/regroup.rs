@@ -1,20 +1,22 @@
-//! Rebalances B+tree pages by splitting, redistributing and merging. One algorithm serves both
-//! leaves and branches.
+//! Rebalances B+tree pages that an edit has left too full or too empty. One algorithm splits,
+//! redistributes and merges both leaves and branches.
 //!
-//! The cells (leaf entries or branch children) of a page, and possibly of one neighbour, are
-//! gathered in order with the edit applied, divided into one to three pages, and written back. The
-//! parent's cells for those pages are then replaced, which is the same kind of edit one level up.
-//! No step can fail for lack of space: if a separator grows too much, the parent is regrouped in
-//! turn.
+//! It gathers the *cells* (leaf entries or branch children) of the edited page, and possibly of one
+//! neighbour, and writes them back as one to three pages. It then updates the parent's cells for
+//! those pages. If that overfills the parent, the same algorithm runs one level up, so no step can
+//! fail for lack of space.
 //!
-//! A full page first moves cells to a neighbour, which keeps pages fuller than splitting does, and
-//! splits otherwise. At the right edge, an appended cell gets a new page and the full page stays
-//! full. An underfull page merges with a neighbour if both fit in nine tenths of a page.
+//! The cases are:
+//! - A full page moves cells to a neighbour if it can, because that keeps pages fuller than
+//!   splitting does. Otherwise it splits.
+//! - When a cell is appended at the right edge of the tree, a full page is left as it is and the
+//!   cell gets a new page.
+//! - An underfull page merges with a neighbour if together they fit in nine tenths of a page.
 //!
 //! Invariants:
-//! - A separator is the shortest key that separates two leaves.
-//! - A long separator is stored in overflow pages. They move with it, and are freed when the
-//!   separator is recomputed.
+//! - The separator key between two leaves is as short as possible.
+//! - A long separator is stored in overflow pages, which are freed when the separator is
+//!   recomputed. Moving the separator keeps those pages.
 //!
 //! Source: B*-trees (Knuth, volume 3, 6.2.4).
 

@@ -1,15 +1,14 @@
 //! The state that the write-ahead log (WAL) writer keeps for one Raft group: its hard state,
 //! checkpoint and last entry, and where its entries are stored.
 //!
-//! The WAL is a sequence of *segment* files, written in checksummed batches called *frames*. The
-//! first frame of each segment repeats the group's hard state, checkpoint and range of log indexes.
-//! A *span* records which segment holds a range of entries.
+//! The WAL is a sequence of *segment* files, written in checksummed batches called *frames*. A
+//! *span* records which segment holds a range of entries.
 //!
 //! Invariants:
 //! - Spans are sorted by index and disjoint.
 //! - A span names the segment that holds the newest copy of its entries.
-//! - A frame changes this state only when it is handed over for writing. A new segment therefore
-//!   never repeats records that are still being batched, which a crash could undo.
+//! - This state excludes the frame that is still being filled. Each new segment starts with a
+//!   summary of this state, and must not describe records that a crash could still undo.
 
 use super::frame::GroupDirectory;
 use super::position::{GroupId, SegmentId};

@@ -1,16 +1,16 @@
 //! Recovers the write-ahead log (WAL) at startup and decides where it ends. The log is a chain of
 //! *frames* (checksummed batches of records) in a sequence of *segment* files.
 //!
-//! An unreadable frame is either corruption or a torn write. Valid frames after it do not prove
-//! corruption, because any subset of the unsynced sectors can survive a power cut. So each frame
-//! records how far the log was known to be synced:
-//! - If a later frame shows that the unreadable one had been synced, it is corrupt. Recovery
-//!   reports it as a gap and skips it.
-//! - Otherwise it is a torn write, and the log ends there. Nothing from there on was acknowledged.
+//! An unreadable frame is either corruption or a torn write. Valid frames after it do not settle
+//! which, because any subset of the unsynced sectors can survive a power cut. To distinguish the
+//! two, each frame records how far the log had been synced when the frame was written:
+//! - If a later frame shows that the unreadable frame had been synced, that frame is corrupt.
+//!   Recovery reports a gap and skips it.
+//! - Otherwise the write was torn, and the log ends there. Nothing from there on was acknowledged.
 //!
 //! Invariants:
-//! - A tail that an earlier recovery discarded is never read again, however valid it looks. The
-//!   first frame of each segment records where the previous segment's valid frames end.
+//! - Frames that one recovery discarded are never accepted by a later recovery, even if they look
+//!   valid. To ensure this, each segment records where the log ends in the previous segment.
 //!
 //! Source: `docs/format/wal.md` and `docs/design/repair.md`.
 

@@ -1,11 +1,14 @@
-//! The registry of one store's watchers. It delivers each new revision to the watchers that are up
-//! to date (*synced*). Watchers that are behind (*unsynced*) are queued to read the history. The
-//! registry also reports how far each client stream has progressed.
+//! Keeps the watchers of one store, and delivers each new revision to those that are up to date
+//! (*synced*).
+//!
+//! Watchers that are behind (*unsynced*) wait in a queue to read their missed events from the
+//! store's history. The registry also computes the revisions for progress notifications.
 //!
 //! Invariants:
-//! - A synced watcher has received every event that it wants up to the registry's `revision`.
-//! - An unsynced watcher is either in the queue or in a history scan, a
-//!   [`CatchUp`](super::catch_up::CatchUp), and no events are buffered for it.
+//! - A synced watcher has received all its events up to the last revision published here.
+//! - An unsynced watcher is either in the queue or being served by a history scan
+//!   ([`CatchUp`](super::catch_up::CatchUp)).
+//! - No events are buffered for an unsynced watcher.
 //! - The events of one revision are delivered together or not at all.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,9 +1,10 @@
-//! A simulated disk for WAL tests, and a workload that writes Raft-like histories of a few Raft
-//! groups to it. Crashes can happen at any moment, and reused WAL files are full of valid old
-//! *frames* (checksummed batches of records).
+//! A simulated disk for WAL tests, and a workload that writes the logs of a few Raft groups to it.
 //!
-//! A reference model records the expected state of the log after each frame. A recovery is correct
-//! if it finds exactly the state after some frame that is no older than the last synced one.
+//! The disk can crash at any moment. Reused WAL files still contain valid old *frames* (checksummed
+//! batches of records).
+//!
+//! A reference model records the expected state of the log after each frame. Recovery must arrive
+//! at one of these states, and must not lose any frame that was synced.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -2,9 +2,9 @@
 //! connection's streams.
 //!
 //! Invariants:
-//! - Each stream occupies one slot of the table. A slot can be found by stream ID only while it is
-//!   occupied.
-//! - Freed slots keep their buffers for the next stream, up to a limit.
+//! - Each stream occupies one slot of the table. Once the stream is removed, looking up its ID
+//!   finds nothing.
+//! - A freed slot may keep its buffers for the next stream, but only if they are small.
 //! - Iteration over all streams is in ID order, so it is deterministic.
 //!
 //! Source: RFC 9113, section 5.1.

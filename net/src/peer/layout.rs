@@ -1,9 +1,10 @@
-//! The fixed-size parts of peer messages as zero-copy structs, and the numbers that encode their
-//! enum fields.
+//! Defines zero-copy structs for the fixed-size parts of the messages between members, and the
+//! numeric values of their enum fields.
 //!
 //! Invariants:
 //! - Integers are little-endian, there is no padding, and reserved bytes are zero.
-//! - Variable-size parts follow in the order of their count and size fields.
+//! - Variable-size data, such as a list, follows the struct that gives its length. If a struct
+//!   gives several lengths, the lists are in the same order as those fields.
 //!
 //! Source: docs/format/peer.md.
 

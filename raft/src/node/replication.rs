@@ -1,15 +1,14 @@
 //! Log replication on the leader and on followers: appends, heartbeats, snapshots, and advancing
-//! and announcing the commit index.
+//! and announcing the commit index. Snapshot messages carry no data; the caller transfers it.
 //!
 //! Invariants:
-//! - A leader commits by counting replicas only for entries of its own term, and counts itself only
-//!   for entries that are durable on its disk.
-//! - A follower acknowledges only entries that match the leader's log, and only after they are
-//!   durable.
+//! - Only entries of the leader's own term are committed by counting replicas.
+//! - The leader counts itself as a replica of an entry only once the entry is durable on its disk.
+//! - A follower acknowledges only durable entries that match the leader's log.
 //! - Proposed entries are sent together, when the caller takes the next `Ready` (the node's batch
 //!   of output).
-//! - No append is sent to a follower while it is being sent a snapshot.
-//! - A snapshot never lowers the commit index. Its data travels outside this crate.
+//! - The leader sends no appends to a follower that is receiving a snapshot.
+//! - A snapshot never lowers the commit index.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", sections 3.5, 3.6.2, 5 and 10.2;
 //! docs/design/replication.md.

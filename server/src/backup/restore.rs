@@ -4,8 +4,7 @@
 //! Invariants:
 //! - Restoring is deterministic. All members restored from the same file with the same cluster
 //!   flags have identical pages, as if they had applied the same log.
-//! - A restored member never needs log entries from before its WAL begins. A page file keeps its
-//!   previous checkpoint as a fallback, so the restore writes the final checkpoint twice.
+//! - A restored member never needs log entries from before its WAL begins.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;

@@ -1,15 +1,14 @@
 //! The mesh: the queues and shared state through which a member's event-loop threads (called cores)
 //! communicate.
 //!
-//! Each ordered pair of cores has a bounded message queue. Each core also has bounded queues for
-//! the connections that other cores pass to it. The shared state includes each core's metrics and
-//! the shutdown request.
+//! Each core has a bounded message queue to every other core. Further bounded queues pass
+//! connections between cores, because the core that accepts a connection may assign it to another
+//! core. The shared state includes each core's metrics and the shutdown request.
 //!
 //! Invariants:
-//! - When a message queue is full, the message stays with the sending core, which applies
-//!   backpressure to its connections until the queue has capacity.
-//! - A newly accepted connection stays on the core that accepted it if the queue of its intended
-//!   core is full.
+//! - When a message queue is full, the sending core keeps the message and applies backpressure to
+//!   its connections until the queue has capacity.
+//! - When the queue for a new connection is full, the core that accepted the connection serves it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -1,13 +1,13 @@
 //! `corestone inspect pages`: verifies every page of the newest checkpoint (the store's B+trees as
 //! last written to disk).
 //!
-//! A walk over the pages first lists all corrupt ones. If there are none, the storage engine
-//! verifies the whole store. That second check copies the store into memory, so it is skipped for
-//! large stores.
+//! The command first walks the trees and lists all corrupt pages. If there are none, it also runs
+//! the storage engine's verification of the whole store. That step copies the store into memory, so
+//! it is skipped for large stores.
 //!
 //! Invariants:
-//! - Corruption is reported only if the checkpoint is still the newest after the walk, because a
-//!   running member may reuse a checkpoint's pages once two newer ones are durable.
+//! - Corruption is not reported if the member wrote a newer checkpoint during the walk. A running
+//!   member reuses the pages of old checkpoints, which would look like corruption.
 
 use std::io::{self, Write};
 

@@ -1,9 +1,9 @@
-//! Loads and parses X.509 certificates, and supplies this member's current certificate to each
+//! Loads and parses X.509 certificates, and supplies this member's current certificate to each TLS
 //! handshake.
 //!
 //! Invariants:
-//! - A certificate is presented only together with its matching key. While the files disagree, as
-//!   during a renewal, the previous pair is used.
+//! - If the certificate file and the key file do not match, as can happen during a renewal,
+//!   handshakes keep using the previous certificate and key.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -1,9 +1,10 @@
-//! Metrics per gRPC method: calls, messages, status codes and latency.
+//! Records metrics for each gRPC method: calls, messages, status codes and latency. Requests that
+//! use corestone's own binary protocol instead of gRPC are not counted here.
 //!
 //! Invariants:
-//! - Each method has one contiguous block of counters, and the blocks are ordered by method ID.
-//! - Names, labels and buckets are etcd's.
-//! - Requests of corestone's own binary client protocol are not counted here.
+//! - The counters of a method are adjacent in the thread's array of metric counters, and the
+//!   methods are in ID order.
+//! - Metric names, labels and histogram buckets are the same as in etcd.
 
 use std::fmt::Write;
 

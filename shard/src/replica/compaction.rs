@@ -1,9 +1,10 @@
-//! Drives the compaction of key history on the leader. The leader proposes automatic compactions,
-//! and after any compaction it proposes the removal of the compacted versions from the store.
+//! Drives the compaction of key history on the leader. The leader proposes automatic compactions.
+//! After any compaction, it also proposes the log entries that remove the compacted versions from
+//! the store.
 //!
 //! Invariants:
-//! - The removal changes replicated state, so it goes through the log. It is split into batches of
-//!   one entry each, which are proposed one at a time.
+//! - Versions are removed only through the log, because removing them changes replicated state.
+//! - Each such entry removes one batch of versions, and the entries are proposed one at a time.
 //! - A compaction request with etcd's `physical` flag gets its response when the removal is
 //!   complete, or an error if the removal stalls.
 

@@ -1,9 +1,9 @@
 //! This member's replica of one Raft group: the Raft node, the store, and the code that serves
 //! requests from them.
 //!
-//! [`Replica`] only coordinates. Each folder holds a component that owns its state and borrows the
-//! shared [`Context`]. The replica works in steps, one per pass of its thread's event loop. Its own
-//! methods are in four files:
+//! Each subdirectory holds one component, which owns its state and borrows the shared [`Context`].
+//! [`Replica`] coordinates the components in *steps*, one per pass of its thread's event loop. The
+//! methods of `Replica` are in four files:
 //!
 //! | file | job |
 //! |---|---|
@@ -18,9 +18,6 @@
 //! - One checkpoint (a write of the store's changed pages) runs at a time. If the next one becomes
 //!   due meanwhile, no further entry is applied until the running one is durable.
 //! - Every decision is a function of the inputs and of the time that the caller passes in.
-//!
-//! Most steps have work for few components, and a CPU that has slept has cold instruction caches.
-//! So each component has an inlined check for work, and keeps the work itself out of line.
 
 mod apply;
 mod auth;
@@ -186,6 +183,9 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Does a step's work, within its budget.
+    ///
+    /// Most steps have work for few components, and the instruction cache is cold after the CPU has
+    /// been idle. To touch little code, only each component's check for work is inlined.
     pub fn step(
         &mut self,
         wal: &mut ShardWal,

@@ -1,9 +1,9 @@
-//! Tests `corestone inspect` and `corestone snapshot salvage` on the files of running, stopped and
-//! killed members, both intact and corrupt. The first command reports on a data directory. The
-//! second makes a backup from its readable parts.
+//! Tests `corestone inspect`, which reports on a data directory, and `corestone snapshot salvage`,
+//! which makes a backup from the directory's readable parts.
 //!
-//! The tests check that the report is right, that the exit status shows whether there is
-//! corruption, and that the command changes no file.
+//! The tests use intact and corrupt files of running, stopped and killed members. They check that
+//! the output is right, that the exit status shows whether there is corruption, and that the data
+//! directory is left unchanged.
 
 #![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 

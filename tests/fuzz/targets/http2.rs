@@ -1,10 +1,10 @@
 //! Fuzzes the HTTP/2 server, including HPACK, gRPC message framing and gzip.
 //!
-//! The server's test helper `fuzz_feed` passes bytes to a connection in pieces. Between pieces it
-//! may advance time, send a response or start a shutdown, as the input directs.
-//!
-//! Input: the first byte selects whether the rest is raw input for `fuzz_feed`, gzip data, or a
-//! list of HTTP/2 frames (see `frames`).
+//! The first byte of the input selects how the rest is used:
+//! - 0: as a script for `net::http2::fuzz_feed`. A script passes bytes to a connection in pieces,
+//!   and between pieces may advance time, send a response or start a shutdown.
+//! - 1: as a size limit and gzip data to decompress.
+//! - Otherwise: as a list of HTTP/2 frames, which `frames` converts to such a script.
 //!
 //! Invariants:
 //! - A closed connection has released all its streams and memory (checked by `fuzz_feed`).

@@ -1,10 +1,10 @@
 //! Fuzzes corestone's zero-copy protobuf decoders for etcd requests, and the validation of the
 //! decoded requests.
 //!
-//! Input: one protobuf message, which every decoder reads.
+//! Input: one protobuf message, which is passed to every decoder.
 //!
-//! Invariant: if a decoder and the prost crate both accept the input, the decoder reads the same
-//! request from the input as from prost's re-encoding of it.
+//! If both a decoder and the prost crate accept the input, prost re-encodes the message. Decoding
+//! those new bytes must give the same request as decoding the input.
 
 #![no_main]
 

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - Messages are recorded separately for each connection.
-//! - Each new watch starts just after the last revision covered by an event or a progress
+//! - The watch resumes just after the last revision that the client saw in an event or a progress
 //!   notification.
 
 use api::EventList;

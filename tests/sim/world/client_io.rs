@@ -1,6 +1,8 @@
 //! Runs the simulated clients when their timers fire or their connections change, and carries out
-//! what they ask of the simulator. Clients ask to connect and to send bytes. The client that
-//! changes the membership also asks to start members and to wipe data directories.
+//! their requests to the simulator.
+//!
+//! Most requests are to connect or to send bytes. One client acts as the operator and changes the
+//! cluster's membership, so it can also ask to start a member or wipe a data directory.
 //!
 //! Invariants:
 //! - A client affects the cluster only through its [`WorldRequest`]s.

@@ -1,12 +1,13 @@
-//! A cursor over the keys that may be visible at a given revision, in key order.
+//! A cursor over the keys that may have existed at a given revision R, in key order.
 //!
-//! The keys tree holds the newest version of each key. A large deletion moves its keys from there
-//! into a separate tree, a *range tombstone*. The cursor therefore merges the keys tree with the
-//! range tombstones that were created after the revision.
+//! The store's `keys` tree holds the newest version of each key, but a large deletion moves its
+//! keys into a separate tree, a *range tombstone*. The cursor therefore merges the `keys` tree with
+//! all range tombstones created after R.
 //!
-//! A key that was deleted and written again can be in several of these trees. The cursor then takes
-//! it from the oldest of these range tombstones that has it. The key's state at the revision is
-//! that version or one of its predecessors.
+//! A key that was deleted and written again can be in several of these trees. The cursor then uses
+//! the oldest tombstone that contains the key, because that is the first deletion after R to have
+//! moved it. The version found there may still be newer than R, so the caller may have to go back
+//! to an earlier version.
 
 use std::cmp::Ordering;
 

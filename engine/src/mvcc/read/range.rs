@@ -1,8 +1,9 @@
-//! Range reads: gathers, counts and sorts the key-values of a key range. A read is split into
-//! *slices*, calls that each do a bounded amount of work.
+//! Range reads: gathers, counts and sorts the key-values of a key range. A read runs as a series of
+//! calls, *slices*, that each do a bounded amount of work.
 //!
 //! Invariants:
-//! - Between slices a read holds a revision and a key, never a page. It seeks again in each slice.
+//! - A read keeps no reference to a page between slices. It remembers its revision and a key, and
+//!   the next slice seeks to that key.
 //! - The result is the state at a single revision.
 //! - The response's `count` ignores the request's limit and revision filters.
 //! - The response's `more` flag is set only if the limit cut the result short.

@@ -1,17 +1,15 @@
 //! Checks etcd's rule that a transaction may not change the same key twice.
 //!
-//! Within a branch, no key may be put twice, or both put and deleted in either order. The puts and
-//! deletes of a nested transaction count as its parent's. As in etcd, these cases are allowed:
-//! - The two branches of a nested transaction may put the same key, because only one of them runs.
-//! - A nested transaction may delete a key that an *earlier* sibling puts, but not the reverse.
-//!   etcd compares each sibling's puts only with the deletes that it has seen so far.
-//! - Deletes may overlap each other.
-//! - An open-ended delete conflicts with no put. etcd takes the end `\0` literally here, which
-//!   makes the interval empty.
+//! Within a branch of a transaction, no key may be put twice, or be both put and deleted. Deletes
+//! may overlap each other. The operations of a nested transaction count as part of the enclosing
+//! branch.
 //!
-//! A short branch without nested transactions is compared pairwise, without allocating. Other
-//! branches use sets of keys and of disjoint intervals, merging the smaller set into the larger.
-//! That takes O(n log² n) time for n operations at any nesting depth.
+//! As in etcd, the rule has three exceptions:
+//! - The two branches of a nested transaction may put the same key, because only one of them runs.
+//! - A nested transaction may delete a key that an earlier nested transaction in the same branch
+//!   puts. A delete followed by a put is still refused.
+//! - A delete whose range end is `\0` ("all keys from here on") conflicts with no put. etcd's check
+//!   takes that end literally, which makes the range empty.
 //!
 //! Source: `checkIntervals` in etcd's server/etcdserver/api/v3rpc/key.go.
 
@@ -31,6 +29,8 @@ pub(super) fn check_overlap(txn: &TxnRequest<'_>) -> Result<(), Status> {
     check_branch(&txn.failure)
 }
 
+/// Checks one branch. A short branch without nested transactions is compared pairwise, without
+/// allocating.
 fn check_branch(branch: &[RequestOp<'_>]) -> Result<(), Status> {
     let is_nested = branch.iter().any(|op| matches!(op, RequestOp::Txn(_)));
     if is_nested || SHORT_OPS_MAX < branch.len() {
@@ -60,6 +60,8 @@ struct Changes<'a> {
     deletes: Intervals<'a>,
 }
 
+/// Collects a branch's puts and deletes into sets, and fails on a conflict. Merging the smaller set
+/// into the larger keeps this at O(n log² n) for n operations, at any nesting depth.
 fn changes_of<'a>(branch: &[RequestOp<'a>]) -> Result<Changes<'a>, Status> {
     let mut changes = Changes::default();
     // Collect this level's deletes first: they conflict with every put, nested or not.

@@ -1,7 +1,8 @@
-//! A JSON tokenizer that tracks positions, so that its error messages match those of etcd's
-//! gateway.
+//! A JSON tokenizer. It tracks its position in the input, so that its error messages can match
+//! those of etcd's JSON gateway.
 //!
-//! Callers recurse once per nesting level and must enforce [`DEPTH_MAX`].
+//! A parser that uses it must track the nesting depth itself, and refuse input deeper than
+//! [`DEPTH_MAX`] levels.
 //!
 //! Source: RFC 8259.
 

@@ -1,6 +1,8 @@
-//! Opens a stopped member's files for `snapshot salvage`, the command that makes a backup from
-//! possibly corrupt files. It also finds the checkpoints in them: the copies of the store that were
-//! written to disk, each at one log index.
+//! Opens a stopped member's files and finds the checkpoints in them. A checkpoint is the store as
+//! written to disk at one log index.
+//!
+//! This is the input side of `snapshot salvage`, the command that makes a backup from files that
+//! may be corrupt.
 
 use std::fs::File;
 use std::io;

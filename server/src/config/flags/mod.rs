@@ -1,11 +1,11 @@
-//! The definition of every server flag: its name, default, description and level of support.
-//!
-//! An etcd flag that corestone does not implement is either ignored or refused (the member does not
-//! start). This applies only to a value that asks for something: the flag's default and an empty
-//! value are accepted without a warning.
+//! Defines every server flag: its name, default, description and level of support.
 //!
 //! The command-line parser, the environment variables, the configuration file's keys, `--help` and
 //! docs/configuration.md are all derived from the table in [`SECTIONS`].
+//!
+//! The table includes etcd flags that corestone does not implement. Setting such a flag to its
+//! default or to an empty value is accepted silently. Any other value is either ignored or refused,
+//! depending on the flag. A refusal stops the member from starting.
 //!
 //! Invariants:
 //! - Flag names and aliases are unique.

@@ -1,14 +1,14 @@
 //! Opens outgoing connections to peer URLs without blocking the event loop.
 //!
-//! An IP address is dialed directly, `localhost` means its IPv4 and IPv6 addresses, and any other
-//! name is resolved on a separate thread. The addresses of a name are tried in order. Each gets an
-//! equal share of the remaining time, so that an unresponsive one cannot use up the whole timeout.
+//! Host names are resolved on a separate thread, except for `localhost`, which stands for the IPv4
+//! and IPv6 loopback addresses. A host's addresses are tried in order. Each gets an equal share of
+//! the remaining time, so that an unresponsive address cannot use up the whole timeout.
 //!
 //! Invariants:
 //! - Every dial succeeds or fails exactly once, within `DIAL_TIMEOUT_US`.
-//! - An epoll key identifies one socket and is never reused.
-//! - The numbers of lookups and dials in progress are bounded. A dial that would exceed a bound
-//!   fails at once.
+//! - Each socket is registered with epoll under a key that is never reused.
+//! - At most `DIALS_MAX` dials and `LOOKUPS_MAX` DNS lookups are in progress. A dial that would
+//!   exceed either limit fails at once.
 //!
 //! Source: connect(2), EINPROGRESS; getaddrinfo(3), which has no timeout.
 

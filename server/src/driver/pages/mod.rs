@@ -1,8 +1,9 @@
-//! File I/O for the page file, which holds a store's B+tree pages.
+//! File I/O for the page file, which holds a store's B+tree pages. The event-loop thread reads
+//! pages through a memory map, and a worker thread writes and syncs them.
 //!
-//! The event-loop thread reads pages through a memory map, and a worker thread writes and syncs
-//! them. This module also manages two related files: the staging file collects pages received from
-//! peers, and the space reserve holds disk space for when the disk is full.
+//! This module also manages two related files:
+//! - The *staging file* collects pages received from peers.
+//! - The *space reserve* is a preallocated file whose space is released when the disk is full.
 
 pub(crate) mod checked_read;
 pub(crate) mod fault_signal;

@@ -1,9 +1,9 @@
-//! The io_uring driver: runs each of the member's event loops on its own glommio executor, and
-//! writes the WAL through a dedicated ring.
+//! The io_uring driver: runs each of the member's event loops on its own executor from the glommio
+//! runtime, and writes the WAL through a dedicated io_uring ring.
 //!
-//! The event loop sleeps in epoll, which takes one system call and is cheaper than waiting through
-//! the executor. One epoll set covers the sockets, the WAL ring's eventfd, and an eventfd through
-//! which other threads wake the loop.
+//! An idle event loop blocks in epoll instead of yielding to the executor, because that is cheaper:
+//! it takes one system call. The epoll set covers the sockets, the WAL ring's eventfd, and an
+//! eventfd through which other threads wake the loop.
 //!
 //! Invariants:
 //! - Only this module and its children use glommio.

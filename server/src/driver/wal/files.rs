@@ -3,10 +3,10 @@
 //! erasing its contents.
 //!
 //! Invariants:
-//! - A segment gets its final name only when it is complete. It is filled under another name,
-//!   synced and renamed, and then the directory is synced.
-//! - All segments are synced before recovery reads them. Otherwise, after a process kill, recovery
-//!   could read data from the page cache that a power failure would still lose.
+//! - A file is renamed to its segment's name only after it has been extended to full size and
+//!   synced. The directory is synced before the segment is used.
+//! - All segments are synced before recovery reads them. Otherwise recovery could rely on data that
+//!   a killed process left only in the page cache.
 //!
 //! Source: docs/format/wal.md.
 

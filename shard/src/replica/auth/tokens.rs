@@ -1,7 +1,7 @@
-//! The in-memory table of simple auth tokens: etcd's opaque kind, as opposed to signed tokens
-//! (JWT).
+//! The in-memory table of "simple" auth tokens, etcd's opaque alternative to signed tokens (JWT).
 //!
-//! Every member learns of a token from the log. As in etcd, a restart forgets all tokens.
+//! A token is created by a Raft log entry, so every member adds it to its own table. As in etcd, a
+//! member forgets its tokens when it restarts.
 //!
 //! Invariants:
 //! - A token expires one TTL after its last use.

@@ -1,11 +1,11 @@
 //! Decides when the leader proposes an early checkpoint. A checkpoint writes the store's changed
-//! pages to disk, and normally happens only once enough changes have accumulated.
+//! pages to disk, and normally waits until enough changes have accumulated.
 //!
-//! There are two reasons for an early one:
-//! - The store is idle. After a checkpoint its dirty pages leave memory, a restart has nothing to
-//!   replay, and free space can be released.
-//! - The WAL has grown long. Even a small write takes a whole block of the WAL, so small writes
-//!   fill the WAL long before they cause a normal checkpoint.
+//! The leader proposes a checkpoint sooner in two cases:
+//! - The store is idle. A checkpoint then lets the changed pages leave memory, leaves a restart
+//!   nothing to replay, and allows free space to be released.
+//! - The WAL has grown long. Each small write takes a whole WAL block, so the WAL can grow large
+//!   while few pages change.
 
 use api::{AlarmType, Command};
 use engine::command;

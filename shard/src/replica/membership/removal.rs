@@ -1,14 +1,15 @@
-//! Handles the removal of members from the cluster: when a removed member may exit, and when the
-//! remaining members disconnect it.
+//! Decides when a member that was removed from the cluster may exit, and when the remaining members
+//! disconnect it.
 //!
-//! A removed member cannot exit at once. It may be the only member that knows that its removal is
-//! committed. The remaining members may then need its vote to elect a leader and commit the removal
-//! themselves.
+//! A removed member cannot exit at once, because it may be the only member that knows that the
+//! removal is committed. The others may then still need its vote to elect a leader and commit the
+//! removal themselves.
 //!
 //! Invariants:
-//! - A removed member exits only after a remaining member has confirmed the removal, by refusing
-//!   its connection.
-//! - A member confirms a removal only when its own WAL durably records it as committed.
+//! - A removed member exits only after a remaining member has refused its connection because of the
+//!   removal.
+//! - A remaining member sends that refusal only once its own WAL durably records the removal as
+//!   committed.
 
 use engine::page::map::PageMap;
 

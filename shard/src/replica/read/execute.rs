@@ -1,14 +1,14 @@
-//! Executes client reads against the store, once they no longer wait for Raft.
+//! Executes client reads against the store. Any wait for a Raft read index is over by this point.
 //!
 //! Each pass of the event loop may do a limited amount of work, so a long read is spread over
-//! several passes. The memory for responses is limited too.
+//! several passes.
 //!
 //! Invariants:
 //! - Every response comes from applied state, and the caller is authorized against that same state.
 //! - Between passes, a read keeps its position as a revision and a key, never as a reference to a
 //!   page.
-//! - A read that waits for memory holds none meanwhile. A response is never cut short for lack of
-//!   memory.
+//! - If the memory budget for responses is used up, a read waits instead of returning a shortened
+//!   response. It holds no part of the budget while it waits.
 //! - A read that hits a corrupt page waits for its repair, if there is a member to repair from.
 
 use api::{Charge, OverBudget, Response, ResponseSize};

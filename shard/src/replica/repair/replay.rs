@@ -1,15 +1,14 @@
-//! Recovers from a log entry that hit a corrupt page while it was being applied. The store goes
-//! back to its last checkpoint (its durable state at an earlier log index), and the entries since
-//! then are applied again.
+//! Rebuilds the store after applying a log entry failed on a corrupt page, which leaves the store
+//! half changed.
 //!
-//! This is necessary because the failed entry leaves the store half changed. The replay begins once
-//! the page is repaired. The entries are still in memory. They give the same results as before,
-//! because applying depends only on the entry and the state.
+//! Once the page is repaired, the store is reopened at its last checkpoint (its durable state at an
+//! earlier log index). The entries since then are applied again from the in-memory log. Applying is
+//! deterministic, so they give the same results as before.
 //!
 //! Invariants:
 //! - Nothing reads the store until the replay has reached the entry that failed.
-//! - Responses and events of replayed entries are not sent again.
-//! - The entry that failed is the next one to be applied normally.
+//! - Responses and watch events of replayed entries are not sent again.
+//! - After the replay, normal operation resumes with the entry that failed.
 
 use engine::engine::{ApplyError, OpenError};
 use engine::mvcc::budget::WorkBudget;

@@ -1,14 +1,14 @@
 //! Lets a member start from another member's snapshot, when it has lost log entries or pages that
 //! no peer can supply individually.
 //!
-//! The snapshot replaces the store, and the log up to the snapshot's last entry. Until the snapshot
-//! is installed, this member takes no part in Raft.
+//! The snapshot replaces this member's store, and makes the log entries that it covers unnecessary.
+//! The member takes no part in Raft until the snapshot is installed.
 //!
 //! Invariants:
-//! - Log entries after the snapshot are dropped only if the log conflicts with the snapshot, which
-//!   proves that they were never committed. Other acknowledged entries stay durable.
-//! - A snapshot is not used if lost entries make it impossible to decide whether the log conflicts
-//!   with it.
+//! - Log entries after the snapshot are kept, unless the log conflicts with the snapshot. A
+//!   conflict proves that those entries were never committed.
+//! - A snapshot is not used if the log has lost the entries that would show whether the two
+//!   conflict.
 //! - The term never decreases, and the vote is kept unless the term rises.
 //!
 //! Source: Raft thesis, section 3.5; docs/design/repair.md.

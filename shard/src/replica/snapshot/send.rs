@@ -2,13 +2,12 @@
 //! a corrupt page.
 //!
 //! Invariants:
-//! - A request gives the checksum of each page that it wants. If the local page has a different
-//!   checksum, the response says that the page is gone.
+//! - A request names each page together with its expected checksum. If the local page has a
+//!   different checksum, the response says that the page is gone.
 //! - Pages are sent at a bounded rate, so that replication and client requests continue.
-//! - The queue of requests is bounded. When it is full, a new request is dropped, and its
-//!   connection is closed if it is dedicated to a snapshot.
-//! - If a follower stops fetching its snapshot, the snapshot is reported to Raft as failed. Raft
-//!   then decides again what that follower needs.
+//! - A request is dropped if the request queue is full. If it arrived on a connection that is used
+//!   only for a snapshot, that connection is closed.
+//! - If a follower stops fetching its snapshot, the snapshot is reported to Raft as failed.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -2,14 +2,14 @@
 //! or lost.
 //!
 //! Besides clients' commands, a replica proposes commands of its own: alarms, and background tasks
-//! such as writing the store to disk or removing compacted history. At most one alarm and one task
-//! are in flight.
+//! such as writing the store to disk. It waits for its pending alarm before proposing another.
+//! Tasks wait for each other in the same way, except for automatic compactions.
 //!
 //! Invariants:
 //! - A proposal is appended at most once.
-//! - A client's command is encoded once, by the code that serves its connection. Those bytes are
-//!   replicated, with the proposal's ID filled in.
-//! - A proposal does not overtake an earlier one that is waiting for a leader.
+//! - A client's command is never re-encoded. This module only writes the proposal ID into the bytes
+//!   that it is given.
+//! - A proposal does not overtake an earlier proposal that is waiting for a leader.
 
 use std::collections::VecDeque;
 

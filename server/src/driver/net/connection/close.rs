@@ -1,8 +1,8 @@
 //! Closes connections gracefully: sends the remaining data, shuts down the sending side, and gives
 //! the remote end one second to read before the socket is dropped.
 //!
-//! A remote end that sent data during that second gets another one, up to `LINGER_ROUNDS_MAX`
-//! seconds in total.
+//! While the remote end keeps sending, the wait is extended a second at a time, up to
+//! `LINGER_ROUNDS_MAX` seconds in total.
 
 use std::os::fd::OwnedFd;
 
