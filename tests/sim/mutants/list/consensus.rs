@@ -3,7 +3,7 @@
 //!
 //! Source: the Raft thesis, chapters 3, 4, 6 and 10; docs/design/replication.md.
 
-use super::{Mutant, edit};
+use super::{INVARIANTS, Mutant, edit};
 
 const ELECTION: &str = "raft/src/node/election.rs";
 const REPLICATION: &str = "raft/src/node/replication.rs";
@@ -281,7 +281,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "an entry from another member or incarnation completes a request",
         rule: "an entry completes a request only in the process that proposed it",
         members: 3,
-        focus: "duels",
+        // Proposal counters start at a random value, so they never collide in a random run.
+        focus: INVARIANTS,
         edits: &[edit(
             "shard/src/replica/write/pending.rs",
             "if (id.member_id, id.incarnation) != (self.member_id, self.incarnation) {",
