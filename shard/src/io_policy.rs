@@ -8,16 +8,16 @@
 //! - **Overlap.** If a step has many entries to apply while the disk is idle, it starts the next
 //!   WAL write and leaves the entries to the following step. They are then applied while the disk
 //!   works.
-//! - **Thrifty replication.** A leader sends entries immediately to just one quorum, and to the
-//!   other followers after a bounded delay. If a follower has no readers or watches, a message that
-//!   carries only a new commit index is delayed too.
+//! - **Thrifty replication.** A leader sends entries immediately to just enough followers for a
+//!   quorum, and to the others after a bounded delay. If a follower has no readers or watches, a
+//!   message that carries only a new commit index is delayed too.
 //! - **Backpressure.** If a step leaves received requests unprocessed, no client socket is read
 //!   before the next step.
 //!
 //! Invariants:
 //! - Each step ends with one [`IoHint`], which specifies what the I/O loop does before the next
-//!   step. Each hint is counted in `corestone_io_steps_total`.
-//! - Overlap postpones applying by one step, never by two in a row.
+//!   step. Each hint is counted in the metric `corestone_io_steps_total`.
+//! - The overlap rule never postpones applying in two consecutive steps.
 //! - A follower learns of a commit within [`COMMIT_NOTICE_DELAY_US_MAX`].
 //!
 //! Source: docs/design/write-path.md.

@@ -1,16 +1,13 @@
 //! Encodes the entries of the store's two main B+trees, the keys tree and the history tree.
 //!
 //! The keys tree holds the newest version of each key, called its *keys entry*. The history tree
-//! holds one record per change. A record has two parts: the *event*, which describes the change,
-//! and an *undo record*, which holds the version that the change replaced.
+//! holds one record per change, in two parts. The *event* describes the change, and the *undo
+//! record* holds the version that the change replaced.
 //!
 //! Invariants:
 //! - A value is stored in the keys entry, and moves to an undo record when the key next changes.
-//! - The event of a put omits the value, and is then called *bare*. Only stores in an older format
-//!   repeat the value in the event.
 //! - A long key or value is stored outside the tree, in consecutive pages called an *overflow run*.
-//!   A value's run belongs to the keys entry or undo record that holds the value, never to an
-//!   event.
+//! - A value's overflow run is owned by its keys entry or undo record, never by an event.
 //! - The largest possible history record fits in a leaf.
 //!
 //! Source: `docs/format/versions.md`.
@@ -161,6 +158,8 @@ const JUMP: u8 = 8;
 const NEXT_JUMP: u8 = 16;
 const KEY_RUN: u8 = 32;
 const UNDO: u8 = 64;
+/// Marks a *bare* event: a put that omits its value. Only stores in an older format repeat the
+/// value in the event.
 const BARE: u8 = 128;
 
 impl<'a> Version<'a> {

@@ -1,11 +1,11 @@
-//! The on-disk layout of page headers and of references. A reference names one page or one
-//! *overflow run* (the consecutive pages of a long key or value), and holds the checksum of its
-//! target.
+//! The on-disk layout of page headers and of references. A reference points to one page or to one
+//! *overflow run*, the consecutive pages of a long key or value.
 //!
 //! Invariants:
 //! - Integers are little-endian, and reserved bytes are zero.
-//! - A page's header starts with a checksum of all the page's bytes after that field.
-//! - A reference holds a separate checksum, which covers every byte of its target's pages.
+//! - A page's header starts with a checksum of the rest of the page.
+//! - A reference holds its own checksum of the pages that it points to, which covers all their
+//!   bytes.
 //!
 //! Source: `docs/format/page.md`.
 

@@ -3,20 +3,17 @@
 //!
 //! It gathers the *cells* (leaf entries or branch children) of the edited page, and possibly of one
 //! neighbour, and writes them back as one to three pages. It then updates the parent's cells for
-//! those pages. If that overfills the parent, the same algorithm runs one level up, so no step can
-//! fail for lack of space.
+//! those pages. If that overfills the parent, the same algorithm runs one level up.
 //!
 //! The cases are:
-//! - A full page moves cells to a neighbour if it can, because that keeps pages fuller than
+//! - A cell appended to a full page at the right edge of the tree gets a new page.
+//! - Any other overfull page moves cells to a neighbour if it can, which keeps pages fuller than
 //!   splitting does. Otherwise it splits.
-//! - When a cell is appended at the right edge of the tree, a full page is left as it is and the
-//!   cell gets a new page.
 //! - An underfull page merges with a neighbour if together they fit in nine tenths of a page.
 //!
 //! Invariants:
+//! - Rebalancing never fails for lack of space in a page.
 //! - The separator key between two leaves is as short as possible.
-//! - A long separator is stored in overflow pages, which are freed when the separator is
-//!   recomputed. Moving the separator keeps those pages.
 //!
 //! Source: B*-trees (Knuth, volume 3, 6.2.4).
 
@@ -313,6 +310,9 @@ fn drop_page<M: PageMap>(store: &mut Store<M>, path: &Path, depth: usize) -> Edi
 }
 
 /// Frees the runs of separators that the parent of the page at `depth` is about to lose.
+///
+/// A run is the overflow pages of a long separator. It is freed when the separator is recomputed;
+/// a separator that only moves keeps its run.
 fn free_separators<M: PageMap>(
     store: &mut Store<M>,
     path: &Path,

@@ -1,16 +1,14 @@
 //! Removes the entries below a given key from the left edge of a B+tree, a bounded number of pages
 //! at a time. Compaction uses it.
 //!
-//! Leaves that lie entirely below the key are freed whole, in batches of leaves with the same
-//! parent. The leaf that straddles the key is trimmed entry by entry.
+//! Leaves that lie entirely below the key are freed whole, in batches that share a parent. The leaf
+//! that straddles the key is trimmed entry by entry.
 //!
 //! An entry can carry a *visit* flag, which means that the caller must see the entry before it is
-//! removed. A whole leaf without such entries is freed without being read.
+//! removed. A leaf with no flagged entries can be freed without being read.
 //!
-//! Invariants:
-//! - For each batch, the flagged entries are passed to the caller before the tree is changed.
-//! - The pages that a batch needs are also read before the tree is changed, except for a sibling
-//!   page that is needed for a merge.
+//! Invariant: a batch's flagged entries are passed to the caller before that batch changes the
+//! tree.
 
 use std::cmp::Ordering;
 
@@ -187,6 +185,9 @@ fn edge_node<'s, M: PageMap>(
 }
 
 /// Removes the first `leaves` leaves of the leftmost branch.
+///
+/// The pages that the removal needs are read before the tree is changed. The exception is a merge,
+/// which reads its sibling page afterwards.
 fn trim_leaves<M: PageMap>(
     tree: &mut Tree,
     store: &mut Store<M>,

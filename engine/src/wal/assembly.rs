@@ -1,15 +1,13 @@
 //! Rebuilds each Raft group's log and hard state while the write-ahead log (WAL) is recovered.
 //!
 //! The input is a sequence of *frames*, checksummed batches of records. The first frame of each WAL
-//! file repeats the full state of every group. A frame also carries a summary of its records,
-//! called its *directory*. If a frame's records are corrupt but its directory is intact, the groups
-//! are updated from the directory.
+//! file repeats the full state of every group. Each frame also carries a summary of its records,
+//! called its *directory*, which recovery uses if the records are corrupt.
 //!
 //! Invariants:
-//! - A group's entries are sorted by index. Entries that the group's checkpoint already covers are
-//!   dropped, unless the caller asks to keep them.
-//! - If a frame loses both its records and its directory, every earlier entry that is not known to
-//!   be committed is discarded, because the lost frame may have overwritten that entry.
+//! - A group's entries are sorted by index.
+//! - Entries that a group's checkpoint already covers are dropped, unless the caller asks to keep
+//!   them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,7 +101,8 @@ impl Assembly {
         Ok(())
     }
 
-    /// Handles frames that are lost entirely. They may have changed any group.
+    /// Handles frames that are lost entirely. They may have overwritten entries of any group, so
+    /// every earlier entry that is not known to be committed is discarded.
     pub(crate) fn on_unknown_loss(&mut self) {
         self.has_lost_metadata = true;
         self.is_list_lost = true;

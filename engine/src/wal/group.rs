@@ -1,14 +1,15 @@
 //! The state that the write-ahead log (WAL) writer keeps for one Raft group: its hard state,
 //! checkpoint and last entry, and where its entries are stored.
 //!
-//! The WAL is a sequence of *segment* files, written in checksummed batches called *frames*. A
-//! *span* records which segment holds a range of entries.
+//! The WAL is a sequence of *segment* files, written in checksummed batches called *frames*. Each
+//! new segment starts with a summary of every group's state. A *span* records which segment holds a
+//! range of entries.
 //!
 //! Invariants:
 //! - Spans are sorted by index and disjoint.
 //! - A span names the segment that holds the newest copy of its entries.
-//! - This state excludes the frame that is still being filled. Each new segment starts with a
-//!   summary of this state, and must not describe records that a crash could still undo.
+//! - The state excludes the frame that is still being filled, because a segment's summary must not
+//!   describe records that a crash could undo.
 
 use super::frame::GroupDirectory;
 use super::position::{GroupId, SegmentId};

@@ -1,16 +1,15 @@
 //! Injects lost and misdirected writes of B+tree pages: the simulated disk reports a write as
 //! durable, but dropped it or put it at another page's offset.
 //!
-//! The fault takes effect at the next sync. The intended offset then still holds its old contents,
-//! which look like a valid page. The simulated page cache hides that from the member until the page
-//! is evicted or the member restarts.
+//! After the next sync, the intended offset on disk still holds its old contents, which look like a
+//! valid page. The member keeps reading the new contents from the simulated page cache until the
+//! page is evicted or the member restarts.
 //!
-//! The meta pages, which hold the tree roots, are not exempt: a write to a meta page may be lost,
-//! and a misdirected write may overwrite a meta page.
+//! The meta pages, which hold the tree roots, can also lose a write or be overwritten by a
+//! misdirected write.
 //!
-//! Invariants:
-//! - Only one member is affected: `corrupt_member`, chosen in the simulator run's settings
-//!   (`Plan`).
+//! Invariant: a simulator run injects these faults into only one member, the `corrupt_member` of
+//! the run's `Plan`.
 //!
 //! Source: docs/design/repair.md.
 

@@ -1,12 +1,12 @@
 //! Packs response bytes into DATA frames, within the client's flow-control windows and frame size.
+//! Streams take turns in round-robin order, and wait for their turn in the `ready` queue.
 //!
 //! Invariants:
-//! - Streams send in round-robin order. A stream joins the queue for a turn (`ready`) only if it
-//!   has unsent bytes, has space in its send window, and is not already queued.
+//! - A stream joins the queue only if it has unsent bytes, has space in its send window, and is not
+//!   already queued.
 //! - The output buffer holds only complete frames.
-//! - The last DATA frame in the output buffer may be extended with another message of the same
-//!   stream. Once the caller has asked for the buffer in order to send it, that frame no longer
-//!   changes.
+//! - Until the caller asks for the output buffer, the buffer's last DATA frame may be extended with
+//!   another message of the same stream.
 //!
 //! Source: RFC 9113, sections 5.2 and 6.9.
 

@@ -1,12 +1,14 @@
 //! Reads and writes the page file, which holds a store's B+trees. The event-loop thread reads it
 //! through a read-only memory map, and a worker thread writes it through the kernel's page cache.
 //!
+//! A *step* is one call of the state machine that reads the pages.
+//!
 //! Reading through the map is sound for these reasons, which the SAFETY comments cite by number:
 //! 1. No slice ever covers the whole map. Each read forms a slice over just the requested pages.
-//! 2. A page is written only while no reference into its part of the map can exist. Either no tree
-//!    root reaches the page, or readers use an in-memory copy of it until the write is synced
-//!    (`PagesSynced`). No reference outlives a step (one call of the state machine that reads the
-//!    pages), and writes are submitted after the step.
+//! 2. A page is written only while no reference into its part of the map can exist. References end
+//!    with their step, and writes are submitted after the step. Later steps do not read that part
+//!    during the write: either no tree root reaches the page, or readers use an in-memory copy
+//!    until the write is synced (`PagesSynced`).
 //! 3. The file never shrinks while it is mapped. The map is far larger than the file, and only
 //!    pages within the file's length are accessed. Installing a snapshot may replace the file and
 //!    its map together, which happens under an exclusive borrow.
@@ -17,9 +19,10 @@
 //! Invariants:
 //! - Every read verifies the pages against the checksum stored in their parent page, because the
 //!   kernel may have reloaded them from disk at any time.
-//! - An unreadable page is returned as an error with its number. SIGBUS ends the process only if
-//!   the kernel evicts a page between its verification and its use in the same step, and then
-//!   cannot read it back.
+//! - An unreadable page is returned as an error with its number.
+//!
+//! One read failure still ends the process with SIGBUS: the kernel evicts a page after a step has
+//! verified it, and cannot read it back when that step uses it.
 //!
 //! Source: mmap(2), open(2).
 

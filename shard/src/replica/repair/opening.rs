@@ -1,15 +1,12 @@
 //! Delays a member's startup while its store is corrupt or missing, until other members have
-//! supplied the lost data.
+//! supplied the lost data. A member that has never had a peer fails to start instead.
 //!
 //! Opening the store reads its meta pages, its freelist, its B+tree roots, and the records of
 //! alarms, members and leases. If one of these pages is corrupt, the member fetches it from a peer.
-//! If the whole store is lost, the member copies a peer's store (`reseed.rs`). Meanwhile it takes
-//! no part in Raft, so its peers see it as down, which is always safe.
+//! If the whole store is lost, the member copies a peer's store (`reseed.rs`). While the member
+//! waits, it takes no part in Raft. Its peers see it as down, which is always safe.
 //!
-//! Invariants:
-//! - Nothing reads the store before it is open.
-//! - A member that has always been alone in its cluster has no peer to fetch from. It fails to
-//!   start instead of waiting.
+//! Invariant: no other component reads the store before it is open.
 
 use engine::engine::{Engine, OpenError};
 use engine::page::map::{Corruption, PageMap};

@@ -1,5 +1,5 @@
-//! Lets a member start from another member's snapshot, when it has lost log entries or pages that
-//! no peer can supply individually.
+//! Restores a starting member's store from a peer's snapshot. This is needed when the member has
+//! lost log entries or pages that no peer can supply individually.
 //!
 //! The snapshot replaces this member's store, and makes the log entries that it covers unnecessary.
 //! The member takes no part in Raft until the snapshot is installed.
@@ -7,8 +7,6 @@
 //! Invariants:
 //! - Log entries after the snapshot are kept, unless the log conflicts with the snapshot. A
 //!   conflict proves that those entries were never committed.
-//! - A snapshot is not used if the log has lost the entries that would show whether the two
-//!   conflict.
 //! - The term never decreases, and the vote is kept unless the term rises.
 //!
 //! Source: Raft thesis, section 3.5; docs/design/repair.md.
@@ -118,7 +116,8 @@ fn view_at<M>(cx: &Context<M>, index: Index) -> LogView {
     }
 }
 
-/// Whether the start can continue from a snapshot that ends with `last`.
+/// Whether the start can continue from a snapshot that ends with `last`. It cannot if the log has
+/// lost the entries that would show whether the log conflicts with the snapshot.
 pub(crate) fn can_continue_from<M>(cx: &Context<M>, last: EntryId) -> bool {
     view_at(cx, last.index).under(last) != OwnLog::Unknown
 }

@@ -1,16 +1,16 @@
-//! Delays the addition of a cluster member until the leader has a checkpoint (its store as written
-//! to disk) that it can send to the new member as a snapshot.
+//! Delays the addition of a cluster member until the leader has a checkpoint to send to the new
+//! member as a snapshot. A *checkpoint* is the store as written to disk. Members write one only
+//! when they apply a checkpoint command from the log.
 //!
-//! Without the delay, the group could be stuck forever. A new voter starts empty, yet it counts
-//! towards the quorum as soon as its addition is applied. If an old voter then fails, the quorum
-//! needs the new member, which needs a checkpoint. But members write a checkpoint only when they
-//! apply a checkpoint command from the log, and committing that command needs the quorum.
+//! Without the delay, the group could be stuck forever. A new voter starts empty, yet counts
+//! towards the quorum. If an old voter then fails, no checkpoint command can commit until the new
+//! voter catches up, and the new voter cannot catch up without a checkpoint.
 //!
 //! Invariants:
 //! - The leader appends an addition only when it has a durable checkpoint and all log entries after
 //!   that checkpoint.
-//! - A follower that receives an addition also learns that the preceding checkpoint command is
-//!   committed, so it can write the same checkpoint without a quorum.
+//! - A follower that receives the addition's log entry also learns that the command for the
+//!   leader's checkpoint is committed. It can then write the same checkpoint without a quorum.
 //! - The number of delayed additions is bounded, and other commands do not wait for them.
 //!
 //! Source: docs/design/replication.md.
