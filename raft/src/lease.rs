@@ -7,8 +7,8 @@
 //! Invariants:
 //! - A lease is measured from the tick at which its round was sent. It ends
 //!   [`Config::lease_margin_ticks`] before the followers' promises expire.
-//! - Ticks do not count the time for which the process or the machine is suspended. When the caller
-//!   reports a suspension, the leader therefore stops relying on promises from earlier rounds.
+//! - The lease ends when the caller reports that the process or the machine was suspended. No ticks
+//!   occur during a suspension, so the promises may have expired unnoticed.
 //! - A follower's promise survives a change of term.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", section 6.4.1.

@@ -2,17 +2,17 @@
 //! rolled back to an older copy.
 //!
 //! The replica first asks every other voter to report its term and last log entry. The reports
-//! bound what the replica may have forgotten: any candidate that it voted for is among those
-//! voters, and one of them holds each entry that it helped to commit. The replica then *catches
-//! up*, until its own log is as up to date as every reported log.
+//! cover every term in which the replica may have voted, and every entry that it helped to commit.
+//! The replica then *catches up*: it receives entries until its log is as up to date as every
+//! reported log.
 //!
 //! Invariants:
 //! - Until every other voter has reported, the replica acknowledges nothing and grants no vote.
-//! - While it catches up, the replica does not campaign.
-//! - While it catches up, it may vote, so that a group with several recovering replicas can elect a
-//!   leader. The candidate's log must be as up to date as every reported log.
-//! - It never votes in a term that was reported, because it may have voted in that term already.
-//! - A leader that sends a report forgets which entries the recovering replica had acknowledged.
+//! - While catching up, the replica does not campaign.
+//! - While catching up, the replica may vote for a candidate whose log is as up to date as every
+//!   reported log. This lets a group with several recovering replicas elect a leader.
+//! - The replica never votes in a reported term, because it may have voted in that term already.
+//! - When the leader reports to the replica, it discards the replica's earlier acknowledgements.
 //!
 //! Source: Michael, Ports, Sharma and Szekeres, "Recovering Shared Objects Without Stable Storage"
 //! (2017), on why a replica that lost its state must contact the others before it takes part.

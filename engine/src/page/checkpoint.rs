@@ -1,16 +1,15 @@
 //! Builds the *plan* of a checkpoint: the page writes that make the store's changes since the
-//! previous checkpoint durable. Each plan has a number, `interval`, which identifies the span
-//! between the two checkpoints.
+//! previous checkpoint durable.
 //!
 //! The caller must do the following, in this order:
 //! 1. Write all pages in the plan's `writes` to the page file, in any order and in pieces of any
 //!    size.
 //! 2. Sync the page file.
 //! 3. Write `meta`, the page that holds the tree roots, at page `meta_slot`, and sync again.
-//! 4. Call `Store::checkpoint_durable(interval)`.
+//! 4. Call `Store::checkpoint_durable` with the plan's sequence number, `interval`.
 //!
-//! No part of a plan may be written after a later plan has begun. A failed sync must end the
-//! process.
+//! Once a later plan has begun, the caller must write nothing more from this plan. A failed sync
+//! must end the process.
 
 use super::map::PageNumber;
 

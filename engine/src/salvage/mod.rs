@@ -1,11 +1,12 @@
-//! Salvage: rebuilds a store from the readable pages of a corrupt checkpoint.
+//! Salvage: rebuilds a store from the readable pages of a corrupt checkpoint (the store as written
+//! to disk at one Raft log index).
 //!
 //! The live keys and the metadata (such as leases and users) are copied into an empty store. Key
 //! history, ranges of deleted keys and the freelist are not read, so corruption in them does not
 //! affect the result.
 //!
-//! [`Losses`] lists what could not be copied. It also decides which of the Raft log entries after
-//! the checkpoint can be applied safely without the lost data.
+//! [`Losses`] lists what could not be copied. A log entry after the checkpoint may depend on that
+//! lost data, so `Losses` also decides which entries are safe to apply.
 //!
 //! Invariants:
 //! - Data is copied only from pages that match the checksum stored in their parent.

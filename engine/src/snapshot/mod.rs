@@ -1,4 +1,5 @@
-//! Snapshots: copies a checkpoint of the store from one member's page file to another's.
+//! Transfers a Raft snapshot from one member's page file to another's. The snapshot is a
+//! *checkpoint*: the store as written to disk at one log index.
 //!
 //! The receiver ([`sink`]) walks the checkpoint's B+trees from their roots, and requests pages by
 //! number and checksum. It skips the pages that it already has, which works because replicas have
@@ -6,7 +7,8 @@
 //! file.
 //!
 //! Received pages are collected in a temporary *staging file*, and then installed in the receiver's
-//! page file. A [`manifest`] lists them, so that the install can start again after a crash.
+//! page file. A [`manifest`] lists the staged pages, so that the install can start again after a
+//! crash.
 //!
 //! Source: `docs/design/replication.md`.
 

@@ -1,15 +1,16 @@
 //! The texts of `WatchResponse.cancel_reason`, which explain why a watch was cancelled.
 //!
-//! A watch that cannot be created gets one of etcd's texts, from `START_REVISION_NEGATIVE` to
-//! `USER_EMPTY` below. That response has `created` and `canceled` set and watch ID -1, and the
-//! stream stays open. A watch that needs events that have been compacted gets `compact_revision`
-//! and no text.
+//! If a watch cannot be created, the response has one of etcd's texts, watch ID -1, and both
+//! `created` and `canceled` set. The stream stays open. If a watch needs compacted events, the
+//! response has `compact_revision` and no text.
 //!
 //! Invariants:
 //! - When the server cancels a watch on its own initiative, it sends a text or `compact_revision`.
 //!   Without either, etcd's Go client would report a "future revision" error.
 //!
 //! Source: etcd's server/etcdserver/api/v3rpc/watch.go.
+
+// The texts from here to `USER_EMPTY` are etcd's, for a watch that cannot be created.
 
 /// `start_revision` is negative.
 pub const START_REVISION_NEGATIVE: &str = "etcdserver: mvcc: required revision has been compacted";

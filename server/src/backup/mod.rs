@@ -8,8 +8,8 @@
 //! - The backup is opened read-only.
 //! - A restore verifies the checksum before it loads any record, unless `--skip-hash-check` is
 //!   given.
-//! - The identity file (`corestone.json`, with the member's IDs) appears last, so a data directory
-//!   that has one is complete and durable.
+//! - A restore puts `corestone.json`, the file with the member's IDs, in place last. A data
+//!   directory that contains this file is therefore complete and durable.
 //!
 //! Source: etcd's `etcdutl/snapshot/v3_snapshot.go`.
 

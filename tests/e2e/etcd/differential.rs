@@ -1,14 +1,10 @@
 //! Differential test: sends the same random requests to corestone and etcd. Every response must
-//! match. At the end, the two servers must also have the same store hash and replay the same
-//! history to a watch.
+//! match. At the end, the two servers must also have the same store hash, and send the same events
+//! to a watch on past revisions.
 //!
 //! The request generator avoids what may legitimately differ between the two servers: the order of
 //! results with equal sort keys, the lease field in a keys-only range, and versions from before a
 //! compaction. The request scripts (see `script`) cover those cases instead.
-//!
-//! The generator also avoids a transaction that deletes an open-ended range and then puts a key.
-//! etcd loses that key when it compacts at the transaction's revision, and crashes when the key is
-//! read.
 //!
 //! A failure prints its seed. Set `CORESTONE_TEST_SEEDS=7..100` to run other seeds.
 
@@ -253,6 +249,9 @@ impl Requests {
         format!("compare {{ {range} target: {target} result: {result} {value} }}")
     }
 
+    /// One operation of a transaction. It never deletes an open-ended range: if the transaction
+    /// then puts a key, etcd loses that key when it compacts at the transaction's revision, and
+    /// crashes when the key is read.
     fn operation(&mut self, depth: u64) -> String {
         match self.below(10) {
             0..5 => format!("request_put {{ {} }}", self.put()),

@@ -1,12 +1,12 @@
-//! Runs the handshake and stall timeouts of an HTTP/2 connection, and sends its keep-alive pings.
-//! Also refills the token bucket that rate-limits the client's frames.
+//! The timers of an HTTP/2 connection. They time out a client that does not finish the handshake or
+//! stops making progress, and they send keep-alive pings.
 //!
-//! How often a client may ping is checked here too, by grpc-go's keep-alive rules as etcd
-//! configures them.
+//! This module also refills the token bucket that rate-limits the client's frames, and limits the
+//! client's pings by grpc-go's keep-alive rules, with etcd's settings.
 //!
 //! Invariants:
-//! - Events are stamped with the time that the caller last passed in. Timers are only as precise as
-//!   the interval between calls to `tick`.
+//! - The connection reads no clock. Its current time is the time that the caller last passed in.
+//! - Timers are only as precise as the interval between calls to `tick`.
 //! - Timers start at the first call to `tick`.
 
 use super::{CONNECTION, Connection, Drain, KEEP_ALIVE_PING, Outcome, Stage};

@@ -1,9 +1,8 @@
 //! Maps the page file, which holds the store's B+trees, into memory.
 //!
-//! Installing a Raft snapshot can replace the whole file by a rename. Two threads then swap files
-//! through a shared slot, `Exchange`. A worker thread puts the new file into the slot. The
-//! event-loop thread takes the new file and puts the old one into the slot, and the worker closes
-//! the old file.
+//! Installing a Raft snapshot can replace the whole file by a rename. A worker thread then passes
+//! the new file to the event-loop thread through a shared slot, `Exchange`. The old file goes back
+//! through the same slot, and the worker closes it.
 //!
 //! Invariants:
 //! - Each file is mapped once. The mapping is far larger than the file, so the file can grow
@@ -11,7 +10,7 @@
 //! - Only the event-loop thread takes a new file from the slot, and only the worker takes an old
 //!   one.
 //!
-//! `page_file` explains why reading through the map is sound.
+//! The `page_file` module explains why reading the mapped memory is sound.
 
 use std::fs::File;
 use std::io;

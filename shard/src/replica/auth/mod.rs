@@ -2,15 +2,18 @@
 //! authenticated client may do is decided in `access.rs`.
 //!
 //! A client identifies itself in one of four ways:
-//! - a simple token, which reaches all members in a log entry (`tokens.rs`);
-//! - a signed token (`signed.rs`);
+//! - a simple token: an opaque string that members learn from a Raft log entry (`tokens.rs`);
+//! - a signed token, or JWT (`signed.rs`);
 //! - a password given on its connection (`passwords.rs`);
 //! - its TLS certificate.
 //!
 //! None of this costs anything while authentication is off.
 //!
-//! Invariant: if a request has to wait until its token can be checked, later requests on the same
-//! client stream wait behind it, so they stay in order.
+//! A request may have to wait for its token's log entry, or for its token's signature to be
+//! verified.
+//!
+//! Invariant: a request that waits holds back the later requests on the same client stream, so
+//! they stay in order.
 //!
 //! Source: docs/design/security.md.
 

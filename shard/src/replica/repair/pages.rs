@@ -4,14 +4,14 @@
 //! Invariants:
 //! - A page is written only if it has the checksum that its parent in the B+tree records, so it
 //!   does not matter which member sent it.
-//! - No checkpoint (a write of the store's changed pages) begins during a repair. This keeps the
-//!   corrupt page from being reused, because only a checkpoint makes freed pages reusable.
+//! - No checkpoint (a write of the store's changed pages) begins during a repair. A checkpoint
+//!   could make the corrupt page's place in the file available for other data.
 //! - Fetched pages go to a temporary *staging file* before they reach the store. Received snapshots
 //!   use the same file, but never at the same time as a repair.
 //! - A request that waits for a page continues when the page is repaired, and fails when the repair
 //!   is abandoned.
-//! - If applying an entry needs a page of which no member has an intact copy any more, a snapshot
-//!   replaces the entire store.
+//! - If a log entry needs a corrupt page and no member can supply that page, a snapshot replaces
+//!   the entire store.
 //!
 //! Source: docs/design/repair.md.
 

@@ -5,8 +5,8 @@
 //! leader's term ended without committing it. Clients then see a pause rather than an error.
 //!
 //! Invariants:
-//! - A forwarding message names one leader and one term, and is never retransmitted. The proposal
-//!   in that message can be appended only in the named term.
+//! - Each attempt to forward a proposal sends a new message, once and to one leader.
+//! - If that message names a term, the leader may append the proposal only in that term.
 //! - The total size of the held proposals is bounded.
 //! - A member never forwards a proposal that was forwarded to it.
 //!

@@ -2,8 +2,7 @@
 //! or lost.
 //!
 //! Besides clients' commands, a replica proposes commands of its own: alarms, and background tasks
-//! such as writing the store to disk. It waits for its pending alarm before proposing another.
-//! Tasks wait for each other in the same way, except for automatic compactions.
+//! such as writing the store to disk.
 //!
 //! Invariants:
 //! - A proposal is appended at most once.

@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! - A unary stream gets exactly one response.
-//! - Responses on a lease keep-alive stream are in request order. The exception is the response for
-//!   an expired lease, which waits for the outcome of the lease's revocation.
+//! - On a lease keep-alive stream, responses for unexpired leases are in request order. A response
+//!   for an expired lease may come later, because it waits for the attempt to revoke that lease.
 //! - Each watch stream has a *credit*: the bytes of events that the replica may still send to it.
 //!   The credit is renewed only while the stream's unsent output is below a size limit.
 //! - When a stream ends, the replica is notified if it holds state for that stream, such as
