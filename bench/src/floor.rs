@@ -1,11 +1,10 @@
-//! Measures the lowest latency that the disk and the network allow for a durable put. It takes two
-//! measurements:
+//! Measures the lowest latency that the disk and the network allow for a durable put, in two ways:
 //!
-//! - The *floor* is one durable 4 KiB write plus one 64-byte loopback round trip, timed separately.
-//!   No server that syncs before it responds can be faster.
-//! - The second is a round trip to an echo server that does a durable write before each response.
-//!   It is more realistic, because the disk idles between writes. A disk that has been idle for 50
-//!   us is slower than a disk written in a tight loop.
+//! - It times one durable 4 KiB write and one 64-byte loopback round trip separately. Their sum is
+//!   the *floor*: no server that syncs before it responds can be faster.
+//! - It times a round trip to an echo server that does a durable write before each response. This
+//!   is more realistic, because the disk idles between writes. A disk that has been idle for 50 us
+//!   is slower than a disk written in a tight loop.
 
 use std::fs::File;
 use std::io::{IoSlice, Read, Write};

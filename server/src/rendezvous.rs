@@ -1,16 +1,14 @@
 //! A barrier that makes a member's event-loop threads wait for each other at startup.
 //!
-//! A cluster can hold several independent stores, called keyspaces. Each has its own Raft group and
-//! is owned by one thread. The threads that own keyspaces use the barrier when the member must
-//! update its identity file, `corestone.json`. Such an update is needed when a keyspace is added or
-//! `--force-new-cluster` is given.
-//!
-//! Invariants:
-//! - The identity file is updated only after every keyspace has opened its files. The update is
+//! A cluster can hold several independent stores, called keyspaces, each with its own Raft group.
+//! The threads that run keyspaces wait for each other at two points:
+//! - Before the member's identity file, `corestone.json`, is updated for a new keyspace or for
+//!   `--force-new-cluster`. The update starts after every keyspace has opened its files, and is
 //!   durable before any of the threads runs its state machine.
-//! - With `--force-new-cluster`, the member reports that it is ready only after every Raft group
-//!   has removed all other members. It is then safe to restart without the flag.
-//! - No thread waits forever, because a failing thread ends the process.
+//! - With `--force-new-cluster`, before the member reports that it is ready. By then, every Raft
+//!   group has removed all other members.
+//!
+//! Invariant: no thread waits forever, because a failing thread ends the process.
 
 use std::sync::Barrier;
 

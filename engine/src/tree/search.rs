@@ -1,12 +1,13 @@
 //! B+tree lookups: key comparison, binary search within a page, descent from the root, and counting
 //! the entries of a range.
 //!
-//! A *preflight* is a lookup made before a change to the tree. It reads every page that the change
-//! may need, so that a corrupt page is found before anything is modified.
+//! The module also provides the *preflight*, a lookup that a caller can make before it changes the
+//! tree. A preflight reads every page that the change may need, so that a corrupt page is found
+//! before anything is modified.
 //!
 //! Invariants:
 //! - A tree page holds only a prefix of a long key. A comparison reads the key's overflow pages
-//!   only if the prefix gives a tie.
+//!   only if the prefix does not decide the order.
 
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;

@@ -1,12 +1,12 @@
 //! Recovers the write-ahead log (WAL) at startup and decides where it ends. The log is a chain of
 //! *frames* (checksummed batches of records) in a sequence of *segment* files.
 //!
-//! An unreadable frame is either corruption or a torn write. Valid frames after it do not settle
-//! which, because any subset of the unsynced sectors can survive a power cut. To distinguish the
-//! two, each frame records how far the log had been synced when the frame was written:
-//! - If a later frame shows that the unreadable frame had been synced, that frame is corrupt.
-//!   Recovery reports a gap and skips it.
-//! - Otherwise the write was torn, and the log ends there. Nothing from there on was acknowledged.
+//! An unreadable frame is either corrupt or torn by a crash. Even a torn frame can be followed by
+//! valid frames, because any subset of the unsynced sectors can survive a power cut. Each frame
+//! therefore records how far the log had been synced when the frame was written:
+//! - An unreadable frame is corrupt if a later frame shows that it had been synced. Recovery
+//!   reports a gap and continues after the gap.
+//! - Otherwise the frame is torn, and the log ends there. Nothing from there on was acknowledged.
 //!
 //! Invariants:
 //! - Frames that one recovery discarded are never accepted by a later recovery, even if they look

@@ -14,8 +14,8 @@
 //! - Only whole revisions are delivered.
 //! - A watcher advances only past events that its client stream accepted.
 //! - Unsynced watchers wait in a queue, and are served in its order.
-//! - A scan holds a bounded number of bytes. A watcher is canceled for exceeding that bound only if
-//!   its own events in a single revision do not fit.
+//! - A scan holds a bounded number of bytes. The bound causes a watcher to be canceled only if one
+//!   revision's events for that watcher alone exceed it.
 //!
 //! Source: etcd's `server/storage/mvcc/watchable_store.go`.
 

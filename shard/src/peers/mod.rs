@@ -1,20 +1,18 @@
-//! Manages the connections to the other members: one per peer for Raft, dialed by either side, and
-//! extra ones for snapshots. Messages are delivered to the replica (this member's Raft node and
-//! store) as [`PeerEvent`]s and are not interpreted here.
+//! Manages the connections to the other members: one per peer for Raft, and extra ones for
+//! snapshots. Messages are delivered to the replica (this member's Raft node and store) as
+//! [`PeerEvent`]s and are not interpreted here.
 //!
-//! A cluster can hold several keyspaces, which are independent stores with their own Raft groups.
-//! All keyspaces of a member share one peer port.
+//! All of a member's keyspaces (independent stores with their own Raft groups) share one peer port.
+//! An incoming connection moves to the thread that runs its keyspace before anything is sent on it.
 //!
 //! Invariants:
 //! - No message from a peer is delivered before this member has recorded the peer's identity
 //!   durably in the WAL. The identity includes the random ID of the peer's data directory and the
 //!   number of times the peer has started.
-//! - Of two connections between the same members, the one dialed by the member with the smaller ID
-//!   is kept.
+//! - Either side may dial the Raft connection. If both do, the connection dialed by the member with
+//!   the smaller ID is kept.
 //! - A message that was sent before either side restarted is never delivered.
 //! - A disconnected member is redialed indefinitely, at a bounded rate.
-//! - An incoming connection moves to the thread that runs its keyspace before anything is sent on
-//!   it.
 //!
 //! Source: docs/design/replication.md.
 

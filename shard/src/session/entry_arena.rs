@@ -1,9 +1,9 @@
 //! Allocates the buffers for proposed log entries from shared chunks, to avoid one allocation per
 //! put.
 //!
-//! A chunk is freed only with its last entry. That rarely wastes memory, because the entries
-//! proposed in one pass of the event loop are logged or sent to the leader together, and freed at
-//! about the same time.
+//! A chunk stays allocated until all of its entries are freed. That rarely wastes memory, because
+//! the entries proposed in one pass of the event loop are freed at about the same time: they are
+//! logged, or sent to the leader, together.
 //!
 //! Invariants:
 //! - An entry's bytes never move and never overlap another entry's.

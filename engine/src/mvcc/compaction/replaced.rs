@@ -1,17 +1,14 @@
-//! The last phase of compaction: frees the old values that were overwritten or deleted at exactly
-//! the compact revision.
+//! The last phase of compaction: frees the values from earlier revisions that were overwritten or
+//! deleted at exactly the compact revision.
 //!
 //! Each watch event is stored together with the previous version of its key. Compaction keeps the
-//! events at the compact revision, so that a watch can start there. That watch never receives
-//! previous versions for those events, so this phase removes them. Otherwise, deleting most keys of
-//! a full store and compacting at that revision would leave all the deleted values on disk.
+//! events at the compact revision, so that a watch can start there. Those events are delivered
+//! without their previous versions, so this phase can remove the versions.
 //!
 //! Invariants:
 //! - The events, their order and their keys do not change.
-//! - A previous version stays if it was itself written at the compact revision, because the event
-//!   that wrote it may have no other copy of the value.
 //! - The phase runs in bounded steps. A step's effect depends only on the store's contents and on
-//!   the position at which the step starts, called the *mark*.
+//!   the step's starting position (the *mark*).
 //!
 //! Source: `docs/format/versions.md`.
 
@@ -42,6 +39,9 @@ struct StepPlan {
 
 /// Removes the replaced versions of some events from `mark` on. Returns the new mark, which is
 /// the revision's last position when all are done.
+///
+/// Without this phase, deleting most keys of a full store and compacting at that revision would
+/// leave all the deleted values on disk.
 pub(crate) fn step<M: PageMap>(
     trees: &mut Trees<M>,
     mark: Position,
@@ -133,6 +133,9 @@ fn plan_range_tombstone<M: PageMap>(
 }
 
 /// Plans a step over the revision's events, starting at `mark`.
+///
+/// A previous version stays if it was itself written at the compact revision, because the event
+/// that wrote it may have no other copy of the value.
 fn plan_events<M: PageMap>(trees: &Trees<M>, mark: Position) -> Result<StepPlan, Corruption> {
     let mut plan = StepPlan::default();
     let mut cursor = trees.history.cursor(&trees.store);

@@ -3,8 +3,7 @@
 //!
 //! For a request at revision R, versions are hashed in revision order, in two phases:
 //! - Phase 1 hashes the versions that were written at or before the compact revision and are still
-//!   live at R. As a special case, if the store has no live key at R, it hashes the versions that
-//!   were live at the compact revision.
+//!   live at R.
 //! - Phase 2 hashes every version written after the compact revision, up to R.
 //!
 //! Source: etcd's `server/storage/mvcc/hash.go`.
@@ -48,6 +47,9 @@ pub struct HashRead {
 #[derive(Clone, Debug)]
 enum Phase {
     /// Feeds the versions up to the compact revision.
+    ///
+    /// If the store has no live key at the requested revision, this phase feeds the versions that
+    /// were live at the compact revision.
     Old(VersionsRead),
     /// Feeds history from here.
     Events(Position),

@@ -1,10 +1,10 @@
 //! Decodes HPACK header blocks.
 //!
 //! Three caches make repeated headers cheap:
-//! - The caller can store a number, the *tag*, with each HPACK table entry. When the client refers
-//!   to that entry again, the caller recognises the header by its tag, without comparing strings.
-//! - Known `:path` literals are cached in encoded form, because clients built on the h2 crate send
-//!   the path unindexed and Huffman-coded with every call.
+//! - The caller can store a numeric *tag* with each HPACK table entry. When the client refers to
+//!   that entry again, the caller recognises the header by its tag, without comparing strings.
+//! - The `:path` values that the caller recognises are cached in encoded form. Clients built on the
+//!   h2 crate send the path unindexed and Huffman-coded with every call.
 //! - A block that is identical to the previous one need not be decoded at all; see
 //!   [`Decoder::repeated`].
 //!

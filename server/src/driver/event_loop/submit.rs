@@ -2,9 +2,8 @@
 //! file and password jobs for the worker threads.
 //!
 //! One call of the state machine (a *step*) returns a list of such requests (*effects*), which this
-//! module processes in order. Outgoing data is queued until the last effect, so that each
-//! connection needs one system call per step. If few connections have data, it is sent before the
-//! WAL write starts. Otherwise the WAL write starts first.
+//! module processes in order. Outgoing data is queued until all the effects have been processed, so
+//! that each connection needs one system call per step.
 
 use shard::effect::{Effect, SegmentOrigin};
 use shard::input::Input;

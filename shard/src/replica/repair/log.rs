@@ -1,18 +1,14 @@
 //! Fills holes in this member's Raft log (entries lost to disk corruption) with entries from other
-//! members, before this member takes part in Raft.
+//! members.
 //!
 //! Two logs that have the same entry, by index and term, agree on everything before it. So a peer
-//! can fill a hole if it has the entry that follows the hole. If the hole is at the end of the log,
-//! the peer must have the last lost entry, whose index and term are still known. All connected
-//! members are asked, because the local member list may be out of date.
+//! can fill a hole if it has the entry that follows the hole. If the lost entries turn out never to
+//! have been committed, this member instead replaces its entries after its last checkpoint with
+//! those of the most up-to-date other voter.
 //!
 //! Invariants:
-//! - Until the repair is durable, this member neither votes nor acknowledges entries. It still
-//!   sends its intact entries to members that are repairing their own logs.
-//! - The repair stops trying to fill a hole only if every other voter has sent all the requested
-//!   entries that it has, no voter can fill the hole, and the membership has not changed.
-//! - Such a hole means that the lost entries were never committed. This member then replaces all
-//!   its entries after its last checkpoint with those of the most up-to-date other voter.
+//! - Until the repair is durable, this member neither votes nor acknowledges entries.
+//! - Members that are repairing their logs still send their intact entries to each other.
 //!
 //! Source: Raft thesis, section 3.5; docs/design/repair.md.
 
@@ -71,6 +67,10 @@ enum Phase {
     /// Searching for a peer whose log matches the entry after each hole.
     Fill,
     /// No peer's log matches, so all of the peers' entries after the checkpoint are being fetched.
+    ///
+    /// This phase begins only if every other voter has sent all the requested entries that it has,
+    /// and the membership has not changed. A hole that no peer can fill then proves that the lost
+    /// entries were never committed.
     Replace,
     /// The repaired entries are being written to the WAL.
     Write { raft: Box<RaftNode>, queue: VecDeque<Entry>, replaces: bool },
@@ -148,6 +148,8 @@ impl LogRepair {
     }
 
     /// The entry that a peer's log must contain for its entries to fill `hole`.
+    /// This is the entry after the hole. For a hole at the end of the log, it is the last lost
+    /// entry, whose index and term are still known.
     fn anchor(&self, hole: (u64, u64)) -> EntryId {
         self.rest.get(&(hole.1 + 1)).map_or(self.last, Entry::id)
     }
@@ -363,6 +365,8 @@ impl LogRepair {
         (1 < out.len() || is_end).then_some(())
     }
 
+    /// Sends the requests that are due. To fill a hole, all connected members are asked, because
+    /// the local member list may be out of date.
     fn send_requests<M: PageMap>(&mut self, cx: &Context<M>, peers: &mut Peers, fx: &mut Effects) {
         let (_, last) = self.range();
         for member in cx.members.connected() {

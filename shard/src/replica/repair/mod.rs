@@ -5,15 +5,14 @@
 //! | the WAL lacks entries at startup | `log` fetches them; `entry_server` serves them on the peer |
 //! | a page is corrupt | `pages` fetches it from a member that has the same page |
 //! | a corrupt page has not been read yet | `scrub` finds it by reading all pages after startup |
-//! | applying a log entry hits a corrupt page | `replay` returns to the store's last durable state and applies the entries again |
+//! | applying a log entry hits a corrupt page | `replay` resets the store to its last durable state and applies the entries again |
 //! | a page needed at startup is corrupt | `opening` delays startup until it is repaired |
-//! | no member has the lost entries or pages any more | `reseed` starts from a peer's snapshot |
+//! | no member has the lost entries or pages any more | `reseed` replaces this member's store with a peer's snapshot |
 //! | a page cannot be repaired | `alarm` raises a CORRUPT alarm for this member alone |
 //! | the store differs from the majority's, or the log cannot be applied | `outage` replaces the store with a peer's, or stops serving |
 //! | the data directory was restored from an older copy | `rollback` keeps the member from voting until it has caught up |
 //!
-//! Invariant: a member uses only data that it can verify, both when it serves requests and when it
-//! votes in an election.
+//! Invariant: a member never serves requests or votes on the basis of data that it cannot verify.
 //!
 //! Source: docs/design/repair.md.
 
