@@ -1,10 +1,10 @@
-//! Locks the directory that holds a member's write-ahead logs (WALs), and checks that it belongs to
-//! this member. It is the data directory, unless `--wal-dir` names another.
+//! Locks the directory that holds a member's write-ahead logs (WALs), and checks that the directory
+//! belongs to this member. The WALs are in the data directory, unless `--wal-dir` names another.
 //!
 //! Invariants:
 //! - Two processes never use the same directory.
 //! - A `--wal-dir` directory belongs to the first member that uses it, and every other member is
-//!   refused. A file in it identifies the owner by the random ID of the owner's data directory.
+//!   refused. The owner is recorded in a file that holds the random ID of its data directory.
 //! - A missing WAL, such as one on an unmounted disk, is an error. It is never silently replaced by
 //!   an empty one.
 //!

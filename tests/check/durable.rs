@@ -1,13 +1,11 @@
-//! Checks that no acknowledged write is lost, that none is applied twice, and that every revision
-//! has a cause, in a simulator run.
+//! Checks a simulator run for lost writes, writes applied twice, and revisions without a cause.
 //!
 //! The inputs are the recorded client calls and the events received by a watch on all keys. Each
 //! revision must have exactly one of these causes:
-//! - an acknowledged call whose request, evaluated at the previous revision by the reference model
-//!   of etcd (`model`), gives exactly the revision's events and the call's response;
-//! - the expiry or revocation of a lease, which deletes all of that lease's keys and nothing else;
-//!   or
-//! - a call with an unknown outcome. Each such call explains at most one revision, and any valid
+//! - An acknowledged call. The reference model of etcd (`model`) evaluates its request at the
+//!   previous revision, and must produce exactly the recorded events and response.
+//! - The expiry or revocation of a lease. It must delete all of that lease's keys and nothing else.
+//! - A call with an unknown outcome. Each such call explains at most one revision, and any valid
 //!   assignment of calls to revisions is accepted.
 
 use std::collections::{BTreeMap, BTreeSet};

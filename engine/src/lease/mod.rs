@@ -1,18 +1,17 @@
-//! Stores the replicated part of leases: one record per lease, and one *attachment* per key that
-//! uses it. Both are in the system tree, the B+tree that holds the store's metadata.
+//! Stores the replicated part of leases in the system tree, the B+tree that holds the store's
+//! metadata. Each lease has one record, and one *attachment* per key that uses the lease.
 //!
 //! The leader decides when a lease has expired and proposes the revoke.
 //!
-//! From cluster version 2 on, a lease's record also holds the time of its last renewal. That time
-//! is measured on the *lease clock*, which only `LeaseTick` log entries advance. The clock never
-//! runs faster than real time and stops while there is no leader, so it never overstates a lease's
-//! age.
+//! In clusters of version 2 or later, a lease's record also holds the time of its last renewal.
+//! That time is measured on the *lease clock*, which only `LeaseTick` log entries advance. The
+//! clock never runs faster than real time and stops while there is no leader, so it never
+//! overstates a lease's age.
 //!
 //! Invariants:
 //! - Every live key with a lease is attached to that lease.
-//! - Deleting a key removes its attachment, except in a large range deletion. Such a deletion cuts
-//!   a whole subtree (a *range tombstone*) out of the tree of keys. The attachments of those keys
-//!   remain until the subtree is compacted.
+//! - A deleted key has an attachment only if a large range deletion removed the key. Such a
+//!   deletion leaves the attachments for compaction to remove.
 //! - A lease's attachments are stored in key order.
 //!
 //! Source: `docs/format/versions.md`.

@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! - A jump leads to an older change of the same key.
-//! - A read of a past state follows a jump only if the jump leads to a change made after that
-//!   state. Such a change cannot have been compacted.
+//! - A read follows only jumps to changes that are newer than the state being read. It therefore
+//!   never reaches a compacted change.
 //! - Jumps affect only the speed of a read, never its result.
 //!
 //! Source: `docs/format/versions.md`; Myers, An applicative random-access stack (1983).

@@ -1,9 +1,9 @@
-//! Buffers a replica's metric updates until they can be published to its thread's `Metrics`, which
-//! the code that records the updates cannot access.
+//! Buffers a replica's metric updates and publishes them to its thread's `Metrics`. The buffer is
+//! needed because the code that records an update has no access to `Metrics`.
 //!
-//! This module also tracks the snapshot transfers in progress, to count and time them. A transfer
-//! begins with the receiver's first request for pages, and may span several connections. It ends
-//! when the receiver has installed the snapshot or has been silent for too long (`ABANDONED_US`).
+//! This module also counts and times snapshot transfers. A transfer begins with the receiver's
+//! first request for pages, and may span several connections. It ends when the receiver has
+//! installed the snapshot or has been silent for too long (`ABANDONED_US`).
 //!
 //! Invariants:
 //! - Each update is published exactly once, at the end of the current pass of the event loop.

@@ -4,10 +4,8 @@
 //! keys into a separate tree, a *range tombstone*. The cursor therefore merges the `keys` tree with
 //! all range tombstones created after R.
 //!
-//! A key that was deleted and written again can be in several of these trees. The cursor then uses
-//! the oldest tombstone that contains the key, because that is the first deletion after R to have
-//! moved it. The version found there may still be newer than R, so the caller may have to go back
-//! to an earlier version.
+//! The cursor yields each key once, with a version that may be newer than R. The caller goes back
+//! from that version to the version at R.
 
 use std::cmp::Ordering;
 
@@ -80,6 +78,10 @@ impl<'s, M: PageMap> KeysAt<'s, M> {
     }
 
     /// Selects the smallest key. On a tie, the oldest range tombstone wins.
+    ///
+    /// A key that was deleted and written again can be in several trees. The oldest tombstone holds
+    /// the key as it was before the first of those deletions, so its version is the closest to the
+    /// cursor's revision.
     fn choose(&mut self) -> Result<bool, Corruption> {
         let mut least = if self.current.is_on_entry() { Some(self.current.key()?) } else { None };
         self.selected = None;

@@ -1,15 +1,13 @@
 //! Decodes a `TxnRequest`, including nested transactions.
 //!
 //! A transaction with several faults must get the error that etcd would report first, so validation
-//! runs after the whole transaction is decoded. Until then, a placeholder ([`check::placeholder`])
-//! stands in for each invalid operation that the server's request types (the [`api`] crate) cannot
-//! represent. These are empty operations and ranges with an unknown sort order.
+//! runs only after the whole transaction is decoded.
 //!
-//! Invariants:
-//! - A transaction that contains a placeholder is never returned.
-//! - Of an overlong list of comparisons or operations, the decoder keeps only enough for validation
-//!   to refuse it: the length limit plus one. Otherwise a message of empty operations would take
-//!   fifty times its size in memory.
+//! The server's request types (the [`api`] crate) cannot represent an empty operation or a range
+//! with an unknown sort order. The decoder stores a placeholder ([`check::placeholder`]) for such
+//! an operation, and validation then refuses the transaction.
+//!
+//! Invariant: a transaction that contains a placeholder is never returned.
 
 use api::status::Status;
 use api::{
@@ -111,6 +109,9 @@ impl TxnDecoder {
     }
 
     /// Appends an element, unless the list already has one more than the limit.
+    ///
+    /// That is enough for validation to refuse the list. If every element were kept, a message of
+    /// empty operations would take fifty times its size in memory.
     fn push<T>(&mut self, list: &mut Vec<T>, element: T) -> Result<(), Malformed> {
         self.has_deferred_error |= self.ops_max <= list.len();
         if self.ops_max < list.len() {

@@ -1,12 +1,13 @@
 //! Encodes a large protobuf response piece by piece, so that the caller can produce it only as fast
 //! as the client reads it.
 //!
-//! Protobuf puts each length before the data, so all sizes are computed first. Small fields are
-//! encoded up front, and each key-value only when the piece that contains it is requested.
+//! Protobuf puts each length before the data, so all sizes are computed up front. The small fields
+//! are also encoded then. A key-value is encoded only when the caller requests the piece that
+//! contains it.
 //!
 //! Invariants:
 //! - The concatenated pieces equal the response encoded all at once.
-//! - The total size of the pieces is known before the first one is encoded.
+//! - The size of the whole response is known before the first piece is requested.
 
 use std::collections::VecDeque;
 

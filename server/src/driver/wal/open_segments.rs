@@ -1,9 +1,9 @@
-//! Keeps the open segment files of a WAL writer, and chooses how a write to each becomes durable.
+//! Keeps the open segment files of a WAL writer, and chooses how to make each file's writes
+//! durable.
 //!
-//! A write followed by fdatasync is durable on every file system. A write with `RWF_DSYNC` saves a
-//! disk command and a wake-up if the disk has no volatile cache or supports FUA (force unit
-//! access). Not every file system honours the flag: FUSE completes an asynchronous direct write
-//! without sending FSYNC.
+//! By default, fdatasync follows each write. The faster alternative is a single write with
+//! `RWF_DSYNC`. It is chosen for direct I/O to a disk that has no volatile cache or supports FUA
+//! (force unit access).
 //!
 //! Invariants:
 //! - `RWF_DSYNC` is used only on ext4 and XFS, which are known to honour it.
@@ -42,6 +42,10 @@ pub enum SyncMode {
 
 impl SyncMode {
     /// The fastest mode that is known to be safe for `file`.
+    ///
+    /// fdatasync is safe on every file system. `RWF_DSYNC` saves a disk command and a wake-up, but
+    /// not every file system honours it: FUSE completes an asynchronous direct write without
+    /// sending FSYNC.
     fn of(file: &File) -> SyncMode {
         let (Ok(flags), Ok(stat), Ok(file_system)) =
             (fcntl_getfl(file), fstat(file), fstatfs(file))

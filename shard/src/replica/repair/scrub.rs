@@ -1,9 +1,10 @@
-//! The scrub: a background pass that reads every page of the store and verifies its checksum. It
-//! runs at startup, after a snapshot is installed, and after a page could not be repaired.
+//! The scrub: a background pass that verifies the checksum of every page of the store, to find
+//! corrupt pages before a client needs them. It runs at startup, after a snapshot is installed, and
+//! after a page could not be repaired.
 //!
-//! The scrub finds corrupt pages before a client needs them. While a scrub is running, the store is
-//! not known to be intact. During that time `write/preflight.rs` verifies the pages that a write
-//! needs before the write is proposed, which costs one extra tree search per write.
+//! Until the scrub ends, the store is not known to be intact. A separate check
+//! (`write/preflight.rs`) protects writes in the meantime: it verifies the pages that a write needs
+//! before the write is proposed. That check costs one extra tree search per write.
 //!
 //! Invariants:
 //! - A scrub ends only when every page in use has been verified.

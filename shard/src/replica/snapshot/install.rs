@@ -1,16 +1,13 @@
 //! Installs a received snapshot: copies its pages from a temporary *staging file* into the store's
 //! file, and then opens the store.
 //!
-//! Invariants:
-//! - The staging file is made durable first, then a WAL record that announces the install, then the
-//!   copied pages, and last the meta page that points to those pages.
-//! - The store is opened only after the meta page is durable.
-//! - Once the install is announced, nothing reads the store and no entry is applied until the new
-//!   store is open.
-//! - After a crash at any point, the next start repeats the copy or finds it complete.
+//! An install that replaces the Raft log makes four things durable, in this order: the staging
+//! file, a WAL record that announces the install, the copied pages, and the meta page that points
+//! to those pages. After a crash, the next start repeats the announced copy or finds it complete.
 //!
-//! A snapshot that only replaces corrupt pages, and leaves the log intact, is installed without the
-//! WAL record. After a crash during that install, the store is still corrupt and is replaced again.
+//! Invariants:
+//! - The store is opened only after the meta page is durable.
+//! - During an install, nothing reads the store and no entry is applied.
 
 use engine::engine::OpenError;
 use engine::page::checkpoint::PageBytes;

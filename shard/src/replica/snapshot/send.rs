@@ -5,8 +5,7 @@
 //! - A request names each page together with its expected checksum. If the local page has a
 //!   different checksum, the response says that the page is gone.
 //! - Pages are sent at a bounded rate, so that replication and client requests continue.
-//! - A request is dropped if the request queue is full. If it arrived on a connection that is used
-//!   only for a snapshot, that connection is closed.
+//! - Page requests wait in a bounded queue, and are dropped when the queue is full.
 //! - If a follower stops fetching its snapshot, the snapshot is reported to Raft as failed.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -123,6 +122,9 @@ impl Sender {
     }
 
     /// Queues a request for pages.
+    ///
+    /// If the queue is full, the request is dropped. If its connection is used only for a snapshot,
+    /// that connection is also closed.
     #[cold]
     #[inline(never)]
     pub fn on_page_request<M: PageMap>(

@@ -5,10 +5,10 @@
 //! - Proposals are numbered consecutively.
 //! - Applying an entry completes a proposal only if this member proposed the entry since its last
 //!   restart.
-//! - Each proposal completes exactly once: when its entry is applied, when it is lost, or at its
-//!   deadline.
-//! - At most `PROPOSALS_PENDING_MAX` client proposals wait at a time. A completed proposal stops
-//!   counting at once, even if an older proposal is still waiting.
+//! - Each proposal completes exactly once: when its entry is applied, when it is known that the
+//!   entry will never be applied, or at its deadline.
+//! - A client's proposal is accepted only while fewer than `PROPOSALS_PENDING_MAX` proposals are
+//!   incomplete.
 
 use std::collections::VecDeque;
 

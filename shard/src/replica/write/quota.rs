@@ -3,9 +3,8 @@
 //! The quota counts pages in use rather than the size of the file. Freed pages are reused, so no
 //! defragmentation is needed to get back under the quota.
 //!
-//! Invariant: a client receives the error for a refused write only after the alarm has been raised,
-//! so listing the alarms afterwards shows NOSPACE. If raising the alarm fails, the error is still
-//! sent.
+//! The error for a refused write is held back until the attempt to raise the alarm has ended. A
+//! client that then lists the alarms normally sees NOSPACE.
 
 use api::AlarmType;
 use engine::page::map::PageMap;
