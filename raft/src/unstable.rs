@@ -1,11 +1,13 @@
 //! Tracks the log writes that the Raft node has handed to its caller, until the caller reports them
 //! as durable.
 //!
+//! Several writes may be pending at once. Each write remembers its last entry, which determines how
+//! far the log is durable when the write completes.
+//!
 //! Invariants:
 //! - The last durable index <= the last index handed out for writing <= the last index of the log.
-//! - Several writes may be pending, and each records the last entry that it contains.
-//! - A pending write that contains a truncated entry marks no entry as durable when it completes.
-//!   The log may by then hold an entry with the same index and term that still has to be written.
+//! - If log truncation removes any entry of a pending write, completing that write does not advance
+//!   the durable index.
 
 use std::collections::VecDeque;
 
@@ -97,7 +99,8 @@ impl Unstable {
     }
 
     /// Records that the entries from `from` on are being replaced. Pending writes that reach them
-    /// no longer confirm any entries.
+    /// no longer confirm any entries. Comparing index and term on completion would not be enough:
+    /// the log may by then hold an entry with the same index and term that is not yet written.
     pub(crate) fn truncate_from(&mut self, from: Index) {
         let kept = from.previous();
         self.submitted = self.submitted.min(kept);

@@ -1,15 +1,13 @@
 //! Prepares the writes of a checkpoint: checksums the modified (dirty) pages, and builds the
-//! freelist pages and the meta page, which holds the tree roots. It also reads the freelist back
-//! when a checkpoint is opened.
+//! freelist pages and the meta page, which holds the tree roots. This module also reads the
+//! freelist back when a checkpoint is opened.
 //!
 //! A parent stores its children's checksums, so the dirty pages are checksummed in one bottom-up
-//! pass, which may be spread over several calls.
+//! pass, which may span several calls. The store checksums some leaves earlier, if they are
+//! unlikely to change again.
 //!
 //! Invariants:
-//! - Only leaves may be checksummed ahead of the pass. The store does that for leaves that are
-//!   unlikely to change again.
-//! - Every dirty page is reachable by exactly one path from the tree roots, unless it is an
-//!   overflow page of a long key or value.
+//! - Branch pages are checksummed only during the pass.
 //! - A checksummed page refers only to checksummed pages.
 //! - No page changes from the start of the pass until the checkpoint's writes are prepared.
 
@@ -62,6 +60,9 @@ const CHECKSUM_WORK: u64 = 8;
 
 /// Checksums up to `pages_max` pages and returns true when all dirty pages are done. No page may
 /// change after the first call.
+///
+/// The pass relies on each dirty tree page being reachable by exactly one path from the roots.
+/// That need not hold for the overflow pages of a long key or value.
 pub(super) fn checksum_some<M: PageMap>(
     store: &mut Store<M>,
     trees: &[Tree],

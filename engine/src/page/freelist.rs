@@ -1,18 +1,14 @@
-//! The page allocator: tracks which pages are free or about to become free, and chooses the next
-//! one to use.
+//! The page allocator: tracks which pages are free, and chooses the next page to use.
 //!
-//! An *interval* is the span between two checkpoints. A freed page that a checkpoint still refers
-//! to is *pending*: it cannot be reused yet. The allocator stores its own state in copy-on-write
-//! pages. The checkpoint's meta page refers to index pages, which refer to bitmap pages, which hold
-//! one bit per page (1 is free).
+//! A freed page that a checkpoint still refers to is *pending*: it cannot be reused yet. Free pages
+//! are recorded on disk in copy-on-write bitmap pages, with one bit per page (1 is free). A
+//! checkpoint's meta page refers to index pages, which list the bitmap pages.
 //!
 //! Invariants:
 //! - A page is in exactly one state: used, free or pending.
-//! - If a checkpointed page is freed in interval N, it is pending until interval N + 1 ends.
+//! - A pending page becomes free at the second checkpoint after it was freed.
 //! - The lowest free page number is allocated first.
-//! - An allocation of several consecutive pages uses free pages only if one bitmap page tracks them
-//!   all. Otherwise it takes pages at the end of the file.
-//! - Which page is allocated depends only on the sequence of calls.
+//! - Allocation is deterministic: the same sequence of calls yields the same pages.
 
 use super::layout::{PAGE_CONTENT_BYTES, PageRef};
 use super::limits::{BITMAP_PAGES, INDEX_BITMAPS, META_INDEXES_MAX, PAGES_MAX, RUN_PAGES_MAX};
@@ -181,7 +177,8 @@ impl Freelist {
         }
     }
 
-    /// Takes `pages` contiguous pages.
+    /// Takes `pages` contiguous pages. A run of free pages is used only if it lies within one
+    /// bitmap page. If there is no such run, the pages come from the end of the file.
     pub fn take_run(&mut self, pages: u32) -> PageNumber {
         assert!(1 <= pages);
         assert!(pages <= RUN_PAGES_MAX);

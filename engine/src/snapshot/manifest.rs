@@ -1,13 +1,13 @@
 //! Encodes and decodes the manifest that describes a received snapshot.
 //!
-//! A snapshot is a copy of the sender's on-disk store (a checkpoint), without the pages that the
-//! receiver already has. The received pages wait in a *staging file* until they are installed as
-//! the receiver's store. The manifest names the checkpoint and lists the pages in that file.
+//! A snapshot transfers the sender's on-disk store (a checkpoint). The receiver fetches the pages
+//! that it lacks into a *staging file*, and then installs them in its own store. The manifest names
+//! the checkpoint and lists the pages in the staging file.
 //!
 //! Invariants:
-//! - The manifest and the pages are synced before the install is recorded in the WAL.
-//! - That WAL record identifies the manifest by checksum, so the install can start again after a
-//!   crash.
+//! - The manifest and the pages are synced before the WAL records the installation.
+//! - That WAL record identifies the manifest by checksum, so the installation can start again after
+//!   a crash.
 //! - Decoding verifies a checksum over the whole manifest.
 //! - Integers are little-endian.
 //!

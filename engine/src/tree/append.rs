@@ -1,15 +1,15 @@
 //! A fast path for appending entries at the right edge of a B+tree. The history tree, which records
 //! every change of a key, grows only this way.
 //!
-//! An [`Edge`] caches the path to the last leaf, and is *open* while it holds that path. Branches
-//! store the entry count of each child. Most appends skip updating those counts, which are
-//! corrected when the leaf is full or the edge is closed.
+//! An [`Edge`] caches the path to the last leaf, and is *open* while it holds that path. A tree
+//! stores its total number of entries, and each branch stores the number under each child. Most
+//! appends defer updating these counts until the leaf is full or the edge is closed.
 //!
 //! Invariants:
 //! - While an edge is open, the tree changes only by appends through that edge, and no checkpoint
 //!   begins.
-//! - The tree's total and every count above the last leaf lag by exactly the number of appends that
-//!   are not counted yet.
+//! - The total, and each count on the cached path, is too low by exactly the number of deferred
+//!   updates.
 
 use super::change::{Delta, VisitDelta, leaf_depth};
 use super::regroup::{self, Edit};

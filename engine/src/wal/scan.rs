@@ -1,10 +1,10 @@
 //! Finds *frames* (checksummed batches of records) in the files of the write-ahead log. A frame is
-//! found by the header in its first block, or by the copy of that header in its last block. Whether
-//! the frames form an unbroken sequence is for the caller to check.
+//! found by the header in its first block, or by the copy of that header in its last block. The
+//! caller must check that the frames form an unbroken sequence.
 //!
 //! Invariants:
-//! - A header records a log ID and its frame's position. It is returned only if the ID is this
-//!   log's and the frame was found at that position.
+//! - The scanner accepts a frame only if its header holds this log's ID and the position at which
+//!   the frame was found.
 //! - A block that the device cannot read is treated as zeros, so it counts as corruption and not as
 //!   an I/O error.
 

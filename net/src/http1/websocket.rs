@@ -1,8 +1,9 @@
-//! WebSocket support for [`Http1`]: the upgrade handshake, parsing the client's messages, and
-//! sending each chunk of the response as a text message.
+//! WebSocket support for [`Http1`]: performs the upgrade handshake, parses the client's messages,
+//! and sends each chunk of the server's response as a text message.
 //!
-//! A message is collected in the request body buffer, so the same size and time limits apply. Pings
-//! get a pong without involving the caller. Text messages are not checked for valid UTF-8 here.
+//! A client's message is collected in the buffer for HTTP request bodies, and has the same size and
+//! time limits as a request body. This module replies to pings itself. It does not check that text
+//! messages are valid UTF-8.
 //!
 //! Invariants:
 //! - Memory is used only for bytes that have arrived, whatever size a frame declares.

@@ -2,8 +2,8 @@
 //! identity and the protocol versions that it supports. The accepting side may send a *refusal*
 //! instead of its hello.
 //!
-//! An old member must be able to see which cluster a newer member wants to reach, and to send a
-//! refusal that the newer member can decode.
+//! Parts of the format are the same in all versions. An old member can therefore see which cluster
+//! a newer member wants to reach, and can send it a refusal that it understands.
 //!
 //! Invariants:
 //! - Every version has the same frame header, and starts a connection with the same magic bytes.

@@ -1,14 +1,14 @@
 //! Collects the raw value of each flag from the command line, the environment or a configuration
 //! file.
 //!
-//! The command line overrides the environment, which overrides the defaults. A configuration file
-//! replaces both the command line and the environment. The command line follows the rules of Go's
-//! `flag` package: one dash or two, `-name=x` or `-name x`, a bare switch means true, and the last
-//! occurrence wins.
+//! If a configuration file is given, flag values on the command line and in the environment are
+//! ignored. Otherwise the command line overrides the environment, which overrides the defaults.
 //!
-//! Invariants:
-//! - Every name in [`Values`] is the name of a flag declared in the `flags` module. An alias is
-//!   replaced by that name before the value is stored.
+//! The command line follows the rules of Go's `flag` package: one dash or two, `-name=x` or `-name
+//! x`, a bare switch means true, and the last occurrence wins.
+//!
+//! Invariant: [`Values`] stores each value under the flag's name as declared in the `flags` module,
+//! never under an alias.
 
 use std::collections::BTreeMap;
 

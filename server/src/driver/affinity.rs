@@ -2,10 +2,10 @@
 //!
 //! Invariants:
 //! - Only the event-loop threads (called cores) are pinned.
-//! - A worker thread may run on every CPU of the process. It resets the affinity mask that it
-//!   inherited, because the thread that started it may be pinned.
-//! - Members on the same host try to pin their first event-loop thread to different CPUs, because
-//!   that thread is a member's busiest.
+//! - A worker thread may run on every CPU available to the process, even if a pinned thread started
+//!   it.
+//! - A member's first core is its busiest thread. Members on the same host therefore try to pin
+//!   their first cores to different CPUs.
 //!
 //! Source: sched_setaffinity(2); unix(7), abstract sockets.
 

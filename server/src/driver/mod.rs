@@ -1,15 +1,15 @@
 //! The driver: performs all I/O for the server's deterministic state machine, the shard.
 //!
-//! A member has several event-loop threads (called cores), each with its own shard. The loop turns
-//! socket, disk and timer events into the shard's inputs, and carries out the actions that the
-//! shard requests (its effects).
+//! A member has several event-loop threads (called cores), each with its own shard. Each core turns
+//! socket, disk and timer events into its shard's inputs, and carries out the actions (*effects*)
+//! that the shard requests.
 //!
 //! `portable` and `uring` are the two entry points. They share `event_loop` and differ only in how
 //! they write the WAL. `net`, `wal` and `pages` do the socket and file I/O, `workers` runs blocking
 //! jobs on other threads, and `mesh` connects the cores.
 //!
-//! The driver decides nothing about replication or data. It decides only how to schedule I/O, such
-//! as how much to read per pass of the loop and whether to send or write first.
+//! The driver decides nothing about replication or data. It only schedules I/O: for example, how
+//! much to read per pass of the loop, and whether network sends or disk writes go first.
 //!
 //! Source: docs/design/runtime.md.
 

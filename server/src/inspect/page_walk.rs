@@ -1,11 +1,11 @@
-//! Walks the pages of a checkpoint (the B+trees as written to disk at one log index). It continues
-//! past corrupt pages, so that `corestone inspect` can report all of them.
+//! Walks the pages of a checkpoint (the B+trees as written to disk at one log index). The walk
+//! continues past corrupt pages, so that `corestone inspect` can report all of them.
 //!
-//! A long key or value is stored in consecutive pages called an *overflow run*. The walk omits
-//! three checks, for which [`super::pages`] runs the storage engine's own verification:
-//! - that keys are in order;
-//! - that each overflow run is owned by one tree entry;
-//! - that the overflow runs of metadata values, such as leases, users and members, are intact.
+//! Three checks are left to the storage engine's own verification, which [`super::pages`] runs
+//! after the walk:
+//! - Keys are in order.
+//! - The overflow pages of a long key or value belong to only one tree entry.
+//! - The overflow pages of metadata values, such as leases, users and members, are intact.
 //!
 //! Source: docs/format/page.md and docs/format/versions.md.
 

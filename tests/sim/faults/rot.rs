@@ -2,13 +2,12 @@
 //! its B+tree page file.
 //!
 //! Invariants:
-//! - Only one member per simulator run is affected (`Plan::corrupt_member`). The other members
-//!   therefore keep every committed entry, and a quorum of members keep their terms and votes.
-//! - Each WAL frame (one checksummed write) is hit at most once. A frame stores its header twice,
-//!   so one copy survives.
-//! - The newest WAL frames are never hit, because recovery would take the corruption for a torn
-//!   write. It recognizes a frame as corrupt only if a later frame records that the frame was
-//!   synced.
+//! - Only one member per simulator run is corrupted (`Plan::corrupt_member`). The others, which
+//!   form a quorum, keep their committed entries, terms and votes.
+//! - Each WAL frame (one checksummed write) is corrupted at most once, so one of the two copies of
+//!   its header survives.
+//! - The newest WAL frames are never corrupted. Until a later frame records them as synced,
+//!   recovery would mistake their corruption for a torn write.
 //!
 //! Source: docs/design/repair.md.
 

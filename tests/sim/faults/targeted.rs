@@ -1,12 +1,11 @@
 //! Injects targeted faults into a simulator run: short sequences of partitions, pauses and crashes
 //! aimed at the leader or a candidate at critical moments.
 //!
-//! Independent random faults rarely coincide in the way that consensus bugs need. For example,
+//! Independent random faults rarely coincide in the way that exposes a consensus bug. For example,
 //! suppose that a member forgets its vote in a crash. That bug shows only if the election's winner
-//! disappears before its first entry, and a second candidate then campaigns in the same term.
+//! disappears before replicating any entry, and a second candidate then campaigns in the same term.
 //!
-//! Invariants:
-//! - Every sequence could also arise from independent faults.
+//! Invariant: random faults could also produce each of these sequences.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", figure 3.7.
 

@@ -1,14 +1,16 @@
 //! Writes the WAL through a dedicated io_uring.
 //!
-//! Each write is linked to an fdatasync, and the pair, a *chain*, is submitted with one system
-//! call. Where the file system honours `RWF_DSYNC`, the chain is the write alone. The ring belongs
-//! to one thread (`SINGLE_ISSUER`), and the kernel posts completions only when that thread calls
-//! `io_uring_enter` (`DEFER_TASKRUN`). An eventfd wakes the thread when that call is needed.
+//! A *chain* is one durable write, submitted with one system call. It is either a write with
+//! `RWF_DSYNC`, where the file system honours that flag, or a write linked to an fdatasync.
+//!
+//! The ring belongs to one thread (`SINGLE_ISSUER`). The kernel posts completions only when that
+//! thread calls `io_uring_enter` (`DEFER_TASKRUN`), and an eventfd wakes the thread to make that
+//! call.
 //!
 //! Invariants:
 //! - A chain is reported durable only after all earlier chains, because its sync may not cover
 //!   their writes.
-//! - The results of both the write and the sync are checked, because a short write cancels its
+//! - The results of all operations in a chain are checked, because a short write cancels a linked
 //!   sync.
 //! - The thread never sleeps while a completion is waiting to be handled.
 //! - No buffer is freed while the kernel may still read it.

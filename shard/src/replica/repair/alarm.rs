@@ -1,11 +1,13 @@
 //! Handles reports of corrupt pages: starts a repair where one is possible, and otherwise raises a
 //! CORRUPT alarm for this member alone.
 //!
-//! The alarm is local and is kept only in memory. It needs no log entry, so it works even when the
-//! log cannot be applied. While it is raised, writes that need no corrupt page still succeed. After
-//! a restart, the alarm is raised again by the *scrub*, a background pass that verifies every page.
+//! The alarm is kept only in memory and needs no log entry, so it works even when the log cannot be
+//! applied. While it is raised, a write still succeeds if the pages that it needs are intact. A
+//! restart loses the alarm until the *scrub*, a background pass that verifies every page, finds the
+//! corruption again.
 //!
-//! Invariant: the alarm clears only after a complete scrub that found no corrupt page.
+//! Invariant: a running member clears the alarm only after a complete scrub that found no corrupt
+//! page.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,12 @@
 //! Groups outgoing watch events into one message per core (event-loop thread). Each core then
 //! encodes the events for the watch streams that it serves.
 //!
-//! Invariants:
-//! - A watch is skipped if its stream's flow-control window is used up, or if its events do not fit
-//!   in the memory budget for responses. A skipped watch catches up later from the store's history.
-//! - The memory needed to encode a message is reserved from the budget for responses in advance. It
-//!   stays reserved until the receiving core has encoded the message.
+//! A watch is left out of the message if its stream has no flow-control credit, or if its events do
+//! not fit in the memory budget for responses. Such a watch catches up later from the store's
+//! history.
+//!
+//! Invariant: the memory for encoding a message is reserved from that budget in advance, and stays
+//! reserved until the receiving core has encoded the message.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
