@@ -1,13 +1,14 @@
 //! The binary encoding of commands as Raft log entries.
 //!
-//! An entry is a version byte, a kind byte, an ID that identifies the proposal and then the
-//! command's fields. Integers are little-endian, and byte strings have a `u32` length prefix. An
-//! entry is encoded once, when it is proposed; the same bytes are logged, replicated and applied,
-//! and decoding borrows from them.
+//! An entry consists of a version byte, a kind byte, the proposal's ID, and the command's fields.
+//! Integers are little-endian, and byte strings have a `u32` length prefix. An entry is encoded
+//! once, when it is proposed. The same bytes are logged, replicated and applied, and a decoded
+//! command borrows from them.
 //!
 //! Invariants:
-//! - [`decode()`] returns exactly what [`encode()`] wrote, and accepts no trailing bytes.
-//! - Any other input is rejected with [`Malformed`] and never causes a panic.
+//! - Passing the output of [`encode()`] to [`decode()`] returns the original command.
+//! - Decoding rejects malformed input, including trailing bytes, with [`Malformed`]. It never
+//!   panics.
 //!
 //! Source: `docs/format/command.md`.
 

@@ -1,18 +1,15 @@
-//! Opens and locks a member's data directory, and reads and writes the identity file in it, which
-//! records the member and cluster IDs.
+//! Opens and locks a member's data directory. Also reads and writes the directory's identity file,
+//! `corestone.json`, which records the member and cluster IDs.
 //!
-//! The directory holds `corestone.json` (the identity), `lock`, and `reserve` (space kept for when
-//! the disk is full). It also holds a WAL and a page file for each keyspace, which is an
-//! independent store within the cluster. These are `wal-0/` and `default.pages` for the default
-//! keyspace, and `wal-<name>/` and `<name>.pages` for each additional one.
+//! The directory holds a WAL and a page file for each keyspace (an independent store within the
+//! cluster). The file `reserve` keeps space for when the disk is full.
 //!
 //! Invariants:
-//! - A directory that has unknown files and no identity file is refused before anything is written
-//!   to it.
+//! - A directory with unknown files and no identity file is refused before anything is written to
+//!   it.
 //! - The identity file is replaced atomically.
-//! - Until a member's first start has written the identity file, it creates only the lock file and
-//!   self-signed certificates. A first start that is killed at any point can therefore be repeated.
-//! - A start that is refused neither creates nor changes the identity file.
+//! - A member's first start can be killed at any point and repeated.
+//! - A refused start neither creates nor changes the identity file.
 //! - Two processes never use the same directory.
 //!
 //! Source: docs/format/directory.md.
@@ -107,6 +104,9 @@ impl DataDirectory {
     /// Durably writes the identity of a new member, after which its other files may be created.
     /// Does nothing for an existing member.
     ///
+    /// Before this call, a first start creates only the lock file and self-signed certificates, so
+    /// it can be repeated if it is killed.
+    ///
     /// # Errors
     /// The identity cannot be written, or another member has taken the WAL directory meanwhile.
     pub fn commit_new_identity(&mut self) -> Result<(), DirectoryError> {
@@ -165,6 +165,7 @@ impl DataDirectory {
 }
 
 /// Name of the directory with a keyspace's WAL.
+/// It is `wal-0` for the default keyspace and `wal-<name>` for the others.
 pub fn wal_name(keyspace: &str) -> String {
     let name = if keyspace == DEFAULT_KEYSPACE { "0" } else { keyspace };
     format!("wal-{name}")

@@ -1,17 +1,16 @@
-//! The receiving side of a snapshot: walks the B+trees of the checkpoint being fetched (the
-//! *target*), lists the pages that the receiver lacks, and validates them as they arrive.
+//! The receiving side of a snapshot, which fetches a checkpoint (the *target*). Walks the target's
+//! B+trees, lists the pages that the receiver lacks, and validates them as they arrive.
 //!
-//! A *link* is a reference from one page to another. It includes the checksum of the page that it
-//! refers to.
+//! The walk skips subtrees that the target shares with a complete checkpoint on the receiver's
+//! disk. Comparing a subtree's root is enough, because written pages never change and replicas have
+//! identical pages.
 //!
 //! Invariants:
-//! - A page is accepted only if it matches the checksum in the link that refers to it.
+//! - A page is accepted only if it matches the checksum in its *link*, the reference to it from its
+//!   parent page.
 //! - The walk is complete only when the receiver has every page of the target.
-//! - A subtree is skipped if the receiver already has its root page from a checkpoint that the
-//!   receiver completed. The pages below that root are then present too, because written pages
-//!   never change and replicas have identical pages.
-//! - If a newer checkpoint becomes the target, the pages received so far are kept. Those that the
-//!   new target also contains are not fetched again.
+//! - If a newer checkpoint becomes the target, the pages received so far are kept and are not
+//!   fetched again.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,10 +1,10 @@
-//! The sending side of a snapshot: serves the receiver's requests for pages of a checkpoint. A
-//! request names the pages and their expected checksum.
+//! The sending side of a snapshot: serves the receiver's requests for pages of a checkpoint. Each
+//! request names a run of consecutive pages and the checksum that the run must have.
 //!
-//! The sender keeps applying entries and writing checkpoints during the transfer. Freed pages are
-//! reused only after a delay, so a checkpoint stays intact for two checkpoint intervals after a
-//! newer one becomes durable. If the transfer outlasts that delay and a requested page has been
-//! reused, the receiver is directed to a newer checkpoint.
+//! The sender keeps applying entries and writing checkpoints during the transfer. Once a newer
+//! checkpoint is durable, the pages of the older checkpoint stay intact for two checkpoint
+//! intervals and may then be reused. A receiver that requests a reused page is directed to a newer
+//! checkpoint.
 //!
 //! Invariants:
 //! - The bytes returned always match the checksum in the request.

@@ -11,9 +11,9 @@
 //! Invariants:
 //! - A frame starts and ends at a block boundary.
 //! - The header's checksum covers the log's ID, the frame's position, the previous frame's checksum
-//!   and a count of the member's starts (the *run number*).
-//! - Recovery never accepts a leftover frame in a reused file, a misdirected write, or a frame that
-//!   an earlier recovery discarded.
+//!   and the *run number*, which grows each time the member starts.
+//! - Recovery uses these values to reject leftover frames in a reused file, misdirected writes,
+//!   and frames that an earlier recovery discarded.
 //!
 //! Source: `docs/format/wal.md`.
 

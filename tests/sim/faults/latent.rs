@@ -2,14 +2,11 @@
 //! they are written again. A bad block can be in the B+tree file, in the WAL, or in the staging
 //! file that receives a snapshot.
 //!
-//! A running member can hit a bad B+tree block only if the block is not in the simulated page
-//! cache. Cached blocks and WAL blocks go unnoticed until the member restarts. If a bad WAL block
-//! has destroyed the member's Raft vote, the member refuses to start and stays down for the rest of
-//! the simulator run.
+//! A member notices a bad block only when it reads that block from disk. For a block in the WAL or
+//! in the simulated page cache, that happens only after a restart.
 //!
 //! Invariants:
-//! - Only one member is affected: `corrupt_member`, chosen in the simulator run's settings
-//!   (`Plan`).
+//! - Only one member is affected. The simulator run's settings name it (`Plan::corrupt_member`).
 //! - The most recent WAL writes are never affected.
 //!
 //! Source: docs/design/repair.md.
@@ -87,6 +84,7 @@ pub(crate) fn is_expected_refusal(world: &World, slot: usize, refusal: &StartErr
 }
 
 /// Leaves a member that refuses to start out of the rest of the run.
+/// A member refuses to start if a bad WAL block has destroyed its Raft vote.
 pub(crate) fn lose_member(world: &mut World, slot: usize, refusal: &StartError) {
     world.members.dismiss(slot);
     world.coverage.add(Counter::MemberLost);

@@ -1,20 +1,17 @@
-//! Deletes a large key range at once, instead of writing one tombstone per key.
+//! Deletes a large key range at once, because writing one tombstone per key would block other
+//! writes.
 //!
-//! Deleting a million keys one by one would block all other writes. The range is therefore cut out
-//! of the B+tree that holds each key's newest version, and kept as a separate tree called a *range
-//! tombstone*. A read at a revision before the deletion finds the keys in the range tombstone
-//! ([`crate::mvcc::read::keys_at`]). Compaction frees the range tombstone leaf by leaf.
+//! The range is cut out of the B+tree that holds each key's newest version, and kept as a separate
+//! tree called a *range tombstone*. Reads at earlier revisions find the keys there
+//! ([`crate::mvcc::read::keys_at`]). Compaction frees range tombstones in revision order, leaf by
+//! leaf.
 //!
 //! Invariants:
 //! - The deletion's watch events are not stored. They are derived from the range tombstone, one per
 //!   deleted key in key order ([`crate::mvcc::read::event_cursor`]).
 //! - No other change shares the deletion's revision.
-//! - Range tombstones are ordered by revision.
-//! - The choice between a range tombstone and per-key tombstones depends only on the Raft log, so
-//!   all replicas choose alike.
-//! - Each lease has a list of its keys, and a key deleted this way stays on that list until
-//!   compaction. A listed key therefore counts as attached only if its newest version names the
-//!   lease.
+//! - Whether a deletion uses a range tombstone depends only on the Raft log, so all replicas choose
+//!   alike.
 //!
 //! Source: `docs/design/storage.md`.
 
@@ -139,6 +136,9 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// Whether `key` is live and its newest version names `lease`.
+    ///
+    /// A key that a range tombstone deleted stays on its lease's list of keys until compaction, so
+    /// a listed key counts as attached only if it passes this check.
     pub(crate) fn is_leased_by(&self, lease: i64, key: &[u8]) -> Result<bool, Corruption> {
         let content = self.live(key)?.and_then(|version| version.content);
         Ok(content.is_some_and(|content| content.lease == lease))

@@ -1,12 +1,13 @@
 //! Opens outgoing connections to peer URLs without blocking the event loop.
 //!
-//! Host names are resolved on a separate thread, except for `localhost`, which stands for the IPv4
-//! and IPv6 loopback addresses. A host's addresses are tried in order. Each gets an equal share of
-//! the remaining time, so that an unresponsive address cannot use up the whole timeout.
+//! Host names are resolved on a separate thread. `localhost` needs no lookup: it stands for the
+//! IPv4 and IPv6 loopback addresses. A host's addresses are tried in order. The time left until the
+//! dial's timeout is split equally among the untried addresses, so an unresponsive address cannot
+//! use it all.
 //!
 //! Invariants:
 //! - Every dial succeeds or fails exactly once, within `DIAL_TIMEOUT_US`.
-//! - Each socket is registered with epoll under a key that is never reused.
+//! - No two sockets ever get the same epoll key (the user data of their events).
 //! - At most `DIALS_MAX` dials and `LOOKUPS_MAX` DNS lookups are in progress. A dial that would
 //!   exceed either limit fails at once.
 //!

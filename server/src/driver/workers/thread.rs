@@ -6,9 +6,9 @@
 //!
 //! Invariants:
 //! - Jobs run in submission order, and each produces at most one report.
-//! - An error ends the thread and is its last report.
-//! - The thread wakes the event loop only to deliver a report, to get jobs from the backlog, or to
-//!   signal that all jobs are done. The loop opts in to that signal by calling `is_idle`.
+//! - If a job fails, the thread reports the error and exits.
+//! - The thread wakes the event loop in only three cases: a report is ready, the thread needs jobs
+//!   from the backlog, or all jobs are done and the loop has called `is_idle`.
 
 use std::collections::VecDeque;
 use std::io;

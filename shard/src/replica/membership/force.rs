@@ -1,19 +1,15 @@
 //! Implements `--force-new-cluster`: a cluster that has lost its quorum for good continues with
-//! this member alone. Any intact data directory will do: a voter's, a learner's or a removed
-//! member's.
+//! this member alone. This member may have been a voter, a learner or a removed member.
 //!
-//! The old members cannot connect afterwards. Peers compare a number called the epoch when they
-//! connect, and the server raises this member's epoch before this code runs.
+//! The old members cannot connect afterwards: connecting peers must have the same *epoch* number,
+//! and the flag makes the server raise this member's epoch at startup.
 //!
 //! Invariants:
-//! - The entire log is kept, including entries that were not known to be committed. Cutting it at
-//!   the commit index would lose acknowledged writes.
+//! - The entire log is kept, including entries that were not known to be committed.
 //! - Raft starts with this member as the only voter, whatever membership the log records.
-//! - The other members are removed by new log entries, in a term far above any term that the old
-//!   cluster can reach.
-//! - Clients are served only once the store has been checkpointed to disk with the new member list.
-//!   A later start without the flag then does not have to replay the old cluster's membership
-//!   changes.
+//! - New log entries remove the other members. Their term is far above any that the old cluster can
+//!   reach.
+//! - Clients are served only after a checkpoint has made the new member list durable.
 //!
 //! Source: docs/disaster-recovery.md.
 
@@ -33,6 +29,7 @@ use crate::replica::write::propose::Proposals;
 const TERM_DISTANCE: u64 = 1 << 20;
 
 /// Makes this member the only voter, with everything in its log committed.
+/// Cutting the log at the old commit index would lose acknowledged writes.
 pub(crate) fn force(config: &Config, restored: &mut Restored) {
     assert!(config.raft.is_force_new_cluster);
     restored.configuration = Configuration::of_voters([ReplicaId(config.member_id)]);
@@ -47,6 +44,9 @@ pub(crate) fn force(config: &Config, restored: &mut Restored) {
 }
 
 /// Proposes the next entry of a forced start, or ends it.
+///
+/// The last entry is a checkpoint, so that a later start without the flag does not have to replay
+/// the old cluster's membership changes.
 #[cold]
 #[inline(never)]
 pub(crate) fn advance<M: PageMap>(

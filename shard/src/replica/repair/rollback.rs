@@ -1,18 +1,18 @@
 //! Detects that this member's data directory was replaced by an older copy (a rollback), and drives
 //! the recovery.
 //!
-//! About once a second, a member sends each peer a watermark: a summary of its durable state,
-//! including its term and a committed index. The peer stores the watermark, and sends it back in
-//! the handshake of their next connection. A member whose state is older than its returned
-//! watermark may have forgotten votes and entries. It then starts a recovery, in which it learns
-//! from the other voters what it may have forgotten (`raft/src/recovery.rs`).
+//! About once a second, this member sends each peer a *watermark*: a summary of its durable state,
+//! including its term and a committed index. The peer stores the watermark and returns it when the
+//! two next connect. If this member's state is older than that watermark, it may have forgotten
+//! votes and entries. It then recovers by asking the other voters what it may have forgotten
+//! (`raft/src/recovery.rs`).
 //!
 //! Invariants:
 //! - The watermark that a peer returns is checked before any Raft message from that peer is
 //!   handled.
-//! - The recovery is recorded in the WAL, so a restart does not end it.
-//! - A member sends no watermark during its recovery. Its peers thus keep the watermark that proves
-//!   the rollback.
+//! - The WAL records that a recovery is in progress, so the recovery continues after a restart.
+//! - A recovering member sends no watermarks, so its peers keep the watermark that proves the
+//!   rollback.
 //!
 //! Source: docs/disaster-recovery.md.
 

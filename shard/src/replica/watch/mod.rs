@@ -1,13 +1,12 @@
 //! Serves watch streams: creates and cancels watches, publishes the events of applied entries, and
-//! lets watches that have fallen behind catch up from history.
-//!
-//! The storage engine's registry of watches decides which events match which watch.
+//! lets watches that have fallen behind catch up from history. The storage engine decides which
+//! events match which watch.
 //!
 //! Invariants:
-//! - Each stream has a flow-control window in bytes, its credit. Events are sent only while credit
-//!   is left, although the last delivery may exceed it.
-//! - Nothing is buffered for a watch when credit or memory runs out. The watch falls behind (etcd's
-//!   "unsynced") and catches up later.
+//! - Events are sent on a stream only while its flow-control window (its *credit*, in bytes) is
+//!   positive. A delivery may be larger than the remaining credit.
+//! - When credit or memory runs out, a watch's events are not buffered. The watch falls behind
+//!   (etcd's "unsynced") and catches up later.
 //! - Events and progress notifications share one queue, so a notification follows the events that
 //!   it covers.
 
