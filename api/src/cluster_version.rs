@@ -27,7 +27,16 @@ impl ClusterVersion {
 
     /// The version with this number, if this release supports it.
     pub fn from_number(number: u16) -> Option<ClusterVersion> {
-        [ClusterVersion::V1, ClusterVersion::V2].into_iter().find(|it| it.number() == number)
+        let mut all = std::iter::successors(Some(ClusterVersion::V1), |version| version.next());
+        all.find(|version| version.number() == number)
+    }
+
+    /// The version after this one, if this release supports it.
+    const fn next(self) -> Option<ClusterVersion> {
+        match self {
+            ClusterVersion::V1 => Some(ClusterVersion::V2),
+            ClusterVersion::V2 => None,
+        }
     }
 
     /// The number that is stored, sent and shown.
@@ -36,8 +45,11 @@ impl ClusterVersion {
     }
 }
 
+const _: () = assert!(ClusterVersion::NEWEST.next().is_none(), "update NEWEST");
+
 impl Command<'_> {
     /// The lowest cluster version at which a member may propose this command.
+    #[inline]
     pub fn first_version(&self) -> ClusterVersion {
         match self {
             Command::AsUser { command, .. } => command.first_version(),
@@ -69,5 +81,19 @@ impl Command<'_> {
 impl fmt::Display for ClusterVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.number().fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_version_up_to_the_newest_is_found_by_its_number() {
+        let newest = ClusterVersion::NEWEST.number();
+        for number in 0..=newest + 1 {
+            let found = ClusterVersion::from_number(number).map(ClusterVersion::number);
+            assert_eq!(found, (1..=newest).contains(&number).then_some(number));
+        }
     }
 }

@@ -243,7 +243,13 @@ impl Response {
             Response::Put(put) => put.prev_kv.size(),
             Response::DeleteRange(delete) => delete.prev_kvs.size(),
             Response::Txn(txn) => txn.size(),
-            _ => ResponseSize::default(),
+            Response::Compact { .. }
+            | Response::LeaseGrant { .. }
+            | Response::LeaseRevoke { .. }
+            | Response::Alarm { .. }
+            | Response::Done { .. }
+            | Response::Authenticated { .. }
+            | Response::Rejected { .. } => ResponseSize::default(),
         }
     }
 }

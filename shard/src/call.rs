@@ -522,7 +522,23 @@ impl Outcome {
             Outcome::LeaseLeases { ids, .. } => {
                 ResponseSize { bytes: ids.len() * LISTED_LEASE_SIZE_BYTES, items: ids.len() }
             }
-            _ => ResponseSize::default(),
+            Outcome::Range(Err(_))
+            | Outcome::ReadTxn(Err(_))
+            | Outcome::LeaseKeepAlive { .. }
+            | Outcome::Status(_)
+            | Outcome::Auth(_)
+            | Outcome::Refused(_)
+            | Outcome::Hash { .. }
+            | Outcome::HashKv(_)
+            | Outcome::Backup(_)
+            | Outcome::AlarmList { .. }
+            | Outcome::MemberList(_)
+            | Outcome::MembersChanged { .. }
+            | Outcome::Done
+            | Outcome::Upgraded(_)
+            | Outcome::NoDowngrade
+            | Outcome::Health(_)
+            | Outcome::Failed(_) => ResponseSize::default(),
         }
     }
 }

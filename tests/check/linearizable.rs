@@ -272,7 +272,10 @@ mod tests {
             violation(read((11, 15), 1, 0)).contains("an earlier call had returned"),
             "a stale read"
         );
-        assert!(violation(read((12, 15), 3, 2)).contains("an earlier call had returned"), "the future");
+        assert!(
+            violation(read((12, 15), 3, 2)).contains("an earlier call had returned"),
+            "the future"
+        );
         assert!(violation(read((11, 15), 2, 0)).contains("should have returned"), "another value");
         assert!(violation(read((11, 15), 4, 2)).contains("does not exist"));
     }

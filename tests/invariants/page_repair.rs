@@ -549,7 +549,10 @@ fn a_watch_over_corrupt_history_is_served_after_the_repair() {
         if count == 1 {
             // No other member has the pages, so the member logs a warning and keeps running.
             let warnings = &group.member(slot).warnings;
-            assert!(warnings.iter().any(|line| line.contains("watches cannot catch up")), "{warnings:?}");
+            assert!(
+                warnings.iter().any(|line| line.contains("watches cannot catch up")),
+                "{warnings:?}"
+            );
             continue;
         }
         assert!(0 < repairs(&mut group, slot));

@@ -276,6 +276,12 @@ impl<M: PageMap> Engine<M> {
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<Option<Box<Stage>>, ApplyError> {
+        // No member proposes a command before its version, and an older version could not store
+        // its effects.
+        if self.cluster_version < command.first_version() {
+            outcome.response = self.done();
+            return Ok(None);
+        }
         if let Some(reject) = self.alarm_reject(command) {
             outcome.response = self.rejected(reject);
             return Ok(None);
@@ -328,9 +334,6 @@ impl<M: PageMap> Engine<M> {
                 self.cluster_version = self.cluster_version.max(*version);
                 self.done()
             }
-            // No member proposes a command before its version, and an older version could not
-            // store its effects.
-            _ if self.cluster_version < command.first_version() => self.done(),
             Command::LeaseTick { elapsed_ms } => {
                 self.lease_clock_ms += u64::from(LEASE_TICK_MS_MAX.min(*elapsed_ms));
                 self.done()
