@@ -1,6 +1,6 @@
-//! Tests the height limit on *range tombstones*, which delete a large range by cutting it out of
-//! the B+tree of keys at once. A cut can make the tree taller, so a deletion must not use a range
-//! tombstone once the tree's height has reached `CUT_HEIGHT_MAX`.
+//! Tests that a large deletion stops using a *range tombstone* once the B+tree of keys has the
+//! height `CUT_HEIGHT_MAX`. A range tombstone cuts a whole range out of the tree at once. Joining
+//! the two remaining halves can add a level, so the height needs a bound.
 
 use api::DeleteRangeRequest;
 

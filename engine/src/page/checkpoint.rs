@@ -6,7 +6,7 @@
 //!    size.
 //! 2. Sync the page file.
 //! 3. Write `meta`, the page that holds the tree roots, at page `meta_slot`, and sync again.
-//! 4. Call `Store::checkpoint_durable` with the plan's sequence number, `interval`.
+//! 4. Call `Store::checkpoint_durable` with the plan's `interval` field, which identifies it.
 //!
 //! Once a later plan has begun, the caller must write nothing more from this plan. A failed sync
 //! must end the process.
