@@ -13,7 +13,7 @@
 use std::ops::ControlFlow;
 
 use corestone_fuzz::Input;
-use net::etcd::backup::record::{self, Place};
+use net::etcd::backup::record::{self, RevisionKey};
 use net::etcd::backup::{Reader, Source, users};
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
@@ -48,7 +48,7 @@ fn build_file(mut input: Input<'_>) -> Vec<u8> {
 }
 
 fn decode_record(key: &[u8], value: &[u8]) {
-    if let Some((revision, is_deletion)) = Place::decode(key) {
+    if let Some((revision, is_deletion)) = RevisionKey::decode(key) {
         assert_eq!(key[..17], revision.encode());
         assert_eq!(is_deletion, key == revision.encode_deletion());
     }

@@ -63,7 +63,7 @@ fn receive(bytes: &[u8], pattern: u8) -> Vec<String> {
     }
     let mut messages = Vec::new();
     let mut record = |message: Message<'_>| match message {
-        Message::Reply { opcode, body, .. } => {
+        Message::Response { opcode, body, .. } => {
             messages.push(format!("{:?}", Answer::decode(opcode, body)));
         }
         other => messages.push(format!("{other:?}")),

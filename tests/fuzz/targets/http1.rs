@@ -10,7 +10,7 @@
 #![no_main]
 
 use corestone_fuzz::{Input, chunks};
-use net::http1::{BodyBound, Http1, REQUEST_MS_MAX, sniff};
+use net::http1::{BodyLimit, Http1, REQUEST_MS_MAX, sniff};
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let mut input = Input(data);
@@ -23,7 +23,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
 /// Echoes every request and WebSocket message, and returns a description of each.
 fn serve(bytes: &[u8], pattern: u8, mode: u8) -> Vec<String> {
     let mut server = Http1::new();
-    server.bound_bodies(BodyBound { size_bytes_max: BODY_LIMIT, refusal: (429, b"{}".to_vec()) });
+    server.set_body_limit(BodyLimit { size_bytes_max: BODY_LIMIT, refusal: (429, b"{}".to_vec()) });
     let mut parsed = Vec::new();
     for chunk in chunks(bytes, pattern) {
         server.feed(chunk);
@@ -31,7 +31,7 @@ fn serve(bytes: &[u8], pattern: u8, mode: u8) -> Vec<String> {
             assert!(request.body.len() <= BODY_LIMIT);
             parsed.push(format!("{request:?}"));
             let body = request.body.to_vec();
-            if request.asks_for_websocket {
+            if request.wants_websocket {
                 server.upgrade();
             } else if mode & 2 == 0 {
                 server.respond(200, "text/plain", &body);

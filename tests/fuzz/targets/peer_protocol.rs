@@ -21,7 +21,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let mut input = Input(data);
     let (pattern, is_dialer) = (input.byte(), input.byte() & 1 == 0);
     let frames = frames(input);
-    let _ = (peer::is_hello(&frames.concat()), peer::cluster_meant(&frames.concat()));
+    let _ = (peer::is_hello(&frames.concat()), peer::peek_cluster_id(&frames.concat()));
     let events = receive(&frames, 0, is_dialer);
     assert_eq!(events, receive(&frames, pattern, is_dialer));
     if let [Event::Hello(remote), messages @ ..] = &events[..] {
