@@ -18,7 +18,7 @@
 //! - Each step ends with one [`IoHint`], which specifies what the I/O loop does before the next
 //!   step. Each hint is counted in the metric `corestone_io_steps_total`.
 //! - The overlap rule never postpones applying in two consecutive steps.
-//! - A follower learns of a commit within [`COMMIT_NOTICE_DELAY_US_MAX`].
+//! - A follower learns of a commit within `COMMIT_NOTICE_DELAY_US_MAX`.
 //!
 //! Source: docs/design/write-path.md.
 

@@ -47,7 +47,7 @@ pub enum Program {
 pub enum StartError {
     /// The process exited before it was ready. Holds the end of its log.
     Exited(String),
-    /// The process was not ready within [`READY_TIMEOUT`]. Holds the end of its log.
+    /// The process was not ready within `READY_TIMEOUT`. Holds the end of its log.
     NotReady(String),
 }
 
@@ -300,7 +300,7 @@ impl Member {
     /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Panics
-    /// If it does not exit within [`STOP_TIMEOUT`].
+    /// If it does not exit within `STOP_TIMEOUT`.
     pub fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         match self.wait_for_exit(STOP_TIMEOUT) {

@@ -1,7 +1,7 @@
 //! A fast path for appending entries at the right edge of a B+tree. The history tree, which records
 //! every change of a key, grows only this way.
 //!
-//! An [`Edge`] caches the path to the last leaf, and is *open* while it holds that path. A tree
+//! An `Edge` caches the path to the last leaf, and is *open* while it holds that path. A tree
 //! stores its total number of entries, and each branch stores the number under each child. Most
 //! appends defer updating these counts until the leaf is full or the edge is closed.
 //!

@@ -72,7 +72,7 @@ pub(crate) fn step<M: PageMap>(
     Ok(Position { sub: mark.sub + plan.count, ..mark })
 }
 
-/// Reads what the next [`Trees::forget_replaced`] may read.
+/// Reads what the next `forget_replaced` may read.
 pub(crate) fn preflight_step<M: PageMap>(
     trees: &Trees<M>,
     mark: Position,

@@ -115,7 +115,7 @@ impl<M: PageMap> Trees<M> {
         Ok(Position { main: revision, sub })
     }
 
-    /// Reads what the next [`Trees::dismantle`] may read.
+    /// Reads what the next `dismantle` may read.
     pub(crate) fn preflight_compact_range_tombstone(&self) -> Result<(), Corruption> {
         let oldest =
             self.compactable_range_tombstone().expect("a range tombstone is due for compaction");
