@@ -2,7 +2,7 @@
 //!
 //! Source: the Raft thesis, chapter 4; docs/design/replication.md.
 
-use super::{Mutant, edit};
+use super::{INVARIANTS, Mutant, edit};
 
 const MEMBERSHIP: &str = "raft/src/membership.rs";
 const ADD_GATE: &str = "shard/src/replica/write/add_gate.rs";
@@ -37,7 +37,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "a member is added before a checkpoint exists to seed it",
         rule: "a cluster that adds a voter can still tolerate the loss of another",
         members: 3,
-        focus: "members",
+        focus: INVARIANTS,
         edits: &[edit(
             ADD_GATE,
             "    !cx.durable.can_seed_new_member()",
