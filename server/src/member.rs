@@ -17,35 +17,33 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use engine::wal::writer::SegmentSizes;
 use serde_json::json;
-use shard::config::{ClientOptions, Config, MemberOrigin, RaftOptions, StorageOptions};
-use shard::input::{CoreId, ListenerKind};
-use shard::keyspace::Keyspace;
-use shard::limits::LOG_TAIL_ENTRIES;
+use shard::config::MemberOrigin;
+use shard::input::CoreId;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::bootstrap;
 use crate::config::{ConfigError, IoDriver, Settings, member_id};
 use crate::cores::{CoreError, KeyspacePlan, Plan, run_core};
-use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory, random_u64};
+use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory};
 use crate::driver::affinity::CpuPlacement;
 use crate::driver::clock::Clock;
 use crate::driver::mesh::Mesh;
-use crate::driver::net::listener::{ListenOptions, ListenSocket};
-use crate::driver::net::tls::ServerTls;
+use crate::driver::net::listener::ListenSocket;
 use crate::driver::pages::space_reserve::SpaceReserve;
 use crate::driver::uring;
 use crate::driver::waker::Waker;
 use crate::driver::workers::token::TokenKeys;
 use crate::error::{Fault, StartError, system};
 use crate::identity::{Identity, StoredOrigin};
+use crate::listeners::{as_bound, bind_all, bind_keyspaces, listen_options};
 use crate::log::Logger;
 use crate::machine::{self, Cpus};
 use crate::rendezvous::Rendezvous;
+use crate::shard_config::shard_config;
 use crate::tls::TlsFiles;
 
 /// The etcd version whose API is served.
@@ -260,52 +258,6 @@ fn open_directory(
     Ok(directory)
 }
 
-fn listen_options(
-    settings: &Settings,
-    files: Option<&TlsFiles>,
-    identity: &Identity,
-) -> Result<ListenOptions, StartError> {
-    let load = |files| ServerTls::load(files, identity);
-    Ok(ListenOptions { reuse_port: settings.reuse_port, tls: files.map(load).transpose()? })
-}
-
-/// Binds the default keyspace's listeners. An optional listener on a default port is skipped with a
-/// warning if binding fails, since another member on this host may have the port.
-fn bind_all(
-    settings: &Settings,
-    [client_options, peer_options]: [&ListenOptions; 2],
-    origin: &MemberOrigin,
-    logger: &Logger,
-) -> Result<Vec<ListenSocket>, StartError> {
-    let is_alone = matches!(origin, MemberOrigin::Initial { members } if members.len() == 1);
-    let endpoints = [
-        (&settings.listen_peer, ListenerKind::Peer, settings.is_peer_explicit || !is_alone),
-        (&settings.listen_client, ListenerKind::Client, true),
-        (&settings.listen_metrics, ListenerKind::Metrics, true),
-        (&settings.listen_binary, ListenerKind::Binary, settings.is_binary_explicit),
-    ];
-    let mut listeners = Vec::new();
-    for (addresses, kind, is_needed) in endpoints {
-        let options = if kind == ListenerKind::Peer { peer_options } else { client_options };
-        for address in addresses {
-            match ListenSocket::bind(address, kind, options) {
-                Ok(listener) => listeners.push(listener),
-                Err(error) if !is_needed => {
-                    let fields = [
-                        ("address", json!(address.to_string())),
-                        ("error", json!(error.to_string())),
-                    ];
-                    logger.warn(port_taken_warning(kind), &fields);
-                }
-                Err(error) => {
-                    return Err(StartError::Listen { address: address.to_string(), error });
-                }
-            }
-        }
-    }
-    Ok(listeners)
-}
-
 /// Refuses a keyspace in the flags that could not be added to the identity. A cluster with several
 /// initial members has only the keyspaces that it was bootstrapped with.
 fn check_keyspaces(settings: &Settings, identity: &Identity) -> Result<(), StartError> {
@@ -350,27 +302,6 @@ fn keyspace_plans(
     Ok(plans)
 }
 
-/// Binds the listeners of each keyspace other than the default one, in the order of their cores.
-fn bind_keyspaces(
-    settings: &Settings,
-    identity: &Identity,
-    options: &ListenOptions,
-) -> Result<Vec<Vec<ListenSocket>>, StartError> {
-    let bind_one = |name: &String| {
-        let named = settings.keyspaces.iter().find(|named| named.name == *name);
-        let clients = named.iter().flat_map(|named| &named.listen_client);
-        let binary = named.iter().flat_map(|named| &named.listen_binary);
-        let endpoints = clients.map(|address| (address, ListenerKind::Client));
-        let endpoints = endpoints.chain(binary.map(|address| (address, ListenerKind::Binary)));
-        let listeners = endpoints.map(|(address, kind)| {
-            let failed = |error| StartError::Listen { address: address.to_string(), error };
-            ListenSocket::bind(address, kind, options).map_err(failed)
-        });
-        listeners.collect()
-    };
-    identity.keyspaces.iter().map(bind_one).collect()
-}
-
 /// Opens the space reserve in the data directory.
 fn open_reserve(
     settings: &Settings,
@@ -387,29 +318,6 @@ fn open_reserve(
         );
     }
     Ok(Arc::new(reserve))
-}
-
-/// Returns the settings without the binary URLs if no binary listener was bound. Advertising them
-/// would send clients to the process that has the port.
-fn as_bound(settings: &Settings, listeners: &[ListenSocket]) -> Settings {
-    let mut settings = settings.clone();
-    if !listeners.iter().any(|listener| listener.kind() == ListenerKind::Binary) {
-        settings.binary_urls.clear();
-    }
-    settings
-}
-
-fn port_taken_warning(kind: ListenerKind) -> &'static str {
-    match kind {
-        ListenerKind::Peer => {
-            "cannot bind the default peer port, so no member can join this one; set \
-                 --listen-peer-urls to a free port"
-        }
-        _ => {
-            "the binary protocol is not served: cannot bind its default port; set \
-                 --listen-binary-urls to a free port"
-        }
-    }
 }
 
 /// Chooses the I/O driver, probing io_uring unless the portable driver was requested.
@@ -523,81 +431,4 @@ fn watch_signals(
     Ok(())
 }
 
-/// Builds the shard configuration of core 0.
-pub(crate) fn shard_config(
-    settings: &Settings,
-    directory: &DataDirectory,
-    origin: MemberOrigin,
-    cores: u16,
-) -> Result<Config, StartError> {
-    let identity = &directory.identity;
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let random = random_u64().map_err(system("read /dev/urandom"))?;
-    let response_memory_bytes = settings
-        .response_memory_bytes
-        .unwrap_or_else(|| machine::memory_limit_bytes() / RESPONSE_BUDGET_SHARE);
-    let default = Keyspace::default_of(identity.cluster_id);
-    let named = identity.keyspaces.iter().map(|name| Keyspace::named(name, identity.cluster_id));
-    Ok(Config {
-        core: CoreId(0),
-        cores,
-        group: default.group,
-        cluster_id: identity.cluster_id,
-        keyspaces: std::iter::once(default).chain(named).collect(),
-        member_id: identity.member_id,
-        birth_id: identity.birth_id,
-        epoch: identity.epoch,
-        checks_peer_addresses: identity.checks_peer_addresses,
-        origin,
-        name: settings.name.clone(),
-        peer_urls: settings.peer_urls.clone(),
-        client_urls: settings.client_urls.clone(),
-        binary_urls: settings.binary_urls.clone(),
-        seed: random ^ since.as_secs(),
-        server_version: ETCD_VERSION.to_owned(),
-        raft: RaftOptions {
-            learners_max: settings.learners_max,
-            heartbeat_interval_us: settings.heartbeat_interval_ms * 1000,
-            election_timeout_us: settings.election_timeout_ms * 1000,
-            is_strict_reconfig: settings.is_strict_reconfig,
-            is_pre_vote: settings.is_pre_vote,
-            // A new member has no former peers to leave.
-            is_force_new_cluster: settings.is_force_new_cluster && !directory.is_new,
-        },
-        clients: ClientOptions {
-            max_txn_ops: settings.max_txn_ops,
-            max_request_bytes: settings.max_request_bytes,
-            http2: settings.http2.clone(),
-            slow_call_us: settings.slow_call_us,
-            has_gateway: settings.has_gateway,
-            watch_progress_interval_us: settings.watch_progress_interval_us,
-            auth_token_ttl_us: u64::from(settings.auth_token_ttl_s) * 1_000_000,
-            has_signed_tokens: settings.token_files.is_some(),
-            response_memory_bytes: response_memory_bytes / usize::from(cores),
-        },
-        storage: StorageOptions {
-            quota_backend_bytes: settings.quota_backend_bytes,
-            auto_compaction: settings.auto_compaction,
-            has_initial_corrupt_check: settings.has_initial_corrupt_check,
-            is_log_retained: settings.is_log_retained,
-            interval_bytes_max: INTERVAL_BYTES_MAX,
-            interval_pages_max: INTERVAL_PAGES_MAX,
-            range_tombstone_keys_min: RANGE_TOMBSTONE_KEYS_MIN,
-            log_tail_entries: LOG_TAIL_ENTRIES,
-            wal_segment_sizes: SegmentSizes::default(),
-        },
-    })
-}
-
 const STOP_WAIT_MAX: Duration = Duration::from_secs(5);
-/// Range responses in flight may use one eighth of the memory.
-const RESPONSE_BUDGET_SHARE: usize = 8;
-/// A checkpoint interval ends after this many bytes of log.
-const INTERVAL_BYTES_MAX: u64 = 64 << 20;
-/// A deletion of at least this many keys writes a range tombstone. Smaller ones write a tombstone
-/// per key, which takes a few milliseconds at most.
-const RANGE_TOMBSTONE_KEYS_MIN: u32 = 4_096;
-/// A checkpoint interval ends after this many dirty pages. A frequently changed page is written
-/// once per interval, so longer intervals cost less. Checksumming this many pages takes about 20
-/// ms.
-const INTERVAL_PAGES_MAX: u32 = 24 * 1024;

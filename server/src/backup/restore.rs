@@ -29,7 +29,7 @@ use crate::driver::wal::files::{SegmentJob, WalDirectory};
 use crate::driver::workers::thread::Worker;
 use crate::error::{Fault, StartError};
 use crate::machine::Cpus;
-use crate::member::shard_config;
+use crate::shard_config::shard_config;
 
 /// The result of a restore.
 #[derive(Debug)]
