@@ -1,0 +1,1 @@
+//! Tests the certificates and keys that a member accepts and refuses.

@@ -1,0 +1,1 @@
+//! Tests that a member reads flags, environment variables and files as etcd does.

@@ -1,0 +1,1 @@
+//! Tests the administrative commands of `corestone ctl`.

@@ -1,0 +1,1 @@
+//! Tests how a member starts beside other programs' files, and through discovery.

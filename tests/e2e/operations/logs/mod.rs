@@ -1,0 +1,1 @@
+//! Tests that the log records what an operator needs to know.

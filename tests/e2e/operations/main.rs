@@ -1,0 +1,16 @@
+//! Tests real members the way operators run them: with etcd's configurations, launchers, networks
+//! and certificates, and through the log, the metrics and `corestone ctl`.
+
+#![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
+
+#[allow(dead_code, reason = "the etcd tests use the rest")]
+#[path = "../etcd/ca.rs"]
+mod ca;
+mod certificates;
+mod configuration;
+mod ctl;
+mod http;
+mod launchers;
+mod logs;
+mod monitoring;
+mod network;

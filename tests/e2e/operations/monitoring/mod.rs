@@ -1,0 +1,1 @@
+//! Tests the metrics, and the alerts that are built on them.

@@ -1,0 +1,1 @@
+//! Tests the addresses that a member listens on and dials.
