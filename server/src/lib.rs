@@ -9,6 +9,7 @@
 //!   machine. `driver` is the event loop, which performs the state machine's I/O.
 //! - `ctl` is the command-line client, `inspect` examines a member's files, and `backup` restores a
 //!   member from a backup.
+//! - `grpc_client` calls etcd's gRPC API.
 //!
 //! Invariants:
 //! - `unsafe` appears only in `driver/pages/checked_read.rs`, `driver/pages/fault_signal.rs`,
@@ -23,6 +24,7 @@ pub mod ctl;
 pub mod data_directory;
 pub mod driver;
 pub mod error;
+pub mod grpc_client;
 pub mod identity;
 pub mod inspect;
 mod listeners;
