@@ -139,6 +139,16 @@ pub enum Input {
         /// The listener that accepted it.
         listener: ListenerKind,
     },
+    /// Says who is at the other end of an accepted connection. This precedes the connection's
+    /// `Certified` and its first `Received`.
+    Described {
+        /// The connection.
+        connection: ConnectionId,
+        /// The remote address, for log lines.
+        remote: String,
+        /// Whether the connection uses TLS.
+        is_tls: bool,
+    },
     /// The client presented a certificate that names a user. This precedes the connection's first
     /// `Received`, and occurs only if certificate authentication is enabled.
     Certified {

@@ -334,6 +334,9 @@ impl<M: PageMap> Shard<M> {
             Input::Accepted { connection, listener } => {
                 self.sessions.on_accepted(connection, listener)
             }
+            Input::Described { connection, remote, is_tls } => {
+                self.sessions.on_described(connection, remote, is_tls)
+            }
             Input::Certified { connection, user } => self.sessions.on_certified(connection, user),
             Input::Closed { connection } => self.sessions.on_closed(connection),
             Input::MetricsRead { token, text } => self.sessions.on_metrics(token, text),

@@ -37,6 +37,7 @@ pub struct Limits {
     /// this size.
     pub output_bytes_max: usize,
     /// Minimum interval between client pings. The third violation gets GOAWAY "too_many_pings".
+    /// With 0, only the frame budget limits pings, even while no stream is open.
     pub client_ping_interval_ms_min: u64,
     /// Idle time after which the server sends a ping; 0 disables pings.
     pub keep_alive_interval_ms: u64,

@@ -36,6 +36,7 @@ pub(super) struct Session {
     listener: ListenerKind,
     /// The user named in the client's certificate.
     pub caller: Claim,
+    pub is_tls: bool,
     pub opened_us: u64,
     pub codec: Codec,
     pub unsent_bytes: usize,
@@ -72,6 +73,7 @@ impl Session {
         Session {
             listener,
             caller: Claim::Anonymous,
+            is_tls: false,
             opened_us: context.now_us,
             codec,
             unsent_bytes: 0,
@@ -127,7 +129,8 @@ impl Session {
                     return 0;
                 }
                 Protocol::Http2 if self.listener == ListenerKind::Client => {
-                    Codec::Grpc(Box::new(GrpcSession::new(self.caller.clone(), context)))
+                    let grpc = GrpcSession::new(self.caller.clone(), self.is_tls, context);
+                    Codec::Grpc(Box::new(grpc))
                 }
                 Protocol::Http1 => Codec::Http(Box::new(HttpSession::new(self.listener, context))),
                 Protocol::Http2 | Protocol::Unknown => {

@@ -105,6 +105,13 @@ impl SessionLayer {
         }
     }
 
+    /// Records who is at the other end. Must be called before any bytes are received.
+    pub fn on_described(&mut self, connection: ConnectionId, _remote: String, is_tls: bool) {
+        if let Some(session) = self.sessions.get_mut(&connection) {
+            session.is_tls = is_tls;
+        }
+    }
+
     /// Sets the caller from the client's certificate. Must be called before any bytes are received.
     pub fn on_certified(&mut self, connection: ConnectionId, user: String) {
         if let Some(session) = self.sessions.get_mut(&connection) {

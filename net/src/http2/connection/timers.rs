@@ -238,6 +238,9 @@ impl Connection {
     /// receives responses: grpc-go pings to measure the bandwidth-delay product as it reads, and
     /// may still be reading long after the server sent the data.
     pub(super) fn check_ping_interval(&mut self) -> Outcome {
+        if self.transmit.limits.client_ping_interval_ms_min == 0 {
+            return Ok(());
+        }
         let last_ms = self.clock.client_ping_ms.replace(self.clock.now_ms);
         if std::mem::take(&mut self.transmit.sent_since_ping) {
             self.clock.responding_ms = Some(self.clock.now_ms);

@@ -56,10 +56,14 @@ pub(super) struct GrpcSession {
 }
 
 impl GrpcSession {
-    pub fn new(caller: Claim, context: &Context) -> GrpcSession {
+    pub fn new(caller: Claim, is_tls: bool, context: &Context) -> GrpcSession {
+        let configured = &context.config.clients.http2;
+        // etcd serves TLS through Go's HTTP server, which has no rule for pings.
+        let ping_ms_min = if is_tls { 0 } else { configured.client_ping_interval_ms_min };
         let limits = Limits {
             message_size_bytes_max: context.config.clients.max_request_bytes + MESSAGE_SLACK_BYTES,
-            ..context.config.clients.http2.clone()
+            client_ping_interval_ms_min: ping_ms_min,
+            ..configured.clone()
         };
         let mut connection = Connection::new(limits);
         connection.transmit().set_plain_fields(CORS_FIELDS);
