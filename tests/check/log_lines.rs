@@ -40,6 +40,18 @@ const REASONS: &[(Cause, &str)] = &[
     (Cause::MembershipChange, "WrongMember"),
 ];
 
+/// The beginnings of the warnings that a peer is unreachable.
+const LOST_PEER: &[&str] = &[
+    "lost TCP streaming connection with remote peer",
+    "peer became inactive",
+    "prober detected unhealthy status",
+];
+
+/// Whether a warning says that a peer is unreachable.
+pub fn is_about_lost_peer(message: &str) -> bool {
+    LOST_PEER.iter().any(|beginning| message.starts_with(beginning))
+}
+
 /// A kind of injected fault that explains some warnings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
