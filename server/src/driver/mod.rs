@@ -17,6 +17,7 @@ pub mod affinity;
 pub mod clock;
 mod event_loop;
 pub mod mesh;
+pub mod metered;
 pub mod net;
 pub mod pages;
 pub mod portable;

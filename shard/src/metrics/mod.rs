@@ -302,6 +302,12 @@ impl Metrics {
         histogram::observe(&self.counters, start, bounds_us, us);
     }
 
+    /// Records that a step has ended and took `us`.
+    pub fn end_step(&mut self, us: u64) {
+        self.add(Scalar::Steps, 1);
+        self.observe_us(Histogram::Step, us);
+    }
+
     /// Counts a gRPC call. `minor` is the minor version of the etcd API that the client reported.
     pub fn client_request(&mut self, is_unary: bool, minor: Option<u8>) {
         client::count(&self.counters, clients_start(), is_unary, minor);

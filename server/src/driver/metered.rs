@@ -1,0 +1,55 @@
+//! Adapts the shard (the server's deterministic state machine) to the event loop, and supplies the
+//! parts of its metrics that need a clock or the operating system.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use shard::effect::Effects;
+use shard::input::Input;
+use shard::metrics::counters::Counters;
+use shard::metrics::{Identity, render};
+use shard::{Shard, method_labels};
+
+use super::clock::Clock;
+use super::pages::page_file::PageFileMap;
+use super::{Program, RenderMetrics};
+use crate::machine;
+
+/// A shard whose steps are timed.
+pub struct ShardProgram {
+    /// The shard.
+    pub shard: Shard<PageFileMap>,
+    /// The clock that gives the shard its time.
+    pub clock: Clock,
+}
+
+impl Program for ShardProgram {
+    fn step(&mut self, now_us: u64, inputs: &mut Vec<Input>, effects: &mut Effects) {
+        self.shard.step(now_us, inputs, effects);
+        self.shard.observe_step_us(self.clock.now_us() - now_us);
+    }
+
+    fn counters(&self) -> &Counters {
+        self.shard.metrics().counters()
+    }
+}
+
+/// Returns the function that renders `/metrics` for this member.
+pub fn metrics_renderer(
+    member_id: u64,
+    server_version: String,
+    _clock: Clock,
+) -> Arc<RenderMetrics> {
+    let methods = method_labels();
+    let began = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+    Arc::new(move |cores| {
+        let process = machine::process_metrics(began);
+        let identity = Identity {
+            member_id,
+            server_version: &server_version,
+            methods: &methods,
+            process: &process,
+        };
+        render(cores, &identity).into_bytes()
+    })
+}
