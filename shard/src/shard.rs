@@ -27,8 +27,8 @@ use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId, Input, ListenerKind};
 use crate::io_policy::IoHint;
 use crate::limits::MEMORY_POLL_US;
+use crate::metrics::Metrics;
 use crate::metrics::method::MethodLabels;
-use crate::metrics::{Histogram, Metrics, Scalar};
 use crate::peers::{HandshakeContext, Peers};
 use crate::replica::{
     CheckpointChoice, Replica, StartError, WalFiles, choose_checkpoint, leader_response_of,
@@ -204,8 +204,7 @@ impl<M: PageMap> Shard<M> {
 
     /// Records the duration of a step in the metrics.
     pub fn observe_step_us(&mut self, us: u64) {
-        self.sessions.context.metrics.add(Scalar::Steps, 1);
-        self.sessions.context.metrics.observe_us(Histogram::Step, us);
+        self.sessions.context.metrics.end_step(us);
     }
 
     /// Handles disk completions. They come first because they free buffers that the rest of the
