@@ -12,20 +12,18 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustls::ClientConfig;
 use serde_json::json;
 use shard::config::Config;
-use shard::effect::{Effects, LogLevel};
-use shard::input::{CoreId, Input};
-use shard::metrics::counters::Counters;
-use shard::metrics::{Identity as MetricsIdentity, render};
-use shard::{Shard, method_labels, pending_install};
+use shard::effect::LogLevel;
+use shard::input::CoreId;
+use shard::{Shard, pending_install};
 
 use crate::config::IoDriver;
 use crate::driver::clock::Clock;
 use crate::driver::mesh::Mesh;
+use crate::driver::metered::{ShardProgram, metrics_renderer};
 use crate::driver::net::listener::{Acceptor, ListenSocket};
 use crate::driver::pages::page_file;
 use crate::driver::pages::page_file::PageFileMap;
@@ -34,7 +32,7 @@ use crate::driver::uring::Rings;
 use crate::driver::wal::faults::WalFaults;
 use crate::driver::wal::files::{Access, WalDirectory};
 use crate::driver::workers::token::TokenKeys;
-use crate::driver::{CoreParts, Program, RenderMetrics, portable};
+use crate::driver::{CoreParts, portable};
 use crate::error::{Fault, StartError, system};
 use crate::log::Logger;
 use crate::machine;
@@ -90,23 +88,6 @@ pub struct KeyspacePlan {
     pub binary_urls: Vec<String>,
 }
 
-/// Adapts a shard to the driver, and measures the duration of its steps.
-struct ShardProgram {
-    shard: Shard<PageFileMap>,
-    clock: Clock,
-}
-
-impl Program for ShardProgram {
-    fn step(&mut self, now_us: u64, inputs: &mut Vec<Input>, effects: &mut Effects) {
-        self.shard.step(now_us, inputs, effects);
-        self.shard.observe_step_us(self.clock.now_us() - now_us);
-    }
-
-    fn counters(&self) -> &Counters {
-        self.shard.metrics().counters()
-    }
-}
-
 /// Runs one core on the calling thread until it stops.
 ///
 /// # Errors
@@ -139,7 +120,11 @@ pub fn run_core(
         peer_tls: plan.peer_tls.clone(),
         password_cost: plan.password_cost,
         token_keys: plan.token_keys.clone().filter(|_| own.is_some()),
-        render_metrics: metrics_renderer(config.member_id, config.server_version.clone()),
+        render_metrics: metrics_renderer(
+            config.member_id,
+            config.server_version.clone(),
+            plan.clock,
+        ),
         on_serve: Box::new(move || {
             if let Some(rendezvous) = forced.take() {
                 rendezvous.wait_until_all_ready();
@@ -242,21 +227,6 @@ fn change_identity(plan: &Plan, is_default: bool) -> Result<(), StartError> {
         );
     }
     Ok(())
-}
-
-fn metrics_renderer(member_id: u64, server_version: String) -> Arc<RenderMetrics> {
-    let methods = method_labels();
-    let began = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
-    Arc::new(move |cores| {
-        let process = machine::process_metrics(began);
-        let identity = MetricsIdentity {
-            member_id,
-            server_version: &server_version,
-            methods: &methods,
-            process: &process,
-        };
-        render(cores, &identity).into_bytes()
-    })
 }
 
 /// Logs that a keyspace is ready. For the default keyspace, also notifies systemd.
