@@ -560,6 +560,11 @@ impl<M: PageMap> Replica<M> {
         self.cx.engine.cluster_version()
     }
 
+    /// The user of a known token, for a log line.
+    pub fn user_of_token(&self, token: &[u8]) -> Option<&str> {
+        self.auth.user_of_token(token)
+    }
+
     pub fn raft_status(&self) -> raft::Status {
         self.cx.raft.status()
     }

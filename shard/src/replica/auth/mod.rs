@@ -80,6 +80,11 @@ impl Authenticator {
         self.held.next_deadline_us()
     }
 
+    /// The user of a known token, for a log line.
+    pub fn user_of_token(&self, token: &[u8]) -> Option<&str> {
+        self.tokens.user_of(token).or_else(|| self.signed.user_of(token))
+    }
+
     /// Authenticates a new call, unless an earlier call of its stream is still held.
     #[inline]
     pub fn admit<M: PageMap>(

@@ -83,6 +83,14 @@ pub(crate) enum Signed {
 }
 
 impl SignedTokens {
+    /// The user of a token that has been verified, for a log line.
+    pub fn user_of(&self, token: &[u8]) -> Option<&str> {
+        match self.by_text.get(token)? {
+            State::Valid { user, .. } => Some(user),
+            State::Verifying | State::Invalid { .. } => None,
+        }
+    }
+
     /// Looks up a token, and starts its verification if it is not cached.
     pub fn find(&mut self, token: &[u8], now_us: u64) -> Signed {
         if TOKEN_SIZE_BYTES_MAX < token.len() {

@@ -42,6 +42,11 @@ pub(crate) enum Known {
 }
 
 impl Tokens {
+    /// The user of a token, for a log line. The token is not renewed.
+    pub fn user_of(&self, token: &[u8]) -> Option<&str> {
+        self.by_text.get(std::str::from_utf8(token).ok()?).map(|token| &*token.name)
+    }
+
     /// Looks up a token and renews its TTL.
     pub fn find(&mut self, token: &[u8], now_us: u64, ttl_us: u64) -> Known {
         let Ok(text) = std::str::from_utf8(token) else { return Known::Not { index: 0 } };
