@@ -41,7 +41,7 @@ const PHRASES: &[(&str, &str)] = &[
 
 /// Public or stored names that contain a dialect word. docs/glossary.md explains them.
 const PUBLIC_NAMES: &str =
-    r#"\bAnswer\b|\.answer\b|fn answer\(|::answer\b|[`"]buried|\bburied[`"]"#;
+    r#"\bAnswer\b|\.answers?\b|fn answer\(|::answer\b|[`"]buried|\bburied[`"]"#;
 
 /// Files that are not checked: generated ones, recordings and their labels, and this file.
 const RECORDED: &[&str] = &[
