@@ -30,7 +30,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use contents::{Contents, REVISION_MAX};
 use destination::Destination;
 use engine::engine::ApplyError;
@@ -136,6 +136,11 @@ impl From<Corruption> for SnapshotError {
     fn from(corruption: Corruption) -> SnapshotError {
         SnapshotError::Store(corruption.into())
     }
+}
+
+/// Returns the syntax of `corestone snapshot`, for manual pages and shell completions.
+pub fn command() -> clap::Command {
+    SnapshotArguments::command()
 }
 
 /// Parses the arguments after `corestone snapshot` and runs the command.

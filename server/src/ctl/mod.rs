@@ -30,8 +30,8 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 pub use arguments::CtlArguments;
-use clap::Parser;
 use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser};
 use corestone_client::Error;
 pub(crate) use size::human_size;
 
@@ -73,6 +73,11 @@ impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         Failure::new(EXIT_IO, error.to_string())
     }
+}
+
+/// Returns the syntax of `corestone ctl`, for manual pages and shell completions.
+pub fn command() -> clap::Command {
+    CtlArguments::command()
 }
 
 /// Runs a parsed command to completion.

@@ -25,7 +25,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 pub(crate) use page_reader::{CopiedPages, PageReader, Slot};
 pub(crate) use paths::KeyspacePaths;
 pub(crate) use segments::is_truncated;
@@ -100,6 +100,11 @@ pub(crate) enum InspectError {
     /// The report cannot be written.
     #[error("the report cannot be written: {0}")]
     Report(#[from] io::Error),
+}
+
+/// Returns the syntax of `corestone inspect`, for manual pages and shell completions.
+pub fn command() -> clap::Command {
+    InspectArguments::command()
 }
 
 /// Parses the arguments after `corestone inspect` and runs the command.
