@@ -39,7 +39,7 @@ pub use hello::{
     ServerLimits, VERSION_MAX, VERSION_MIN,
 };
 pub use opcode::Opcode;
-pub use outbox::{Delivery, Outbox, events_cost_bytes};
+pub use outbox::{Delivery, Outbox, events_cost_bytes, refusal};
 pub use request::{Password, Request};
 pub use response::{Answer, LeaseTimeToLive, MemberStatus, WireResponse, WireResponseHeader};
 pub use session::{FeedOutcome, Flow, WireApplication, WireSession};

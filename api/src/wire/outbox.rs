@@ -331,6 +331,14 @@ impl Outbox {
     }
 }
 
+/// Returns the bytes that refuse a whole connection before its handshake: an error with request
+/// ID 0.
+pub fn refusal(status: &Status) -> Vec<u8> {
+    let mut outbox = Outbox::new(1, 0);
+    outbox.close(status);
+    outbox.output
+}
+
 /// Capacity reserved before a response is encoded. Most responses fit, so the buffer grows at most
 /// once for them.
 const MESSAGE_SIZE_BYTES_EXPECTED: usize = 128;
