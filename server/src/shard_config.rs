@@ -62,6 +62,8 @@ pub(crate) fn shard_config(
             http2: settings.http2.clone(),
             slow_call_us: settings.slow_call_us,
             has_gateway: settings.has_gateway,
+            cors_origins: settings.cors_origins.clone(),
+            allowed_hosts: settings.allowed_hosts.clone(),
             watch_progress_interval_us: settings.watch_progress_interval_us,
             auth_token_ttl_us: u64::from(settings.auth_token_ttl_s) * 1_000_000,
             has_signed_tokens: settings.token_files.is_some(),

@@ -145,6 +145,11 @@ pub struct ClientOptions {
     pub slow_call_us: u64,
     /// Serve the JSON gateway (`--enable-grpc-gateway`).
     pub has_gateway: bool,
+    /// The origins whose pages may read HTTP responses (`--cors`). Empty means any.
+    pub cors_origins: Vec<String>,
+    /// The `Host` headers that plaintext HTTP requests may have (`--host-whitelist`). Empty means
+    /// any.
+    pub allowed_hosts: Vec<String>,
     /// The interval between watch progress notifications.
     pub watch_progress_interval_us: u64,
     /// Memory for responses and watch events, per core. The cores of a keyspace pool theirs.

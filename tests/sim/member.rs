@@ -135,6 +135,8 @@ pub fn config() -> Config {
             http2: Limits::default(),
             slow_call_us: u64::MAX,
             has_gateway: true,
+            cors_origins: Vec::new(),
+            allowed_hosts: Vec::new(),
             watch_progress_interval_us: 600_000_000,
             response_memory_bytes: 256 << 20,
         },

@@ -188,6 +188,17 @@ pub(super) fn check_progress_interval(values: &Values) -> Result<u64, ConfigErro
     }
 }
 
+/// Reads a list of what is allowed. Returns an empty list if everything is.
+pub(super) fn allow_list(values: &Values, name: &str) -> Vec<String> {
+    let mut list = url::split(values.text(name));
+    if list.iter().any(|item| item == "*") {
+        return Vec::new();
+    }
+    list.sort();
+    list.dedup();
+    list
+}
+
 pub(super) fn check_one_of(
     values: &Values,
     name: &str,

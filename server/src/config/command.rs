@@ -28,7 +28,7 @@ has its default value.
 ";
 
 /// Returns the command with all flags and aliases.
-pub(super) fn command() -> Command {
+pub fn command() -> Command {
     let config_file = "Read the settings from this YAML file, and ignore all other flags and \
                        `ETCD_` variables.";
     let version = "Print the versions of corestone and of the etcd API that it serves.";

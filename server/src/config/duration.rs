@@ -21,6 +21,22 @@ pub fn parse_us(text: &str) -> Option<u64> {
     u64::try_from(total_ns / 1000).ok()
 }
 
+/// Formats a number of microseconds as Go formats a duration.
+pub fn format_us(us: u64) -> String {
+    let decimal = |value: u64, unit: u64| {
+        let fraction = format!(".{:01$}", value % unit, unit.ilog10() as usize);
+        format!("{}{}", value / unit, fraction.trim_end_matches('0').trim_end_matches('.'))
+    };
+    let seconds = decimal(us % 60_000_000, 1_000_000);
+    match (us, us / 60_000_000) {
+        (1..1_000, _) => format!("{us}\u{b5}s"),
+        (1_000..1_000_000, _) => format!("{}ms", decimal(us, 1_000)),
+        (_, 0) => format!("{seconds}s"),
+        (_, minutes @ ..60) => format!("{minutes}m{seconds}s"),
+        (_, minutes) => format!("{}h{}m{seconds}s", minutes / 60, minutes % 60),
+    }
+}
+
 fn unit_ns(unit: &str) -> Option<u128> {
     Some(match unit {
         "ns" => 1,
@@ -49,7 +65,14 @@ fn scaled(number: &str, unit: u128) -> Option<u128> {
 
 #[cfg(test)]
 mod tests {
-    use super::parse_us;
+    use super::*;
+
+    #[test]
+    fn durations_are_written_as_go_writes_them() {
+        for text in ["0s", "7\u{b5}s", "1.05ms", "100ms", "10s", "1.5s", "10m0s", "2h0m0.000001s"] {
+            assert_eq!(format_us(parse_us(text).unwrap()), text);
+        }
+    }
 
     #[test]
     fn durations_are_read_as_go_reads_them() {

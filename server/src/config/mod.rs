@@ -10,6 +10,7 @@
 pub mod auth_token;
 mod checks;
 mod command;
+pub mod discovery;
 pub mod duration;
 mod error;
 pub mod flags;
@@ -17,6 +18,7 @@ mod identity;
 pub mod initial_cluster;
 pub mod keyspaces;
 mod log_rotation;
+mod report;
 pub mod secrets;
 mod tls;
 pub mod url;
@@ -26,15 +28,18 @@ use std::path::PathBuf;
 
 use auth_token::TokenFiles;
 use checks::{
-    check_auto_compaction, check_cluster_state, check_gates, check_http2, check_intervals,
-    check_one_of, check_progress_interval, check_support, check_wal_faults, max_request_bytes,
-    number, parse_duration,
+    allow_list, check_auto_compaction, check_cluster_state, check_gates, check_http2,
+    check_intervals, check_one_of, check_progress_interval, check_support, check_wal_faults,
+    max_request_bytes, number, parse_duration,
 };
+pub use command::command;
+use discovery::Discovery;
 pub use error::ConfigError;
 pub use identity::{cluster_id, member_id};
 use initial_cluster::InitialCluster;
 use keyspaces::KeyspaceSettings;
 use net::http2::Limits;
+pub use report::report;
 use shard::config::AutoCompaction;
 use tls::Side;
 use url::ListenAddress;
@@ -72,6 +77,8 @@ pub struct Settings {
     pub name: String,
     /// The data directory.
     pub data_directory: PathBuf,
+    /// The directory that etcd would use, `NAME.etcd`, if `--data-dir` is not set.
+    pub etcd_default_directory: Option<PathBuf>,
     /// The directory for the WALs, if it is not the data directory.
     pub wal_directory: Option<PathBuf>,
     /// The interval between Raft heartbeats.
@@ -106,6 +113,8 @@ pub struct Settings {
     pub learners_max: usize,
     /// The unparsed `--initial-cluster`, possibly empty. Used only at bootstrap.
     pub initial_cluster: String,
+    /// How to find the initial members if `--initial-cluster` is not set. Used only at bootstrap.
+    pub discovery: Option<Discovery>,
     /// Whether to bootstrap a cluster or join one. Used only at bootstrap.
     pub cluster_state: ClusterState,
     /// An input to the IDs of the initial members and of the cluster.
@@ -138,6 +147,10 @@ pub struct Settings {
     pub slow_call_us: u64,
     /// Whether to serve the JSON gateway.
     pub has_gateway: bool,
+    /// The origins whose pages may read HTTP responses, sorted. Empty means any.
+    pub cors_origins: Vec<String>,
+    /// The `Host` headers that plaintext HTTP requests may have, sorted. Empty means any.
+    pub allowed_hosts: Vec<String>,
     /// The interval between progress notifications on idle watches.
     pub watch_progress_interval_us: u64,
     /// The bcrypt cost of password hashes.
@@ -243,14 +256,23 @@ impl Settings {
         };
         let wal = values.text("wal-dir");
         let listen_peer = listen("listen-peer-urls")?;
+        let discovery = discovery::check(&values)?;
+        // The peers that discovery finds may have https URLs.
+        let has_peer_certificate =
+            !values.text("peer-cert-file").is_empty() || switch("peer-auto-tls")?;
         let uses_tls = listen_peer.iter().any(ListenAddress::accepts_tls)
             || peer_urls.iter().any(|url| url.starts_with("https://"))
-            || values.text("initial-cluster").contains("=https://");
+            || values.text("initial-cluster").contains("=https://")
+            || discovery.is_some() && has_peer_certificate;
         let peer_tls = check_tls(Side::Peers, (&listen_peer, uses_tls))?;
         Ok(Settings {
             tls,
             peer_tls,
             data_directory,
+            etcd_default_directory: values
+                .text("data-dir")
+                .is_empty()
+                .then(|| PathBuf::from(format!("{name}.etcd"))),
             wal_directory: (!wal.is_empty()).then(|| PathBuf::from(wal)),
             heartbeat_interval_ms,
             election_timeout_ms,
@@ -266,6 +288,7 @@ impl Settings {
             learners_max: number(&values, "max-learners", 0, i32::MAX as i64)? as usize,
             peer_urls,
             initial_cluster: values.text("initial-cluster").to_owned(),
+            discovery,
             cluster_state: check_cluster_state(&values)?,
             cluster_token: values.text("initial-cluster-token").to_owned(),
             is_strict_reconfig: switch("strict-reconfig-check")?,
@@ -288,6 +311,8 @@ impl Settings {
             http2: check_http2(&values)?,
             slow_call_us: parse_duration(&values, "warning-unary-request-duration")?,
             has_gateway: switch("enable-grpc-gateway")?,
+            cors_origins: allow_list(&values, "cors"),
+            allowed_hosts: allow_list(&values, "host-whitelist"),
             watch_progress_interval_us: check_progress_interval(&values)?,
             password_cost: match number(&values, "bcrypt-cost", 0, u32::MAX.into())? as u32 {
                 cost @ 4..=31 => cost,

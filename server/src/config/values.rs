@@ -48,6 +48,11 @@ impl Values {
         self.set.get(flag.name).map_or(flag.default, |(value, _)| value.as_str())
     }
 
+    /// Returns the items of a flag that holds a list.
+    pub fn list(&self, name: &str) -> Vec<String> {
+        super::url::split(self.text(name))
+    }
+
     /// Whether the flag was set explicitly.
     pub fn is_set(&self, name: &str) -> bool {
         self.set.contains_key(name)

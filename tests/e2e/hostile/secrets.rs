@@ -17,16 +17,14 @@ fn a_refused_start_shows_no_secret() {
     // A key whose line breaks were stripped, for example by a template.
     let flat_key = format!("-----BEGIN PRIVATE KEY----- {SECRET} -----END PRIVATE KEY-----");
     std::fs::write(base.path().join("flat.key"), format!("{flat_key}\n")).unwrap();
-    std::fs::write(base.path().join("config.yaml"), format!("discovery-password: {SECRET}"))
-        .unwrap();
+    std::fs::write(base.path().join("config.yaml"), format!("discovery-token: {SECRET}")).unwrap();
     let tls =
         "--listen-client-urls=https://127.0.0.1:0;--advertise-client-urls=https://127.0.0.1:1";
     for (flags, expected) in [
-        ("--discovery-password=s3cr3t", "--discovery-password"),
-        ("--discovery-user=ann:s3cr3t", "--discovery-user"),
-        ("--discovery-token=s3cr3t", "--discovery-token"),
+        ("--discovery-token=s3cr3t;--discovery-user=ann:s3cr3t", "--discovery-token"),
+        ("--discovery-token=s3cr3t;--discovery-password=s3cr3t", "--discovery-token"),
         ("--discovery-endpoints=ann:s3cr3t@127.0.0.1:1", "--discovery-endpoints"),
-        ("--config-file=config.yaml", "--discovery-password"),
+        ("--config-file=config.yaml", "--discovery-token"),
         ("--discovery-password=;s3cr3t", "position 2"),
         ("--auth-token=jwt,sign-method=HS256,priv-key=s3cr3t==", "invalid auth options"),
         ("--auth-token=jwt,sign-method=HS256,priv-key=s3cr3t", "priv-key"),

@@ -57,7 +57,7 @@ fn explanation(support: Support) -> (&'static str, &'static str) {
         Support::RefusedAtBootstrap => (
             "If one of these has a value other than the default, a member without data exits \
              with status 1. A member\nwith data already knows its cluster: it logs a warning and \
-             starts. The same holds for the configuration\nfile's `discovery-config` section.\n\n",
+             starts.\n\n",
             "why it is refused",
         ),
         Support::TestOnly => (

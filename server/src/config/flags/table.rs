@@ -11,6 +11,7 @@ pub const SECTIONS: &[Section] = &[
     section("Member", Support::Implemented, MEMBER),
     section("Client and peer addresses", Support::Implemented, LISTENERS),
     section("Cluster", Support::Implemented, CLUSTER),
+    section("Discovery", Support::Implemented, DISCOVERY),
     section("Keyspaces", Support::Implemented, KEYSPACES),
     section("Storage and compaction", Support::Implemented, STORAGE),
     section("Requests and connections", Support::Implemented, REQUESTS),
@@ -22,8 +23,7 @@ pub const SECTIONS: &[Section] = &[
     section("CPU and I/O", Support::Implemented, RUNTIME),
     section("Ignored flags", Support::Ignored, IGNORED),
     section("Flags ignored without a warning", Support::Redundant, REDUNDANT),
-    section("Refused flags", Support::Refused, REFUSED),
-    section("Discovery flags, refused on the first start", Support::RefusedAtBootstrap, DISCOVERY),
+    section("Flags refused on the first start", Support::RefusedAtBootstrap, V2_DISCOVERY),
     section("Flags for tests", Support::TestOnly, TESTING),
 ];
 
@@ -94,6 +94,39 @@ const CLUSTER: &[Flag] = &[
 ];
 
 #[rustfmt::skip]
+const DISCOVERY: &[Flag] = &[
+    text("discovery-srv", "",
+        "Find the initial members in this domain's `_etcd-server-ssl._tcp` and `_etcd-server._tcp` \
+         SRV records, instead of in `--initial-cluster`. Used only on the first start."),
+    text("discovery-srv-name", "",
+        "A suffix for the SRV service names, as in `_etcd-server-SUFFIX._tcp`, so that clusters \
+         can share a domain."),
+    text("discovery-endpoints", "",
+        "Find the initial members through the cluster at these comma-separated client URLs, \
+         instead of in `--initial-cluster`. Used only on the first start."),
+    text("discovery-token", "",
+        "The name under which the initial members register with the discovery service."),
+    duration("discovery-dial-timeout", "2s", "Time allowed to connect to the discovery service."),
+    duration("discovery-request-timeout", "5s",
+        "Time allowed for a request to the discovery service."),
+    duration("discovery-keepalive-time", "2s",
+        "Idle time after which the member pings the discovery service."),
+    duration("discovery-keepalive-timeout", "6s",
+        "Time that the discovery service has to acknowledge a ping."),
+    switch("discovery-insecure-transport", "true",
+        "Allow a connection to the discovery service without TLS."),
+    switch("discovery-insecure-skip-tls-verify", "false",
+        "Do not verify the discovery service's certificate."),
+    text("discovery-cert", "", "PEM file of the certificate to present to the discovery service."),
+    text("discovery-key", "", "PEM file of the private key for `--discovery-cert`."),
+    text("discovery-cacert", "",
+        "PEM file of the CAs that sign the discovery service's certificate.")
+        .defaults_to("the system's CAs"),
+    text("discovery-user", "", "The user name for the discovery service."),
+    text("discovery-password", "", "The password of `--discovery-user`."),
+];
+
+#[rustfmt::skip]
 const KEYSPACES: &[Flag] = &[
     text("listen-keyspace-urls", "",
         "Additional independent stores and their client URLs, as `NAME=URL,NAME=URL`. Give every \
@@ -148,6 +181,14 @@ const REQUESTS: &[Flag] = &[
         "Time that a client has to acknowledge a ping before it is disconnected. 0 means the \
          default."),
     switch("enable-grpc-gateway", "true", "Serve the v3 API as JSON over HTTP on the client URLs."),
+    text("cors", "*",
+        "Comma-separated origins that web pages may call from, as in `https://example.com:8443`. \
+         Other origins get no CORS headers, so browsers refuse the response. The request is still \
+         served: this is not access control."),
+    text("host-whitelist", "*",
+        "Comma-separated host names, without ports, that HTTP requests to the client port may use. \
+         Others get status 421, which prevents DNS rebinding. TLS connections, gRPC and the \
+         metrics port are exempt."),
 ];
 
 #[rustfmt::skip]
@@ -164,6 +205,9 @@ const CLIENT_TLS: &[Flag] = &[
         "Use the common name of a client's certificate as its user name. Requires \
          `--trusted-ca-file`."),
     text("client-crl-file", "", "DER file of revoked client certificates."),
+    text("client-cert-allowed-cn", "",
+        "Accept only client certificates with one of these comma-separated common names. etcd has \
+         this setting only in its configuration file."),
     text("client-cert-allowed-hostname", "",
         "Accept only client certificates that are valid for one of these comma-separated hosts."),
 ];
@@ -304,28 +348,9 @@ const REDUNDANT: &[Flag] = &[
 ];
 
 #[rustfmt::skip]
-const REFUSED: &[Flag] = &[
-    text("cors", "*", "Cross-origin requests cannot be restricted."),
-    text("host-whitelist", "*", "`Host` headers cannot be restricted."),
-];
-
-#[rustfmt::skip]
-const DISCOVERY: &[Flag] = &[
-    text("discovery-srv", "", NO_DNS_DISCOVERY),
-    text("discovery-srv-name", "", NO_DNS_DISCOVERY),
-    text("discovery-token", "", NO_DISCOVERY_SERVICE),
-    text("discovery-endpoints", "", NO_DISCOVERY_SERVICE),
-    duration("discovery-dial-timeout", "2s", NO_DISCOVERY_SERVICE),
-    duration("discovery-request-timeout", "5s", NO_DISCOVERY_SERVICE),
-    duration("discovery-keepalive-time", "2s", NO_DISCOVERY_SERVICE),
-    duration("discovery-keepalive-timeout", "6s", NO_DISCOVERY_SERVICE),
-    switch("discovery-insecure-transport", "true", NO_DISCOVERY_SERVICE),
-    switch("discovery-insecure-skip-tls-verify", "false", NO_DISCOVERY_SERVICE),
-    text("discovery-cert", "", NO_DISCOVERY_SERVICE),
-    text("discovery-key", "", NO_DISCOVERY_SERVICE),
-    text("discovery-cacert", "", NO_DISCOVERY_SERVICE),
-    text("discovery-user", "", NO_DISCOVERY_SERVICE),
-    text("discovery-password", "", NO_DISCOVERY_SERVICE),
+const V2_DISCOVERY: &[Flag] = &[
+    text("discovery", "",
+        "There is no v2 discovery; use `--discovery-endpoints` and `--discovery-token`."),
 ];
 
 #[rustfmt::skip]
@@ -338,9 +363,6 @@ const TESTING: &[Flag] = &[
          checks the file every 5 ms while a write is held back. If it is stopped meanwhile, it \
          exits after its 5 s shutdown limit."),
 ];
-
-const NO_DNS_DISCOVERY: &str = "There is no DNS discovery; use `--initial-cluster`.";
-const NO_DISCOVERY_SERVICE: &str = "There is no discovery service; use `--initial-cluster`.";
 
 const DEFAULT_CLIENT: &str = "http://localhost:2379";
 const DEFAULT_PEER: &str = "http://localhost:2380";
