@@ -36,7 +36,7 @@ enum Line {
 #[derive(Clone, Copy)]
 struct Entry<'a> {
     caller: &'a Location<'a>,
-    level: LogLevel,
+    level: &'static str,
     message: &'a str,
     fields: Fields<'a>,
 }
@@ -121,24 +121,36 @@ impl Logger {
         if level < self.level {
             return;
         }
+        let level = match level {
+            LogLevel::Debug => "debug",
+            LogLevel::Info => "info",
+            LogLevel::Warn => "warn",
+            LogLevel::Error => "error",
+        };
+        self.write(Entry { caller, level, message, fields });
+    }
+
+    /// Logs the last line of a process that exits after a failure, whatever the level is.
+    #[track_caller]
+    pub fn fatal(&self, message: &str, fields: Fields<'_>) {
+        self.write(Entry { caller: Location::caller(), level: "fatal", message, fields });
+    }
+
+    fn write(&self, entry: Entry<'_>) {
         let dropped = self.dropped.swap(0, Ordering::Relaxed);
         if 0 < dropped {
             let fields = [("dropped", json!(dropped))];
             let message = "log lines were dropped";
-            let line = Entry {
-                caller: Location::caller(),
-                level: LogLevel::Warn,
-                message,
-                fields: &fields,
-            };
+            let line =
+                Entry { caller: Location::caller(), level: "warn", message, fields: &fields };
             self.enqueue(&line, dropped);
         }
         if let Some(keyspace) = &self.keyspace {
             let mut named = vec![("keyspace", json!(**keyspace))];
-            named.extend_from_slice(fields);
-            return self.enqueue(&Entry { caller, level, message, fields: &named }, 1);
+            named.extend_from_slice(entry.fields);
+            return self.enqueue(&Entry { fields: &named, ..entry }, 1);
         }
-        self.enqueue(&Entry { caller, level, message, fields }, 1);
+        self.enqueue(&entry, 1);
     }
 
     fn enqueue(&self, entry: &Entry<'_>, lines_count: u64) {
@@ -192,12 +204,6 @@ fn write_lines(queue: &Receiver<Line>, mut targets: Vec<Box<dyn Write + Send>>) 
 impl Entry<'_> {
     fn render(&self, at: SystemTime, is_json: bool) -> String {
         let Entry { caller, level, message, fields } = *self;
-        let level = match level {
-            LogLevel::Debug => "debug",
-            LogLevel::Info => "info",
-            LogLevel::Warn => "warn",
-            LogLevel::Error => "error",
-        };
         let time = timestamp(at);
         let caller = format!("{}:{}", short_path(caller.file()), caller.line());
         let mut line = String::with_capacity(256);
@@ -280,7 +286,7 @@ mod tests {
     fn a_line_is_json_whatever_the_message_holds() {
         let fields = [("count", json!(3)), ("name", json!("a\"b"))];
         let (caller, message) = (Location::caller(), "say \"x\"\n");
-        let entry = Entry { caller, level: LogLevel::Warn, message, fields: &fields };
+        let entry = Entry { caller, level: "warn", message, fields: &fields };
         let line = entry.render(SystemTime::now(), true);
         let value: serde_json::Value = serde_json::from_str(&line).unwrap();
         assert_eq!(value["level"], "warn");
@@ -314,11 +320,13 @@ mod tests {
         let sink = Sink::default();
         let logger = Logger::start_with("warn", false, vec![Box::new(sink.clone())]).unwrap();
         logger.info("quiet", &[]);
+        logger.fatal("last", &[]);
         logger.warn("loud", &[("why", json!(1))]);
         logger.flush();
         let text = String::from_utf8(sink.text.lock().unwrap().clone()).unwrap();
         assert!(text.contains("\twarn\tsrc/log.rs:"), "{text}");
         assert!(text.ends_with("\tloud\t{\"why\": 1}\n"), "{text}");
+        assert!(text.contains("\tfatal\tsrc/log.rs:"), "{text}");
         assert!(!text.contains("quiet"));
     }
 }
