@@ -77,8 +77,11 @@ pub struct SimMember {
     pub has_exited: bool,
     /// The shard reported a fatal error, and is not stepped again.
     has_failed: bool,
-    /// Log lines at WARN and above, and the reason for a fatal error.
+    /// Log lines at WARN and above, except those about lost peers, and the reason for a fatal
+    /// error.
     pub warnings: Vec<String>,
+    /// Every log line, at all levels.
+    pub log: Vec<String>,
 }
 
 /// A disk operation that was requested or completed.
@@ -238,6 +241,7 @@ impl SimMember {
             has_exited: false,
             has_failed: false,
             warnings: Vec::new(),
+            log: Vec::new(),
         };
         member.settle();
         Ok(member)
@@ -529,11 +533,14 @@ impl SimMember {
                 self.handed_over.push((to, bytes));
             }
             Effect::Log { level, message, fields, .. } => {
-                if LogLevel::Warn <= level {
-                    let fields: Vec<_> =
-                        fields.iter().map(|(name, value)| (name, value.to_string())).collect();
-                    self.warnings.push(format!("{message} {fields:?}"));
+                let fields: Vec<_> =
+                    fields.iter().map(|(name, value)| (name, value.to_string())).collect();
+                let line = format!("{message} {fields:?}");
+                if LogLevel::Warn <= level && !crate::check::log_lines::is_about_lost_peer(&message)
+                {
+                    self.warnings.push(line.clone());
                 }
+                self.log.push(line);
             }
             Effect::ReadMetrics { token } => {
                 self.inputs.push(Input::MetricsRead { token, text: b"metrics\n".to_vec() });
