@@ -93,6 +93,10 @@ pub struct Settings {
     pub tls: Option<TlsFiles>,
     /// TLS files for peer connections; `None` if no peer URL is https.
     pub peer_tls: Option<TlsFiles>,
+    /// Whether the flags ask for client certificates, even if no client URL has TLS.
+    pub checks_client_certificates: bool,
+    /// Whether the flags ask for peer certificates, even if no peer URL has TLS.
+    pub checks_peer_certificates: bool,
     /// Listen addresses for peers.
     pub listen_peer: Vec<ListenAddress>,
     /// Whether `--listen-peer-urls` was set. If so, a port that is in use is an error.
@@ -268,6 +272,10 @@ impl Settings {
         Ok(Settings {
             tls,
             peer_tls,
+            checks_client_certificates: switch("client-cert-auth")?
+                || !values.text("trusted-ca-file").is_empty(),
+            checks_peer_certificates: switch("peer-client-cert-auth")?
+                || !values.text("peer-trusted-ca-file").is_empty(),
             data_directory,
             etcd_default_directory: values
                 .text("data-dir")
