@@ -55,7 +55,6 @@ struct Metadata {
     auth: Auth,
     applied_index: u64,
     applied_term: u64,
-    storage_version: String,
 }
 
 /// The output of one pass.
@@ -81,20 +80,16 @@ struct EventsRead {
 }
 
 impl Export {
-    /// Starts a backup of what `engine` has applied. `storage_version` names etcd's schema.
+    /// Starts a backup of what `engine` has applied.
     ///
     /// # Errors
     /// A page with leases is corrupt.
-    pub fn new<M: PageMap>(
-        engine: &Engine<M>,
-        storage_version: String,
-    ) -> Result<Export, Corruption> {
+    pub fn new<M: PageMap>(engine: &Engine<M>) -> Result<Export, Corruption> {
         let metadata = Metadata {
             leases: engine.leases()?,
             auth: engine.auth().clone(),
             applied_index: engine.applied_index(),
             applied_term: engine.applied_term(),
-            storage_version,
         };
         Ok(Export {
             metadata,
@@ -216,7 +211,7 @@ impl Metadata {
             (record::KEEPS_DELETIONS, &[1]),
             (record::COMPACTED, &compacted),
             (record::COMPACTING, &compacted),
-            (record::STORAGE_VERSION, self.storage_version.as_bytes()),
+            (record::STORAGE_VERSION, SCHEMA_VERSION),
             (record::APPLIED_TERM, &self.applied_term.to_be_bytes()),
         ];
         assert!(meta.is_sorted_by_key(|(key, _)| *key));
@@ -279,6 +274,9 @@ impl EventSink for EventWriter<'_> {
     }
 }
 
+/// The storage schema that a backup declares. etcd refuses a schema that is newer than itself, and
+/// upgrades an older one. 3.6 is the first schema with this record, and etcd 3.5 ignores it.
+const SCHEMA_VERSION: &[u8] = b"3.6.0";
 /// Memory for the keys of one window. Each pass scans all keys once per window.
 const WINDOW_SIZE_BYTES_MAX: usize = 64 << 20;
 /// Usual size of a piece; a large value makes it larger.

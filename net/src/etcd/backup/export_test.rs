@@ -73,7 +73,7 @@ fn export(engine: &mut Engine<HeapPages>, mut export: Export, units: u32) -> (Ve
 fn backup_contains_the_deletions_of_the_last_revision() {
     for range_tombstone_keys_min in [0, 100] {
         let mut engine = open(pages_after_deletion(range_tombstone_keys_min));
-        let started = Export::new(&engine, String::new()).unwrap();
+        let started = Export::new(&engine).unwrap();
         let (file, _) = export(&mut engine, started, 7);
         let mut records = Vec::new();
         let visit = |revision_key: &[u8], value: &[u8]| {
@@ -97,11 +97,11 @@ fn backup_contains_the_deletions_of_the_last_revision() {
 fn repairing_pages_during_an_export_does_not_change_the_file() {
     for (range_tombstone_keys_min, units) in [(0, 3), (0, 100_000), (100, 3), (100, 100_000)] {
         let mut engine = open(pages_after_deletion(range_tombstone_keys_min));
-        let started = Export::new(&engine, String::new()).unwrap();
+        let started = Export::new(&engine).unwrap();
         let (intact, _) = export(&mut engine, started, units);
 
         let mut engine = open(pages_after_deletion(range_tombstone_keys_min));
-        let started = Export::new(&engine, String::new()).unwrap();
+        let started = Export::new(&engine).unwrap();
         (2..engine.store().pages()).for_each(|page| flip(&mut engine, PageNumber(page)));
         let (file, repaired) = export(&mut engine, started, units);
         assert!(10 < repaired, "{repaired} pages");

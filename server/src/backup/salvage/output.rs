@@ -11,11 +11,9 @@ use std::path::{Path, PathBuf};
 
 use engine::mvcc::budget::WorkBudget;
 use net::etcd::backup::Export;
-use shard::metrics::cluster_version;
 
 use super::{Failure, NewStore, SnapshotError, WorkingStore};
 use crate::data_directory::sync_directory;
-use crate::member::ETCD_VERSION;
 
 /// The amount of export work between two chances to release memory.
 const STEP_WORK_UNITS: u32 = 4_096;
@@ -79,7 +77,7 @@ impl Output {
     }
 
     fn export(&self, store: &mut impl WorkingStore, file: &mut File) -> Result<(), Failure> {
-        let mut export = Export::new(store.engine(), cluster_version(ETCD_VERSION))?;
+        let mut export = Export::new(store.engine())?;
         while !export.is_finished() {
             let step = export.step(store.engine(), &mut WorkBudget::new(STEP_WORK_UNITS))?;
             if let Some(piece) = step.expect("the store is not compacted during the export") {

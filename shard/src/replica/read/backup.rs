@@ -11,7 +11,6 @@ use engine::page::map::{Corruption, PageMap};
 use net::etcd::backup::{Export, Piece};
 
 use crate::call::BackupPiece;
-use crate::metrics::cluster_version;
 
 /// Maximum number of concurrent backups. Each may buffer a batch of keys.
 pub(crate) const BACKUPS_MAX: usize = 4;
@@ -22,11 +21,8 @@ pub(crate) struct Backup(Export);
 
 impl Backup {
     /// Starts a backup of the applied state.
-    pub(crate) fn new<M: PageMap>(
-        engine: &Engine<M>,
-        server_version: &str,
-    ) -> Result<Backup, Corruption> {
-        Export::new(engine, cluster_version(server_version)).map(Backup)
+    pub(crate) fn new<M: PageMap>(engine: &Engine<M>) -> Result<Backup, Corruption> {
+        Export::new(engine).map(Backup)
     }
 
     /// Whether the last piece has been returned.

@@ -267,7 +267,7 @@ impl<M: PageMap> Executor<'_, M> {
         if BACKUPS_MAX <= active + queue.backups.len() {
             return Err(Unavailable::TooManyRequests);
         }
-        match Backup::new(&self.cx.engine, &self.cx.config.server_version) {
+        match Backup::new(&self.cx.engine) {
             Ok(backup) => Ok(Box::new(backup)),
             Err(corruption) => Err(self.cx.refusal_of(&corruption)),
         }
