@@ -205,7 +205,7 @@ fn backup_file() -> Seeds {
         for (main, padding) in [(1, 0), (2, 0), (3, 5000)] {
             let mut value = b"\x0a\x01k\x10\x02".to_vec();
             value.resize(value.len() + padding, 0);
-            writer.put(&record::Place { main, sub: 0 }.encode(), &value, &mut file);
+            writer.put(&record::RevisionKey { main, sub: 0 }.encode(), &value, &mut file);
         }
         writer.end_bucket(record::KEYS, &mut file);
         let (key, value) = record::encode_lease(7, 60);
