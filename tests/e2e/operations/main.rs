@@ -7,6 +7,9 @@
 #[path = "../etcd/ca.rs"]
 mod ca;
 mod certificates;
+#[allow(dead_code, reason = "the etcd tests use the rest")]
+#[path = "../etcd/client.rs"]
+mod client;
 mod configuration;
 mod ctl;
 mod http;
