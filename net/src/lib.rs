@@ -14,3 +14,4 @@ pub mod grpc;
 pub mod http1;
 pub mod http2;
 pub mod peer;
+pub mod url;

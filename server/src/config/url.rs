@@ -1,12 +1,16 @@
-//! Parses and validates listen URLs and advertised URLs, as strictly as etcd does.
+//! Turns the URLs in flags into addresses to listen on and URLs to advertise. `net::url` has the
+//! syntax.
 //!
 //! Invariants:
-//! - A listen URL names an IP address, `localhost` or a socket path. Other host names are refused,
-//!   because their addresses can change while the member runs.
+//! - A listen URL names an IP address, `localhost`, a socket path, or no host at all. Other host
+//!   names are refused, because their addresses can change while the member runs.
+//! - An advertised URL has the text that etcd would publish, so it gives the same member ID.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use net::url::{Place, Url};
 
 use super::ConfigError;
 
@@ -20,7 +24,18 @@ pub enum ListenAddress {
     /// A TCP address that accepts both plaintext and TLS, distinguished by the first byte.
     Either(SocketAddr),
     /// A Unix socket at this path.
-    Unix(PathBuf),
+    Unix(PathBuf, Security),
+}
+
+/// What a listener accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Security {
+    /// Only plaintext.
+    Plain,
+    /// Only TLS.
+    Tls,
+    /// Both, distinguished by the first byte.
+    Either,
 }
 
 impl ListenAddress {
@@ -30,37 +45,80 @@ impl ListenAddress {
             ListenAddress::Tcp(address)
             | ListenAddress::Tls(address)
             | ListenAddress::Either(address) => Some(*address),
-            ListenAddress::Unix(_) => None,
+            ListenAddress::Unix(..) => None,
         }
     }
 
-    /// Turns a plaintext TCP address into a TLS one; other addresses are unchanged.
-    pub fn with_tls(self) -> ListenAddress {
+    /// Returns the path of a Unix socket.
+    pub fn path(&self) -> Option<&Path> {
         match self {
-            ListenAddress::Tcp(address) => ListenAddress::Tls(address),
-            other => other,
+            ListenAddress::Unix(path, _) => Some(path),
+            ListenAddress::Tcp(_) | ListenAddress::Tls(_) | ListenAddress::Either(_) => None,
         }
+    }
+
+    /// What the address accepts.
+    pub fn security(&self) -> Security {
+        match self {
+            ListenAddress::Tcp(_) => Security::Plain,
+            ListenAddress::Tls(_) => Security::Tls,
+            ListenAddress::Either(_) => Security::Either,
+            ListenAddress::Unix(_, security) => *security,
+        }
+    }
+
+    fn with_security(self, security: Security) -> ListenAddress {
+        match self {
+            ListenAddress::Unix(path, _) => ListenAddress::Unix(path, security),
+            ListenAddress::Tcp(address)
+            | ListenAddress::Tls(address)
+            | ListenAddress::Either(address) => match security {
+                Security::Plain => ListenAddress::Tcp(address),
+                Security::Tls => ListenAddress::Tls(address),
+                Security::Either => ListenAddress::Either(address),
+            },
+        }
+    }
+
+    /// Makes the address require TLS.
+    pub fn with_tls(self) -> ListenAddress {
+        self.with_security(Security::Tls)
     }
 
     /// Whether the address accepts TLS connections.
     pub fn accepts_tls(&self) -> bool {
-        matches!(self, ListenAddress::Tls(_) | ListenAddress::Either(_))
+        self.security() != Security::Plain
+    }
+
+    /// Whether the address refuses plaintext connections.
+    pub fn requires_tls(&self) -> bool {
+        self.security() == Security::Tls
+    }
+
+    /// The URL of the address without TLS.
+    pub fn plain_url(&self) -> String {
+        format!("{}://{self}", if self.path().is_some() { "unix" } else { "http" })
+    }
+
+    /// Whether both addresses need the same socket. All wildcard addresses are alike. Port 0 is
+    /// never shared, because the kernel picks a different port each time.
+    pub fn shares_socket_with(&self, other: &ListenAddress) -> bool {
+        let (Some(one), Some(another)) = (self.socket(), other.socket()) else {
+            return self.path() == other.path();
+        };
+        let are_wildcards = one.ip().is_unspecified() && another.ip().is_unspecified();
+        one.port() != 0 && one.port() == another.port() && (one == another || are_wildcards)
     }
 }
 
-/// Removes duplicates. An address listed for both http and https becomes [`ListenAddress::Either`].
+/// Removes duplicates. An address that is listed with and without TLS accepts both.
 pub fn merge_duplicates(addresses: Vec<ListenAddress>) -> Vec<ListenAddress> {
     let mut merged: Vec<ListenAddress> = Vec::new();
     for address in addresses {
-        // Port 0 is never a duplicate: the kernel picks a different port for each.
-        let socket = address.socket().filter(|socket| socket.port() != 0);
-        let same = |it: &ListenAddress| *it == address || socket.is_some() && it.socket() == socket;
-        match (merged.iter().position(same), socket) {
-            (Some(slot), Some(socket)) if merged[slot] != address => {
-                merged[slot] = ListenAddress::Either(socket);
-            }
-            (Some(_), Some(_)) => {}
-            _ => merged.push(address),
+        match merged.iter_mut().find(|earlier| earlier.shares_socket_with(&address)) {
+            Some(earlier) if earlier.security() == address.security() => {}
+            Some(earlier) => *earlier = address.with_security(Security::Either),
+            None => merged.push(address),
         }
     }
     merged
@@ -72,7 +130,7 @@ impl fmt::Display for ListenAddress {
             ListenAddress::Tcp(address)
             | ListenAddress::Tls(address)
             | ListenAddress::Either(address) => write!(f, "{address}"),
-            ListenAddress::Unix(path) => write!(f, "{}", path.display()),
+            ListenAddress::Unix(path, _) => write!(f, "{}", path.display()),
         }
     }
 }
@@ -82,39 +140,53 @@ pub fn split(list: &str) -> Vec<String> {
     list.split(',').map(str::trim).filter(|url| !url.is_empty()).map(str::to_owned).collect()
 }
 
-/// Parses a comma-separated list of listen URLs.
+/// Parses a comma-separated list of listen URLs, and merges its duplicates.
 pub fn check_listen(flag: &str, list: &str) -> Result<Vec<ListenAddress>, ConfigError> {
-    split(list).iter().map(|url| check_listen_one(flag, url)).collect()
+    let addresses: Result<_, _> =
+        split(list).iter().map(|url| check_listen_one(flag, url)).collect();
+    addresses.map(merge_duplicates)
 }
 
-fn check_listen_one(flag: &str, url: &str) -> Result<ListenAddress, ConfigError> {
-    let (scheme, rest) = check_scheme(flag, url)?;
-    if scheme == "unix" {
-        return Ok(ListenAddress::Unix(PathBuf::from(rest)));
-    }
-    let (host, port) = check_host_port(flag, url, rest)?;
-    let uses_tls = scheme == "https";
-    let ip = if host == "localhost" {
-        IpAddr::V4(Ipv4Addr::LOCALHOST)
-    } else {
-        host.trim_start_matches('[').trim_end_matches(']').parse().map_err(|_| {
-            ConfigError::Invalid(format!("expected IP in URL for binding ({url}) of --{flag}"))
-        })?
+fn check_listen_one(flag: &str, text: &str) -> Result<ListenAddress, ConfigError> {
+    let url = parse(flag, text)?;
+    let address = match url.place() {
+        Place::Unix(path) => ListenAddress::Unix(PathBuf::from(path), Security::Plain),
+        Place::Tcp { host, port } => {
+            let ip = match host.as_str() {
+                "" => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+                "localhost" => IpAddr::V4(Ipv4Addr::LOCALHOST),
+                _ => host.parse().map_err(|_| {
+                    let text = format!("expected IP in URL for binding ({text}) of --{flag}");
+                    ConfigError::Invalid(text)
+                })?,
+            };
+            // As in Go, an empty port is port 0.
+            let port = format!("0{port}")
+                .parse()
+                .map_err(|_| invalid(flag, text, "the port must be a number from 0 to 65535"))?;
+            ListenAddress::Tcp(SocketAddr::new(ip.to_canonical(), port))
+        }
     };
-    let address = SocketAddr::new(ip, port);
-    Ok(if uses_tls { ListenAddress::Tls(address) } else { ListenAddress::Tcp(address) })
+    Ok(if url.uses_tls() { address.with_tls() } else { address })
 }
 
-/// Validates a comma-separated list of advertised URLs.
+/// Validates a comma-separated list of advertised URLs. Returns each once, in its canonical form.
 pub fn check_advertised(flag: &str, list: &str) -> Result<Vec<String>, ConfigError> {
-    let urls = split(list);
-    for url in &urls {
-        let (scheme, rest) = check_scheme(flag, url)?;
-        if scheme != "unix" {
-            check_host_port(flag, url, rest)?;
+    let mut urls = Vec::new();
+    for text in split(list) {
+        let url = parse(flag, &text)?.to_string();
+        if !urls.contains(&url) {
+            urls.push(url);
         }
     }
     Ok(urls)
+}
+
+/// Whether a comma-separated list of `URL` or `NAME=URL` items has a URL with TLS.
+pub fn any_uses_tls(list: &str) -> bool {
+    let uses_tls = |text: &str| Url::parse_allowing_slash(text).is_ok_and(|url| url.uses_tls());
+    let named_uses_tls = |item: &str| item.split_once('=').is_some_and(|(_, url)| uses_tls(url));
+    list.split(',').any(|item| uses_tls(item) || named_uses_tls(item))
 }
 
 /// Derives the URLs to advertise for `listened` when no flag names them.
@@ -123,11 +195,12 @@ pub fn check_advertised(flag: &str, list: &str) -> Result<Vec<String>, ConfigErr
 /// if that host is loopback too.
 pub fn default_advertised(listened: &[ListenAddress], client_urls: &[String]) -> Vec<String> {
     let client_host = client_urls.iter().find_map(|url| {
-        let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-        let (host, _port) = rest?.rsplit_once(':')?;
-        Some(host)
+        let url = Url::parse_allowing_slash(url).ok()?;
+        let authority = url.authority();
+        let (host, _port) = authority.rsplit_once(':')?;
+        matches!(url.place(), Place::Tcp { .. }).then(|| host.to_owned())
     });
-    let is_client_local = client_host.is_none_or(|host| {
+    let is_client_local = client_host.as_ref().is_none_or(|host| {
         let host = host.trim_start_matches('[').trim_end_matches(']');
         host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
     });
@@ -136,7 +209,8 @@ pub fn default_advertised(listened: &[ListenAddress], client_urls: &[String]) ->
         let address = listened.socket().filter(|address| address.port() != 0)?;
         let scheme = if listened.accepts_tls() { "https" } else { "http" };
         if address.ip().is_unspecified() {
-            return client_host.map(|host| format!("{scheme}://{host}:{}", address.port()));
+            let host = client_host.as_ref()?;
+            return Some(format!("{scheme}://{host}:{}", address.port()));
         }
         let is_reachable = !address.ip().is_loopback() || is_client_local;
         is_reachable.then(|| format!("{scheme}://{address}"))
@@ -144,38 +218,12 @@ pub fn default_advertised(listened: &[ListenAddress], client_urls: &[String]) ->
     advertised_urls.collect()
 }
 
-fn check_scheme<'a>(flag: &str, url: &'a str) -> Result<(&'a str, &'a str), ConfigError> {
-    let invalid = |reason: &str| {
-        ConfigError::Invalid(format!("invalid value {url:?} for flag --{flag}: {reason}"))
-    };
-    let (scheme, rest) = url
-        .split_once("://")
-        .ok_or_else(|| invalid("URL scheme must be http, https, unix, or unixs"))?;
-    match scheme {
-        "http" | "https" | "unix" if rest.is_empty() => Err(invalid("missing host in address")),
-        "http" | "https" | "unix" => Ok((scheme, rest)),
-        "unixs" => Err(ConfigError::refused(flag, url)),
-        _ => Err(invalid("URL scheme must be http, https, unix, or unixs")),
-    }
+fn parse(flag: &str, text: &str) -> Result<Url, ConfigError> {
+    Url::parse_allowing_slash(text).map_err(|error| invalid(flag, text, error))
 }
 
-fn check_host_port<'a>(
-    flag: &str,
-    url: &str,
-    rest: &'a str,
-) -> Result<(&'a str, u16), ConfigError> {
-    let invalid = |reason: &str| {
-        ConfigError::Invalid(format!("invalid value {url:?} for flag --{flag}: {reason}"))
-    };
-    let rest = rest.strip_suffix('/').unwrap_or(rest);
-    if rest.contains('/') {
-        return Err(invalid("URL must not contain a path"));
-    }
-    let (host, port) = rest
-        .rsplit_once(':')
-        .ok_or_else(|| invalid("URL address does not have the form \"host:port\""))?;
-    let port = port.parse().map_err(|_| invalid("the port must be a number from 0 to 65535"))?;
-    Ok((host, port))
+fn invalid(flag: &str, text: &str, reason: impl fmt::Display) -> ConfigError {
+    ConfigError::Invalid(format!("invalid value {text:?} for flag --{flag}: {reason}"))
 }
 
 #[cfg(test)]
@@ -195,19 +243,23 @@ mod tests {
         let texts: Vec<_> = addresses.iter().map(ToString::to_string).collect();
         assert_eq!(texts, ["127.0.0.1:2379", "[::1]:1", "0.0.0.0:2", "/run/x"]);
         assert_eq!(check("").unwrap(), []);
+        let unusual = check("HTTP://:01/,http://u:p@[::ffff:127.0.0.1]:?x,unixs://a:0").unwrap();
+        let texts: Vec<_> = unusual.iter().map(ListenAddress::plain_url).collect();
+        assert_eq!(texts, ["http://0.0.0.0:1", "http://127.0.0.1:0", "unix://a:0"]);
+        assert!(unusual[2].requires_tls());
     }
 
     #[test]
     fn invalid_listen_urls_are_refused_with_a_reason() {
         for (url, part) in [
             ("http://example.com:2379", "expected IP in URL for binding"),
-            ("unixs://x", "TLS"),
+            ("unixs://", "socket file"),
             ("ftp://127.0.0.1:2379", "URL scheme"),
             ("127.0.0.1:2379", "URL scheme"),
             ("http://127.0.0.1", "host:port"),
             ("http://127.0.0.1:99999", "the port"),
             ("http://127.0.0.1:1/path", "path"),
-            ("http://", "missing host"),
+            ("http://", "host:port"),
         ] {
             let error = check(url).unwrap_err();
             assert!(error.contains(part), "{url}: {error}");
@@ -251,8 +303,27 @@ mod tests {
     }
 
     #[test]
-    fn names_may_be_advertised() {
-        let urls = check_advertised("advertise-client-urls", "http://a.example:1,unix://x");
-        assert_eq!(urls.unwrap(), ["http://a.example:1", "unix://x"]);
+    fn wildcards_of_one_port_and_urls_of_one_path_share_a_socket() {
+        let addresses = check("http://0.0.0.0:1,http://[::]:1,http://:1,unix:///a,unixs:/a");
+        let wildcard = ListenAddress::Tcp("0.0.0.0:1".parse().unwrap());
+        assert_eq!(
+            addresses.unwrap(),
+            [wildcard, ListenAddress::Unix("/a".into(), Security::Either)]
+        );
+    }
+
+    #[test]
+    fn advertised_urls_are_canonical_and_distinct() {
+        let list = "HTTP://a.example:1,unixs://x, http://a.example:1,http://b:1/";
+        let urls = check_advertised("advertise-client-urls", list);
+        assert_eq!(urls.unwrap(), ["http://a.example:1", "unixs://x", "http://b:1/"]);
+    }
+
+    #[test]
+    fn tls_is_found_in_any_spelling() {
+        for list in ["https://a:1", "http://a:1,unixs:a", "a=http://a:1,b= HTTPS://b:1"] {
+            assert!(any_uses_tls(list), "{list}");
+        }
+        assert!(!any_uses_tls("https=http://a:1,unix:///https"));
     }
 }

@@ -397,8 +397,8 @@ fn connections_are_spread(driver: Driver) {
     assert_eq!(sizes, [20, 20]);
 }
 
-/// Peers can connect from the start, and clients only after `Effect::Serve`.
-fn peers_can_connect_before_clients(driver: Driver) {
+/// Peers are accepted from the start. A client can connect, but waits for `Effect::Serve`.
+fn peers_are_accepted_before_clients(driver: Driver) {
     let (came_in, listeners) = channel();
     let running = Running::start(driver, move |_| {
         let mut is_first = true;
@@ -415,6 +415,7 @@ fn peers_can_connect_before_clients(driver: Driver) {
             inputs.clear();
         }
     });
+    let _client = TcpStream::connect(running.address).unwrap();
     let began = Instant::now();
     let mut peer = loop {
         match TcpStream::connect(running.peer_address) {
@@ -424,11 +425,11 @@ fn peers_can_connect_before_clients(driver: Driver) {
         }
     };
     assert_eq!(listeners.recv_timeout(TIMEOUT), Ok(ListenerKind::Peer));
-    let refused = TcpStream::connect(running.address).unwrap_err();
-    assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
+    // Another turn of the loop passes without the client.
+    let _second_peer = TcpStream::connect(running.peer_address).unwrap();
+    assert_eq!(listeners.recv_timeout(TIMEOUT), Ok(ListenerKind::Peer));
     peer.write_all(b"serve").unwrap();
     running.await_serving();
-    let _client = running.connect();
     assert_eq!(listeners.recv_timeout(TIMEOUT), Ok(ListenerKind::Client));
     drop(peer);
     running.stop().unwrap();
@@ -445,5 +446,5 @@ on_both_drivers! {
     idle_connections_do_not_matter
     metrics_are_rendered_from_what_was_published
     connections_are_spread
-    peers_can_connect_before_clients
+    peers_are_accepted_before_clients
 }

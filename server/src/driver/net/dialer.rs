@@ -1,6 +1,6 @@
 //! Opens outgoing connections to peer URLs without blocking the event loop.
 //!
-//! Host names are resolved on a separate thread. `localhost` needs no lookup: it stands for the
+//! Host names are resolved for each dial. `localhost` needs no lookup: it stands for the
 //! IPv4 and IPv6 loopback addresses. A host's addresses are tried in order. The time left until the
 //! dial's timeout is split equally among the untried addresses, so an unresponsive address cannot
 //! use it all.
@@ -11,15 +11,15 @@
 //! - At most `DIALS_MAX` dials and `LOOKUPS_MAX` DNS lookups are in progress. A dial that would
 //!   exceed either limit fails at once.
 //!
-//! Source: connect(2), EINPROGRESS; getaddrinfo(3), which has no timeout.
+//! Source: connect(2), EINPROGRESS.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use crossbeam::channel::{Receiver, Sender, bounded};
+use net::url::{Place, Url};
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -28,8 +28,8 @@ use shard::limits::DIAL_TIMEOUT_US;
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::listener::set_peer_timeouts;
+use super::lookups::{Lookups, Name, addresses_of};
 use super::tls::TlsMode;
-use crate::driver::affinity::spawn_worker;
 use crate::driver::waker::Waker;
 
 /// The dials of one core.
@@ -38,14 +38,10 @@ pub struct Dialer {
     dials: Vec<Dial>,
     /// Counts the sockets created, to give each a unique epoll key.
     sockets: u64,
-    /// Names that a thread is resolving.
-    lookups: BTreeSet<(String, u16)>,
-    lookup_results: Receiver<Lookup>,
-    lookup_sender: Sender<Lookup>,
-    waker: Waker,
+    lookups: Lookups,
     /// Failures to report in the next step.
     failed: Vec<Input>,
-    /// The TLS configuration for https URLs. Without it, dialing such a URL fails.
+    /// The TLS configuration for https and unixs URLs. Without it, dialing such a URL fails.
     tls: Option<Arc<ClientConfig>>,
 }
 
@@ -60,12 +56,14 @@ struct Dial {
     was_refused: bool,
     /// At least one address timed out or was unreachable.
     was_unreachable: bool,
+    /// Why the latest address failed, for the log.
+    reason: String,
 }
 
 #[derive(Debug)]
 enum Stage {
     /// Waits for the lookup of this name and port.
-    Resolving((String, u16)),
+    Resolving(Name),
     Connecting(Attempt),
     /// No address is left.
     Exhausted,
@@ -80,18 +78,11 @@ struct Attempt {
     rest: VecDeque<SockAddr>,
 }
 
-/// The result of a DNS lookup.
-#[derive(Debug)]
-struct Lookup {
-    name: (String, u16),
-    addresses: Vec<SockAddr>,
-}
-
 /// The destination of a URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Target {
     Addresses(Vec<SockAddr>),
-    Name(String, u16),
+    Name(Name),
 }
 
 /// The result of a successful dial.
@@ -101,24 +92,15 @@ pub struct Connected {
     pub dial: DialId,
     /// The connected socket, non-blocking and not registered with epoll.
     pub socket: Socket,
-    /// The TLS settings, for an https URL.
+    /// The TLS settings, for an https or unixs URL.
     pub tls: Option<TlsMode>,
 }
 
 impl Dialer {
     /// `waker` wakes the core when a lookup finishes.
     pub fn new(waker: Waker, tls: Option<Arc<ClientConfig>>) -> Dialer {
-        let (lookup_sender, lookup_results) = bounded(LOOKUPS_MAX);
-        Dialer {
-            dials: Vec::new(),
-            sockets: 0,
-            lookups: BTreeSet::new(),
-            lookup_results,
-            lookup_sender,
-            waker,
-            failed: Vec::new(),
-            tls,
-        }
+        let lookups = Lookups::new(addresses_of, waker);
+        Dialer { dials: Vec::new(), sockets: 0, lookups, failed: Vec::new(), tls }
     }
 
     /// Starts a dial. Returns the socket if it connects immediately.
@@ -129,37 +111,49 @@ impl Dialer {
         url: &str,
         now_us: u64,
     ) -> Option<Connected> {
-        let tls = self.tls_mode_for(url);
-        let is_dialable = self.dials.len() < DIALS_MAX && tls.is_some() == url.starts_with(HTTPS);
-        let target = target_of(url).filter(|_| is_dialable);
-        let deadline_us = now_us + DIAL_TIMEOUT_US;
-        let (was_refused, was_unreachable) = (false, false);
-        let begun = |stage| Dial { id, deadline_us, stage, tls, was_refused, was_unreachable };
-        match target {
-            Some(Target::Addresses(addresses)) => {
-                let mut dial = begun(Stage::Exhausted);
-                let connected = self.try_next(epoll, &mut dial, addresses.into(), now_us);
-                if connected.is_none() {
-                    self.keep(dial);
-                }
-                connected
-            }
-            Some(Target::Name(name, port)) if self.look_up(&(name.clone(), port)) => {
-                self.dials.push(begun(Stage::Resolving((name, port))));
-                None
-            }
-            _ => {
-                let failure = DialFailure::Unreachable;
-                self.failed.push(Input::DialFailed { dial: id, failure });
-                None
-            }
+        let mut dial = Dial {
+            id,
+            deadline_us: now_us + DIAL_TIMEOUT_US,
+            stage: Stage::Exhausted,
+            tls: None,
+            was_refused: false,
+            was_unreachable: false,
+            reason: String::new(),
+        };
+        let addresses = self.prepare(&mut dial, url, now_us).unwrap_or_else(|error| {
+            dial.reason = error.to_string();
+            Vec::new()
+        });
+        let connected = self.try_next(epoll, &mut dial, addresses.into(), now_us);
+        if connected.is_none() {
+            self.keep(dial);
         }
+        connected
     }
 
-    /// The TLS settings for `url`, or `None` if it is not https or TLS is not configured.
-    fn tls_mode_for(&self, url: &str) -> Option<TlsMode> {
-        let name = server_name_of(url)?;
-        self.tls.clone().map(|config| TlsMode::Client(config, name))
+    /// Sets a new dial's TLS mode and returns its addresses. It returns none if the dial has to
+    /// wait for a lookup.
+    fn prepare(&mut self, dial: &mut Dial, url: &str, now_us: u64) -> io::Result<Vec<SockAddr>> {
+        if DIALS_MAX <= self.dials.len() {
+            return Err(io::Error::other("too many dials are in progress"));
+        }
+        let url = Url::parse_allowing_slash(url).map_err(io::Error::other)?;
+        if url.uses_tls() {
+            let config = self.tls.clone().ok_or_else(|| {
+                io::Error::other("the URL needs TLS, but this member was started without peer TLS")
+            })?;
+            dial.tls = Some(TlsMode::Client(config, certificate_name(&url)?));
+        }
+        let name = match target_of(&url)? {
+            Target::Addresses(addresses) => return Ok(addresses),
+            Target::Name(name) => name,
+        };
+        if let Some(addresses) = self.lookups.take_kept(&name, now_us) {
+            return Ok(addresses);
+        }
+        self.lookups.start(&name)?;
+        dial.stage = Stage::Resolving(name);
+        Ok(Vec::new())
     }
 
     /// Keeps a dial that is still in progress, or reports that it failed.
@@ -179,31 +173,6 @@ impl Dialer {
             DialFailure::Unreachable
         };
         self.failed.push(Input::DialFailed { dial: dial.id, failure });
-    }
-
-    /// Starts a lookup thread for `name`, unless one is running. Returns false if none can be
-    /// started.
-    fn look_up(&mut self, name: &(String, u16)) -> bool {
-        if self.lookups.contains(name) {
-            return true;
-        }
-        if LOOKUPS_MAX <= self.lookups.len() {
-            return false;
-        }
-        let (lookup_sender, waker, query) =
-            (self.lookup_sender.clone(), self.waker.clone(), name.clone());
-        let started = spawn_worker("lookup", move || {
-            let addresses = addresses_of(&query.0, query.1);
-            // The channel has capacity for every running lookup, so this fails only if the core has
-            // ended.
-            if lookup_sender.try_send(Lookup { name: query, addresses }).is_ok() {
-                waker.wake();
-            }
-        });
-        if started.is_ok() {
-            self.lookups.insert(name.clone());
-        }
-        started.is_ok()
     }
 
     /// Whether failures are waiting to be reported.
@@ -229,17 +198,26 @@ impl Dialer {
         inputs: &mut Vec<Input>,
     ) -> Vec<Connected> {
         let mut connected = Vec::new();
-        if self.dials.is_empty() && self.failed.is_empty() && self.lookups.is_empty() {
+        if self.dials.is_empty() && self.failed.is_empty() && self.lookups.is_idle() {
             return connected;
         }
-        while let Ok(lookup) = self.lookup_results.try_recv() {
-            self.lookups.remove(&lookup.name);
+        while let Some((name, result)) = self.lookups.take_finished() {
+            let mut is_used = false;
             for index in (0..self.dials.len()).rev() {
-                let Stage::Resolving(name) = &self.dials[index].stage else { continue };
-                if *name == lookup.name {
-                    let addresses = lookup.addresses.iter().cloned().collect();
-                    connected.extend(self.advance(epoll, index, addresses, now_us));
+                let dial = &mut self.dials[index];
+                let is_waiting = matches!(&dial.stage, Stage::Resolving(its) if *its == name);
+                if !is_waiting || dial.deadline_us <= now_us {
+                    continue;
                 }
+                is_used = true;
+                if let Err(error) = &result {
+                    dial.reason = error.to_string();
+                }
+                let addresses = result.iter().flatten().cloned().collect();
+                connected.extend(self.advance(epoll, index, addresses, now_us));
+            }
+            if let (false, Ok(addresses)) = (is_used, result) {
+                self.lookups.keep(name, addresses, now_us);
             }
         }
         if self.deadline_us().is_some_and(|at_us| at_us <= now_us) {
@@ -256,6 +234,9 @@ impl Dialer {
             if dial.deadline_us <= now_us {
                 let mut dial = self.dials.remove(index);
                 dial.was_unreachable = true;
+                let is_resolving = matches!(dial.stage, Stage::Resolving(_));
+                let what = if is_resolving { "the name lookup" } else { "the connection attempt" };
+                dial.reason = format!("{what} timed out");
                 self.fail(&dial);
                 continue;
             }
@@ -361,9 +342,11 @@ fn record_failure(dial: &mut Dial, error: &io::Error) {
         Some(libc::ECONNREFUSED) => dial.was_refused = true,
         Some(libc::ENOENT) => dial.was_refused = true,
         // This host does not support the address family, which says nothing about the peer.
+        Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL) if !dial.reason.is_empty() => return,
         Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL) => {}
         _ => dial.was_unreachable = true,
     }
+    dial.reason = error.to_string();
 }
 
 /// Starts a non-blocking connect. Returns the socket and whether it is already connected.
@@ -392,47 +375,49 @@ fn reject_self_connection(socket: &Socket) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns all addresses of a URL. Blocks while its host name is resolved.
+/// Returns all addresses of a URL, or none if it is invalid or does not resolve. Blocks while its
+/// host name is resolved.
 pub fn resolve(url: &str) -> Vec<SockAddr> {
-    match target_of(url) {
-        Some(Target::Addresses(addresses)) => addresses,
-        Some(Target::Name(name, port)) => addresses_of(&name, port),
-        None => Vec::new(),
+    match Url::parse_allowing_slash(url).map(|url| target_of(&url)) {
+        Ok(Ok(Target::Addresses(addresses))) => addresses,
+        Ok(Ok(Target::Name(name))) => addresses_of(&name).unwrap_or_default(),
+        Ok(Err(_)) | Err(_) => Vec::new(),
     }
 }
 
-/// Resolves a host name. Returns no addresses if the lookup fails.
-fn addresses_of(name: &str, port: u16) -> Vec<SockAddr> {
-    (name, port).to_socket_addrs().map(|all| all.map(SockAddr::from).collect()).unwrap_or_default()
-}
-
-const HTTPS: &str = "https://";
-
-/// The name that the certificate behind an https URL must have.
+/// The name that the certificate behind a URL must have, if the URL uses TLS.
 pub fn server_name_of(url: &str) -> Option<ServerName<'static>> {
-    let (host, _port) = url.strip_prefix(HTTPS)?.rsplit_once(':')?;
-    let bare = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(host);
-    ServerName::try_from(bare.to_owned()).ok()
+    let url = Url::parse_allowing_slash(url).ok().filter(Url::uses_tls)?;
+    certificate_name(&url).ok()
 }
 
-/// Parses a URL into its destination, or `None` if it is invalid.
-fn target_of(url: &str) -> Option<Target> {
-    if let Some(path) = url.strip_prefix("unix://") {
-        return SockAddr::unix(path).ok().map(|address| Target::Addresses(vec![address]));
-    }
-    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix(HTTPS))?;
-    let (host, port) = rest.strip_suffix('/').unwrap_or(rest).rsplit_once(':')?;
-    let port = port.parse().ok()?;
-    let at = |ip: IpAddr| SockAddr::from(SocketAddr::new(ip, port));
-    let bare = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']')).unwrap_or(host);
-    if bare == "localhost" {
+fn certificate_name(url: &Url) -> io::Result<ServerName<'static>> {
+    let name = url.server_name();
+    ServerName::try_from(name.to_owned())
+        .map_err(|_| io::Error::other(format!("no certificate can have the name {name:?}")))
+}
+
+/// The destination of a URL. As in Go, no host means this host, and no port means the scheme's.
+fn target_of(url: &Url) -> io::Result<Target> {
+    let (host, port) = match url.place() {
+        Place::Unix(path) => return Ok(Target::Addresses(vec![SockAddr::unix(path)?])),
+        Place::Tcp { host, port } => (host, port),
+    };
+    let port = match port.as_str() {
+        "" if url.uses_tls() => 443,
+        "" => 80,
+        digits => digits.parse().map_err(|_| io::Error::other("the port is above 65535"))?,
+    };
+    let at = |ip: IpAddr| SockAddr::from(SocketAddr::new(ip.to_canonical(), port));
+    if host.is_empty() || host == "localhost" {
         let both = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-        return Some(Target::Addresses(both.map(at).into()));
+        return Ok(Target::Addresses(both.map(at).into()));
     }
-    if let Ok(ip) = bare.parse() {
-        return Some(Target::Addresses(vec![at(ip)]));
-    }
-    (!host.is_empty()).then(|| Target::Name(host.to_owned(), port))
+    // The resolver also reads an IPv6 address with a zone.
+    Ok(match host.parse() {
+        Ok(ip) => Target::Addresses(vec![at(ip)]),
+        Err(_) => Target::Name((host.clone(), port)),
+    })
 }
 
 /// The first epoll key for connecting sockets. Connection IDs are lower, and listener keys are
@@ -440,15 +425,25 @@ fn target_of(url: &str) -> Option<Target> {
 pub const KEY_FIRST: u64 = 1 << 62;
 /// The most dials in progress. There are few peers, and each needs one dial per connection purpose.
 const DIALS_MAX: usize = 128;
-/// The most DNS lookups in progress.
-const LOOKUPS_MAX: usize = 16;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::driver::net::lookups::LOOKUPS_MAX;
+
+    fn target(url: &str) -> Option<Target> {
+        target_of(&Url::parse_allowing_slash(url).ok()?).ok()
+    }
+
+    /// A dialer that resolves every name to the IPv4 loopback address.
+    fn dialer() -> Dialer {
+        let resolve = |(_, port): &Name| Ok(vec![SocketAddr::from(([127, 0, 0, 1], *port)).into()]);
+        let lookups = Lookups::new(resolve, Waker::new().unwrap());
+        Dialer { lookups, ..Dialer::new(Waker::new().unwrap(), None) }
+    }
 
     fn addresses(url: &str) -> Vec<String> {
-        match target_of(url) {
+        match target(url) {
             Some(Target::Addresses(list)) => {
                 list.iter().map(|address| address.as_socket().unwrap().to_string()).collect()
             }
@@ -461,11 +456,34 @@ mod tests {
         assert_eq!(addresses("http://10.0.0.1:2380"), ["10.0.0.1:2380"]);
         assert_eq!(addresses("http://[::1]:2380/"), ["[::1]:2380"]);
         assert_eq!(addresses("http://localhost:1"), ["127.0.0.1:1", "[::1]:1"]);
-        let name = Target::Name("m0.example".to_owned(), 2380);
-        assert_eq!(target_of("http://m0.example:2380"), Some(name));
-        for url in ["ftp://1.2.3.4:1", "http://1.2.3.4", "http://1.2.3.4:99999", "", "http://:1"] {
-            assert_eq!(target_of(url), None, "{url}");
+        assert_eq!(addresses("HTTPS://u:p@:"), ["127.0.0.1:443", "[::1]:443"]);
+        assert_eq!(addresses("http://[::ffff:10.0.0.1]:1"), ["10.0.0.1:1"]);
+        let name = Target::Name(("m0.example".to_owned(), 2380));
+        assert_eq!(target("http://m0.example:2380"), Some(name));
+        let path = Target::Addresses(vec![SockAddr::unix("m0:2380").unwrap()]);
+        assert_eq!(target("unixs://m0:2380"), Some(path));
+        for url in ["ftp://1.2.3.4:1", "http://1.2.3.4", "http://1.2.3.4:99999", ""] {
+            assert_eq!(target(url), None, "{url}");
         }
+    }
+
+    #[test]
+    fn a_lookup_that_outlasts_its_dial_serves_the_next_dial_only() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://slow.invalid:{}", listener.local_addr().unwrap().port());
+        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).unwrap();
+        let (mut dialer, mut inputs) = (dialer(), Vec::new());
+        dialer.dial(&epoll, DialId(1), &url, 0);
+        while !dialer.lookups.is_idle() {
+            assert!(dialer.poll(&epoll, DIAL_TIMEOUT_US, &mut inputs).is_empty());
+            std::thread::yield_now();
+        }
+        assert!(matches!(inputs[..], [Input::DialFailed { dial: DialId(1), .. }]), "{inputs:?}");
+        let _connected = dialer.dial(&epoll, DialId(2), &url, DIAL_TIMEOUT_US);
+        assert!(dialer.lookups.is_idle() && !dialer.has_inputs());
+        listener.accept().unwrap();
+        dialer.dial(&epoll, DialId(3), &url, DIAL_TIMEOUT_US);
+        assert!(!dialer.lookups.is_idle());
     }
 
     #[test]
@@ -482,7 +500,7 @@ mod tests {
     #[test]
     fn dials_beyond_the_bound_fail_at_once() {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).unwrap();
-        let mut dialer = Dialer::new(Waker::new().unwrap(), None);
+        let mut dialer = dialer();
         // `poll` is not called, so the lookups count as running however quickly they finish.
         for n in 0..LOOKUPS_MAX as u64 {
             let url = format!("http://m{n}.invalid:1");

@@ -1,11 +1,13 @@
-//! Binds the listening sockets at startup, accepts connections, and assigns each one to a core (one
-//! of the member's event-loop threads).
+//! Accepts connections on the listening sockets, and assigns each one to a core (one of the
+//! member's event-loop threads).
 //!
 //! A peer connection goes to core 0 first, and from there to the core that runs its Raft group.
 //! `shard::placement` chooses the core for every other connection.
 //!
 //! Invariants:
-//! - Clients can connect only once the member is ready to serve (`Effect::Serve`).
+//! - Clients are served only once the member is ready (`Effect::Serve`). Until then, as in etcd,
+//!   connections to a client port wait in the kernel's queue. The binary port refuses them, so that
+//!   its clients try another member.
 //! - Peers can connect from the start, because the member needs them to become ready.
 //! - Health probes can connect from the start, because a refused connection would make the member
 //!   look dead.
@@ -13,9 +15,8 @@
 //! - If the process runs out of file descriptors, accepting pauses instead of spinning.
 
 use std::io;
-use std::net::{Shutdown, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::FileTypeExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,8 +24,9 @@ use rustix::event::epoll::{self, EventData, EventFlags};
 use serde_json::json;
 use shard::input::{CoreId, ListenerKind};
 use shard::placement::Placement;
-use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
+use socket2::{Socket, TcpKeepalive};
 
+use super::bind::BoundSocket;
 use super::connection::Arrival;
 use super::slots::ClientSlot;
 use super::tls::{ServerTls, TlsMode};
@@ -32,15 +34,12 @@ use crate::config::url::ListenAddress;
 use crate::driver::mesh::Mesh;
 use crate::log::Logger;
 
-/// A bound socket. It starts listening when its [`Acceptor`] opens it.
+/// A bound socket, and how its connections are served.
 #[derive(Debug)]
 pub struct ListenSocket {
-    socket: Socket,
+    bound: BoundSocket,
     kind: ListenerKind,
-    is_tcp: bool,
-    /// The socket accepts both TLS and plaintext connections.
-    is_tls_optional: bool,
-    tls: Option<ServerTls>,
+    tls: Option<TlsMode>,
 }
 
 /// Options for binding a listening socket.
@@ -48,61 +47,45 @@ pub struct ListenSocket {
 pub struct ListenOptions {
     /// Sets `SO_REUSEPORT`.
     pub reuse_port: bool,
-    /// The TLS settings for addresses with an https URL.
+    /// The TLS settings for addresses with an https or unixs URL.
     pub tls: Option<ServerTls>,
 }
 
 impl ListenSocket {
-    /// Binds `address` without listening yet.
+    /// Binds `address`.
     pub fn bind(
         address: &ListenAddress,
         kind: ListenerKind,
         options: &ListenOptions,
     ) -> io::Result<ListenSocket> {
-        let (domain, target) = match address {
-            ListenAddress::Tcp(address)
-            | ListenAddress::Tls(address)
-            | ListenAddress::Either(address) => (Domain::for_address(*address), (*address).into()),
-            ListenAddress::Unix(path) => {
-                // Remove a stale socket file left by a dead process, but never any other kind of
-                // file.
-                if std::fs::symlink_metadata(path).is_ok_and(|m| m.file_type().is_socket()) {
-                    std::fs::remove_file(path)?;
-                }
-                (Domain::UNIX, SockAddr::unix(path)?)
-            }
-        };
-        let socket = Socket::new(domain, Type::STREAM, None)?;
-        socket.set_nonblocking(true)?;
-        let is_tcp = domain != Domain::UNIX;
-        if is_tcp {
-            // As in Go: a restart must not wait for the previous run's connections to leave
-            // TIME_WAIT.
-            socket.set_reuse_address(true)?;
-            socket.set_reuse_port(options.reuse_port)?;
-            if domain == Domain::IPV6 {
-                socket.set_only_v6(false)?;
-            }
+        ListenSocket::new(BoundSocket::bind(address, options.reuse_port)?, kind, options)
+    }
+
+    /// Takes over a bound socket. A client port listens at once, and the others when their
+    /// [`Acceptor`] opens them.
+    pub fn new(
+        bound: BoundSocket,
+        kind: ListenerKind,
+        options: &ListenOptions,
+    ) -> io::Result<ListenSocket> {
+        if kind == ListenerKind::Client {
+            bound.listen()?;
         }
-        socket.bind(&target)?;
-        // A port chosen by the kernel is already exclusive, and `reserve_port` would release it.
-        let is_ephemeral = target.as_socket().is_some_and(|address| address.port() == 0);
-        if is_tcp && !options.reuse_port && !is_ephemeral {
-            reserve_port(&socket)?;
-        }
-        let tls = options.tls.as_ref().filter(|_| address.accepts_tls());
-        // Only the client listener serves HTTP/2. Callers would choose it if ALPN offered it
-        // elsewhere.
-        let tls =
-            tls.map(
-                |tls| if kind == ListenerKind::Client { tls.clone() } else { tls.without_http2() },
-            );
-        assert!(
-            !address.accepts_tls() || tls.is_some(),
-            "the configuration rejects https without certificates"
-        );
-        let is_tls_optional = matches!(address, ListenAddress::Either(_));
-        Ok(ListenSocket { socket, kind, is_tcp, is_tls_optional, tls })
+        let address = bound.address();
+        let tls = address.accepts_tls().then(|| {
+            let tls = options.tls.as_ref().expect("the configuration rejects TLS without files");
+            // Only the client and binary listeners serve HTTP/2. Callers would choose it if ALPN
+            // offered it elsewhere.
+            let has_http2 = matches!(kind, ListenerKind::Client | ListenerKind::Binary);
+            let tls = if has_http2 { tls.clone() } else { tls.without_http2() };
+            if address.requires_tls() { TlsMode::Server(tls) } else { TlsMode::OptionalServer(tls) }
+        });
+        Ok(ListenSocket { bound, kind, tls })
+    }
+
+    /// The socket and its address.
+    pub fn bound(&self) -> &BoundSocket {
+        &self.bound
     }
 
     /// The kind of traffic that this socket accepts.
@@ -112,18 +95,8 @@ impl ListenSocket {
 
     /// The bound address, with the actual port if port 0 was requested.
     pub fn local_address(&self) -> io::Result<Option<SocketAddr>> {
-        Ok(self.socket.local_addr()?.as_socket())
+        Ok(self.bound.socket().local_addr()?.as_socket())
     }
-}
-
-/// Reserves a bound port exclusively, without accepting connections yet.
-///
-/// Sockets with `SO_REUSEADDR` can share a port as long as none of them listens. Without this, two
-/// members that start together would discover the conflict only when they begin to serve.
-fn reserve_port(socket: &Socket) -> io::Result<()> {
-    socket.listen(0)?;
-    socket.set_reuse_address(false)?;
-    socket.shutdown(Shutdown::Read)
 }
 
 /// Accepts connections for all cores that serve a keyspace. It runs on the core that owns the
@@ -144,7 +117,7 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// Creates an acceptor whose sockets do not listen yet. `cores` starts with the keyspace's
+    /// Creates an acceptor that does not accept yet. `cores` starts with the keyspace's
     /// owner.
     pub fn new(listeners: Vec<ListenSocket>, cores: Vec<CoreId>) -> Acceptor {
         let count = u16::try_from(cores.len()).expect("the core count fits a u16");
@@ -161,14 +134,14 @@ impl Acceptor {
         }
     }
 
-    /// Starts listening for peers and health probes.
+    /// Starts accepting peers and health probes.
     pub fn open_at_start(&mut self, epoll: &OwnedFd) -> io::Result<()> {
         assert!(!self.is_open);
         self.is_open = true;
         self.open(epoll, is_open_at_start)
     }
 
-    /// Starts listening for clients.
+    /// Starts accepting clients.
     pub fn open_to_clients(&mut self, epoll: &OwnedFd) -> io::Result<()> {
         assert!(!self.is_open_to_clients, "a program emits Serve only once");
         self.is_open_to_clients = true;
@@ -177,12 +150,7 @@ impl Acceptor {
 
     fn open(&self, epoll: &OwnedFd, is_selected: impl Fn(ListenerKind) -> bool) -> io::Result<()> {
         for listener in self.listeners.iter().filter(|listener| is_selected(listener.kind)) {
-            if listener.is_tcp {
-                // `reserve_port` cleared this option. Restore it, so that the next run can bind the
-                // port.
-                listener.socket.set_reuse_address(true)?;
-            }
-            listener.socket.listen(BACKLOG)?;
+            listener.bound.listen()?;
         }
         // While accepting is paused no socket is polled. `on_deadline` adds all open ones.
         if self.paused_until_us.is_some() {
@@ -218,7 +186,7 @@ impl Acceptor {
         let listeners = self.listeners.iter().enumerate();
         for (index, listener) in listeners.filter(|(_, listener)| is_selected(listener.kind)) {
             let data = EventData::new_u64(KEY_FIRST + index as u64);
-            epoll::add(epoll, &listener.socket, data, EventFlags::IN)?;
+            epoll::add(epoll, listener.bound.socket(), data, EventFlags::IN)?;
         }
         Ok(())
     }
@@ -239,7 +207,7 @@ impl Acceptor {
         self.release_closed_placements(mesh);
         for _ in 0..ACCEPTS_PER_STEP_MAX {
             let Some(listener) = self.listeners.get(index) else { break };
-            let socket = match listener.socket.accept() {
+            let socket = match listener.bound.socket().accept() {
                 Ok((socket, _)) => socket,
                 Err(error) if is_out_of_files(&error) => {
                     self.pause(epoll, now_us, &error, logger);
@@ -263,7 +231,7 @@ impl Acceptor {
             if socket.set_nonblocking(true).is_err() {
                 continue;
             }
-            if listener.is_tcp {
+            if listener.bound.is_tcp() {
                 // Responses must not be delayed. Setting the option fails only if the connection is
                 // already gone.
                 if socket.set_tcp_nodelay(true).is_err() {
@@ -291,9 +259,7 @@ impl Acceptor {
         mesh: &Arc<Mesh>,
         index: usize,
     ) -> Option<Arrival> {
-        let ListenSocket { kind, is_tls_optional, ref tls, .. } = self.listeners[index];
-        let tls_mode = if is_tls_optional { TlsMode::OptionalServer } else { TlsMode::Server };
-        let tls = tls.clone().map(tls_mode);
+        let (kind, tls) = (self.listeners[index].kind, self.listeners[index].tls.clone());
         if kind == ListenerKind::Peer {
             assert!(here == PEERS_CORE, "only the peers' core has a peer listener");
             return Some(Arrival { socket, listener: kind, is_placed: false, tls, client_slot });
@@ -340,7 +306,7 @@ impl Acceptor {
         );
         for listener in &self.listeners {
             // An error means that the socket was not being polled, which is the goal.
-            let _ = epoll::delete(epoll, &listener.socket);
+            let _ = epoll::delete(epoll, listener.bound.socket());
         }
         self.paused_until_us = Some(now_us + ACCEPT_PAUSE_US);
     }
@@ -374,7 +340,6 @@ pub fn set_peer_timeouts(socket: &Socket) {
 pub const PEERS_CORE: CoreId = shard::config::DEFAULT_OWNER;
 /// The first epoll key for listening sockets. Connection IDs are lower.
 pub const KEY_FIRST: u64 = 1 << 63;
-const BACKLOG: i32 = 1024;
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(KEEPALIVE_TIME);
 const KEEPALIVE_TIME: Duration = Duration::from_secs(15);
@@ -389,7 +354,7 @@ const REJECTION_LOG_INTERVAL_US: u64 = 10_000_000;
 
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, TcpStream};
+    use std::net::TcpStream;
 
     use super::*;
     use crate::driver::waker::Waker;
@@ -399,7 +364,7 @@ mod tests {
         let options = ListenOptions::default();
         let any = ListenAddress::Tcp("127.0.0.1:0".parse().unwrap());
         let listener = ListenSocket::bind(&any, ListenerKind::Peer, &options).unwrap();
-        let address = listener.socket.local_addr().unwrap().as_socket().unwrap();
+        let address = listener.bound.socket().local_addr().unwrap().as_socket().unwrap();
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).unwrap();
         let mut acceptor = Acceptor::new(vec![listener], vec![CoreId(0)]);
         acceptor.open_at_start(&epoll).unwrap();
@@ -409,27 +374,5 @@ mod tests {
         let arrivals = acceptor.accept(&epoll, KEY_FIRST, CoreId(0), &mesh, 0, &logger);
         let timeouts = arrivals.iter().map(|arrival| arrival.socket.tcp_user_timeout().unwrap());
         assert_eq!(timeouts.collect::<Vec<_>>(), [Some(PEER_TCP_USER_TIMEOUT)]);
-    }
-
-    #[test]
-    fn binding_reserves_the_port_before_listening() {
-        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let options = ListenOptions::default();
-        let bind = || ListenSocket::bind(&ListenAddress::Tcp(free), ListenerKind::Binary, &options);
-        let first = bind().unwrap();
-        assert_eq!(bind().unwrap_err().kind(), io::ErrorKind::AddrInUse);
-        assert_eq!(TcpStream::connect(free).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
-        drop(first);
-        // A connection that the server closed first stays in TIME_WAIT, which must not block the
-        // next bind.
-        for _ in 0..2 {
-            let listener = bind().unwrap();
-            let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).unwrap();
-            let mut acceptor = Acceptor::new(vec![listener], vec![CoreId(0)]);
-            acceptor.open_to_clients(&epoll).unwrap();
-            let client = TcpStream::connect(free).unwrap();
-            drop(acceptor.listeners[0].socket.accept().unwrap());
-            drop(client);
-        }
     }
 }

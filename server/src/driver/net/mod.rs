@@ -5,10 +5,14 @@
 //! non-blocking and polled with epoll under both I/O drivers (`portable` and `uring`).
 
 pub mod address_check;
+pub mod bind;
 pub mod connection;
 pub mod dialer;
 pub mod fair_polling;
 pub mod listener;
+mod lookups;
+pub mod mismatch;
 pub mod rejections;
+pub mod remote;
 pub mod slots;
 pub mod tls;

@@ -1,14 +1,14 @@
 //! Logs connections that failed TLS or certificate checks, at a limited rate. It uses etcd's
 //! wording where etcd has an equivalent message.
 
-use std::net::SocketAddr;
-
 use rustls::{AlertDescription, CertificateError, Error};
 use serde_json::json;
 use shard::input::ListenerKind;
 use shard::log_limiter::LogLimiter;
 
 use super::address_check::Check;
+use super::mismatch::Mismatch;
+use super::remote::Remote;
 use crate::log::Logger;
 use crate::tls::AddressPolicy;
 
@@ -17,10 +17,19 @@ use crate::tls::AddressPolicy;
 pub struct TlsFailure {
     /// The listener that accepted it, or `None` if this member dialed.
     pub listener: Option<ListenerKind>,
-    /// The remote address, if the socket still has one.
-    pub address: Option<SocketAddr>,
-    /// The TLS error.
-    pub error: Error,
+    /// The remote address.
+    pub remote: Remote,
+    /// What went wrong.
+    pub cause: Cause,
+}
+
+/// Why TLS failed on a connection.
+#[derive(Debug)]
+pub enum Cause {
+    /// Only one end uses TLS.
+    Mismatch(Mismatch),
+    /// The handshake or a later record failed.
+    Error(Error),
 }
 
 /// A rate-limited log of rejected connections.
@@ -36,14 +45,23 @@ impl RejectionLog {
         let message = match failure.listener {
             Some(ListenerKind::Peer) => "rejected connection on peer endpoint",
             Some(_) => "rejected connection on client endpoint",
+            None if matches!(failure.cause, Cause::Mismatch(_)) => {
+                "a peer's URL and its port disagree about TLS"
+            }
             None => {
                 "TLS failed on a connection to a peer; check both members' peer certificates \
                  and CAs"
             }
         };
-        let address = failure.address.map(|address| address.to_string()).unwrap_or_default();
-        let mut fields =
-            vec![("remote-addr", json!(address)), ("error", json!(error_text(failure)))];
+        let is_dialed = failure.listener.is_none();
+        let mut fields = vec![("remote-addr", json!(failure.remote.to_string()))];
+        match &failure.cause {
+            Cause::Mismatch(mismatch) => fields.extend([
+                ("error", json!(mismatch.to_string())),
+                ("remedy", json!(mismatch.remedy(is_dialed))),
+            ]),
+            Cause::Error(error) => fields.push(("error", json!(error_text(error, is_dialed)))),
+        }
         if 0 < left_out {
             fields.push(("left-out", json!(left_out)));
         }
@@ -82,11 +100,9 @@ impl RejectionLog {
 }
 
 /// Describes the error in etcd's words where possible, because operators search for those.
-fn error_text(failure: &TlsFailure) -> String {
-    let alert = match &failure.error {
-        Error::InvalidCertificate(CertificateError::NotValidForName)
-            if failure.listener.is_some() =>
-        {
+fn error_text(error: &Error, is_dialed: bool) -> String {
+    let alert = match error {
+        Error::InvalidCertificate(CertificateError::NotValidForName) if !is_dialed => {
             return "client certificate authentication failed".to_owned();
         }
         Error::InvalidCertificate(CertificateError::Other(error)) => return error.to_string(),
@@ -102,7 +118,7 @@ fn error_text(failure: &TlsFailure) -> String {
         AlertDescription::HandshakeFailure => "handshake failure",
         AlertDescription::ProtocolVersion => "protocol version not supported",
         AlertDescription::UnknownCA => "unknown certificate authority",
-        _ => return failure.error.to_string(),
+        _ => return error.to_string(),
     };
     format!("remote error: tls: {description}")
 }
@@ -119,8 +135,8 @@ mod tests {
         let mut rejections = RejectionLog::default();
         let failure = TlsFailure {
             listener: Some(ListenerKind::Peer),
-            address: Some(([127, 0, 0, 1], 1).into()),
-            error: Error::AlertReceived(AlertDescription::BadCertificate),
+            remote: Remote::Tcp(([127, 0, 0, 1], 1).into()),
+            cause: Cause::Error(Error::AlertReceived(AlertDescription::BadCertificate)),
         };
         (0..15).for_each(|_| rejections.log_tls_failure(&failure, 1_900_000, &logger));
         rejections.log_tls_failure(&failure, 2_000_000, &logger);

@@ -28,6 +28,7 @@ use socket2::Socket;
 use super::address_check::Check;
 use super::dialer::Connected;
 use super::rejections::TlsFailure;
+use super::remote::Remote;
 use super::slots::ClientSlot;
 use super::tls::{ServerTls, TlsMode, TlsSession};
 use crate::tls::AddressClaim;
@@ -74,6 +75,9 @@ struct Connection {
     socket: Socket,
     /// The listener that accepted the connection, or `None` if this member dialed.
     listener: Option<ListenerKind>,
+    remote: Remote,
+    /// No bytes have arrived yet.
+    is_new: bool,
     tls: Option<Box<TlsSession>>,
     /// Set until the first byte shows whether the connection uses TLS.
     optional_tls: Option<ServerTls>,
@@ -202,7 +206,9 @@ impl Connections {
         let MovedConnection { connection, listener, bytes } = moved;
         let id = self.register(epoll, connection)?;
         self.mark_dirty(id);
+        let description = self.find(id).expect("the connection was just added").describe(id);
         self.pending.push(Input::Accepted { connection: id, listener });
+        self.pending.push(description);
         self.pending.push(Input::Received { connection: id, bytes });
         Ok(())
     }
@@ -219,6 +225,8 @@ impl Connections {
         self.register(
             epoll,
             Connection {
+                remote: Remote::of(&socket),
+                is_new: true,
                 socket,
                 listener,
                 tls: tls.map(Box::new),
@@ -323,6 +331,11 @@ impl Connections {
 impl Connection {
     fn is_client(&self) -> bool {
         self.listener.is_some_and(|listener| listener != ListenerKind::Peer)
+    }
+
+    fn describe(&self, id: ConnectionId) -> Input {
+        let (remote, is_tls) = (self.remote.to_string(), self.tls.is_some());
+        Input::Described { connection: id, remote, is_tls }
     }
 
     fn update_interest(&mut self, epoll: &OwnedFd, id: ConnectionId) {

@@ -6,18 +6,22 @@
 //!   that case the shard sees none of the peer's bytes until the match is confirmed.
 //! - If a client's certificate names a user, the shard gets that name (`Certified`) before the
 //!   connection's first bytes (`Received`).
+//! - If only one end uses TLS, the connection is closed and the shard sees none of its bytes.
 
 use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::event::epoll::EventFlags;
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, recv};
+use rustix::net::{RecvFlags, recv, send};
 use shard::input::{ConnectionId, Input};
 use socket2::Socket;
 
+use super::send::SEND_FLAGS;
 use super::{Connection, Connections, State, slot_of};
 use crate::driver::net::address_check::Check;
-use crate::driver::net::rejections::TlsFailure;
+use crate::driver::net::mismatch::Mismatch;
+use crate::driver::net::rejections::{Cause, TlsFailure};
+use crate::driver::net::remote::Remote;
 use crate::driver::net::tls::{TlsMode, TlsSession, is_tls_handshake};
 use crate::tls::{AddressClaim, AddressPolicy};
 
@@ -73,7 +77,14 @@ impl Connections {
             match read {
                 ReadOutcome::Bytes(size) if is_open => {
                     total += size;
-                    connection.detect_tls(&buffer);
+                    if connection.is_new
+                        && let Err(failure) = connection.begin(id, &buffer, inputs)
+                    {
+                        self.tls_failures.push(failure);
+                        self.recycle_receive_buffer(buffer);
+                        self.end(epoll, id, inputs);
+                        break;
+                    }
                     if connection.tls.is_some() {
                         if !self.decrypt_received(epoll, id, buffer, inputs) {
                             self.end(epoll, id, inputs);
@@ -130,9 +141,14 @@ impl Connections {
         let tls_output = tls.take_ciphertext();
         connection.unsent.extend(tls_output);
         let mut is_open = result.is_ok();
-        if let Some((policy, certificate)) = tls.take_address_check() {
-            let source = connection.socket.peer_addr().ok().and_then(|it| it.as_socket());
-            // A socket without a peer address was reset.
+        // A Unix socket has no address that a certificate could name.
+        if let Some((policy, certificate)) = tls.take_address_check()
+            && connection.remote != Remote::Unix
+        {
+            let source = match connection.remote {
+                Remote::Tcp(source) => Some(source),
+                Remote::Unix | Remote::Unknown => None,
+            };
             is_open &= source.is_some();
             self.address_checks.extend(source.map(|source| {
                 (
@@ -148,8 +164,7 @@ impl Connections {
         if let Err(error) = result {
             // Send the TLS alert if the socket accepts it without blocking.
             let _ = connection.send(&mut self.sent_buffers);
-            let address = connection.socket.peer_addr().ok().and_then(|it| it.as_socket());
-            self.tls_failures.push(TlsFailure { listener: connection.listener, address, error });
+            self.tls_failures.push(connection.failure(Cause::Error(error)));
         } else if !connection.unsent.is_empty() {
             self.mark_dirty(id);
         }
@@ -224,14 +239,37 @@ impl Connections {
 }
 
 impl Connection {
-    /// On a listener with optional TLS, starts a TLS session if the first byte begins a handshake.
-    fn detect_tls(&mut self, first: &[u8]) {
-        let Some(server_tls) = self.optional_tls.take() else { return };
-        if is_tls_handshake(first[0]) {
-            // If the session cannot be created, the handshake bytes are treated as malformed
-            // plaintext.
-            self.tls = TlsSession::new(TlsMode::Server(server_tls)).ok().map(Box::new);
+    /// Handles the first bytes. They decide whether a listener with optional TLS uses it, and
+    /// otherwise show whether the two ends agree.
+    #[cold]
+    #[inline(never)]
+    fn begin(
+        &mut self,
+        id: ConnectionId,
+        first: &[u8],
+        inputs: &mut Vec<Input>,
+    ) -> Result<(), TlsFailure> {
+        self.is_new = false;
+        if let Some(server_tls) = self.optional_tls.take()
+            && is_tls_handshake(first[0])
+        {
+            let session = TlsSession::new(TlsMode::Server(server_tls));
+            self.tls = Some(Box::new(session.map_err(|error| self.failure(Cause::Error(error)))?));
         }
+        let is_accepted = self.listener.is_some();
+        let Some(mismatch) = Mismatch::of(first, self.tls.is_some()) else {
+            inputs.extend(is_accepted.then(|| self.describe(id)));
+            return Ok(());
+        };
+        if is_accepted {
+            // The connection is closed whether or not the reply is sent.
+            let _ = send(&self.socket, mismatch.reply(first), SEND_FLAGS);
+        }
+        Err(self.failure(Cause::Mismatch(mismatch)))
+    }
+
+    fn failure(&self, cause: Cause) -> TlsFailure {
+        TlsFailure { listener: self.listener, remote: self.remote, cause }
     }
 }
 

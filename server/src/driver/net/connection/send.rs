@@ -164,7 +164,7 @@ impl Connection {
 pub(super) const SENT_BUFFERS_MAX: usize = 64;
 pub(super) const SENT_BUFFER_BYTES_MAX: usize = 4 << 10;
 /// Sends never block, and a closed socket returns an error instead of raising SIGPIPE.
-const SEND_FLAGS: SendFlags = SendFlags::NOSIGNAL.union(SendFlags::DONTWAIT);
+pub(super) const SEND_FLAGS: SendFlags = SendFlags::NOSIGNAL.union(SendFlags::DONTWAIT);
 /// The most buffers in one vectored send.
 const SLICES_MAX: usize = 64;
 /// Up to this many sent bytes may wait for the next step to be reported. The shard applies
