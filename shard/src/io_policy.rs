@@ -3,7 +3,7 @@
 //! loop.
 //!
 //! One WAL write is in flight at a time, and everything that arrives meanwhile goes into the next
-//! write (group commit, without a timer). There are three further rules:
+//! write (group commit, without a timer). There are four further rules:
 //!
 //! - **Overlap.** If a step has many entries to apply while the disk is idle, it starts the next
 //!   WAL write and leaves the entries to the following step. They are then applied while the disk
@@ -13,6 +13,8 @@
 //!   message that carries only a new commit index is delayed too.
 //! - **Backpressure.** If a step leaves received requests unprocessed, no client socket is read
 //!   before the next step.
+//! - **Coalescing.** If clients only write, in bulk, and are slower than the server, their sockets
+//!   are read at intervals of up to 2 ms, which makes the batches larger.
 //!
 //! Invariants:
 //! - Each step ends with one [`IoHint`], which specifies what the I/O loop does before the next
@@ -22,6 +24,9 @@
 //!
 //! Source: docs/design/write-path.md.
 
+mod coalescing;
+
+pub(crate) use coalescing::Coalescing;
 use net::peer::{PeerMessage, SendError};
 use raft::{CommitNoticeMode, RaftNode, ReplicaId, Role};
 
@@ -46,6 +51,11 @@ pub enum IoHint {
     /// Sleep until there is input, or until `Effects::wake_at_us`.
     #[default]
     Wait,
+    /// Wait, but ignore client sockets until the given time. Peers are still read.
+    Coalesce {
+        /// When client sockets are read again.
+        until_us: u64,
+    },
     /// Work is left: poll without sleeping, and step again.
     Continue,
     /// Start this step's WAL write before sending anything, then continue.
@@ -55,20 +65,28 @@ pub enum IoHint {
 }
 
 impl IoHint {
+    /// Whether the next step is due at once.
+    pub fn steps_again(self) -> bool {
+        IoHint::Continue <= self
+    }
+
     /// Combines what the parts of a shard need after a step, and counts the result.
     pub(crate) fn decide(
         requested: IoHint,
         is_write_first: bool,
         has_deferred_input: bool,
+        coalesce_until_us: Option<u64>,
         metrics: &mut Metrics,
     ) -> IoHint {
         let hint = match (has_deferred_input, is_write_first) {
             (true, _) => IoHint::Backpressure,
             (false, true) => IoHint::WriteFirst,
-            (false, false) => requested,
+            (false, false) => coalesce_until_us
+                .map_or(requested, |until_us| requested.max(IoHint::Coalesce { until_us })),
         };
         let counter = match hint {
             IoHint::Wait => Scalar::IoWait,
+            IoHint::Coalesce { .. } => Scalar::IoCoalesce,
             IoHint::Continue => Scalar::IoContinue,
             IoHint::WriteFirst => Scalar::IoWriteFirst,
             IoHint::Backpressure => Scalar::IoBackpressure,
@@ -237,13 +255,16 @@ mod tests {
     #[test]
     fn the_strongest_hint_wins_and_is_counted() {
         let mut metrics = Metrics::new(0);
-        for (requested, is_write_first, has_deferred_input, expected, counter) in [
-            (IoHint::Wait, false, false, IoHint::Wait, Scalar::IoWait),
-            (IoHint::Continue, false, false, IoHint::Continue, Scalar::IoContinue),
-            (IoHint::Continue, true, false, IoHint::WriteFirst, Scalar::IoWriteFirst),
-            (IoHint::Continue, true, true, IoHint::Backpressure, Scalar::IoBackpressure),
+        let coalesce = IoHint::Coalesce { until_us: 7 };
+        for (requested, is_write_first, is_deferred, until_us, expected, counter) in [
+            (IoHint::Wait, false, false, None, IoHint::Wait, Scalar::IoWait),
+            (IoHint::Wait, false, false, Some(7), coalesce, Scalar::IoCoalesce),
+            (IoHint::Continue, false, false, Some(7), IoHint::Continue, Scalar::IoContinue),
+            (IoHint::Continue, true, false, Some(7), IoHint::WriteFirst, Scalar::IoWriteFirst),
+            (IoHint::Continue, true, true, Some(7), IoHint::Backpressure, Scalar::IoBackpressure),
         ] {
-            let hint = IoHint::decide(requested, is_write_first, has_deferred_input, &mut metrics);
+            let hint =
+                IoHint::decide(requested, is_write_first, is_deferred, until_us, &mut metrics);
             assert_eq!((hint, metrics.value(counter)), (expected, 1));
         }
     }

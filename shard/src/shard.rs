@@ -21,11 +21,11 @@ use engine::wal::writer::Writer;
 use net::etcd::method::Method;
 use net::peer::{self, LeaderRequestError, PeerMessage, SendError};
 
-use crate::call::{CallResponse, LeaderState, Message, REMOTE_CORE, REPLICA_ITSELF};
+use crate::call::{CallResponse, LeaderState, Message, PutAck, REMOTE_CORE, REPLICA_ITSELF};
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId, Input, ListenerKind};
-use crate::io_policy::IoHint;
+use crate::io_policy::{Coalescing, IoHint};
 use crate::limits::MEMORY_POLL_US;
 use crate::metrics::Metrics;
 use crate::metrics::method::MethodLabels;
@@ -44,6 +44,7 @@ const STOP_STREAMS_US: u64 = 1_000_000;
 /// The state machine of one core.
 pub struct Shard<M> {
     sessions: SessionLayer,
+    coalescing: Coalescing,
     /// The keyspace that this core owns, if any. Core 0 owns the default keyspace.
     local: Option<LocalReplica<M>>,
     core: CoreId,
@@ -125,6 +126,7 @@ impl<M: PageMap> Shard<M> {
         let (sent_leader, removed_from) = (LeaderState::default(), BTreeSet::new());
         Shard {
             sessions,
+            coalescing: Coalescing::default(),
             local,
             core,
             sent_leader,
@@ -144,6 +146,7 @@ impl<M: PageMap> Shard<M> {
         }
         assert!(self.sessions.context.now_us <= now_us, "time does not go back");
         self.sessions.context.now_us = now_us;
+        self.coalescing.begin_step(now_us);
         if inputs.iter().any(Input::is_disk_event) {
             self.on_completions(inputs, fx);
         }
@@ -182,7 +185,8 @@ impl<M: PageMap> Shard<M> {
         }
         let has_deferred_input = self.sessions.has_deferred_input();
         let metrics = &mut self.sessions.context.metrics;
-        fx.hint = IoHint::decide(fx.hint, is_write_first, has_deferred_input, metrics);
+        let until_us = self.coalescing.until_us();
+        fx.hint = IoHint::decide(fx.hint, is_write_first, has_deferred_input, until_us, metrics);
         self.sessions.context.metrics.flush_tally();
         self.sessions.context.flush_effects(fx);
     }
@@ -395,6 +399,14 @@ impl<M: PageMap> Shard<M> {
             {
                 local.replica.on_default_response(response, &local.peers);
             }
+            (
+                Message::Response(CallResponse { origin, .. })
+                | Message::Put(PutAck { origin, .. }),
+                _,
+            ) => {
+                self.coalescing.on_response(*origin);
+                self.sessions.on_message(message);
+            }
             _ => self.sessions.on_message(message),
         }
     }
@@ -407,6 +419,7 @@ impl<M: PageMap> Shard<M> {
         }
         let mut calls = std::mem::take(&mut self.sessions.context.calls);
         for (origin, call) in calls.drain(..) {
+            self.coalescing.on_call(origin, &call);
             let Some(local) = &mut self.local else {
                 let message = Box::new(Message::Call(origin, call));
                 fx.push(Effect::Forward { to: DEFAULT_OWNER, message });

@@ -322,6 +322,33 @@ fn the_next_wal_write_starts_before_a_long_apply() {
 }
 
 #[test]
+fn bulk_writes_are_coalesced_only_while_no_client_reads() {
+    let (mut member, mut client) = filled(config(), 0, b"");
+    let mut reader = SimClient::connect(&mut member);
+    let put = Request::Put(PutRequest { key: b"key", value: b"value", ..PutRequest::default() });
+    // Sends bursts of puts 5 ms apart, and returns whether the last one made the core coalesce.
+    let mut write = |member: &mut SimMember, bursts: usize, puts: usize| {
+        let mut hint = IoHint::Wait;
+        for _ in 0..bursts {
+            member.advance(5_000);
+            for _ in 0..puts {
+                let _ = client.send(&put);
+            }
+            client.flush(member);
+            member.settle();
+            hint = member.hint();
+            client.exchange(member);
+        }
+        matches!(hint, IoHint::Coalesce { .. })
+    };
+    assert!(write(&mut member, 30, 128), "the client takes milliseconds per burst");
+    reader.call(&mut member, &Request::Status).expect("the member serves");
+    assert!(!write(&mut member, 10, 128), "the reader may send another request");
+    assert!(write(&mut member, 20, 128));
+    assert!(!write(&mut member, 10, 1), "the bulk writes are over");
+}
+
+#[test]
 fn listing_the_keys_of_a_lease_does_not_block_other_requests() {
     let (mut member, mut client) = filled(config(), 0, b"");
     client.call(&mut member, &Request::LeaseGrant { id: 7, ttl_s: 600 }).expect("granted");

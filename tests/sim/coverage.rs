@@ -56,6 +56,7 @@ pub enum Counter {
     CallAbandoned,
     DeadlinePassed,
     StepWait,
+    StepCoalesce,
     StepContinue,
     StepWriteFirst,
     StepBackpressure,
@@ -108,6 +109,7 @@ const NAMES: &[&str] = &[
     "calls canceled",
     "deadlines exceeded",
     "steps that wait",
+    "steps that coalesce",
     "steps that continue",
     "steps that write first",
     "steps with backpressure",
@@ -141,6 +143,7 @@ impl Coverage {
     pub fn on_hint(&mut self, hint: IoHint) {
         self.add(match hint {
             IoHint::Wait => Counter::StepWait,
+            IoHint::Coalesce { .. } => Counter::StepCoalesce,
             IoHint::Continue => Counter::StepContinue,
             IoHint::WriteFirst => Counter::StepWriteFirst,
             IoHint::Backpressure => Counter::StepBackpressure,

@@ -405,7 +405,7 @@ impl SimMember {
     pub fn settle(&mut self) {
         for _ in 0..STEPS_MAX {
             self.step();
-            if self.has_failed || self.inputs.is_empty() && self.effects.hint == IoHint::Wait {
+            if self.has_failed || self.inputs.is_empty() && !self.effects.hint.steps_again() {
                 return;
             }
         }

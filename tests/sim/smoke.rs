@@ -31,7 +31,7 @@ fn seeds_of_three_members() {
 
 /// Drawn plans have too few outstanding calls to fill a step, so this plan is written out.
 #[test]
-fn a_flood_of_writes_reaches_every_io_hint() {
+fn a_flood_of_writes_reaches_overlap_and_backpressure() {
     let mut plan = Plan::steady(1, 1);
     (plan.callers, plan.watchers, plan.pipeline) = (8, 0, 3_000);
     (plan.think_us, plan.value_size_bytes_max) = ((0, 0), 20);
@@ -51,6 +51,26 @@ fn a_flood_of_writes_reaches_every_io_hint() {
         Counter::ReadPostponed,
     ] {
         assert!(0 < report.coverage.count(counter), "no {counter:?}: {}", report.coverage);
+    }
+}
+
+/// The network's latency makes the clients slower than the member, which coalescing requires.
+#[test]
+fn bulk_writes_are_coalesced_with_one_and_three_members() {
+    for members in [1, 3] {
+        let mut plan = Plan::steady(1, members);
+        (plan.callers, plan.watchers, plan.pipeline) = (8, 0, 64);
+        (plan.think_us, plan.value_size_bytes_max) = ((0, 0), 20);
+        plan.shares =
+            Shares { put: 1, read: 0, delete: 0, txn: 0, lease: 0, compact: 0, mistake: 0 };
+        (plan.conditions.latency_us, plan.conditions.jitter_us) = (3_000, 8);
+        plan.sync_us = (100, 100);
+        (plan.fault_us, plan.calm_us) = (600_000, 800_000);
+        let report = run(plan, Level::Silent, false);
+        assert_eq!(report.violation, None);
+        for counter in [Counter::StepCoalesce, Counter::ReadPostponed] {
+            assert!(0 < report.coverage.count(counter), "no {counter:?}: {}", report.coverage);
+        }
     }
 }
 

@@ -15,12 +15,14 @@ use server::driver::net::fair_polling::HANDSHAKES_PER_TURN_MAX;
 use server::driver::net::tls::ServerTls;
 use shard::effect::Effects;
 use shard::input::{Input, ListenerKind};
+use shard::io_policy::IoHint;
 
 use super::running::{Driver, Running, StartOptions, TIMEOUT, echo, serve_and_stop};
 
 on_both_drivers! {
     clients_beyond_the_limit_are_rejected_but_peers_are_not
     backpressure_delays_clients_but_not_peers
+    coalescing_delays_clients_but_not_peers
     handshakes_per_turn_are_limited
 }
 
@@ -95,7 +97,7 @@ fn backpressure_delays_clients_but_not_peers(driver: Driver) {
                 }
             }
             if has_backpressure {
-                effects.hint = shard::io_policy::IoHint::Backpressure;
+                effects.hint = IoHint::Backpressure;
             }
         }
     });
@@ -108,6 +110,48 @@ fn backpressure_delays_clients_but_not_peers(driver: Driver) {
     peer.write_all(b"peer").unwrap();
     assert_eq!(received.recv_timeout(TIMEOUT).unwrap(), "peer");
     assert_eq!(received.recv_timeout(TIMEOUT).unwrap(), "two");
+    running.stop().unwrap();
+}
+
+/// While the program coalesces, peer input arrives at once and client input at the given time, and
+/// the core sleeps in between.
+fn coalescing_delays_clients_but_not_peers(driver: Driver) {
+    let (seen, received) = channel();
+    let running = start_with(driver, StartOptions::default(), move || {
+        let (mut is_first, mut until_us, mut steps) = (true, 0, 0);
+        move |now_us, inputs: &mut Vec<Input>, effects: &mut Effects| {
+            serve_and_stop(&mut is_first, inputs, effects);
+            steps += 1;
+            for input in inputs.drain(..) {
+                let Input::Received { bytes, .. } = input else { continue };
+                seen.send((bytes[0], now_us < until_us, steps)).unwrap();
+                // The byte selects a wait that is longer than the test, a short one, or none.
+                until_us = match bytes[0] {
+                    b'l' => now_us + 2 * TIMEOUT.as_micros() as u64,
+                    b's' => now_us + 50_000,
+                    _ => 0,
+                };
+            }
+            effects.hint = effects.hint.max(IoHint::Coalesce { until_us });
+        }
+    });
+    running.await_serving();
+    let next = || {
+        let (byte, is_early, steps) = received.recv_timeout(TIMEOUT).unwrap();
+        assert!(steps < 100, "the core does not sleep");
+        (byte, is_early)
+    };
+    let mut client = running.connect();
+    drop(TcpStream::connect(running.peer_address).unwrap());
+    let mut peer = TcpStream::connect(running.peer_address).unwrap();
+    peer.write_all(b"p").unwrap();
+    assert_eq!(next(), (b'p', false));
+    client.write_all(b"l").unwrap();
+    assert_eq!(next(), (b'l', false));
+    client.write_all(b"c").unwrap();
+    peer.write_all(b"s").unwrap();
+    assert_eq!(next(), (b's', true));
+    assert_eq!(next(), (b'c', false));
     running.stop().unwrap();
 }
 

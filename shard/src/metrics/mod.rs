@@ -46,8 +46,9 @@ macro_rules! scalars {
     };
 }
 
-const IO_STEPS: &str = "Steps, by what the core did next: wait for input, continue at once, \
-    start a WAL write before applying, or stop reading from clients.";
+const IO_STEPS: &str = "Steps, by what the core did next: wait for input, wait for a larger \
+    batch of writes, continue at once, start a WAL write before applying, or stop reading from \
+    clients.";
 const THRIFTY_TIMEOUTS: &str = "Times that the leader sent commit notices or entries that thrifty \
     replication had held back, because their delay ran out.";
 const PROMOTE_FAILURES: &str = "Learner promotions that failed, by reason.";
@@ -148,6 +149,7 @@ scalars! {
     Connections, Gauge, "corestone_connections", "Open client connections.";
     Steps, Counter, "corestone_steps_total", "Iterations of the cores' event loops.";
     IoWait, Counter, "corestone_io_steps_total{mode=\"wait\"}", IO_STEPS;
+    IoCoalesce, Counter, "corestone_io_steps_total{mode=\"coalesce\"}", IO_STEPS;
     IoContinue, Counter, "corestone_io_steps_total{mode=\"continue\"}", IO_STEPS;
     IoWriteFirst, Counter, "corestone_io_steps_total{mode=\"write_first\"}", IO_STEPS;
     IoBackpressure, Counter, "corestone_io_steps_total{mode=\"backpressure\"}", IO_STEPS;

@@ -6,8 +6,8 @@
 //! - Messages from one core to another arrive in order, each after a random delay.
 //! - Pausing a process pauses all its cores.
 //! - Each step returns an [`IoHint`] that says what I/O to do next, and the simulator follows it as
-//!   the real server does. If the hint asks for backpressure, the core receives no bytes from
-//!   clients, while bytes from peers still arrive.
+//!   the real server does. If the hint asks for backpressure or coalescing, the core receives no
+//!   bytes from clients, while bytes from peers still arrive.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -38,8 +38,8 @@ pub struct Core {
     pub is_stopped: bool,
     /// The number of consecutive steps that each requested another step at once.
     consecutive_steps: usize,
-    /// The client connections whose bytes wait in their sockets until backpressure ends, each as a
-    /// link and its sending end.
+    /// The client connections whose bytes wait in their sockets until the core reads clients again,
+    /// each as a link and its sending end.
     unread: BTreeSet<(LinkId, usize)>,
 }
 
@@ -105,12 +105,12 @@ pub(crate) fn step(world: &mut World, slot: usize, generation: u64, number: usiz
     if hint == IoHint::WriteFirst {
         send_after_wal_write(&mut effects);
     }
-    if hint != IoHint::Backpressure {
+    if reads_clients(hint, local_us) {
         while let Some((link, from_end)) = core.unread.pop_first() {
             world.queue.push(now_us, Event::Arrives { link, from_end });
         }
     }
-    let steps_again = hint != IoHint::Wait;
+    let steps_again = hint.steps_again();
     core.consecutive_steps = if steps_again { core.consecutive_steps + 1 } else { 0 };
     let consecutive_steps = core.consecutive_steps;
     let core_id = (number as u64) << 48 | (slot as u64) << 32;
@@ -127,8 +127,21 @@ pub(crate) fn step(world: &mut World, slot: usize, generation: u64, number: usiz
     if steps_again {
         wake_core(world, slot, number, now_us + STEP_US);
     }
-    if let Some(wake_us) = wake_us {
+    let coalesce_end_us = match hint {
+        IoHint::Coalesce { until_us } => Some(clock.world_us(until_us)),
+        _ => None,
+    };
+    if let Some(wake_us) = wake_us.into_iter().chain(coalesce_end_us).min() {
         wake_core(world, slot, number, wake_us.max(now_us + STEP_US));
+    }
+}
+
+/// Whether a core whose last step gave `hint` reads client sockets at its local time `now_us`.
+fn reads_clients(hint: IoHint, now_us: u64) -> bool {
+    match hint {
+        IoHint::Wait | IoHint::Continue | IoHint::WriteFirst => true,
+        IoHint::Coalesce { until_us } => until_us <= now_us,
+        IoHint::Backpressure => false,
     }
 }
 
@@ -140,8 +153,8 @@ fn send_after_wal_write(effects: &mut [Effect]) {
     }
 }
 
-/// Returns true if `connection` is a client's and its core is under backpressure. The bytes from
-/// `from_end` of `link` must then stay in the network, and arrive again when the backpressure ends.
+/// Returns true if `connection` is a client's and its core reads no client now. The bytes from
+/// `from_end` of `link` must then stay in the network, and arrive again when it reads clients.
 pub(crate) fn postpones_read(
     world: &mut World,
     slot: usize,
@@ -149,10 +162,11 @@ pub(crate) fn postpones_read(
     link: LinkId,
     from_end: usize,
 ) -> bool {
+    let local_us = world.members[slot].clock.local_us(world.now_us);
     let process = world.members[slot].process_mut();
     let number = core_of(connection, process.cores.len());
     let core = &mut process.cores[number];
-    if core.effects.hint != IoHint::Backpressure || !process.clients.contains(&connection) {
+    if reads_clients(core.effects.hint, local_us) || !process.clients.contains(&connection) {
         return false;
     }
     core.unread.insert((link, from_end));

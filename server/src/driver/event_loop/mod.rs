@@ -23,7 +23,6 @@ use rustix::event::epoll::{self, Event, EventData, EventFlags};
 use shard::call::Message;
 use shard::effect::Effects;
 use shard::input::{CoreId, Input};
-use shard::io_policy::IoHint;
 use workers::Workers;
 
 use super::clock::Clock;
@@ -200,7 +199,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 return Next::Stopped;
             }
         }
-        if self.effects.hint != IoHint::Wait
+        if self.effects.hint.steps_again()
             || !self.metrics_responses.is_empty()
             || !self.unforwarded.is_empty()
             || self.connections.has_urgent_inputs()

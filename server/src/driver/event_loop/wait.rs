@@ -5,9 +5,12 @@
 //!   so no wake-up is lost.
 //! - The thread never sleeps past the wake-up time that its state machine requested.
 
+use std::os::fd::AsFd;
 use std::time::Duration;
 
-use rustix::event::{Timespec, epoll};
+use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
+use shard::input::ConnectionId;
+use shard::io_policy::IoHint;
 
 use super::{Core, KEY_WAL, Next};
 use crate::driver::Program;
@@ -43,13 +46,44 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             Next::Again | Next::Stopped => Some(Duration::ZERO),
         };
         let may_sleep = timeout != Some(Duration::ZERO) && self.prepare_sleep();
-        let timespec = if may_sleep { timeout } else { Some(Duration::ZERO) }.map(timespec_of);
+        let timeout = match self.coalescing_left() {
+            _ if !may_sleep => Some(Duration::ZERO),
+            Some(left) => {
+                self.sleep_without_clients(timeout.map_or(left, |timeout| timeout.min(left)))?;
+                Some(Duration::ZERO)
+            }
+            None => timeout,
+        };
+        let timespec = timeout.map(timespec_of);
         self.events.clear();
         let capacity = rustix::buffer::spare_capacity(&mut self.events);
         let waited = epoll::wait(&self.epoll, capacity, timespec.as_ref());
         self.waker.mark_awake();
+        if self.coalescing_left().is_some() {
+            // epoll is level-triggered, so it reports these sockets again.
+            let connections = &mut self.connections;
+            self.events.retain(|event| !connections.is_client(ConnectionId(event.data.u64())));
+        }
         match waited {
             Ok(_) | Err(rustix::io::Errno::INTR) => Ok(!self.events.is_empty()),
+            Err(error) => Err(Fault::EventLoop(error.into())),
+        }
+    }
+
+    /// How much longer the program wants client sockets to be ignored.
+    fn coalescing_left(&self) -> Option<Duration> {
+        let IoHint::Coalesce { until_us } = self.effects.hint else { return None };
+        Some(self.context.clock.until(until_us)).filter(|left| !left.is_zero())
+    }
+
+    /// Sleeps until a peer, the WAL writer or another thread has an event, or for `timeout`.
+    #[inline(never)]
+    fn sleep_without_clients(&self, timeout: Duration) -> Result<(), Fault> {
+        let own = [self.waker.as_fd()].into_iter().chain(self.wal.wake_file());
+        let own = own.map(|file| PollFd::from_borrowed_fd(file, PollFlags::IN));
+        let mut files: Vec<_> = own.chain(self.connections.peer_sockets()).collect();
+        match poll(&mut files, Some(&timespec_of(timeout))) {
+            Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
             Err(error) => Err(Fault::EventLoop(error.into())),
         }
     }

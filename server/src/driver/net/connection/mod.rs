@@ -22,6 +22,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 
 use rustix::event::epoll::{self, EventData, EventFlags};
+use rustix::event::{PollFd, PollFlags};
 use shard::input::{ConnectionId, DialFailure, Input, ListenerKind};
 use socket2::Socket;
 
@@ -38,6 +39,8 @@ use crate::tls::AddressClaim;
 pub struct Connections {
     slots: Vec<Slot>,
     free: Vec<u32>,
+    /// The slots of the connections that are not a client's.
+    peer_slots: Vec<u32>,
     /// Empty buffers to receive into.
     receive_pool: Vec<Vec<u8>>,
     /// Buffers that have been sent and cleared, for the shard to reuse.
@@ -265,6 +268,9 @@ impl Connections {
             self.free.push(slot);
             return Err(error.into());
         }
+        if !connection.is_client() {
+            self.peer_slots.push(slot);
+        }
         entry.connection = Some(connection);
         Ok(id)
     }
@@ -290,6 +296,17 @@ impl Connections {
         self.find(id).is_some_and(|connection| connection.is_client())
     }
 
+    /// The sockets that are not a client's, each with the events that it waits for.
+    pub fn peer_sockets(&self) -> impl Iterator<Item = PollFd<'_>> {
+        self.peer_slots.iter().map(|slot| {
+            let connection = self.slots[*slot as usize].connection.as_ref().expect("it is listed");
+            let mut flags = PollFlags::empty();
+            flags.set(PollFlags::IN, connection.interest.contains(EventFlags::IN));
+            flags.set(PollFlags::OUT, connection.interest.contains(EventFlags::OUT));
+            PollFd::new(&connection.socket, flags)
+        })
+    }
+
     /// Whether this is an accepted connection that is in its TLS handshake or may be about to start
     /// one.
     pub fn is_handshaking(&mut self, id: ConnectionId) -> bool {
@@ -307,6 +324,9 @@ impl Connections {
             .connection
             .take()
             .expect("the caller checked that the slot is in use");
+        if !connection.is_client() {
+            self.peer_slots.retain(|peer| *peer != slot);
+        }
         self.free.push(slot);
         connection
     }
