@@ -39,6 +39,8 @@ pub enum Delivery {
 #[derive(Debug)]
 pub struct Outbox {
     output: Vec<u8>,
+    /// The size of the latest request's body.
+    pub(super) request_size_bytes: usize,
     chunk_size_bytes: usize,
     in_flight: usize,
     in_flight_max: usize,
@@ -68,6 +70,7 @@ impl Outbox {
         assert!(0 < in_flight_max);
         Outbox {
             output: Vec::new(),
+            request_size_bytes: 0,
             chunk_size_bytes: limits::FRAME_SIZE_BYTES_MIN,
             in_flight: 0,
             in_flight_max,
@@ -78,6 +81,11 @@ impl Outbox {
             going_away: false,
             closed: false,
         }
+    }
+
+    /// The size of the body of the request that the application is handling.
+    pub fn request_size_bytes(&self) -> usize {
+        self.request_size_bytes
     }
 
     /// Sends the response to a request.

@@ -306,6 +306,7 @@ impl WireSession {
         if self.outbox.is_going_away() {
             return Ok(Flow::Continue);
         }
+        self.outbox.request_size_bytes = frame.body.len();
         // Fast path for the most common request.
         if frame.opcode == Opcode::Put {
             let put = decode_put_body(frame.body)?;
