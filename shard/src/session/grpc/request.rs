@@ -246,20 +246,11 @@ fn member_update(body: &[u8]) -> Result<Call, Status> {
 /// The maximum total size of a member's peer URLs, which must fit in its stored record.
 const PEER_URLS_SIZE_BYTES_MAX: usize = 1 << 20;
 
-/// Validates and sorts peer URLs. As in etcd, each has a scheme, a host and a port, and no path.
+/// Validates peer URLs, and returns them sorted and in their canonical form, as etcd does.
 pub(crate) fn check_urls(urls: Vec<String>) -> Result<Vec<String>, Status> {
-    let is_valid = |url: &String| {
-        let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-        let port = rest.and_then(|rest| rest.rsplit_once(':')).map(|(host, port)| {
-            let is_forbidden =
-                |character: char| matches!(character, '/' | ' ') || character.is_ascii_control();
-            !host.is_empty() && !host.contains(is_forbidden) && port.parse::<u16>().is_ok()
-        });
-        port == Some(true)
-    };
-    if urls.is_empty() || !urls.iter().all(is_valid) {
-        return Err(status::MEMBER_BAD_URLS);
-    }
+    let canonical = |url: String| net::url::Url::parse(&url).ok().map(|url| url.to_string());
+    let urls: Option<Vec<_>> = urls.into_iter().map(canonical).collect();
+    let urls = urls.filter(|urls| !urls.is_empty()).ok_or(status::MEMBER_BAD_URLS)?;
     if PEER_URLS_SIZE_BYTES_MAX < urls.iter().map(|url| url.len() + size_of::<u32>()).sum() {
         return Err(status::REQUEST_TOO_LARGE);
     }
@@ -302,13 +293,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_url_has_a_host_and_a_port() {
+    fn a_peer_url_has_a_port_or_a_socket_path() {
         let check = |url: &str| check_urls(vec![url.to_string()]);
-        for url in ["http://a:1", "https://[::1]:2380"] {
+        for url in ["http://a:1", "https://[::1]:2380", "unix://a:1", "unixs:///run/a"] {
             assert_eq!(check(url), Ok(vec![url.to_string()]));
         }
-        for url in ["a:1", "http://a", "http://:1", "http://a/b:1", "http://a b:1", "http://a\n:1"]
-        {
+        for url in ["a:1", "http://a", "unix://", "http://a/b:1", "http://a b:1", "http://a\n:1"] {
             assert_eq!(check(url), Err(status::MEMBER_BAD_URLS), "{url:?}");
         }
     }
