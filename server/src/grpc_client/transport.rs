@@ -1,0 +1,91 @@
+//! Opens the HTTP/2 connection under a gRPC client: TCP or a Unix socket, with or without TLS.
+//!
+//! TLS is set up here instead of in tonic, so that certificates are verified as everywhere else in
+//! the program.
+//!
+//! Invariants:
+//! - Every attempt to connect, including tonic's later ones, ends within the dial timeout.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+use tokio_rustls::TlsConnector;
+use tonic::transport::Channel;
+
+use super::endpoint::Address;
+use super::{Endpoint, Options, root_cause};
+use crate::tls::client_config;
+
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+type Tls = (TlsConnector, ServerName<'static>);
+
+/// Connects to an endpoint. The error gives the cause.
+pub(super) async fn connect(endpoint: &Endpoint, options: &Options) -> Result<Channel, String> {
+    let uses_tls = endpoint.uses_tls(options.tls.is_some());
+    let tls = uses_tls.then(|| tls_for(endpoint, options)).transpose()?;
+    let uri = |scheme: &str| {
+        let uri = format!("{scheme}://{}", endpoint.authority());
+        uri.parse::<http::Uri>().map_err(|error| error.to_string())
+    };
+    let origin = uri(if uses_tls { "https" } else { "http" })?;
+    let mut builder = Channel::builder(uri("http")?).origin(origin);
+    if !options.keepalive_time.is_zero() {
+        builder = builder.http2_keep_alive_interval(options.keepalive_time.max(KEEPALIVE_TIME_MIN));
+    }
+    if !options.keepalive_timeout.is_zero() {
+        builder = builder.keep_alive_timeout(options.keepalive_timeout);
+    }
+    let (address, wait) = (endpoint.address.clone(), options.dial_timeout);
+    let connector = tower::service_fn(move |_: http::Uri| {
+        let dialing = tokio::time::timeout(wait, dial(address.clone(), tls.clone()));
+        async move {
+            let text = format!("no connection within {wait:?}");
+            let socket = dialing.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, text));
+            socket?.map(TokioIo::new)
+        }
+    });
+    builder.connect_with_connector(connector).await.map_err(|error| root_cause(&error))
+}
+
+fn tls_for(endpoint: &Endpoint, options: &Options) -> Result<Tls, String> {
+    let config = match &options.tls {
+        Some(config) => Arc::clone(config),
+        None => client_config(None, None, false).map_err(|error| error.to_string())?,
+    };
+    let mut config = ClientConfig::clone(&config);
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let host = endpoint.host();
+    let name = match &options.server_name {
+        Some(name) => name.clone(),
+        None => ServerName::try_from(host.to_owned())
+            .map_err(|_| format!("no certificate can match {host:?}: it is not a host name"))?,
+    };
+    Ok((TlsConnector::from(Arc::new(config)), name))
+}
+
+async fn dial(address: Address, tls: Option<Tls>) -> io::Result<Box<dyn Socket>> {
+    let socket: Box<dyn Socket> = match address {
+        Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
+        Address::Tcp(host, port) => {
+            let socket = TcpStream::connect((host, port)).await?;
+            socket.set_nodelay(true)?;
+            Box::new(socket)
+        }
+    };
+    match tls {
+        Some((connector, name)) => Ok(Box::new(connector.connect(name, socket).await?)),
+        None => Ok(socket),
+    }
+}
+
+/// The lower limit that Go's gRPC client has too.
+const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
