@@ -7,7 +7,7 @@
 
 use clap::{Arg, ArgAction, Command};
 
-use super::flags::{self, ALIASES, Flag, GATE_PREFIX, SECTIONS, Support, Syntax};
+use super::flags::{self, ALIASES, Flag, OBSOLETE, SECTIONS, Support, Syntax};
 
 const HELP_TEMPLATE: &str = "\
 corestone is a linearizable, replicated key-value store that serves the etcd v3 API.
@@ -37,9 +37,8 @@ pub fn command() -> Command {
         .next_line_help(true)
         .max_term_width(100)
         .disable_version_flag(true)
-        .args_override_self(true)
-        .arg(Arg::new("config-file").long("config-file").value_name("FILE").help(config_file))
-        .arg(Arg::new("version").long("version").action(ArgAction::SetTrue).help(version));
+        .arg(argument("config-file", Syntax::Text).value_name("FILE").help(config_file))
+        .arg(argument("version", Syntax::Switch).help(version));
     for section in SECTIONS {
         command = command.args(section.flags.iter().map(|flag| {
             argument(flag.name, flag.syntax)
@@ -48,29 +47,31 @@ pub fn command() -> Command {
                 .hide(section.support == Support::TestOnly)
         }));
     }
-    command.args(ALIASES.iter().map(|(old, _)| {
+    let old_names = ALIASES.iter().map(|(old, _)| old).chain(OBSOLETE);
+    command.args(old_names.map(|old| {
         argument(old, if is_switch(old) { Syntax::Switch } else { Syntax::Text }).hide(true)
     }))
 }
 
 /// Whether the flag or alias `name` may appear without a value.
 pub(super) fn is_switch(name: &str) -> bool {
-    let target = flags::resolve_alias(name);
-    target.starts_with(GATE_PREFIX)
-        || matches!(name, "version" | "help" | "h")
-        || flags::find(target).is_some_and(|flag| flag.syntax == Syntax::Switch)
+    matches!(name, "version" | "help")
+        || OBSOLETE.contains(&name)
+        || flags::syntax_of(name) == Some(Syntax::Switch)
 }
 
 fn argument(name: &'static str, syntax: Syntax) -> Arg {
-    let argument = Arg::new(name).long(name);
+    let argument = Arg::new(name).long(name).action(ArgAction::Append);
     match syntax {
         Syntax::Switch => argument
             .value_name("BOOL")
             .num_args(0..=1)
             .require_equals(true)
             .default_missing_value("true"),
-        Syntax::Duration => argument.value_name("DURATION").allow_hyphen_values(true),
-        Syntax::Text => argument.value_name("VALUE").allow_hyphen_values(true),
+        Syntax::Integer => argument.value_name("NUMBER"),
+        Syntax::Duration => argument.value_name("DURATION"),
+        Syntax::Urls => argument.value_name("URLS"),
+        Syntax::Text => argument.value_name("VALUE"),
     }
 }
 

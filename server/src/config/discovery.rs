@@ -108,7 +108,7 @@ pub(super) fn check(values: &Values) -> Result<Option<Discovery>, ConfigError> {
         cert_file: path("discovery-cert"),
         key_file: path("discovery-key"),
         ca_file: path("discovery-cacert"),
-        server_name: None,
+        server_name: has("discovery-server-name").then(|| text("discovery-server-name")),
         user: text("discovery-user"),
         password: text("discovery-password"),
     })))

@@ -2,10 +2,15 @@
 
 /// Parses a duration into microseconds. Returns `None` if it is invalid, negative or too large.
 pub fn parse_us(text: &str) -> Option<u64> {
-    if text == "0" {
+    u64::try_from(parse_ns(text)?).ok().map(|ns| ns / 1000)
+}
+
+/// Parses a duration into nanoseconds. Returns `None` if it is invalid or exceeds 292 years.
+pub fn parse_ns(text: &str) -> Option<i64> {
+    let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
+    if rest == "0" {
         return Some(0);
     }
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
     if rest.is_empty() {
         return None;
     }
@@ -18,7 +23,8 @@ pub fn parse_us(text: &str) -> Option<u64> {
         total_ns = total_ns.checked_add(scaled(number, unit_ns(unit)?)?)?;
         rest = next;
     }
-    u64::try_from(total_ns / 1000).ok()
+    let total_ns = i128::try_from(total_ns).ok()?;
+    i64::try_from(if text.starts_with('-') { -total_ns } else { total_ns }).ok()
 }
 
 /// Formats a number of microseconds as Go formats a duration.
@@ -51,9 +57,11 @@ fn unit_ns(unit: &str) -> Option<u128> {
 
 fn scaled(number: &str, unit: u128) -> Option<u128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') || 18 < fraction.len() {
+    if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
         return None;
     }
+    // Further digits are worth less than a nanosecond.
+    let fraction = &fraction[..fraction.len().min(18)];
     let mut ns =
         if whole.is_empty() { 0 } else { whole.parse::<u128>().ok()?.checked_mul(unit)? };
     if !fraction.is_empty() {
@@ -84,6 +92,10 @@ mod tests {
             ("1.5s", Some(1_500_000)),
             (".5s", Some(500_000)),
             ("5000000000ns", Some(5_000_000)),
+            ("-0", Some(0)),
+            ("+1.s", Some(1_000_000)),
+            ("0.33333333333333333333333s", Some(333_333)),
+            ("2562048h", None),
             ("10", None),
             ("", None),
             ("s", None),

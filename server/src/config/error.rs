@@ -24,6 +24,11 @@ impl ConfigError {
         ))
     }
 
+    /// Returns etcd's error for a value that is not a number or not a duration.
+    pub(super) fn unparsable(flag: &str, value: &str) -> Self {
+        ConfigError::Usage(format!("invalid value {value:?} for flag -{flag}: parse error"))
+    }
+
     /// Returns the exit code that etcd uses for this kind of error.
     pub fn exit_code(&self) -> i32 {
         match self {

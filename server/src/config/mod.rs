@@ -7,17 +7,22 @@
 //! - Validation writes no file and binds no port.
 //! - A flag that requests an unimplemented security or safety feature is refused, never ignored.
 
+mod advertised;
 pub mod auth_token;
 mod checks;
 mod command;
+mod default_route;
 pub mod discovery;
 pub mod duration;
 mod error;
+mod file;
 pub mod flags;
 mod identity;
 pub mod initial_cluster;
 pub mod keyspaces;
 mod log_rotation;
+mod logging;
+mod number;
 mod report;
 pub mod secrets;
 mod tls;
@@ -28,9 +33,9 @@ use std::path::PathBuf;
 
 use auth_token::TokenFiles;
 use checks::{
-    allow_list, check_auto_compaction, check_cluster_state, check_gates, check_http2,
-    check_intervals, check_one_of, check_progress_interval, check_support, check_wal_faults,
-    max_request_bytes, number, parse_duration,
+    allow_list, capped, check_auto_compaction, check_cluster_state, check_gates, check_http2,
+    check_intervals, check_one_of, check_origins, check_password_cost, check_progress_interval,
+    check_slow_call, check_support, check_wal_faults, max_request_bytes, number,
 };
 pub use command::command;
 use discovery::Discovery;
@@ -189,11 +194,12 @@ pub struct Settings {
 
 impl Settings {
     /// Validates all values and the relations between them.
-    pub fn check(values: Values) -> Result<Settings, ConfigError> {
+    pub fn check(mut values: Values) -> Result<Settings, ConfigError> {
+        advertised::drop_default_cluster(&mut values);
         let mut warnings = values.warnings.clone();
         let bootstrap_refusal = check_support(&values, &mut warnings)?;
         let has_initial_corrupt_check = check_gates(&values, &mut warnings)?;
-        let log_outputs = url::split(values.text("log-outputs"));
+        let log_outputs = logging::outputs(&values);
         let log_rotation = log_rotation::check(&values, &log_outputs, &mut warnings)?;
         let (heartbeat_interval_ms, election_timeout_ms) = check_intervals(&values)?;
         let name = values.text("name").to_owned();
@@ -202,27 +208,14 @@ impl Settings {
                 "this member has the name 'default'; give each member a unique --name".to_owned(),
             );
         }
-        let peer_urls = url::check_advertised(
-            "initial-advertise-peer-urls",
-            values.text("initial-advertise-peer-urls"),
-        )?;
+        let peer_urls = advertised::peer_urls(&values)?;
         let listen = |flag: &str| url::check_listen(flag, values.text(flag));
         let switch = |flag: &str| parse_switch(flag, values.text(flag));
         let mut listen_client = listen("listen-client-urls")?;
         listen_client.extend(listen("listen-client-http-urls")?);
         let listen_client = url::merge_duplicates(listen_client);
-        // As in etcd, a configuration file may leave the advertised URL at its default.
-        let is_explicit =
-            values.is_set("listen-client-urls") && !values.is_from_file("listen-client-urls");
-        if is_explicit && !values.is_set("advertise-client-urls") {
-            return Err(ConfigError::Invalid(
-                "--advertise-client-urls is required when --listen-client-urls is set explicitly"
-                    .to_owned(),
-            ));
-        }
         let max_request_bytes = max_request_bytes(&values, &mut warnings)?;
-        let client_urls =
-            url::check_advertised("advertise-client-urls", values.text("advertise-client-urls"))?;
+        let client_urls = advertised::client_urls(&values)?;
         let listen_metrics = listen("listen-metrics-urls")?;
         let data_directory = PathBuf::from(default_directory(values.text("data-dir"), &values));
         let keyspaces = keyspaces::check(&values, &client_urls)?;
@@ -290,10 +283,10 @@ impl Settings {
             is_peer_explicit: values.is_set("listen-peer-urls"),
             listen_binary,
             is_binary_explicit: values.is_set("listen-binary-urls"),
-            client_urls,
+            client_urls: advertised::sorted(client_urls),
             binary_urls,
             keyspaces,
-            learners_max: number(&values, "max-learners", 0, i32::MAX as i64)? as usize,
+            learners_max: number(&values, "max-learners", 0, i64::MAX)? as usize,
             peer_urls,
             initial_cluster: values.text("initial-cluster").to_owned(),
             discovery,
@@ -313,32 +306,30 @@ impl Settings {
                 _ => Some(number(&values, "space-reserve-bytes", 0, 1 << 50)? as u64),
             },
             quota_backend_bytes: number(&values, "quota-backend-bytes", i64::MIN, i64::MAX)?,
-            max_txn_ops: number(&values, "max-txn-ops", 1, 1 << 20)? as usize,
+            max_txn_ops: capped(&values, "max-txn-ops", 0, 1 << 20, &mut warnings)? as usize,
             max_request_bytes,
-            auto_compaction: check_auto_compaction(&values)?,
-            http2: check_http2(&values)?,
-            slow_call_us: parse_duration(&values, "warning-unary-request-duration")?,
+            auto_compaction: check_auto_compaction(&values, &mut warnings)?,
+            http2: check_http2(&values, &mut warnings)?,
+            slow_call_us: check_slow_call(&values)?,
             has_gateway: switch("enable-grpc-gateway")?,
-            cors_origins: allow_list(&values, "cors"),
+            cors_origins: check_origins(&values)?,
             allowed_hosts: allow_list(&values, "host-whitelist"),
-            watch_progress_interval_us: check_progress_interval(&values)?,
-            password_cost: match number(&values, "bcrypt-cost", 0, u32::MAX.into())? as u32 {
-                cost @ 4..=31 => cost,
-                // Like etcd, fall back to the default if the cost is outside bcrypt's range.
-                _ => PASSWORD_COST_DEFAULT,
-            },
+            watch_progress_interval_us: check_progress_interval(&values, &mut warnings)?,
+            password_cost: check_password_cost(&values, &mut warnings)?,
             token_files: TokenFiles::check(values.text("auth-token"))?,
-            auth_token_ttl_s: match number(&values, "auth-token-ttl", 0, u32::MAX.into())? as u32 {
+            auth_token_ttl_s: match capped(
+                &values,
+                "auth-token-ttl",
+                0,
+                u32::MAX.into(),
+                &mut warnings,
+            )? {
                 0 => AUTH_TOKEN_TTL_S_DEFAULT,
-                ttl_s => ttl_s,
+                ttl_s => ttl_s as u32,
             },
             reuse_port: switch("socket-reuse-port")?,
-            log_level: check_one_of(
-                &values,
-                "log-level",
-                &["debug", "info", "warn", "error", "panic", "fatal"],
-            )?,
-            is_log_json: check_one_of(&values, "log-format", &["json", "console"])? == "json",
+            log_level: logging::level(&values)?,
+            is_log_json: logging::is_json(&values, &mut warnings)?,
             log_outputs,
             log_rotation,
             io_driver: match values.text("io-driver") {
@@ -352,11 +343,7 @@ impl Settings {
                 }
             },
             cores: number(&values, "cores", 0, CORES_MAX)? as u16,
-            is_pinned: match values.text("pin") {
-                "yes" => true,
-                "no" => false,
-                other => parse_switch("pin", other)?,
-            },
+            is_pinned: switch("pin")?,
             name,
             wal_faults: check_wal_faults(&values, &mut warnings)?,
             bootstrap_refusal,
@@ -384,8 +371,6 @@ fn default_directory(explicit: &str, values: &Values) -> String {
     }
 }
 
-/// bcrypt's default cost.
-const PASSWORD_COST_DEFAULT: u32 = 10;
 const AUTH_TOKEN_TTL_S_DEFAULT: u32 = 300;
 const CORES_MAX: i64 = 64;
 

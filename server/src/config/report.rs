@@ -7,6 +7,7 @@
 
 use serde_json::{Value, json};
 use shard::config::AutoCompaction;
+use shard::limits::QUOTA_DEFAULT_BYTES;
 
 use super::duration::format_us;
 use super::{ClusterState, Settings};
@@ -25,6 +26,10 @@ pub fn report(settings: &Settings) -> Vec<(&'static str, Value)> {
         ClusterState::Existing => "existing",
     };
     let wal_directory = settings.wal_directory.as_deref().unwrap_or(&settings.data_directory);
+    let quota_bytes = match settings.quota_backend_bytes {
+        0 => QUOTA_DEFAULT_BYTES as i64,
+        bytes => bytes,
+    };
     let http2 = &settings.http2;
     vec![
         ("name", json!(settings.name)),
@@ -41,7 +46,7 @@ pub fn report(settings: &Settings) -> Vec<(&'static str, Value)> {
         ("max-learners", json!(settings.learners_max)),
         ("force-new-cluster", json!(settings.is_force_new_cluster)),
         ("initial-corrupt-check", json!(settings.has_initial_corrupt_check)),
-        ("quota-backend-bytes", json!(settings.quota_backend_bytes)),
+        ("quota-backend-bytes", json!(quota_bytes)),
         ("auto-compaction-mode", json!(compaction_mode)),
         ("auto-compaction-retention", retention),
         ("max-request-bytes", json!(settings.max_request_bytes)),

@@ -51,22 +51,14 @@ fn the_default_binary_port_is_as_secure_as_the_client_port() {
 
 #[test]
 fn unsupported_security_settings_are_refused() {
-    for flag in flags::all().filter(|flag| flag.support() == Support::Refused) {
-        let value = if flag.default == "true" { "false" } else { "true" };
-        let text = refusal(&[&format!("--{}={value}", flag.name)]);
-        assert!(text.contains(flag.name), "{text}");
-        // A refused flag is accepted at its default value.
-        settings(&[&format!("--{}={}", flag.name, flag.default)]).unwrap();
-    }
-    for flag in flags::all().filter(|flag| flag.support() == Support::RefusedAtBootstrap) {
-        let refusal = |value: &str| {
-            let set = settings(&[&format!("--{}={value}", flag.name)]).unwrap();
-            set.bootstrap_refusal.map(|error| error.to_string())
-        };
-        let text = refusal(if flag.default == "true" { "false" } else { "true" }).unwrap();
-        assert!(text.contains(flag.name), "{text}");
-        assert_eq!(refusal(flag.default), None);
-    }
+    assert!(refusal(&["--proxy=readonly"]).contains("--proxy is refused"));
+    assert_eq!(settings(&["--proxy=off"]).unwrap().warnings, [""; 0]);
+    let v2 = "--discovery=https://discovery.example/s3cr3t";
+    let text = settings(&[v2]).unwrap().bootstrap_refusal.unwrap().to_string();
+    assert!(text.contains("--discovery is refused") && !text.contains("s3cr3t"), "{text}");
+    let unused = settings(&[v2, "--discovery-srv=example"]).unwrap();
+    assert_eq!(unused.bootstrap_refusal, None);
+    assert_eq!(unused.warnings, ["--discovery=[redacted] has no effect in corestone"]);
     assert!(refusal(&["--auth-token=jwt,pub-key=x"]).contains("auth-token"));
     for side in ["client", "peer"] {
         let listen = format!("--listen-{side}-urls=https://127.0.0.1:1");
@@ -221,7 +213,15 @@ fn retention_is_hours_a_duration_or_revisions() {
         of(&["--auto-compaction-mode=revision", &retention("1000")]),
         Ok(AutoCompaction::Revision { retention: 1000 })
     );
-    assert!(of(&["--auto-compaction-mode=revision", &retention("5m")]).is_err());
+    assert_eq!(
+        of(&["--auto-compaction-mode=revision", &retention("5m")]),
+        Ok(AutoCompaction::Revision { retention: 300_000_000_000 })
+    );
+    for flags in [&[&retention("")[..]][..], &[&retention("1"), "--auto-compaction-mode="]] {
+        assert_eq!(of(flags), Ok(AutoCompaction::Off));
+    }
+    assert_eq!(of(&[&retention("-1h")]), Ok(AutoCompaction::Off));
+    assert!(of(&[&retention("-1")]).is_err());
     assert!(of(&["--auto-compaction-mode=hourly"]).is_err());
 }
 
@@ -237,4 +237,82 @@ fn a_configuration_file_may_omit_the_advertise_url() {
     std::io::Write::write_all(&mut file, b"listen-client-urls: http://127.0.0.1:4\n").unwrap();
     let found = settings(&["--config-file", file.path().to_str().unwrap()]).unwrap();
     assert_eq!(found.client_urls, ["http://localhost:2379"]);
+}
+
+/// Returns one field of the log line that reports the settings, and the number of warnings.
+fn reported(flags: &str, field: &str) -> (String, usize) {
+    let settings = settings(&flags.split(' ').collect::<Vec<_>>()).unwrap();
+    let (_, value) = report(&settings).into_iter().find(|(name, _)| *name == field).unwrap();
+    (value.as_str().map_or_else(|| value.to_string(), str::to_owned), settings.warnings.len())
+}
+
+#[test]
+fn values_that_etcd_adjusts_are_adjusted_alike() {
+    for (flag, written, used, warnings) in [
+        ("watch-progress-notify-interval", "1ns", "100ms", 1),
+        ("watch-progress-notify-interval", "-1s", "10m0s", 0),
+        ("grpc-keepalive-interval", "10ms", "1s", 1),
+        ("grpc-keepalive-min-time", "-1s", "5m0s", 0),
+        ("warning-unary-request-duration", "0", "300ms", 0),
+        ("warning-unary-request-duration", "-1s", "0s", 0),
+        ("election-timeout", "1099", "1s", 0),
+        ("bcrypt-cost", "99999999999", "10", 1),
+        ("auth-token-ttl", "18446744073709551615", "4294967295", 1),
+        ("max-txn-ops", "0", "0", 0),
+        ("max-txn-ops", "4294967296", "1048576", 1),
+        ("max-request-bytes", "10737418240", "16777216", 2),
+        ("log-level", "WARNING", "warn", 0),
+        ("log-level", "", "info", 0),
+        ("cors", "HTTP://b:1,https://a,http://b:1", r#"["http://b:1","https://a"]"#, 0),
+        ("host-whitelist", "a,*", r#"["*"]"#, 0),
+        ("advertise-client-urls", "http://b:1,http://a:1", r#"["http://a:1","http://b:1"]"#, 0),
+    ] {
+        let found = reported(&format!("--{flag}={written}"), flag);
+        assert_eq!(found, (used.to_owned(), warnings), "--{flag}={written}");
+    }
+}
+
+#[test]
+fn flags_affect_each_other_as_in_etcd() {
+    let check = "initial-corrupt-check";
+    for (flags, field, used) in [
+        ("--feature-gates=AllAlpha=true", check, "true"),
+        ("--feature-gates=InitialCorruptCheck=0 --feature-gates=AllAlpha=1", check, "false"),
+        ("--feature-gates=InitialCorruptCheck\t=\tT,", check, "true"),
+        (
+            "--grpc-keepalive-interval=5s --grpc-keepalive-timeout=0",
+            "grpc-keepalive-interval",
+            "2h0m0s",
+        ),
+        ("--debug --log-level=error --logger=capnslog --log-format=", "log-level", "debug"),
+    ] {
+        assert_eq!(reported(flags, field).0, used, "{flags}");
+    }
+    let named = settings(&["--name=m", "--initial-cluster=default=http://localhost:2380"]).unwrap();
+    assert_eq!(named.initial_cluster().unwrap().to_string(), "m=http://localhost:2380");
+}
+
+#[test]
+fn log_outputs_may_be_urls_and_are_written_once() {
+    let outputs = |list: &str| settings(&[&format!("--log-outputs={list}")]).unwrap().log_outputs;
+    assert_eq!(outputs("stderr,file:///a,stderr,file://localhost/a"), ["stderr", "/a"]);
+    assert_eq!(outputs("stderr,/dev/null"), ["/dev/null"]);
+}
+
+#[test]
+fn an_origin_that_no_browser_sends_is_refused() {
+    for origin in ["example.com", "http://example.com:80/"] {
+        assert!(refusal(&[&format!("--cors={origin}")]).contains("without a path"));
+    }
+}
+
+#[test]
+fn discovery_excludes_other_sources_of_members() {
+    let (srv, token) = ("--discovery-srv=example", "--discovery-token=t");
+    let (domain, service_name) = ("example".to_owned(), "s".to_owned());
+    let found = settings(&[srv, "--discovery-srv-name=s"]).unwrap().discovery;
+    assert_eq!(found, Some(Discovery::Srv { domain, service_name }));
+    assert!(refusal(&[srv, "--initial-cluster=a=http://a:1"]).contains("multiple discovery"));
+    assert!(refusal(&[token]).contains("both --discovery-token and"));
+    assert!(refusal(&[token, "--discovery-endpoints=a:1,"]).contains("empty endpoints"));
 }

@@ -5,7 +5,8 @@
 //! ignored. Otherwise the command line overrides the environment, which overrides the defaults.
 //!
 //! The command line follows the rules of Go's `flag` package: one dash or two, `-name=x` or `-name
-//! x`, a bare switch means true, and the last occurrence wins.
+//! x`, a bare switch means true, and the last occurrence wins. Within one source, a flag's current
+//! name overrides an old one.
 //!
 //! Invariant: [`Values`] stores each value under the flag's name as declared in the `flags` module,
 //! never under an alias.
@@ -14,29 +15,37 @@ use std::collections::BTreeMap;
 
 use clap::error::{ContextKind, ContextValue};
 
-use super::ConfigError;
 use super::command::{command, is_switch};
-use super::flags::{self, ALIASES, GATE_PREFIX, Syntax};
+use super::flags::{self, ALIASES, GATE_PREFIX, OBSOLETE, Support, Syntax};
+use super::{ConfigError, duration, file, number, url};
 
-/// Where a value came from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Where a value came from. A later origin overrides an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
-    /// `--flag`.
-    CommandLine,
     /// `ETCD_FLAG`.
     Environment,
+    /// `--flag`.
+    CommandLine,
     /// A key of the configuration file.
     File,
 }
 
-/// The flags that were set, with their unparsed values.
+#[derive(Debug)]
+struct Value {
+    /// An integer is in decimal, and a list has commas between its items.
+    text: String,
+    /// The items, if the file gave a list. They may contain commas.
+    items: Option<Vec<String>>,
+    origin: Origin,
+    has_current_name: bool,
+}
+
+/// The flags that were set, with their values as text.
 #[derive(Debug, Default)]
 pub struct Values {
-    set: BTreeMap<&'static str, (String, Origin)>,
+    set: BTreeMap<&'static str, Value>,
     /// Feature gates that were set through their old `--experimental-*` switches.
-    pub gates: Vec<(String, bool)>,
-    /// Set if the configuration file has a setting that is refused at bootstrap.
-    pub bootstrap_refusal: Option<ConfigError>,
+    pub gates: BTreeMap<String, bool>,
     /// Warnings to log at startup, one line each.
     pub warnings: Vec<String>,
 }
@@ -45,12 +54,13 @@ impl Values {
     /// Returns the value of a flag, or its default if it is not set.
     pub fn text(&self, name: &str) -> &str {
         let flag = flags::find(name).expect("the name is in the flag table");
-        self.set.get(flag.name).map_or(flag.default, |(value, _)| value.as_str())
+        self.set.get(flag.name).map_or(flag.default, |value| value.text.as_str())
     }
 
     /// Returns the items of a flag that holds a list.
     pub fn list(&self, name: &str) -> Vec<String> {
-        super::url::split(self.text(name))
+        let items = self.set.get(name).and_then(|value| value.items.clone());
+        items.unwrap_or_else(|| url::split(self.text(name)))
     }
 
     /// Whether the flag was set explicitly.
@@ -60,32 +70,67 @@ impl Values {
 
     /// Whether the flag was set by the configuration file.
     pub fn is_from_file(&self, name: &str) -> bool {
-        self.set.get(name).is_some_and(|(_, origin)| *origin == Origin::File)
+        self.set.get(name).is_some_and(|value| value.origin == Origin::File)
     }
 
-    /// Iterates over the flags that are set, sorted by name.
-    pub fn iter(&self) -> impl Iterator<Item = (&'static str, &str, Origin)> {
-        self.set.iter().map(|(name, (value, origin))| (*name, value.as_str(), *origin))
+    /// Iterates over the flags that are set and their values, sorted by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        self.set.iter().map(|(name, value)| (*name, value.text.as_str()))
     }
 
-    /// Records one value. An environment variable does not replace a value that is already set.
-    fn put(&mut self, name: &str, value: &str, origin: Origin) -> Result<(), ConfigError> {
+    /// Returns a flag to its default.
+    pub(super) fn unset(&mut self, name: &str) {
+        self.set.remove(name);
+    }
+
+    /// Records the value of a flag or alias, unless a value with precedence is already set.
+    pub(super) fn put(
+        &mut self,
+        name: &str,
+        text: &str,
+        origin: Origin,
+    ) -> Result<(), ConfigError> {
         let target = flags::resolve_alias(name);
         if let Some(gate) = target.strip_prefix(GATE_PREFIX) {
-            self.gates.push((gate.to_owned(), parse_switch(name, value)?));
+            self.gates.insert(gate.to_owned(), parse_switch(name, text)?);
             return Ok(());
         }
-        let Some(flag) = flags::find(target) else {
-            return Err(ConfigError::Usage(format!("flag provided but not defined: -{name}")));
+        let flag = flags::find(target).expect("the caller has looked the name up");
+        // A number or duration that has no effect need not be valid.
+        let is_used = flag.support() == Support::Implemented && text != flag.default;
+        let text = match flag.syntax {
+            Syntax::Switch => parse_switch(name, text)?.to_string(),
+            Syntax::Integer => match number::parse(text) {
+                Some(number) => number.to_string(),
+                None if is_used => return Err(ConfigError::unparsable(name, text)),
+                None => text.to_owned(),
+            },
+            Syntax::Duration if is_used && duration::parse_ns(text).is_none() => {
+                return Err(ConfigError::unparsable(name, text));
+            }
+            Syntax::Urls if text.is_empty() => self.text(target).to_owned(),
+            // Unlike other flags, this one adds to its earlier occurrences.
+            _ if name == "feature-gates" && self.is_set(name) => {
+                format!("{},{text}", self.text(name))
+            }
+            _ => text.to_owned(),
         };
-        if flag.syntax == Syntax::Switch {
-            parse_switch(name, value)?;
-        }
-        if origin == Origin::Environment && self.set.contains_key(flag.name) {
-            return Ok(());
-        }
-        self.set.insert(flag.name, (value.to_owned(), origin));
+        self.insert(name, text, None, origin);
         Ok(())
+    }
+
+    /// Records a list from the configuration file, for a flag or alias that holds text.
+    pub(super) fn put_list(&mut self, name: &str, items: Vec<String>) {
+        self.insert(name, items.join(","), Some(items), Origin::File);
+    }
+
+    fn insert(&mut self, name: &str, text: String, items: Option<Vec<String>>, origin: Origin) {
+        let flag = flags::find(flags::resolve_alias(name)).expect("the name is not a gate's");
+        let value = Value { text, items, origin, has_current_name: name == flag.name };
+        let precedence = |value: &Value| (value.origin, value.has_current_name);
+        if self.set.get(flag.name).is_none_or(|old| precedence(old) <= precedence(&value)) {
+            self.set.insert(flag.name, value);
+        }
     }
 }
 
@@ -105,26 +150,25 @@ pub fn read(
     arguments: &[String],
     environment: &[(String, String)],
 ) -> Result<Invocation, ConfigError> {
-    let matches = match command().try_get_matches_from(normalize_dashes(arguments)) {
+    let matches = match command().try_get_matches_from(normalize(arguments)) {
         Ok(matches) => matches,
         Err(error) if error.kind() == clap::error::ErrorKind::DisplayHelp => {
             return Ok(Invocation::Help(error.render().to_string()));
         }
         Err(error) => return Err(usage_error(&error, arguments)),
     };
-    if matches.get_flag("version") {
+    let occurrences = |name: &str| matches.get_many::<String>(name).into_iter().flatten();
+    if occurrences("version").last().map_or(Ok(false), |text| parse_switch("version", text))? {
         return Ok(Invocation::Version);
     }
-    let file = matches.get_one::<String>("config-file").cloned().or_else(|| {
-        environment.iter().find(|(key, _)| key == "ETCD_CONFIG_FILE").map(|(_, v)| v.clone())
-    });
+    let variables = environment.iter().filter(|(key, _)| key.starts_with("ETCD_"));
+    let (file_variable, variables): (Vec<_>, Vec<_>) =
+        variables.partition(|(key, _)| key == "ETCD_CONFIG_FILE");
+    let paths = [occurrences("config-file").last(), file_variable.first().map(|(_, path)| path)];
     let mut values = Values::default();
-    if let Some(path) = file.filter(|path| !path.is_empty()) {
-        let text = std::fs::read_to_string(&path).map_err(|error| {
-            ConfigError::Invalid(format!("cannot read the configuration file {path}: {error}"))
-        })?;
-        read_file(&mut values, &text)?;
-        if !arguments.is_empty() {
+    if let Some(path) = paths.into_iter().flatten().find(|path| !path.is_empty()) {
+        file::read(&mut values, path)?;
+        if !variables.is_empty() || all_names().any(|name| matches.contains_id(name)) {
             values.warnings.push(format!(
                 "using the configuration file {path}; other flags and ETCD_ variables are ignored"
             ));
@@ -132,11 +176,14 @@ pub fn read(
         return Ok(Invocation::Run(values));
     }
     for name in all_names() {
-        if let Some(value) = matches.get_one::<String>(name) {
-            values.put(name, value, Origin::CommandLine)?;
-        }
+        occurrences(name).try_for_each(|text| values.put(name, text, Origin::CommandLine))?;
     }
-    read_environment(&mut values, environment)?;
+    for name in OBSOLETE.iter().filter(|name| matches.contains_id(name)) {
+        values.warnings.push(format!("--{name} has no effect in corestone"));
+    }
+    for (key, text) in variables {
+        read_variable(&mut values, key, text, |name| matches.contains_id(name))?;
+    }
     Ok(Invocation::Run(values))
 }
 
@@ -163,177 +210,48 @@ fn all_names() -> impl Iterator<Item = &'static str> {
     flags::all().map(|flag| flag.name).chain(ALIASES.iter().map(|(old, _)| *old))
 }
 
-/// Rewrites `-name` to `--name`: Go's `flag` package accepts both, clap only the second.
-fn normalize_dashes(arguments: &[String]) -> Vec<String> {
+/// Rewrites each flag to `--name` or `--name=value`, which clap reads as Go's `flag` package does.
+fn normalize(arguments: &[String]) -> Vec<String> {
     let mut out = vec!["corestone".to_owned()];
-    let mut value_follows = false;
-    for argument in arguments {
+    let mut arguments = arguments.iter();
+    while let Some(argument) = arguments.next() {
         let name = argument.trim_start_matches('-');
         let dashes = argument.len() - name.len();
-        if value_follows || dashes == 0 || 2 < dashes || name.is_empty() {
-            out.push(argument.clone());
-            value_follows = false;
-            continue;
-        }
-        let is_switch = is_switch(name);
-        value_follows = !name.contains('=') && !is_switch;
-        out.push(format!("--{name}"));
+        out.push(if !matches!(dashes, 1 | 2) || name.is_empty() {
+            argument.clone()
+        } else if name == "h" {
+            "--help".to_owned()
+        } else if name.contains('=') || is_switch(name) {
+            format!("--{name}")
+        } else {
+            arguments.next().map_or_else(|| format!("--{name}"), |text| format!("--{name}={text}"))
+        });
     }
     out
 }
 
-fn read_environment(
+fn read_variable(
     values: &mut Values,
-    environment: &[(String, String)],
+    key: &str,
+    text: &str,
+    is_on_command_line: impl Fn(&str) -> bool,
 ) -> Result<(), ConfigError> {
-    for (key, value) in environment {
-        let Some(rest) = key.strip_prefix("ETCD_") else { continue };
-        let name = rest.to_ascii_lowercase().replace('_', "-");
-        if matches!(name.as_str(), "config-file" | "unsupported-arch" | "version") {
-            continue;
+    let variable_of = |name: &str| format!("ETCD_{}", name.to_ascii_uppercase().replace('-', "_"));
+    let warning = match all_names().find(|name| variable_of(name) == key) {
+        None if matches!(key, "ETCD_UNSUPPORTED_ARCH" | "ETCD_VERSION") => return Ok(()),
+        None => format!("unrecognized environment variable {key}"),
+        Some(name) if is_on_command_line(name) => {
+            format!("recognized environment variable {key} is shadowed by the flag --{name}")
         }
-        if !all_names().any(|known| known == name) {
-            values.warnings.push(format!("unrecognized environment variable {key}"));
-        } else if values.is_set(&name) {
-            values.warnings.push(format!(
-                "recognized environment variable {key} is shadowed by the flag --{name}"
-            ));
-        } else if !value.is_empty() {
-            values.put(&name, value, Origin::Environment)?;
-        }
-    }
-    Ok(())
-}
-
-/// The nested sections of the configuration file, each with the flag that each key maps to.
-const SECTIONS: &[(&str, &[(&str, &str)])] = &[
-    (
-        "client-transport-security",
-        &[
-            ("cert-file", "cert-file"),
-            ("key-file", "key-file"),
-            ("client-cert-file", "client-cert-file"),
-            ("client-key-file", "client-key-file"),
-            ("client-cert-auth", "client-cert-auth"),
-            ("trusted-ca-file", "trusted-ca-file"),
-            ("auto-tls", "auto-tls"),
-            ("allowed-hostname", "client-cert-allowed-hostname"),
-            ("allowed-hostnames", "client-cert-allowed-hostname"),
-        ],
-    ),
-    (
-        "peer-transport-security",
-        &[
-            ("cert-file", "peer-cert-file"),
-            ("key-file", "peer-key-file"),
-            ("client-cert-file", "peer-client-cert-file"),
-            ("client-key-file", "peer-client-key-file"),
-            ("client-cert-auth", "peer-client-cert-auth"),
-            ("trusted-ca-file", "peer-trusted-ca-file"),
-            ("auto-tls", "peer-auto-tls"),
-            ("allowed-cn", "peer-cert-allowed-cn"),
-            ("allowed-hostname", "peer-cert-allowed-hostname"),
-            ("allowed-hostnames", "peer-cert-allowed-hostname"),
-            ("skip-client-san-verification", "peer-skip-client-san-verification"),
-        ],
-    ),
-    (
-        "socket-options",
-        &[("reuse-port", "socket-reuse-port"), ("reuse-address", "socket-reuse-address")],
-    ),
-];
-
-fn read_file(values: &mut Values, text: &str) -> Result<(), ConfigError> {
-    let invalid = |reason: String| ConfigError::Invalid(format!("configuration file: {reason}"));
-    let document: serde_yaml_ng::Value =
-        serde_yaml_ng::from_str(text).map_err(|error| invalid(error.to_string()))?;
-    let mapping = match document {
-        serde_yaml_ng::Value::Null => return Ok(()),
-        serde_yaml_ng::Value::Mapping(mapping) => mapping,
-        _ => return Err(invalid("the top level must be a mapping of keys to values".to_owned())),
+        Some(_) if text.is_empty() => return Ok(()),
+        Some(name) => match values.put(name, text, Origin::Environment) {
+            // etcd 3.7 does not know the variable, so it starts whatever the value is.
+            Err(error) if flags::is_old(name) => format!("ignoring {key}: {error}"),
+            result => return result,
+        },
     };
-    for (key, value) in &mapping {
-        let Some(key) = key.as_str() else {
-            return Err(invalid("every key must be a string".to_owned()));
-        };
-        if let Some((_, keys)) = SECTIONS.iter().find(|(section, _)| *section == key) {
-            read_section(values, key, keys, value)?;
-        } else if key == "discovery-config" {
-            if !is_empty_value(value) {
-                values.bootstrap_refusal = Some(ConfigError::refused("discovery-config", "set"));
-            }
-        } else if flags::find(key).is_some() {
-            read_key(values, key, value)?;
-        } else {
-            values.warnings.push(format!("ignoring unknown configuration file key {key:?}"));
-        }
-    }
+    values.warnings.push(warning);
     Ok(())
-}
-
-fn read_section(
-    values: &mut Values,
-    section: &str,
-    keys: &[(&str, &str)],
-    value: &serde_yaml_ng::Value,
-) -> Result<(), ConfigError> {
-    let Some(mapping) = value.as_mapping() else {
-        return if value.is_null() {
-            Ok(())
-        } else {
-            Err(ConfigError::Invalid(format!("configuration file: {section} must be a mapping")))
-        };
-    };
-    for (key, value) in mapping {
-        let key = key.as_str().unwrap_or_default();
-        match keys.iter().find(|(known, _)| *known == key) {
-            Some((_, name)) => read_key(values, name, value)?,
-            // An unknown key in a security section may request a protection that would be missing.
-            None if section != "socket-options" && !is_empty_value(value) => {
-                return Err(ConfigError::refused(&format!("{section}.{key}"), "set"));
-            }
-            None => values
-                .warnings
-                .push(format!("ignoring unknown configuration file key {section}.{key}")),
-        }
-    }
-    Ok(())
-}
-
-fn is_empty_value(value: &serde_yaml_ng::Value) -> bool {
-    use serde_yaml_ng::Value;
-    match value {
-        Value::Null | Value::Bool(false) => true,
-        Value::String(text) => text.is_empty(),
-        Value::Sequence(list) => list.is_empty(),
-        Value::Mapping(map) => map.values().all(is_empty_value),
-        _ => false,
-    }
-}
-
-fn read_key(
-    values: &mut Values,
-    name: &str,
-    value: &serde_yaml_ng::Value,
-) -> Result<(), ConfigError> {
-    use serde_yaml_ng::Value;
-    let is_duration = flags::find(name).is_some_and(|flag| flag.syntax == Syntax::Duration);
-    let text = match value {
-        Value::Null => return Ok(()),
-        Value::Bool(enabled) => enabled.to_string(),
-        Value::Number(number) if is_duration => format!("{number}ns"),
-        Value::Number(number) => number.to_string(),
-        Value::String(text) => text.clone(),
-        Value::Sequence(list) => {
-            list.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",")
-        }
-        _ => {
-            return Err(ConfigError::Invalid(format!(
-                "configuration file: {name} must be a string, number, boolean or list"
-            )));
-        }
-    };
-    values.put(name, &text, Origin::File)
 }
 
 /// Parses a boolean with the spellings that Go's `strconv.ParseBool` accepts.
@@ -415,7 +333,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("etcd.yaml");
         let text = "name: 'filed'\ndata-dir:\nsnapshot-count: 10000\nlog-outputs: [stderr]\n\
-                    watch-progress-notify-interval: 5000000000\nproxy: 'off'\n\
+                    watch-progress-notify-interval: 5000000000\nnonsense: 1\n\
                     client-transport-security:\n  cert-file:\n  client-cert-auth: false\n";
         std::fs::write(&path, text).unwrap();
         let values = run(&["--name=flag", "--config-file", path.to_str().unwrap()], &[]).unwrap();
@@ -423,15 +341,47 @@ mod tests {
         assert_eq!(values.text("watch-progress-notify-interval"), "5000000000ns");
         assert_eq!(values.text("log-outputs"), "stderr");
         assert!(!values.is_set("data-dir"));
-        assert!(values.warnings.iter().any(|line| line.contains("\"proxy\"")));
+        assert!(values.warnings.iter().any(|line| line.contains("\"nonsense\"")));
     }
 
     #[test]
-    fn an_unknown_key_of_a_security_section_is_refused() {
-        let mut values = Values::default();
-        let text = "peer-transport-security:\n  new-promise: true\n";
-        let error = read_file(&mut values, text).unwrap_err();
-        assert!(error.to_string().contains("peer-transport-security.new-promise"), "{error}");
+    fn unusual_command_lines_are_read_as_in_etcd() {
+        for (arguments, flag, text) in [
+            (&["--name", "--", "--"][..], "name", "--"),
+            (&["--name", "--pre-vote", "--version=false"], "name", "--pre-vote"),
+            (&["--max-txn-ops=0x10"], "max-txn-ops", "16"),
+            (&["--listen-peer-urls="], "listen-peer-urls", "http://localhost:2380"),
+            (&["--cors=http://a:1", "--cors", ""], "cors", "http://a:1"),
+            (&["--listen-binary-urls="], "listen-binary-urls", ""),
+            (&["--feature-gates=A=1", "--feature-gates=B=0"], "feature-gates", "A=1,B=0"),
+            (&["--experimental-max-learners=2", "--max-learners=3"], "max-learners", "3"),
+            (&["-v", "-config=/etc/old.conf", "--snapshot", "-name=a"], "name", "a"),
+        ] {
+            assert_eq!(run(arguments, &[]).unwrap().text(flag), text, "{arguments:?}");
+        }
+    }
+
+    #[test]
+    fn variables_match_exactly_and_old_ones_never_prevent_a_start() {
+        let environment = [
+            ("ETCD_name", "a"),
+            ("ETCD_DATA-DIR", "/d"),
+            ("ETCD_DEBUG", "*"),
+            ("ETCD_EXPERIMENTAL_MAX_LEARNERS", "many"),
+            ("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "false"),
+        ];
+        let values = run(&["--experimental-initial-corrupt-check"], &environment).unwrap();
+        assert_eq!((values.iter().count(), values.warnings.len()), (0, environment.len()));
+        assert!(values.gates["InitialCorruptCheck"]);
+        assert!(run(&[], &[("ETCD_MAX_LEARNERS", "many")]).is_err());
+        let values = run(&["--experimental-max-learners=2"], &[("ETCD_MAX_LEARNERS", "3")]);
+        assert_eq!(values.unwrap().text("max-learners"), "2");
+    }
+
+    #[test]
+    fn an_empty_config_file_flag_defers_to_the_variable() {
+        let error = run(&["--config-file="], &[("ETCD_CONFIG_FILE", "/no/such/file")]).unwrap_err();
+        assert!(error.to_string().contains("/no/such/file"), "{error}");
     }
 
     #[test]
@@ -445,13 +395,14 @@ mod tests {
         )
         .unwrap();
         assert_eq!(values.text("watch-progress-notify-interval"), "5s");
-        assert_eq!(values.gates, [("InitialCorruptCheck".to_owned(), true)]);
+        assert_eq!(values.gates, [("InitialCorruptCheck".to_owned(), true)].into());
     }
 
     #[test]
     fn version_and_help_are_recognized() {
         let parse = |flag: &str| read(&[flag.to_owned()], &[]).unwrap();
         assert!(matches!(parse("-version"), Invocation::Version));
+        assert!(matches!(parse("-h"), Invocation::Help(_)));
         let Invocation::Help(text) = parse("--help") else { panic!("expected the help text") };
         assert!(text.contains("--data-dir") && !text.contains("--test-"), "{text}");
     }

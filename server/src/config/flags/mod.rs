@@ -37,8 +37,12 @@ pub enum Support {
 /// How a flag's value is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Syntax {
-    /// Any text, including numbers and lists.
+    /// Any text, including lists.
     Text,
+    /// A list of URLs. As in etcd, an empty value changes nothing.
+    Urls,
+    /// A whole number in Go's syntax, such as `1000`, `1_000` or `0x3e8`.
+    Integer,
     /// A boolean. `--flag` alone means true, and `--flag=false` turns it off.
     Switch,
     /// A duration such as `100ms`. In a configuration file, an integer means nanoseconds.
@@ -86,6 +90,20 @@ pub fn resolve_alias(name: &str) -> &str {
     ALIASES.iter().find(|(old, _)| *old == name).map_or(name, |(_, new)| new)
 }
 
+/// Returns the syntax of the flag or alias `name`, if there is one.
+pub fn syntax_of(name: &str) -> Option<Syntax> {
+    match resolve_alias(name) {
+        gate if gate != name && gate.starts_with(GATE_PREFIX) => Some(Syntax::Switch),
+        target => find(target).map(|flag| flag.syntax),
+    }
+}
+
+/// Whether `name` is an alias or a flag that only earlier etcd releases have.
+pub fn is_old(name: &str) -> bool {
+    let is_removed = table::REMOVED.iter().any(|flag| flag.name == name);
+    is_removed || name == "debug" || resolve_alias(name) != name
+}
+
 impl Flag {
     /// Returns the flag's level of support, which is that of its section.
     pub fn support(&self) -> Support {
@@ -112,8 +130,41 @@ pub const ALIASES: &[(&str, &str)] = &[
     ("experimental-downgrade-check-time", "downgrade-check-time"),
     ("experimental-peer-skip-client-san-verification", "peer-skip-client-san-verification"),
     ("experimental-bootstrap-defrag-threshold-megabytes", "bootstrap-defrag-threshold-megabytes"),
+    ("experimental-snapshot-catch-up-entries", "snapshot-catchup-entries"),
+    ("experimental-backend-bbolt-freelist-type", "backend-bbolt-freelist-type"),
+    ("experimental-enable-distributed-tracing", "enable-distributed-tracing"),
+    ("experimental-distributed-tracing-address", "distributed-tracing-address"),
+    ("experimental-distributed-tracing-service-name", "distributed-tracing-service-name"),
+    ("experimental-distributed-tracing-instance-id", "distributed-tracing-instance-id"),
+    ("experimental-distributed-tracing-sampling-rate", "distributed-tracing-sampling-rate"),
     ("experimental-initial-corrupt-check", "feature-gates:InitialCorruptCheck"),
     ("experimental-compact-hash-check-enabled", "feature-gates:CompactHashCheck"),
+    ("experimental-enable-lease-checkpoint", "feature-gates:LeaseCheckpoint"),
+    ("experimental-enable-lease-checkpoint-persist", "feature-gates:LeaseCheckpointPersist"),
+    ("experimental-stop-grpc-service-on-defrag", "feature-gates:StopGRPCServiceOnDefrag"),
+    (
+        "experimental-txn-mode-write-with-shared-buffer",
+        "feature-gates:TxnModeWriteWithSharedBuffer",
+    ),
+];
+
+/// Switches that etcd accepts with any value, and ignores.
+pub const OBSOLETE: &[&str] = &[
+    "cluster-active-size",
+    "cluster-remove-delay",
+    "cluster-sync-interval",
+    "config",
+    "force",
+    "max-result-buffer",
+    "max-retry-attempts",
+    "peer-election-timeout",
+    "peer-heartbeat-interval",
+    "retry-interval",
+    "snapshot",
+    "test.coverprofile",
+    "test.outputdir",
+    "v",
+    "vv",
 ];
 
 /// etcd's feature gates that corestone accepts with a warning and otherwise ignores.
@@ -125,7 +176,6 @@ pub const IGNORED_GATES: &[&str] = &[
     "SetMemberLocalAddr",
     "FastLeaseKeepAlive",
     "PriorityRequest",
-    "AllAlpha",
     "AllBeta",
 ];
 

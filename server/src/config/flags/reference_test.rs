@@ -3,7 +3,7 @@
 //! The page is written by hand down to [`MARKER`] and generated below it. Running the test with
 //! `UPDATE=1` rewrites the generated part.
 
-use super::{ALIASES, Flag, GATE_PREFIX, IGNORED_GATES, SECTIONS, Support};
+use super::{ALIASES, Flag, GATE_PREFIX, IGNORED_GATES, OBSOLETE, SECTIONS, Support};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
 const MARKER: &str = "<!-- Generated from server/src/config/flags/table.rs from here on. -->\n";
@@ -50,8 +50,7 @@ fn explanation(support: Support) -> (&'static str, &'static str) {
             "why it is ignored",
         ),
         Support::Refused => (
-            "These etcd flags request a protection that corestone lacks. With a value other than \
-             the default, the\nmember exits with status 1.\n\n",
+            "If one of these turns its feature on, the member exits with status 1.\n\n",
             "why it is refused",
         ),
         Support::RefusedAtBootstrap => (
@@ -83,13 +82,14 @@ fn gates_and_aliases() -> String {
         | gate | effect |\n|---|---|\n\
         | `InitialCorruptCheck` | The member compares its store with those of the members it can \
         reach before it serves clients. Off by default. |\n\
+        | `AllAlpha` | Sets `InitialCorruptCheck`, unless that gate is named too. |\n\
         | `CompactHashCheck` | None: members always compare their stores, at every checkpoint. |\n"
         .to_owned();
     let ignored: Vec<_> = IGNORED_GATES.iter().map(|gate| format!("`{gate}`")).collect();
     text += &format!("| {} | None, apart from a warning. |\n", ignored.join(", "));
     text += "\n## Old flag names\n\n\
-        These names from earlier etcd releases work on the command line and in the environment, \
-        but not in a\nconfiguration file.\n\n\
+        These names from earlier etcd releases work on the command line, in the environment and \
+        in the configuration file.\nIf a source has both names, the current one counts.\n\n\
         | old name | current name |\n|---|---|\n";
     for (old, new) in ALIASES {
         let current = match new.strip_prefix(GATE_PREFIX) {
@@ -98,5 +98,6 @@ fn gates_and_aliases() -> String {
         };
         text += &format!("| `--{old}` | `--{current}` |\n");
     }
-    text
+    let obsolete: Vec<_> = OBSOLETE.iter().map(|name| format!("`--{name}`")).collect();
+    text + &format!("\nAs in etcd, these switches are ignored: {}.\n", obsolete.join(", "))
 }

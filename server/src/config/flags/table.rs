@@ -22,7 +22,9 @@ pub const SECTIONS: &[Section] = &[
     section("Logging", Support::Implemented, LOGGING),
     section("CPU and I/O", Support::Implemented, RUNTIME),
     section("Ignored flags", Support::Ignored, IGNORED),
+    section("Ignored flags of etcd 3.4 to 3.6", Support::Ignored, REMOVED),
     section("Flags ignored without a warning", Support::Redundant, REDUNDANT),
+    section("Refused flags", Support::Refused, REFUSED),
     section("Flags refused on the first start", Support::RefusedAtBootstrap, V2_DISCOVERY),
     section("Flags for tests", Support::TestOnly, TESTING),
 ];
@@ -41,24 +43,24 @@ const MEMBER: &[Flag] = &[
 
 #[rustfmt::skip]
 const LISTENERS: &[Flag] = &[
-    text("listen-client-urls", DEFAULT_CLIENT,
+    urls("listen-client-urls", DEFAULT_CLIENT,
         "Comma-separated URLs on which to serve gRPC and HTTP clients. A listen URL is http or \
          https with an IP address or `localhost`, or `unix://PATH`. Setting this flag requires \
          `--advertise-client-urls`."),
-    text("listen-client-http-urls", "", "More client URLs. Unlike in etcd, they serve gRPC too."),
-    text("advertise-client-urls", DEFAULT_CLIENT, "The client URLs to publish in the member list."),
+    urls("listen-client-http-urls", "", "More client URLs. Unlike in etcd, they serve gRPC too."),
+    urls("advertise-client-urls", DEFAULT_CLIENT, "The client URLs to publish in the member list."),
     text("listen-binary-urls", DEFAULT_BINARY,
         "URLs on which to serve the binary protocol, which `corestone ctl` and the Rust client \
          use. An empty value on the command line turns it off. The default address requires TLS \
          if all client URLs do."),
     text("advertise-binary-urls", "", "The binary protocol's URLs to publish in the member list.")
         .defaults_to("derived from the listen URLs"),
-    text("listen-peer-urls", DEFAULT_PEER,
+    urls("listen-peer-urls", DEFAULT_PEER,
         "URLs on which to accept connections from other members."),
-    text("initial-advertise-peer-urls", DEFAULT_PEER,
+    urls("initial-advertise-peer-urls", DEFAULT_PEER,
         "The URLs at which other members reach this one. To change them later, use `member \
          update`."),
-    text("listen-metrics-urls", "", "More URLs that serve only `/metrics` and the health checks."),
+    urls("listen-metrics-urls", "", "More URLs that serve only `/metrics` and the health checks."),
     switch("socket-reuse-port", "false",
         "Set `SO_REUSEPORT` on listeners, so that several processes can bind one port."),
 ];
@@ -75,16 +77,18 @@ const CLUSTER: &[Flag] = &[
     text("initial-cluster-token", "etcd-cluster",
         "An input to the cluster and member IDs. Give each cluster its own. Used only on the \
          first start."),
-    text("heartbeat-interval", "100", "Time between the leader's heartbeats, in milliseconds."),
-    text("election-timeout", "1000",
+    integer("heartbeat-interval", "100",
+        "Time between the leader's heartbeats, in milliseconds."),
+    integer("election-timeout", "1000",
         "Time without a heartbeat after which a follower starts an election, in milliseconds. It \
-         must be at least five heartbeat intervals, and at most 50000."),
+         must be at least five heartbeat intervals and at most 50000, and is rounded down to whole \
+         intervals."),
     switch("pre-vote", "true",
         "Check that an election can be won before starting it, so that a reconnecting member does \
          not depose the leader."),
     switch("strict-reconfig-check", "true",
         "Refuse membership changes that would leave the cluster without a quorum."),
-    text("max-learners", "1", "The most learners that the cluster may have at once."),
+    integer("max-learners", "1", "The most learners that the cluster may have at once."),
     switch("force-new-cluster", "false",
         "Start a one-member cluster from this data directory. For disaster recovery only: writes \
          that this member lacks are lost. Remove the flag after that start."),
@@ -122,6 +126,10 @@ const DISCOVERY: &[Flag] = &[
     text("discovery-cacert", "",
         "PEM file of the CAs that sign the discovery service's certificate.")
         .defaults_to("the system's CAs"),
+    text("discovery-server-name", "",
+        "The name that the discovery service's certificate must have. etcd has this setting only \
+         in its configuration file.")
+        .defaults_to("the endpoint's host"),
     text("discovery-user", "", "The user name for the discovery service."),
     text("discovery-password", "", "The password of `--discovery-user`."),
 ];
@@ -140,10 +148,10 @@ const KEYSPACES: &[Flag] = &[
 
 #[rustfmt::skip]
 const STORAGE: &[Flag] = &[
-    text("quota-backend-bytes", "0",
+    integer("quota-backend-bytes", "0",
         "The store size at which the NOSPACE alarm stops writes. 0 means 2 GiB, and a negative \
          value means no quota."),
-    text("space-reserve-bytes", "",
+    integer("space-reserve-bytes", "",
         "Disk space to set aside, so that the member keeps running when the disk fills. 0 \
          disables the reserve.")
         .defaults_to("1/32 of the disk, between 96 and 320 MiB, but at most 1/8 of the disk"),
@@ -160,28 +168,29 @@ const STORAGE: &[Flag] = &[
 
 #[rustfmt::skip]
 const REQUESTS: &[Flag] = &[
-    text("max-request-bytes", "1572864",
+    integer("max-request-bytes", "1572864",
         "The size of the largest write request. Values above 16 MiB are lowered to that."),
-    text("max-txn-ops", "128",
+    integer("max-txn-ops", "128",
         "The most comparisons, or the most operations of one branch, in a transaction."),
-    text("response-memory-bytes", "",
+    integer("response-memory-bytes", "",
         "The memory budget for responses and watch events, at least 1 MiB.")
         .defaults_to("1/8 of the machine's memory or of the cgroup's limit, whichever is lower"),
     duration("watch-progress-notify-interval", "0",
-        "Time between progress notifications on idle watches that request them, at least 100ms. 0 \
-         means 10m."),
-    text("max-concurrent-streams", "4294967295",
+        "Time between progress notifications on idle watches that request them. Values below 100ms \
+         are raised to that, and 0 means 10m."),
+    integer("max-concurrent-streams", "4294967295",
         "The most open HTTP/2 streams per client connection. 0 means no limit."),
     duration("grpc-keepalive-min-time", "5s",
         "Minimum interval between a client's pings. A client that keeps pinging faster is \
          disconnected. 0 means 5m."),
     duration("grpc-keepalive-interval", "2h",
-        "Idle time after which the member pings a client. 0 means the default."),
+        "Idle time after which the member pings a client. Values below 1s are raised to that. 0 \
+         restores the defaults of this flag and the next."),
     duration("grpc-keepalive-timeout", "20s",
-        "Time that a client has to acknowledge a ping before it is disconnected. 0 means the \
-         default."),
+        "Time that a client has to acknowledge a ping before it is disconnected. 0 restores the \
+         defaults of this flag and the previous one."),
     switch("enable-grpc-gateway", "true", "Serve the v3 API as JSON over HTTP on the client URLs."),
-    text("cors", "*",
+    urls("cors", "*",
         "Comma-separated origins that web pages may call from, as in `https://example.com:8443`. \
          Other origins get no CORS headers, so browsers refuse the response. The request is still \
          served: this is not access control."),
@@ -252,7 +261,7 @@ const COMMON_TLS: &[Flag] = &[
         "Comma-separated cipher suites to allow with TLS 1.2. Only ECDHE with AES-GCM or \
          ChaCha20-Poly1305 is supported.")
         .defaults_to("all supported suites"),
-    text("self-signed-cert-validity", "1",
+    integer("self-signed-cert-validity", "1",
         "Years for which a generated certificate is valid, from 1 to 1000."),
 ];
 
@@ -261,34 +270,35 @@ const AUTHENTICATION: &[Flag] = &[
     text("auth-token", "simple",
         "The kind of token that a login returns: `simple`, or `jwt` with options, as in \
          `jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m`."),
-    text("auth-token-ttl", "300",
+    integer("auth-token-ttl", "300",
         "Seconds for which a simple token stays valid after its last use. 0 means the default."),
-    text("bcrypt-cost", "10",
+    integer("bcrypt-cost", "10",
         "The bcrypt cost of new password hashes, from 4 to 31. Other values mean the default."),
 ];
 
 #[rustfmt::skip]
 const LOGGING: &[Flag] = &[
     text("log-level", "info",
-        "The lowest level to log: `debug`, `info`, `warn` or `error`. `panic` and `fatal` mean \
-         `error`."),
+        "The lowest level to log, in any letter case: `debug`, `info`, `warn` or `error`. \
+         `dpanic`, `panic` and `fatal` mean `error`."),
+    switch("debug", "false", "The same as `--log-level=debug`, as in etcd 3.4."),
     text("log-format", "json",
         "`json` for one JSON object per line, or `console` for tab-separated text."),
     text("log-outputs", "default",
-        "Comma-separated destinations: `stderr`, `stdout` or file paths. `default` and \
-         `systemd/journal` mean `stderr`."),
+        "Comma-separated destinations: `stderr`, `stdout`, file paths or `file://` URLs. `default` \
+         and `systemd/journal` mean `stderr`."),
     switch("enable-log-rotation", "false",
-        "Rotate the log file by size. `--log-outputs` must name exactly one file."),
+        "Rotate the log file by size. `--log-outputs` must name one file."),
     text("log-rotation-config-json", LOG_ROTATION,
         "Rotate at `maxsize` MiB, and keep at most `maxbackups` old files for at most `maxage` \
          days, where 0 means no limit. `localtime` and `compress` are ignored."),
     duration("warning-unary-request-duration", "300ms",
-        "Log a warning for a request that takes at least this long."),
+        "Log a warning for a request that takes at least this long. 0 means the default."),
 ];
 
 #[rustfmt::skip]
 const RUNTIME: &[Flag] = &[
-    text("cores", "0",
+    integer("cores", "0",
         "The number of threads that serve requests, at most 64. 0 means one per available CPU, at \
          most 4. It is raised if needed to give each keyspace its own."),
     switch("pin", "true", "Pin each of those threads to one CPU."),
@@ -300,17 +310,17 @@ const RUNTIME: &[Flag] = &[
 #[rustfmt::skip]
 const IGNORED: &[Flag] = &[
     switch("unsafe-no-fsync", "false", "corestone syncs every commit."),
-    text("snapshot-count", "10000", "corestone schedules its own checkpoints."),
-    text("snapshot-catchup-entries", "5000",
+    integer("snapshot-count", "10000", "corestone schedules its own checkpoints."),
+    integer("snapshot-catchup-entries", "5000",
         "corestone decides how much log to keep for followers."),
-    text("max-snapshots", "5", "There are no snapshot files to retain."),
-    text("max-wals", "5", "WAL segments are released when they are no longer needed."),
+    integer("max-snapshots", "5", "There are no snapshot files to retain."),
+    integer("max-wals", "5", "WAL segments are released when they are no longer needed."),
     switch("memory-mlock", "false", "The store's pages are not locked in memory."),
     text("backend-bbolt-freelist-type", "map", "The store does not use bbolt."),
     duration("backend-batch-interval", "0", "The store does not use bbolt."),
-    text("backend-batch-limit", "0", "The store does not use bbolt."),
-    text("bootstrap-defrag-threshold-megabytes", "0", "The store is not defragmented at startup."),
-    text("compaction-batch-limit", "0", "corestone paces compaction itself."),
+    integer("backend-batch-limit", "0", "The store does not use bbolt."),
+    integer("bootstrap-defrag-threshold-megabytes", "0", "The store is not defragmented at startup."),
+    integer("compaction-batch-limit", "0", "corestone paces compaction itself."),
     duration("compaction-sleep-interval", "0", "corestone paces compaction itself."),
     duration("compact-hash-check-time", "1m", "Members compare their stores at every checkpoint."),
     switch("initial-election-tick-advance", "true",
@@ -331,7 +341,22 @@ const IGNORED: &[Flag] = &[
     text("distributed-tracing-address", "localhost:4317", "There is no tracing."),
     text("distributed-tracing-service-name", "etcd", "There is no tracing."),
     text("distributed-tracing-instance-id", "", "There is no tracing."),
-    text("distributed-tracing-sampling-rate", "0", "There is no tracing."),
+    integer("distributed-tracing-sampling-rate", "0", "There is no tracing."),
+];
+
+#[rustfmt::skip]
+pub(super) const REMOVED: &[Flag] = &[
+    switch("enable-v2", "false", "There is no v2 API."),
+    text("experimental-enable-v2v3", "", "There is no v2 API."),
+    text("discovery-proxy", "", "There is no v2 discovery."),
+    integer("proxy-failure-wait", "5000", "There is no v2 proxy."),
+    integer("proxy-refresh-interval", "30000", "There is no v2 proxy."),
+    integer("proxy-dial-timeout", "1000", "There is no v2 proxy."),
+    integer("proxy-write-timeout", "5000", "There is no v2 proxy."),
+    integer("proxy-read-timeout", "0", "There is no v2 proxy."),
+    text("log-output", "default", "Use `--log-outputs`."),
+    text("log-package-levels", "", "Use `--log-level`."),
+    switch("next-cluster-version-compatible", "false", "There are no downgrades."),
 ];
 
 #[rustfmt::skip]
@@ -341,21 +366,27 @@ const REDUNDANT: &[Flag] = &[
     switch("socket-reuse-address", "false",
         "Listeners can always rebind their port after a restart."),
     text("logger", "zap",
-        "Log lines always have zap's layout. Values other than `zap` are an error."),
-    text("v2-deprecation", "write-only",
-        "There is no v2 store. Values other than `write-only`, `write-only-drop-data` and `gone` \
-         are an error."),
+        "Log lines always have zap's layout. `capnslog` causes a warning, and other values are an \
+         error."),
+    text("v2-deprecation", "write-only", "There is no v2 store."),
+];
+
+#[rustfmt::skip]
+const REFUSED: &[Flag] = &[
+    text("proxy", "off",
+        "There is no v2 proxy, and a host with `on` or `readonly` is not meant to be a member."),
 ];
 
 #[rustfmt::skip]
 const V2_DISCOVERY: &[Flag] = &[
     text("discovery", "",
-        "There is no v2 discovery; use `--discovery-endpoints` and `--discovery-token`."),
+        "There is no v2 discovery. Use `--initial-cluster`, `--discovery-srv` or \
+         `--discovery-endpoints`; beside one of those, this flag is ignored."),
 ];
 
 #[rustfmt::skip]
 const TESTING: &[Flag] = &[
-    text("test-wal-sync-delay-ms", "0",
+    integer("test-wal-sync-delay-ms", "0",
         "Report each WAL write as durable this many milliseconds late, from 0 to 60000. \
          Everything else keeps running, as it does with a slow disk."),
     text("test-wal-hang-file", "",
@@ -376,6 +407,14 @@ const fn section(title: &'static str, support: Support, flags: &'static [Flag]) 
 
 const fn text(name: &'static str, default: &'static str, help: &'static str) -> Flag {
     Flag { name, default, computed_default: "", syntax: Syntax::Text, help }
+}
+
+const fn urls(name: &'static str, default: &'static str, help: &'static str) -> Flag {
+    Flag { syntax: Syntax::Urls, ..text(name, default, help) }
+}
+
+const fn integer(name: &'static str, default: &'static str, help: &'static str) -> Flag {
+    Flag { syntax: Syntax::Integer, ..text(name, default, help) }
 }
 
 const fn switch(name: &'static str, default: &'static str, help: &'static str) -> Flag {

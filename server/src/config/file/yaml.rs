@@ -1,0 +1,151 @@
+//! Parses a YAML or JSON file into a tree, with the rules of the YAML library that etcd uses.
+//!
+//! The file is UTF-8, or UTF-16 with a byte order mark. Only its first document is read, `<<`
+//! merges mappings, and the last of several equal keys counts. Scalars stay text, because the flag
+//! that a key names decides whether `no` is a boolean and `010` a number.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::de::{self, Deserialize, Deserializer, VariantAccess};
+
+/// A YAML value.
+#[derive(Debug)]
+pub(super) enum Node {
+    Null,
+    Scalar(String),
+    List(Vec<Node>),
+    Mapping(Mapping),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Mapping {
+    /// Sorted bytewise, which is the order in which etcd applies keys that differ only in case.
+    pub entries: BTreeMap<String, Node>,
+    /// The keys that were written more than once.
+    pub repeated: Vec<String>,
+}
+
+/// Parses the content of a file. An error names the line.
+pub(super) fn parse(bytes: &[u8]) -> Result<Node, String> {
+    let text = decode(bytes)?;
+    match serde_yaml_ng::Deserializer::from_str(text.trim_start_matches('\u{feff}')).next() {
+        Some(document) => Node::deserialize(document).map_err(|error| error.to_string()),
+        None => Ok(Node::Null),
+    }
+}
+
+fn decode(bytes: &[u8]) -> Result<String, String> {
+    let unit_of = match bytes {
+        [0xff, 0xfe, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] => u16::from_be_bytes,
+        _ => return decode_utf8(bytes),
+    };
+    let units: Vec<_> = bytes.chunks_exact(2).map(|pair| unit_of([pair[0], pair[1]])).collect();
+    let text = String::from_utf16(&units).ok().filter(|_| 2 * units.len() == bytes.len());
+    text.ok_or_else(|| "the text is not valid UTF-16; save the file as UTF-8".to_owned())
+}
+
+fn decode_utf8(bytes: &[u8]) -> Result<String, String> {
+    let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    // A zero byte means UTF-16 without a byte order mark.
+    let valid = valid.split('\0').next().unwrap_or_default();
+    if valid.len() < bytes.len() {
+        let line = 1 + valid.matches('\n').count();
+        return Err(format!("line {line} is not UTF-8 text; save the file as UTF-8"));
+    }
+    Ok(valid.to_owned())
+}
+
+impl Mapping {
+    /// Applies the value of a `<<` key. In a list, earlier mappings override later ones.
+    fn merge<E: de::Error>(&mut self, source: Node) -> Result<(), E> {
+        match source {
+            Node::Mapping(source) => self.entries.extend(source.entries),
+            Node::List(list) => list.into_iter().rev().try_for_each(|it| self.merge::<E>(it))?,
+            _ => return Err(E::custom("<< must name a mapping or a list of mappings")),
+        }
+        Ok(())
+    }
+}
+
+impl<'de> Deserialize<'de> for Node {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Node, D::Error> {
+        deserializer.deserialize_any(NodeVisitor)
+    }
+}
+
+/// Unlike the library's own value type, accepts repeated keys.
+struct NodeVisitor;
+
+impl<'de> de::Visitor<'de> for NodeVisitor {
+    type Value = Node;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a YAML value")
+    }
+
+    fn visit_none<E>(self) -> Result<Node, E> {
+        Ok(Node::Null)
+    }
+
+    fn visit_unit<E>(self) -> Result<Node, E> {
+        Ok(Node::Null)
+    }
+
+    fn visit_bool<E>(self, value: bool) -> Result<Node, E> {
+        Ok(Node::Scalar(value.to_string()))
+    }
+
+    fn visit_i64<E>(self, value: i64) -> Result<Node, E> {
+        Ok(Node::Scalar(value.to_string()))
+    }
+
+    fn visit_u64<E>(self, value: u64) -> Result<Node, E> {
+        Ok(Node::Scalar(value.to_string()))
+    }
+
+    fn visit_i128<E>(self, value: i128) -> Result<Node, E> {
+        Ok(Node::Scalar(value.to_string()))
+    }
+
+    fn visit_u128<E>(self, value: u128) -> Result<Node, E> {
+        Ok(Node::Scalar(value.to_string()))
+    }
+
+    fn visit_f64<E>(self, value: f64) -> Result<Node, E> {
+        Ok(Node::Scalar(serde_yaml_ng::Number::from(value).to_string()))
+    }
+
+    fn visit_str<E>(self, value: &str) -> Result<Node, E> {
+        Ok(Node::Scalar(value.to_owned()))
+    }
+
+    fn visit_seq<A: de::SeqAccess<'de>>(self, mut items: A) -> Result<Node, A::Error> {
+        let mut list = Vec::new();
+        while let Some(item) = items.next_element()? {
+            list.push(item);
+        }
+        Ok(Node::List(list))
+    }
+
+    fn visit_map<A: de::MapAccess<'de>>(self, mut pairs: A) -> Result<Node, A::Error> {
+        let (mut mapping, mut written) = (Mapping::default(), std::collections::BTreeSet::new());
+        while let Some((key, value)) = pairs.next_entry::<String, Node>()? {
+            if key == "<<" {
+                mapping.merge::<A::Error>(value)?;
+                continue;
+            }
+            if !written.insert(key.clone()) {
+                mapping.repeated.push(key.clone());
+            }
+            mapping.entries.insert(key, value);
+        }
+        Ok(Node::Mapping(mapping))
+    }
+
+    /// Reads a value with a tag such as `!secret`, and drops the tag.
+    fn visit_enum<A: de::EnumAccess<'de>>(self, tagged: A) -> Result<Node, A::Error> {
+        tagged.variant::<de::IgnoredAny>()?.1.newtype_variant()
+    }
+}
