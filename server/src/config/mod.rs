@@ -211,17 +211,15 @@ impl Settings {
         let peer_urls = advertised::peer_urls(&values)?;
         let listen = |flag: &str| url::check_listen(flag, values.text(flag));
         let switch = |flag: &str| parse_switch(flag, values.text(flag));
-        let mut listen_client = listen("listen-client-urls")?;
-        listen_client.extend(listen("listen-client-http-urls")?);
-        let listen_client = url::merge_duplicates(listen_client);
+        let has_gateway = switch("enable-grpc-gateway")?;
+        let (listen_client, listen_metrics) = client_and_metrics_addresses(&values, has_gateway)?;
         let max_request_bytes = max_request_bytes(&values, &mut warnings)?;
         let client_urls = advertised::client_urls(&values)?;
-        let listen_metrics = listen("listen-metrics-urls")?;
         let data_directory = PathBuf::from(default_directory(values.text("data-dir"), &values));
         let keyspaces = keyspaces::check(&values, &client_urls)?;
         let mut listen_binary = listen("listen-binary-urls")?;
-        let clients_require_tls = !listen_client.is_empty()
-            && listen_client.iter().all(|address| matches!(address, ListenAddress::Tls(_)));
+        let clients_require_tls =
+            !listen_client.is_empty() && listen_client.iter().all(ListenAddress::requires_tls);
         if clients_require_tls && !values.is_set("listen-binary-urls") {
             // If all client ports require TLS, so does the default binary port.
             listen_binary = listen_binary.into_iter().map(ListenAddress::with_tls).collect();
@@ -258,8 +256,8 @@ impl Settings {
         let has_peer_certificate =
             !values.text("peer-cert-file").is_empty() || switch("peer-auto-tls")?;
         let uses_tls = listen_peer.iter().any(ListenAddress::accepts_tls)
-            || peer_urls.iter().any(|url| url.starts_with("https://"))
-            || values.text("initial-cluster").contains("=https://")
+            || url::any_uses_tls(&peer_urls.join(","))
+            || url::any_uses_tls(values.text("initial-cluster"))
             || discovery.is_some() && has_peer_certificate;
         let peer_tls = check_tls(Side::Peers, (&listen_peer, uses_tls))?;
         Ok(Settings {
@@ -311,7 +309,7 @@ impl Settings {
             auto_compaction: check_auto_compaction(&values, &mut warnings)?,
             http2: check_http2(&values, &mut warnings)?,
             slow_call_us: check_slow_call(&values)?,
-            has_gateway: switch("enable-grpc-gateway")?,
+            has_gateway,
             cors_origins: check_origins(&values)?,
             allowed_hosts: allow_list(&values, "host-whitelist"),
             watch_progress_interval_us: check_progress_interval(&values, &mut warnings)?,
@@ -359,6 +357,23 @@ impl Settings {
             text => InitialCluster::parse(text),
         }
     }
+}
+
+/// Returns the addresses that serve clients, and those that serve only metrics and health checks.
+fn client_and_metrics_addresses(
+    values: &Values,
+    has_gateway: bool,
+) -> Result<(Vec<ListenAddress>, Vec<ListenAddress>), ConfigError> {
+    let listen = |flag: &str| url::check_listen(flag, values.text(flag));
+    let (mut client, mut metrics) = (listen("listen-client-urls")?, listen("listen-metrics-urls")?);
+    // Without the gateway, an HTTP URL gives no access to the store in etcd, so it must not serve
+    // gRPC here. That leaves what a metrics URL serves.
+    for address in listen("listen-client-http-urls")? {
+        let is_shared = client.iter().any(|other| other.shares_socket_with(&address));
+        let list = if has_gateway || is_shared { &mut client } else { &mut metrics };
+        list.push(address);
+    }
+    Ok((url::merge_duplicates(client), url::merge_duplicates(metrics)))
 }
 
 fn default_directory(explicit: &str, values: &Values) -> String {

@@ -45,9 +45,12 @@ const MEMBER: &[Flag] = &[
 const LISTENERS: &[Flag] = &[
     urls("listen-client-urls", DEFAULT_CLIENT,
         "Comma-separated URLs on which to serve gRPC and HTTP clients. A listen URL is http or \
-         https with an IP address or `localhost`, or `unix://PATH`. Setting this flag requires \
+         https with an IP address or `localhost`, or `unix://PATH` or `unixs://PATH`. `0.0.0.0` \
+         and `[::]` both listen on IPv4 and IPv6. Setting this flag requires \
          `--advertise-client-urls`."),
-    urls("listen-client-http-urls", "", "More client URLs. Unlike in etcd, they serve gRPC too."),
+    urls("listen-client-http-urls", "",
+        "More client URLs, meant for HTTP. Unlike in etcd, they serve gRPC too, unless the gateway \
+         is off."),
     urls("advertise-client-urls", DEFAULT_CLIENT, "The client URLs to publish in the member list."),
     text("listen-binary-urls", DEFAULT_BINARY,
         "URLs on which to serve the binary protocol, which `corestone ctl` and the Rust client \
