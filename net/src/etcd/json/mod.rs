@@ -9,6 +9,7 @@
 //! Source: the proto3 JSON mapping.
 
 mod command;
+mod pieces;
 mod reader;
 mod request;
 mod response;
@@ -17,6 +18,7 @@ mod route;
 mod schema;
 
 pub use command::write_command;
+pub use pieces::JsonPieces;
 pub use request::next_request;
 pub use response::{write_error, write_response, write_stream_error, write_stream_response};
 pub use route::method_of_path;

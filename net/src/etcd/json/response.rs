@@ -6,6 +6,10 @@ use super::{Enum, Field, Kind, Message, base64, messages_of};
 use crate::etcd::method::Method;
 use crate::etcd::protobuf::reader::{Fields, Malformed, Value};
 
+/// The text around each response of a stream.
+pub(super) const STREAM_LINE_START: &[u8] = b"{\"result\":";
+pub(super) const STREAM_LINE_END: &[u8] = b"}\n";
+
 /// Writes a response of `method` as one JSON object. `message` comes from this crate's encoders.
 ///
 /// # Errors
@@ -26,9 +30,9 @@ pub fn write_stream_response(
     method: Method,
     message: &[u8],
 ) -> Result<(), Malformed> {
-    out.extend_from_slice(b"{\"result\":");
+    out.extend_from_slice(STREAM_LINE_START);
     write_response(out, method, message)?;
-    out.extend_from_slice(b"}\n");
+    out.extend_from_slice(STREAM_LINE_END);
     Ok(())
 }
 
@@ -120,7 +124,11 @@ fn write_name(out: &mut Vec<u8>, field: &Field, empty_size: usize) {
     out.push(b':');
 }
 
-fn write_value(out: &mut Vec<u8>, kind: Kind, value: Value<'_>) -> Result<(), Malformed> {
+pub(super) fn write_value(
+    out: &mut Vec<u8>,
+    kind: Kind,
+    value: Value<'_>,
+) -> Result<(), Malformed> {
     match kind {
         Kind::Bool => {
             out.extend_from_slice(if value.boolean()? { b"true" } else { b"false" });

@@ -151,6 +151,11 @@ impl<'a> Fields<'a> {
         }
     }
 
+    /// The bytes that have not been read.
+    pub fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+
     /// Reads the next bare varint of a packed repeated field.
     pub fn next_packed(&mut self) -> Result<Option<u64>, Malformed> {
         if self.rest.is_empty() {
