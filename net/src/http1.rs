@@ -16,14 +16,16 @@
 //!
 //! Source: RFC 9112; RFC 9110, section 10.1.1 (Expect).
 
+mod cors;
 mod websocket;
 
 use std::fmt::Write as _;
 
+pub use cors::Cors;
 use websocket::{BETWEEN_MESSAGES, Payload, UpgradeRequest};
 
 use crate::grpc::metadata::GATEWAY_TOKEN_FIELDS;
-pub use crate::http2::HttpFields;
+use crate::http2::HttpFields;
 
 /// The protocol of a connection, as detected from its first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +63,8 @@ pub struct Request<'a> {
     pub path: &'a str,
     /// The query string without the `?`; empty if there is none.
     pub query: &'a str,
+    /// The host and port from an absolute URL, or else from `Host`; empty if there is neither.
+    pub host: &'a str,
     /// The auth token from `authorization`, a gateway token header or the WebSocket subprotocol;
     /// empty if there is none.
     pub authorization: &'a str,
@@ -92,8 +96,13 @@ pub struct Http1 {
     begun_ms: Option<u64>,
     /// Headers for the next response only.
     extra_headers: Vec<(&'static str, String)>,
-    /// Headers for every response.
-    fields: HttpFields,
+    cors: Cors,
+    /// The CORS headers for the current request.
+    cors_fields: HttpFields,
+    /// The bytes that the chunk in progress still lacks.
+    chunk_left_bytes: usize,
+    /// WebSocket: a part of a message has been sent.
+    is_mid_message: bool,
     body_limit: Option<BodyLimit>,
     /// The connection has been upgraded to WebSocket.
     is_upgraded: bool,
@@ -144,6 +153,7 @@ struct Head {
     verb: String,
     path: String,
     query: String,
+    host: String,
     authorization: String,
     timeout: String,
     keep_alive: bool,
@@ -187,9 +197,14 @@ impl Http1 {
         Http1::default()
     }
 
-    /// Creates a connection that adds `fields` to every response.
-    pub fn with_fields(fields: HttpFields) -> Http1 {
-        Http1 { fields, ..Http1::default() }
+    /// Creates a connection whose responses have CORS headers if `cors` allows the request's origin.
+    pub fn with_cors(cors: Cors) -> Http1 {
+        Http1 { cors, ..Http1::default() }
+    }
+
+    /// Leaves the CORS headers out of the response to the current request.
+    pub fn omit_cors(&mut self) {
+        self.cors_fields = HttpFields::default();
     }
 
     /// Replaces the default body size limit.
@@ -238,6 +253,7 @@ impl Http1 {
             verb: &self.head.verb,
             path: &self.head.path,
             query: &self.head.query,
+            host: &self.head.host,
             authorization: &self.head.authorization,
             timeout: &self.head.timeout,
             body: &self.body,
@@ -249,7 +265,7 @@ impl Http1 {
     /// Sends a complete response to the current request.
     pub fn respond(&mut self, status: u16, content_type: &str, body: &[u8]) {
         if self.is_upgraded {
-            self.send_text(body);
+            self.send_text(body, true);
             return self.end_chunks();
         }
         if self.stage != Stage::Taken {
@@ -278,20 +294,44 @@ impl Http1 {
         self.stage = Stage::Responding;
     }
 
-    /// Sends part of the body. An empty part is ignored.
+    /// Sends part of the body as one chunk or WebSocket message. An empty chunk is ignored.
     pub fn send_chunk(&mut self, bytes: &[u8]) {
+        self.send_piece(bytes, true);
+    }
+
+    /// Starts a chunk that the following calls of [`Http1::send_piece`] must fill exactly.
+    pub fn begin_chunk(&mut self, size_bytes: usize) {
+        assert!(!self.is_upgraded && self.chunk_left_bytes == 0, "the previous chunk is complete");
+        self.chunk_left_bytes = size_bytes;
+        if self.is_chunking() && 0 < size_bytes {
+            self.output.extend_from_slice(format!("{size_bytes:x}\r\n").as_bytes());
+        }
+    }
+
+    /// Sends a piece of a message: as a WebSocket fragment, as part of the chunk in progress, or
+    /// else as a chunk of its own.
+    pub fn send_piece(&mut self, bytes: &[u8], is_last: bool) {
         if self.is_upgraded {
-            return self.send_text(bytes);
+            return self.send_text(bytes, is_last);
         }
         if self.stage != Stage::Responding || bytes.is_empty() || self.head.verb == "HEAD" {
             return;
         }
-        if self.head.is_http_1_0 {
-            return self.output.extend_from_slice(bytes);
+        if self.chunk_left_bytes == 0 {
+            self.begin_chunk(bytes.len());
         }
-        self.output.extend_from_slice(format!("{:x}\r\n", bytes.len()).as_bytes());
+        let left_bytes = self.chunk_left_bytes.checked_sub(bytes.len());
+        self.chunk_left_bytes = left_bytes.expect("the pieces fit their chunk");
+        assert!(!is_last || self.chunk_left_bytes == 0, "the pieces fill their chunk");
         self.output.extend_from_slice(bytes);
-        self.output.extend_from_slice(b"\r\n");
+        if self.is_chunking() && self.chunk_left_bytes == 0 {
+            self.output.extend_from_slice(b"\r\n");
+        }
+    }
+
+    /// Whether a body is being sent in the chunked encoding.
+    fn is_chunking(&self) -> bool {
+        self.stage == Stage::Responding && !self.head.is_http_1_0 && self.head.verb != "HEAD"
     }
 
     /// Ends a chunked response.
@@ -302,7 +342,7 @@ impl Http1 {
         if self.stage != Stage::Responding {
             return;
         }
-        if !self.head.is_http_1_0 && self.head.verb != "HEAD" {
+        if self.is_chunking() {
             self.output.extend_from_slice(b"0\r\n\r\n");
         }
         self.finish_request();
@@ -408,6 +448,10 @@ impl Http1 {
         if self.is_upgraded {
             return self.close_socket(status);
         }
+        if self.stage == Stage::Responding {
+            // An error cannot be sent in the middle of a response.
+            return self.stop_reading();
+        }
         self.head.keep_alive = false;
         let (status, content_type, text) = match self.body_limit.take_if(|_| status == 413) {
             Some(BodyLimit { refusal: (status, json), .. }) => (status, "application/json", json),
@@ -449,6 +493,9 @@ impl Http1 {
         let httparse::Status::Complete(size_bytes) = parsed else {
             return if unread.len() < HEAD_SIZE_BYTES_MAX { Ok(()) } else { Err(431) };
         };
+        let origin = request.headers.iter().find(|field| field.name.eq_ignore_ascii_case("origin"));
+        self.cors_fields =
+            self.cors.fields_for(origin.map_or(&[], |field| field.value.trim_ascii()));
         let framing = self.head.fill(&request)?;
         let expects_continue = field_contains(request.headers, "expect", "100-continue");
         let body_size_bytes_max = self.body_size_bytes_max();
@@ -559,7 +606,7 @@ impl Http1 {
             Framing::Chunked => write!(head, "Transfer-Encoding: chunked\r\n"),
         };
         outcome.expect("writing to a String cannot fail");
-        for (name, value) in self.fields {
+        for (name, value) in std::mem::take(&mut self.cors_fields).iter() {
             write!(head, "{name}: {value}\r\n").expect("writing to a String cannot fail");
         }
         if !content_type.is_empty() {
@@ -587,11 +634,16 @@ impl Head {
         self.is_http_1_0 = request.version == Some(0);
         let (resource, query) = target.split_once('?').unwrap_or((target, ""));
         // Parse an absolute URL as a proxy does, so that both agree on the path.
-        let path = match resource.split_once("://") {
+        let (authority, path) = match resource.split_once("://") {
             Some((_, behind)) if !resource.starts_with('/') => {
-                behind.find('/').map_or("/", |slash| &behind[slash..])
+                behind.find('/').map_or((behind, "/"), |slash| behind.split_at(slash))
             }
-            _ => resource,
+            _ => ("", resource),
+        };
+        let host_field = field(request.headers, "host")?;
+        let host = match authority.rsplit('@').next() {
+            None | Some("") => host_field.unwrap_or_default(),
+            Some(host) => host,
         };
         let named = |name: &str| field(request.headers, name).map(Option::unwrap_or_default);
         let mut authorization = named("authorization")?;
@@ -605,6 +657,7 @@ impl Head {
             (&mut self.verb, verb),
             (&mut self.path, path),
             (&mut self.query, query),
+            (&mut self.host, host),
             (&mut self.authorization, offered.unwrap_or(authorization)),
             (&mut self.timeout, named("grpc-timeout")?),
         ] {
@@ -614,7 +667,7 @@ impl Head {
         let has_option = |word| field_contains(request.headers, "connection", word);
         self.keep_alive =
             if self.is_http_1_0 { has_option("keep-alive") } else { !has_option("close") };
-        if !self.is_http_1_0 && field(request.headers, "host")?.is_none() {
+        if !self.is_http_1_0 && host_field.is_none() {
             return Err(400);
         }
         match (field(request.headers, "transfer-encoding")?, content_length(request.headers)?) {
@@ -668,6 +721,7 @@ fn reason(status: u16) -> &'static str {
         412 => "Precondition Failed",
         413 => "Request Entity Too Large",
         415 => "Unsupported Media Type",
+        421 => "Misdirected Request",
         429 => "Too Many Requests",
         431 => "Request Header Fields Too Large",
         499 => "Client Closed Request",

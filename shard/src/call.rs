@@ -68,6 +68,18 @@ pub enum Message {
     /// A core without a keyspace has stopped and will make no more calls. Sent to the owner of the
     /// default keyspace.
     Stopped,
+    /// A core without a keyspace asks the owner of the default keyspace to log a slow call, because
+    /// only the owner knows the user of a token.
+    SlowCall(Box<SlowCall>),
+}
+
+/// The log line of a slow call, without its user.
+#[derive(Debug)]
+pub struct SlowCall {
+    /// The caller's credentials.
+    pub claim: Claim,
+    /// The line's other fields.
+    pub fields: Vec<(&'static str, serde_json::Value)>,
 }
 
 impl Message {

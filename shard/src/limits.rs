@@ -35,9 +35,6 @@ pub const STALLED_CLIENT_BYTES: usize = 16 << 10;
 /// How long a client may stall. It is short enough that a read which waits for the stalled client's
 /// memory is served before it times out.
 pub const STALLED_CLIENT_US_MAX: u64 = 4_000_000;
-/// The maximum size of a key-value list that the JSON gateway returns. The list is converted to
-/// JSON in a single step.
-pub const GATEWAY_LIST_BYTES_MAX: usize = 8 << 20;
 /// Events of at least this size are encoded once for all gRPC streams that receive them.
 pub const SHARED_EVENTS_BYTES_MIN: usize = 16 << 10;
 /// The bytes of events that may be outstanding on a watch stream. Beyond this its watches become

@@ -21,7 +21,9 @@ use engine::wal::writer::Writer;
 use net::etcd::method::Method;
 use net::peer::{self, LeaderRequestError, PeerMessage, SendError};
 
-use crate::call::{CallResponse, LeaderState, Message, PutAck, REMOTE_CORE, REPLICA_ITSELF};
+use crate::call::{
+    CallResponse, Claim, LeaderState, Message, PutAck, REMOTE_CORE, REPLICA_ITSELF, SlowCall,
+};
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId, Input, ListenerKind};
@@ -189,6 +191,29 @@ impl<M: PageMap> Shard<M> {
         fx.hint = IoHint::decide(fx.hint, is_write_first, has_deferred_input, until_us, metrics);
         self.sessions.context.metrics.flush_tally();
         self.sessions.context.flush_effects(fx);
+        if !self.sessions.context.log.is_empty() {
+            for call in self.sessions.context.log.flush(fx) {
+                self.log_slow_call(call, fx);
+            }
+        }
+    }
+
+    /// Logs a slow call with its user, or passes it to the core that knows the user.
+    #[cold]
+    #[inline(never)]
+    fn log_slow_call(&self, mut call: SlowCall, fx: &mut Effects) {
+        let user = match (&call.claim, &self.local) {
+            (Claim::Token(token), Some(local)) => local.replica.user_of_token(token),
+            (Claim::Token(_), None) if self.stopping.is_none() => {
+                let message = Box::new(Message::SlowCall(Box::new(call)));
+                return fx.push(Effect::Forward { to: DEFAULT_OWNER, message });
+            }
+            (Claim::Certified(user), _) => Some(&**user),
+            (Claim::LoggedIn(login), _) => Some(&*login.name),
+            (Claim::Token(_) | Claim::Anonymous | Claim::Member, _) => None,
+        };
+        call.fields.extend(user.map(|user| ("user", user.into())));
+        fx.warn("request stats", call.fields);
     }
 
     /// The Raft status of this core's group, if it has one.
@@ -383,6 +408,7 @@ impl<M: PageMap> Shard<M> {
                 local.replica.on_keyspace_members(core, ids);
             }
             (Message::LeftGroup(core), Some(_)) => self.on_removed(core, fx),
+            (Message::SlowCall(call), Some(_)) => self.log_slow_call(*call, fx),
             (Message::Stopped, Some(_)) => {
                 self.forwarding_cores =
                     self.forwarding_cores.checked_sub(1).expect("each stops once");

@@ -141,7 +141,7 @@ impl Http1 {
             self.begun_ms = None;
         }
         match head.opcode {
-            PING => self.write_frame(PONG, &payload),
+            PING => self.write_frame(LAST | PONG, &payload),
             CLOSE => self.close_socket(200),
             _ => {}
         }
@@ -162,9 +162,15 @@ impl Http1 {
         Ok(())
     }
 
-    /// Sends one line of the response as a text message, without its line ending.
-    pub(super) fn send_text(&mut self, line: &[u8]) {
-        self.write_frame(TEXT, line.trim_ascii_end());
+    /// Sends a piece of one line of the response. The line becomes a text message, without its line
+    /// ending.
+    pub(super) fn send_text(&mut self, piece: &[u8], is_last: bool) {
+        let is_continued = std::mem::replace(&mut self.is_mid_message, !is_last);
+        let opcode = if is_continued { CONTINUATION } else { TEXT };
+        match is_last {
+            true => self.write_frame(LAST | opcode, piece.trim_ascii_end()),
+            false => self.write_frame(opcode, piece),
+        }
     }
 
     /// Closes the connection with the WebSocket status code that corresponds to an HTTP status.
@@ -176,16 +182,16 @@ impl Http1 {
             503 => 1013,
             _ => 1002,
         };
-        self.write_frame(CLOSE, &code.to_be_bytes());
+        self.write_frame(LAST | CLOSE, &code.to_be_bytes());
         self.stop_reading();
     }
 
-    fn write_frame(&mut self, opcode: u8, payload: &[u8]) {
+    fn write_frame(&mut self, first_byte: u8, payload: &[u8]) {
         assert!(self.is_upgraded);
         if self.stage == Stage::Closed {
             return;
         }
-        self.output.push(LAST | opcode);
+        self.output.push(first_byte);
         if payload.len() <= SHORT_SIZE_BYTES_MAX {
             self.output.push(payload.len() as u8);
         } else if let Ok(size) = u16::try_from(payload.len()) {

@@ -33,6 +33,10 @@ pub struct HttpRequest<'a> {
     pub verb: &'a [u8],
     /// The `:path` header, including the query string.
     pub path: &'a [u8],
+    /// The `:authority` header, or else `host`; empty if there is neither.
+    pub host: &'a [u8],
+    /// The `origin` header; empty if there is none.
+    pub origin: &'a [u8],
     /// The caller's auth token; empty if there is none.
     pub token: &'a [u8],
     /// The `grpc-timeout` header in microseconds, if present.

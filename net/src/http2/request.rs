@@ -38,6 +38,8 @@ mod tag {
     pub const MALFORMED: Tag = 14;
     pub const CLIENT_VERSION: Tag = 15;
     pub const GATEWAY_TOKEN: Tag = 16;
+    pub const HOST: Tag = 17;
+    pub const ORIGIN: Tag = 18;
 }
 
 /// The path of the method with ID `m` has the tag `TAG_ROUTE + m`.
@@ -54,6 +56,7 @@ mod seen {
     pub const REGULAR: u8 = 16;
     pub const CONTENT_TYPE: u8 = 32;
     pub const ENCODING: u8 = 64;
+    pub const ORIGIN: u8 = 128;
 }
 
 /// The header fields of a request. The buffers are reused for the next request.
@@ -62,6 +65,8 @@ pub struct RequestHead {
     pub method: u32,
     pub path: Vec<u8>,
     verb: Vec<u8>,
+    host: Vec<u8>,
+    origin: Vec<u8>,
     pub encoding: Encoding,
     is_post: bool,
     is_grpc: bool,
@@ -121,6 +126,8 @@ impl RequestHead {
         self.method = 0;
         self.path.clear();
         self.verb.clear();
+        self.host.clear();
+        self.origin.clear();
         self.encoding = Encoding::Identity;
         self.is_post = false;
         self.is_grpc = false;
@@ -157,7 +164,10 @@ impl RequestHead {
                 self.path.extend_from_slice(value);
             }
             tag::SCHEME => self.on_pseudo(seen::SCHEME),
-            tag::AUTHORITY => self.on_pseudo(seen::AUTHORITY),
+            tag::AUTHORITY => {
+                self.on_pseudo(seen::AUTHORITY);
+                self.host.extend_from_slice(value);
+            }
             tag::MALFORMED => self.is_malformed = true,
             route if TAG_ROUTE_MIN <= route => {
                 self.on_pseudo(seen::PATH);
@@ -209,6 +219,10 @@ impl RequestHead {
                 self.secrets.extend_from_slice(value);
                 self.authorization = Some(value.len());
             }
+            tag::HOST if self.host.is_empty() => self.host.extend_from_slice(value),
+            tag::ORIGIN if is_first(&mut self.seen, seen::ORIGIN) => {
+                self.origin.extend_from_slice(value);
+            }
             tag::GATEWAY_TOKEN if self.gateway_token.is_empty() => {
                 self.gateway_token.extend_from_slice(strip_bearer(value));
             }
@@ -244,7 +258,15 @@ impl RequestHead {
             [] => self.metadata().token,
             token => token,
         };
-        HttpRequest { verb: self.verb(), path: &self.path, token, timeout: self.timeout }
+        let (host, origin) = (&self.host[..], &self.origin[..]);
+        HttpRequest {
+            verb: self.verb(),
+            path: &self.path,
+            host,
+            origin,
+            token,
+            timeout: self.timeout,
+        }
     }
 
     /// Classifies the request by its header fields, checking for errors in grpc-go's order.
@@ -326,6 +348,8 @@ fn classify(name: &[u8], value: &[u8], app: &mut impl Application) -> Tag {
         | b"proxy-connection" => tag::MALFORMED,
         _ if name.is_empty() || !name.iter().all(|&byte| is_name_byte(byte)) => tag::MALFORMED,
         _ if value.iter().any(|byte| matches!(byte, 0 | b'\r' | b'\n')) => tag::MALFORMED,
+        b"host" => tag::HOST,
+        b"origin" => tag::ORIGIN,
         _ => tag::IGNORED,
     }
 }

@@ -11,13 +11,15 @@
 //!
 //! Source: RFC 7541, sections 4.2 and 6; gRPC over HTTP/2, "Responses".
 
+use std::sync::Arc;
+
 use super::frame::{self, StreamId, flag, kind};
 use super::hpack::encode;
 use super::hpack::tables::{INDEX_CONTENT_LENGTH, INDEX_CONTENT_TYPE, INDEX_STATUS_200};
 use crate::grpc::status;
 
 /// Header fields, by name and value.
-pub type HttpFields = &'static [(&'static str, &'static str)];
+pub type HttpFields = Arc<[(&'static str, String)]>;
 
 /// The entries that the server has added to the client's HPACK table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +38,7 @@ enum TableState {
 pub struct ResponseHeaders {
     table: TableState,
     size_update_due: bool,
-    /// Headers for every plain HTTP response.
+    /// Headers for the following plain HTTP responses.
     pub plain_fields: HttpFields,
     block: Vec<u8>,
     text: Vec<u8>,
@@ -60,7 +62,7 @@ impl ResponseHeaders {
         ResponseHeaders {
             table: TableState::Empty,
             size_update_due: false,
-            plain_fields: &[],
+            plain_fields: HttpFields::default(),
             block: Vec::new(),
             text: Vec::new(),
         }
@@ -161,7 +163,7 @@ impl ResponseHeaders {
         if !content_type.is_empty() {
             encode::literal(INDEX_CONTENT_TYPE, content_type.as_bytes(), &mut self.block);
         }
-        for (name, value) in self.plain_fields {
+        for (name, value) in self.plain_fields.iter() {
             let name = name.to_ascii_lowercase();
             encode::literal_new(name.as_bytes(), value.as_bytes(), &mut self.block);
         }
@@ -273,7 +275,7 @@ mod tests {
     #[test]
     fn plain_responses_carry_the_common_fields() {
         let mut headers = ResponseHeaders::new();
-        headers.plain_fields = &[("X-Every", "one")];
+        headers.plain_fields = [("X-Every", "one".to_owned())].into();
         let mut out = Vec::new();
         headers.write_plain(StreamId(1), 200, "text/plain", Some(12), false, &mut out);
         headers.write_plain(StreamId(3), 404, "", None, true, &mut out);

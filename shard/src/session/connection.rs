@@ -6,24 +6,17 @@
 //!   limit.
 //! - A closing connection stays open until its output is sent or its client stops reading.
 
-use net::http1::{self, Protocol};
-
 use super::Context;
 use super::binary::BinarySession;
 use super::grpc::GrpcSession;
 use super::http::HttpSession;
 use super::output_meter::OutputMeter;
+use super::protocol::{self, Protocol};
 use crate::call::Claim;
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, ListenerKind};
 use crate::limits::{UNSENT_BYTES_MAX, UNSENT_BYTES_MAX_LOW_MEMORY};
 use crate::metrics::Scalar;
-
-/// The response to bytes that match no protocol of the port, typically a TLS hello on a plaintext
-/// port.
-const UNKNOWN_PROTOCOL_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
-    Content-Type: text/plain; charset=utf-8\r\nContent-Length: 66\r\nConnection: close\r\n\r\n\
-    unrecognized protocol; check the port and whether the URL has TLS\n";
 
 /// A closing connection is dropped if its client reads nothing for this long.
 const LINGER_US_MAX: u64 = 20_000_000;
@@ -31,12 +24,19 @@ const LINGER_US_MAX: u64 = 20_000_000;
 /// Replaces `LINGER_US_MAX` while the member shuts down.
 const SHUTDOWN_LINGER_US_MAX: u64 = 1_000_000;
 
-/// The state of one client connection.
-pub(super) struct Session {
-    listener: ListenerKind,
+/// What is known about a connection before its first bytes.
+#[derive(Clone)]
+pub(crate) struct Client {
+    /// The port that the client connected to.
+    pub port: ListenerKind,
+    pub is_tls: bool,
     /// The user named in the client's certificate.
     pub caller: Claim,
-    pub is_tls: bool,
+}
+
+/// The state of one client connection.
+pub(super) struct Session {
+    pub client: Client,
     pub opened_us: u64,
     pub codec: Codec,
     pub unsent_bytes: usize,
@@ -63,22 +63,14 @@ pub(super) enum Codec {
 }
 
 impl Session {
-    pub fn new(listener: ListenerKind, context: &Context) -> Session {
-        let codec = match listener {
-            ListenerKind::Binary => Codec::Binary(Box::new(BinarySession::new(context))),
-            ListenerKind::Client | ListenerKind::Metrics | ListenerKind::Peer => {
-                Codec::Unknown(Vec::new())
-            }
-        };
+    pub fn new(port: ListenerKind, now_us: u64) -> Session {
         Session {
-            listener,
-            caller: Claim::Anonymous,
-            is_tls: false,
-            opened_us: context.now_us,
-            codec,
+            client: Client { port, is_tls: false, caller: Claim::Anonymous },
+            opened_us: now_us,
+            codec: Codec::Unknown(Vec::new()),
             unsent_bytes: 0,
             output: OutputMeter::default(),
-            taken_us: context.now_us,
+            taken_us: now_us,
             is_step_requested: false,
             is_touched: false,
             is_paused: false,
@@ -122,22 +114,9 @@ impl Session {
     pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
         if let Codec::Unknown(sniffed) = &mut self.codec {
             sniffed.extend_from_slice(bytes);
+            let Some(protocol) = protocol::detect(self.client.port, sniffed) else { return 0 };
             let sniffed = std::mem::take(sniffed);
-            self.codec = match http1::sniff(&sniffed) {
-                Protocol::NeedMore => {
-                    self.codec = Codec::Unknown(sniffed);
-                    return 0;
-                }
-                Protocol::Http2 if self.listener == ListenerKind::Client => {
-                    let grpc = GrpcSession::new(self.caller.clone(), self.is_tls, context);
-                    Codec::Grpc(Box::new(grpc))
-                }
-                Protocol::Http1 => Codec::Http(Box::new(HttpSession::new(self.listener, context))),
-                Protocol::Http2 | Protocol::Unknown => {
-                    self.codec = Codec::Refused(UNKNOWN_PROTOCOL_RESPONSE.to_vec());
-                    return 0;
-                }
-            };
+            self.codec = Codec::new((connection, &self.client), protocol, context);
             return self.codec.feed(connection, &sniffed, context);
         }
         self.codec.feed(connection, bytes, context)
@@ -208,6 +187,27 @@ impl Session {
 }
 
 impl Codec {
+    /// Starts serving `protocol`, or refuses it if the port does not serve it.
+    fn new(
+        (connection, client): (ConnectionId, &Client),
+        protocol: Protocol,
+        context: &mut Context,
+    ) -> Codec {
+        match (protocol, client.port) {
+            // A port that does not serve gRPC refuses each call, which a client reports at once.
+            (Protocol::Grpc, _) => Codec::Grpc(Box::new(GrpcSession::new(client.clone(), context))),
+            (Protocol::Http, ListenerKind::Client | ListenerKind::Metrics | ListenerKind::Peer) => {
+                Codec::Http(Box::new(HttpSession::new(client.clone(), context)))
+            }
+            (Protocol::Binary, ListenerKind::Binary) => {
+                Codec::Binary(Box::new(BinarySession::new(client.caller.clone(), context)))
+            }
+            (_, port) => {
+                Codec::Refused(protocol::refuse_connection((connection, port), protocol, context))
+            }
+        }
+    }
+
     /// Returns the number of unprocessed bytes at the end. Only gRPC leaves any.
     fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
         match self {

@@ -9,11 +9,14 @@
 
 use api::MemoryBudget;
 use api::random::Random;
+use api::status::Status;
 use net::etcd::encode::{Ids, Responder};
 use net::etcd::method::Method;
+use net::http1::Cors;
 
+use super::call_record::CallRecord;
+use super::client_log::ClientLog;
 use super::entry_arena::EntryArena;
-use super::slow_calls::SlowCalls;
 use crate::call::{Call, Claim, LeaderState, Origin};
 use crate::config::Config;
 use crate::effect::{Effect, Effects};
@@ -42,8 +45,10 @@ pub(crate) struct Context {
     pub metrics_reads: Vec<u64>,
     /// This core's metrics.
     pub metrics: Metrics,
-    /// Slow calls that have not been logged yet.
-    pub slow_calls: SlowCalls,
+    /// The log lines about clients.
+    pub log: ClientLog,
+    /// The origins that web pages may call from.
+    pub cors: Cors,
     /// Whether this member is a learner.
     pub is_learner: bool,
     /// The cluster version of this core's keyspace.
@@ -69,6 +74,7 @@ impl Context {
         let ids = Ids::new(config.cluster_id, config.member_id);
         Context {
             memory: config.memory_budget(),
+            cors: Cors::new(&config.clients.cors_origins),
             config,
             ids,
             now_us: 0,
@@ -77,7 +83,7 @@ impl Context {
             inflated_bytes: 0,
             metrics_reads: Vec::new(),
             metrics: Metrics::new(methods),
-            slow_calls: SlowCalls::default(),
+            log: ClientLog::default(),
             is_learner: false,
             cluster_version: Default::default(),
             revision: 0,
@@ -162,20 +168,27 @@ impl Context {
         if id == 0 { 1 } else { id }
     }
 
-    /// Counts a finished call that began at `since_us`, and queues a log line if it was slow.
-    pub fn on_call_ended(&mut self, method: Method, code: u32, since_us: u64) {
-        let spent_us = self.now_us.saturating_sub(since_us);
-        self.metrics.grpc_handled(method.id() as usize - 1, code, spent_us);
-        if self.config.clients.slow_call_us <= spent_us {
-            self.slow_calls.on_end(method, code, spent_us, self.now_us);
+    /// Counts a finished RPC in the gRPC metrics, and logs it if necessary.
+    #[inline]
+    pub fn on_call_ended(&mut self, call: &CallRecord, claim: &Claim, status: &Status) {
+        let spent_us = self.now_us - call.begun_us;
+        self.metrics.grpc_handled(call.method.id() as usize - 1, status.code as u32, spent_us);
+        self.log_call(call, claim, status);
+    }
+
+    /// Queues a log line for a finished request if it was slow or a failed login.
+    #[inline]
+    pub fn log_call(&mut self, call: &CallRecord, claim: &Claim, status: &Status) {
+        if self.config.clients.slow_call_us <= self.now_us - call.begun_us {
+            self.log.on_slow_call(call, claim, status, self.now_us);
+        }
+        if call.method == Method::Authenticate {
+            self.log.on_login_ended(call, status, self.now_us);
         }
     }
 
-    /// Emits the step's slow-call log lines and metrics requests.
+    /// Emits the step's metrics requests.
     pub fn flush_effects(&mut self, fx: &mut Effects) {
-        if !self.slow_calls.is_empty() {
-            self.slow_calls.flush(fx);
-        }
         if !self.metrics_reads.is_empty() {
             for token in self.metrics_reads.drain(..) {
                 fx.push(Effect::ReadMetrics { token });

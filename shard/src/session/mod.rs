@@ -12,6 +12,8 @@
 mod admission;
 mod binary;
 mod by_connection;
+mod call_record;
+mod client_log;
 mod concurrency;
 mod connection;
 mod context;
@@ -22,7 +24,7 @@ mod http;
 mod method;
 mod output_buffer;
 mod output_meter;
-mod slow_calls;
+mod protocol;
 
 use std::collections::VecDeque;
 
@@ -60,6 +62,9 @@ pub(crate) struct SessionLayer {
     deferred: VecDeque<(ConnectionId, Vec<u8>)>,
     /// The HTTP connections on the peer port, oldest first. Some may have closed.
     peer_port_sessions: VecDeque<ConnectionId>,
+    /// The addresses of the latest connections on the peer port, which have no session yet and may
+    /// never get one.
+    peer_port_remotes: VecDeque<(ConnectionId, String)>,
     next_tick_us: u64,
     /// At the last tick, at least half of the memory for responses was in use.
     was_memory_short: bool,
@@ -74,6 +79,7 @@ impl SessionLayer {
             touched: Vec::new(),
             deferred: VecDeque::new(),
             peer_port_sessions: VecDeque::new(),
+            peer_port_remotes: VecDeque::new(),
             next_tick_us: 0,
             was_memory_short: false,
         }
@@ -82,7 +88,7 @@ impl SessionLayer {
     /// Creates the session for a new connection. It is closed at once if the core has too many or
     /// is stopping.
     pub fn on_accepted(&mut self, connection: ConnectionId, listener: ListenerKind) {
-        let mut session = Session::new(listener, &self.context);
+        let mut session = Session::new(listener, self.context.now_us);
         session.is_closing = SESSIONS_MAX <= self.sessions.len() || self.context.is_stopping;
         let known = self.sessions.insert(connection, session);
         assert!(known.is_none(), "connection IDs are never reused");
@@ -95,6 +101,9 @@ impl SessionLayer {
     /// closed when there are too many.
     pub fn on_peer_port_accepted(&mut self, connection: ConnectionId) {
         self.on_accepted(connection, ListenerKind::Peer);
+        if let Some((_, remote)) = self.peer_port_remotes.iter().find(|(id, _)| *id == connection) {
+            self.context.log.on_described(connection, remote.clone());
+        }
         self.peer_port_sessions.push_back(connection);
         if PEER_PORT_SESSIONS_MAX < self.peer_port_sessions.len()
             && let Some(oldest) = self.peer_port_sessions.pop_front()
@@ -106,21 +115,21 @@ impl SessionLayer {
     }
 
     /// Records who is at the other end. Must be called before any bytes are received.
-    pub fn on_described(&mut self, connection: ConnectionId, _remote: String, is_tls: bool) {
+    pub fn on_described(&mut self, connection: ConnectionId, remote: String, is_tls: bool) {
         if let Some(session) = self.sessions.get_mut(&connection) {
-            session.is_tls = is_tls;
+            session.client.is_tls = is_tls;
+            return self.context.log.on_described(connection, remote);
         }
+        self.peer_port_remotes.push_front((connection, remote));
+        self.peer_port_remotes.truncate(PEER_PORT_SESSIONS_MAX);
     }
 
     /// Sets the caller from the client's certificate. Must be called before any bytes are received.
     pub fn on_certified(&mut self, connection: ConnectionId, user: String) {
         if let Some(session) = self.sessions.get_mut(&connection) {
-            let caller = Claim::Certified(user.into());
-            match &mut session.codec {
-                Codec::Unknown(sniffed) if sniffed.is_empty() => session.caller = caller,
-                Codec::Binary(binary) => binary.on_certified(caller),
-                _ => unreachable!("the certificate is reported before any bytes"),
-            }
+            let is_new = matches!(&session.codec, Codec::Unknown(sniffed) if sniffed.is_empty());
+            assert!(is_new, "the certificate is reported before any bytes");
+            session.client.caller = Claim::Certified(user.into());
         }
     }
 
@@ -168,11 +177,13 @@ impl SessionLayer {
         if session.is_closing {
             return 0;
         }
-        let received = match session.codec {
-            Codec::Binary(_) => Scalar::BinaryReceivedBytes,
+        let left_bytes = session.feed(connection, bytes, &mut self.context);
+        let received = match (&session.codec, session.client.port) {
+            (Codec::Binary(_), _) | (Codec::Unknown(_), ListenerKind::Binary) => {
+                Scalar::BinaryReceivedBytes
+            }
             _ => Scalar::GrpcReceivedBytes,
         };
-        let left_bytes = session.feed(connection, bytes, &mut self.context);
         self.context.metrics.add(received, (bytes.len() - left_bytes) as u64);
         session.charge_output(&self.context);
         session.touch(connection, &mut self.touched);
@@ -201,6 +212,7 @@ impl SessionLayer {
             Codec::Http(http) => http.on_closed(&mut self.context),
             Codec::Binary(binary) => binary.on_closed(connection, &mut self.context),
         }
+        self.context.log.on_closed(connection);
     }
 
     /// Handles a message from the replica. It is borrowed to avoid a move, and only a large
@@ -218,6 +230,7 @@ impl SessionLayer {
             | Message::DefaultAuth { .. }
             | Message::KeyspaceMembers(..)
             | Message::LeftGroup(_)
+            | Message::SlowCall(_)
             | Message::Stopped => {
                 unreachable!("the shard routes this message to the replica")
             }
@@ -236,9 +249,9 @@ impl SessionLayer {
             }
             Codec::Grpc(grpc) => grpc.on_put(response, &mut self.context),
             Codec::Http(http) => {
-                http.on_response(&CallResponse::from(*response), &mut self.context)
+                http.on_response(&mut CallResponse::from(*response), &mut self.context)
             }
-            Codec::Binary(binary) => binary.on_put(response),
+            Codec::Binary(binary) => binary.on_put(response, &mut self.context),
         }
         session.touch(connection, &mut self.touched);
     }

@@ -91,7 +91,6 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("READS_LOCAL_RESERVED", Count, "Of those, reserved for serializable reads"),
         ("STALLED_CLIENT_US_MAX", Microseconds, "Time without reading, while half of the budget is in use"),
         ("STALLED_CLIENT_BYTES", Bytes, "Least that counts as reading in that time"),
-        ("GATEWAY_LIST_BYTES_MAX", Bytes, "List through the gateway"),
         ("SHARED_EVENTS_BYTES_MIN", Bytes, "Events while memory is short"),
         ("WATCH_CREDIT_BYTES", Bytes, "Unread events per stream"),
     ]),

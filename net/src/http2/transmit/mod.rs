@@ -307,7 +307,7 @@ impl Transmit {
         self.is_memory_low = is_low;
     }
 
-    /// Sets the headers that are added to every plain HTTP response.
+    /// Sets the headers that are added to the following plain HTTP responses.
     pub fn set_plain_fields(&mut self, fields: HttpFields) {
         self.headers.plain_fields = fields;
     }

@@ -13,6 +13,7 @@
 //!
 //! Source: docs/format/wire.md.
 
+mod in_flight;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,9 +26,12 @@ use api::wire::{
     WireApplication, WireResponse, WireResponseHeader, WireSession,
 };
 use api::{ClusterVersion, EventList, Reject, status};
+use in_flight::InFlight;
+use net::etcd::method::Method;
 use watch::{Backlog, Watch, WatchState};
 
-use super::errors::status_of;
+use super::call_record::{Api, CallRecord};
+use super::errors::{OK, error_status, status_of};
 use super::output_buffer::next_output_buffer;
 use super::{Context, admission};
 use crate::call::{
@@ -42,6 +46,7 @@ pub(super) struct BinarySession {
     session: WireSession,
     /// The user from the client's certificate, or from its most recent login.
     caller: Claim,
+    in_flight: InFlight,
     watches: Watches,
     /// Watches that wait for client credit or output capacity.
     backlogged: BTreeSet<u64>,
@@ -52,7 +57,7 @@ pub(super) struct BinarySession {
 type Watches = BTreeMap<u64, Watch>;
 
 impl BinarySession {
-    pub fn new(context: &Context) -> BinarySession {
+    pub fn new(caller: Claim, context: &Context) -> BinarySession {
         let identity = ServerIdentity {
             cluster_id: context.config.cluster_id,
             member_id: context.config.member_id,
@@ -66,17 +71,12 @@ impl BinarySession {
         };
         BinarySession {
             session: WireSession::new(identity, limits),
-            caller: Claim::Anonymous,
+            caller,
+            in_flight: InFlight::default(),
             watches: Watches::new(),
             backlogged: BTreeSet::new(),
             is_input_paused: false,
         }
-    }
-
-    /// Sets the caller from the client's certificate. Must be called before the client's hello.
-    pub fn on_certified(&mut self, caller: Claim) {
-        assert!(!self.session.is_open());
-        self.caller = caller;
     }
 
     pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) {
@@ -91,8 +91,8 @@ impl BinarySession {
         connection: ConnectionId,
         context: &'a mut Context,
     ) -> (&'a mut WireSession, Handler<'a>) {
-        let BinarySession { session, caller, watches, backlogged, .. } = self;
-        (session, Handler { connection, caller, watches, backlogged, context })
+        let BinarySession { session, caller, in_flight, watches, backlogged, .. } = self;
+        (session, Handler { connection, caller, in_flight, watches, backlogged, context })
     }
 
     /// Takes the bytes to send, then resumes the watches and input that waited for output capacity.
@@ -157,25 +157,39 @@ impl BinarySession {
             context.call(connection, *id, Call::WatchStreamClosed);
         }
         self.watches.clear();
+        for record in self.in_flight.iter() {
+            context.log_call(record, &self.caller, &status::CANCELED);
+        }
         if 0 < self.session.outbox().in_flight() {
             context.call(connection, 0, Call::AbandonAll);
         }
     }
 
-    pub fn on_put(&mut self, response: &PutAck) {
+    pub fn on_put(&mut self, response: &PutAck, context: &mut Context) {
         let PutAck { origin, raft_term, revision } = *response;
         let header = WireResponseHeader { revision, raft_term };
+        let unsent_bytes = self.session.unsent_bytes();
         self.session.outbox().respond_to_put(origin.stream, header);
+        self.in_flight.end(origin.stream, |record| {
+            record.response_bytes = self.session.unsent_bytes() - unsent_bytes;
+            context.log_call(record, &self.caller, &OK);
+        });
     }
 
     pub fn on_response(&mut self, response: &mut CallResponse, context: &mut Context) {
         let (id, term) = (response.origin.stream, response.raft_term);
+        let unsent_bytes = self.session.unsent_bytes();
         match &response.outcome {
             Outcome::Applied(response) => {
                 self.session.outbox().respond_with_applied(id, term, response)
             }
             _ => self.on_other_response(response, context),
         }
+        self.in_flight.end(id, |record| {
+            record.on_outcome(&response.outcome);
+            record.response_bytes = self.session.unsent_bytes() - unsent_bytes;
+            context.log_call(record, &self.caller, &error_status(&response.outcome).unwrap_or(OK));
+        });
     }
 
     /// Encodes every outcome other than an applied command.
@@ -307,6 +321,7 @@ impl BinarySession {
 struct Handler<'a> {
     connection: ConnectionId,
     caller: &'a Claim,
+    in_flight: &'a mut InFlight,
     watches: &'a mut Watches,
     backlogged: &'a mut BTreeSet<u64>,
     context: &'a mut Context,
@@ -319,9 +334,13 @@ impl WireApplication for Handler<'_> {
             !self.context.is_learner && !self.context.is_stopping && self.caller.is_anonymous();
         let called = match request {
             Request::Put(put) if takes_puts => {
-                admission::call_put(self.context, (self.connection, id), &put)
+                admission::call_put(self.context, (self.connection, id), &put).map(|()| {
+                    let mut record = self.record(Method::Put);
+                    record.on_put(&put);
+                    self.begin(id, record, outbox);
+                })
             }
-            request => self.call(id, request),
+            request => self.call(id, request, outbox),
         };
         if let Err(status) = called {
             outbox.error(id, &status);
@@ -343,8 +362,12 @@ impl WireApplication for Handler<'_> {
             outbox.error(id, &status::STOPPED);
             return Flow::Continue;
         }
+        let method = in_flight::method_of(&request);
         match cluster_call(request) {
-            Ok(call) => self.context.call_as(self.connection, id, self.caller, call),
+            Ok(call) => {
+                self.context.call_as(self.connection, id, self.caller, call);
+                self.begin(id, self.record(method), outbox);
+            }
             Err(status) => outbox.error(id, &status),
         }
         Flow::Continue
@@ -395,14 +418,30 @@ impl Handler<'_> {
         }
     }
 
+    #[inline]
+    fn record(&self, method: Method) -> CallRecord {
+        CallRecord::new(Api::Binary, self.connection, method, self.context.now_us)
+    }
+
+    /// Keeps the record of the request that has just been queued.
+    #[inline]
+    fn begin(&mut self, id: u64, mut record: CallRecord, outbox: &Outbox) {
+        record.request_bytes = outbox.request_size_bytes();
+        self.in_flight.begin(id, record);
+    }
+
     /// Converts a request to a call and queues it.
-    fn call(&mut self, id: u64, request: Request<'_>) -> Result<(), Status> {
+    fn call(&mut self, id: u64, request: Request<'_>, outbox: &Outbox) -> Result<(), Status> {
+        let record = in_flight::record_of(&request, self.connection, self.context.now_us);
         let call = self.call_of(id, request)?;
         if self.context.is_learner && !call.is_served_by_learners() {
             self.forget_watch(id);
             return Err(status::NOT_SUPPORTED_FOR_LEARNER);
         }
         self.context.call_as(self.connection, id, self.caller, call);
+        if let Some(record) = record {
+            self.begin(id, record, outbox);
+        }
         Ok(())
     }
 

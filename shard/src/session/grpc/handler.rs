@@ -18,13 +18,15 @@ use super::stream::{
 };
 use super::{backup, large_response, request};
 use crate::call::{Call, Claim};
-use crate::input::ConnectionId;
+use crate::input::{ConnectionId, ListenerKind};
 use crate::metrics::Scalar;
 use crate::session::Context;
+use crate::session::connection::Client;
 use crate::session::context::INPUT_BUDGET_BYTES;
 use crate::session::errors::OK;
 use crate::session::http::http2_streams::PlainStreams;
 use crate::session::method::properties;
+use crate::session::protocol::{self, Protocol};
 
 const SECOND_MESSAGE: Status = Status::fixed(
     Code::Internal,
@@ -37,7 +39,7 @@ const NO_MESSAGE: Status = Status::fixed(Code::Internal, "grpc: the request mess
 /// connection.
 pub(super) struct Handler<'a> {
     pub connection: ConnectionId,
-    pub caller: &'a Claim,
+    pub client: &'a Client,
     pub streams: &'a mut Streams,
     pub plain: &'a mut PlainStreams,
     pub context: &'a mut Context,
@@ -69,16 +71,20 @@ impl Application for Handler<'_> {
         method: u32,
         metadata: &Metadata<'_>,
     ) {
+        if let port @ (ListenerKind::Metrics | ListenerKind::Peer) = self.client.port {
+            let status = protocol::refuse((self.connection, port), Protocol::Grpc, self.context);
+            return transmit.finish(id, status.code as u32, &status.message);
+        }
         let method = Method::from_id(method).expect("route returned this method ID");
         self.context.metrics.grpc_started(method.id() as usize - 1);
         let is_unary = method.kind() == Kind::Unary;
         self.context.metrics.client_request(is_unary, metadata.client_minor);
         // A token takes precedence over the certificate, even if the token is invalid.
         let claim = match Claim::from_token(metadata.token) {
-            Claim::Anonymous => self.caller.clone(),
+            Claim::Anonymous => self.client.caller.clone(),
             claim => claim,
         };
-        let stream = Stream::new(method, claim, metadata, self.context.now_us);
+        let stream = Stream::new(self.connection, method, claim, metadata, self.context.now_us);
         self.streams.insert(id.0, stream);
         if method == Method::Watch {
             self.context.metrics.add(Scalar::WatchStreams, 1);
@@ -103,12 +109,14 @@ impl Application for Handler<'_> {
         // Most requests are puts, so they have a fast path.
         if method == Method::Put && stream.claim.is_anonymous() && !self.context.is_learner {
             let request_id = (self.connection, u64::from(id.0));
-            if let Err(status) = request::call_put(request_id, body, self.context) {
+            if let Err(status) =
+                request::call_put(request_id, body, &mut stream.record, self.context)
+            {
                 self.refuse(transmit, id, &status);
             }
             return;
         }
-        let action = request::action_of(method, body, self.context);
+        let action = request::action_of(body, &mut stream.record, self.context);
         match action {
             Ok(request::Action::Call(mut call)) => {
                 if let Call::WatchCreate(create) = &mut call {
@@ -118,9 +126,9 @@ impl Application for Handler<'_> {
                 self.context.call_as(self.connection, u64::from(id.0), &stream.claim, call);
             }
             Ok(request::Action::Respond(bytes)) => {
-                let Some(stream) = self.streams.remove(id.0) else { return };
+                let Some(mut stream) = self.streams.remove(id.0) else { return };
                 let encode = |out: &mut Vec<u8>, _: &Context| out.extend_from_slice(&bytes);
-                respond(transmit, id.0, &stream, self.context, encode);
+                respond(transmit, id.0, &mut stream, self.context, encode);
             }
             Ok(request::Action::SendAndKeepOpen(bytes)) => {
                 self.context.metrics.grpc_sent(method.id() as usize - 1);
@@ -161,13 +169,13 @@ impl Application for Handler<'_> {
         }
         let stream = self.streams.remove(id.0).expect("the stream was found above");
         end_at_replica(self.connection, id.0, &stream, self.context);
-        self.context.on_call_ended(stream.method, Code::Canceled as u32, stream.begun_us);
+        self.context.on_call_ended(&stream.record, &stream.claim, &status::CANCELED);
         Work::Cancelled
     }
 
     fn writable(&mut self, transmit: &mut Transmit, id: StreamId, _method: u32) {
         let Some(stream) = self.streams.get_mut(id.0) else {
-            return self.plain.on_writable(id.0, self.context);
+            return self.plain.on_writable(transmit, id.0, self.context);
         };
         credit(self.connection, id.0, stream, self.context);
         backup::request_next_piece((self.connection, id.0), stream, self.context);
@@ -179,7 +187,7 @@ impl Application for Handler<'_> {
     }
 
     fn http_request(&mut self, transmit: &mut Transmit, id: StreamId, request: &HttpRequest<'_>) {
-        self.plain.begin(transmit, (self.connection, id), request, self.context);
+        self.plain.begin(transmit, (self.connection, self.client), id, request, self.context);
     }
 
     fn http_body(&mut self, transmit: &mut Transmit, id: StreamId, piece: &[u8], ends: bool) {

@@ -17,7 +17,7 @@ use crate::session::Context;
 use crate::session::errors::OK;
 
 /// A response with at least this many bytes of key-values is sent in pieces.
-const LARGE_RESPONSE_BYTES_MIN: usize = 256 << 10;
+pub(crate) const LARGE_RESPONSE_BYTES_MIN: usize = 256 << 10;
 /// The size of one piece.
 const PIECE_BYTES: usize = 64 << 10;
 /// The approximate size of the key-values in one `RangeStream` message.
@@ -27,7 +27,7 @@ const MESSAGE_BYTES: usize = 512 << 10;
 pub(crate) struct LargeResponse {
     body: Body,
     /// The memory budget held for the key-values until the last piece is encoded.
-    _charge: Charge,
+    charge: Charge,
 }
 
 enum Body {
@@ -96,7 +96,7 @@ impl LargeResponse {
                 return None;
             }
         };
-        Some(LargeResponse { body, _charge: std::mem::take(&mut response.charge) })
+        Some(LargeResponse { body, charge: std::mem::take(&mut response.charge) })
     }
 
     /// The number of bytes not yet sent.
@@ -105,6 +105,12 @@ impl LargeResponse {
             Body::Message(pieces) => pieces.size_bytes(),
             Body::Messages(messages) => messages.size_bytes(),
         }
+    }
+
+    /// The message of a unary RPC, with its charge.
+    pub fn into_message(self) -> (ResponsePieces, Charge) {
+        let Body::Message(pieces) = self.body else { unreachable!("the RPC is a stream") };
+        (pieces, self.charge)
     }
 
     /// Starts the response. Returns false if the stream is closed or the message exceeds the size
@@ -168,6 +174,7 @@ pub(super) fn begin(
     large: LargeResponse,
     context: &mut Context,
 ) -> bool {
+    stream.record.response_bytes = large.size_bytes();
     if large.begin(transmit, StreamId(id)) {
         stream.large_response = Some(Box::new(large));
         return resume(transmit, id, stream, context);

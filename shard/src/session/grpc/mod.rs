@@ -32,13 +32,11 @@ use stream::{
 };
 
 use super::Context;
+use super::connection::Client;
 use super::errors::{DEADLINE_EXCEEDED, OK};
-use super::http::CORS_FIELDS;
 use super::http::http2_streams::PlainStreams;
 use super::output_buffer::next_output_buffer;
-use crate::call::{
-    CallResponse, Claim, PutAck, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
-};
+use crate::call::{CallResponse, PutAck, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind};
 use crate::input::ConnectionId;
 
 /// The message size limit is the request size limit plus this, as in etcd.
@@ -49,34 +47,32 @@ const CREDIT_PORTION_BYTES: usize = 32 << 10;
 /// The state of one HTTP/2 connection.
 pub(super) struct GrpcSession {
     connection: Connection,
-    /// The connection's credentials, used for calls without a token.
-    caller: Claim,
+    client: Client,
     streams: Streams,
     plain: PlainStreams,
 }
 
 impl GrpcSession {
-    pub fn new(caller: Claim, is_tls: bool, context: &Context) -> GrpcSession {
+    pub fn new(client: Client, context: &Context) -> GrpcSession {
         let configured = &context.config.clients.http2;
         // etcd serves TLS through Go's HTTP server, which has no rule for pings.
-        let ping_ms_min = if is_tls { 0 } else { configured.client_ping_interval_ms_min };
+        let ping_ms_min = if client.is_tls { 0 } else { configured.client_ping_interval_ms_min };
         let limits = Limits {
             message_size_bytes_max: context.config.clients.max_request_bytes + MESSAGE_SLACK_BYTES,
             client_ping_interval_ms_min: ping_ms_min,
             ..configured.clone()
         };
-        let mut connection = Connection::new(limits);
-        connection.transmit().set_plain_fields(CORS_FIELDS);
+        let connection = Connection::new(limits);
         let (streams, plain) = (Streams::default(), PlainStreams::default());
-        GrpcSession { connection, caller, streams, plain }
+        GrpcSession { connection, client, streams, plain }
     }
 
     /// Processes received bytes. Returns how many at the end are left for the next step.
     pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
-        let GrpcSession { connection: http2, caller, streams, plain } = self;
+        let GrpcSession { connection: http2, client, streams, plain } = self;
         http2.set_time(context.now_us / 1_000);
         http2.transmit().set_memory_low(context.memory.is_low());
-        http2.feed(bytes, &mut Handler { connection, caller, streams, plain, context })
+        http2.feed(bytes, &mut Handler { connection, client, streams, plain, context })
     }
 
     /// Takes the bytes to send, which lets the connection produce more.
@@ -87,16 +83,16 @@ impl GrpcSession {
         }
         let next_buffer = next_output_buffer(output);
         let bytes = std::mem::replace(output, next_buffer);
-        let GrpcSession { connection: http2, caller, streams, plain } = self;
+        let GrpcSession { connection: http2, client, streams, plain } = self;
         http2.transmit().set_memory_low(context.memory.is_low());
-        http2.flushed(&mut Handler { connection, caller, streams, plain, context });
+        http2.flushed(&mut Handler { connection, client, streams, plain, context });
         bytes
     }
 
     pub fn tick(&mut self, connection: ConnectionId, context: &mut Context) {
         let now_ms = context.now_us / 1_000;
-        let GrpcSession { connection: http2, caller, streams, plain } = self;
-        http2.tick(now_ms, &mut Handler { connection, caller, streams, plain, context });
+        let GrpcSession { connection: http2, client, streams, plain } = self;
+        http2.tick(now_ms, &mut Handler { connection, client, streams, plain, context });
         self.plain.tick(self.connection.transmit(), context);
         for id in ids_where(&self.streams, |stream| stream.is_late(context.now_us)) {
             self.end_stream(connection, id, &DEADLINE_EXCEEDED, context);
@@ -167,19 +163,20 @@ impl GrpcSession {
     }
 
     pub fn on_closed(&mut self, connection: ConnectionId, context: &mut Context) {
-        let GrpcSession { connection: http2, caller, streams, plain } = self;
-        http2.closed(&mut Handler { connection, caller, streams, plain, context });
+        let GrpcSession { connection: http2, client, streams, plain } = self;
+        http2.closed(&mut Handler { connection, client, streams, plain, context });
         plain.forget_all(context);
         for id in ids_where(streams, |_| true) {
             let stream = streams.remove(id).expect("the key was listed above");
             end_at_replica(connection, id, &stream, context);
+            context.log_call(&stream.record, &stream.claim, &status::CANCELED);
         }
     }
 
     /// The fast path for a put's response. If another RPC made the put, the general path is used.
     pub fn on_put(&mut self, response: &PutAck, context: &mut Context) {
         let id = response.origin.stream as u32;
-        match self.streams.get(id) {
+        match self.streams.get_mut(id) {
             Some(stream) if stream.method == Method::Put => {
                 let header = context.responder(response.raft_term).at(response.revision);
                 let encode = |out: &mut Vec<u8>, _: &Context| {

@@ -17,8 +17,9 @@ use net::etcd::proto::health;
 use net::etcd::{check, encode};
 
 use super::auth::{self, AuthMethod};
-use crate::call::{Call, MemberChange, OwnedRange, Unavailable, WatchCreate};
+use crate::call::{AuthCall, Call, MemberChange, OwnedRange, Unavailable, WatchCreate};
 use crate::input::ConnectionId;
+use crate::session::call_record::CallRecord;
 use crate::session::concurrency::{Goal, Recipe};
 use crate::session::{Context, admission};
 
@@ -36,17 +37,19 @@ pub(crate) enum Action {
     Nothing,
 }
 
+/// Decodes a request of the record's method, and records what it is about.
 pub(crate) fn action_of(
-    method: Method,
     body: &[u8],
+    record: &mut CallRecord,
     context: &mut Context,
 ) -> Result<Action, Status> {
-    let action = decode_action(method, body, context);
+    record.request_bytes = body.len();
+    let action = decode_action(body, record, context);
     // On a learner, "not supported" takes precedence over the request's own errors.
     let is_for_learners = match &action {
         Ok(Action::Call(call)) => call.is_served_by_learners(),
         Ok(_) => false,
-        Err(_) => method == Method::Range,
+        Err(_) => record.method == Method::Range,
     };
     if context.is_learner && !is_for_learners {
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
@@ -59,10 +62,13 @@ pub(crate) fn action_of(
 pub(crate) fn call_put(
     request_id: (ConnectionId, u64),
     body: &[u8],
+    record: &mut CallRecord,
     context: &mut Context,
 ) -> Result<(), Status> {
     assert!(!context.is_learner);
     let request = decode::decode_put(body)?;
+    record.request_bytes = body.len();
+    record.on_put(&request);
     if let Err(status) = check_size(body, context) {
         // An invalid put is reported as invalid, even if it is also too large.
         return Err(check::check_put(&request).err().unwrap_or(status));
@@ -75,21 +81,38 @@ fn check_size(body: &[u8], context: &Context) -> Result<(), Status> {
     check::check_request_size(body.len(), context.config.clients.max_request_bytes)
 }
 
-fn decode_action(method: Method, body: &[u8], context: &mut Context) -> Result<Action, Status> {
+fn decode_action(
+    body: &[u8],
+    record: &mut CallRecord,
+    context: &mut Context,
+) -> Result<Action, Status> {
+    let method = record.method;
     let auth_call = |method| auth::call_of(method, body, context);
     let call = match method {
-        Method::Range => admission::range(&decode::decode_range(body)?)?,
+        Method::Range => {
+            let request = decode::decode_range(body)?;
+            record.on_keys(request.key, request.range_end);
+            admission::range(&request)?
+        }
         Method::RangeStream => {
             let request = decode::decode_range(body)?;
             check::check_range_stream(&request)?;
             Call::Range(OwnedRange::new(&request))
         }
-        Method::Put => admission::put(context, &decode::decode_put(body)?)?,
+        Method::Put => {
+            let request = decode::decode_put(body)?;
+            record.on_put(&request);
+            admission::put(context, &request)?
+        }
         Method::DeleteRange => {
-            admission::delete_range(context, &decode::decode_delete_range(body)?)?
+            let request = decode::decode_delete_range(body)?;
+            record.on_keys(request.key, request.range_end);
+            admission::delete_range(context, &request)?
         }
         Method::Txn => {
-            admission::txn(context, decode::decode_txn(body, context.config.clients.max_txn_ops)?)?
+            let request = decode::decode_txn(body, context.config.clients.max_txn_ops)?;
+            record.on_txn(&request);
+            admission::txn(context, request)?
         }
         Method::Compact => {
             let request = decode::decode_compaction(body)?;
@@ -166,8 +189,10 @@ fn decode_action(method: Method, body: &[u8], context: &mut Context) -> Result<A
         Method::RoleRevokePermission => auth_call(AuthMethod::RoleRevokePermission)?,
         Method::Downgrade => downgrade(body)?,
     };
-    if let Call::Propose { .. } = call {
-        check_size(body, context)?;
+    match &call {
+        Call::Propose { .. } => check_size(body, context)?,
+        Call::Auth(AuthCall::Authenticate { name, .. }) => record.on_login(name),
+        _ => {}
     }
     Ok(Action::Call(call))
 }

@@ -34,6 +34,7 @@ pub(super) fn send(
     context: &mut Context,
 ) -> bool {
     stream.pending_responses = stream.pending_responses.saturating_sub(1);
+    stream.record.on_outcome(&response.outcome);
     let method = stream.method;
     if let Some(large) = LargeResponse::take_from(method, response, context) {
         return large_response::begin(transmit, id, stream, large, context);

@@ -7,7 +7,7 @@
 //! Invariants:
 //! - Every gRPC status that is sent is also counted in the metrics of the stream's method.
 
-use api::status::{Code, Status};
+use api::status::Status;
 use net::etcd::method::{Kind, Method};
 use net::grpc::Metadata;
 use net::http2::{StreamId, StreamMap, Transmit};
@@ -17,6 +17,7 @@ use crate::call::{Call, Claim, WatchBatch, WatchDelivery};
 use crate::input::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::Context;
+use crate::session::call_record::{Api, CallRecord};
 use crate::session::concurrency::{Recipe, RecipeOutput};
 use crate::session::errors::OK;
 use crate::session::method::properties;
@@ -37,7 +38,7 @@ pub(super) struct Stream {
     pub method: Method,
     /// The caller's credentials.
     pub claim: Claim,
-    pub begun_us: u64,
+    pub record: CallRecord,
     /// The caller's deadline.
     deadline_us: Option<u64>,
     /// Whether the client set etcd's "require leader" metadata.
@@ -58,11 +59,18 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    pub fn new(method: Method, claim: Claim, metadata: &Metadata<'_>, now_us: u64) -> Stream {
+    #[inline]
+    pub fn new(
+        connection: ConnectionId,
+        method: Method,
+        claim: Claim,
+        metadata: &Metadata<'_>,
+        now_us: u64,
+    ) -> Stream {
         Stream {
             method,
             claim,
-            begun_us: now_us,
+            record: CallRecord::new(Api::Grpc, connection, method, now_us),
             deadline_us: metadata.timeout_us.map(|timeout_us| now_us.saturating_add(timeout_us)),
             requires_leader: metadata.has_leader,
             pending_responses: 0,
@@ -105,7 +113,7 @@ pub(super) fn finish(
     status: &Status,
     context: &mut Context,
 ) {
-    context.on_call_ended(stream.method, status.code as u32, stream.begun_us);
+    context.on_call_ended(&stream.record, &stream.claim, status);
     transmit.finish(StreamId(id), status.code as u32, &status.message);
 }
 
@@ -113,13 +121,17 @@ pub(super) fn finish(
 pub(super) fn respond(
     transmit: &mut Transmit,
     id: u32,
-    stream: &Stream,
+    stream: &mut Stream,
     context: &mut Context,
     encode: impl FnOnce(&mut Vec<u8>, &Context),
 ) {
     context.metrics.grpc_sent(stream.method.id() as usize - 1);
-    context.on_call_ended(stream.method, Code::Ok as u32, stream.begun_us);
-    transmit.send_unary(StreamId(id), |out| encode(out, context));
+    transmit.send_unary(StreamId(id), |out| {
+        let begin = out.len();
+        encode(out, context);
+        stream.record.response_bytes = out.len() - begin;
+    });
+    context.on_call_ended(&stream.record, &stream.claim, &OK);
 }
 
 pub(super) fn credit(
@@ -148,8 +160,9 @@ pub(super) fn send_recipe_output(
         RecipeOutput::Last(message) => (Some(message), Some(OK)),
         RecipeOutput::Failure(status) => (None, Some(status)),
     };
-    let stream = streams.get(id).expect("a recipe has its stream");
+    let stream = streams.get_mut(id).expect("a recipe has its stream");
     if let Some(message) = message {
+        stream.record.response_bytes = message.len();
         context.metrics.grpc_sent(stream.method.id() as usize - 1);
         transmit.send(StreamId(id), |out| out.extend_from_slice(&message));
     }

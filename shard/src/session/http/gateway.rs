@@ -6,6 +6,8 @@
 //! - A unary call has one response.
 //! - A streaming call responds with lines of `{"result":...}` until all its requests have been
 //!   served or the client disconnects.
+//! - A large response is sent in pieces. Once it has been started it is sent to its end, even if the
+//!   call fails meanwhile.
 //! - Watch events are flow-controlled: the store delivers more events only after the connection has
 //!   taken the earlier ones from the gateway's output.
 //! - Over WebSocket the first message is the request body, and later messages are further requests
@@ -13,20 +15,19 @@
 //!
 //! etcd's behaviour is recorded in tests/e2e/etcd/scripts/gateway.txt.
 
-use api::status;
 use api::status::{Code, Status};
-use net::etcd::json;
+use api::{Charge, status};
+use net::etcd::json::{self, JsonPieces};
 use net::etcd::method::{Kind, Method};
 use net::grpc::metadata::MalformedTimeout;
-use net::http1::Http1;
 
-use crate::call::{
-    Call, CallResponse, Claim, Outcome, Unavailable, WatchBatch, WatchDelivery, WatchNotice,
-};
+use super::response_writer::{Backlog, ResponseWriter};
+use crate::call::{Call, CallResponse, Claim, Outcome, WatchBatch, WatchDelivery, WatchNotice};
 use crate::input::ConnectionId;
-use crate::limits::GATEWAY_LIST_BYTES_MAX;
+use crate::session::call_record::{Api, CallRecord};
 use crate::session::concurrency::{Recipe, RecipeOutput};
-use crate::session::errors::{OK, error_status, status_of};
+use crate::session::errors::{OK, error_status};
+use crate::session::grpc::large_response::{LARGE_RESPONSE_BYTES_MIN, LargeResponse};
 use crate::session::grpc::request::Action;
 use crate::session::grpc::{backup, request, response};
 use crate::session::method::{Held, properties};
@@ -37,53 +38,6 @@ const JSON: &str = "application/json";
 const REQUESTS_MAX: usize = 1_024;
 /// The allowance in a request body for field names and punctuation.
 const BODY_OVERHEAD_BYTES: usize = 64 << 10;
-/// Converting a list to JSON takes about this many times its size in memory.
-const JSON_COPIES: usize = 4;
-
-/// Writes the HTTP response of a gateway call, over HTTP/1 or an HTTP/2 stream.
-pub(crate) trait ResponseWriter {
-    /// Sends a complete response.
-    fn respond(&mut self, status: u16, content_type: &str, body: &[u8]);
-    /// Starts a response of unknown length.
-    fn begin_chunks(&mut self, status: u16, content_type: &str);
-    /// Sends a chunk of the response.
-    fn send_chunk(&mut self, bytes: &[u8]);
-    /// Ends the chunked response.
-    fn end_chunks(&mut self);
-    /// Whether so much output is waiting that no large response may be added.
-    fn is_full(&self) -> bool;
-    /// Whether more requests may follow those of the body.
-    fn is_open_ended(&self) -> bool {
-        false
-    }
-}
-
-impl ResponseWriter for Http1 {
-    fn respond(&mut self, status: u16, content_type: &str, body: &[u8]) {
-        Http1::respond(self, status, content_type, body);
-    }
-
-    fn begin_chunks(&mut self, status: u16, content_type: &str) {
-        Http1::begin_chunks(self, status, content_type);
-    }
-
-    fn send_chunk(&mut self, bytes: &[u8]) {
-        Http1::send_chunk(self, bytes);
-    }
-
-    fn end_chunks(&mut self) {
-        Http1::end_chunks(self);
-    }
-
-    fn is_full(&self) -> bool {
-        // HTTP/1 handles one request at a time, so responses cannot pile up.
-        false
-    }
-
-    fn is_open_ended(&self) -> bool {
-        self.is_upgraded()
-    }
-}
 
 /// Whether `path` is under the gateway's prefixes, whether or not it names a method.
 pub(crate) fn is_path(path: &str) -> bool {
@@ -140,51 +94,6 @@ pub(crate) fn too_large() -> (u16, Vec<u8>) {
     (status::REQUEST_TOO_LARGE.code.http_status(), body)
 }
 
-/// The error to return if an outcome is too large to convert to JSON. A list that cannot be
-/// paginated may be as large as memory allows, and a single value is not limited here.
-fn too_large_for_json(outcome: &Outcome, context: &Context) -> Option<Unavailable> {
-    let size = outcome.size();
-    // Anything that one request can write can be read back.
-    let request_bytes = context.config.clients.max_request_bytes + grpc::MESSAGE_SLACK_BYTES;
-    if !size.is_large_list() || size.bytes <= GATEWAY_LIST_BYTES_MAX.max(request_bytes) {
-        return None;
-    }
-    if is_key_read(outcome) {
-        Some(Unavailable::ResponseTooLarge)
-    } else if size.bytes <= context.memory.limit_bytes() / JSON_COPIES {
-        None
-    } else if let Outcome::Applied(response) = outcome {
-        Some(Unavailable::for_lost_response(response))
-    } else {
-        Some(Unavailable::ResponseTooLarge)
-    }
-}
-
-/// Whether this is the result of a read of keys, which the client can repeat or paginate.
-fn is_key_read(outcome: &Outcome) -> bool {
-    match outcome {
-        Outcome::Range(_) | Outcome::ReadTxn(_) => true,
-        Outcome::Applied(_)
-        | Outcome::LeaseKeepAlive { .. }
-        | Outcome::LeaseTimeToLive(_)
-        | Outcome::LeaseLeases { .. }
-        | Outcome::Status(_)
-        | Outcome::Auth(_)
-        | Outcome::Refused(_)
-        | Outcome::Hash { .. }
-        | Outcome::HashKv(_)
-        | Outcome::Backup(_)
-        | Outcome::AlarmList { .. }
-        | Outcome::MemberList(_)
-        | Outcome::MembersChanged { .. }
-        | Outcome::Done
-        | Outcome::Upgraded(_)
-        | Outcome::NoDowngrade
-        | Outcome::Health(_)
-        | Outcome::Failed(_) => false,
-    }
-}
-
 /// The state of one RPC made through the gateway.
 pub(crate) struct GatewayCall {
     connection: ConnectionId,
@@ -195,12 +104,15 @@ pub(crate) struct GatewayCall {
     method: Method,
     /// The caller's deadline.
     deadline_us: Option<u64>,
-    begun_us: u64,
+    record: CallRecord,
     recipe: Option<Box<Recipe>>,
     /// The number of request messages that have not had a response.
     pending_responses: usize,
     /// Whether the headers of a streaming response have been sent.
     is_begun: bool,
+    backlog: Backlog,
+    /// The status with which the RPC ends once the backlog has been sent.
+    ending: Option<Status>,
     is_over: bool,
     uncredited_bytes: usize,
     /// The next piece of a backup is to be requested once the output has been taken.
@@ -223,10 +135,12 @@ impl GatewayCall {
             claim,
             method,
             deadline_us,
-            begun_us: context.now_us,
+            record: CallRecord::new(Api::Gateway, connection, method, context.now_us),
             recipe: None,
             pending_responses: 0,
             is_begun: false,
+            backlog: Backlog::default(),
+            ending: None,
             is_over: false,
             uncredited_bytes: 0,
             needs_backup_piece: false,
@@ -249,15 +163,15 @@ impl GatewayCall {
         }
     }
 
-    /// Whether few enough requests are outstanding to accept another WebSocket message.
+    /// Whether little enough work is outstanding to accept another WebSocket message.
     pub fn takes_more(&self) -> bool {
-        self.pending_responses < REQUESTS_MAX
+        self.pending_responses < REQUESTS_MAX && self.backlog.is_empty()
     }
 
     fn submit_all(&mut self, body: &[u8], http: &mut dyn ResponseWriter, context: &mut Context) {
         let is_bidi = self.method.kind() == Kind::BidiStream;
         let (mut rest, pending_before) = (body, self.pending_responses);
-        while !self.is_over {
+        while !self.is_ending() {
             if REQUESTS_MAX <= self.pending_responses - pending_before {
                 self.fail(&status::TOO_MANY_REQUESTS, http, context);
                 break;
@@ -275,7 +189,7 @@ impl GatewayCall {
                 }
                 Err(status) => self.fail(&status, http, context),
             }
-            if !self.is_over {
+            if !self.is_ending() {
                 self.submit(&message, http, context);
             }
             if !is_bidi {
@@ -302,6 +216,11 @@ impl GatewayCall {
         self.is_over
     }
 
+    /// Whether the RPC has finished, or only has its backlog left to send.
+    fn is_ending(&self) -> bool {
+        self.is_over || self.ending.is_some()
+    }
+
     /// Whether the caller's deadline has passed.
     pub fn is_late(&self, now_us: u64) -> bool {
         self.deadline_us.is_some_and(|at_us| at_us <= now_us)
@@ -315,11 +234,11 @@ impl GatewayCall {
     fn submit(&mut self, message: &[u8], http: &mut dyn ResponseWriter, context: &mut Context) {
         context.metrics.grpc_received(self.method.id() as usize - 1);
         self.pending_responses += 1;
-        match request::action_of(self.method, message, context) {
+        match request::action_of(message, &mut self.record, context) {
             Ok(Action::Call(call)) => {
                 context.call_as(self.connection, self.number, &self.claim, call);
             }
-            Ok(Action::Respond(message)) => self.send_message(&message, http, context),
+            Ok(Action::Respond(message)) => self.send_message(message, http, context),
             Ok(Action::Recipe(recipe)) => {
                 let recipe = self.recipe.insert(recipe);
                 let request_id = (self.connection, self.number);
@@ -335,10 +254,13 @@ impl GatewayCall {
     /// Handles a response from the replica.
     pub fn on_response(
         &mut self,
-        response: &CallResponse,
+        response: &mut CallResponse,
         http: &mut dyn ResponseWriter,
         context: &mut Context,
     ) {
+        if self.is_ending() {
+            return;
+        }
         if let Some(recipe) = &mut self.recipe {
             let output = recipe.on_response(&response.outcome, context);
             return self.send_recipe_output(output, http, context);
@@ -348,7 +270,7 @@ impl GatewayCall {
         }
         if let Outcome::Backup(Ok(piece)) = &response.outcome {
             backup::for_each_message(piece, context, |message, context| {
-                self.send_message(message, http, context);
+                self.send_message(message.to_vec(), http, context);
             });
             self.needs_backup_piece = piece.checksum.is_none();
             if !self.needs_backup_piece {
@@ -356,16 +278,17 @@ impl GatewayCall {
             }
             return;
         }
-        if let Some(why) = too_large_for_json(&response.outcome, context) {
-            return self.fail(&status_of(why), http, context);
-        }
-        if is_key_read(&response.outcome) && http.is_full() {
-            return self.fail(&status::TOO_MANY_REQUESTS, http, context);
+        self.record.on_outcome(&response.outcome);
+        if let Some(large) = LargeResponse::take_from(self.method, response, context) {
+            let (pieces, charge) = large.into_message();
+            self.record.response_bytes = pieces.size_bytes();
+            let json = JsonPieces::of_pieces(self.method, pieces);
+            return self.send_in_pieces(json, charge, http, context);
         }
         let mut message = Vec::new();
         let responder = context.responder(response.raft_term);
         response::encode(&mut message, &responder, &response.outcome, context);
-        self.send_message(&message, http, context);
+        self.send_message(message, http, context);
         self.pending_responses = self.pending_responses.saturating_sub(1);
         self.end_if_complete(http, context);
     }
@@ -378,14 +301,18 @@ impl GatewayCall {
         http: &mut dyn ResponseWriter,
         context: &mut Context,
     ) {
+        if self.is_ending() {
+            return;
+        }
         self.uncredited_bytes += delivery.size_bytes;
         if self.recipe.is_none() {
             let mut message = Vec::new();
             response::encode_events(&mut message, batch, delivery, context);
-            return self.send_message(&message, http, context);
+            return self.send_message(message, http, context);
         }
         for event in delivery.events(batch) {
-            let Some(recipe) = self.recipe.as_mut().filter(|_| !self.is_over) else { return };
+            let is_ending = self.is_ending();
+            let Some(recipe) = self.recipe.as_mut().filter(|_| !is_ending) else { return };
             let output = recipe.on_event(delivery.watch_id, &event, batch.header_revision, context);
             self.send_recipe_output(output, http, context);
         }
@@ -398,17 +325,23 @@ impl GatewayCall {
         http: &mut dyn ResponseWriter,
         context: &mut Context,
     ) {
+        if self.is_ending() {
+            return;
+        }
         if let Some(recipe) = &mut self.recipe {
             let output = recipe.on_notice(notice.watch_id, notice.kind, context);
             return self.send_recipe_output(output, http, context);
         }
         let mut message = Vec::new();
         response::encode_notice(&mut message, notice, context);
-        self.send_message(&message, http, context);
+        self.send_message(message, http, context);
     }
 
     /// Returns watch credit or requests the next backup piece, after the output has been taken.
     pub fn credit(&mut self, context: &mut Context) {
+        if !self.backlog.is_empty() {
+            return;
+        }
         if std::mem::take(&mut self.needs_backup_piece) && !self.is_over {
             context.call_as(self.connection, self.number, &self.claim, Call::Backup);
         }
@@ -422,7 +355,7 @@ impl GatewayCall {
     pub fn abandon(&self, context: &mut Context) {
         if !self.is_over {
             self.end_at_replica(true, context);
-            context.on_call_ended(self.method, Code::Canceled as u32, self.begun_us);
+            context.on_call_ended(&self.record, &self.claim, &status::CANCELED);
         }
     }
 
@@ -435,26 +368,31 @@ impl GatewayCall {
         match output {
             RecipeOutput::Pending => {}
             RecipeOutput::Message(message) | RecipeOutput::Last(message) => {
-                self.send_message(&message, http, context)
+                self.send_message(message, http, context)
             }
             RecipeOutput::Failure(status) => self.fail(&status, http, context),
         }
     }
 
-    /// Sends a protobuf message as JSON. This finishes a unary RPC.
+    /// Sends a protobuf message as JSON. This ends a unary RPC.
     fn send_message(
         &mut self,
-        message: &[u8],
+        message: Vec<u8>,
         http: &mut dyn ResponseWriter,
         context: &mut Context,
     ) {
+        self.record.response_bytes = message.len();
+        if LARGE_RESPONSE_BYTES_MIN <= message.len() || !self.backlog.is_empty() {
+            let json = JsonPieces::of_message(self.method, message);
+            return self.send_in_pieces(json, Charge::default(), http, context);
+        }
         context.metrics.grpc_sent(self.method.id() as usize - 1);
         let mut body = Vec::new();
         let write = match self.method.kind() {
             Kind::Unary => json::write_response,
             Kind::ServerStream | Kind::BidiStream => json::write_stream_response,
         };
-        write(&mut body, self.method, message).expect("this server encoded the message");
+        write(&mut body, self.method, &message).expect("this server encoded the message");
         if self.method.kind() == Kind::Unary {
             http.respond(200, JSON, &body);
             return self.finish(&OK, context);
@@ -463,8 +401,39 @@ impl GatewayCall {
         http.send_chunk(&body);
     }
 
-    /// Ends the RPC with an error.
+    /// Adds a message to the backlog, and sends as much of that as possible.
+    fn send_in_pieces(
+        &mut self,
+        json: JsonPieces,
+        charge: Charge,
+        http: &mut dyn ResponseWriter,
+        context: &mut Context,
+    ) {
+        context.metrics.grpc_sent(self.method.id() as usize - 1);
+        self.begin_stream(http);
+        self.backlog.push(json, charge, &context.memory);
+        if self.method.kind() == Kind::Unary {
+            self.ending = Some(OK);
+        }
+        self.resume(http, context);
+    }
+
+    /// Sends more of the backlog, after the client has read some output. This may finish the RPC.
+    pub fn resume(&mut self, http: &mut dyn ResponseWriter, context: &mut Context) {
+        self.backlog.send(http, &context.memory);
+        match self.ending.take_if(|_| self.backlog.is_empty()) {
+            Some(status) if status == OK => self.end_stream(http, context),
+            Some(status) => self.fail(&status, http, context),
+            None => {}
+        }
+    }
+
+    /// Ends the RPC with an error, after its backlog.
     pub fn fail(&mut self, status: &Status, http: &mut dyn ResponseWriter, context: &mut Context) {
+        if !self.backlog.is_empty() {
+            self.ending.get_or_insert_with(|| status.clone());
+            return;
+        }
         if self.method.kind() == Kind::Unary {
             refuse(http, status);
             return self.finish(status, context);
@@ -488,6 +457,10 @@ impl GatewayCall {
     }
 
     fn end_stream(&mut self, http: &mut dyn ResponseWriter, context: &mut Context) {
+        if !self.backlog.is_empty() {
+            self.ending.get_or_insert(OK);
+            return;
+        }
         if !self.is_begun {
             // There were no requests, and an empty response has no content type.
             http.begin_chunks(200, "");
@@ -499,7 +472,7 @@ impl GatewayCall {
     fn finish(&mut self, status: &Status, context: &mut Context) {
         self.end_at_replica(*status != OK, context);
         self.is_over = true;
-        context.on_call_ended(self.method, status.code as u32, self.begun_us);
+        context.on_call_ended(&self.record, &self.claim, status);
     }
 
     /// Makes the replica release what it holds for this RPC.

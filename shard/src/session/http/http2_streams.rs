@@ -9,20 +9,22 @@
 use std::collections::BTreeMap;
 
 use api::status;
-use api::status::Status;
 use net::http1::REQUEST_MS_MAX;
-use net::http2::{HttpRequest, StreamId, Transmit};
+use net::http2::{HttpFields, HttpRequest, StreamId, Transmit};
 
-use super::gateway::{self, GatewayCall, GatewayRequest, ResponseWriter};
+use super::access;
+use super::gateway::{self, GatewayCall, GatewayRequest};
 use super::probe::{self, HttpResponse, Probe};
+use super::response_writer::{ResponseWriter, StreamWriter};
 use crate::call::{CallResponse, Unavailable, WatchBatch, WatchDelivery, WatchNotice};
 use crate::input::ConnectionId;
 use crate::session::Context;
+use crate::session::connection::Client;
 use crate::session::errors::DEADLINE_EXCEEDED;
 
-/// The non-gRPC requests of one connection, by stream ID.
+/// The non-gRPC requests of one connection, by stream ID, each with its CORS headers.
 #[derive(Default)]
-pub(crate) struct PlainStreams(BTreeMap<u32, Pending>);
+pub(crate) struct PlainStreams(BTreeMap<u32, (Pending, HttpFields)>);
 
 /// What a stream is waiting for.
 enum Pending {
@@ -45,33 +47,43 @@ impl PlainStreams {
     pub fn begin(
         &mut self,
         transmit: &mut Transmit,
-        (connection, id): (ConnectionId, StreamId),
+        client: (ConnectionId, &Client),
+        id: StreamId,
         request: &HttpRequest<'_>,
         context: &mut Context,
     ) {
-        let [verb, target] = [request.verb, request.path].map(String::from_utf8_lossy);
-        let path = target.split_once('?').map_or(&*target, |(path, _query)| path);
-        if verb == "OPTIONS" {
-            // A CORS preflight request. Every response carries the CORS headers.
-            return transmit.respond(id, 200, "", b"");
+        let [verb, target, host] =
+            [request.verb, request.path, request.host].map(String::from_utf8_lossy);
+        let refusal = access::check_http2(client, context);
+        if let Some(refusal) = refusal.or_else(|| access::check_host(client, &host, context)) {
+            let fields = &HttpFields::default();
+            return respond(&mut StreamWriter { transmit, id, fields }, &refusal);
         }
-        if gateway::is_path(path) && context.config.clients.has_gateway {
+        let fields = context.cors.fields_for(request.origin);
+        let writer = &mut StreamWriter { transmit, id, fields: &fields };
+        let path = target.split_once('?').map_or(&*target, |(path, _query)| path);
+        let pending = if verb == "OPTIONS" {
+            // A CORS preflight request, whose response needs nothing but the CORS headers.
+            return writer.respond(200, "", b"");
+        } else if let Some(refusal) = access::check_path(client, path, context) {
+            return respond(writer, &refusal);
+        } else if gateway::is_path(path) && context.config.clients.has_gateway {
             let HttpRequest { token, timeout, .. } = *request;
             let now_us = context.now_us;
             let request = match GatewayRequest::new(&verb, path, token, timeout, now_us) {
                 Ok(request) => request,
-                Err(status) => return refuse(transmit, id, &status),
+                Err(status) => return gateway::refuse(writer, &status),
             };
             let deadline_us = now_us + REQUEST_MS_MAX * 1_000;
-            let body = Body { request, bytes: Vec::new(), deadline_us };
-            self.0.insert(id.0, Pending::Body(body));
-            return;
-        }
-        let probe = probe::parse(request.verb, request.path).on_client_port();
-        match probe.start((connection, u64::from(id.0)), context) {
-            Some(response) => respond(transmit, id, &response),
-            None => drop(self.0.insert(id.0, Pending::Probe(probe))),
-        }
+            Pending::Body(Body { request, bytes: Vec::new(), deadline_us })
+        } else {
+            let probe = probe::parse(request.verb, request.path);
+            match probe.start((client.0, u64::from(id.0)), context) {
+                Some(response) => return respond(writer, &response),
+                None => Pending::Probe(probe),
+            }
+        };
+        self.0.insert(id.0, (pending, fields));
     }
 
     /// Handles a piece of a request body. The last piece starts the call.
@@ -83,28 +95,29 @@ impl PlainStreams {
         context: &mut Context,
     ) {
         // A probe's body is ignored.
-        let Some(Pending::Body(body)) = self.0.get_mut(&id.0) else { return };
+        let Some((Pending::Body(body), fields)) = self.0.get_mut(&id.0) else { return };
+        let fields = fields.clone();
+        let writer = &mut StreamWriter { transmit, id, fields: &fields };
         if gateway::body_size_bytes_max(context) < body.bytes.len() + piece.len() {
             self.forget(id.0, context);
-            return refuse(transmit, id, &status::REQUEST_TOO_LARGE);
+            return gateway::refuse(writer, &status::REQUEST_TOO_LARGE);
         }
         if !context.reserve_input(piece.len()) {
             self.forget(id.0, context);
-            return transmit.respond(id, 503, "", b"");
+            return writer.respond(503, "", b"");
         }
         body.bytes.extend_from_slice(piece);
         if !ends {
             return;
         }
-        let Some(Pending::Body(body)) = self.0.remove(&id.0) else {
+        let Some((Pending::Body(body), _)) = self.0.remove(&id.0) else {
             unreachable!("the body was found above")
         };
         context.release_input(body.bytes.len());
         let request_id = (connection, u64::from(id.0));
-        let writer = &mut StreamWriter { transmit, id };
         let call = GatewayCall::begin(body.request, &body.bytes, request_id, writer, context);
         if !call.is_over() {
-            self.0.insert(id.0, Pending::Call(Box::new(call)));
+            self.0.insert(id.0, (Pending::Call(Box::new(call)), fields));
         }
     }
 
@@ -112,12 +125,13 @@ impl PlainStreams {
     pub fn on_response(
         &mut self,
         transmit: &mut Transmit,
-        response: &CallResponse,
+        response: &mut CallResponse,
         context: &mut Context,
     ) {
         let id = response.origin.stream as u32;
-        if let Some(Pending::Probe(probe)) = self.0.get(&id) {
-            respond(transmit, StreamId(id), &probe.response_from(response, context));
+        if let Some((Pending::Probe(probe), fields)) = self.0.get(&id) {
+            let writer = &mut StreamWriter { transmit, id: StreamId(id), fields };
+            respond(writer, &probe.response_from(response, context));
             self.0.remove(&id);
             return;
         }
@@ -153,21 +167,21 @@ impl PlainStreams {
     }
 
     /// Resumes a gateway call whose stream is no longer congested.
-    pub fn on_writable(&mut self, id: u32, context: &mut Context) {
-        if let Some(Pending::Call(call)) = self.0.get_mut(&id) {
-            call.credit(context);
-        }
+    pub fn on_writable(&mut self, transmit: &mut Transmit, id: u32, context: &mut Context) {
+        self.with_call(transmit, id, context, GatewayCall::resume);
     }
 
     /// Sends the rendered metrics on every stream that requested them.
     pub fn on_metrics(&mut self, transmit: &mut Transmit, text: Vec<u8>) {
         let response = probe::metrics_response(text);
-        self.0.retain(|id, pending| {
+        self.0.retain(|id, (pending, fields)| {
             let wants_metrics = matches!(pending, Pending::Probe(Probe::Metrics));
-            if wants_metrics && transmit.is_full() {
-                transmit.respond(StreamId(*id), 503, "", b"");
+            let is_full = transmit.is_full();
+            let writer = &mut StreamWriter { transmit, id: StreamId(*id), fields };
+            if wants_metrics && is_full {
+                writer.respond(503, "", b"");
             } else if wants_metrics {
-                respond(transmit, StreamId(*id), &response);
+                respond(writer, &response);
             }
             !wants_metrics
         });
@@ -175,37 +189,37 @@ impl PlainStreams {
 
     /// Times out incomplete bodies and calls whose deadline has passed.
     pub fn tick(&mut self, transmit: &mut Transmit, context: &mut Context) {
-        let now_us = context.now_us;
-        let is_late = |pending: &Pending| matches!(pending, Pending::Body(body) if body.deadline_us <= now_us);
-        let late = self.0.iter().filter(|(_, pending)| is_late(pending));
-        for id in late.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.forget(id, context);
-            refuse(transmit, StreamId(id), &DEADLINE_EXCEEDED);
-        }
-        let is_late =
-            |pending: &Pending| matches!(pending, Pending::Call(call) if call.is_late(now_us));
-        let late = self.0.iter().filter(|(_, pending)| is_late(pending));
-        for id in late.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.with_call(transmit, id, context, |call, writer, context| {
-                call.fail(&DEADLINE_EXCEEDED, writer, context);
-            });
-        }
+        self.0.retain(|id, (pending, fields)| {
+            let writer = &mut StreamWriter { transmit, id: StreamId(*id), fields };
+            match pending {
+                Pending::Body(body) if body.deadline_us <= context.now_us => {
+                    context.release_input(body.bytes.len());
+                    gateway::refuse(writer, &DEADLINE_EXCEEDED);
+                    false
+                }
+                Pending::Call(call) if call.is_late(context.now_us) => {
+                    call.fail(&DEADLINE_EXCEEDED, writer, context);
+                    !call.is_over()
+                }
+                Pending::Body(_) | Pending::Call(_) | Pending::Probe(_) => true,
+            }
+        });
     }
 
     /// Fails all requests because the member is shutting down.
     pub fn end_all(&mut self, transmit: &mut Transmit, context: &mut Context) {
-        for (id, pending) in std::mem::take(&mut self.0) {
-            let id = StreamId(id);
+        for (id, (pending, fields)) in std::mem::take(&mut self.0) {
+            let writer = &mut StreamWriter { transmit, id: StreamId(id), fields: &fields };
             match pending {
-                Pending::Probe(_) => {
-                    respond(transmit, id, &probe::failed_response(Unavailable::Stopped));
-                }
+                Pending::Probe(_) => respond(writer, &probe::failed_response(Unavailable::Stopped)),
                 Pending::Body(body) => {
                     context.release_input(body.bytes.len());
-                    refuse(transmit, id, &status::STOPPED);
+                    gateway::refuse(writer, &status::STOPPED);
                 }
                 Pending::Call(mut call) => {
-                    call.fail(&status::STOPPED, &mut StreamWriter { transmit, id }, context);
+                    call.fail(&status::STOPPED, writer, context);
+                    // A call in the middle of a large response ends with the connection.
+                    call.abandon(context);
                 }
             }
         }
@@ -214,9 +228,9 @@ impl PlainStreams {
     /// Drops a request that the client canceled or the server refused.
     pub fn forget(&mut self, id: u32, context: &mut Context) {
         match self.0.remove(&id) {
-            Some(Pending::Body(body)) => context.release_input(body.bytes.len()),
-            Some(Pending::Call(call)) => call.abandon(context),
-            Some(Pending::Probe(_)) | None => {}
+            Some((Pending::Body(body), _)) => context.release_input(body.bytes.len()),
+            Some((Pending::Call(call), _)) => call.abandon(context),
+            Some((Pending::Probe(_), _)) | None => {}
         }
     }
 
@@ -235,8 +249,8 @@ impl PlainStreams {
         context: &mut Context,
         work: impl FnOnce(&mut GatewayCall, &mut dyn ResponseWriter, &mut Context),
     ) {
-        let Some(Pending::Call(call)) = self.0.get_mut(&id) else { return };
-        work(call, &mut StreamWriter { transmit, id: StreamId(id) }, context);
+        let Some((Pending::Call(call), fields)) = self.0.get_mut(&id) else { return };
+        work(call, &mut StreamWriter { transmit, id: StreamId(id), fields }, context);
         if call.is_over() {
             self.0.remove(&id);
         } else if !transmit.congested(StreamId(id)) {
@@ -245,39 +259,6 @@ impl PlainStreams {
     }
 }
 
-fn respond(transmit: &mut Transmit, id: StreamId, response: &HttpResponse) {
-    transmit.respond(id, response.status, response.content_type, &response.body);
-}
-
-/// Sends an error for a gateway request whose call has not started.
-fn refuse(transmit: &mut Transmit, id: StreamId, status: &Status) {
-    gateway::refuse(&mut StreamWriter { transmit, id }, status);
-}
-
-/// Writes the response on one HTTP/2 stream.
-struct StreamWriter<'a> {
-    transmit: &'a mut Transmit,
-    id: StreamId,
-}
-
-impl ResponseWriter for StreamWriter<'_> {
-    fn respond(&mut self, status: u16, content_type: &str, body: &[u8]) {
-        self.transmit.respond(self.id, status, content_type, body);
-    }
-
-    fn begin_chunks(&mut self, status: u16, content_type: &str) {
-        self.transmit.begin_body(self.id, status, content_type);
-    }
-
-    fn send_chunk(&mut self, bytes: &[u8]) {
-        self.transmit.send_body(self.id, bytes);
-    }
-
-    fn end_chunks(&mut self) {
-        self.transmit.end_body(self.id);
-    }
-
-    fn is_full(&self) -> bool {
-        self.transmit.is_full()
-    }
+fn respond(writer: &mut StreamWriter<'_>, response: &HttpResponse) {
+    writer.respond(response.status, response.content_type, &response.body);
 }

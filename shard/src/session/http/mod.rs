@@ -5,17 +5,21 @@
 //! - Requests are handled one at a time, so responses are in request order.
 //! - A WebSocket carries one RPC. It closes when the RPC ends, and closing it ends the RPC.
 
+mod access;
 pub(crate) mod gateway;
 pub(crate) mod http2_streams;
 pub(crate) mod probe;
+mod response_writer;
 
 use api::status::{STOPPED, Status};
-use gateway::{GatewayCall, GatewayRequest, ResponseWriter};
+use gateway::{GatewayCall, GatewayRequest};
 use net::grpc::metadata::{decode_timeout, strip_bearer};
-use net::http1::{BodyLimit, Http1, HttpFields};
+use net::http1::{BodyLimit, Http1};
 use probe::{HttpResponse, Probe};
+use response_writer::ResponseWriter;
 
 use super::Context;
+use super::connection::Client;
 use super::errors::DEADLINE_EXCEEDED;
 use crate::call::{CallResponse, WatchBatch, WatchDelivery, WatchNotice};
 use crate::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER};
@@ -27,10 +31,7 @@ const UNCHARGED_SIZE_BYTES: usize = 8 << 10;
 /// The state of one HTTP/1 connection.
 pub(super) struct HttpSession {
     http: Http1,
-    /// The peer port serves only `/members` and `/version`.
-    is_peers_port: bool,
-    /// Only the client port serves the gateway.
-    is_clients_port: bool,
+    client: Client,
     /// The bytes reserved from the core's input budget.
     reserved_bytes: usize,
     /// The request in progress.
@@ -48,22 +49,14 @@ enum Pending {
 }
 
 impl HttpSession {
-    pub fn new(listener: ListenerKind, context: &Context) -> HttpSession {
-        let is_peers_port = listener == ListenerKind::Peer;
-        let fields = if is_peers_port { &[][..] } else { CORS_FIELDS };
-        let mut http = Http1::with_fields(fields);
-        if listener == ListenerKind::Client {
+    pub fn new(client: Client, context: &Context) -> HttpSession {
+        let mut http = Http1::new();
+        if client.port == ListenerKind::Client {
+            http = Http1::with_cors(context.cors.clone());
             let size_bytes_max = gateway::body_size_bytes_max(context);
             http.set_body_limit(BodyLimit { size_bytes_max, refusal: gateway::too_large() });
         }
-        HttpSession {
-            http,
-            is_peers_port,
-            is_clients_port: listener == ListenerKind::Client,
-            reserved_bytes: 0,
-            pending: None,
-            number: 0,
-        }
+        HttpSession { http, client, reserved_bytes: 0, pending: None, number: 0 }
     }
 
     pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) {
@@ -119,14 +112,19 @@ impl HttpSession {
         while self.pending.is_none() {
             let Some(request) = self.http.next_request() else { return };
             self.number += 1;
-            if request.verb == "OPTIONS" && !self.is_peers_port {
-                // A CORS preflight request. Every response carries the CORS headers.
+            let client = (connection, &self.client);
+            if let Some(refusal) = access::check_host(client, request.host, context) {
+                self.http.omit_cors();
+                self.respond(&refusal);
+                continue;
+            } else if request.verb == "OPTIONS" && self.client.port == ListenerKind::Client {
+                // A CORS preflight request, whose response needs nothing but the CORS headers.
                 self.http.respond(200, "", b"");
                 continue;
-            } else if gateway::is_path(request.path)
-                && self.is_clients_port
-                && context.config.clients.has_gateway
-            {
+            } else if let Some(refusal) = access::check_path(client, request.path, context) {
+                self.respond(&refusal);
+                continue;
+            } else if gateway::is_path(request.path) && context.config.clients.has_gateway {
                 let timeout =
                     Some(request.timeout.as_bytes()).filter(|timeout| !timeout.is_empty());
                 let parsed = GatewayRequest::new(
@@ -148,8 +146,8 @@ impl HttpSession {
                 query => format!("{}?{query}", request.path),
             };
             let probe = probe::parse(request.verb.as_bytes(), target.as_bytes());
-            let probe =
-                if self.is_peers_port { probe.on_peer_port() } else { probe.on_client_port() };
+            let is_peer_port = self.client.port == ListenerKind::Peer;
+            let probe = if is_peer_port { probe.on_peer_port() } else { probe };
             match probe.start((connection, self.number), context) {
                 Some(http_response) => self.respond(&http_response),
                 None => self.pending = Some(Pending::Probe(probe)),
@@ -239,7 +237,7 @@ impl HttpSession {
     }
 
     #[inline(never)]
-    pub fn on_response(&mut self, response: &CallResponse, context: &mut Context) {
+    pub fn on_response(&mut self, response: &mut CallResponse, context: &mut Context) {
         if response.origin.stream != self.number {
             return;
         }
@@ -276,9 +274,10 @@ impl HttpSession {
     pub fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {
         let bytes = std::mem::take(self.http.output());
         if !bytes.is_empty() {
-            if let Some(Pending::Gateway(call)) = &mut self.pending {
+            self.with_call((connection, self.number), context, |call, http, context| {
+                call.resume(http, context);
                 call.credit(context);
-            }
+            });
             // Pipelined requests may have been waiting for the output to drain.
             self.run(connection, context);
             self.reserve(context);
@@ -341,10 +340,3 @@ impl HttpSession {
         self.http.respond(http_response.status, http_response.content_type, &http_response.body);
     }
 }
-
-/// etcd's CORS headers, which allow any origin.
-pub(super) const CORS_FIELDS: HttpFields = &[
-    ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
-    ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
-    ("Access-Control-Allow-Origin", "*"),
-];

@@ -59,7 +59,7 @@ pub struct HttpResponse {
     pub body: Vec<u8>,
 }
 
-const TEXT: &str = "text/plain; charset=utf-8";
+pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 const LIVEZ: [&str; 1] = ["serializable_read"];
 const READYZ: [&str; 4] =
@@ -113,11 +113,6 @@ fn checks_of(path: &str) -> Option<Vec<&'static str>> {
 }
 
 impl Probe {
-    /// Hides `/members`, which the client port does not serve.
-    pub fn on_client_port(self) -> Probe {
-        if self == Probe::Members { Probe::NotFound } else { self }
-    }
-
     /// Hides everything except `/members` and `/version`, which are all that the peer port serves.
     pub fn on_peer_port(self) -> Probe {
         match self {

@@ -1,1 +1,9 @@
-//! Tests the rules of the client port for origins, hosts, pings and large responses.
+//! Tests what clients meet on a member's ports: the rules for origins, hosts and pings, large
+//! responses from the JSON gateway, refusals at the wrong port, and the log lines about requests.
+
+mod access;
+mod clients;
+mod large_responses;
+mod pings;
+mod request_lines;
+mod wrong_port;

@@ -1,0 +1,175 @@
+//! Collects the log lines about what clients do: slow requests, failed logins, and connections or
+//! requests that are refused because a client is misconfigured.
+//!
+//! Invariants:
+//! - Every line names the client's address, if the I/O layer has reported it.
+//! - Each kind of line has a rate limit of its own, and the next line says how many were left out.
+
+use std::collections::BTreeMap;
+
+use api::status::{AUTH_FAILED, NO_PASSWORD_USER, PASSWORD_TOO_LONG, Status};
+use net::etcd::method::Kind;
+use serde_json::json;
+
+use super::by_connection::ByConnection;
+use super::call_record::CallRecord;
+use super::method::properties;
+use crate::call::{Claim, SlowCall};
+use crate::effect::Effects;
+use crate::input::ConnectionId;
+use crate::log_limiter::LogLimiter;
+
+/// The least time between two lines about the same refusal. A misconfigured client retries for as
+/// long as it runs.
+const REFUSAL_INTERVAL_US: u64 = 10_000_000;
+
+type Fields = Vec<(&'static str, serde_json::Value)>;
+
+/// The lines of one core that have not been logged yet.
+#[derive(Default)]
+pub(crate) struct ClientLog {
+    /// The address of each session's client.
+    remotes: ByConnection<String>,
+    slow_calls: Vec<SlowCall>,
+    slow_limiter: LogLimiter,
+    warnings: Vec<(&'static str, Fields)>,
+    login_limiter: LogLimiter,
+    /// By the text of the refusal, which clients cannot choose.
+    refusals: BTreeMap<String, Refusals>,
+}
+
+#[derive(Default)]
+struct Refusals {
+    next_line_us: u64,
+    left_out: u64,
+}
+
+impl ClientLog {
+    pub fn on_described(&mut self, connection: ConnectionId, remote: String) {
+        self.remotes.insert(connection, remote);
+    }
+
+    pub fn on_closed(&mut self, connection: ConnectionId) {
+        self.remotes.remove(&connection);
+    }
+
+    /// Queues etcd's "request stats" line, unless the method is expected to take long.
+    #[cold]
+    #[inline(never)]
+    pub fn on_slow_call(&mut self, call: &CallRecord, claim: &Claim, status: &Status, now_us: u64) {
+        if properties(call.method).may_block || call.method.kind() != Kind::Unary {
+            return;
+        }
+        let Some(left_out) = self.slow_limiter.take(now_us) else { return };
+        let spent_us = now_us - call.begun_us;
+        let spent = format!("{}.{:03}ms", spent_us / 1000, spent_us % 1000);
+        let mut fields = vec![
+            ("time spent", json!(spent)),
+            ("api", json!(call.api_name())),
+            ("code", json!(status.code as u32)),
+        ];
+        fields.extend(call.fields());
+        let fields = self.complete(fields, call.connection, left_out);
+        self.slow_calls.push(SlowCall { claim: claim.clone(), fields });
+    }
+
+    /// Queues a line if a login ended because its credentials are wrong.
+    #[cold]
+    #[inline(never)]
+    pub fn on_login_ended(&mut self, call: &CallRecord, status: &Status, now_us: u64) {
+        if ![AUTH_FAILED, NO_PASSWORD_USER, PASSWORD_TOO_LONG].contains(status) {
+            return;
+        }
+        let Some(left_out) = self.login_limiter.take(now_us) else { return };
+        let fields = vec![
+            ("user", json!(call.login_user())),
+            ("api", json!(call.api_name())),
+            ("error", json!(status.message)),
+        ];
+        let fields = self.complete(fields, call.connection, left_out);
+        self.warnings.push(("invalid authentication was requested", fields));
+    }
+
+    /// Queues a line about a misconfigured client. `reason` must not quote the client; `details`
+    /// may.
+    #[cold]
+    #[inline(never)]
+    pub fn on_refused(
+        &mut self,
+        connection: ConnectionId,
+        (message, reason): (&'static str, &str),
+        mut details: Fields,
+        now_us: u64,
+    ) {
+        let refusals = self.refusals.entry(reason.to_owned()).or_default();
+        if now_us < refusals.next_line_us {
+            refusals.left_out += 1;
+            return;
+        }
+        refusals.next_line_us = now_us + REFUSAL_INTERVAL_US;
+        let left_out = std::mem::take(&mut refusals.left_out);
+        details.push(("reason", json!(reason)));
+        let fields = self.complete(details, connection, left_out);
+        self.warnings.push((message, fields));
+    }
+
+    /// Adds the fields that every line has.
+    fn complete(&self, mut fields: Fields, connection: ConnectionId, left_out: u64) -> Fields {
+        if let Some(remote) = self.remotes.get(&connection) {
+            fields.insert(0, ("remote", json!(remote)));
+        }
+        if 0 < left_out {
+            fields.push(("left-out", json!(left_out)));
+        }
+        fields
+    }
+
+    /// Whether no line is pending.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.slow_calls.is_empty() && self.warnings.is_empty()
+    }
+
+    /// Emits the pending lines, except those of slow calls. It returns those, because only the
+    /// replica knows the user of a token.
+    pub fn flush(&mut self, fx: &mut Effects) -> Vec<SlowCall> {
+        for (message, fields) in self.warnings.drain(..) {
+            fx.warn(message, fields);
+        }
+        std::mem::take(&mut self.slow_calls)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use net::etcd::method::Method;
+
+    use super::*;
+    use crate::session::call_record::Api;
+    use crate::session::errors::OK;
+
+    #[test]
+    fn only_unary_calls_that_should_not_block_are_logged() {
+        let mut log = ClientLog::default();
+        for method in [Method::Put, Method::Lock, Method::Watch] {
+            let call = CallRecord::new(Api::Grpc, ConnectionId(1), method, 1_000);
+            log.on_slow_call(&call, &Claim::Anonymous, &OK, 301_020);
+        }
+        let [slow] = &log.slow_calls[..] else { panic!("{:?}", log.slow_calls) };
+        assert!(slow.fields.contains(&("time spent", json!("300.020ms"))));
+        assert!(slow.fields.contains(&("response type", json!("/etcdserverpb.KV/Put"))));
+    }
+
+    #[test]
+    fn a_repeated_refusal_is_counted_and_hides_no_other() {
+        let mut log = ClientLog::default();
+        for (reason, now_us) in [("a", 0), ("a", 1), ("b", 2), ("a", 3), ("a", REFUSAL_INTERVAL_US)]
+        {
+            log.on_refused(ConnectionId(1), ("refused", reason), Vec::new(), now_us);
+        }
+        let lines: Vec<_> = log.warnings.into_iter().map(|(_, fields)| fields).collect();
+        let reason = |text| ("reason", json!(text));
+        let again = vec![reason("a"), ("left-out", json!(2))];
+        assert_eq!(lines, [vec![reason("a")], vec![reason("b")], again]);
+    }
+}
