@@ -10,6 +10,7 @@ const CHECK: &str = "log lines";
 /// The beginnings of expected warnings, each with the fault that may cause it.
 const EXPECTED: &[(Cause, &str)] = &[
     (Cause::LostBytes, "closing a peer connection after a protocol error"),
+    (Cause::LostBytes, "a peer URL does not lead to a corestone peer port"),
     (Cause::Rot, "the WAL is corrupt"),
     (Cause::Rot, "a page that the start needs is corrupt"),
     (Cause::Rot, "the store is lost"),
@@ -17,6 +18,8 @@ const EXPECTED: &[(Cause, &str)] = &[
     (Cause::Rot, "re-seeded this member from another member's snapshot; check this disk"),
     (Cause::Rot, "the installed snapshot"),
     (Cause::Divergence, "re-seeding the store: it differs"),
+    (Cause::Divergence, "alarm raised"),
+    (Cause::Divergence, "an alarm is still raised"),
     // Other checkers verify that these are served in the end.
     (Cause::Rot, "no other member supplied a corrupt page; applying"),
     (Cause::Rot, "no other member supplied a corrupt page"),
@@ -56,6 +59,8 @@ pub fn is_about_lost_peer(message: &str) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Cause {
+    /// Any fault that can stop, stall or disconnect a member.
+    Disruption,
     /// Bytes are dropped from the middle of a connection.
     LostBytes,
     /// Data on a disk is corrupted.
@@ -113,7 +118,8 @@ fn check_with(
     if is_outvoted {
         return Ok(());
     }
-    if level == LogLevel::Warn && (is_turned_away || expected.iter().any(is_expected)) {
+    let is_lost = causes.contains(&Cause::Disruption) && is_about_lost_peer(message);
+    if level == LogLevel::Warn && (is_turned_away || is_lost || expected.iter().any(is_expected)) {
         return Ok(());
     }
     Err(Violation::new(CHECK, format!("member {member}: {level:?} {message} {fields:?}")))
@@ -133,6 +139,8 @@ mod tests {
         check_line(LogLevel::Warn, "anything", &[Cause::LostBytes]).expect_err("unexpected");
         check_line(LogLevel::Warn, "peer 2 is gone", &[Cause::LostBytes]).expect("expected");
         check_line(LogLevel::Warn, "peer 2 is gone", &[]).expect_err("no fault explains it");
+        check_line(LogLevel::Warn, "peer became inactive", &[Cause::Disruption]).expect("expected");
+        check_line(LogLevel::Warn, "peer became inactive", &[]).expect_err("a false alarm");
         let turned_away = |reason: &str| {
             let fields = [("reason", reason.into())];
             let line = ("refused a peer's connection", &fields[..]);

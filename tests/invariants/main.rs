@@ -20,6 +20,7 @@ mod group;
 mod keyspaces;
 mod lease_expiry;
 mod listed;
+mod logs;
 mod membership;
 mod misdirected_writes;
 mod page_repair;

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::link::{Link, Phase};
 use super::peer::{Dialing, Peer};
+use super::reachability::Failure;
 use super::{LINKS_MAX, PeerEvent, Peers};
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, DialFailure, DialId};
@@ -69,7 +70,10 @@ impl Peers {
             }
         }
         for connection in overdue {
-            self.close(connection, fx);
+            let reason = "the other end accepted the connection, but did not respond to the \
+                          handshake; it is stalled or still starting, or it is an etcd member, and \
+                          etcd cannot be a peer of corestone";
+            self.close_because(connection, reason, fx);
         }
     }
 
@@ -138,6 +142,12 @@ impl Peers {
         let peer = self.peers.get_mut(&member).expect("a dialed member is known");
         assert!(peer.dialing == Some(Dialing::Dial(dial)));
         peer.dialing = None;
+        peer.reachability.on_failure(Failure::Dial(match failure {
+            DialFailure::Refused => "connection refused: no process listens at the peer's URL",
+            DialFailure::Unreachable => {
+                "the peer's host is unreachable, or its name does not resolve"
+            }
+        }));
         match failure {
             DialFailure::Refused => self.on_dial_rejected(member),
             // An unreachable peer may still be running, so the election timeout decides.

@@ -20,6 +20,8 @@ use serde_json::json;
 
 use super::link::{Link, Phase};
 use super::peer::{Dialing, Peer, PeerIdentity, encode_peer_record};
+use super::reachability::Failure;
+use super::warnings::Refuser;
 use super::{HandshakeContext, PeerEvent, Peers};
 use crate::effect::{Effect, Effects, hex_id};
 use crate::input::ConnectionId;
@@ -48,7 +50,7 @@ impl Peers {
             Event::Refused(refusal) => self.on_refused(connection, refusal, fx),
             Event::Message { group, message } if group != self.group || !link.expects(&message) => {
                 self.warn_of_unexpected_message(connection, group, &message, fx);
-                self.close(connection, fx);
+                self.close_because(connection, "the peer sent an unexpected message", fx);
             }
             Event::Message { group, message } => match &mut link.phase {
                 Phase::Recording { held, .. } => held.push(Event::Message { group, message }),
@@ -78,10 +80,9 @@ impl Peers {
         if link.is_dialed && is_other {
             // Another member listens at that address, or it responded for another purpose.
             let refusal = Refusal::WrongMember { member_id: hello.from_member };
-            let message = "a different member responded at a peer's URL; check the peer URLs in \
-                           the member list";
-            self.log_refusal_once(message, hello.from_member, refusal, fx);
-            return self.close(connection, fx);
+            let dialed = link.member.expect("a dialed link has its member");
+            self.log_refusal(dialed, Refuser::Peer, refusal, fx);
+            return self.close_because(connection, "the peer's URL leads to another member", fx);
         }
         let checked = self.check_hello(&hello, context);
         if let Err(refusal) =
@@ -139,7 +140,7 @@ impl Peers {
         };
         let earlier = self.links.iter().filter(is_earlier).map(|(id, _)| *id);
         for connection in earlier.collect::<Vec<_>>() {
-            self.close(connection, fx);
+            self.close_because(connection, "the peer has restarted", fx);
         }
     }
 
@@ -161,7 +162,7 @@ impl Peers {
         ];
         let warning = "closing a peer connection that carried an unexpected message; check that \
                        the peer runs a supported release";
-        self.warn(warning, fields, fx);
+        self.warnings.warn(self.now_us, warning, fields, fx);
     }
 
     /// Decides whether to refuse a hello. The main reasons are:
@@ -294,11 +295,11 @@ impl Peers {
         peer.link = Some(connection);
         peer.is_link_lost = false;
         peer.backoff_us = 0;
-        peer.last_logged_refusal = None;
+        peer.reachability.on_connected(&hello.name);
+        self.warnings.forget(member);
         let Hello { witnessed: watermark, cluster_version_max, .. } = *hello;
         self.events.push(PeerEvent::Witnessed { member, watermark });
         self.events.push(PeerEvent::Opened { member, cluster_version_max });
-        fx.info("established a connection with a peer", vec![("remote-peer-id", hex_id(member))]);
     }
 
     /// Whether a new connection to `member` replaces the open one. Both sides apply the same rule:
@@ -331,7 +332,8 @@ impl Peers {
         refusal: Refusal,
         fx: &mut Effects,
     ) {
-        self.log_refusal_once("refused a peer's connection", hello.from_member, refusal, fx);
+        let is_member = self.peers.get(&hello.from_member).is_some_and(|peer| peer.is_member);
+        self.log_refusal(hello.from_member, Refuser::Local { is_member }, refusal, fx);
         let link = self.links.get_mut(&connection).expect("the link received the hello");
         link.member = None;
         if !link.is_dialed {
@@ -370,52 +372,16 @@ impl Peers {
             }
             _ => {}
         }
-        self.log_refusal_once("a peer refused the connection", member, refusal, fx);
+        self.log_refusal(member, Refuser::Peer, refusal, fx);
         self.close(connection, fx);
     }
 
-    /// Logs a refusal, unless the last one logged for this peer had the same reason.
-    fn log_refusal_once(&mut self, message: &str, member: u64, refusal: Refusal, fx: &mut Effects) {
-        let last = self.peers.get(&member).and_then(|peer| peer.last_logged_refusal);
-        if last != Some(refusal)
-            && self.log_refusal(message, member, refusal, fx)
-            && let Some(peer) = self.peers.get_mut(&member)
-        {
-            peer.last_logged_refusal = Some(refusal);
+    /// Logs a refusal, and keeps it as the reason why the peer is not connected.
+    fn log_refusal(&mut self, member: u64, refuser: Refuser, refusal: Refusal, fx: &mut Effects) {
+        let refused = (refuser, refusal);
+        let error = self.warnings.on_refusal(self.now_us, &self.own_hello, member, refused, fx);
+        if let (Some(error), Some(peer)) = (error, self.peers.get_mut(&member)) {
+            peer.reachability.on_failure(Failure::Handshake(error));
         }
-    }
-
-    /// Logs a refusal. Returns false if the rate limit suppressed the line.
-    fn log_refusal(
-        &mut self,
-        message: &str,
-        member: u64,
-        refusal: Refusal,
-        fx: &mut Effects,
-    ) -> bool {
-        let mut fields =
-            vec![("remote-peer-id", hex_id(member)), ("reason", json!(format!("{refusal:?}")))];
-        fields.extend(remedy(refusal).map(|remedy| ("remedy", json!(remedy))));
-        if !matches!(refusal, Refusal::Busy | Refusal::SelfConnection) {
-            return self.warn(message, fields, fx);
-        }
-        fx.debug(message, fields);
-        true
-    }
-}
-
-/// What an operator can do about a refusal.
-fn remedy(refusal: Refusal) -> Option<&'static str> {
-    match refusal {
-        Refusal::DataDirectory | Refusal::Incarnation { .. } => Some(
-            "the refused member's data directory was replaced; remove that member, add it again \
-             and start it with an empty data directory",
-        ),
-        Refusal::Epoch { .. } => Some(
-            "one of the two members was restarted with --force-new-cluster; add the other to that \
-             cluster as a new member with an empty data directory",
-        ),
-        Refusal::Version { .. } => Some("upgrade the member that runs the older release"),
-        _ => None,
     }
 }

@@ -24,6 +24,8 @@ pub(super) struct Link {
     pub opened_us: u64,
     pub received_us: u64,
     pub unsent_bytes: usize,
+    /// Why this member closes the connection, for the log.
+    pub close_reason: Option<&'static str>,
 }
 
 #[derive(Debug)]
@@ -62,6 +64,7 @@ impl Link {
             opened_us: now_us,
             received_us: now_us,
             unsent_bytes: 0,
+            close_reason: None,
         }
     }
 
@@ -75,6 +78,7 @@ impl Link {
             opened_us: now_us,
             received_us: now_us,
             unsent_bytes: 0,
+            close_reason: None,
         }
     }
 

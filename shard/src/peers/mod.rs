@@ -21,8 +21,10 @@ mod event;
 mod handshake;
 mod link;
 mod peer;
+mod reachability;
 mod traffic;
 mod transport;
+mod warnings;
 
 use std::collections::BTreeMap;
 
@@ -32,13 +34,13 @@ pub(crate) use event::PeerEvent;
 use link::Link;
 use net::peer::{Event, Hello, Purpose, Watermark};
 use peer::{Dialing, Peer, decode_peer_record, encode_peer_record};
-use serde_json::json;
+use reachability::{Failure, Observation};
 use traffic::{ROUND_TRIP_US_MAX, TimedHeartbeat};
+use warnings::Warnings;
 
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId, DialId};
-use crate::log_limiter::LogLimiter;
 use crate::metrics::Metrics;
 use crate::metrics::peer::PeerScalar;
 use crate::wal::ShardWal;
@@ -82,8 +84,7 @@ pub(crate) struct Peers {
     is_metadata_lost: bool,
     /// The member list changed since metrics were last published.
     have_members_changed: bool,
-    /// Limits the log lines that any host with access to the peer port can cause.
-    log_limiter: LogLimiter,
+    warnings: Warnings,
     random: Random,
     now_us: u64,
 }
@@ -135,7 +136,7 @@ impl Peers {
             received: Vec::new(),
             is_metadata_lost,
             have_members_changed: false,
-            log_limiter: LogLimiter::default(),
+            warnings: Warnings::new(!config.follows_default()),
             random: Random::new(config.seed ^ 0x7065_6572),
             now_us: 0,
         }
@@ -276,19 +277,30 @@ impl Peers {
         }
     }
 
-    /// Logs a warning, subject to the rate limit. Returns false if the line was suppressed.
-    fn warn(
-        &mut self,
-        message: &str,
-        mut fields: Vec<(&'static str, serde_json::Value)>,
-        fx: &mut Effects,
-    ) -> bool {
-        let Some(suppressed) = self.log_limiter.take(self.now_us) else { return false };
-        if 0 < suppressed {
-            fields.push(("left-out", json!(suppressed)));
+    /// Logs the peers that were lost or are back. `silence_us_max` gives the longest normal silence
+    /// of a peer with which heartbeats are exchanged.
+    pub fn review(&mut self, silence_us_max: impl Fn(u64) -> Option<u64>, fx: &mut Effects) {
+        for (member, peer) in &mut self.peers {
+            let link = peer.link.map(|connection| &self.links[&connection]);
+            let seen = Observation {
+                now_us: self.now_us,
+                own_id: self.own_hello.from_member,
+                peer_id: *member,
+                urls: &peer.urls,
+                is_member: peer.is_member,
+                received_us: link.map(|link| link.received_us.max(link.opened_us)),
+                silence_us_max: silence_us_max(*member),
+            };
+            peer.reachability.review(&seen, fx);
         }
-        fx.warn(message, fields);
-        true
+    }
+
+    /// Closes a connection, and keeps `reason` for the log.
+    fn close_because(&mut self, connection: ConnectionId, reason: &'static str, fx: &mut Effects) {
+        if let Some(link) = self.links.get_mut(&connection) {
+            link.close_reason = Some(reason);
+        }
+        self.close(connection, fx);
     }
 
     /// Updates the peer's state and emits events after a link was removed from the table.
@@ -304,9 +316,17 @@ impl Peers {
         let peer = self.peers.get_mut(&member).expect("a link's member is known");
         if peer.dialing == Some(Dialing::Handshake(connection)) {
             peer.dialing = None;
+            let reason = link.close_reason.unwrap_or(
+                "the other end closed the connection during the handshake; check that the URL is \
+                 a corestone member's peer URL, and that the TLS settings of the members match",
+            );
+            peer.reachability.on_failure(Failure::Handshake(reason));
             self.on_dial_rejected(member);
         } else if peer.link == Some(connection) {
             peer.link = None;
+            let reason =
+                link.close_reason.unwrap_or("the connection was closed, reset or timed out");
+            peer.reachability.on_lost(reason);
             peer.traffic.disconnects += 1;
             peer.timed_heartbeat = None;
             peer.is_link_lost = true;

@@ -2,8 +2,9 @@
 //! identity that is recorded for it in the WAL.
 
 use api::random::Random;
-use net::peer::{Refusal, Watermark};
+use net::peer::Watermark;
 
+use super::reachability::Reachability;
 use super::traffic::{TimedHeartbeat, Traffic};
 use crate::input::{ConnectionId, DialId};
 
@@ -43,8 +44,7 @@ pub(super) struct Peer {
     pub backoff_us: u64,
     /// The connection was lost, and the peer has neither reconnected nor been reported as gone.
     pub is_link_lost: bool,
-    /// The last refusal logged for this peer, so that it is not repeated.
-    pub last_logged_refusal: Option<Refusal>,
+    pub reachability: Reachability,
     pub traffic: Traffic,
     /// The published value of the "connected" gauge, or `None` if it must be published again.
     pub published_active: Option<bool>,

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::link::Phase;
 use super::traffic::Traffic;
 use super::{HandshakeContext, NonPeerConnection, Peers};
-use crate::effect::{Effect, Effects};
+use crate::effect::{Effect, Effects, hex_id};
 use crate::input::ConnectionId;
 use crate::limits::UNSENT_BYTES_MAX;
 use crate::wal::ShardWal;
@@ -106,17 +106,35 @@ impl Peers {
         }
         self.received = received;
         if let Err(error) = result {
-            self.on_protocol_error(connection, error, fx);
+            self.on_protocol_error(connection, member, error, bytes, fx);
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn on_protocol_error(&mut self, connection: ConnectionId, error: PeerError, fx: &mut Effects) {
-        let fields = vec![("error", json!(error.to_string()))];
-        let message = "closing a peer connection after a protocol error; check the network and \
-                       any proxy between the members";
-        self.warn(message, fields, fx);
+    fn on_protocol_error(
+        &mut self,
+        connection: ConnectionId,
+        member: Option<u64>,
+        error: PeerError,
+        bytes: &[u8],
+        fx: &mut Effects,
+    ) {
+        // An accepted connection gets this far only with the right magic, so this one was dialed.
+        let reason = if let (PeerError::Magic, Some(member)) = (error, member) {
+            let url = self.peers.get(&member).and_then(|peer| peer.urls.get(peer.url_next));
+            self.warnings.on_other_service(self.now_us, member, url, bytes, fx)
+        } else {
+            let mut fields = vec![("error", json!(error.to_string()))];
+            fields.extend(member.map(|member| ("remote-peer-id", hex_id(member))));
+            let message = "closing a peer connection after a protocol error; check the network \
+                           and any proxy between the members";
+            self.warnings.warn(self.now_us, message, fields, fx);
+            "the peer protocol was violated"
+        };
+        if let Some(link) = self.links.get_mut(&connection) {
+            link.close_reason = Some(reason);
+        }
         self.flush_link(connection, fx);
         self.close(connection, fx);
     }

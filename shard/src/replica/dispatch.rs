@@ -109,6 +109,9 @@ impl<M: PageMap> Replica<M> {
             self.consensus.thrifty.on_read(self.cx.now_us);
         }
         if let Some(consistency) = properties.read {
+            if let Call::Backup = call {
+                self.event_log.backups.on_requested(origin, &identity, self.cx.now_us);
+            }
             let (cx, proposals) = (&mut self.cx, &mut self.writes.proposals);
             return self.reads.submit(cx, proposals, origin, (call, identity), consistency);
         }
@@ -162,8 +165,14 @@ impl<M: PageMap> Replica<M> {
             Call::WatchProgress { waits } => self.watches.request_progress(cx, origin, waits),
             Call::WatchCredit { size_bytes } => self.watches.on_credit(origin, size_bytes),
             Call::WatchStreamClosed => self.watches.on_stream_closed(origin),
-            Call::Abandon => self.reads.abandon(origin),
-            Call::AbandonAll => self.reads.abandon_connection(origin),
+            Call::Abandon => {
+                self.reads.abandon(origin);
+                self.event_log.backups.on_stream_closed(origin);
+            }
+            Call::AbandonAll => {
+                self.reads.abandon_connection(origin);
+                self.event_log.backups.on_connection_closed(origin);
+            }
             Call::Range(_)
             | Call::ReadTxn { .. }
             | Call::LeaseKeepAlive { .. }

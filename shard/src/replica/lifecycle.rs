@@ -236,6 +236,7 @@ impl<M: PageMap> Replica<M> {
         };
         let installed = install.finish();
         let index = installed.manifest.last.index;
+        let members_before = cx.members.list().to_vec();
         self.forget_old_store(fx);
         if self.cx.is_out_of_raft() {
             self.continue_start(&installed, corruption, wal, fx);
@@ -254,6 +255,7 @@ impl<M: PageMap> Replica<M> {
         }
         let fields = vec![("index", json!(index)), ("revision", json!(cx.engine.revision()))];
         fx.info("installed a snapshot", fields);
+        self.event_log.on_snapshot(cx, &members_before, fx);
         self.membership.check_removed(cx, fx);
     }
 

@@ -27,6 +27,7 @@ mod context;
 mod counters;
 mod disk_health;
 mod dispatch;
+mod event_log;
 mod gauges;
 mod lease;
 mod lifecycle;
@@ -48,6 +49,7 @@ use checkpoint::schedule::Schedule;
 use compaction::Compaction;
 use context::{Context, Outbox, Stage};
 use engine::page::map::PageMap;
+use event_log::EventLog;
 use lease::Leases;
 use membership::bootstrap::{self, Progress};
 use membership::{Membership, force};
@@ -57,7 +59,6 @@ use read::execute::Executor;
 use read::queue::ReadQueue;
 use repair::entry_server::EntryServer;
 use repair::rollback::Rollback;
-use serde_json::json;
 use snapshot::receive::Receiver;
 use snapshot::send::Sender;
 pub use start::error::StartError;
@@ -70,7 +71,7 @@ pub(crate) use write::forward::leader_response_of;
 
 use crate::call::LeaderState;
 use crate::config::Config;
-use crate::effect::{Effect, Effects, hex_id};
+use crate::effect::{Effect, Effects};
 use crate::io_policy::{Overlap, Thrifty};
 use crate::metrics::Metrics;
 use crate::peers::Peers;
@@ -98,6 +99,7 @@ pub(crate) struct Replica<M> {
     comparison: Comparison,
     sender: Sender,
     receiver: Receiver,
+    event_log: EventLog,
 }
 
 /// What it takes to drive the Raft node.
@@ -123,6 +125,7 @@ impl<M: PageMap> Replica<M> {
         wal: &ShardWal,
         now_us: u64,
     ) -> Result<Replica<M>, StartError> {
+        let recovered = (group.last_index, group.last_term);
         let cx = start::open(config, map, chosen, group, incarnation, wal, now_us)?;
         let config = &cx.config;
         let tick_us = start::tick_us(config);
@@ -153,6 +156,7 @@ impl<M: PageMap> Replica<M> {
             comparison: Comparison::new(now_us),
             sender: Sender::default(),
             receiver: Receiver::default(),
+            event_log: EventLog::new(&cx, recovered),
             cx,
         })
     }
@@ -197,7 +201,7 @@ impl<M: PageMap> Replica<M> {
         self.cx.work_units_left = STEP_WORK_UNITS;
         self.cx.needs_step = false;
         self.submit_requests(wal, peers, fx);
-        self.tick(wal, fx);
+        self.tick(wal, peers, fx);
         self.run_repairs(peers, metrics, fx);
         if self.cx.store.is_open() {
             self.run_background(wal, fx);
@@ -234,8 +238,9 @@ impl<M: PageMap> Replica<M> {
         self.reads.start_round(cx, &mut self.writes.proposals);
     }
 
-    fn tick(&mut self, wal: &ShardWal, fx: &mut Effects) {
+    fn tick(&mut self, wal: &ShardWal, peers: &mut Peers, fx: &mut Effects) {
         if self.consensus.next_tick_us <= self.cx.now_us {
+            self.review_peers(peers, fx);
             self.on_tick(wal, fx);
         }
         let (proposals, now_us) = (&mut self.writes.proposals, self.cx.now_us);
@@ -243,6 +248,27 @@ impl<M: PageMap> Replica<M> {
             proposals.fail_overdue(&mut self.cx, now_us);
             self.settle_lost_proposals();
         }
+    }
+
+    /// Lets `peers` log which members are lost or back, given with whom heartbeats are exchanged.
+    #[inline(never)]
+    fn review_peers(&self, peers: &mut Peers, fx: &mut Effects) {
+        let cx = &self.cx;
+        if cx.stage == Stage::Stopping || self.membership.removal.is_removed() {
+            return;
+        }
+        // Less than an election timeout, after which a follower no longer expects heartbeats.
+        let silence_us_max = cx.config.raft.election_timeout_us / 5 * 4;
+        // A late tick means that this member was stalled, which says nothing about the others.
+        let was_stalled = self.consensus.next_tick_us + silence_us_max / 2 < cx.now_us;
+        let has_heartbeats = |member: u64| match cx.is_leader() {
+            true => cx.raft.configuration().members().any(|id| id.0 == member),
+            false => cx.leader() == Some(member),
+        };
+        peers.review(
+            |member| (!was_stalled && has_heartbeats(member)).then_some(silence_us_max),
+            fx,
+        );
     }
 
     /// A jump in time counts as one tick.
@@ -307,12 +333,7 @@ impl<M: PageMap> Replica<M> {
         self.cx.stage = Stage::Serving;
         self.writes.quota.on_serving();
         self.schedule.on_activity(self.cx.now_us);
-        let fields = vec![
-            ("member-id", hex_id(self.cx.config.member_id)),
-            ("cluster-id", hex_id(self.cx.config.cluster_id)),
-            ("revision", json!(self.cx.engine.revision())),
-        ];
-        fx.info("published this member and its addresses", fields);
+        self.event_log.on_serving(&self.cx, fx);
         fx.push(Effect::Serve);
     }
 
@@ -384,12 +405,7 @@ impl<M: PageMap> Replica<M> {
         cx.needs_step |= self.reads.release_renewals();
         // A member without a member list learns from its leader that the group exists elsewhere.
         cx.members.are_keyspaces_behind |= cx.members.list().is_empty() && soft.leader.is_some();
-        let fields = vec![
-            ("member-id", hex_id(cx.config.member_id)),
-            ("role", json!(format!("{:?}", soft.role))),
-            ("term", json!(soft.term.0)),
-        ];
-        fx.info("role changed", fields);
+        self.event_log.on_role_change(cx, soft, fx);
         self.writes.proposals.forget_tasks();
         cx.counters.on_role_change(soft.leader);
     }
@@ -448,6 +464,7 @@ impl<M: PageMap> Replica<M> {
     fn report(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
         let cx = &mut self.cx;
         cx.corrupt_pages.report(metrics, fx);
+        self.event_log.report(cx, fx);
         cx.counters.flush(&cx.raft, cx.now_us, metrics);
         if cx.next_gauges_us <= cx.now_us {
             let (pending, rollback) = (self.writes.proposals.len(), &self.consensus.rollback);

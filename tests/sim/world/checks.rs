@@ -44,7 +44,11 @@ pub struct Checks {
 impl Checks {
     /// The checkers for a run of `plan`.
     pub fn new(plan: &Plan) -> Checks {
+        let is_network_steady =
+            plan.conditions.spike_permille == 0 && plan.conditions.excise_per_million == 0;
+        let is_steady = plan.faults.is_empty() && plan.churn.is_none() && is_network_steady;
         let causes = [
+            (Cause::Disruption, !is_steady),
             (Cause::Divergence, plan.has(FaultKind::Divergence)),
             (Cause::LostBytes, 0 < plan.conditions.excise_per_million),
             (Cause::Rot, plan.has_corruption()),

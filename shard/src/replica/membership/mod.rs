@@ -23,7 +23,6 @@ use engine::page::map::PageMap;
 use leader_move::LeaderMoves;
 use mirror::Mirror;
 use removal::Removal;
-use serde_json::json;
 
 use super::context::Context;
 use crate::config::{Config, MemberOrigin};
@@ -85,12 +84,6 @@ impl Membership {
             return;
         }
         cx.members.is_configuration_new = true;
-        let configuration = cx.raft.configuration();
-        let fields = vec![
-            ("voters", json!(configuration.voters.len())),
-            ("learners", json!(configuration.learners.len())),
-        ];
-        fx.info("the configuration of the cluster changed", fields);
         if cx.members.was_removed(cx.config.member_id) {
             self.removal.on_applied(cx, fx);
         }

@@ -1,0 +1,243 @@
+//! Words and rate-limits the warnings about peer connections that are refused or misbehave.
+//!
+//! Bitnami's entry script deletes a member's data directory when the log has one of these texts of
+//! etcd: `"error":"cluster ID mismatch"`, `ignored streaming request; ID mismatch`, or `the member
+//! has been permanently removed from the cluster`.
+//!
+//! Invariants:
+//! - Those texts appear only when the cluster has no place for this member's data, and never
+//!   because another member is the one at fault.
+//! - Any host that reaches the peer port can cause only a bounded rate of lines.
+//! - A peer that keeps failing for the same reason is logged once a minute.
+
+use std::collections::BTreeMap;
+
+use net::peer::{Hello, Refusal};
+use serde_json::{Value, json};
+
+use crate::effect::{Effects, hex_id};
+use crate::log_limiter::LogLimiter;
+
+const REPEAT_US: u64 = 60_000_000;
+/// The most problems that are remembered. Further ones are subject only to the rate limit.
+const RECENT_MAX: usize = 256;
+/// The most characters of an unexpected response that are quoted.
+const QUOTED_CHARS_MAX: usize = 200;
+
+/// Which side refused a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refuser {
+    /// This member did. `is_member` says whether the refused peer is in the configuration.
+    Local {
+        is_member: bool,
+    },
+    Peer,
+}
+
+/// The warnings about one Raft group's peer connections.
+#[derive(Debug)]
+pub(super) struct Warnings {
+    is_default_keyspace: bool,
+    limiter: LogLimiter,
+    /// When each problem was last logged, by peer and explanation.
+    recent: BTreeMap<(u64, &'static str), u64>,
+}
+
+impl Warnings {
+    pub fn new(is_default_keyspace: bool) -> Warnings {
+        Warnings { is_default_keyspace, limiter: LogLimiter::default(), recent: BTreeMap::new() }
+    }
+
+    /// Logs a warning. Returns false if the rate limit suppressed the line.
+    #[track_caller]
+    pub fn warn(
+        &mut self,
+        now_us: u64,
+        message: &str,
+        mut fields: Vec<(&'static str, Value)>,
+        fx: &mut Effects,
+    ) -> bool {
+        let is_allowed = self.limiter.admit(now_us, &mut fields);
+        if is_allowed {
+            fx.warn(message, fields);
+        }
+        is_allowed
+    }
+
+    /// A peer has connected, so its next problem is a new one.
+    pub fn forget(&mut self, member: u64) {
+        self.recent.retain(|(known, _), _| *known != member);
+    }
+
+    /// Logs a refusal. Returns its explanation, unless it is part of normal operation.
+    pub fn on_refusal(
+        &mut self,
+        now_us: u64,
+        own: &Hello,
+        member: u64,
+        (refuser, refusal): (Refuser, Refusal),
+        fx: &mut Effects,
+    ) -> Option<&'static str> {
+        let message = match (refuser, refusal) {
+            (Refuser::Peer, Refusal::WrongMember { .. }) => {
+                "a different member responded at a peer's URL"
+            }
+            (Refuser::Peer, _) => "a peer refused the connection",
+            (Refuser::Local { .. }, _) => "refused a peer's connection",
+        };
+        let mut fields = vec![
+            ("local-member-id", hex_id(own.from_member)),
+            ("remote-peer-id", hex_id(member)),
+            ("reason", json!(format!("{refusal:?}"))),
+        ];
+        let Some(error) = self.explain(own, refuser, refusal) else {
+            fx.debug(message, fields);
+            return None;
+        };
+        if let Refusal::Cluster { cluster_id } = refusal {
+            fields.push(("local-member-cluster-id", hex_id(own.cluster_id)));
+            if refuser == Refuser::Peer {
+                fields.push(("remote-peer-cluster-id", hex_id(cluster_id)));
+            }
+        }
+        fields.extend(remedy(refusal).map(|remedy| ("remedy", json!(remedy))));
+        self.warn_once(now_us, (member, error), message, fields, fx);
+        Some(error)
+    }
+
+    /// Logs that `url` led to something other than a peer port, which sent `response`. Returns the
+    /// explanation.
+    pub fn on_other_service(
+        &mut self,
+        now_us: u64,
+        member: u64,
+        url: Option<&String>,
+        response: &[u8],
+        fx: &mut Effects,
+    ) -> &'static str {
+        let (error, quoted) = describe_service(response);
+        let mut fields = vec![("remote-peer-id", hex_id(member)), ("url", json!(url))];
+        fields.extend(quoted.map(|quoted| ("response", json!(quoted))));
+        let message = "a peer URL does not lead to a corestone peer port; correct \
+                       --initial-cluster, or run `etcdctl member update`";
+        self.warn_once(now_us, (member, error), message, fields, fx);
+        error
+    }
+
+    #[track_caller]
+    fn warn_once(
+        &mut self,
+        now_us: u64,
+        problem @ (_, error): (u64, &'static str),
+        message: &str,
+        mut fields: Vec<(&'static str, Value)>,
+        fx: &mut Effects,
+    ) {
+        self.recent.retain(|_, logged_us| now_us < *logged_us + REPEAT_US);
+        if self.recent.contains_key(&problem) {
+            return;
+        }
+        fields.push(("error", json!(error)));
+        if self.warn(now_us, message, fields, fx) && self.recent.len() < RECENT_MAX {
+            self.recent.insert(problem, now_us);
+        }
+    }
+
+    /// A refusal in words, or `None` if it is part of normal operation.
+    fn explain(&self, own: &Hello, refuser: Refuser, refusal: Refusal) -> Option<&'static str> {
+        use Refuser::{Local, Peer};
+        Some(match (refuser, refusal) {
+            (_, Refusal::Busy | Refusal::SelfConnection) => return None,
+            (Peer, Refusal::Cluster { .. }) if self.is_default_keyspace => "cluster ID mismatch",
+            (Peer, Refusal::Cluster { .. }) => {
+                "the peer lacks this keyspace, or belongs to another cluster"
+            }
+            (Local { .. }, Refusal::Cluster { .. }) => "request cluster ID mismatch",
+            (Peer, Refusal::Epoch { epoch }) if own.epoch < epoch && self.is_default_keyspace => {
+                "the peer was restarted with --force-new-cluster, so the member has been \
+                 permanently removed from the cluster"
+            }
+            (_, Refusal::Epoch { .. }) => "--force-new-cluster has separated the two members",
+            (Peer, Refusal::WrongMember { .. }) => "the peer's URL leads to another member",
+            (Local { is_member: true }, Refusal::WrongMember { .. }) => {
+                "ignored streaming request; ID mismatch"
+            }
+            (Local { .. }, Refusal::WrongMember { .. }) => {
+                "the peer expected another member at this URL"
+            }
+            (Peer, Refusal::Removed) => "the member has been permanently removed from the cluster",
+            (Local { .. }, Refusal::Removed) => {
+                "rejected stream from remote peer because it was removed"
+            }
+            (Peer, Refusal::DataDirectory | Refusal::Incarnation { .. }) => {
+                "the peer knows this member with another data directory, or a newer copy of it"
+            }
+            (Local { .. }, Refusal::DataDirectory | Refusal::Incarnation { .. }) => {
+                "the peer's data directory is not the one that it last ran with"
+            }
+            (_, Refusal::Version { .. }) => "the releases of the two members are incompatible",
+        })
+    }
+}
+
+/// What an operator can do about a refusal.
+fn remedy(refusal: Refusal) -> Option<&'static str> {
+    match refusal {
+        Refusal::Cluster { .. } => Some(
+            "the members belong to different clusters; give all initial members the same \
+             --initial-cluster and --initial-cluster-token, and check for a data directory that is \
+             left from another cluster",
+        ),
+        Refusal::WrongMember { .. } => Some("check the peer URLs in the member list"),
+        Refusal::DataDirectory | Refusal::Incarnation { .. } => Some(
+            "the refused member's data directory was replaced; remove that member, add it again \
+             and start it with an empty data directory",
+        ),
+        Refusal::Epoch { .. } => Some(
+            "one of the two members was restarted with --force-new-cluster; add the other to that \
+             cluster as a new member with an empty data directory",
+        ),
+        Refusal::Version { .. } => Some("upgrade the member that runs the older release"),
+        Refusal::Removed | Refusal::Busy | Refusal::SelfConnection => None,
+    }
+}
+
+/// Says what kind of service sent `response` to a hello. For HTTP, also returns the first line of
+/// the body, or else the status line.
+fn describe_service(response: &[u8]) -> (&'static str, Option<String>) {
+    match response {
+        [b'H', b'T', b'T', b'P', b'/', ..] => {
+            let text = String::from_utf8_lossy(response);
+            let body = text.split_once("\r\n\r\n").and_then(|(_, body)| body.lines().next());
+            let line = body.or(text.lines().next()).unwrap_or_default();
+            let quoted = line.chars().take(QUOTED_CHARS_MAX).collect();
+            let error = "an HTTP server responded, such as a client port, an HTTP proxy or an etcd \
+                         member; etcd cannot be a peer of corestone";
+            (error, Some(quoted))
+        }
+        // An HTTP/2 SETTINGS frame.
+        [0, 0, _, 0x04, ..] => ("a gRPC server responded, such as a client port", None),
+        _ => ("the response is in an unknown protocol", None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_services_are_recognized_by_their_responses() {
+        let long = format!("HTTP/1.1 400 Bad Request\r\n\r\n{}", "€".repeat(500));
+        for (response, error, quoted) in [
+            (&b"HTTP/1.1 400 No\r\nA: b\r\n\r\nclient port\nmore"[..], "HTTP", Some("client port")),
+            (b"HTTP/1.1 400 No\r\nA: b\r\n\r\n", "HTTP", Some("HTTP/1.1 400 No")),
+            (long.as_bytes(), "HTTP", Some(&"€".repeat(200))),
+            (&[0, 0, 6, 4, 0, 0, 0, 0, 0], "gRPC", None),
+            (b"SSH-2.0", "unknown", None),
+        ] {
+            let described = describe_service(response);
+            assert!(described.0.contains(error), "{described:?}");
+            assert_eq!(described.1.as_deref(), quoted);
+        }
+    }
+}

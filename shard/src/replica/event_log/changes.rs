@@ -1,0 +1,148 @@
+//! Words the log lines about changes to users and roles, to the members, and to the alarms.
+//!
+//! Invariants:
+//! - No line has a password hash or a token.
+//! - A name or key that a client chose is a field, never part of the message, and is cut to a
+//!   bounded length.
+
+use api::{Access, AlarmType, AuthChange, Member};
+use serde_json::{Value, json};
+
+use super::Line;
+use crate::config::Config;
+use crate::effect::hex_id;
+
+const TEXT_BYTES_MAX: usize = 256;
+
+/// A client's name or key as a field.
+pub(super) fn text(bytes: impl AsRef<[u8]>) -> Value {
+    match bytes.as_ref().split_at_checked(TEXT_BYTES_MAX) {
+        Some((head, [_, ..])) => json!(format!("{}...", String::from_utf8_lossy(head))),
+        _ => json!(String::from_utf8_lossy(bytes.as_ref())),
+    }
+}
+
+/// The line for an accepted change. A login has none.
+pub(super) fn of_auth(change: &AuthChange<'_>) -> Option<Line> {
+    let user = |name: &str| ("user-name", text(name));
+    let role_name = |role: &str| ("role-name", text(role));
+    let range = |role: &str, key: &[u8], range_end: &[u8]| {
+        vec![role_name(role), ("key", text(key)), ("range-end", text(range_end))]
+    };
+    let (message, fields) = match *change {
+        AuthChange::Enable => ("enabled authentication", Vec::new()),
+        AuthChange::Disable => ("disabled authentication", Vec::new()),
+        AuthChange::UserAdd { name, .. } => ("added a user", vec![user(name)]),
+        AuthChange::UserDelete { name } => ("deleted a user", vec![user(name)]),
+        AuthChange::UserChangePassword { name, .. } => {
+            ("changed a password of a user", vec![user(name)])
+        }
+        AuthChange::UserGrantRole { name, role } => {
+            ("granted a role to a user", vec![user(name), ("added-role-name", text(role))])
+        }
+        AuthChange::UserRevokeRole { name, role } => {
+            ("revoked a role from a user", vec![user(name), ("revoked-role-name", text(role))])
+        }
+        AuthChange::RoleAdd { role } => ("created a role", vec![role_name(role)]),
+        AuthChange::RoleDelete { role } => ("deleted a role", vec![role_name(role)]),
+        AuthChange::RoleGrantPermission { role, access, key, range_end } => {
+            let permission = match access {
+                Access::Read => "READ",
+                Access::Write => "WRITE",
+                Access::ReadWrite => "READWRITE",
+            };
+            let mut fields = range(role, key, range_end);
+            fields.push(("permission-name", json!(permission)));
+            // The message is etcd's, although it is a role that gets the permission.
+            ("granted/updated a permission to a user", fields)
+        }
+        AuthChange::RoleRevokePermission { role, key, range_end } => {
+            ("revoked a permission on range", range(role, key, range_end))
+        }
+        AuthChange::Authenticate { .. } => return None,
+    };
+    Some(Line::info(message, fields))
+}
+
+/// A member as an element of a list of members.
+pub(super) fn member_summary(member: &Member) -> Value {
+    let Member { id, name, peer_urls, is_learner, .. } = member;
+    json!({ "id": hex_id(*id), "name": name, "peer-urls": peer_urls, "is-learner": is_learner })
+}
+
+/// One line for each difference between two member lists.
+pub(super) fn of_members(config: &Config, before: &[Member], after: &[Member]) -> Vec<Line> {
+    let line = |message, [id, urls, is_learner]: [&'static str; 3], member: &Member| {
+        let mut fields = vec![
+            ("cluster-id", hex_id(config.cluster_id)),
+            ("local-member-id", hex_id(config.member_id)),
+            (id, hex_id(member.id)),
+            (urls, json!(member.peer_urls)),
+            (is_learner, json!(member.is_learner)),
+        ];
+        fields.extend((!member.name.is_empty()).then(|| ("name", json!(member.name))));
+        Line::info(message, fields)
+    };
+    let mut lines = Vec::new();
+    for old in before.iter().filter(|old| after.iter().all(|new| new.id != old.id)) {
+        let names = [
+            "removed-remote-peer-id",
+            "removed-remote-peer-urls",
+            "removed-remote-peer-is-learner",
+        ];
+        lines.push(line("removed member", names, old));
+    }
+    for new in after {
+        let Some(old) = before.iter().find(|old| old.id == new.id) else {
+            let names = ["added-peer-id", "added-peer-peer-urls", "added-peer-is-learner"];
+            lines.push(line("added member", names, new));
+            continue;
+        };
+        if old.is_learner && !new.is_learner {
+            let names =
+                ["promoted-member-id", "promoted-member-peer-urls", "promoted-member-is-learner"];
+            lines.push(line("promote member", names, new));
+        }
+        if old.peer_urls != new.peer_urls {
+            let names = [
+                "updated-remote-peer-id",
+                "updated-remote-peer-urls",
+                "updated-remote-peer-is-learner",
+            ];
+            let mut updated = line("updated member", names, new);
+            updated.fields.push(("previous-peer-urls", json!(old.peer_urls)));
+            lines.push(updated);
+        }
+    }
+    lines
+}
+
+/// One line for each difference between two lists of alarms.
+pub(super) fn of_alarms(before: &[(u64, AlarmType)], after: &[(u64, AlarmType)]) -> Vec<Line> {
+    let raised = after.iter().filter(|alarm| !before.contains(alarm));
+    let raised = raised.map(|alarm| Line::warn("alarm raised", raised_alarm_fields(*alarm)));
+    let disarmed = before.iter().filter(|alarm| !after.contains(alarm));
+    raised.chain(disarmed.map(|alarm| Line::info("alarm disarmed", alarm_fields(*alarm)))).collect()
+}
+
+fn alarm_fields((member_id, alarm): (u64, AlarmType)) -> Vec<(&'static str, Value)> {
+    let name = match alarm {
+        AlarmType::NoSpace => "NOSPACE",
+        AlarmType::Corrupt => "CORRUPT",
+    };
+    vec![("alarm", json!(name)), ("from", hex_id(member_id))]
+}
+
+/// The fields of an alarm that is up, with what to do about it.
+pub(super) fn raised_alarm_fields(alarm: (u64, AlarmType)) -> Vec<(&'static str, Value)> {
+    let remedy = match alarm.1 {
+        AlarmType::NoSpace => {
+            "delete keys and compact, raise --quota-backend-bytes, or free disk space; then run \
+             `etcdctl alarm disarm`"
+        }
+        AlarmType::Corrupt => {
+            "replace the member whose store is corrupt, then run `etcdctl alarm disarm`"
+        }
+    };
+    [alarm_fields(alarm), vec![("remedy", json!(remedy))]].concat()
+}

@@ -1,0 +1,207 @@
+//! Logs the events in a replica that an operator looks for: changes of the leader, the members,
+//! the users and roles, and the alarms; and backups. Where etcd logs the same
+//! event, the message and the field names are etcd's.
+//!
+//! Invariants:
+//! - A change is logged when it is applied. An entry that was already in the WAL at the start is
+//!   most likely being applied for the second time, so it is logged only at level debug.
+//! - Clients can cause only a bounded rate of lines.
+//! - No line has a password, a password hash or a token.
+//!
+//! Source: docs/logging.md.
+
+mod backups;
+mod changes;
+
+use api::{AlarmType, Command, Member, Response};
+use backups::Backups;
+use engine::command;
+use engine::engine::Outcome;
+use engine::page::map::PageMap;
+use serde_json::{Value, json};
+
+use super::context::Context;
+use crate::effect::{Effects, LogLevel, hex_id};
+use crate::log_limiter::LogLimiter;
+
+/// The limit on lines about changes. It is high because they serve as an audit trail, and a script
+/// may create many users at once.
+const CHANGES_PER_SECOND_MAX: u32 = 200;
+
+/// A log line before the rate limit is applied.
+struct Line {
+    level: LogLevel,
+    message: &'static str,
+    fields: Vec<(&'static str, Value)>,
+}
+
+impl Line {
+    fn info(message: &'static str, fields: Vec<(&'static str, Value)>) -> Line {
+        Line { level: LogLevel::Info, message, fields }
+    }
+
+    fn warn(message: &'static str, fields: Vec<(&'static str, Value)>) -> Line {
+        Line { level: LogLevel::Warn, message, fields }
+    }
+
+    /// Logs the line if `limiter` allows it.
+    #[track_caller]
+    fn log(mut self, limiter: &mut LogLimiter, now_us: u64, fx: &mut Effects) {
+        if limiter.admit(now_us, &mut self.fields) {
+            fx.log(self.level, self.message.to_owned(), self.fields);
+        }
+    }
+}
+
+/// What the replica remembers in order to log its events.
+#[derive(Debug)]
+pub(super) struct EventLog {
+    pub backups: Backups,
+    /// The index and the term of the last entry that was in the WAL at the start.
+    recovered: (u64, u64),
+    /// The leader and the alarms, as last seen here.
+    leader: Option<u64>,
+    alarms: Vec<(u64, AlarmType)>,
+    changes: LogLimiter,
+}
+
+impl EventLog {
+    /// `recovered` is the index and the term of the last entry in the WAL.
+    pub fn new<M: PageMap>(cx: &Context<M>, recovered: (u64, u64)) -> EventLog {
+        EventLog {
+            backups: Backups::default(),
+            recovered,
+            leader: None,
+            alarms: cx.engine.alarms().to_vec(),
+            changes: LogLimiter::per_second(CHANGES_PER_SECOND_MAX),
+        }
+    }
+
+    /// Logs the state in which the member begins to serve, since its history is not logged again.
+    pub fn on_serving<M: PageMap>(&self, cx: &Context<M>, fx: &mut Effects) {
+        let members: Vec<_> = cx.members.list().iter().map(changes::member_summary).collect();
+        let fields = vec![
+            ("member-id", hex_id(cx.config.member_id)),
+            ("cluster-id", hex_id(cx.config.cluster_id)),
+            ("revision", json!(cx.engine.revision())),
+            ("auth-enabled", json!(cx.engine.auth().is_enabled())),
+            ("members", json!(members)),
+        ];
+        fx.info("published this member and its addresses", fields);
+        for alarm in cx.engine.alarms() {
+            fx.warn("an alarm is still raised", changes::raised_alarm_fields(*alarm));
+        }
+    }
+
+    /// Logs the new role, and the change of leader that came with it, if any.
+    pub fn on_role_change<M: PageMap>(
+        &mut self,
+        cx: &Context<M>,
+        soft: raft::SoftState,
+        fx: &mut Effects,
+    ) {
+        let (own, term) = (cx.config.member_id, soft.term.0);
+        let mut fields = vec![("member-id", hex_id(own)), ("term", json!(term))];
+        let role = ("role", json!(format!("{:?}", soft.role)));
+        fx.info("role changed", [&fields[..], &[role]].concat());
+        let leader = soft.leader.map(|leader| leader.0);
+        let (change, named) = match (std::mem::replace(&mut self.leader, leader), leader) {
+            (None, Some(new)) => (format!("elected leader {new:x}"), new),
+            (Some(old), None) => (format!("lost leader {old:x}"), old),
+            (Some(old), Some(new)) if old != new => {
+                (format!("changed leader from {old:x} to {new:x}"), new)
+            }
+            (Some(_), Some(_)) | (None, None) => return,
+        };
+        fields.push(("leader-id", hex_id(named)));
+        let member = cx.members.list().iter().find(|member| member.id == named);
+        fields.extend(member.map(|member| ("leader-name", json!(member.name))));
+        if leader == Some(own) {
+            fx.info(&format!("{own:x} became leader at term {term}"), fields.clone());
+        }
+        fx.info(&format!("raft.node: {own:x} {change} at term {term}"), fields);
+    }
+
+    /// Logs what the entry with `data` changed, if that is of interest. Call it right after the
+    /// entry is applied, before the member list in `cx` is reloaded.
+    #[inline]
+    pub fn on_applied<M: PageMap>(
+        &mut self,
+        cx: &Context<M>,
+        data: &[u8],
+        outcome: &Outcome,
+        fx: &mut Effects,
+    ) {
+        if outcome.auth_changed | outcome.members_changed | outcome.alarms_changed {
+            self.log_entry(cx, data, outcome, fx);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn log_entry<M: PageMap>(
+        &mut self,
+        cx: &Context<M>,
+        data: &[u8],
+        outcome: &Outcome,
+        fx: &mut Effects,
+    ) {
+        let (_, command) = command::decode(data).expect("the store just applied it");
+        let (user, command) = match &command {
+            Command::AsUser { caller, command } => (Some(caller.name), &**command),
+            command => (None, command),
+        };
+        let lines = match (command, &outcome.response) {
+            (_, Response::Rejected { .. }) => return,
+            (Command::Auth(change), _) => changes::of_auth(change).into_iter().collect(),
+            (Command::Alarm { .. }, _) => self.take_alarm_changes(cx),
+            _ => {
+                let members = cx.engine.members().expect("the member records were verified");
+                changes::of_members(&cx.config, cx.members.list(), &members)
+            }
+        };
+        let (index, term) = (cx.engine.applied_index(), cx.engine.applied_term());
+        let is_replayed = index <= self.recovered.0 && term <= self.recovered.1;
+        for mut line in lines {
+            line.fields.extend(user.map(|user| ("requested-by", changes::text(user))));
+            line.fields.push(("index", json!(index)));
+            if is_replayed {
+                line.fields.push(("replayed", json!(true)));
+                fx.debug(line.message, line.fields);
+            } else {
+                line.log(&mut self.changes, cx.now_us, fx);
+            }
+        }
+    }
+
+    /// Logs how a snapshot changed the alarms and the members, which were `before` until then.
+    pub fn on_snapshot<M: PageMap>(
+        &mut self,
+        cx: &Context<M>,
+        before: &[Member],
+        fx: &mut Effects,
+    ) {
+        let mut lines = self.take_alarm_changes(cx);
+        // A member that had no list has missed no change.
+        if !before.is_empty() {
+            lines.extend(changes::of_members(&cx.config, before, cx.members.list()));
+        }
+        for mut line in lines {
+            line.fields.push(("snapshot-index", json!(cx.engine.applied_index())));
+            line.log(&mut self.changes, cx.now_us, fx);
+        }
+    }
+
+    fn take_alarm_changes<M: PageMap>(&mut self, cx: &Context<M>) -> Vec<Line> {
+        let before = std::mem::replace(&mut self.alarms, cx.engine.alarms().to_vec());
+        changes::of_alarms(&before, &self.alarms)
+    }
+
+    /// Logs the progress of backups. Call it once at the end of each step.
+    #[inline]
+    pub fn report<M: PageMap>(&mut self, cx: &Context<M>, fx: &mut Effects) {
+        if !self.backups.is_empty() {
+            self.backups.report(&cx.outbox, cx.now_us, fx);
+        }
+    }
+}
