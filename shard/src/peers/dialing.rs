@@ -130,6 +130,14 @@ impl Peers {
         }
     }
 
+    /// Keeps the description of a dial's failure for the log. `on_dial_failed` follows.
+    pub fn on_dial_error(&mut self, dial: DialId, error: String) {
+        if let Some(peer) = self.dials.get(&dial).and_then(|(member, _)| self.peers.get_mut(member))
+        {
+            peer.reachability.on_dial_error(error);
+        }
+    }
+
     /// Handles a failed dial.
     pub fn on_dial_failed(&mut self, dial: DialId, failure: DialFailure) {
         let (member, purpose) = self.dials.remove(&dial).expect("each dial completes exactly once");

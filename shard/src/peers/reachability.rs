@@ -76,6 +76,8 @@ pub(super) struct Reachability {
     loss: Option<&'static str>,
     /// The last failure since a connection was open.
     failure: Option<Failure>,
+    /// The driver's description of the last failed dial.
+    dial_error: Option<String>,
     trouble_since_us: Option<u64>,
     heartbeats_since_us: Option<u64>,
     /// While the connection is silent: when it last received bytes.
@@ -97,6 +99,10 @@ impl Reachability {
 
     pub fn on_failure(&mut self, failure: Failure) {
         self.failure = Some(failure);
+    }
+
+    pub fn on_dial_error(&mut self, error: String) {
+        self.dial_error = Some(error);
     }
 
     /// Logs what has changed since the last line about this peer.
@@ -164,6 +170,9 @@ impl Reachability {
             None => "an attempt to connect is in progress",
         };
         let mut details = vec![("error", json!(error))];
+        if let (Some(Failure::Dial(_)), Some(error)) = (self.failure, &self.dial_error) {
+            details.push(("dial-error", json!(error)));
+        }
         let inactive = Reported::Inactive { reminder_us: now_us + REMINDER_US };
         let loss = self.loss.take();
         if std::mem::replace(&mut self.reported, inactive) != Reported::Active {
