@@ -1,0 +1,100 @@
+# Prometheus alert rules for what only corestone reports. Load them beside etcd's mixin.
+# docs/monitoring.md gives the remedy for each. The label `job` identifies a cluster.
+groups:
+  - name: corestone
+    rules:
+      - alert: CorestoneStoreCorrupt
+        expr: corestone_store_corrupt > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The store of {{ $labels.instance }} is corrupt. Replace the member, or salvage it if it has no peers."
+
+      - alert: CorestoneAlarmActive
+        expr: >-
+          max by (job, alarm_type, server_id) (
+            etcd_debugging_server_alarms and on (job, instance) corestone_build_info
+          ) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Member {{ $labels.server_id }} of {{ $labels.job }} has raised the {{ $labels.alarm_type }} alarm."
+
+      - alert: CorestoneCorruptPagesFound
+        expr: increase(corestone_pages_broken_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} found corrupt pages in the last hour. Check its disk."
+
+      - alert: CorestoneStoreReseeded
+        expr: increase(corestone_store_reseeds_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} discarded its store to fetch another member's. Check its disk and memory."
+
+      - alert: CorestoneRollbackRecoveryStuck
+        expr: corestone_rollback_recovery_in_progress > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot finish recovering from an old copy of its data directory. Start the voters that its log names."
+
+      - alert: CorestoneCheckpointsDelayWrites
+        expr: rate(corestone_apply_waits_total[5m]) / rate(corestone_steps_total[5m]) > 0.1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Writes on {{ $labels.instance }} wait for checkpoints. Its disk is too slow for the write rate."
+
+      # More than one step in 20 s takes longer than 131 ms, which exceeds the default heartbeat interval.
+      - alert: CorestoneEventLoopStalls
+        expr: >-
+          rate(corestone_step_duration_seconds_count[5m])
+          - ignoring (le) rate(corestone_step_duration_seconds_bucket{le="0.131072"}[5m])
+          > 0.05
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "An event loop of {{ $labels.instance }} stalls. Check for CPU throttling, swapping and a lack of page cache."
+
+      - alert: CorestoneOverloaded
+        expr: >-
+          rate(corestone_io_steps_total{mode="backpressure"}[5m])
+          / ignoring (mode) rate(corestone_steps_total[5m])
+          > 0.5
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} receives requests faster than it can process them."
+
+      - alert: CorestoneFileDescriptorsLow
+        expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) corestone_build_info
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} uses over 80 % of its file descriptors. Raise the limit, or find the client that leaks connections."
+
+      - alert: CorestoneMixedReleases
+        expr: count by (job) (count by (job, release) (corestone_build_info)) > 1
+        for: 6h
+        labels:
+          severity: info
+        annotations:
+          summary: "The members of {{ $labels.job }} run different releases. Finish the upgrade."
+
+      - alert: CorestoneClusterVersionNotRaised
+        expr: max by (job) (corestone_cluster_version) < min by (job) (corestone_cluster_version_max)
+        for: 1d
+        labels:
+          severity: info
+        annotations:
+          summary: "All members of {{ $labels.job }} support a higher cluster version. Run `corestone ctl cluster upgrade`."

@@ -1,0 +1,173 @@
+# Tests of alerts.yml: `promtool test rules alerts_test.yml`. In each, one member or cluster has the
+# fault, and the others must stay quiet.
+rule_files:
+  - alerts.yml
+evaluation_interval: 1m
+
+tests:
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_store_corrupt{job="c",instance="a"}', values: 0 0 1x5 }
+      - { series: 'corestone_store_corrupt{job="c",instance="b"}', values: 0x7 }
+    alert_rule_test:
+      - { alertname: CorestoneStoreCorrupt, eval_time: 1m, exp_alerts: [] }
+      - alertname: CorestoneStoreCorrupt
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: c, instance: a }
+            exp_annotations:
+              summary: "The store of a is corrupt. Replace the member, or salvage it if it has no peers."
+
+  - interval: 1m
+    input_series:
+      - { series: 'etcd_debugging_server_alarms{job="c",instance="a",alarm_type="NOSPACE",server_id="7f"}', values: _ _ 1x3 stale }
+      - { series: 'etcd_debugging_server_alarms{job="c",instance="b",alarm_type="NOSPACE",server_id="7f"}', values: _ _ 1x3 stale }
+      - { series: 'etcd_debugging_server_alarms{job="etcd",instance="e",alarm_type="NOSPACE",server_id="1"}', values: 1x9 }
+      - { series: 'corestone_build_info{job="c",instance="a",release="0.2.0"}', values: 1x9 }
+      - { series: 'corestone_build_info{job="c",instance="b",release="0.2.0"}', values: 1x9 }
+    alert_rule_test:
+      - { alertname: CorestoneAlarmActive, eval_time: 1m, exp_alerts: [] }
+      - alertname: CorestoneAlarmActive
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: c, alarm_type: NOSPACE, server_id: 7f }
+            exp_annotations:
+              summary: "Member 7f of c has raised the NOSPACE alarm."
+      - { alertname: CorestoneAlarmActive, eval_time: 8m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_pages_broken_total{job="c",instance="a"}', values: 0x4 2x90 }
+      - { series: 'corestone_pages_broken_total{job="c",instance="b"}', values: 0x95 }
+    alert_rule_test:
+      - { alertname: CorestoneCorruptPagesFound, eval_time: 3m, exp_alerts: [] }
+      - alertname: CorestoneCorruptPagesFound
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a }
+            exp_annotations:
+              summary: "a found corrupt pages in the last hour. Check its disk."
+      - { alertname: CorestoneCorruptPagesFound, eval_time: 80m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_store_reseeds_total{job="c",instance="a"}', values: 0x4 1x90 }
+      - { series: 'corestone_store_reseeds_total{job="c",instance="b"}', values: 0x95 }
+    alert_rule_test:
+      - { alertname: CorestoneStoreReseeded, eval_time: 3m, exp_alerts: [] }
+      - alertname: CorestoneStoreReseeded
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a }
+            exp_annotations:
+              summary: "a discarded its store to fetch another member's. Check its disk and memory."
+      - { alertname: CorestoneStoreReseeded, eval_time: 80m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_rollback_recovery_in_progress{job="c",instance="a"}', values: 1x9 }
+      - { series: 'corestone_rollback_recovery_in_progress{job="c",instance="b"}', values: 1x2 0x7 }
+    alert_rule_test:
+      - { alertname: CorestoneRollbackRecoveryStuck, eval_time: 2m, exp_alerts: [] }
+      - alertname: CorestoneRollbackRecoveryStuck
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: c, instance: a }
+            exp_annotations:
+              summary: "a cannot finish recovering from an old copy of its data directory. Start the voters that its log names."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_apply_waits_total{job="c",instance="a"}', values: 0+2000x30 }
+      - { series: 'corestone_steps_total{job="c",instance="a"}', values: 0+10000x30 }
+      - { series: 'corestone_apply_waits_total{job="c",instance="b"}', values: 0+500x30 }
+      - { series: 'corestone_steps_total{job="c",instance="b"}', values: 0+10000x30 }
+    alert_rule_test:
+      - { alertname: CorestoneCheckpointsDelayWrites, eval_time: 10m, exp_alerts: [] }
+      - alertname: CorestoneCheckpointsDelayWrites
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a }
+            exp_annotations:
+              summary: "Writes on a wait for checkpoints. Its disk is too slow for the write rate."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_step_duration_seconds_count{job="c",instance="a"}', values: 0+10000x30 }
+      - { series: 'corestone_step_duration_seconds_bucket{job="c",instance="a",le="0.131072"}', values: 0+9990x30 }
+      - { series: 'corestone_step_duration_seconds_count{job="c",instance="b"}', values: 0+10000x30 }
+      - { series: 'corestone_step_duration_seconds_bucket{job="c",instance="b",le="0.131072"}', values: 0+9999x30 }
+    alert_rule_test:
+      - { alertname: CorestoneEventLoopStalls, eval_time: 5m, exp_alerts: [] }
+      - alertname: CorestoneEventLoopStalls
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a }
+            exp_annotations:
+              summary: "An event loop of a stalls. Check for CPU throttling, swapping and a lack of page cache."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_io_steps_total{job="c",instance="a",mode="backpressure"}', values: 0+8000x30 }
+      - { series: 'corestone_steps_total{job="c",instance="a"}', values: 0+10000x30 }
+      - { series: 'corestone_io_steps_total{job="c",instance="b",mode="backpressure"}', values: 0+1000x30 }
+      - { series: 'corestone_io_steps_total{job="c",instance="b",mode="wait"}', values: 0+9000x30 }
+      - { series: 'corestone_steps_total{job="c",instance="b"}', values: 0+10000x30 }
+    alert_rule_test:
+      - { alertname: CorestoneOverloaded, eval_time: 10m, exp_alerts: [] }
+      - alertname: CorestoneOverloaded
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a }
+            exp_annotations:
+              summary: "a receives requests faster than it can process them."
+
+  - interval: 1m
+    input_series:
+      - { series: 'process_open_fds{job="c",instance="a"}', values: 900x15 }
+      - { series: 'process_max_fds{job="c",instance="a"}', values: 1024x15 }
+      - { series: 'corestone_build_info{job="c",instance="a",release="0.2.0"}', values: 1x15 }
+      - { series: 'process_open_fds{job="c",instance="b"}', values: 700x15 }
+      - { series: 'process_max_fds{job="c",instance="b"}', values: 1024x15 }
+      - { series: 'corestone_build_info{job="c",instance="b",release="0.2.0"}', values: 1x15 }
+      - { series: 'process_open_fds{job="other",instance="o"}', values: 1000x15 }
+      - { series: 'process_max_fds{job="other",instance="o"}', values: 1024x15 }
+    alert_rule_test:
+      - { alertname: CorestoneFileDescriptorsLow, eval_time: 5m, exp_alerts: [] }
+      - alertname: CorestoneFileDescriptorsLow
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a }
+            exp_annotations:
+              summary: "a uses over 80 % of its file descriptors. Raise the limit, or find the client that leaks connections."
+
+  - interval: 5m
+    input_series:
+      - { series: 'corestone_build_info{job="c",instance="a",release="0.1.0"}', values: 1x90 }
+      - { series: 'corestone_build_info{job="c",instance="b",release="0.2.0"}', values: 1x90 }
+      - { series: 'corestone_build_info{job="d",instance="a",release="0.2.0"}', values: 1x90 }
+      - { series: 'corestone_build_info{job="d",instance="b",release="0.2.0"}', values: 1x90 }
+    alert_rule_test:
+      - { alertname: CorestoneMixedReleases, eval_time: 5h, exp_alerts: [] }
+      - alertname: CorestoneMixedReleases
+        eval_time: 7h
+        exp_alerts:
+          - exp_labels: { severity: info, job: c }
+            exp_annotations:
+              summary: "The members of c run different releases. Finish the upgrade."
+
+  - interval: 5m
+    input_series:
+      - { series: 'corestone_cluster_version{job="c",instance="a"}', values: 1x310 }
+      - { series: 'corestone_cluster_version_max{job="c",instance="a"}', values: 2x310 }
+      - { series: 'corestone_cluster_version{job="d",instance="a"}', values: 1x310 }
+      - { series: 'corestone_cluster_version_max{job="d",instance="a"}', values: 2x310 }
+      - { series: 'corestone_cluster_version_max{job="d",instance="b"}', values: 1x310 }
+    alert_rule_test:
+      - { alertname: CorestoneClusterVersionNotRaised, eval_time: 20h, exp_alerts: [] }
+      - alertname: CorestoneClusterVersionNotRaised
+        eval_time: 25h
+        exp_alerts:
+          - exp_labels: { severity: info, job: c }
+            exp_annotations:
+              summary: "All members of c support a higher cluster version. Run `corestone ctl cluster upgrade`."
