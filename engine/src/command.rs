@@ -16,6 +16,7 @@ mod auth;
 mod decode;
 mod encode;
 mod kind;
+mod operation;
 mod reader;
 
 use api::ProposalId;
@@ -23,6 +24,7 @@ pub use decode::decode;
 use decode::take_header;
 pub use encode::{encode, encode_put, encode_with_caller, put_size_bytes};
 use kind::*;
+pub use operation::{Operation, operation};
 use reader::Reader;
 
 /// Version of the layout, the first byte of every entry.
@@ -72,18 +74,6 @@ pub fn put_key(entry: &[u8]) -> Option<&[u8]> {
     let is_put = front[0] == COMMAND_VERSION && front[1] == KIND_PUT;
     let size = u32::from_le_bytes(*front.last_chunk()?);
     rest.get(..size as usize).filter(|_| is_put)
-}
-
-/// Whether an entry is a compaction. Does not decode the rest.
-pub fn is_compaction(entry: &[u8]) -> bool {
-    let mut reader = Reader { rest: entry };
-    let Ok((kind, _)) = take_header(&mut reader) else { return false };
-    let mut inner = || {
-        reader.u64().ok()?;
-        reader.text("caller").ok()?;
-        reader.u8().ok()
-    };
-    kind == KIND_COMPACT || (kind == KIND_AS_USER && inner() == Some(KIND_COMPACT))
 }
 
 /// Whether an entry changes the set of voters or learners and must be proposed as a Raft

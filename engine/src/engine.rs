@@ -228,6 +228,16 @@ impl<M: PageMap> Engine<M> {
         self.trees.keys.weight
     }
 
+    /// The bytes of keys and values that were put since the last call.
+    pub fn take_put_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.trees.put_bytes)
+    }
+
+    /// The number of events that compaction has removed from the history since the last call.
+    pub fn take_removed_events(&mut self) -> u64 {
+        std::mem::take(&mut self.trees.removed_events)
+    }
+
     /// Bytes of the page file.
     pub fn db_size_bytes(&self) -> u64 {
         self.trees.store.pages() * PAGE_SIZE_BYTES as u64

@@ -132,11 +132,27 @@ pub fn process_metrics(start_time_s: f64) -> String {
         let kib = line.split_whitespace().next().and_then(|text| text.parse::<u64>().ok());
         kib.unwrap_or(0) * 1024
     };
-    let (virtual_bytes, resident_bytes) = (status_bytes("VmSize:"), status_bytes("VmRSS:"));
-    let cpu_s = usage.tv_sec as f64 + usage.tv_nsec as f64 / 1e9;
-    let open_files = open as u64;
-    ProcessUsage { cpu_s, open_files, files_max, virtual_bytes, resident_bytes, start_time_s }
-        .render()
+    let network = std::fs::read_to_string("/proc/self/net/netstat").unwrap_or_default();
+    ProcessUsage {
+        cpu_s: usage.tv_sec as f64 + usage.tv_nsec as f64 / 1e9,
+        open_files: open as u64,
+        files_max,
+        virtual_bytes: status_bytes("VmSize:"),
+        virtual_bytes_max: getrlimit(Resource::As).current.unwrap_or(u64::MAX),
+        received_bytes: ip_counter(&network, "InOctets").unwrap_or(0),
+        sent_bytes: ip_counter(&network, "OutOctets").unwrap_or(0),
+        resident_bytes: status_bytes("VmRSS:"),
+        start_time_s,
+    }
+    .render()
+}
+
+/// Finds an IP counter in the text of /proc/net/netstat, where a line of values follows each line
+/// of names.
+fn ip_counter(netstat: &str, name: &str) -> Option<u64> {
+    let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt:"));
+    let (names, values) = (lines.next()?.split_whitespace(), lines.next()?.split_whitespace());
+    names.zip(values).find(|(found, _)| *found == name)?.1.parse().ok()
 }
 
 /// Notifies systemd that the service is ready, if `NOTIFY_SOCKET` is set.

@@ -373,7 +373,7 @@ impl ShardWal {
         self.writer.recycle(buffer);
         self.is_run_durable = true;
         let took_us = now_us - in_flight.started_us;
-        metrics.observe_us(Histogram::WalSync, took_us);
+        metrics.observe(Histogram::WalSync, took_us);
         // Each sample moves the estimate one step towards itself, so it settles at the median.
         self.sync_median_us = match took_us.cmp(&self.sync_median_us) {
             Ordering::Greater if self.sync_median_us == 0 => took_us,

@@ -4,9 +4,11 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
+use api::AlarmType;
+use engine::command::Operation;
 use shard::method_labels;
 use shard::metrics::process::ProcessUsage;
-use shard::metrics::{Identity, Metrics, render};
+use shard::metrics::{Identity, Metrics, Series, render};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
 const UPDATE: &str = "UPDATE=1 cargo test -p corestone-shard --test metrics_reference";
@@ -22,11 +24,54 @@ curl http://127.0.0.1:2379/metrics
 - Values are per member and per keyspace, combined over the cores that serve the keyspace. A named
   keyspace serves its own metrics on its own client URLs.
 - Counters start at zero when the member starts.
-- Metrics that etcd also has keep etcd's names, labels and buckets, so its dashboards and alerts
-  work. Some of them end in `_total` but are gauges. Metrics of etcd that are not listed here, such
-  as those of bbolt and the Go runtime, are absent.
+- Metrics that etcd also has keep etcd's names, types, labels and buckets, so its dashboards and
+  alerts work. Some of them end in `_total` but are not counters. The last section lists the
+  [metrics of etcd that are absent](#absent-metrics-of-etcd).
 - Metrics whose names start with `corestone_` have no equivalent in etcd.
+- A *step* is one iteration of a core's event loop. Ranges, log entries and hashes are timed from
+  the start of their first step to the end of their last, because no response leaves earlier. Under
+  load a step serves many requests and each is given its whole duration, so the `_sum` of these
+  histograms is no measure of CPU time.
+
+[Monitoring](monitoring.md) describes the alerts and the dashboard.
 ";
+
+/// The metrics of etcd 3.7 that are not served, with the reason. A `*` ends a prefix.
+const ABSENT: &[(&[&str], &str)] = &[
+    (
+        &["go_*", "etcd_server_go_version", "promhttp_metric_handler_*"],
+        "They describe the Go runtime and its Prometheus library.",
+    ),
+    (
+        &[
+            "etcd_debugging_disk_backend_commit_rebalance_duration_seconds",
+            "etcd_debugging_disk_backend_commit_spill_duration_seconds",
+            "etcd_debugging_disk_backend_commit_write_duration_seconds",
+        ],
+        "They time the phases of a bbolt commit. `corestone_checkpoint_duration_seconds` times a \
+         whole checkpoint.",
+    ),
+    (
+        &["etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds"],
+        "There is no index in memory to compact.",
+    ),
+    (
+        &["etcd_debugging_snap_save_*", "etcd_snap_fsync_duration_seconds"],
+        "They time the writing of `.snap` files. Here a checkpoint serves as the Raft snapshot.",
+    ),
+    (
+        &["etcd_debugging_server_watch_send_loop_*"],
+        "No loop blocks on a watch stream. `etcd_debugging_mvcc_slow_watcher_total` counts the \
+         watches that are behind.",
+    ),
+    (
+        &["etcd_network_server_stream_failures_total"],
+        "A stream has no separate send and receive loops that could fail. \
+         `grpc_server_handled_total` counts streams by their final status.",
+    ),
+    (&["etcd_debugging_store_*"], "They describe the store of the v2 API."),
+    (&["etcd_grpc_proxy_*"], "They describe `etcd grpc-proxy`."),
+];
 
 /// Each section's title, name prefixes and introduction. A metric goes to the first that matches.
 const SECTIONS: &[(&str, &[&str], &str)] = &[
@@ -45,7 +90,7 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
     ),
     (
         "Peers",
-        &["etcd_network_"],
+        &["etcd_network_", "etcd_snap_"],
         "The labels are member IDs in hexadecimal. `Local` is this member. At most 16 peers are shown.",
     ),
     (
@@ -58,10 +103,33 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
         ],
         "",
     ),
-    ("Keys, leases and users", &["etcd_mvcc_", "etcd_debugging_", "etcd_server_quota_"], ""),
+    (
+        "Compaction and defragmentation",
+        &[
+            "etcd_debugging_mvcc_compact_",
+            "etcd_debugging_mvcc_db_compaction_",
+            "etcd_disk_defrag_",
+            "etcd_disk_backend_defrag_",
+        ],
+        "",
+    ),
+    (
+        "Keys, leases and users",
+        &[
+            "etcd_mvcc_",
+            "etcd_debugging_mvcc_",
+            "etcd_debugging_lease_",
+            "etcd_debugging_server_lease_",
+            "etcd_debugging_auth_",
+            "etcd_disk_backend_snapshot_",
+            "etcd_server_quota_",
+            "etcd_server_range_",
+        ],
+        "",
+    ),
     (
         "WAL and checkpoints",
-        &["etcd_disk_", "corestone_wal_", "corestone_checkpoints", "corestone_apply_"],
+        &["etcd_disk_", "corestone_wal_", "corestone_checkpoint", "corestone_apply_"],
         "",
     ),
     (
@@ -74,19 +142,24 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
         &[
             "etcd_server_id",
             "etcd_server_version",
+            "etcd_server_feature_",
             "etcd_cluster_",
             "corestone_cluster_",
             "corestone_build_",
         ],
         "",
     ),
-    ("Raft and health", &["etcd_server_", "corestone_thrifty_"], ""),
+    (
+        "Raft and health",
+        &["etcd_server_", "etcd_debugging_server_", "corestone_thrifty_"],
+        "The label `op` has etcd's name for the request, such as `Put`, `Txn`, `Compaction` or\n`AuthUserAdd`.",
+    ),
     ("Event loop", &["corestone_step", "corestone_io_"], ""),
     ("Process", &["process_", "os_"], "These cover the entire process, with all its keyspaces."),
 ];
 
 /// Labels with a fixed set of values, which the page lists.
-const ENUMERATED_LABELS: &[&str] = &["mode", "held", "type", "success"];
+const ENUMERATED_LABELS: &[&str] = &["mode", "held", "type", "success", "status", "alarm_type"];
 
 /// One metric as the Prometheus text describes it.
 #[derive(Default)]
@@ -112,9 +185,23 @@ fn served_text() -> String {
         metrics.grpc_handled(slot, 0, 1);
         metrics.grpc_handled(slot, 1, 1);
     }
+    for is_success in [false, true] {
+        metrics.observe_work(Series::range(is_success), 0);
+        metrics.observe_work(Series::apply(Operation::Put, is_success), 0);
+    }
+    metrics.end_step(1);
+    for endpoint in ["livez", "readyz"] {
+        metrics.health_check(endpoint, "serializable_read", true, 1);
+    }
+    metrics.set_alarms(&[(1, AlarmType::NoSpace), (1, AlarmType::Corrupt)]);
     let process = ProcessUsage::default().render();
-    let identity =
-        Identity { member_id: 1, server_version: "3.7.0", methods: &methods, process: &process };
+    let identity = Identity {
+        member_id: 1,
+        server_version: "3.7.0",
+        methods: &methods,
+        process: &process,
+        clock_origin_s: 0.0,
+    };
     render(&[metrics.counters().snapshot()], &identity)
 }
 
@@ -158,8 +245,9 @@ fn table_row(family: &Family<'_>) -> String {
         format!("`{name}` ({})", values.join(", "))
     };
     let labels = names.into_iter().map(describe).collect::<Vec<_>>().join(", ");
+    let unit = if family.name.ends_with("_milliseconds") { "ms" } else { "s" };
     let buckets = match (family.bounds.first(), family.bounds.last()) {
-        (Some(first), Some(last)) => format!(" Buckets range from {first} to {last} s."),
+        (Some(first), Some(last)) => format!(" Buckets range from {first} to {last} {unit}."),
         _ => String::new(),
     };
     format!("| `{}` | {} | {labels} | {}{buckets} |\n", family.name, family.kind, family.help)
@@ -181,6 +269,10 @@ fn page() -> String {
     }
     let unlisted: Vec<_> = families.iter().map(|family| family.name).collect();
     assert!(unlisted.is_empty(), "add a prefix to SECTIONS for {unlisted:?}");
+    page.push_str("\n## Absent metrics of etcd\n\n| Metrics | Reason |\n|---|---|\n");
+    for (names, reason) in ABSENT {
+        let _ = writeln!(page, "| `{}` | {reason} |", names.join("`, `"));
+    }
     page
 }
 

@@ -53,6 +53,10 @@ pub(crate) struct Trees<M> {
     pub(crate) version_layout: VersionLayout,
     /// The memory budget for responses. Pages never depend on it.
     pub(crate) memory: MemoryBudget,
+    /// The bytes of keys and values that were put since the metrics last took this count.
+    pub(crate) put_bytes: u64,
+    /// The events that compaction has removed since the metrics last took this count.
+    pub(crate) removed_events: u64,
     /// Buffers that the change in progress takes and returns.
     pub(super) scratch: Option<Box<Scratch>>,
     pub(super) hint_queue: HintQueue,
@@ -128,6 +132,8 @@ impl<M: PageMap> Trees<M> {
             value_inline_bytes_max: VALUE_INLINE_BYTES_MAX,
             version_layout: VersionLayout::FullEvents,
             memory: MemoryBudget::default(),
+            put_bytes: 0,
+            removed_events: 0,
             scratch: None,
             hint_queue: HintQueue::default(),
             hint_cache: HintCache::default(),

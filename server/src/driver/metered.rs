@@ -2,12 +2,12 @@
 //! parts of its metrics that need a clock or the operating system.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use shard::effect::Effects;
 use shard::input::Input;
 use shard::metrics::counters::Counters;
-use shard::metrics::{Identity, render};
+use shard::metrics::{Histogram, Identity, render};
 use shard::{Shard, method_labels};
 
 use super::clock::Clock;
@@ -32,16 +32,22 @@ impl Program for ShardProgram {
     fn counters(&self) -> &Counters {
         self.shard.metrics().counters()
     }
+
+    fn observe(&self, histogram: Histogram, took: Duration) {
+        self.shard.metrics().observe(histogram, took.as_micros() as u64);
+    }
 }
 
 /// Returns the function that renders `/metrics` for this member.
 pub fn metrics_renderer(
     member_id: u64,
     server_version: String,
-    _clock: Clock,
+    clock: Clock,
 ) -> Arc<RenderMetrics> {
     let methods = method_labels();
-    let began = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+    let unix_time_s =
+        || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+    let began = unix_time_s();
     Arc::new(move |cores| {
         let process = machine::process_metrics(began);
         let identity = Identity {
@@ -49,6 +55,7 @@ pub fn metrics_renderer(
             server_version: &server_version,
             methods: &methods,
             process: &process,
+            clock_origin_s: unix_time_s() - clock.now_us() as f64 / 1e6,
         };
         render(cores, &identity).into_bytes()
     })

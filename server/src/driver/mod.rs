@@ -27,6 +27,7 @@ pub mod wal;
 pub mod workers;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use clock::Clock;
 use mesh::Mesh;
@@ -36,6 +37,7 @@ use pages::space_reserve::SpaceReserve;
 use rustls::ClientConfig;
 use shard::effect::Effects;
 use shard::input::{CoreId, Input};
+use shard::metrics::Histogram;
 use shard::metrics::counters::Counters;
 use wal::faults::WalFaults;
 use wal::files::SegmentWorker;
@@ -49,6 +51,8 @@ pub trait Program {
     fn step(&mut self, now_us: u64, inputs: &mut Vec<Input>, effects: &mut Effects);
     /// The program's metrics. It must return the same counters for its whole life.
     fn counters(&self) -> &Counters;
+    /// Records a duration that the driver measured.
+    fn observe(&self, _histogram: Histogram, _took: Duration) {}
 }
 
 /// Renders the text of `/metrics` from a copy of each core's counters.

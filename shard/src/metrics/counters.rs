@@ -43,8 +43,9 @@ impl Counters {
         self.values[at].store(value, Ordering::Relaxed);
     }
 
-    /// Adds to a value. Only the owning core may call this.
+    /// Adds to a value. Only the owning core may call this. An overflow looks like a restart to
+    /// Prometheus.
     pub fn add(&self, at: usize, n: u64) {
-        self.set(at, self.get(at) + n);
+        self.set(at, self.get(at).wrapping_add(n));
     }
 }

@@ -9,7 +9,7 @@
 use std::fmt::Write;
 
 use crate::metrics::counters::Counters;
-use crate::metrics::histogram;
+use crate::metrics::histogram::{self, Unit};
 
 /// gRPC status codes, 0 to 16.
 const CODES: usize = 17;
@@ -120,7 +120,7 @@ impl<'a> MethodCounters<'a> {
     }
 
     fn observe(&self, at: usize, bounds_us: &[u64], us: u64) {
-        histogram::observe(self.counters, self.start + at, bounds_us.iter().copied(), us);
+        histogram::observe(self.counters, self.start + at, bounds_us.iter().copied(), us, 1);
     }
 }
 
@@ -173,8 +173,13 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabe
         }
     }
     let name = "grpc_server_handling_seconds";
-    let _ = write!(text, "# HELP {name} The duration of RPCs.\n# TYPE {name} histogram\n");
+    let help = "The duration of RPCs, except Lock and Campaign, which wait for other clients.";
+    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
     for (slot, method) in methods.iter().enumerate() {
+        // etcd's alert for slow RPCs would take a contended lock for a slow member.
+        if matches!(method.method, "Lock" | "Campaign") {
+            continue;
+        }
         let counter = |offset| counter(slot, HANDLING_AT + offset);
         render_observed(text, name, &method.text(), &HANDLING_US, counter);
     }
@@ -199,7 +204,7 @@ fn render_observed(
     counter: impl Fn(usize) -> u64,
 ) {
     if (0..=bounds_us.len()).any(|bucket| counter(bucket) != 0) {
-        histogram::render(text, name, labels, bounds_us.iter().copied(), counter);
+        histogram::render(text, name, labels, Unit::Seconds, bounds_us.iter().copied(), counter);
     }
 }
 

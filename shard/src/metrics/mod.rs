@@ -13,16 +13,23 @@
 
 pub(crate) mod client;
 pub mod counters;
+mod distribution;
+mod health;
 pub(crate) mod histogram;
 pub mod method;
 pub mod peer;
 pub mod process;
+mod step_work;
 
 use std::fmt::Write;
 
+use api::AlarmType;
+
 use crate::metrics::counters::Counters;
+pub use crate::metrics::distribution::{Histogram, Series};
 use crate::metrics::method::{MethodCounters, MethodLabels, PER_METHOD, Tally};
 use crate::metrics::peer::{PeerHistogram, PeerScalar, PeerTable};
+use crate::metrics::step_work::{Group, StepWork};
 
 /// A metric's type, and how the values of several cores are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +40,9 @@ enum Kind {
     Gauge,
     /// A gauge that only the core that owns the keyspace sets. The largest value is reported.
     OwnerGauge,
+    /// A time on the shard's clock that the keyspace's owner sets, or 0. It is reported as a gauge
+    /// of seconds since the Unix epoch.
+    Time,
 }
 
 macro_rules! scalars {
@@ -62,6 +72,10 @@ scalars! {
         "The corestone cluster version in effect.";
     ClusterVersionMax, OwnerGauge, "corestone_cluster_version_max",
         "The highest corestone cluster version that this member supports.";
+    InitialCorruptCheck, OwnerGauge,
+        "etcd_server_feature_enabled{name=\"InitialCorruptCheck\",stage=\"ALPHA\"}",
+        "1 if a feature gate is on, otherwise 0. Only InitialCorruptCheck is shown, because the \
+         other gates have no effect.";
     RollbackRecovery, OwnerGauge, "corestone_rollback_recovery_in_progress",
         "1 while this member recovers from an old copy of its data directory, otherwise 0.";
     LeaderChanges, Counter, "etcd_server_leader_changes_seen_total",
@@ -108,17 +122,27 @@ scalars! {
     DbSizeInUse, OwnerGauge, "etcd_mvcc_db_total_size_in_use_in_bytes",
         "The size in bytes of the pages in use.";
     Puts, Counter, "etcd_mvcc_put_total",
-        "Put requests applied. Puts inside transactions are not counted.";
+        "Puts applied, including those in transactions.";
+    PutBytes, OwnerGauge, "etcd_debugging_mvcc_total_put_size_in_bytes",
+        "The bytes of keys and values that were put since this member started.";
     Deletes, Counter, "etcd_mvcc_delete_total",
-        "Delete requests applied. Deletes inside transactions are not counted.";
+        "Deletes applied, including those in transactions.";
     Txns, Counter, "etcd_mvcc_txn_total", "Transactions run, including read-only ones.";
     Ranges, Counter, "etcd_mvcc_range_total",
-        "Range requests run. Ranges inside transactions are not counted.";
+        "Ranges run, including those in transactions.";
+    OpenReads, OwnerGauge, "etcd_mvcc_db_open_read_transactions",
+        "Reads and backups that have begun and need further steps.";
     Keys, OwnerGauge, "etcd_debugging_mvcc_keys_total",
         "The number of keys at the current revision.";
     Revision, OwnerGauge, "etcd_debugging_mvcc_current_revision", "The store's current revision.";
     CompactRevision, OwnerGauge, "etcd_debugging_mvcc_compact_revision",
         "The revision of the last compaction, or 0 if there has been none.";
+    CompactedEvents, Counter, "etcd_debugging_mvcc_db_compaction_keys_total",
+        "Changes to keys that compaction has removed from the history. A large deletion is stored \
+         differently and is not counted.";
+    LastCompaction, Time, "etcd_debugging_mvcc_db_compaction_last",
+        "When a compaction last finished, in seconds since the Unix epoch, or 0 if none has since \
+         this member started.";
     AuthRevision, OwnerGauge, "etcd_debugging_auth_revision",
         "The revision of the users and roles.";
     Events, Counter, "etcd_debugging_mvcc_events_total", "Events delivered to watches.";
@@ -138,6 +162,8 @@ scalars! {
         "Leases revoked because their TTL ran out.";
     WalWriteBytes, OwnerGauge, "etcd_disk_wal_write_bytes_total",
         "Bytes written to the WAL since this member started.";
+    Defragmenting, OwnerGauge, "etcd_disk_defrag_inflight",
+        "1 while a defragmentation runs, otherwise 0. Requests are served meanwhile.";
     GrpcReceivedBytes, Counter, "etcd_network_client_grpc_received_bytes_total",
         "Bytes received from gRPC and HTTP clients.";
     GrpcSentBytes, Counter, "etcd_network_client_grpc_sent_bytes_total",
@@ -172,74 +198,27 @@ scalars! {
         "Times that this member discarded its store to fetch a snapshot from another member.";
 }
 
-/// The histograms. They are recorded in microseconds and rendered in seconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Histogram {
-    /// The duration of a WAL write and its sync.
-    WalSync,
-    /// The time from the start of a checkpoint until it is durable.
-    BackendCommit,
-    /// The duration of a step.
-    Step,
-}
-
-struct Buckets {
-    name: &'static str,
-    help: &'static str,
-    start_us: u64,
-    count: usize,
-}
-
-const HISTOGRAMS: &[Buckets] = &[
-    Buckets {
-        name: "etcd_disk_wal_fsync_duration_seconds",
-        help: "The duration of a WAL write and its sync.",
-        start_us: 1000,
-        count: 14,
-    },
-    Buckets {
-        name: "etcd_disk_backend_commit_duration_seconds",
-        help: "The time from the start of a checkpoint until it is durable.",
-        start_us: 1000,
-        count: 14,
-    },
-    Buckets {
-        name: "corestone_step_duration_seconds",
-        help: "The duration of one iteration of a core's event loop.",
-        start_us: 16,
-        count: 16,
-    },
-];
-
 /// The metrics of one core.
 #[derive(Debug)]
 pub struct Metrics {
     counters: Counters,
     /// Buffered counts for the most recently used gRPC method.
     tally: Tally,
+    step_work: StepWork,
 }
 
-fn histogram_start(histogram: usize) -> usize {
-    SCALARS.len() + HISTOGRAMS[..histogram].iter().map(|h| h.count + 2).sum::<usize>()
-}
-
-fn peers_start() -> usize {
-    histogram_start(HISTOGRAMS.len())
-}
-
-fn clients_start() -> usize {
-    peers_start() + peer::COUNTERS
-}
-
-fn methods_start() -> usize {
-    clients_start() + client::COUNTERS
-}
+/// Where each table begins in a core's counters. The scalars come first.
+const HISTOGRAMS_AT: usize = SCALARS.len();
+const HEALTH_AT: usize = HISTOGRAMS_AT + distribution::COUNTERS;
+const PEERS_AT: usize = HEALTH_AT + health::COUNTERS;
+const CLIENTS_AT: usize = PEERS_AT + peer::COUNTERS;
+const METHODS_AT: usize = CLIENTS_AT + client::COUNTERS;
 
 impl Metrics {
     /// Creates zeroed metrics for `methods` gRPC methods.
     pub fn new(methods: usize) -> Metrics {
-        let counters = Counters::new(methods_start() + methods * PER_METHOD);
-        Metrics { counters, tally: Tally::default() }
+        let counters = Counters::new(METHODS_AT + methods * PER_METHOD);
+        Metrics { counters, tally: Tally::default(), step_work: StepWork::default() }
     }
 
     /// The raw values, for other threads to read.
@@ -292,32 +271,50 @@ impl Metrics {
     }
 
     fn peers(&mut self) -> PeerTable<'_> {
-        PeerTable::new(&self.counters, peers_start())
+        PeerTable::new(&self.counters, PEERS_AT)
     }
 
-    /// Records a duration in a histogram.
-    pub fn observe_us(&mut self, histogram: Histogram, us: u64) {
-        let slot = histogram as usize;
-        let buckets = &HISTOGRAMS[slot];
-        let start = histogram_start(slot);
-        let bounds_us = histogram::exponential_bounds(buckets.start_us, buckets.count);
-        histogram::observe(&self.counters, start, bounds_us, us);
+    /// Records a value in a histogram without labels. A duration is in microseconds.
+    pub fn observe(&self, histogram: Histogram, value: u64) {
+        Series::from(histogram).observe(&self.counters, HISTOGRAMS_AT, value, 1);
+    }
+
+    /// Records work that finishes in this step, and whose first step began `earlier_us` before this
+    /// one. [`Metrics::end_step`] adds the duration of this step.
+    #[inline]
+    pub fn observe_work(&mut self, series: Series, earlier_us: u64) {
+        if !self.step_work.add(series, earlier_us) {
+            series.observe(&self.counters, HISTOGRAMS_AT, earlier_us, 1);
+        }
     }
 
     /// Records that a step has ended and took `us`.
     pub fn end_step(&mut self, us: u64) {
         self.add(Scalar::Steps, 1);
-        self.observe_us(Histogram::Step, us);
+        self.observe(Histogram::Step, us);
+        for Group { series, earlier_us, count } in self.step_work.drain() {
+            series.observe(&self.counters, HISTOGRAMS_AT, earlier_us + us, count);
+        }
+    }
+
+    /// Records the result of the check `name` of the endpoint `livez` or `readyz`.
+    pub fn health_check(&mut self, endpoint: &str, name: &str, is_success: bool, now_us: u64) {
+        health::count_check(&self.counters, HEALTH_AT, (endpoint, name), is_success, now_us);
+    }
+
+    /// Sets the active alarms, each with the member that raised it.
+    pub fn set_alarms(&mut self, alarms: &[(u64, AlarmType)]) {
+        health::set_alarms(&self.counters, HEALTH_AT, alarms);
     }
 
     /// Counts a gRPC call. `minor` is the minor version of the etcd API that the client reported.
     pub fn client_request(&mut self, is_unary: bool, minor: Option<u8>) {
-        client::count(&self.counters, clients_start(), is_unary, minor);
+        client::count(&self.counters, CLIENTS_AT, is_unary, minor);
     }
 
     /// The counters of the gRPC method `slot`.
     fn method(&self, slot: usize) -> MethodCounters<'_> {
-        MethodCounters::new(&self.counters, methods_start(), slot)
+        MethodCounters::new(&self.counters, METHODS_AT, slot)
     }
 
     /// The buffered counts of method `slot`. Counts buffered for another method are flushed first.
@@ -370,6 +367,8 @@ pub struct Identity<'a> {
     pub methods: &'a [MethodLabels],
     /// The metrics of the process, from [`process::ProcessUsage::render`].
     pub process: &'a str,
+    /// The time at which the shard's clock showed 0, in seconds since the Unix epoch.
+    pub clock_origin_s: f64,
 }
 
 /// Renders the Prometheus text from a copy of each core's counters. The keyspace's owner must be
@@ -382,7 +381,7 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
         let (value, type_name) = match kind {
             Kind::Counter => (values.sum::<u64>(), "counter"),
             Kind::Gauge => (values.sum(), "gauge"),
-            Kind::OwnerGauge => (values.max().unwrap_or(0), "gauge"),
+            Kind::OwnerGauge | Kind::Time => (values.max().unwrap_or(0), "gauge"),
         };
         let family = family_of(name);
         if slot == 0 || family_of(SCALARS[slot - 1].1) != family {
@@ -391,20 +390,19 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
         // Signed, so that a disabled quota is shown as -1.
         let _ = match kind {
             Kind::OwnerGauge => writeln!(text, "{name} {}", value as i64),
-            Kind::Counter | Kind::Gauge => writeln!(text, "{name} {value}"),
+            Kind::Time if value != 0 => {
+                writeln!(text, "{name} {}", (identity.clock_origin_s + value as f64 / 1e6) as u64)
+            }
+            Kind::Counter | Kind::Gauge | Kind::Time => writeln!(text, "{name} {value}"),
         };
     }
-    for slot in 0..HISTOGRAMS.len() {
-        render_histogram(&mut text, slot, cores);
-    }
+    let tables = |at: usize| cores.iter().map(|counters| &counters[at..]).collect::<Vec<_>>();
+    distribution::render(&mut text, &tables(HISTOGRAMS_AT));
+    health::render(&mut text, &tables(HEALTH_AT));
     // Only the keyspace's owner has connections to peers.
-    let peers = &cores[0][peers_start()..clients_start()];
-    peer::render(&mut text, peers, identity.member_id);
-    let clients: Vec<_> =
-        cores.iter().map(|counters| &counters[clients_start()..methods_start()]).collect();
-    client::render(&mut text, &clients);
-    let methods: Vec<_> = cores.iter().map(|counters| &counters[methods_start()..]).collect();
-    method::render(&mut text, &methods, identity.methods);
+    peer::render(&mut text, &cores[0][PEERS_AT..CLIENTS_AT], identity.member_id);
+    client::render(&mut text, &tables(CLIENTS_AT));
+    method::render(&mut text, &tables(METHODS_AT), identity.methods);
     render_identity(&mut text, identity);
     text.push_str(identity.process);
     text
@@ -444,13 +442,13 @@ fn minor_version(version: &str) -> &str {
     version.rsplit_once('.').map_or(version, |(minor, _)| minor)
 }
 
-fn render_histogram(text: &mut String, slot: usize, cores: &[Vec<u64>]) {
-    let Buckets { name, help, start_us, count } = &HISTOGRAMS[slot];
-    let start = histogram_start(slot);
-    let counter =
-        |offset: usize| cores.iter().map(|counters| counters[start + offset]).sum::<u64>();
-    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
-    histogram::render(text, name, "", histogram::exponential_bounds(*start_us, *count), counter);
+/// Renders the metrics of a single core without gRPC methods.
+#[cfg(test)]
+pub(crate) fn render_one(metrics: &Metrics) -> String {
+    let (server_version, clock_origin_s) = ("3.7.0", 1e9);
+    let identity =
+        Identity { member_id: 1, server_version, methods: &[], process: "", clock_origin_s };
+    render(&[metrics.counters().snapshot()], &identity)
 }
 
 #[cfg(test)]
@@ -459,13 +457,11 @@ mod tests {
 
     #[test]
     fn histograms_are_cumulative_and_end_in_infinity() {
-        let mut metrics = Metrics::new(0);
-        metrics.observe_us(Histogram::WalSync, 900);
-        metrics.observe_us(Histogram::WalSync, 1500);
-        metrics.observe_us(Histogram::WalSync, 60_000_000);
-        let identity =
-            Identity { member_id: 1, server_version: "3.7.0", methods: &[], process: "" };
-        let text = render(&[metrics.counters().snapshot()], &identity);
+        let metrics = Metrics::new(0);
+        metrics.observe(Histogram::WalSync, 900);
+        metrics.observe(Histogram::WalSync, 1500);
+        metrics.observe(Histogram::WalSync, 60_000_000);
+        let text = render_one(&metrics);
         let name = "etcd_disk_wal_fsync_duration_seconds";
         assert!(text.contains(&format!("{name}_bucket{{le=\"0.001\"}} 1\n")));
         assert!(text.contains(&format!("{name}_bucket{{le=\"0.002\"}} 2\n")));
@@ -474,12 +470,37 @@ mod tests {
     }
 
     #[test]
+    fn work_is_timed_to_the_end_of_its_last_step() {
+        let mut metrics = Metrics::new(0);
+        for earlier_us in [0, 0, 5_000] {
+            metrics.observe_work(Series::range(true), earlier_us);
+        }
+        metrics.end_step(300);
+        metrics.end_step(1_000_000);
+        let (text, name) = (render_one(&metrics), "etcd_server_range_duration_seconds");
+        assert!(text.contains(&format!("{name}_bucket{{success=\"true\",le=\"0.0004\"}} 2\n")));
+        assert!(text.contains(&format!("{name}_sum{{success=\"true\"}} 0.0059\n")), "{text}");
+        // Work that a step cannot hold is still counted.
+        (0..1_000).for_each(|earlier_us| metrics.observe_work(Series::range(false), earlier_us));
+        metrics.end_step(300);
+        assert!(
+            render_one(&metrics).contains(&format!("{name}_count{{success=\"false\"}} 1000\n"))
+        );
+    }
+
+    #[test]
+    fn a_time_is_zero_until_it_is_set() {
+        let (mut metrics, name) = (Metrics::new(0), "\netcd_debugging_mvcc_db_compaction_last");
+        assert!(render_one(&metrics).contains(&format!("{name} 0\n")));
+        metrics.set(Scalar::LastCompaction, 7_200_000);
+        assert!(render_one(&metrics).contains(&format!("{name} 1000000007\n")));
+    }
+
+    #[test]
     fn a_family_has_one_header_and_all_its_labels() {
         let mut metrics = Metrics::new(0);
         metrics.add(Scalar::PromotionsNotReady, 3);
-        let identity =
-            Identity { member_id: 1, server_version: "3.7.0", methods: &[], process: "" };
-        let text = render(&[metrics.counters().snapshot()], &identity);
+        let text = render_one(&metrics);
         let name = "etcd_server_learner_promote_failures";
         assert_eq!(text.matches(&format!("# TYPE {name} counter\n")).count(), 1);
         assert_eq!(text.matches(&format!("\n{name}{{Reason=\"")).count(), 5);
@@ -504,8 +525,13 @@ mod tests {
             metrics.set(Scalar::QuotaBytes, u64::MAX);
         }
         let methods = [MethodLabels { grpc_type: "unary", service: "s", method: "m" }];
-        let identity =
-            Identity { member_id: 1, server_version: "3.7.1", methods: &methods, process: "" };
+        let identity = Identity {
+            member_id: 1,
+            server_version: "3.7.1",
+            methods: &methods,
+            process: "",
+            clock_origin_s: 0.0,
+        };
         let counters: Vec<_> = cores.iter().map(|m| m.counters().snapshot()).collect();
         let text = render(&counters, &identity);
         assert!(text.contains("\netcd_mvcc_put_total 4\n"));

@@ -9,7 +9,7 @@
 use std::fmt::Write;
 
 use crate::metrics::counters::Counters;
-use crate::metrics::histogram;
+use crate::metrics::histogram::{self, Unit};
 
 /// The maximum number of peers that have metrics.
 const SLOTS: usize = 16;
@@ -235,6 +235,7 @@ impl<'a> PeerTable<'a> {
             start,
             histogram::exponential_bounds(start_us, count),
             us,
+            1,
         );
     }
 
@@ -283,7 +284,7 @@ fn render_histogram(text: &mut String, histogram: usize, slots: &[&[u64]], own_i
         let labels = label.render(own_id, slot[0]);
         let labels = labels.trim_matches(['{', '}']);
         let bounds_us = histogram::exponential_bounds(*start_us, *count);
-        histogram::render(text, &name, labels, bounds_us, |offset| counters[offset]);
+        histogram::render(text, &name, labels, Unit::Seconds, bounds_us, |offset| counters[offset]);
     }
 }
 

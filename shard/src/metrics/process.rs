@@ -1,5 +1,5 @@
-//! Renders the process's resource usage (CPU time, memory, file descriptors) as metrics, under the
-//! names that Prometheus client libraries use.
+//! Renders the process's resource usage (CPU time, memory, file descriptors, traffic) as metrics,
+//! under the names that Prometheus client libraries use.
 //!
 //! This crate makes no system calls, so the `server` crate obtains the values from the operating
 //! system.
@@ -17,6 +17,12 @@ pub struct ProcessUsage {
     pub files_max: u64,
     /// The size of the address space.
     pub virtual_bytes: u64,
+    /// The limit on the size of the address space.
+    pub virtual_bytes_max: u64,
+    /// The IP traffic that the process's network namespace has received.
+    pub received_bytes: u64,
+    /// The IP traffic that the process's network namespace has sent.
+    pub sent_bytes: u64,
     /// The resident set size.
     pub resident_bytes: u64,
     /// When the process started, in seconds since the Unix epoch.
@@ -44,6 +50,24 @@ impl ProcessUsage {
                 "gauge",
                 "The size of the address space.",
                 self.virtual_bytes as f64,
+            ),
+            (
+                "process_virtual_memory_max_bytes",
+                "gauge",
+                "The limit on the size of the address space.",
+                self.virtual_bytes_max as f64,
+            ),
+            (
+                "process_network_receive_bytes_total",
+                "counter",
+                "IPv4 bytes received by all processes in this process's network namespace.",
+                self.received_bytes as f64,
+            ),
+            (
+                "process_network_transmit_bytes_total",
+                "counter",
+                "IPv4 bytes sent by all processes in this process's network namespace.",
+                self.sent_bytes as f64,
             ),
             (
                 "process_resident_memory_bytes",

@@ -7,22 +7,22 @@
 //!   and its watch events are sent in the pass that applies the last piece.
 
 use api::{Reject, Response, ResponseOp, TxnResponse};
-use engine::command;
+use engine::command::{self, Operation};
 use engine::engine::{Applied, ApplyError, EventsState, Outcome as EntryOutcome};
 use engine::lease::LeaseChange;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::PageMap;
 use raft::{Entry, EntryKind, Index};
-use serde_json::json;
 
 use super::Replica;
 use super::context::Stage;
+use super::counters::count_operations;
 use super::membership::members::verify_records;
 use super::write::pending::Waiter;
 use crate::call::{Origin, Outcome, ProposalClass};
 use crate::effect::Effects;
 use crate::limits::SEAL_PAGES_PER_STEP_MAX;
-use crate::metrics::{Metrics, Scalar};
+use crate::metrics::{Histogram, Metrics, Scalar, Series};
 use crate::wal::ShardWal;
 
 /// Applied entries are dropped from memory this many at a time.
@@ -70,8 +70,8 @@ impl<M: PageMap> Replica<M> {
             if !self.checkpoints.end_full_interval(cx, self.receiver.holds_pages(), metrics) {
                 break;
             }
-            let next = &cx.committed.front().expect("checked above").data;
-            if command::is_compaction(next) && self.reads.has_open_txn() {
+            let operation = command::operation(&cx.committed.front().expect("checked above").data);
+            if operation == Some(Operation::Compaction) && self.reads.has_open_txn() {
                 // The transaction is still reading versions that the compaction would remove.
                 break;
             }
@@ -79,6 +79,7 @@ impl<M: PageMap> Replica<M> {
                 prefetched = cx.engine.prefetch(cx.committed.iter().map(|entry| &entry.data[..]));
             }
             prefetched -= 1;
+            cx.counters.applying = operation.map(|operation| (operation, cx.now_us));
             let entry = cx.committed.pop_front().expect("checked above");
             self.apply_entry(&entry, &mut budget, metrics, fx);
         }
@@ -187,7 +188,7 @@ impl<M: PageMap> Replica<M> {
         if outcome.auth_changed {
             self.auth.on_rules_changed(&mut self.cx, &outcome.response);
         }
-        count(&outcome.response, metrics);
+        self.record_entry(&outcome.response, metrics, fx);
         self.writes.quota.on_applied(takes_space(&outcome.response));
         if outcome.members_changed && is_done(&outcome.response) {
             self.membership.reload(&mut self.cx);
@@ -198,6 +199,7 @@ impl<M: PageMap> Replica<M> {
         match outcome.lease_change {
             Some(LeaseChange::Granted(lease)) => {
                 metrics.add(Scalar::LeasesGranted, 1);
+                metrics.observe(Histogram::LeaseTtl, lease.ttl_s.max(0) as u64);
                 self.leases.clock.start(lease.id, lease.ttl_s, cx.now_us);
             }
             Some(LeaseChange::Revoked(id)) => {
@@ -206,9 +208,6 @@ impl<M: PageMap> Replica<M> {
                 cx.needs_step |= self.reads.release_renewals();
             }
             None => {}
-        }
-        if let Response::Compact { .. } = outcome.response {
-            self.on_compacted(fx);
         }
         match self.writes.proposals.complete(outcome.proposal) {
             Some(Waiter::Call { origin, class }) => self.respond_to_write(origin, class, outcome),
@@ -293,18 +292,28 @@ impl<M: PageMap> Replica<M> {
         }
     }
 
-    #[cold]
-    #[inline(never)]
-    fn on_compacted(&mut self, fx: &mut Effects) {
-        // The removal of old versions begins in the next step.
-        self.cx.needs_step = true;
-        if self.cx.stage != Stage::Starting {
-            let fields = vec![
-                ("compact-revision", json!(self.cx.engine.compact_revision())),
-                ("current-revision", json!(self.cx.engine.revision())),
-            ];
-            fx.info("compacted the history; old versions are removed in the background", fields);
+    /// Counts and times an applied entry.
+    #[inline]
+    fn record_entry(&mut self, response: &Response, metrics: &mut Metrics, fx: &mut Effects) {
+        let cx = &mut self.cx;
+        let Some((operation, started_us)) = cx.counters.applying else { return };
+        if operation == Operation::CompactStep {
+            return self.compaction.on_step_applied(cx, metrics, fx);
         }
+        let mut is_success = true;
+        match response {
+            Response::Put(_) => metrics.add(Scalar::Puts, 1),
+            Response::DeleteRange(_) => metrics.add(Scalar::Deletes, 1),
+            Response::Txn(txn) => {
+                metrics.add(Scalar::Txns, 1);
+                count_operations(txn, metrics);
+            }
+            Response::Compact { .. } => self.compaction.on_compacted(cx, metrics, fx),
+            // As in etcd, naming a compacted revision is no failure.
+            Response::Rejected { reject, .. } => is_success = *reject == Reject::Compacted,
+            _ => {}
+        }
+        metrics.observe_work(Series::apply(operation, is_success), cx.now_us - started_us);
     }
 }
 
@@ -325,14 +334,5 @@ fn takes_space(response: &Response) -> bool {
         Response::Put(_) | Response::LeaseGrant { .. } => true,
         Response::Txn(txn) => has_put(txn),
         _ => false,
-    }
-}
-
-fn count(response: &Response, metrics: &mut Metrics) {
-    match response {
-        Response::Put(_) => metrics.add(Scalar::Puts, 1),
-        Response::DeleteRange(_) => metrics.add(Scalar::Deletes, 1),
-        Response::Txn(_) => metrics.add(Scalar::Txns, 1),
-        _ => {}
     }
 }

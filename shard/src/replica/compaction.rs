@@ -1,6 +1,6 @@
 //! Drives the compaction of key history on the leader. The leader proposes automatic compactions.
 //! After any compaction, it also proposes the log entries that remove the compacted versions from
-//! the store.
+//! the store. Every member logs and times its compactions.
 //!
 //! Invariants:
 //! - Versions are removed only through the log, because removing them changes replicated state.
@@ -16,12 +16,13 @@ use engine::engine::CompactMark;
 use engine::page::map::PageMap;
 use serde_json::json;
 
-use super::context::Context;
+use super::context::{Context, Stage};
 use super::repair::pages::Need;
 use super::write::propose::Proposals;
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::config::AutoCompaction;
-use crate::effect::Effects;
+use crate::effect::{Effects, duration};
+use crate::metrics::{Histogram, Metrics, Scalar};
 
 /// The interval of compaction by revision: five minutes, as in etcd.
 const REVISION_COMPACTION_US: u64 = 300_000_000;
@@ -55,6 +56,17 @@ pub(super) struct Compaction {
     held_mark: Option<CompactMark>,
     /// They fail unless the removal advances before this time.
     held_deadline_us: u64,
+    /// The revision of the last automatic compaction that this member proposed, and when it did.
+    proposed: Option<(i64, u64)>,
+    removal: Option<Removal>,
+}
+
+/// The removal of the versions before one compact revision, as far as this process has seen it.
+#[derive(Clone, Copy, Debug)]
+struct Removal {
+    revision: i64,
+    started_us: u64,
+    removed_events: u64,
 }
 
 impl Compaction {
@@ -72,8 +84,81 @@ impl Compaction {
             && 0 < revision
             && cx.engine.compact_revision() < revision
         {
+            self.proposed = Some((revision, cx.now_us));
+            log_automatic(cx, revision, None, fx);
             proposals.propose_compaction(cx, revision);
         }
+    }
+
+    /// A compaction was applied. The removal of its versions begins in the next step.
+    #[cold]
+    #[inline(never)]
+    pub fn on_compacted<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
+        cx.needs_step = true;
+        let revision = cx.engine.compact_revision();
+        if cx.stage != Stage::Starting {
+            let fields = vec![
+                ("compact-revision", json!(revision)),
+                ("current-revision", json!(cx.engine.revision())),
+            ];
+            fx.info("compacted the history; old versions are removed in the background", fields);
+        }
+        if let Some((_, proposed_us)) = self.proposed.take_if(|(own, _)| *own == revision) {
+            log_automatic(cx, revision, Some(cx.now_us - proposed_us), fx);
+        }
+        self.track_removal(cx, metrics, fx);
+    }
+
+    /// A removal step was applied. A step that was proposed twice changes nothing the second time.
+    #[inline(never)]
+    pub fn on_step_applied<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
+        metrics.observe_work(Histogram::CompactionPause.into(), 0);
+        if self.removal.is_some() || cx.engine.compact_pending().is_some() {
+            self.track_removal(cx, metrics, fx);
+        }
+    }
+
+    /// Counts what was removed, and reports the end of the removal. A newer compaction takes over
+    /// the work of an unfinished one.
+    fn track_removal<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
+        let (revision, removed) = (cx.engine.compact_revision(), cx.engine.take_removed_events());
+        // A starting member applies the compactions of its earlier run again.
+        if cx.stage == Stage::Starting {
+            return;
+        }
+        metrics.add(Scalar::CompactedEvents, removed);
+        let begun = Removal { revision, started_us: cx.now_us, removed_events: 0 };
+        let mut removal = self.removal.take().filter(|it| it.revision == revision).unwrap_or(begun);
+        removal.removed_events += removed;
+        if cx.engine.compact_pending().is_some() {
+            self.removal = Some(removal);
+            return;
+        }
+        let took_us = cx.now_us - removal.started_us;
+        metrics.observe_work(Histogram::Compaction.into(), took_us);
+        metrics.set(Scalar::LastCompaction, cx.now_us);
+        let fields = vec![
+            ("compact-revision", json!(revision)),
+            ("took", duration(took_us)),
+            ("number-of-keys-compacted", json!(removal.removed_events)),
+            ("current-db-size-in-use-bytes", json!(cx.engine.in_use_size_bytes())),
+        ];
+        fx.info("finished scheduled compaction", fields);
     }
 
     /// Proposes the next removal step. It is preflighted, because an entry that hits a corrupt page
@@ -192,4 +277,22 @@ impl Compaction {
     pub fn next_wake_us(&self) -> Option<u64> {
         (!self.held.is_empty()).then_some(self.held_deadline_us)
     }
+}
+
+/// Logs that an automatic compaction was proposed or, with `took_us`, that it was applied.
+#[cold]
+fn log_automatic<M>(cx: &Context<M>, revision: i64, took_us: Option<u64>, fx: &mut Effects) {
+    let (mode, retention) = match cx.config.storage.auto_compaction {
+        AutoCompaction::Off => unreachable!("no automatic compaction is proposed"),
+        AutoCompaction::Periodic { retention_us } => {
+            ("periodic", ("compact-period", json!(format!("{}s", retention_us as f64 / 1e6))))
+        }
+        AutoCompaction::Revision { retention } => {
+            ("revision", ("revision-compaction-retention", json!(retention)))
+        }
+    };
+    let mut fields = vec![("revision", json!(revision)), retention];
+    fields.extend(took_us.map(|took_us| ("took", duration(took_us))));
+    let phase = if took_us.is_some() { "completed" } else { "starting" };
+    fx.info(&format!("{phase} auto {mode} compaction"), fields);
 }

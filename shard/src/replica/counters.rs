@@ -11,12 +11,13 @@
 
 use std::collections::BTreeMap;
 
-use api::{Reject, Response};
+use api::{Reject, Response, ResponseOp, TxnResponse};
+use engine::command::Operation;
 use raft::{RaftNode, ReplicaId};
 
 use crate::call::{MemberChangeKind, Unavailable};
 use crate::metrics::peer::{PeerHistogram, PeerScalar};
-use crate::metrics::{Metrics, Scalar};
+use crate::metrics::{Histogram, Metrics, Scalar};
 
 /// A transfer that is silent for this long has failed. A receiver that only lost its connection
 /// returns sooner.
@@ -26,6 +27,7 @@ const ABANDONED_US: u64 = 15_000_000;
 #[derive(Debug, Default)]
 pub(crate) struct PendingCounters {
     scalars: Vec<(Scalar, u64)>,
+    durations: Vec<(Histogram, u64)>,
     peer_updates: Vec<(u64, PeerUpdate)>,
     /// Outgoing snapshots, by receiver.
     sends: BTreeMap<u64, Send>,
@@ -35,6 +37,8 @@ pub(crate) struct PendingCounters {
     heartbeats: BTreeMap<u64, u64>,
     /// The last known leader.
     leader: Option<ReplicaId>,
+    /// The operation of the log entry that is being applied, and when its first step began.
+    pub applying: Option<(Operation, u64)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +59,10 @@ struct Send {
 impl PendingCounters {
     /// Whether there is nothing to publish.
     fn is_empty(&self) -> bool {
-        self.scalars.is_empty() && self.peer_updates.is_empty() && self.sends.is_empty()
+        self.scalars.is_empty()
+            && self.durations.is_empty()
+            && self.peer_updates.is_empty()
+            && self.sends.is_empty()
     }
 
     /// Increments a counter.
@@ -64,6 +71,11 @@ impl PendingCounters {
             Some((_, n)) => *n += 1,
             None => self.scalars.push((scalar, 1)),
         }
+    }
+
+    /// Records a duration in a histogram.
+    pub fn observe_us(&mut self, histogram: Histogram, us: u64) {
+        self.durations.push((histogram, us));
     }
 
     /// Records a heartbeat sent to `member`. As in etcd, it counts as late after two intervals.
@@ -169,6 +181,7 @@ impl PendingCounters {
         let took = PeerUpdate::Took(PeerHistogram::SnapshotReceive, now_us - started_us);
         self.peer_updates.push((from, PeerUpdate::Add(PeerScalar::SnapshotReceiveSuccess)));
         self.peer_updates.push((from, took));
+        self.observe_us(Histogram::SnapshotSave, now_us - started_us);
     }
 
     fn end_receive(&mut self) -> Option<u64> {
@@ -181,6 +194,9 @@ impl PendingCounters {
     fn publish(&mut self, metrics: &mut Metrics) {
         for (scalar, n) in self.scalars.drain(..) {
             metrics.add(scalar, n);
+        }
+        for (histogram, us) in self.durations.drain(..) {
+            metrics.observe(histogram, us);
         }
         for (member, figure) in self.peer_updates.drain(..) {
             match figure {
@@ -214,18 +230,24 @@ impl PendingCounters {
     }
 }
 
+/// Counts a transaction's puts, deletes and ranges.
+pub(super) fn count_operations(txn: &TxnResponse, metrics: &mut Metrics) {
+    for response in &txn.responses {
+        match response {
+            ResponseOp::Put(_) => metrics.add(Scalar::Puts, 1),
+            ResponseOp::DeleteRange(_) => metrics.add(Scalar::Deletes, 1),
+            ResponseOp::Range(_) => metrics.add(Scalar::Ranges, 1),
+            ResponseOp::Txn(nested) => count_operations(nested, metrics),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn value(metrics: &Metrics, line: &str) -> Option<String> {
-        let identity = crate::metrics::Identity {
-            member_id: 1,
-            server_version: "3.7.0",
-            methods: &[],
-            process: "",
-        };
-        let text = crate::metrics::render(&[metrics.counters().snapshot()], &identity);
+        let text = crate::metrics::render_one(metrics);
         let found = text.lines().find_map(|found| found.strip_prefix(line));
         found.map(|rest| rest.trim().to_owned())
     }

@@ -20,12 +20,16 @@ pub(super) fn publish<M: PageMap>(
     metrics: &mut Metrics,
 ) {
     cx.next_gauges_us = cx.now_us + INTERVAL_US;
+    metrics.add(Scalar::PutBytes, cx.engine.take_put_bytes());
+    metrics.set_alarms(&cx.alarms());
+    metrics.set(Scalar::Defragmenting, checkpoints.space.is_defragmenting().into());
     let engine = &cx.engine;
     metrics.set(Scalar::HasLeader, cx.leader().is_some().into());
     metrics.set(Scalar::IsLeader, cx.is_leader().into());
     metrics.set(Scalar::IsLearner, cx.members.is_learner().into());
     metrics.set(Scalar::ClusterVersion, engine.cluster_version().number().into());
     metrics.set(Scalar::ClusterVersionMax, ClusterVersion::NEWEST.number().into());
+    metrics.set(Scalar::InitialCorruptCheck, cx.config.storage.has_initial_corrupt_check.into());
     metrics.set(Scalar::RollbackRecovery, is_recovering.into());
     metrics.set(Scalar::SnapshotApplying, cx.store.is_installing().into());
     metrics.set(Scalar::StoreCorrupt, cx.is_store_corrupt().into());

@@ -116,8 +116,9 @@ fn trim_history<M: PageMap>(
     };
     trees.close_history();
     let Trees { store, history, .. } = trees;
-    let pages_max = COMPACT_STEP_PAGES_MAX;
+    let (pages_max, events) = (COMPACT_STEP_PAGES_MAX, history.entries);
     let trimmed = trim::trim_before(history, store, &bound.to_key(), pages_max, &mut on_flagged)?;
+    trees.removed_events += events - trees.history.entries;
     // A step cannot be split, so its cost reduces the budget for later work.
     budget.spend((pages_max + 2 * cleanups.len()) as u32);
     for cleanup in cleanups {

@@ -433,6 +433,7 @@ pub(crate) fn put_at<M: PageMap>(
     });
     let changed = trees.change(at, put.key, change, &mut ChangeCollector { previous, feed })?;
     assert!(changed);
+    trees.put_bytes += (put.key.len() + put.value.len()) as u64;
     budget.spend(CHANGE_UNITS + (put.value.len() / WORK_UNIT_SIZE_BYTES) as u32);
     Ok(PutResponse { revision: at.main, prev_kv })
 }

@@ -13,6 +13,7 @@ use rustix::event::epoll::EventFlags;
 use serde_json::json;
 use shard::input::{ConnectionId, Input};
 use shard::io_policy::IoHint;
+use shard::metrics::Histogram;
 
 use super::{Core, KEY_WAKER, KEY_WAL};
 use crate::driver::Program;
@@ -30,6 +31,9 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             self.wal.on_event();
         }
         self.wal.completed(&mut self.inputs)?;
+        if let Some(took) = self.wal.take_write_duration() {
+            self.program.observe(Histogram::WalWrite, took);
+        }
         if self.waker.take_work() || self.workers.has_backlog() {
             self.gather_from_threads()?;
         }
@@ -66,7 +70,12 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             self.is_shutdown_reported = true;
             self.inputs.push(Input::ShutdownRequested);
         }
-        self.workers.collect_reports(&mut self.wal, &self.context.logger, &mut self.inputs)?;
+        self.workers.collect_reports(
+            &mut self.wal,
+            &self.program,
+            &self.context.logger,
+            &mut self.inputs,
+        )?;
         let now_us = self.context.clock.now_us();
         for verdict in self.address_checks.finished(now_us) {
             self.on_address_checked(verdict, now_us);

@@ -11,8 +11,8 @@ use engine::page::checkpoint::PageBytes;
 use serde_json::json;
 use shard::effect::{PasswordJob, TokenJob};
 use shard::input::Input;
+use shard::metrics::Histogram;
 
-use crate::driver::CoreParts;
 use crate::driver::pages::page_file::{PageJob, PageReport, PageWorker};
 use crate::driver::pages::space_reserve::ReserveMonitor;
 use crate::driver::waker::Waker;
@@ -22,6 +22,7 @@ use crate::driver::wal::writer::WalWriter;
 use crate::driver::workers::password::PasswordWorker;
 use crate::driver::workers::thread::WorkerThread;
 use crate::driver::workers::token::TokenWorker;
+use crate::driver::{CoreParts, Program};
 use crate::error::Fault;
 use crate::log::Logger;
 
@@ -86,6 +87,7 @@ impl Workers {
     pub fn collect_reports(
         &mut self,
         wal: &mut impl WalWriter,
+        program: &impl Program,
         logger: &Logger,
         inputs: &mut Vec<Input>,
     ) -> Result<(), Fault> {
@@ -99,8 +101,14 @@ impl Workers {
             while let Some(report) = pages.report()? {
                 inputs.push(match report {
                     PageReport::Synced { interval } => Input::PagesSynced { interval },
-                    PageReport::MetaSynced { interval } => Input::MetaSynced { interval },
-                    PageReport::StagingSynced { number } => Input::StagingSynced { number },
+                    PageReport::MetaSynced { interval, commit_took } => {
+                        program.observe(Histogram::BackendCommit, commit_took);
+                        Input::MetaSynced { interval }
+                    }
+                    PageReport::StagingSynced { number, took } => {
+                        program.observe(Histogram::SnapshotSync, took);
+                        Input::StagingSynced { number }
+                    }
                     PageReport::StagingOutOfSpace { number } => Input::StagingOutOfSpace { number },
                     PageReport::Installed => Input::PagesInstalled,
                     PageReport::PunchFailed { error } => {

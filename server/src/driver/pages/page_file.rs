@@ -33,6 +33,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
+use std::time::{Duration, Instant};
 
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
@@ -109,6 +110,7 @@ pub fn open(path: &Path, reserve: Option<Arc<SpaceReserve>>) -> io::Result<Opene
         reserve,
         is_punch_failure_reported: false,
         write_back: WriteBack::default(),
+        sync_took: Duration::ZERO,
     };
     Ok((PageFileMap::new(file, length_pages, installs)?, worker, meta))
 }
@@ -317,11 +319,16 @@ pub enum PageReport {
     MetaSynced {
         /// The checkpoint's interval.
         interval: u64,
+        /// How long the disk took to sync the checkpoint's pages, and to write and sync the meta
+        /// page. Write-back leaves the sync few pages, so this does not grow with the checkpoint.
+        commit_took: Duration,
     },
     /// All earlier writes to the staging file are durable.
     StagingSynced {
         /// The number in the `StagingSync` job.
         number: u64,
+        /// How long the sync took.
+        took: Duration,
     },
     /// The staging file cannot be installed, because the disk lacks space.
     StagingOutOfSpace {
@@ -348,6 +355,8 @@ pub struct PageWorker {
     /// A failed hole punch has already been reported.
     is_punch_failure_reported: bool,
     write_back: WriteBack,
+    /// How long the pages of the checkpoint in progress took to sync.
+    sync_took: Duration,
 }
 
 impl PageWorker {
@@ -495,6 +504,7 @@ impl Worker for PageWorker {
     }
 
     fn work(&mut self, job: PageJob) -> Result<Option<PageReport>, Fault> {
+        let started = Instant::now();
         Ok(match job {
             PageJob::Write { pages } => {
                 self.write_runs(&pages)?;
@@ -502,6 +512,7 @@ impl Worker for PageWorker {
             }
             PageJob::Sync { interval } => {
                 self.sync(2)?;
+                self.sync_took = started.elapsed();
                 Some(PageReport::Synced { interval })
             }
             PageJob::Meta { interval, slot, bytes } => {
@@ -509,7 +520,8 @@ impl Worker for PageWorker {
                 assert!(bytes.len() == PAGE_SIZE_BYTES);
                 self.write(slot, &bytes)?;
                 self.sync(slot)?;
-                Some(PageReport::MetaSynced { interval })
+                let commit_took = std::mem::take(&mut self.sync_took) + started.elapsed();
+                Some(PageReport::MetaSynced { interval, commit_took })
             }
             PageJob::Punch { runs } => self.punch(&runs),
             PageJob::RestoreReserve => {
@@ -525,7 +537,7 @@ impl Worker for PageWorker {
                 None
             }
             PageJob::StagingSync { number } => Some(match self.staging.sync()? {
-                true => PageReport::StagingSynced { number },
+                true => PageReport::StagingSynced { number, took: started.elapsed() },
                 false => PageReport::StagingOutOfSpace { number },
             }),
             PageJob::CheckSpace { runs, snapshot_pages } => {

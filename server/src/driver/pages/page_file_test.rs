@@ -109,7 +109,8 @@ fn reading_beyond_the_file_is_an_error_not_a_signal() {
 fn meta_pages_are_found_again() {
     let mut file = opened();
     let job = PageJob::Meta { interval: 9, slot: 1, bytes: page(5, 1) };
-    assert_eq!(file.worker.work(job).unwrap(), Some(PageReport::MetaSynced { interval: 9 }));
+    let report = file.worker.work(job).unwrap();
+    assert!(matches!(report, Some(PageReport::MetaSynced { interval: 9, .. })), "{report:?}");
     let (_, _, meta) = open(&file.path, None).unwrap();
     assert_eq!(meta[0].as_deref(), Some(&page(0, 1)[..]));
     assert_eq!(meta[1].as_deref(), Some(&page(5, 1)[..]));
@@ -154,7 +155,7 @@ fn installed_pages_are_visible_and_verified_again() {
         );
     }
     let synced = file.worker.work(PageJob::StagingSync { number: 8 }).unwrap();
-    assert_eq!(synced, Some(PageReport::StagingSynced { number: 8 }));
+    assert!(matches!(synced, Some(PageReport::StagingSynced { number: 8, .. })), "{synced:?}");
     // The old pages remain readable until the install.
     assert_eq!(file.map.pages(PageNumber(2), 4, checksum(&old)).unwrap(), &old[..]);
     let job = PageJob::Install { runs: vec![(2, 4), (20, 4)], snapshot_pages: Some(50) };

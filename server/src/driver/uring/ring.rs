@@ -21,6 +21,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use engine::wal::position::SegmentId;
 use engine::wal::writer::WalWrite;
@@ -46,6 +47,7 @@ pub struct RingWalWriter {
     backlog: VecDeque<(Arc<OpenSegment>, WalWrite)>,
     /// The eventfd was readable, so the ring must be entered and the eventfd reset.
     has_event: bool,
+    write_duration: Option<Duration>,
 }
 
 /// A write and its sync in flight, with the results received so far.
@@ -53,6 +55,7 @@ struct Chain {
     write: WalWrite,
     /// Keeps the file open for the kernel.
     open: Arc<OpenSegment>,
+    started: Instant,
     written: Option<i32>,
     synced: Option<i32>,
 }
@@ -75,6 +78,7 @@ impl RingWalWriter {
             first_number: 0,
             backlog: VecDeque::new(),
             has_event: false,
+            write_duration: None,
         })
     }
 
@@ -109,7 +113,13 @@ impl RingWalWriter {
             ring.push(&first).and_then(|()| second.map_or(Ok(()), |second| ring.push(&second)))
         };
         assert!(pushed.is_ok(), "the ring has capacity for all chains");
-        self.chains.push_back(Chain { write, open, written: None, synced });
+        self.chains.push_back(Chain {
+            write,
+            open,
+            started: Instant::now(),
+            written: None,
+            synced,
+        });
     }
 
     fn start_backlog(&mut self) -> io::Result<()> {
@@ -147,6 +157,7 @@ impl RingWalWriter {
             let slot = usize::try_from(number - self.first_number).expect("the chain is in flight");
             let chain = &mut self.chains[slot];
             let outcome = if completion.user_data() & 1 == 0 {
+                self.write_duration = Some(chain.started.elapsed());
                 &mut chain.written
             } else {
                 &mut chain.synced
@@ -207,6 +218,10 @@ impl WalWriter for RingWalWriter {
             inputs.push(Input::WalSynced { end: chain.write.end, buffer: chain.write.buffer });
         }
         self.start_backlog().map_err(Fault::EventLoop)
+    }
+
+    fn take_write_duration(&mut self) -> Option<Duration> {
+        self.write_duration.take()
     }
 
     fn is_quiet(&mut self) -> bool {

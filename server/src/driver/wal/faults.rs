@@ -100,6 +100,10 @@ impl<W: WalWriter> WalWriter for FaultyWalWriter<W> {
         Ok(())
     }
 
+    fn take_write_duration(&mut self) -> Option<Duration> {
+        self.writer.take_write_duration()
+    }
+
     fn is_quiet(&mut self) -> bool {
         // Withheld completions are covered by `deadline_us`.
         self.writer.is_quiet()

@@ -18,6 +18,7 @@ use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use engine::wal::position::SegmentId;
 use engine::wal::writer::WalWrite;
@@ -101,8 +102,10 @@ impl OpenSegment {
         self.sync_mode
     }
 
-    /// Writes and syncs on the calling thread.
-    pub fn write_and_sync(&self, write: &WalWrite) -> Result<(), Fault> {
+    /// Writes and syncs on the calling thread. Returns how long the write took, without a separate
+    /// sync.
+    pub fn write_and_sync(&self, write: &WalWrite) -> Result<Duration, Fault> {
+        let started = Instant::now();
         let (bytes, offset_bytes) = (write.buffer.as_bytes(), write.offset_bytes);
         let written = retry_on_intr(|| match self.sync_mode {
             SyncMode::Fdatasync => rustix::io::pwrite(&self.file, bytes, offset_bytes),
@@ -110,10 +113,12 @@ impl OpenSegment {
                 pwritev2(&self.file, &[IoSlice::new(bytes)], offset_bytes, ReadWriteFlags::DSYNC)
             }
         });
+        let took = started.elapsed();
         self.finish(write, written.map_err(Into::into), || match self.sync_mode {
             SyncMode::Dsync => Ok(()),
             SyncMode::Fdatasync => self.file.sync_data(),
-        })
+        })?;
+        Ok(took)
     }
 
     /// Completes a write, given its result. Calls `sync` for the result of the sync only if every

@@ -12,6 +12,7 @@
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
+use std::time::Duration;
 
 use engine::wal::position::SegmentId;
 use engine::wal::writer::WalWrite;
@@ -39,6 +40,9 @@ pub trait WalWriter {
     fn on_event(&mut self) {}
     /// Appends an `Input::WalSynced` for each write that has become durable.
     fn completed(&mut self, inputs: &mut Vec<Input>) -> Result<(), Fault>;
+    /// How long the last completed write took, without a separate sync. Each is returned once. The
+    /// shard has one write in flight at a time, so none is missed.
+    fn take_write_duration(&mut self) -> Option<Duration>;
     /// Whether `completed` has nothing to do, so that the core may sleep.
     fn is_quiet(&mut self) -> bool;
     /// Whether no write is in flight.
@@ -62,14 +66,14 @@ pub struct WalWorker;
 
 impl Worker for WalWorker {
     type Job = WalJob;
-    type Report = WalWrite;
+    type Report = (WalWrite, Duration);
     const NAME: &'static str = "wal";
     const YIELDS: u32 = 2;
 
-    fn work(&mut self, job: WalJob) -> Result<Option<WalWrite>, Fault> {
+    fn work(&mut self, job: WalJob) -> Result<Option<Self::Report>, Fault> {
         let WalJob { open, write } = job;
-        open.write_and_sync(&write)?;
-        Ok(Some(write))
+        let took = open.write_and_sync(&write)?;
+        Ok(Some((write, took)))
     }
 }
 
@@ -78,13 +82,14 @@ impl Worker for WalWorker {
 pub struct ThreadWalWriter {
     segments: OpenSegments,
     thread: WorkerThread<WalWorker>,
+    write_duration: Option<Duration>,
 }
 
 impl ThreadWalWriter {
     /// Starts the WAL thread. It uses `waker` to signal completions.
     pub fn start(waker: Waker) -> io::Result<ThreadWalWriter> {
         let thread = WorkerThread::start(WalWorker, waker)?;
-        Ok(ThreadWalWriter { segments: OpenSegments::default(), thread })
+        Ok(ThreadWalWriter { segments: OpenSegments::default(), thread, write_duration: None })
     }
 }
 
@@ -104,10 +109,15 @@ impl WalWriter for ThreadWalWriter {
     }
 
     fn completed(&mut self, inputs: &mut Vec<Input>) -> Result<(), Fault> {
-        while let Some(write) = self.thread.report()? {
+        while let Some((write, took)) = self.thread.report()? {
+            self.write_duration = Some(took);
             inputs.push(Input::WalSynced { end: write.end, buffer: write.buffer });
         }
         Ok(())
+    }
+
+    fn take_write_duration(&mut self) -> Option<Duration> {
+        self.write_duration.take()
     }
 
     fn is_quiet(&mut self) -> bool {

@@ -223,7 +223,7 @@ impl Checkpoints {
         wal.on_checkpoint(older);
         self.wal_size_bytes = wal.size_bytes();
         metrics.add(Scalar::Checkpoints, 1);
-        metrics.observe_us(Histogram::BackendCommit, cx.now_us - flight.started_us);
+        metrics.observe(Histogram::Checkpoint, cx.now_us - flight.started_us);
         self.space.on_checkpoint(&cx.engine, newest.index == older.index + 1);
         let last = raft::EntryId { index: Index(newest.index), term: Term(newest.term) };
         cx.raft.checkpointed(Snapshot { last, configuration: flight.configuration });

@@ -10,9 +10,12 @@
 use engine::engine::Engine;
 use engine::page::limits::PUNCH_PAGES_MIN;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber};
+use serde_json::json;
 
 use super::holes::Holes;
-use crate::effect::{Effect, Effects};
+use crate::effect::{Effect, Effects, duration};
+use crate::log_limiter::LogLimiter;
+use crate::metrics::Histogram;
 use crate::replica::context::Context;
 
 /// Space is released after this many checkpoints without a change, when neither meta page refers to
@@ -35,10 +38,25 @@ pub(crate) struct FreeSpace {
     paused_until_us: u64,
     /// An operator requested it, so single pages are released too, until an idle store has released all.
     is_thorough: bool,
+    defragmentation: Defragmentation,
+    log_limiter: LogLimiter,
     /// The number of consecutive checkpoints without a change.
     quiet_checkpoints: u32,
     /// The free space that was left after the last release, because its runs were too short.
     unreleased_bytes: u64,
+}
+
+/// The progress of the release that an operator requested.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Defragmentation {
+    #[default]
+    None,
+    Requested,
+    Running {
+        started_us: u64,
+        size_before_bytes: u64,
+        is_logged: bool,
+    },
 }
 
 impl FreeSpace {
@@ -51,9 +69,18 @@ impl FreeSpace {
     pub fn release_all(&mut self) {
         self.is_thorough = true;
         self.next_page = Some(PageNumber(0));
+        if !self.is_defragmenting() {
+            self.defragmentation = Defragmentation::Requested;
+        }
+    }
+
+    /// Whether the release that an operator requested is still running.
+    pub fn is_defragmenting(&self) -> bool {
+        self.defragmentation != Defragmentation::None
     }
 
     pub fn stop(&mut self) {
+        self.defragmentation = Defragmentation::None;
         self.next_page = None;
     }
 
@@ -87,6 +114,9 @@ impl FreeSpace {
 
     /// Releases a bounded number of runs. It waits for a checkpoint in progress, which frees more.
     pub(super) fn run<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
+        if self.defragmentation == Defragmentation::Requested {
+            self.begin_defragmentation(cx, fx);
+        }
         let Some(mut from) = self.next_page.filter(|_| cx.engine.store().may_end_interval()) else {
             return;
         };
@@ -101,7 +131,7 @@ impl FreeSpace {
                 self.unreleased_bytes = self.free_size_bytes(&cx.engine);
                 // The pages that were freed last can be released once the store is idle.
                 self.is_thorough &= self.quiet_checkpoints < QUIET_CHECKPOINTS;
-                return;
+                return self.end_defragmentation(cx, fx);
             };
             if pages_min <= pages && !self.holes.has(first.0, pages) {
                 short_runs += u32::from(pages < u64::from(PUNCH_PAGES_MIN));
@@ -116,5 +146,37 @@ impl FreeSpace {
         }
         self.next_page = Some(from);
         cx.needs_step = true;
+    }
+
+    fn begin_defragmentation<M: PageMap>(&mut self, cx: &Context<M>, fx: &mut Effects) {
+        let (started_us, size_before_bytes) = (cx.now_us, self.db_size_bytes(&cx.engine));
+        let is_logged = self.log_limiter.take(started_us).is_some();
+        self.defragmentation =
+            Defragmentation::Running { started_us, size_before_bytes, is_logged };
+        if is_logged {
+            fx.info(
+                "starting defragment",
+                vec![("current-db-size-bytes", json!(size_before_bytes))],
+            );
+        }
+    }
+
+    fn end_defragmentation<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
+        let Defragmentation::Running { started_us, size_before_bytes, is_logged } =
+            std::mem::take(&mut self.defragmentation)
+        else {
+            return;
+        };
+        let (took_us, size_bytes) = (cx.now_us - started_us, self.db_size_bytes(&cx.engine));
+        cx.counters.observe_us(Histogram::Defragment, took_us);
+        if !is_logged {
+            return;
+        }
+        let fields = vec![
+            ("current-db-size-bytes", json!(size_bytes)),
+            ("current-db-size-bytes-diff", json!(size_bytes as i64 - size_before_bytes as i64)),
+            ("took", duration(took_us)),
+        ];
+        fx.info("finished defragment", fields);
     }
 }

@@ -18,13 +18,14 @@ use engine::page::map::{Corruption, PageMap};
 
 use super::backup::{BACKUPS_MAX, Backup};
 use super::maintenance;
-use super::queue::{Read, ReadQueue, Running, Work};
+use super::queue::{Download, Read, ReadQueue, Running, Work};
 use crate::call::{Call, HashKv, LeaseTimeToLive, Origin, Outcome, Unavailable};
 use crate::limits::STEP_GATHERED_BYTES_MAX;
-use crate::metrics::{Metrics, Scalar};
+use crate::metrics::{Histogram, Metrics, Scalar, Series};
 use crate::replica::auth::Authenticator;
 use crate::replica::auth::access::{Identity, authorize, txn_of};
 use crate::replica::context::Context;
+use crate::replica::counters::count_operations;
 use crate::replica::lease::{self, Leases};
 use crate::replica::repair::pages::Need;
 use crate::replica::write::forward::{ForwardedRequest, leader_request_of};
@@ -85,7 +86,7 @@ impl<M: PageMap> Executor<'_, M> {
             unfinished_bytes_max: self.queue.memory.limit_bytes() / UNFINISHED_SHARE,
         };
         if self.queue.has_parked() {
-            self.resume_parked(&mut allowance);
+            self.resume_parked(&mut allowance, metrics);
         }
         for read in std::mem::take(&mut self.queue.local) {
             self.begin(read, &mut allowance, metrics);
@@ -109,19 +110,19 @@ impl<M: PageMap> Executor<'_, M> {
                 break;
             }
             let Some(running) = self.queue.running.pop_front() else { break };
-            self.run_slice(running, &mut allowance, turn);
+            self.run_slice(running, &mut allowance, turn, metrics);
         }
         self.cx.needs_step |= !self.queue.running.is_empty();
     }
 
-    fn resume_parked(&mut self, allowance: &mut Allowance) {
+    fn resume_parked(&mut self, allowance: &mut Allowance, metrics: &mut Metrics) {
         while allowance.takes_new_reads()
             && let Some(running) = self.queue.unpark()
         {
-            self.run_slice(running, allowance, Turn::First);
+            self.run_slice(running, allowance, Turn::First, metrics);
         }
         for running in self.queue.take_overdue_parked(self.cx.now_us) {
-            self.finish(running.origin, Outcome::Failed(Unavailable::TooManyRequests));
+            self.fail(&running, Unavailable::TooManyRequests, metrics);
         }
     }
 
@@ -181,7 +182,10 @@ impl<M: PageMap> Executor<'_, M> {
                 metrics.add(Scalar::Ranges, 1);
                 match engine.range_start(&range.request()) {
                     Ok(started) => Work::Range { read: Box::new(started) },
-                    Err(reject) => return self.finish(origin, Outcome::Range(Err(reject))),
+                    Err(reject) => {
+                        metrics.observe_work(Series::range(false), 0);
+                        return self.finish(origin, Outcome::Range(Err(reject)));
+                    }
                 }
             }
             Call::ReadTxn { command, .. } => {
@@ -197,7 +201,7 @@ impl<M: PageMap> Executor<'_, M> {
                 }
             }
             Call::Backup => match self.backup_of(origin) {
-                Ok(backup) => Work::Backup { backup },
+                Ok(download) => Work::Backup { download },
                 Err(why) => return self.finish(origin, Outcome::Failed(why)),
             },
             Call::LeaseLeases => Work::LeaseLeases { identity },
@@ -232,13 +236,13 @@ impl<M: PageMap> Executor<'_, M> {
             | Call::Abandon
             | Call::AbandonAll => unreachable!("{call:?} is not a read"),
         };
-        let running = Running::new(origin, work, deadline_us);
+        let running = Running::new(origin, work, self.cx.now_us, deadline_us);
         match running.work {
             // These lists are made in one slice, which waits until a step has budget left.
             Work::LeaseLeases { .. } | Work::LeaseTimeToLive { keys: true, .. } => {
                 self.queue.running.push_back(running);
             }
-            _ => self.run_slice(running, allowance, Turn::First),
+            _ => self.run_slice(running, allowance, Turn::First, metrics),
         }
     }
 
@@ -256,7 +260,7 @@ impl<M: PageMap> Executor<'_, M> {
     }
 
     /// The backup that this caller is downloading, or a new one.
-    fn backup_of(&mut self, origin: Origin) -> Result<Box<Backup>, Unavailable> {
+    fn backup_of(&mut self, origin: Origin) -> Result<Box<Download>, Unavailable> {
         let queue = &mut *self.queue;
         if let Some(slot) = queue.backups.iter().position(|(caller, _)| *caller == origin) {
             return Ok(queue.backups.swap_remove(slot).1);
@@ -268,20 +272,26 @@ impl<M: PageMap> Executor<'_, M> {
             return Err(Unavailable::TooManyRequests);
         }
         match Backup::new(&self.cx.engine) {
-            Ok(backup) => Ok(Box::new(backup)),
+            Ok(backup) => Ok(Box::new(Download { backup, started_us: self.cx.now_us })),
             Err(corruption) => Err(self.cx.refusal_of(&corruption)),
         }
     }
 
     /// Runs one slice of a read, and charges what it has collected to the memory budget.
-    fn run_slice(&mut self, mut running: Running, allowance: &mut Allowance, turn: Turn) {
+    fn run_slice(
+        &mut self,
+        mut running: Running,
+        allowance: &mut Allowance,
+        turn: Turn,
+        metrics: &mut Metrics,
+    ) {
         let was_memory_full = allowance.is_memory_full();
         let known = self.size_in_advance(&running.work);
         if let Ok(Some(size)) = known
             && let Err(why) = running.admit(&self.queue.memory, size)
         {
             allowance.work.spend((size.items / LISTED_PER_UNIT) as u32);
-            return self.on_over_budget(running, size, why);
+            return self.on_over_budget(running, size, why, metrics);
         }
         let outcome = match known.and_then(|_| self.work(&mut running.work, &mut allowance.work)) {
             Ok(outcome) => outcome,
@@ -290,7 +300,7 @@ impl<M: PageMap> Executor<'_, M> {
             }
             Err(corruption) => {
                 let why = self.cx.refusal_of(&corruption);
-                return self.finish(running.origin, Outcome::Failed(why));
+                return self.fail(&running, why, metrics);
             }
         };
         let size = outcome.as_ref().map_or_else(|| running.work.gathered_size(), Outcome::size);
@@ -298,7 +308,7 @@ impl<M: PageMap> Executor<'_, M> {
             allowance.new_bytes += size.bytes;
         }
         if let Err(why) = running.admit(&self.queue.memory, size) {
-            return self.on_over_budget(running, size, why);
+            return self.on_over_budget(running, size, why, metrics);
         }
         let Some(outcome) = outcome else {
             if turn == Turn::First && was_memory_full && 0 < running.charge.size_bytes() {
@@ -310,11 +320,12 @@ impl<M: PageMap> Executor<'_, M> {
                 Turn::First | Turn::RoundRobin => self.queue.running.push_back(running),
             };
         };
-        if let Work::Backup { backup } = running.work
+        self.record(&running, &outcome, metrics);
+        if let Work::Backup { download } = running.work
             && matches!(outcome, Outcome::Backup(Ok(_)))
-            && !backup.is_complete()
+            && !download.backup.is_complete()
         {
-            self.queue.backups.push((running.origin, backup));
+            self.queue.backups.push((running.origin, download));
         }
         self.queue.finish(self.cx, running.origin, outcome, running.charge);
     }
@@ -382,7 +393,7 @@ impl<M: PageMap> Executor<'_, M> {
                     Err(reject) => Outcome::Refused(reject),
                 }
             }
-            Work::Backup { backup } => match backup.step(engine, budget)? {
+            Work::Backup { download } => match download.backup.step(engine, budget)? {
                 Ok(Some(piece)) => Outcome::Backup(Ok(piece)),
                 Ok(None) => return Ok(None),
                 Err(reject) => Outcome::Backup(Err(reject)),
@@ -394,14 +405,46 @@ impl<M: PageMap> Executor<'_, M> {
     /// Fails a read whose response does not fit the budget, or parks it if the client could not have
     /// requested less.
     #[cold]
-    fn on_over_budget(&mut self, running: Running, size: ResponseSize, why: OverBudget) {
+    fn on_over_budget(
+        &mut self,
+        running: Running,
+        size: ResponseSize,
+        why: OverBudget,
+        metrics: &mut Metrics,
+    ) {
         let why = match (&running.work, why) {
             (Work::OpenTxn { .. }, _) => Unavailable::ResponseLost,
             (_, OverBudget::TooLarge) => Unavailable::ResponseTooLarge,
             (_, OverBudget::Busy) if size.is_large_list() => Unavailable::TooManyRequests,
             (_, OverBudget::Busy) => return self.queue.park(running, size),
         };
-        self.finish(running.origin, Outcome::Failed(why));
+        self.fail(&running, why, metrics);
+    }
+
+    /// Counts and times a read that ends with `outcome`.
+    #[inline]
+    fn record(&self, running: &Running, outcome: &Outcome, metrics: &mut Metrics) {
+        let (series, started_us) = match (&running.work, outcome) {
+            (Work::Range { .. }, _) => {
+                (Series::range(matches!(outcome, Outcome::Range(Ok(_)))), running.started_us)
+            }
+            (_, Outcome::ReadTxn(Ok(txn))) => return count_operations(txn, metrics),
+            (_, Outcome::Hash { .. }) => (Histogram::Hash.into(), running.started_us),
+            (_, Outcome::HashKv(Ok(_))) => (Histogram::HashKv.into(), running.started_us),
+            (Work::Backup { download }, Outcome::Backup(Ok(_)))
+                if download.backup.is_complete() =>
+            {
+                (Histogram::Backup.into(), download.started_us)
+            }
+            _ => return,
+        };
+        metrics.observe_work(series, self.cx.now_us - started_us);
+    }
+
+    fn fail(&mut self, running: &Running, why: Unavailable, metrics: &mut Metrics) {
+        let outcome = Outcome::Failed(why);
+        self.record(running, &outcome, metrics);
+        self.finish(running.origin, outcome);
     }
 
     fn finish(&mut self, origin: Origin, outcome: Outcome) {

@@ -119,7 +119,7 @@ impl ReadQueue {
             }
             (Ok(charge), Some(txn)) => {
                 self.count += 1;
-                let running = Running::new(origin, Work::OpenTxn { txn }, cx.now_us);
+                let running = Running::new(origin, Work::OpenTxn { txn }, cx.now_us, cx.now_us);
                 self.running.push_back(Running { charge, ..running });
                 cx.needs_step = true;
             }

@@ -41,7 +41,7 @@ pub(crate) struct ReadQueue {
     /// Renewals of expired leases. They wait for the outcome of the revocation.
     pub(super) renewals: Vec<Read>,
     /// Backups whose next piece has not been requested.
-    pub(super) backups: Vec<(Origin, Box<Backup>)>,
+    pub(super) backups: Vec<(Origin, Box<Download>)>,
     /// Callers that closed their stream or connection.
     pub(super) cancellations: Cancellations,
     pub(super) next_context: u64,
@@ -68,11 +68,20 @@ pub(crate) struct Running {
     pub charge: Charge,
     /// When the read stops waiting for memory and fails.
     pub deadline_us: u64,
+    /// When its first step began.
+    pub started_us: u64,
+}
+
+/// A backup that a client is downloading. Each piece is a read of its own.
+#[derive(Debug)]
+pub(crate) struct Download {
+    pub backup: Backup,
+    pub started_us: u64,
 }
 
 impl Running {
-    pub fn new(origin: Origin, work: Work, deadline_us: u64) -> Running {
-        Running { origin, work, charge: Charge::default(), deadline_us }
+    pub fn new(origin: Origin, work: Work, started_us: u64, deadline_us: u64) -> Running {
+        Running { origin, work, charge: Charge::default(), deadline_us, started_us }
     }
 
     /// Charges a response that has reached `size`, and the work's scratch memory.
@@ -127,7 +136,7 @@ pub(crate) enum Work {
         identity: Identity,
     },
     Backup {
-        backup: Box<Backup>,
+        download: Box<Download>,
     },
 }
 
@@ -243,6 +252,12 @@ impl ReadQueue {
             }
         }
         overdue
+    }
+
+    /// The number of reads and backups that have begun and not finished.
+    pub fn open_count(&self) -> usize {
+        let parked: usize = self.parked.iter().map(VecDeque::len).sum();
+        self.running.len() + self.waiting.len() + parked + self.backups.len()
     }
 
     /// The memory held by partly built responses.

@@ -1,1 +1,64 @@
-//! Tests the metrics, and the alerts that are built on them.
+//! Tests the metrics, and the alerts and the dashboard that are built on them.
+
+mod causes;
+mod families;
+mod rules;
+mod scrape;
+mod values;
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+
+use ::tests::process::{IoDriver, Program, find_on_path};
+use prost_reflect::DynamicMessage;
+use tonic::Status;
+
+use crate::client::Client;
+
+const CORESTONE: Program = Program::Corestone(IoDriver::Auto);
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Sends one request in protobuf text format.
+fn try_rpc(url: &str, method: &str, request: &str) -> Result<DynamicMessage, Status> {
+    block_on(async { Client::connect(url).await.rpc(method, request).await })
+}
+
+/// Sends one request that must succeed.
+fn rpc(url: &str, method: &str, request: &str) {
+    try_rpc(url, method, request).unwrap_or_else(|error| panic!("{method} {request}: {error}"));
+}
+
+fn block_on<T>(work: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async { tokio::time::timeout(TIMEOUT, work).await.expect("it ends in time") })
+}
+
+fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(repository().join(path)).unwrap()
+}
+
+/// Runs Prometheus's `promtool` in the repository, with `input` on its standard input. Returns `None`
+/// if it is not installed.
+fn promtool(arguments: &[&str], input: &str) -> Option<Output> {
+    let configured = std::env::var_os("CORESTONE_TEST_PROMTOOL").map(PathBuf::from);
+    let Some(path) = configured.or_else(|| find_on_path("promtool")) else {
+        println!("skipped: promtool is not installed; set CORESTONE_TEST_PROMTOOL");
+        return None;
+    };
+    let mut command = Command::new(path);
+    command.args(arguments).current_dir(repository());
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
+    Some(child.wait_with_output().unwrap())
+}
