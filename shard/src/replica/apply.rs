@@ -143,6 +143,9 @@ impl<M: PageMap> Replica<M> {
         }
         match applied {
             Ok(Applied::Done(outcome)) => {
+                if let Some(entry) = entry {
+                    self.event_log.on_applied(&self.cx, &entry.data, &outcome, fx);
+                }
                 let is_accepted = is_done(&outcome.response);
                 self.on_entry_done(outcome, metrics, fx);
                 if let Some(entry) = entry
