@@ -5,14 +5,17 @@
 //! cluster). The file `reserve` keeps space for when the disk is full.
 //!
 //! Invariants:
-//! - A directory with unknown files and no identity file is refused before anything is written to
-//!   it.
+//! - Other programs' files are left as they are. A directory with etcd's data, or with a member's
+//!   files but no identity file, is refused before anything is written to it.
+//! - Once a first start has created the WAL, a directory that lacks it is refused.
 //! - The identity file is replaced atomically.
 //! - A member's first start can be killed at any point and repeated.
 //! - A refused start neither creates nor changes the identity file.
 //! - Two processes never use the same directory.
 //!
 //! Source: docs/format/directory.md.
+
+pub mod contents;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -69,7 +72,7 @@ impl DataDirectory {
         new_identity: impl FnOnce() -> Result<Identity, E>,
     ) -> Result<DataDirectory, E> {
         make_directory(path)?;
-        check_ours(path)?;
+        contents::check(path)?;
         let lock = take_lock(path, "data directory")?;
         let wal_base = wal_base.unwrap_or(path);
         let found = read_identity(&path.join(IDENTITY_NAME))?;
@@ -79,13 +82,15 @@ impl DataDirectory {
                 let keyspaces = identity.keyspaces.iter().map(String::as_str);
                 let keyspaces = std::iter::once(DEFAULT_KEYSPACE).chain(keyspaces);
                 wal_base::check_logs(wal_base, path, keyspaces)?;
+                if !path.join(FIRST_START_NAME).exists() {
+                    wal_base::check_log(wal_base, DEFAULT_KEYSPACE)?;
+                }
                 let wal_lock = wal_base::take(wal_base, path, identity.birth_id)?;
                 (identity, wal_lock)
             }
             None => {
-                // Check again under the lock that it holds only the leftovers of an interrupted
-                // first start.
-                check_ours(path)?;
+                // Another process may have written here before the lock was taken.
+                contents::check(path)?;
                 wal_base::check_unused(wal_base, path)?;
                 (new_identity()?, None)
             }
@@ -111,6 +116,9 @@ impl DataDirectory {
     /// The identity cannot be written, or another member has taken the WAL directory meanwhile.
     pub fn commit_new_identity(&mut self) -> Result<(), DirectoryError> {
         if self.is_new {
+            let marker = self.path.join(FIRST_START_NAME);
+            let created = File::create(&marker).and_then(|_| sync_directory(&self.path));
+            created.map_err(failed(&marker, "create"))?;
             write_identity(&self.path, &self.identity)?;
             self.wal_lock = wal_base::take(&self.wal_base, &self.path, self.identity.birth_id)?;
         }
@@ -150,6 +158,11 @@ impl DataDirectory {
     pub fn wal_directory(&self, keyspace: &str) -> Result<PathBuf, DirectoryError> {
         let path = self.wal_base.join(wal_name(keyspace));
         wal_base::begin_log(&path)?;
+        let marker = self.path.join(FIRST_START_NAME);
+        if keyspace == DEFAULT_KEYSPACE && marker.exists() {
+            let removed = std::fs::remove_file(&marker).and_then(|()| sync_directory(&self.path));
+            removed.map_err(failed(&marker, "remove"))?;
+        }
         Ok(path)
     }
 
@@ -204,25 +217,6 @@ pub(crate) fn make_directory(path: &Path) -> Result<(), DirectoryError> {
 /// Makes the names in a directory durable.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
-}
-
-/// Refuses a directory that has no identity but contains unknown files. Writes nothing.
-fn check_ours(path: &Path) -> Result<(), DirectoryError> {
-    let mut names = Vec::new();
-    for entry in std::fs::read_dir(path).map_err(failed(path, "read the data directory"))? {
-        let entry = entry.map_err(failed(path, "read the data directory"))?;
-        names.push(entry.file_name().to_string_lossy().into_owned());
-    }
-    if names.iter().any(|name| name == IDENTITY_NAME) {
-        return Ok(());
-    }
-    if names.iter().any(|name| name == "member") {
-        return Err(DirectoryError::Etcd(path.to_path_buf()));
-    }
-    match names.into_iter().find(|name| !BEFORE_IDENTITY.contains(&name.as_str())) {
-        Some(entry) => Err(DirectoryError::Foreign { path: path.to_path_buf(), entry }),
-        None => Ok(()),
-    }
 }
 
 /// Locks a directory for this process. `what` names the directory in the error if it is already
@@ -298,15 +292,13 @@ pub fn random_u64() -> io::Result<u64> {
 
 /// The name of the identity file.
 pub const IDENTITY_NAME: &str = "corestone.json";
-/// The temporary name that `replace_file` uses for the identity file.
-const IDENTITY_TEMPORARY_NAME: &str = "corestone.json.tmp";
+/// An empty file that exists from before the identity is written until the WAL exists. It
+/// distinguishes an interrupted first start from a member that has lost its other files.
+const FIRST_START_NAME: &str = "corestone.new";
 pub(crate) const LOCK_NAME: &str = "lock";
 /// The directory for self-signed certificates. They are needed to bind the ports, before the
 /// identity is written.
 pub const CERTIFICATES_NAME: &str = "fixtures";
-/// The entries allowed in a directory without an identity, including a fresh mount point.
-const BEFORE_IDENTITY: &[&str] =
-    &[LOCK_NAME, IDENTITY_TEMPORARY_NAME, CERTIFICATES_NAME, "lost+found"];
 
 #[cfg(test)]
 mod tests {
@@ -336,6 +328,7 @@ mod tests {
     fn open(path: &Path) -> Result<DataDirectory, DirectoryError> {
         let mut directory = DataDirectory::open(path, None, new_identity)?;
         directory.commit_new_identity()?;
+        directory.wal_directory(DEFAULT_KEYSPACE)?;
         Ok(directory)
     }
 
@@ -354,7 +347,7 @@ mod tests {
         let path = base.path().join("a/b");
         let first = open(&path).unwrap();
         assert!(first.is_new);
-        assert_eq!(listing(&path), ["corestone.json", "lock"]);
+        assert_eq!(listing(&path), ["corestone.json", "lock", "wal-0"]);
         drop(first);
         let never_called =
             || -> Result<Identity, DirectoryError> { panic!("the identity already exists") };
@@ -413,9 +406,9 @@ mod tests {
     #[test]
     fn a_failed_bootstrap_leaves_the_directory_reusable() {
         let base = tempfile::tempdir().unwrap();
-        let reason = || DirectoryError::Foreign { path: PathBuf::new(), entry: "x".to_owned() };
+        let reason = || DirectoryError::WalTaken(PathBuf::new());
         let failed = DataDirectory::open(base.path(), None, || Err(reason()));
-        assert!(matches!(failed, Err(DirectoryError::Foreign { .. })), "{failed:?}");
+        assert!(matches!(failed, Err(DirectoryError::WalTaken(_))), "{failed:?}");
         // A start that is refused after creating its identity does not store it either.
         drop(DataDirectory::open(base.path(), None, new_identity).unwrap());
         std::fs::create_dir(base.path().join(CERTIFICATES_NAME)).unwrap();
@@ -436,14 +429,13 @@ mod tests {
     }
 
     #[test]
-    fn foreign_directories_are_refused_and_left_as_they_are() {
-        for (name, text) in [("member", "etcdctl snapshot save"), ("notes.txt", "notes.txt")] {
-            let base = tempfile::tempdir().unwrap();
-            std::fs::create_dir(base.path().join(name)).unwrap();
-            let error = open(base.path()).unwrap_err().to_string();
-            assert!(error.contains(text), "{error}");
-            assert_eq!(listing(base.path()), [name]);
-        }
+    fn a_missing_wal_is_accepted_only_while_the_first_start_is_unfinished() {
+        let base = tempfile::tempdir().unwrap();
+        let first = DataDirectory::open(base.path(), None, new_identity);
+        first.unwrap().commit_new_identity().unwrap();
+        assert!(!open(base.path()).unwrap().is_new);
+        std::fs::remove_dir_all(base.path().join("wal-0")).unwrap();
+        assert!(matches!(open(base.path()), Err(DirectoryError::WalMissing(_))));
     }
 
     #[test]
@@ -452,7 +444,7 @@ mod tests {
         std::fs::write(base.path().join("lock"), "77\n").unwrap();
         std::fs::write(base.path().join("corestone.json.tmp"), "{\"format_ver").unwrap();
         assert!(open(base.path()).unwrap().is_new);
-        assert_eq!(listing(base.path()), ["corestone.json", "lock"]);
+        assert_eq!(listing(base.path()), ["corestone.json", "lock", "wal-0"]);
     }
 
     #[test]

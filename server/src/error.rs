@@ -51,24 +51,71 @@ pub enum StartError {
 pub enum DirectoryError {
     /// The directory belongs to etcd.
     #[error(
-        "data directory {} belongs to etcd (it contains member/); corestone cannot open it and \
-         has not changed it. To migrate, run `etcdctl snapshot save FILE` against etcd, then \
-         `corestone snapshot restore FILE` with a new --data-dir",
-        .0.display()
-    )]
-    Etcd(PathBuf),
-    /// The directory has no identity file but is not empty.
-    #[error(
-        "data directory {} is not empty and does not belong to corestone (it contains {entry:?} \
-         but no corestone.json); nothing was changed. Set --data-dir to an empty or new directory",
+        "data directory {} belongs to etcd (it contains {entry}); corestone cannot open it and has \
+         not changed it. {MIGRATION} with a new --data-dir",
         path.display()
     )]
-    Foreign {
+    Etcd {
         /// The directory.
         path: PathBuf,
-        /// The name of one unexpected entry.
+        /// The entry that shows it.
         entry: String,
     },
+    /// The WAL directory belongs to etcd.
+    #[error(
+        "WAL directory {} belongs to etcd; corestone cannot open it and has not changed it. \
+         {MIGRATION} with a new --wal-dir",
+        .0.display()
+    )]
+    EtcdWal(PathBuf),
+    /// `--data-dir` is not set, and the directory that etcd would use holds etcd's data.
+    #[error(
+        "--data-dir is not set, and etcd's default directory {} holds etcd's data, which corestone \
+         cannot open; nothing was changed. {MIGRATION}. To start with an empty store instead, set \
+         --data-dir={}",
+        found.display(),
+        own.display()
+    )]
+    EtcdDefault {
+        /// etcd's default directory.
+        found: PathBuf,
+        /// corestone's default directory.
+        own: PathBuf,
+    },
+    /// `--data-dir` is not set, and the directory that etcd would use holds a corestone member.
+    #[error(
+        "--data-dir is not set, and etcd's default directory {0} holds a corestone member; nothing \
+         was changed. Set --data-dir={0} to start that member, or --data-dir={1} to start with an \
+         empty store",
+        found.display(),
+        own.display()
+    )]
+    MemberInEtcdDefault {
+        /// etcd's default directory.
+        found: PathBuf,
+        /// corestone's default directory.
+        own: PathBuf,
+    },
+    /// The directory has some of a member's files, but no identity file.
+    #[error(
+        "data directory {} holds part of a member: it contains {entry:?} but no corestone.json; \
+         nothing was changed. Correct --data-dir or put corestone.json back. To start a new member \
+         here, delete the old member's files first",
+        path.display()
+    )]
+    IdentityMissing {
+        /// The directory.
+        path: PathBuf,
+        /// The name of one of the member's files.
+        entry: String,
+    },
+    /// A restore into the directory is running or was interrupted.
+    #[error(
+        "data directory {} holds an unfinished restore; nothing was changed. Run `corestone \
+         snapshot restore` again",
+        .0.display()
+    )]
+    RestoreUnfinished(PathBuf),
     /// Another process holds the directory's lock.
     #[error(
         "{what} {} is in use by {}; stop that process or use another directory",
@@ -90,7 +137,7 @@ pub enum DirectoryError {
         .0.display()
     )]
     WalTaken(PathBuf),
-    /// A keyspace has a page file but no WAL.
+    /// A keyspace that once had a WAL has none.
     #[error(
         "the log of this member is missing: {} contains no WAL; nothing was changed. Mount the \
          WAL's disk or correct --wal-dir (omit it if the WAL is in the data directory). If the WAL \
@@ -209,3 +256,7 @@ fn disk_remedy(error: &io::Error) -> &'static str {
 fn lock_holder(pid: Option<u32>) -> String {
     pid.map_or_else(|| "another process".to_owned(), |pid| format!("the process with pid {pid}"))
 }
+
+/// How to move etcd's data to corestone.
+pub(crate) const MIGRATION: &str = "To migrate, run `etcdctl snapshot save FILE` against etcd, \
+                                    then `corestone snapshot restore FILE`";

@@ -28,7 +28,7 @@ use signal_hook::iterator::Signals;
 use crate::bootstrap;
 use crate::config::{ConfigError, IoDriver, Settings, member_id};
 use crate::cores::{CoreError, KeyspacePlan, Plan, run_core};
-use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory};
+use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory, contents};
 use crate::driver::affinity::CpuPlacement;
 use crate::driver::clock::Clock;
 use crate::driver::mesh::Mesh;
@@ -239,11 +239,16 @@ fn open_directory(
     cores: u16,
     logger: &Logger,
 ) -> Result<DataDirectory, StartError> {
+    let etcd_default = settings.etcd_default_directory.as_deref();
+    if let Some(etcd_default) = etcd_default {
+        contents::check_etcd_default(etcd_default, &settings.data_directory)?;
+    }
     let wal_base = settings.wal_directory.as_deref();
     let mut directory = DataDirectory::open(&settings.data_directory, wal_base, || {
         settings.bootstrap_refusal.clone().map_or(Ok(()), Err)?;
         bootstrap::create_identity(settings, cores, logger)
     })?;
+    contents::report(directory.path(), directory.is_new, etcd_default, logger);
     if settings.bootstrap_refusal.is_some() {
         logger.warn(
             "discovery is ignored: this member is already bootstrapped; remove the discovery flags",

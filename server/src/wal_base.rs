@@ -14,26 +14,29 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use crate::data_directory::contents::{is_etcd_segment, is_wal_name, names_in};
 use crate::data_directory::{
     IDENTITY_NAME, failed, make_directory, page_file_name, replace_file, take_lock, wal_name,
 };
 use crate::error::DirectoryError;
 use crate::segment_files::is_segment;
 
-/// For a new member, refuses a directory that holds another member's WAL. Writes nothing.
+/// For a new member, refuses a directory that holds the WAL of another member or of etcd. Writes
+/// nothing.
 pub(crate) fn check_unused(base: &Path, data: &Path) -> Result<(), DirectoryError> {
     if is_same(base, data) {
         return Ok(());
     }
-    let entries = match std::fs::read_dir(base) {
+    let names = match names_in(base) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries.map_err(failed(base, READ))?,
+        names => names.map_err(failed(base, READ))?,
     };
-    for entry in entries {
-        let name = entry.map_err(failed(base, READ))?.file_name();
-        let name = name.to_string_lossy();
-        if name.starts_with("wal-") || [OWNER_NAME, IDENTITY_NAME].contains(&&*name) {
+    for name in names {
+        if is_wal_name(&name) || [OWNER_NAME, IDENTITY_NAME].contains(&&*name) {
             return Err(DirectoryError::WalTaken(base.to_path_buf()));
+        }
+        if is_etcd_segment(&name) {
+            return Err(DirectoryError::EtcdWal(base.to_path_buf()));
         }
     }
     Ok(())
@@ -48,12 +51,18 @@ pub(crate) fn check_logs<'a>(
     mut keyspaces: impl Iterator<Item = &'a str>,
 ) -> Result<(), DirectoryError> {
     keyspaces.try_for_each(|keyspace| {
-        let (log, pages) = (base.join(wal_name(keyspace)), data.join(page_file_name(keyspace)));
-        if pages.try_exists().map_err(failed(&pages, "check for"))? && !is_begun(&log)? {
-            return Err(DirectoryError::WalMissing(log));
+        let pages = data.join(page_file_name(keyspace));
+        if pages.try_exists().map_err(failed(&pages, "check for"))? {
+            check_log(base, keyspace)?;
         }
         Ok(())
     })
+}
+
+/// Refuses to start if the keyspace has no WAL. Writes nothing.
+pub(crate) fn check_log(base: &Path, keyspace: &str) -> Result<(), DirectoryError> {
+    let log = base.join(wal_name(keyspace));
+    if is_begun(&log)? { Ok(()) } else { Err(DirectoryError::WalMissing(log)) }
 }
 
 /// Creates a keyspace's WAL directory if necessary, with a marker file. Until the first segment

@@ -1,5 +1,5 @@
 //! Tests that a member refuses to start, and changes nothing, if its data directory is locked or
-//! belongs to another program, or if its WAL or its certificates are missing.
+//! belongs to etcd, or if its WAL or its certificates are missing.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -67,18 +67,6 @@ fn a_data_directory_of_etcd_is_refused_and_left_untouched() {
     assert!(log.contains("belongs to etcd (it contains member/)"), "{log}");
     assert_eq!(tree(&data), before);
     assert_eq!(std::fs::read_dir(&data).unwrap().count(), 1, "something was added");
-}
-
-#[test]
-fn a_foreign_directory_is_refused_and_left_untouched() {
-    let mut member = Member::unstarted(&portable(), &[]);
-    let data = member.data_directory();
-    std::fs::create_dir_all(&data).unwrap();
-    std::fs::write(data.join("thesis.tex"), b"years of work").unwrap();
-    let before = tree(&data);
-    let log = refused(&mut member);
-    assert!(log.contains("does not belong to corestone") && log.contains("thesis.tex"), "{log}");
-    assert_eq!(tree(&data), before);
 }
 
 /// A missing WAL must not be treated as a first start, because it holds votes and acknowledged
