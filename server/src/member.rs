@@ -2,8 +2,8 @@
 //! event-loop threads, and waits for a signal or a fatal error.
 //!
 //! Invariants:
-//! - Until the startup checks have passed, the member binds no port and changes nothing on disk,
-//!   except to create and lock an empty data directory.
+//! - Until the startup checks have passed, the member changes nothing on disk, except to create and
+//!   lock a new data directory. Only a new member listens meanwhile, on its client ports.
 //! - A new member writes its identity file (the member and cluster IDs) only after all ports are
 //!   bound.
 //! - An existing identity file is changed only after the member has opened the files of all its
@@ -16,6 +16,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
@@ -39,7 +40,7 @@ use crate::driver::waker::Waker;
 use crate::driver::workers::token::TokenKeys;
 use crate::error::{Fault, StartError, system};
 use crate::identity::{Identity, StoredOrigin};
-use crate::listeners::{as_bound, bind_all, bind_keyspaces, listen_options};
+use crate::listeners::{EarlyPorts, as_bound, bind_keyspaces, bind_remaining, listen_options};
 use crate::log::Logger;
 use crate::machine::{self, Cpus};
 use crate::rendezvous::Rendezvous;
@@ -94,9 +95,11 @@ struct Member {
 
 impl Member {
     fn start(settings: &Settings, logger: &Logger) -> Result<Member, StartError> {
+        let is_starting = exit_on_signals_as_process_one()?;
         for warning in &settings.warnings {
             logger.warn(warning, &[]);
         }
+        logger.info("settings in effect", &crate::config::report(settings));
         let files = machine::raise_file_limit();
         let cpus = Cpus::of_this_process().map_err(system("read the affinity mask"))?;
         let cores_for = |others: usize| cpus.cores(settings.cores).max(1 + others as u16);
@@ -113,7 +116,8 @@ impl Member {
         let token_keys = settings.token_files.as_ref().map(TokenKeys::load).transpose()?;
         let token_keys = token_keys.map(Arc::new);
         let initial_cores = cores_for(settings.keyspaces.len());
-        let mut directory = open_directory(settings, initial_cores, logger)?;
+        let mut early = EarlyPorts::default();
+        let mut directory = open_directory(settings, initial_cores, &mut early, logger)?;
         let cores = cores_for(directory.identity.keyspaces.len());
         for files in [&settings.tls, &settings.peer_tls].into_iter().flatten() {
             files.generate_if_missing()?;
@@ -122,7 +126,8 @@ impl Member {
         let peer_options =
             listen_options(settings, settings.peer_tls.as_ref(), &directory.identity)?;
         let origin = directory.identity.origin(&settings.peer_urls);
-        let listeners = bind_all(settings, [&client_options, &peer_options], &origin, logger)?;
+        let listeners =
+            bind_remaining(settings, early, [&client_options, &peer_options], &origin, logger)?;
         let settings = &as_bound(settings, &listeners);
         let mut listeners_by_core = vec![listeners];
         listeners_by_core.extend(bind_keyspaces(settings, &directory.identity, &client_options)?);
@@ -138,6 +143,7 @@ impl Member {
         let mesh = Mesh::new(wakers);
         let (event_sender, events) = channel();
         watch_signals(event_sender.clone(), Arc::clone(&mesh), logger.clone())?;
+        is_starting.store(false, Ordering::SeqCst);
         let rendezvous = directory
             .pending_change()
             .map(|change| Arc::new(Rendezvous::new(change, keyspaces.len())));
@@ -233,10 +239,11 @@ fn start_core(
 }
 
 /// Opens the data directory, bootstrapping an identity if it has none. New and changed identities
-/// are written later.
+/// are written later. A bootstrap may take long, so it opens the `early` ports for probes.
 fn open_directory(
     settings: &Settings,
     cores: u16,
+    early: &mut EarlyPorts,
     logger: &Logger,
 ) -> Result<DataDirectory, StartError> {
     let etcd_default = settings.etcd_default_directory.as_deref();
@@ -246,6 +253,7 @@ fn open_directory(
     let wal_base = settings.wal_directory.as_deref();
     let mut directory = DataDirectory::open(&settings.data_directory, wal_base, || {
         settings.bootstrap_refusal.clone().map_or(Ok(()), Err)?;
+        *early = EarlyPorts::open(settings);
         bootstrap::create_identity(settings, cores, logger)
     })?;
     contents::report(directory.path(), directory.is_new, etcd_default, logger);
@@ -363,9 +371,9 @@ fn log_start(
 ) {
     let identity = &directory.identity;
     let id_from_flags = member_id(&settings.peer_urls, &settings.cluster_token);
-    // A member that joined got its ID from the cluster, not from the flags.
+    // A member that joined or used discovery did not get its ID from these flags.
     let is_joiner = matches!(identity.birth, Some(StoredOrigin::Joiner(_)));
-    if !is_joiner && identity.member_id != id_from_flags {
+    if !is_joiner && settings.discovery.is_none() && identity.member_id != id_from_flags {
         logger.warn(
             "the member ID in the data directory differs from the one that the flags imply; using \
                  the stored ID",
@@ -411,6 +419,17 @@ fn initial_cluster_of(origin: &MemberOrigin) -> String {
         member.peer_urls.iter().map(move |url| format!("{}={url}", member.name))
     });
     pairs.collect::<Vec<_>>().join(",")
+}
+
+/// Makes a signal end process 1 of a container for as long as the returned flag is set. The kernel
+/// ignores its default action there, and a member may wait for discovery without a limit.
+fn exit_on_signals_as_process_one() -> Result<Arc<AtomicBool>, StartError> {
+    let is_enabled = Arc::new(AtomicBool::new(std::process::id() == 1));
+    for signal in [SIGTERM, SIGINT].into_iter().filter(|_| is_enabled.load(Ordering::SeqCst)) {
+        signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&is_enabled))
+            .map_err(system("watch for signals"))?;
+    }
+    Ok(is_enabled)
 }
 
 fn watch_signals(

@@ -163,13 +163,13 @@ fn a_restart_does_not_read_the_initial_cluster() {
 
 /// Like etcd, a member needs discovery only while it has no data.
 #[test]
-fn discovery_is_refused_at_bootstrap_and_ignored_later() {
+fn v2_discovery_is_refused_at_bootstrap_and_ignored_later() {
     let base = tempfile::tempdir().unwrap();
     let ports = ports();
     let data = base.path().join("data");
-    let flag = "--discovery-srv=example.com";
+    let flag = "--discovery=http://127.0.0.1:9/token";
     let (code, log) = run_to_exit(&data, ports, &[flag]);
-    assert!(code == 1 && log.contains("discovery-srv (example.com)"), "{log}");
+    assert!(code == 1 && log.contains("discovery"), "{log}");
     assert!(!data.join("corestone.json").exists());
     drop(Serving::start(&data, ports, &[]));
     let serving = Serving::start(&data, ports, &[flag]);

@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::net::TcpListener;
 use std::thread::JoinHandle;
 
-use super::members::FetchError;
+use super::join::{join, match_members};
 use super::*;
 use crate::config::{Invocation, read};
 
@@ -38,7 +38,7 @@ fn respond(listener: TcpListener, response: String, requests: usize) -> JoinHand
 
 fn http_response(json: &str) -> String {
     format!(
-        "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nX-Etcd-Cluster-Id: \
+        "HTTP/1.1 200 OK\r\nX-Corestone-Epoch: 0\r\nX-Etcd-Cluster-Id: \
          536f0188ef2075ac\r\nContent-Length: {}\r\n\r\n{json}",
         json.len()
     )
@@ -178,10 +178,10 @@ fn a_joining_member_takes_the_id_its_cluster_assigned() {
 
     // Member lists that etcd rejects as different are rejected here too.
     cluster = InitialCluster::parse(&format!("a={a},b={B}")).unwrap();
-    let text = match_members("b", &cluster, &remote).unwrap_err();
+    let text = match_members("b", &cluster, &remote).unwrap_err().text;
     assert!(text.contains("member count is unequal"), "{text}");
     cluster = InitialCluster::parse(&format!("a={a},b=http://127.0.0.1:1,c={down}")).unwrap();
-    let text = match_members("b", &cluster, &remote).unwrap_err();
+    let text = match_members("b", &cluster, &remote).unwrap_err().text;
     let part = "PeerURLs: no match found for existing member (9138252705f5a95d, \
                 [http://127.0.0.1:33390])";
     assert!(text.contains(part), "{text}");
@@ -219,8 +219,24 @@ fn joining_without_a_response_fails_with_etcds_message() {
     for cluster in [format!("a={},b={B}", unused_url()), format!("b={B}")] {
         let settings = joining(&cluster);
         let cluster = settings.initial_cluster().unwrap();
-        let error = join(&settings, &cluster, wait, &logger()).unwrap_err();
+        let error = join(("b", &cluster), None, wait, &logger()).unwrap_err();
         assert_eq!(error.to_string(), text);
+    }
+}
+
+/// Another program may have taken the address of a member that is down.
+#[test]
+fn a_wrong_server_ends_a_join_only_if_the_cluster_does_not_list_its_url() {
+    for is_listed in [true, false] {
+        let (other, other_thread) = fake_member("SSH-2.0\r\n\r\n".to_owned(), 1);
+        let listed = if is_listed { other.clone() } else { unused_url() };
+        let json = format!(r#"[{{"id":1,"peerURLs":["{listed}"]}}]"#);
+        let (a, thread) = fake_member(http_response(&json), 1);
+        let cluster = InitialCluster::parse(&format!("a={a},b={B},c={other}")).unwrap();
+        let error = join(("b", &cluster), None, Duration::ZERO, &logger()).unwrap_err().to_string();
+        let part = if is_listed { "member count is unequal" } else { "it is not a peer port" };
+        assert!(error.contains(part), "{error}");
+        [thread, other_thread].into_iter().for_each(|thread| thread.join().unwrap());
     }
 }
 
@@ -229,13 +245,15 @@ fn invalid_responses_are_errors() {
     let long = format!("HTTP/1.1 200 OK\r\nx: {}", "x".repeat(2 << 20));
     for (bytes, part) in [
         ("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n", "404 Not Found"),
-        ("HTTP/1.1 200 OK\r\n\r\n", "length"),
-        ("HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n", "length"),
+        (&http_response("").replace("Content-Length", "Other"), "length"),
+        (&http_response("").replace("Length: 0", "Length: 99999999999"), "length"),
+        (&http_response("[]").replace("X-Corestone-Epoch", "Other"), "etcd cluster"),
+        ("\x15\x03\x03\0\x02\x022", "requires TLS"),
         ("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n[]", "cluster ID"),
         ("SSH-2.0-OpenSSH_9.6\r\n\r\n", "SSH-2.0"),
         ("\u{fffd}\r\n\r\n", "not HTTP/1"),
         ("HTTP/1.\r\n\r\n", "not HTTP/1"),
-        ("HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n[", "end of file"),
+        (&http_response("[").replace("Length: 1", "Length: 10"), "end of file"),
         ("", "end of file"),
         (&long, "too long"),
         (&http_response("{}"), "not a member list"),

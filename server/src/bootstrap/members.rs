@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The response is limited in size, and the exchange is limited in time.
-//! - A returned member list has distinct, non-zero IDs.
+//! - A returned member list has distinct, non-zero IDs, and comes from a corestone member.
 //!
 //! Source: RFC 9112 for the response's framing; the JSON body is that of etcd 3.7.
 
@@ -12,12 +12,15 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use net::url::Url;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde::Deserialize;
 use shard::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER};
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockAddr, Socket, Type};
 
+use crate::config::initial_cluster::{Unresolved, addresses_of};
 use crate::driver::net::dialer;
+use crate::error::MIGRATION;
 
 /// A cluster as one of its members describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,35 +60,81 @@ pub enum FetchError {
     /// The connection failed, timed out or ended early.
     #[error(transparent)]
     Io(#[from] io::Error),
+    /// The URL's host has no address.
+    #[error(transparent)]
+    Unresolved(#[from] Unresolved),
     /// The response is not a valid member list, or the URL needs TLS that is not configured.
     #[error("{0}")]
     Invalid(String),
+    /// The URL leads to etcd's peer port.
+    #[error(
+        "it is an etcd member, and corestone cannot join an etcd cluster. {MIGRATION} for each \
+         member"
+    )]
+    Etcd,
+    /// The URL leads to a client port of etcd or corestone.
+    #[error("it is a client port, not a peer port; list each member by its peer URL")]
+    ClientPort,
+    /// The URL leads to another kind of server.
+    #[error("it is not a peer port ({0}); check the URL's scheme and port")]
+    NotPeerPort(String),
 }
 
-/// Fetches the member list from a peer URL. The `wait` limit cannot interrupt name resolution. An
-/// https URL requires `tls`.
+impl FetchError {
+    /// Whether the URL leads to a server that is not a corestone peer, so that a retry is useless.
+    pub fn is_wrong_server(&self) -> bool {
+        matches!(self, FetchError::Etcd | FetchError::ClientPort | FetchError::NotPeerPort(_))
+    }
+}
+
+/// Fetches the member list from a peer URL. The `wait` limit applies to each request, after name
+/// resolution. An https or unixs URL requires `tls`.
 pub fn fetch(
     url: &str,
     wait: Duration,
     tls: Option<&Arc<ClientConfig>>,
 ) -> Result<RemoteCluster, FetchError> {
-    let socket = connect(url, Instant::now() + wait)?;
-    let mut stream: Box<dyn Stream> = match (dialer::server_name_of(url), tls) {
-        (None, _) => Box::new(socket),
-        (Some(name), Some(tls)) => {
-            let session = ClientConnection::new(Arc::clone(tls), name).map_err(io::Error::other)?;
-            Box::new(StreamOwned::new(session, socket))
-        }
-        (Some(_), None) => return Err(invalid("an https peer URL requires the peer TLS flags")),
+    let serves_version = || {
+        let has_version = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains("\"etcdserver\"");
+        get(url, "/version", wait, tls, |bytes| Ok(has_version(bytes).then_some(()))).is_ok()
     };
-    let host = url.split_once("://").map_or(url, |(_, host)| host).trim_end_matches('/');
-    let request = format!("GET /members HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes())?;
+    match get(url, "/members", wait, tls, parse_response) {
+        Err(FetchError::NotPeerPort(_)) if serves_version() => Err(FetchError::ClientPort),
+        result => result,
+    }
+}
+
+/// Sends a request, and reads until `parse` finds the bytes received so far complete or invalid.
+fn get<T>(
+    url: &str,
+    path: &str,
+    wait: Duration,
+    tls: Option<&Arc<ClientConfig>>,
+    parse: impl Fn(&[u8]) -> Result<Option<T>, FetchError>,
+) -> Result<T, FetchError> {
+    let parsed = Url::parse_allowing_slash(url).map_err(|error| invalid(error.to_string()))?;
+    let mut addresses: Vec<_> = addresses_of(url)?.into_iter().map(SockAddr::from).collect();
+    if addresses.is_empty() {
+        addresses = dialer::resolve(url);
+    }
+    let socket = connect(&addresses, Instant::now() + wait)?;
+    let mut stream: Box<dyn Stream> = if parsed.uses_tls() {
+        let tls = tls.ok_or_else(|| invalid("the URL requires the peer TLS flags"))?;
+        let name = dialer::server_name_of(url)
+            .ok_or_else(|| invalid("no certificate can have the URL's host as its name"))?;
+        let session = ClientConnection::new(Arc::clone(tls), name).map_err(io::Error::other)?;
+        Box::new(StreamOwned::new(session, socket))
+    } else {
+        Box::new(socket)
+    };
+    let host = parsed.authority();
+    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).map_err(explain_handshake)?;
     let mut bytes = Vec::new();
     let mut chunk = [0; 4096];
     loop {
-        if let Some(cluster) = parse_response(&bytes)? {
-            return Ok(cluster);
+        if let Some(parsed) = parse(&bytes)? {
+            return Ok(parsed);
         }
         if RESPONSE_SIZE_BYTES_MAX < bytes.len() {
             return Err(invalid("the response is too long"));
@@ -94,8 +143,16 @@ pub fn fetch(
             Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
             Ok(size) => bytes.extend_from_slice(&chunk[..size]),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(explain_handshake(error)),
         }
+    }
+}
+
+/// Recognises a TLS handshake that failed because the server responded in another protocol.
+fn explain_handshake(error: io::Error) -> FetchError {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidMessage(_)) => not_peer_port("it does not use TLS"),
+        _ => error.into(),
     }
 }
 
@@ -137,13 +194,13 @@ fn timed_out(error: io::Error) -> io::Error {
     }
 }
 
-/// Connects to the first of the URL's addresses that accepts.
-fn connect(url: &str, deadline: Instant) -> io::Result<TimedSocket> {
+/// Connects to the first address that accepts.
+fn connect(addresses: &[SockAddr], deadline: Instant) -> io::Result<TimedSocket> {
     let mut last = io::Error::from(io::ErrorKind::AddrNotAvailable);
-    for address in dialer::resolve(url) {
+    for address in addresses {
         let domain = Domain::from(i32::from(address.family()));
         let socket = Socket::new(domain, Type::STREAM, None)?;
-        match socket.connect_timeout(&address, time_left(deadline)?) {
+        match socket.connect_timeout(address, time_left(deadline)?) {
             Ok(()) => return Ok(TimedSocket { socket, deadline }),
             Err(error) => last = error,
         }
@@ -165,32 +222,42 @@ fn parse_response(bytes: &[u8]) -> Result<Option<RemoteCluster>, FetchError> {
     let head_size = match response.parse(bytes) {
         Ok(httparse::Status::Complete(size)) => size,
         Ok(httparse::Status::Partial) => return Ok(None),
+        Err(_) if bytes.first() == Some(&TLS_ALERT) => {
+            return Err(not_peer_port("it requires TLS"));
+        }
         Err(error) => {
             let start = first_line(bytes);
-            return Err(invalid(format!("the response is not HTTP/1 ({error}): {start:?}")));
+            return Err(not_peer_port(format!("the response is not HTTP/1 ({error}): {start:?}")));
         }
     };
-    if response.code != Some(200) {
-        return Err(invalid(format!("the response is {:?}", first_line(bytes))));
+    let status = || format!("the response is {:?}", first_line(bytes));
+    match response.code {
+        Some(200) => {}
+        // A member or a proxy that is starting or overloaded responds like this.
+        Some(408 | 429 | 500..) => return Err(invalid(status())),
+        _ => return Err(not_peer_port(status())),
     }
+    if header(&response, CLUSTER_ID_HEADER).is_none() {
+        return Err(not_peer_port("the response has no cluster ID"));
+    }
+    let Some(epoch) = header(&response, EPOCH_HEADER) else { return Err(FetchError::Etcd) };
+    let epoch = epoch.parse().map_err(|_| invalid(format!("invalid epoch {epoch:?}")))?;
     let body_size = header(&response, "content-length")
         .and_then(|text| text.parse::<usize>().ok())
         .filter(|size| *size <= RESPONSE_SIZE_BYTES_MAX)
         .ok_or_else(|| invalid("the response has no valid content length"))?;
-    bytes[head_size..].get(..body_size).map(|body| parse_cluster(&response, body)).transpose()
+    let body = bytes[head_size..].get(..body_size);
+    body.map(|body| parse_cluster(&response, epoch, body)).transpose()
 }
 
 fn parse_cluster(
     response: &httparse::Response<'_, '_>,
+    epoch: u64,
     body: &[u8],
 ) -> Result<RemoteCluster, FetchError> {
-    let id = header(response, "x-etcd-cluster-id")
+    let id = header(response, CLUSTER_ID_HEADER)
         .and_then(|text| u64::from_str_radix(&text, 16).ok())
         .ok_or_else(|| invalid("the response has no valid cluster ID"))?;
-    let epoch = match header(response, EPOCH_HEADER) {
-        Some(text) => text.parse().map_err(|_| invalid(format!("invalid epoch {text:?}")))?,
-        None => 0,
-    };
     let members: Vec<RemoteMember> = serde_json::from_slice(body)
         .map_err(|error| invalid(format!("the response is not a member list: {error}")))?;
     let ids: BTreeSet<_> = members.iter().map(|member| member.id).collect();
@@ -219,6 +286,13 @@ fn invalid(reason: impl Into<String>) -> FetchError {
     FetchError::Invalid(reason.into())
 }
 
+fn not_peer_port(reason: impl Into<String>) -> FetchError {
+    FetchError::NotPeerPort(reason.into())
+}
+
+const CLUSTER_ID_HEADER: &str = "x-etcd-cluster-id";
+/// The first byte of a TLS alert record.
+const TLS_ALERT: u8 = 21;
 /// Far more than any cluster's member list needs.
 const RESPONSE_SIZE_BYTES_MAX: usize = 1 << 20;
 const HEADERS_MAX: usize = 256;

@@ -1,28 +1,41 @@
 //! Determines a new member's identity (its member and cluster IDs) from its flags and its peers.
 //!
 //! This runs once, on an empty data directory, before the member serves anything. It may block on
-//! the peers for a limited time. The error texts are those of etcd 3.7.
+//! the peers and on DNS for a limited time, and on a discovery service without a limit. The error
+//! texts are those of etcd 3.7.
+//!
+//! The member list comes from `--initial-cluster`, from DNS (`srv`) or from a discovery service
+//! (`service`). The member then bootstraps a cluster with that list, or joins one (`join`).
 //!
 //! Invariants:
-//! - All initial members of a new cluster compute the same IDs from the same flags.
-//! - A joining member takes the ID that the cluster assigned to it, and fails if
-//!   `--initial-cluster` does not match the cluster's member list.
+//! - All initial members of a new cluster compute the same IDs from the same member list.
+//! - A joining member takes the ID that the cluster assigned to it, and fails if its member list
+//!   does not match the cluster's.
 //! - An initial member that has lost its data must not bootstrap again. Its startup fails if the
 //!   first peer to respond reports that this member has run before.
 //!
 //! Source: etcd's `server/etcdserver/bootstrap.go`.
 
+mod join;
 pub mod members;
+mod names;
+mod registry;
+mod service;
+mod srv;
 
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
-use members::{RemoteCluster, fetch};
-use serde_json::json;
+use members::{FetchError, RemoteCluster, fetch};
+use names::NameWait;
+use net::url::Url;
+use rustls::ClientConfig;
 
-use crate::config::initial_cluster::InitialCluster;
+use crate::config::discovery::Discovery;
+use crate::config::initial_cluster::{InitialCluster, UrlMismatch, check_same_urls};
 use crate::config::{ClusterState, Settings, cluster_id};
 use crate::data_directory::random_u64;
-use crate::error::StartError;
+use crate::error::{StartError, system};
 use crate::identity::{FORMAT_VERSION, Identity, KnownMember, StoredOrigin};
 use crate::log::Logger;
 use crate::tls::TlsFiles;
@@ -33,12 +46,40 @@ pub fn create_identity(
     cores: u16,
     logger: &Logger,
 ) -> Result<Identity, StartError> {
-    let cluster = settings.initial_cluster()?;
+    let tls = settings.peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?;
+    let cluster = member_list(settings, logger)?;
     let membership = match settings.cluster_state {
-        ClusterState::New => bootstrap_cluster(settings, &cluster)?,
-        ClusterState::Existing => join(settings, &cluster, JOIN_WAIT_MAX, logger)?,
+        ClusterState::New => bootstrap_cluster(settings, &cluster, tls.as_ref(), logger)?,
+        ClusterState::Existing => {
+            join::join((&settings.name, &cluster), tls.as_ref(), JOIN_WAIT_MAX, logger)?
+        }
     };
     identity(settings, cores, membership)
+}
+
+/// Reads the member list from the flags, or discovers it.
+fn member_list(settings: &Settings, logger: &Logger) -> Result<InitialCluster, StartError> {
+    let cluster = match &settings.discovery {
+        None => return Ok(settings.initial_cluster()?),
+        Some(Discovery::Srv { domain, service_name }) => {
+            srv::discover(settings, domain, service_name, logger)?
+        }
+        Some(Discovery::Service(_)) if settings.cluster_state == ClusterState::Existing => {
+            let text = "discovery URL should not be set when joining existing initial cluster; \
+                        replace the discovery flags with the --initial-cluster that `member add` \
+                        printed";
+            return Err(StartError::Bootstrap(text.to_owned()));
+        }
+        Some(Discovery::Service(service)) => service::discover(settings, service, logger)?,
+    };
+    let uses_tls = |url: &&String| Url::parse(url).is_ok_and(|url| url.uses_tls());
+    let secure = cluster.iter().flat_map(|(_, urls)| urls).find(uses_tls).cloned();
+    match secure.filter(|_| settings.peer_tls.is_none()) {
+        Some(url) => Err(StartError::Bootstrap(format!(
+            "the discovered peer {url} requires TLS; set --peer-cert-file and --peer-key-file"
+        ))),
+        None => Ok(cluster),
+    }
 }
 
 /// Creates the identity of an initial member without contacting its peers. A restore uses this,
@@ -91,7 +132,10 @@ fn initial_membership(
     cluster: &InitialCluster,
 ) -> Result<(Vec<String>, Membership), StartError> {
     cluster.check_bootstrapping(&settings.name, &settings.peer_urls)?;
-    let members = cluster.initial_members(&settings.cluster_token);
+    let members = cluster.initial_members(match &settings.discovery {
+        Some(Discovery::Service(service)) => &service.token,
+        _ => &settings.cluster_token,
+    });
     let ids: Vec<_> = members.iter().map(|member| member.id).collect();
     if ids.windows(2).any(|pair| pair[0] == pair[1]) {
         return Err(StartError::Bootstrap(format!(
@@ -109,12 +153,28 @@ fn initial_membership(
 fn bootstrap_cluster(
     settings: &Settings,
     cluster: &InitialCluster,
+    tls: Option<&Arc<ClientConfig>>,
+    logger: &Logger,
 ) -> Result<(Inherited, Membership), StartError> {
+    let names = NameWait::begin(logger);
+    let mut advertised = settings.peer_urls.clone();
+    advertised.sort();
+    let listed = cluster.urls_of(&settings.name)?;
+    while let Err(UrlMismatch::Unresolved(host)) = check_same_urls(&advertised, listed)
+        && names.pause_for(&host)
+    {}
     let (urls, membership) = initial_membership(settings, cluster)?;
     let (cluster_id, own_id, _) = membership;
     // Use the first peer that responds. Peers that are not up cannot know that this member has run.
-    let tls = settings.peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?;
-    let remote = urls.iter().find_map(|url| fetch(url, FETCH_WAIT_MAX, tls.as_ref()).ok());
+    let remote = urls.iter().find_map(|url| match fetch(url, FETCH_WAIT_MAX, tls) {
+        Ok(remote) => Some(Ok(remote)),
+        // Anything else may be a proxy whose member has not started yet.
+        Err(error @ (FetchError::Etcd | FetchError::ClientPort)) => {
+            Some(Err(wrong_server(url, &error)))
+        }
+        Err(_) => None,
+    });
+    let remote = remote.transpose()?;
     let is_known = |remote: &RemoteCluster| {
         remote.members.iter().any(|member| member.id == own_id && !member.client_urls.is_empty())
     };
@@ -131,108 +191,22 @@ fn bootstrap_cluster(
     Ok((Inherited { checks_peer_addresses, ..Inherited::NEW_CLUSTER }, membership))
 }
 
-fn join(
-    settings: &Settings,
-    cluster: &InitialCluster,
-    wait: Duration,
-    logger: &Logger,
-) -> Result<(Inherited, Membership), StartError> {
-    cluster.check_joining(&settings.name)?;
-    let others = cluster.iter().filter(|(name, _)| *name != settings.name);
-    let urls: Vec<&String> = others.flat_map(|(_, urls)| urls).collect();
-    let tls = settings.peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?;
-    let deadline = Instant::now() + wait;
-    let mut is_first = true;
-    loop {
-        let mut reason = "cannot fetch cluster info from peer urls: could not retrieve cluster \
-                          information from the given URLs"
-            .to_owned();
-        for url in &urls {
-            match fetch(url, FETCH_WAIT_MAX, tls.as_ref()) {
-                Ok(remote) => match match_members(&settings.name, cluster, &remote) {
-                    Ok((own_id, others)) => {
-                        let cluster_id = [("cluster-id", json!(format!("{:x}", remote.id)))];
-                        logger.info("joining a cluster", &cluster_id);
-                        let RemoteCluster { epoch, checks_peer_addresses, .. } = remote;
-                        let inherited = Inherited { epoch, checks_peer_addresses };
-                        return Ok((inherited, (remote.id, own_id, StoredOrigin::Joiner(others))));
-                    }
-                    // Another peer may have a newer member list.
-                    Err(mismatch) => reason = format!("error validating peerURLs: {mismatch}"),
-                },
-                Err(error) if is_first => {
-                    let fields = [
-                        ("address", json!(format!("{url}/members"))),
-                        ("error", json!(error.to_string())),
-                    ];
-                    logger.warn("failed to get cluster response", &fields);
-                }
-                Err(_) => {}
-            }
-        }
-        if deadline <= Instant::now() || urls.is_empty() {
-            return Err(StartError::Bootstrap(reason));
-        }
-        if is_first {
-            let wait_ms = ("wait-ms-max", json!(wait.as_millis()));
-            logger.warn(
-                "could not join the cluster yet; retrying",
-                &[("reason", json!(reason)), wait_ms],
-            );
-        }
-        is_first = false;
-        std::thread::sleep(RETRY_INTERVAL);
-    }
+fn wrong_server(url: &str, error: &FetchError) -> StartError {
+    StartError::Bootstrap(format!("cannot use {url} as a peer: {error}"))
 }
 
-/// Matches `--initial-cluster` with the cluster's members by peer URL. Returns this member's ID and
-/// the other members.
-fn match_members(
-    name: &str,
-    cluster: &InitialCluster,
-    remote: &RemoteCluster,
-) -> Result<(u64, Vec<KnownMember>), String> {
-    use crate::config::initial_cluster::check_same_urls;
-    if cluster.count() != remote.members.len() {
-        return Err(format!(
-            "member count is unequal: --initial-cluster={cluster} names {}, the cluster has {}",
-            cluster.count(),
-            remote.members.len()
-        ));
-    }
-    let mut named: Vec<_> = cluster.iter().collect();
-    let (mut own_id, mut others) = (None, Vec::new());
-    for member in &remote.members {
-        let mut urls = member.peer_urls.clone();
-        urls.sort();
-        let mut reason = String::new();
-        let slot = named.iter().position(|(_, listed)| {
-            check_same_urls(&urls, listed).map_err(|unequal| reason = unequal).is_ok()
-        });
-        let Some(slot) = slot else {
-            return Err(format!(
-                "PeerURLs: no match found for existing member ({:x}, [{}]), last resolver error \
-                 ({reason})",
-                member.id,
-                urls.join(" ")
-            ));
-        };
-        let (known, _) = named.swap_remove(slot);
-        if known == name {
-            own_id = Some(member.id);
-        } else {
-            others.push(KnownMember { id: member.id, name: known.to_owned(), peer_urls: urls });
-        }
-    }
-    others.sort_by_key(|member| member.id);
-    let own_id = own_id.expect("the lists match one to one, and this member is listed");
-    Ok((own_id, others))
+/// Runs a future on this thread.
+fn block_on<T>(future: impl Future<Output = T>) -> Result<T, StartError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build();
+    let runtime = runtime.map_err(system("start the runtime for discovery"))?;
+    let output = runtime.block_on(future);
+    // Do not wait for a name lookup that has outlasted its time limit.
+    runtime.shutdown_background();
+    Ok(output)
 }
 
 /// The time limit for one request.
 const FETCH_WAIT_MAX: Duration = Duration::from_secs(1);
-/// The pause between two rounds over all peer URLs.
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a joining member retries. A peer may not have applied the change that added the member
 /// yet, or the whole cluster may still be starting.
 const JOIN_WAIT_MAX: Duration = Duration::from_secs(5);

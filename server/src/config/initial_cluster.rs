@@ -11,8 +11,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::ToSocketAddrs;
+use std::net::{SocketAddr, ToSocketAddrs};
 
+use net::url::{Place, Url};
 use shard::config::InitialMember;
 
 use super::{ConfigError, member_id};
@@ -23,14 +24,38 @@ pub struct InitialCluster {
     members: BTreeMap<String, Vec<String>>,
 }
 
+/// A URL whose host has no address, at least for now.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("failed to resolve {url:?} ({error})")]
+pub struct Unresolved {
+    /// The URL.
+    pub url: String,
+    /// The resolver's error.
+    pub error: String,
+}
+
+/// Why two URL lists are not the same.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum UrlMismatch {
+    /// They lead to different addresses.
+    #[error("{0}")]
+    Different(String),
+    /// They may turn out to be the same once a host resolves.
+    #[error(transparent)]
+    Unresolved(#[from] Unresolved),
+}
+
 impl InitialCluster {
     /// Parses `name=url,name=url`. A name is repeated for each of its URLs.
     pub fn parse(text: &str) -> Result<InitialCluster, ConfigError> {
         let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for pair in text.split(',').filter(|pair| !pair.is_empty()) {
             let (name, url) = pair.split_once('=').unwrap_or((pair, ""));
-            check_url(url.trim())?;
-            members.entry(name.to_owned()).or_default().push(url.trim().to_owned());
+            let url = Url::parse(url).map_err(|error| {
+                let url = url.trim();
+                ConfigError::Invalid(format!("error setting up initial cluster: {error}: {url}"))
+            })?;
+            members.entry(name.to_owned()).or_default().push(url.to_string());
         }
         members.values_mut().for_each(|urls| urls.sort());
         Ok(InitialCluster { members })
@@ -61,7 +86,8 @@ impl InitialCluster {
         self.check_duplicates()
     }
 
-    fn urls_of(&self, name: &str) -> Result<&[String], ConfigError> {
+    /// Returns the peer URLs of the local member, `name`.
+    pub fn urls_of(&self, name: &str) -> Result<&[String], ConfigError> {
         self.members.get(name).map(Vec::as_slice).ok_or_else(|| {
             ConfigError::Invalid(format!(
                 "couldn't find local name {name:?} in the initial cluster configuration"
@@ -116,26 +142,6 @@ impl fmt::Display for InitialCluster {
     }
 }
 
-fn check_url(url: &str) -> Result<(), ConfigError> {
-    let invalid = |reason: &str| {
-        ConfigError::Invalid(format!("error setting up initial cluster: {reason}: {url}"))
-    };
-    let rest = match url.split_once("://") {
-        Some(("http" | "https", rest)) => rest,
-        Some(("unix", path)) if !path.is_empty() => return Ok(()),
-        Some(("unixs", _)) => return Err(ConfigError::refused("initial-cluster", url)),
-        _ => return Err(invalid("URL scheme must be http, https, unix, or unixs")),
-    };
-    if rest.contains('/') {
-        return Err(invalid("URL must not contain a path"));
-    }
-    let port = rest.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
-    if port.is_none() {
-        return Err(invalid("URL address does not have the form \"host:port\""));
-    }
-    Ok(())
-}
-
 /// Checks that the member advertises exactly the peer URLs that `--initial-cluster` lists for it.
 fn check_advertised(name: &str, own: &[String], advertised: &[String]) -> Result<(), ConfigError> {
     let mut advertised_urls = advertised.to_vec();
@@ -162,21 +168,22 @@ fn check_advertised(name: &str, own: &[String], advertised: &[String]) -> Result
 
 /// Compares two sorted URL lists. If the texts differ, compares the addresses that the hosts
 /// resolve to.
-pub fn check_same_urls(one: &[String], other: &[String]) -> Result<(), String> {
+pub fn check_same_urls(one: &[String], other: &[String]) -> Result<(), UrlMismatch> {
+    let different = |text| Err(UrlMismatch::Different(text));
     if one.len() != other.len() {
-        return Err(format!("len({}) != len({})", go_list(one), go_list(other)));
+        return different(format!("len({}) != len({})", go_list(one), go_list(other)));
     }
-    if one == other {
-        return Ok(());
-    }
-    let resolve = |urls: &[String]| {
-        let mut resolved: Vec<_> = urls.iter().map(|url| resolved(url)).collect();
+    // A URL that is in both lists need not resolve.
+    let resolve = |urls: &[String], others: &[String]| {
+        let unmatched = urls.iter().filter(|url| !others.contains(url));
+        let mut resolved = unmatched.map(|url| resolved(url)).collect::<Result<Vec<_>, _>>()?;
+        resolved.extend(urls.iter().filter(|url| others.contains(url)).cloned());
         resolved.sort();
-        resolved
+        Ok::<_, Unresolved>(resolved)
     };
-    let (one, other) = (resolve(one), resolve(other));
+    let (one, other) = (resolve(one, other)?, resolve(other, one)?);
     match one.iter().zip(&other).find(|(one, other)| one != other) {
-        Some((one, other)) => Err(format!("resolved urls: {one:?} != {other:?}")),
+        Some((one, other)) => different(format!("resolved urls: {one:?} != {other:?}")),
         None => Ok(()),
     }
 }
@@ -187,17 +194,33 @@ fn go_list(urls: &[String]) -> String {
     format!("[{}]", quoted.join(" "))
 }
 
-/// Replaces the URL's host with its address, if it resolves. `localhost` is kept, because it means
-/// a different machine to each member.
-fn resolved(url: &str) -> String {
-    let Some((scheme @ ("http" | "https"), address)) = url.split_once("://") else {
-        return url.to_owned();
+/// Replaces the URL's host with its address. `localhost` is kept, because it means a different
+/// machine to each member.
+fn resolved(url: &str) -> Result<String, Unresolved> {
+    let is_local =
+        |url: &Url| matches!(url.place(), Place::Tcp { host, .. } if host == "localhost");
+    let Some(parsed) = Url::parse_allowing_slash(url).ok().filter(|url| !is_local(url)) else {
+        return Ok(url.to_owned());
     };
-    if address.starts_with("localhost:") {
-        return url.to_owned();
+    let scheme = if parsed.uses_tls() { "https" } else { "http" };
+    let found = addresses_of(url)?.into_iter().next();
+    Ok(found.map_or_else(|| url.to_owned(), |found| format!("{scheme}://{found}")))
+}
+
+/// Resolves the host of a URL. A URL without a host and a valid port has no addresses, and waiting
+/// does not change that.
+pub fn addresses_of(url: &str) -> Result<Vec<SocketAddr>, Unresolved> {
+    let parsed = Url::parse_allowing_slash(url);
+    let Ok(Place::Tcp { host, port }) = parsed.as_ref().map(Url::place) else {
+        return Ok(Vec::new());
+    };
+    let Some(port) = port.parse::<u16>().ok().filter(|_| !host.is_empty()) else {
+        return Ok(Vec::new());
+    };
+    match (host.as_str(), port).to_socket_addrs() {
+        Ok(found) => Ok(found.collect()),
+        Err(error) => Err(Unresolved { url: url.to_owned(), error: error.to_string() }),
     }
-    let found = address.to_socket_addrs().ok().and_then(|mut all| all.next());
-    found.map_or_else(|| url.to_owned(), |found| format!("{scheme}://{found}"))
 }
 
 #[cfg(test)]
@@ -284,7 +307,6 @@ mod tests {
         ] {
             assert_eq!(text_of(cluster), text);
         }
-        assert!(text_of("a=unixs://127.0.0.1:33380").contains("TLS"));
         let two = "http://127.0.0.1:33380,http://127.0.0.1:33381";
         let text = initial_members_of("a=http://127.0.0.1:33380", two).unwrap_err();
         assert!(text.contains("missing from --initial-cluster=a=http://127.0.0.1:33380"), "{text}");

@@ -1,0 +1,102 @@
+//! Tests discovery through DNS SRV records, and host names that resolve only after a member has
+//! started.
+
+use ::tests::process::Member;
+
+use super::private_dns::{Zone, with_private_dns};
+use super::{
+    CORESTONE, assert_refused, call, etcd, logged, membership_after_replacing, membership_of, named,
+};
+
+fn host_of(member: &Member) -> String {
+    format!("{}.cluster.test", member.name())
+}
+
+fn named_peer_url(member: &Member) -> String {
+    member.peer_url().replace("127.0.0.1", &host_of(member))
+}
+
+fn discovering(name: &str) -> Member {
+    let mut member = named(&CORESTONE, name);
+    member.set_initial_cluster("", false);
+    member.add_flag("--discovery-srv=cluster.test");
+    member
+}
+
+fn add_records(zone: &Zone, service: &str, members: &[Member]) {
+    let port_of = |member: &Member| member.peer_url().rsplit(':').next().unwrap().parse().unwrap();
+    let targets: Vec<_> = members.iter().map(|member| (host_of(member), port_of(member))).collect();
+    zone.add_service(&format!("{service}._tcp.cluster.test"), &targets);
+}
+
+#[test]
+fn members_wait_for_their_records_and_get_etcds_ids() {
+    with_private_dns(|zone| {
+        let mut members = ["a", "b", "c"].map(discovering);
+        for member in &mut members {
+            member.add_flag("--discovery-srv-name=blue");
+            member.add_flag("--initial-cluster-token=other");
+            member.spawn();
+        }
+        assert!(logged(&members[0], "during SRV discovery").contains("_etcd-server-blue._tcp"));
+        members[..2].iter().for_each(|member| zone.add_host(&host_of(member)));
+        add_records(zone, "_etcd-server-blue", &members);
+        // The first two must not form a cluster without the third.
+        assert!(logged(&members[0], "failed to resolve URL Host").contains("c.cluster.test"));
+        zone.add_host(&host_of(&members[2]));
+        let membership = membership_of(&mut members);
+        let mut found: Vec<_> = membership.1.iter().map(|it| (&*it.1, it.2.join(","))).collect();
+        found.sort();
+        assert_eq!(found, members.each_ref().map(|it| (it.name(), named_peer_url(it))));
+        if let Some(etcd) = etcd() {
+            assert_eq!(membership_after_replacing(&mut members, &etcd), membership);
+        }
+    });
+}
+
+#[test]
+fn a_member_joins_through_records() {
+    with_private_dns(|zone| {
+        let mut members = ["a", "b"].map(discovering);
+        members.iter().for_each(|member| zone.add_host(&host_of(member)));
+        add_records(zone, "_etcd-server", &members[..1]);
+        members[0].restart();
+        let request = format!("peerURLs: {:?}", named_peer_url(&members[1]));
+        call(&members[0], "Cluster.MemberAdd", &request).unwrap();
+        add_records(zone, "_etcd-server", &members[1..]);
+        members[1].set_initial_cluster("", true);
+        members[1].spawn();
+        membership_of(&mut members);
+
+        let mut plain = [discovering("a")];
+        plain[0].add_flag("--discovery-srv-name=tls");
+        add_records(zone, "_etcd-server-ssl-tls", &plain);
+        assert_refused(&mut plain[0], "scheme mismatch");
+    });
+}
+
+#[test]
+fn names_that_resolve_late_are_waited_for() {
+    with_private_dns(|zone| {
+        // An initial member lists itself by name, but advertises its address.
+        let mut members = ["a", "b"].map(|name| named(&CORESTONE, name));
+        let [a, b] = members.each_ref().map(named_peer_url);
+        members[0].set_initial_cluster(&format!("a={a}"), false);
+        members[0].spawn();
+        assert!(logged(&members[0], "failed to resolve URL Host").contains(&a));
+        zone.add_host("a.cluster.test");
+        members[0].wait_until_ready().unwrap();
+
+        // A joining member needs its peer's name, and then its own, to match the cluster's list.
+        let request = format!("peerURLs: {:?}", members[1].peer_url());
+        call(&members[0], "Cluster.MemberAdd", &request).unwrap();
+        let alias = a.replace("a.cluster", "alias.cluster");
+        members[1].set_initial_cluster(&format!("a={alias},b={b}"), true);
+        members[1].spawn();
+        for (url, host) in [(alias, "alias.cluster.test"), (b, "b.cluster.test")] {
+            assert!(logged(&members[1], &format!("\"url\":{url:?}")).contains("failed to resolve"));
+            zone.add_host(host);
+        }
+        membership_of(&mut members);
+    });
+}
