@@ -42,12 +42,21 @@ pub enum Probe {
 /// Which checks to run and how to show them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checks {
+    /// `livez` or `readyz`.
+    pub endpoint: &'static str,
     /// The checks, in the order in which they are shown.
     pub names: Vec<&'static str>,
     /// The names of checks that the query excludes.
     pub exclude: Vec<String>,
     /// Whether to list each check even if all pass.
     pub is_verbose: bool,
+}
+
+impl Checks {
+    /// The names of the checks that the query does not exclude.
+    fn included(&self) -> impl Iterator<Item = &'static str> {
+        self.names.iter().copied().filter(|name| !self.exclude.iter().any(|it| it == name))
+    }
 }
 
 /// An HTTP response.
@@ -85,6 +94,7 @@ pub fn parse(verb: &[u8], target: &[u8]) -> Probe {
         },
         _ => match checks_of(path) {
             Some(names) => Probe::Checks(Checks {
+                endpoint: if path.starts_with("/livez") { "livez" } else { "readyz" },
                 names,
                 exclude: values("exclude"),
                 is_verbose: pairs().any(|pair| pair == "verbose" || pair.starts_with("verbose=")),
@@ -167,7 +177,13 @@ impl Probe {
                 context.metrics.add(health_scalar(&http_response), 1);
                 http_response
             }
-            (Probe::Checks(checks), Outcome::Health(report)) => checks_response(checks, report),
+            (Probe::Checks(checks), Outcome::Health(report)) => {
+                for name in checks.included() {
+                    let is_success = check_failure(name, report).is_none();
+                    context.metrics.health_check(checks.endpoint, name, is_success, context.now_us);
+                }
+                checks_response(checks, report)
+            }
             (probe, outcome) => unreachable!("unexpected outcome for {probe:?}: {outcome:?}"),
         }
     }
@@ -184,10 +200,7 @@ impl Probe {
     fn needs_linearizable_read(&self) -> bool {
         match self {
             Probe::Health { serializable, .. } => !serializable,
-            Probe::Checks(checks) => {
-                let name = "linearizable_read";
-                checks.names.contains(&name) && !checks.exclude.iter().any(|e| e == name)
-            }
+            Probe::Checks(checks) => checks.included().any(|name| name == "linearizable_read"),
             _ => false,
         }
     }
@@ -323,10 +336,7 @@ fn health_response(exclude: &[String], needs_leader: bool, report: &HealthReport
 fn checks_response(checks: &Checks, report: &HealthReport) -> HttpResponse {
     let mut lines = String::new();
     let mut is_healthy = true;
-    for name in &checks.names {
-        if checks.exclude.iter().any(|excluded| excluded == name) {
-            continue;
-        }
+    for name in checks.included() {
         match check_failure(name, report) {
             None => lines.push_str(&format!("[+]{name} ok\n")),
             Some(failure) => {
