@@ -184,6 +184,13 @@ pub enum Input {
         /// The new connection.
         connection: ConnectionId,
     },
+    /// Describes why a dial failed, for the log. It is optional, and precedes the `DialFailed`.
+    DialError {
+        /// The dial.
+        dial: DialId,
+        /// The operating system's error, or the like.
+        error: String,
+    },
     /// A dial failed.
     DialFailed {
         /// The dial.

@@ -348,6 +348,7 @@ impl<M: PageMap> Shard<M> {
                 local.peers.on_closed(connection);
             }
             Input::Dialed { dial, connection } => local.peers.on_dialed(dial, connection),
+            Input::DialError { dial, error } => local.peers.on_dial_error(dial, error),
             Input::DialFailed { dial, failure } => local.peers.on_dial_failed(dial, failure),
             other => return Some(other),
         }
@@ -380,7 +381,7 @@ impl<M: PageMap> Shard<M> {
             Input::Received { .. } | Input::Transmitted { .. } | Input::Forwarded { .. } => {
                 unreachable!("`on_input` handles these")
             }
-            Input::Dialed { .. } | Input::DialFailed { .. } => {
+            Input::Dialed { .. } | Input::DialError { .. } | Input::DialFailed { .. } => {
                 unreachable!("a core without groups never dials")
             }
             Input::WalSynced { .. }
