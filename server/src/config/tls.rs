@@ -6,12 +6,12 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use rustls::pki_types::ServerName;
-
 use super::url::{ListenAddress, split};
 use super::{ConfigError, Values, parse_switch};
 use crate::data_directory::CERTIFICATES_NAME;
-use crate::tls::{AddressPolicy, KeyFiles, Protocols, RequirementFlags, SelfSigned, TlsFiles};
+use crate::tls::{
+    AddressPolicy, KeyFiles, Protocols, ReloadLog, RequirementFlags, SelfSigned, TlsFiles,
+};
 
 /// Which set of TLS flags to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +78,7 @@ impl TlsFiles {
             }
             return Ok(None);
         }
+        choice.check_usable()?;
         if is_self_signed && (certificates.is_some() || key.is_some()) {
             warnings.push(format!("ignoring {side_name} auto TLS since certs given"));
             is_self_signed = false;
@@ -96,6 +97,10 @@ impl TlsFiles {
                 )));
             }
         };
+        let authorities = path("trusted-ca-file");
+        // As in etcd, setting a CA file is enough to require certificates, and auto TLS turns off
+        // a requirement that has no CA file.
+        let requires_certificates = authorities.is_some() || (has_cert_auth && !is_self_signed);
         let files = TlsFiles {
             own: key_files,
             own_for_dialing: dialing_files(
@@ -104,12 +109,14 @@ impl TlsFiles {
                 path("client-key-file"),
             )?,
             self_signed: is_self_signed.then(|| self_signed(values, listened)).transpose()?,
-            // As in etcd, setting a CA file is enough to require certificates.
-            authorities: path("trusted-ca-file"),
+            authorities,
+            requires_certificates,
+            dialed_name: None,
             requirements: requirement_flags(values, side)?,
             protocols: choice.clone(),
-            authenticates_users: has_cert_auth && side == Side::Clients,
+            authenticates_users: has_cert_auth && requires_certificates && side == Side::Clients,
             address_policy: address_policy(values, side)?,
+            reload_log: ReloadLog::default(),
         };
         if files.authorities.is_none() {
             check_without_ca(&files, has_cert_auth, prefix, side_name, warnings)?;
@@ -118,8 +125,8 @@ impl TlsFiles {
     }
 }
 
-/// Handles a side without a CA file: refuses the flags that need one, and warns that peers are not
-/// authenticated.
+/// Handles a side without a CA file: refuses the flags that need one, and warns about who can
+/// connect.
 fn check_without_ca(
     files: &TlsFiles,
     has_cert_auth: bool,
@@ -127,9 +134,22 @@ fn check_without_ca(
     side_name: &str,
     warnings: &mut Vec<String>,
 ) -> Result<(), ConfigError> {
-    if has_cert_auth || files.requirements != RequirementFlags::default() {
+    if files.requires_certificates {
+        warnings.push(format!(
+            "--{prefix}client-cert-auth accepts a certificate from any CA that the system trusts; \
+             set --{prefix}trusted-ca-file"
+        ));
+        return Ok(());
+    }
+    if files.requirements != RequirementFlags::default() {
         let text = format!("checking {side_name} certificates requires --{prefix}trusted-ca-file");
         return Err(ConfigError::Invalid(text));
+    }
+    if has_cert_auth {
+        warnings.push(format!(
+            "--{prefix}client-cert-auth has no effect with --{prefix}auto-tls, so a {side_name} \
+             needs no certificate; set --{prefix}trusted-ca-file to require one"
+        ));
     }
     if !prefix.is_empty() {
         let text = "peers are not authenticated, so any host that reaches the peer port can act as \
@@ -170,41 +190,35 @@ fn dialing_files(
 
 fn self_signed(values: &Values, listened: &[ListenAddress]) -> Result<SelfSigned, ConfigError> {
     let years = values.text("self-signed-cert-validity");
-    let validity_years = years.parse().ok().filter(|years| (1..=YEARS_MAX).contains(years));
-    let validity_years = validity_years.ok_or_else(|| {
-        let text = format!("--self-signed-cert-validity={years} must be 1 to {YEARS_MAX} years");
-        ConfigError::Invalid(text)
+    let validity_years = years.parse::<u64>().ok().filter(|years| 0 < *years).ok_or_else(|| {
+        ConfigError::Invalid(format!("--self-signed-cert-validity={years} must be 1 year or more"))
     })?;
+    let validity_years = validity_years.min(YEARS_MAX) as u32;
     let ip_of = |address: &ListenAddress| -> Option<IpAddr> { Some(address.socket()?.ip()) };
     Ok(SelfSigned { addresses: listened.iter().filter_map(ip_of).collect(), validity_years })
 }
 
 fn requirement_flags(values: &Values, side: Side) -> Result<RequirementFlags, ConfigError> {
     let (revocations, hostnames, common_names) = match side {
-        Side::Clients => ("client-crl-file", "client-cert-allowed-hostname", ""),
+        Side::Clients => {
+            ("client-crl-file", "client-cert-allowed-hostname", "client-cert-allowed-cn")
+        }
         Side::Peers => ("peer-crl-file", "peer-cert-allowed-hostname", "peer-cert-allowed-cn"),
     };
-    let (revocations, hostnames) = (values.text(revocations), split(values.text(hostnames)));
-    let common_names = match common_names {
-        "" => Vec::new(),
-        flag => split(values.text(flag)),
-    };
+    let revocations = values.text(revocations);
+    let (hostnames, common_names) = (values.list(hostnames), values.list(common_names));
     if !hostnames.is_empty() && !common_names.is_empty() {
         return Err(ConfigError::Invalid(format!(
             "AllowedCNs and AllowedHostnames are mutually exclusive (cns={common_names:?}, \
              hostnames={hostnames:?})"
         )));
     }
-    let name_of = |host: String| {
-        let text = format!("the allowed hostname {host:?} is not a valid DNS name or IP address");
-        ServerName::try_from(host).map_err(|_| ConfigError::Invalid(text))
-    };
     Ok(RequirementFlags {
         revocations: (!revocations.is_empty()).then(|| PathBuf::from(revocations)),
         common_names,
-        hostnames: hostnames.into_iter().map(name_of).collect::<Result<_, _>>()?,
+        hostnames,
     })
 }
 
-/// The longest validity of a self-signed certificate.
-const YEARS_MAX: u32 = 1_000;
+/// The longest validity of a self-signed certificate. A longer one is cut to this.
+const YEARS_MAX: u64 = 1_000;

@@ -10,9 +10,14 @@
 //! Source: docs/design/security.md.
 
 mod authorities;
-mod certificate;
+mod aws_lc;
+mod chain;
+mod hostname;
+mod key_pair;
 mod peer_address;
+pub(crate) mod pem;
 mod protocols;
+mod refusal;
 mod requirements;
 mod self_signed;
 mod verifier;
@@ -22,21 +27,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use authorities::Authorities;
-use certificate::Certificate;
-pub use certificate::common_name_of;
+use aws_lc::{Certificate, Origin};
+use key_pair::KeyPair;
 pub use peer_address::{AddressClaim, AddressPolicy};
 pub use protocols::Protocols;
+pub use refusal::explaining;
 pub use requirements::RequirementFlags;
 use requirements::Requirements;
 use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem;
+use rustls::pki_types::ServerName;
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ServerConfig};
-use self_signed::AcceptAnyCertificate;
 pub use self_signed::SelfSigned;
-use verifier::Verifier;
+use verifier::{AcceptAnyCertificate, Verifier};
+pub use watched::ReloadLog;
+use watched::Watched;
 
 use crate::config::ConfigError;
 use crate::config::secrets::shown_path;
@@ -50,9 +57,12 @@ pub struct TlsFiles {
     pub own_for_dialing: Option<KeyFiles>,
     /// If set, `own` is a self-signed certificate that is generated at the first start.
     pub self_signed: Option<SelfSigned>,
-    /// The trusted CA file. If set, the remote end must present a certificate signed by one of
-    /// these CAs.
+    /// The trusted CA file. Without one, the system's CAs are trusted.
     pub authorities: Option<PathBuf>,
+    /// Whether the other end of an accepted connection must present a trusted certificate.
+    pub requires_certificates: bool,
+    /// If set, a dialed peer's certificate must match this name instead of the dialed host.
+    pub dialed_name: Option<ServerName<'static>>,
     /// Further requirements on the remote certificate.
     pub requirements: RequirementFlags,
     /// The allowed TLS versions and cipher suites.
@@ -62,6 +72,8 @@ pub struct TlsFiles {
     /// Whether a peer's certificate must match the address it connects from. With `None`, the
     /// member's identity file decides.
     pub address_policy: Option<AddressPolicy>,
+    /// Where reloads of these files are logged.
+    pub reload_log: ReloadLog,
 }
 
 /// The PEM files of a certificate and its private key.
@@ -73,10 +85,16 @@ pub struct KeyFiles {
     pub key: PathBuf,
 }
 
+impl KeyFiles {
+    fn load(&self, log: &ReloadLog) -> Result<Arc<Watched<KeyPair>>, ConfigError> {
+        Watched::load(&[&self.certificates, &self.key], log).map(Arc::new)
+    }
+}
+
 impl TlsFiles {
     /// Whether the remote end must present a certificate.
     pub fn needs_certificates(&self) -> bool {
-        self.authorities.is_some()
+        self.requires_certificates
     }
 
     /// Validates the files, without writing anything. A self-signed certificate is not checked.
@@ -103,20 +121,17 @@ impl TlsFiles {
     /// # Errors
     /// A file is unusable. The error names the file and the problem.
     pub fn load(&self) -> Result<Arc<ServerConfig>, ConfigError> {
-        let certificate = Certificate::load(&self.own)?;
+        let own = self.own.load(&self.reload_log)?;
         let provider = self.protocols.provider();
         let config = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&self.protocols.versions())
             .map_err(|error| unusable(&self.own.certificates, &error.to_string()))?;
-        let config = match &self.authorities {
-            None => config.with_no_client_auth(),
-            Some(path) => {
-                let verifier =
-                    Verifier::new(Authorities::load(path)?, self.requirements.load()?, &provider);
-                config.with_client_cert_verifier(Arc::new(verifier))
-            }
+        let config = if self.requires_certificates {
+            config.with_client_cert_verifier(self.verifier(&provider)?)
+        } else {
+            config.with_no_client_auth()
         };
-        let mut config = config.with_cert_resolver(Arc::new(certificate));
+        let mut config = config.with_cert_resolver(own);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -129,20 +144,26 @@ impl TlsFiles {
     /// A file is unusable. The error names the file and the problem.
     pub fn load_for_dialing(&self) -> Result<Arc<ClientConfig>, ConfigError> {
         let provider = self.protocols.provider();
-        let verifier: Arc<dyn ServerCertVerifier> = match &self.authorities {
-            _ if self.self_signed.is_some() => {
-                Arc::new(AcceptAnyCertificate(Arc::clone(&provider)))
-            }
-            authorities => {
-                let authorities = Authorities::load_or_system(authorities.as_deref())?;
-                Arc::new(Verifier::new(authorities, self.requirements.load()?, &provider))
-            }
+        let algorithms = provider.signature_verification_algorithms;
+        let verifier: Arc<dyn ServerCertVerifier> = match self.self_signed {
+            Some(_) => Arc::new(AcceptAnyCertificate { algorithms }),
+            None => self.verifier(&provider)?,
         };
         let own = self.own_for_dialing.as_ref().unwrap_or(&self.own);
         // A joining member contacts its peers before it has generated its certificate. Peers with
         // self-signed certificates do not require one.
         let has_none = self.self_signed.is_some() && !own.key.exists();
-        build_client_config((&self.protocols, provider), verifier, (!has_none).then_some(own))
+        let own = (!has_none).then(|| own.load(&self.reload_log)).transpose()?;
+        build_client_config((&self.protocols, provider), verifier, own)
+    }
+
+    fn verifier(&self, provider: &CryptoProvider) -> Result<Arc<Verifier>, ConfigError> {
+        Ok(Arc::new(Verifier {
+            authorities: Authorities::load(self.authorities.as_deref(), &self.reload_log)?,
+            requirements: self.requirements.load(&self.reload_log)?,
+            dialed_name: self.dialed_name.clone(),
+            algorithms: provider.signature_verification_algorithms,
+        }))
     }
 }
 
@@ -158,19 +179,22 @@ pub fn client_config(
 ) -> Result<Arc<ClientConfig>, ConfigError> {
     let protocols = Protocols::check(["", ""], Vec::new(), &mut Vec::new())?;
     let provider = protocols.provider();
+    let (algorithms, log) = (provider.signature_verification_algorithms, ReloadLog::default());
     let verifier: Arc<dyn ServerCertVerifier> = if skips_verification {
-        Arc::new(AcceptAnyCertificate(Arc::clone(&provider)))
+        Arc::new(AcceptAnyCertificate { algorithms })
     } else {
-        let authorities = Authorities::load_or_system(authorities)?;
-        Arc::new(Verifier::new(authorities, Requirements::default(), &provider))
+        let authorities = Authorities::load(authorities, &log)?;
+        let requirements = Requirements::default();
+        Arc::new(Verifier { authorities, requirements, dialed_name: None, algorithms })
     };
+    let own = own.map(|own| own.load(&log)).transpose()?;
     build_client_config((&protocols, provider), verifier, own)
 }
 
 fn build_client_config(
     (protocols, provider): (&Protocols, Arc<CryptoProvider>),
     verifier: Arc<dyn ServerCertVerifier>,
-    own: Option<&KeyFiles>,
+    own: Option<Arc<Watched<KeyPair>>>,
 ) -> Result<Arc<ClientConfig>, ConfigError> {
     let unusable = |error| {
         ConfigError::Invalid(format!(
@@ -184,21 +208,30 @@ fn build_client_config(
         .with_custom_certificate_verifier(verifier);
     let mut config = match own {
         None => config.with_no_client_auth(),
-        Some(own) => config.with_client_cert_resolver(Arc::new(Certificate::load(own)?)),
+        Some(own) => config.with_client_cert_resolver(own),
     };
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
+}
+
+/// The common name of a DER certificate, if it has a non-empty one.
+pub fn common_name_of(der: &[u8]) -> Option<String> {
+    Certificate::parse(der, Origin::Presented)?.common_name
+}
+
+/// The `SubjectPublicKeyInfo` of a DER certificate.
+pub(crate) fn public_key_of(der: &[u8]) -> Option<Vec<u8>> {
+    Some(Certificate::parse(der, Origin::Presented)?.public_key)
 }
 
 fn unusable(path: &Path, reason: &str) -> ConfigError {
     ConfigError::Invalid(format!("{} cannot be used for TLS: {reason}", shown_path(path)))
 }
 
-/// The PEM parser's own messages quote the file, which may hold a private key.
-fn unusable_pem(path: &Path, error: &pem::Error) -> ConfigError {
-    match error {
-        pem::Error::Io(error) => unusable(path, &error.to_string()),
-        pem::Error::NoItemsFound => unusable(path, "it has no PEM section of the expected kind"),
-        _ => unusable(path, "it is not valid PEM"),
-    }
+fn read_file<T>(
+    path: &Path,
+    parse: fn(&[u8]) -> Result<T, &'static str>,
+) -> Result<T, ConfigError> {
+    let bytes = std::fs::read(path).map_err(|error| unusable(path, &error.to_string()))?;
+    parse(&bytes).map_err(|reason| unusable(path, reason))
 }

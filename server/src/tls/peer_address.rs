@@ -9,10 +9,8 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 use rustls::pki_types::CertificateDer;
 use socket2::SockAddr;
-use x509_cert::ext::pkix::SubjectAltName;
-use x509_cert::ext::pkix::name::GeneralName;
 
-use super::certificate::parsed;
+use super::aws_lc::{Certificate, Origin};
 
 /// What happens to a connection whose certificate does not match its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,20 +34,8 @@ pub struct AddressClaim {
 impl AddressClaim {
     /// `None` if the certificate cannot be parsed.
     pub fn new(source: IpAddr, certificate: &CertificateDer<'_>) -> Option<AddressClaim> {
-        let certificate = parsed(certificate).ok()?;
-        let listed = certificate.tbs_certificate().get_extension::<SubjectAltName>().ok()?;
-        let (mut addresses, mut names) = (Vec::new(), Vec::new());
-        for name in listed.into_iter().flat_map(|(_, listed)| listed.0) {
-            match name {
-                GeneralName::DnsName(name) => names.push(name.to_string()),
-                GeneralName::IpAddress(bytes) => {
-                    let v4 = <[u8; 4]>::try_from(bytes.as_bytes()).map(IpAddr::from);
-                    let any = v4.or(<[u8; 16]>::try_from(bytes.as_bytes()).map(IpAddr::from));
-                    addresses.push(any.ok()?.to_canonical());
-                }
-                _ => {}
-            }
-        }
+        let Certificate { addresses, names, .. } =
+            Certificate::parse(certificate, Origin::Presented)?;
         // A dual-stack listener reports IPv4 peers as ::ffff:a.b.c.d.
         Some(AddressClaim { source: source.to_canonical(), addresses, names })
     }

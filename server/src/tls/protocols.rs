@@ -20,6 +20,8 @@ pub struct Protocols {
     has_tls13: bool,
     /// The names of the allowed TLS 1.2 suites. Empty means all.
     suites: Vec<String>,
+    /// The flag's suites if none of them is supported, and otherwise empty.
+    unusable_suites: Vec<String>,
 }
 
 impl Protocols {
@@ -40,8 +42,8 @@ impl Protocols {
                 ));
             }
         }
-        let protocols =
-            Protocols { has_tls12: lowest != "TLS1.3", has_tls13: highest != "TLS1.2", suites };
+        let (has_tls12, has_tls13) = (lowest != "TLS1.3", highest != "TLS1.2");
+        let protocols = Protocols { has_tls12, has_tls13, suites, unusable_suites: Vec::new() };
         if !protocols.has_tls12 && !protocols.has_tls13 {
             return invalid(format!(
                 "min version ({lowest}) is greater than max version ({highest})"
@@ -61,11 +63,7 @@ impl Protocols {
             return invalid(format!("unexpected TLS cipher suite {name:?}"));
         }
         if known.is_empty() && !other.is_empty() {
-            return invalid(format!(
-                "--cipher-suites: corestone supports none of {}; use ECDHE with AES-GCM or \
-                 CHACHA20-POLY1305",
-                other.join(", ")
-            ));
+            return Ok(Protocols { unusable_suites: other, ..protocols });
         }
         if !other.is_empty() {
             warnings.push(format!("ignoring unsupported cipher suites: {}", other.join(", ")));
@@ -74,6 +72,21 @@ impl Protocols {
             suites: known.iter().map(|name| canonical_name(name)).collect(),
             ..protocols
         })
+    }
+
+    /// Checks that a cipher suite is left, which matters only if some URL uses TLS.
+    ///
+    /// # Errors
+    /// The flag lists unsupported suites only.
+    pub fn check_usable(&self) -> Result<(), ConfigError> {
+        if self.unusable_suites.is_empty() {
+            return Ok(());
+        }
+        Err(ConfigError::Invalid(format!(
+            "--cipher-suites: corestone supports none of {}; use ECDHE with AES-GCM or \
+             CHACHA20-POLY1305",
+            self.unusable_suites.join(", ")
+        )))
     }
 
     pub(super) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
@@ -135,6 +148,7 @@ mod tests {
         let (suites, mut warnings) = (suites.iter().map(ToString::to_string), Vec::new());
         let protocols = Protocols::check(versions, suites.collect(), &mut warnings);
         let protocols = protocols.map_err(|error| error.to_string())?;
+        protocols.check_usable().map_err(|error| error.to_string())?;
         Ok([protocols.versions().len(), protocols.provider().cipher_suites.len(), warnings.len()])
     }
 

@@ -1,40 +1,59 @@
-//! Verifies the remote certificate in a TLS handshake.
+//! Verifies the remote certificate in a TLS handshake, and that the other end holds its key.
 //!
-//! Both clients and servers check the chain, the revocation list and the allowed names
+//! Both clients and servers check the chain (`chain.rs`), the revocation list and the allowed names
 //! (`requirements.rs`). A client also checks that the certificate matches the host that it dialed.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
-use rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use webpki::RawPublicKeyEntity;
 
-use super::authorities::{Authorities, Purpose};
+use super::authorities::Authorities;
+use super::aws_lc::Purpose;
+use super::chain::{Chain, Rules, check_key_size};
+use super::hostname;
+use super::refusal::Refusal;
 use super::requirements::Requirements;
 
 /// The certificate verifier for both clients and servers.
 #[derive(Debug)]
 pub(super) struct Verifier {
-    authorities: Authorities,
-    subjects: Vec<DistinguishedName>,
-    requirements: Requirements,
-    algorithms: WebPkiSupportedAlgorithms,
+    pub authorities: Authorities,
+    pub requirements: Requirements,
+    /// If set, a server's certificate must match this name instead of the dialed host.
+    pub dialed_name: Option<ServerName<'static>>,
+    pub algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Verifier {
-    /// Accepts certificates that `authorities` signed and that meet `requirements`.
-    pub fn new(
-        authorities: Authorities,
-        requirements: Requirements,
-        provider: &CryptoProvider,
-    ) -> Verifier {
-        let algorithms = provider.signature_verification_algorithms;
-        Verifier { subjects: authorities.subjects(), authorities, requirements, algorithms }
+    fn verify(&self, chain: &Chain, purpose: Purpose, now: UnixTime) -> Result<(), Refusal> {
+        let rules = Rules { purpose, now_s: now.as_secs() as i64, algorithms: self.algorithms };
+        chain.verify(&self.authorities.current().0, &rules)?;
+        self.requirements.check(chain)
     }
+}
+
+/// Accepts any server certificate. It still verifies that the server holds the certificate's key.
+#[derive(Debug)]
+pub(super) struct AcceptAnyCertificate {
+    pub algorithms: WebPkiSupportedAlgorithms,
+}
+
+/// Checks a handshake's signature with the certificate's public key. rustls's functions that take
+/// the certificate itself would refuse one of version 1.
+fn verify_signature(
+    certificate: &CertificateDer<'_>,
+    is_valid: impl FnOnce(&SubjectPublicKeyInfoDer<'_>) -> bool,
+) -> Result<HandshakeSignatureValid, Error> {
+    let end = Chain::parse(certificate, &[])?.end;
+    let refused = |reason: &str| Refusal::of(&end, CertificateError::BadSignature, reason);
+    check_key_size(&end).map_err(|reason| refused(&reason))?;
+    if !is_valid(&end.public_key[..].into()) {
+        return Err(refused("the handshake is not signed with its key").into());
+    }
+    Ok(HandshakeSignatureValid::assertion())
 }
 
 /// The methods that both verifier traits have.
@@ -46,7 +65,15 @@ macro_rules! verify_signatures {
             certificate: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls12_signature(message, certificate, signed, &self.algorithms)
+            // In TLS 1.2 a scheme does not fix the curve, so it stands for several algorithms.
+            let schemes = self.algorithms.mapping.iter().filter(|(it, _)| *it == signed.scheme);
+            let mut algorithms = schemes.flat_map(|(_, algorithms)| *algorithms);
+            verify_signature(certificate, |key| {
+                RawPublicKeyEntity::try_from(key).is_ok_and(|key| {
+                    algorithms
+                        .any(|it| key.verify_signature(*it, message, signed.signature()).is_ok())
+                })
+            })
         }
 
         fn verify_tls13_signature(
@@ -55,7 +82,9 @@ macro_rules! verify_signatures {
             certificate: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls13_signature(message, certificate, signed, &self.algorithms)
+            verify_signature(certificate, |key| {
+                verify_tls13_signature_with_raw_key(message, key, signed, &self.algorithms).is_ok()
+            })
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -66,7 +95,7 @@ macro_rules! verify_signatures {
 
 impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.subjects
+        self.authorities.subjects()
     }
 
     fn verify_client_cert(
@@ -75,8 +104,7 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.authorities.verify((end, intermediates), Purpose::Client, now, &self.algorithms)?;
-        self.requirements.check(end, intermediates)?;
+        self.verify(&Chain::parse(end, intermediates)?, Purpose::Client, now)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -92,9 +120,28 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.authorities.verify((end, intermediates), Purpose::Server, now, &self.algorithms)?;
-        verify_server_name(&ParsedCertificate::try_from(end)?, name)?;
-        self.requirements.check(end, intermediates)?;
+        let chain = Chain::parse(end, intermediates)?;
+        self.verify(&chain, Purpose::Server, now)?;
+        let host = self.dialed_name.as_ref().map_or(name.to_str(), ServerName::to_str);
+        if !hostname::is_valid_for(&chain.end, &host) {
+            let reason = format!("it is valid for {}, not {host}", hostname::listed(&chain.end));
+            return Err(Refusal::of(&chain.end, CertificateError::NotValidForName, &reason).into());
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    verify_signatures!();
+}
+
+impl ServerCertVerifier for AcceptAnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _end: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
         Ok(ServerCertVerified::assertion())
     }
 

@@ -18,7 +18,7 @@ use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerCon
 
 use crate::config::ConfigError;
 use crate::identity::Identity;
-use crate::tls::{AddressPolicy, TlsFiles, common_name_of};
+use crate::tls::{AddressPolicy, TlsFiles, common_name_of, explaining};
 
 /// The TLS role and settings of a connection.
 #[derive(Clone, Debug)]
@@ -156,7 +156,11 @@ impl TlsSession {
             let before = ciphertext.len();
             let taken = self.session.read_tls(&mut ciphertext);
             taken.map_err(|error| rustls::Error::General(error.to_string()))?;
-            let state = self.session.process_new_packets()?;
+            let state = if self.session.is_handshaking() {
+                explaining(|| self.session.process_new_packets())?
+            } else {
+                self.session.process_new_packets()?
+            };
             let size_bytes = state.plaintext_bytes_to_read();
             if 0 < size_bytes {
                 let mut buffer = take_buffer();
