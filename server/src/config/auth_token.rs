@@ -9,11 +9,20 @@ use jsonwebtoken::{Algorithm, AlgorithmFamily};
 
 use super::{ConfigError, duration};
 
+/// A signature algorithm for tokens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SignMethod {
+    /// One that the jsonwebtoken crate implements.
+    Common(Algorithm),
+    /// ECDSA with P-521 and SHA-512, which that crate lacks.
+    Es512,
+}
+
 /// The key files and parameters for signed tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenFiles {
     /// The signature algorithm.
-    pub method: Algorithm,
+    pub method: SignMethod,
     /// The key that verifies signatures. If absent, it is derived from `private`.
     pub public: Option<PathBuf>,
     /// The key that signs tokens. At least one of the two keys is present.
@@ -45,10 +54,15 @@ impl TokenFiles {
             "jwt" => {}
             _ => return invalid("auth: invalid auth options"),
         }
-        let method = options.get("sign-method").and_then(|name| name.parse::<Algorithm>().ok());
+        let method = options.get("sign-method").and_then(|name| match *name {
+            "ES512" => Some(SignMethod::Es512),
+            name => name.parse().ok().map(SignMethod::Common),
+        });
         let Some(method) = method else {
             return invalid("auth: invalid auth signature method");
         };
+        // As in etcd, an empty option counts as absent.
+        options.retain(|_, value| !value.is_empty());
         let path = |name: &str| options.get(name).map(PathBuf::from);
         let ttl_us = match options.get("ttl") {
             None => Some(TTL_US_DEFAULT),
@@ -56,7 +70,8 @@ impl TokenFiles {
         };
         let Some(ttl_us) = ttl_us else { return invalid("ttl must be a duration, such as 5m") };
         let (public, private) = (path("pub-key"), path("priv-key"));
-        let is_secret = method.family() == AlgorithmFamily::Hmac;
+        let is_secret =
+            matches!(method, SignMethod::Common(it) if it.family() == AlgorithmFamily::Hmac);
         if private.is_none() && (is_secret || public.is_none()) {
             return invalid("auth: missing key data");
         }

@@ -10,36 +10,39 @@
 //!
 //! Source: RFC 7519.
 
-use std::path::Path;
+mod signer;
+
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use jsonwebtoken::jwk::Jwk;
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
 use shard::effect::TokenJob;
 use shard::input::TokenOutcome;
 
+use self::signer::Signer;
 use super::thread::Worker;
 use crate::config::ConfigError;
 use crate::config::auth_token::TokenFiles;
 use crate::error::Fault;
 
 /// The keys and settings for signing and verifying tokens.
+#[derive(Debug)]
 pub struct TokenKeys {
-    method: Algorithm,
-    verifying: DecodingKey,
-    signing: Option<EncodingKey>,
+    signer: Signer,
     ttl_s: u64,
 }
 
+/// Times are in seconds since the Unix epoch. An external signer may write them with a fraction.
 #[derive(Debug, Serialize, Deserialize)]
-struct Claims {
+struct Claims<Time> {
     username: String,
     revision: u64,
-    /// The expiry in seconds since the Unix epoch. An externally signed token may have none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    exp: Option<u64>,
+    /// The expiry. As in etcd, an external signer decides whether a token has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exp: Option<Time>,
+    /// The start of the validity period.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nbf: Option<Time>,
 }
 
 /// The claims of a valid token.
@@ -59,102 +62,30 @@ impl TokenKeys {
     /// # Errors
     /// A key file is unreadable or invalid, or the keys do not match.
     pub fn load(files: &TokenFiles) -> Result<TokenKeys, ConfigError> {
-        let signing = files.private.as_ref().map(|path| signing_key(path, files.method));
-        let signing = signing.transpose()?;
-        let verifying = verifying_key(files, signing.as_ref())?;
-        let keys = TokenKeys { method: files.method, verifying, signing, ttl_s: files.ttl_s };
-        if keys.signing.is_some() {
-            let invalid = |text: &str| ConfigError::Invalid(format!("--auth-token: auth: {text}"));
-            // The test token has no expiry, so that a slow start cannot fail the check.
-            let claims = Claims { username: String::new(), revision: 0, exp: None };
-            let token =
-                keys.sign(&claims).ok_or_else(|| invalid("key is invalid for the method"))?;
-            if keys.verify(token.as_bytes()).is_none() {
-                return Err(invalid("public and private keys don't match"));
-            }
-        }
-        Ok(keys)
+        Ok(TokenKeys { signer: Signer::load(files)?, ttl_s: files.ttl_s })
     }
 
     /// Issues a token for `user`. Returns `None` if there is no private key.
     fn issue(&self, user: &str, revision: u64) -> Option<String> {
         // The expiry has a resolution of one second, so a shorter TTL would expire at once.
         let exp = Some(now_s() + self.ttl_s.max(1));
-        self.sign(&Claims { username: user.to_owned(), revision, exp })
-    }
-
-    fn sign(&self, claims: &Claims) -> Option<String> {
-        jsonwebtoken::encode(&Header::new(self.method), claims, self.signing.as_ref()?).ok()
+        self.signer.sign(&Claims { username: user.to_owned(), revision, exp, nbf: None })
     }
 
     /// Returns the claims of a token if it is valid.
     fn verify(&self, token: &[u8]) -> Option<VerifiedToken> {
-        let mut validation = Validation::new(self.method);
-        validation.leeway = 0;
-        validation.validate_aud = false;
-        validation.validate_nbf = true;
-        // As in etcd, an external signer decides whether a token expires.
-        validation.required_spec_claims.clear();
-        let read = jsonwebtoken::decode::<Claims>(token, &self.verifying, &validation).ok()?;
-        let Claims { username, revision, exp } = read.claims;
-        let valid_for_s = exp.map_or(u64::MAX, |exp| exp.saturating_sub(now_s()));
+        let Claims::<f64> { username, revision, exp, nbf } = self.signer.verify(token)?;
+        let now_s = now_s();
+        if nbf.is_some_and(|nbf| now_s < nbf as u64) {
+            return None;
+        }
+        let valid_for_s = exp.map_or(Some(u64::MAX), |exp| (exp as u64).checked_sub(now_s))?;
         Some(VerifiedToken { user: username, revision, valid_for_s })
     }
 }
 
-impl std::fmt::Debug for TokenKeys {
-    /// Omits the keys.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "TokenKeys({:?})", self.method)
-    }
-}
-
-fn signing_key(path: &Path, method: Algorithm) -> Result<EncodingKey, ConfigError> {
-    let bytes = read("priv-key", path)?;
-    let key = match method.family() {
-        AlgorithmFamily::Hmac => EncodingKey::from_secret(&bytes),
-        AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem(&bytes),
-        AlgorithmFamily::Ec => EncodingKey::from_ec_pem(&bytes),
-        AlgorithmFamily::Ed => EncodingKey::from_ed_pem(&bytes),
-    };
-    key.map_err(|error| unusable("priv-key", &error))
-}
-
-/// Loads the public key, or derives it from the private key.
-fn verifying_key(
-    files: &TokenFiles,
-    signing: Option<&EncodingKey>,
-) -> Result<DecodingKey, ConfigError> {
-    let family = files.method.family();
-    if let Some(path) = files.public.as_ref().filter(|_| family != AlgorithmFamily::Hmac) {
-        let bytes = read("pub-key", path)?;
-        let key = match family {
-            AlgorithmFamily::Ec => DecodingKey::from_ec_pem(&bytes),
-            AlgorithmFamily::Ed => DecodingKey::from_ed_pem(&bytes),
-            _ => DecodingKey::from_rsa_pem(&bytes),
-        };
-        return key.map_err(|error| unusable("pub-key", &error));
-    }
-    let key = signing.expect("the flag names at least one key");
-    let public = Jwk::from_encoding_key(key, files.method);
-    let public = public.and_then(|public| DecodingKey::from_jwk(&public));
-    public.map_err(|error| unusable("priv-key", &error))
-}
-
 fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
-}
-
-fn read(option: &str, path: &Path) -> Result<Vec<u8>, ConfigError> {
-    std::fs::read(path).map_err(|error| unusable(option, &error))
-}
-
-/// The error names the option but not its value, which may be a key that was pasted instead of a
-/// path.
-fn unusable(option: &str, reason: &dyn std::fmt::Display) -> ConfigError {
-    ConfigError::Invalid(format!(
-        "--auth-token: the {option} file cannot be used for tokens: {reason}"
-    ))
 }
 
 /// Signs and verifies tokens.
@@ -189,6 +120,8 @@ impl Worker for TokenWorker {
 
 #[cfg(test)]
 mod tests {
+    use jsonwebtoken::{Algorithm, EncodingKey, Header};
+
     use super::*;
 
     #[test]
@@ -225,6 +158,9 @@ mod tests {
         };
         assert_eq!(read(""), Some(u64::MAX));
         assert_eq!(read(",\"exp\":1000"), None);
+        assert_eq!(read(",\"exp\":-1"), None);
+        assert_eq!(read(",\"exp\":\"never\""), None);
+        assert!(read(&format!(",\"exp\":{}.5", now_s() + 100)).is_some_and(|left| left <= 100));
         assert_eq!(read(&format!(",\"nbf\":{}", now_s() + 100)), None);
         assert_eq!(read(&format!(",\"nbf\":{}", now_s() - 1)), Some(u64::MAX));
     }
