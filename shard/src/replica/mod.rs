@@ -73,7 +73,7 @@ use crate::call::LeaderState;
 use crate::config::Config;
 use crate::effect::{Effect, Effects};
 use crate::io_policy::{Overlap, Thrifty};
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, Scalar};
 use crate::peers::Peers;
 use crate::wal::ShardWal;
 
@@ -469,6 +469,7 @@ impl<M: PageMap> Replica<M> {
         if cx.next_gauges_us <= cx.now_us {
             let (pending, rollback) = (self.writes.proposals.len(), &self.consensus.rollback);
             gauges::publish(cx, &self.checkpoints, pending, rollback.is_recovering(), metrics);
+            metrics.set(Scalar::OpenReads, self.reads.open_count() as u64);
         }
     }
 
