@@ -13,7 +13,7 @@ use api::{
 use tokio::time::timeout;
 
 use crate::connection::Body;
-use crate::dial::Endpoint;
+use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::options::Options;
 use crate::response::{Granted, MemberAdded, Response, ResponseHeader};
@@ -80,7 +80,8 @@ impl Client {
     }
 
     /// Creates a client that connects in the background. Requests wait for the connection until
-    /// their timeout.
+    /// their timeout. They fail earlier if the client has never connected, and every endpoint is the
+    /// wrong port or has other TLS settings.
     ///
     /// # Errors
     /// [`Error::InvalidEndpoint`] if an endpoint cannot be parsed or the list is empty.

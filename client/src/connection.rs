@@ -17,7 +17,7 @@ use api::wire::{
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 
-use crate::dial::Endpoint;
+use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::response::ResponseHeader;
 use crate::watch_table::WatchTable;

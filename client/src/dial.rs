@@ -1,5 +1,6 @@
-//! Parses endpoints and opens connections: TCP, optional TLS, the protocol handshake and optional
-//! authentication.
+//! Opens connections: the socket, optional TLS, the protocol handshake and optional authentication.
+
+use std::io;
 
 use api::status::AUTH_NOT_ENABLED;
 use api::wire::{ClientHello, ClientSession, Message, Opcode, Password, Request};
@@ -7,46 +8,35 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::error::{DEADLINE_EXCEEDED, Error, RESOURCE_EXHAUSTED, UNAVAILABLE};
+use crate::endpoint::Endpoint;
+use crate::error::{
+    DEADLINE_EXCEEDED, Error, FAILED_PRECONDITION, RESOURCE_EXHAUSTED, UNAVAILABLE,
+};
 use crate::options::{Credentials, Options};
 
-/// The default port of the binary protocol.
-const PORT_DEFAULT: u16 = 2378;
-
-/// A parsed endpoint.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Endpoint {
-    /// `host:port`.
-    pub(crate) address: String,
-    /// Whether connections to this endpoint use TLS.
-    pub(crate) uses_tls: bool,
+/// A failed attempt to connect.
+pub(crate) struct DialError {
+    pub(crate) error: Error,
+    /// The endpoint responded, but it is the wrong port or its TLS settings do not match. Waiting
+    /// does not help.
+    pub(crate) is_mismatch: bool,
 }
 
-impl Endpoint {
-    /// Parses an endpoint. One without a scheme uses TLS if `options` has a TLS configuration.
-    pub(crate) fn parse(endpoint: &str, options: &Options) -> Result<Endpoint, Error> {
-        let invalid = || Error::InvalidEndpoint { endpoint: endpoint.to_owned() };
-        let (is_sealed, address) = match endpoint.split_once("://") {
-            None => (options.has_tls(), endpoint),
-            Some(("http" | "tcp", rest)) => (false, rest),
-            Some(("https", rest)) if options.has_tls() => (true, rest),
-            Some(_) => return Err(invalid()),
-        };
-        let address = address.strip_suffix('/').unwrap_or(address);
-        if address.is_empty() || address.contains(['/', ' ', '@']) {
-            return Err(invalid());
-        }
-        let after_bracket = address.rsplit(']').next().unwrap_or(address);
-        let address = match after_bracket.rsplit_once(':') {
-            None => format!("{address}:{PORT_DEFAULT}"),
-            Some((_, port)) if port.parse::<u16>().is_ok() => address.to_owned(),
-            Some(_) => return Err(invalid()),
-        };
-        Ok(Endpoint { address, uses_tls: is_sealed })
+impl DialError {
+    fn mismatch(endpoint: &Endpoint, reason: impl std::fmt::Display) -> DialError {
+        DialError { error: endpoint.unreachable(reason), is_mismatch: true }
     }
 
-    fn unreachable(&self, reason: impl std::fmt::Display) -> Error {
-        Error::Unreachable { reason: format!("{}: {reason}", self.address) }
+    /// Converts an error of the stream. rustls reports its refusals as invalid data.
+    fn of_stream(endpoint: &Endpoint, error: &io::Error) -> DialError {
+        let is_mismatch = error.kind() == io::ErrorKind::InvalidData;
+        DialError { error: endpoint.unreachable(error), is_mismatch }
+    }
+}
+
+impl From<Error> for DialError {
+    fn from(error: Error) -> DialError {
+        DialError { error, is_mismatch: false }
     }
 }
 
@@ -59,7 +49,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 pub(crate) async fn dial(
     endpoint: &Endpoint,
     options: &Options,
-) -> Result<(Box<dyn Stream>, ClientSession), Error> {
+) -> Result<(Box<dyn Stream>, ClientSession), DialError> {
     let timed_out = |_elapsed| endpoint.unreachable("timed out");
     let opened = timeout(options.connect_timeout, open(endpoint, options));
     let (mut stream, mut session) = opened.await.map_err(timed_out)??;
@@ -75,53 +65,76 @@ pub(crate) async fn dial(
 async fn open(
     endpoint: &Endpoint,
     options: &Options,
-) -> Result<(Box<dyn Stream>, ClientSession), Error> {
-    let socket = connect(endpoint).await?;
-    let mut stream: Box<dyn Stream> = if endpoint.uses_tls {
-        start_tls(socket, endpoint, options).await?
-    } else {
-        Box::new(socket)
+) -> Result<(Box<dyn Stream>, ClientSession), DialError> {
+    let mut stream: Box<dyn Stream> = match endpoint.is_unix {
+        true => connect_unix(endpoint).await?,
+        false => Box::new(connect(endpoint).await?),
     };
+    if endpoint.uses_tls {
+        stream = start_tls(stream, endpoint, options).await?;
+    }
     let session = exchange_hellos(&mut stream, endpoint, &options.client_name).await?;
     Ok((stream, session))
 }
 
-/// Connects and completes the handshake, without TLS or authentication.
+/// Connects over TCP and completes the handshake, without TLS or authentication.
 pub(crate) async fn dial_plain(
     endpoint: &Endpoint,
     client_name: &str,
 ) -> Result<(TcpStream, ClientSession), Error> {
-    assert!(!endpoint.uses_tls);
+    assert!(!endpoint.uses_tls && !endpoint.is_unix);
     let mut socket = connect(endpoint).await?;
-    let session = exchange_hellos(&mut socket, endpoint, client_name).await?;
-    Ok((socket, session))
+    let session = exchange_hellos(&mut socket, endpoint, client_name).await;
+    Ok((socket, session.map_err(|failure| failure.error)?))
 }
 
 async fn connect(endpoint: &Endpoint) -> Result<TcpStream, Error> {
-    let io_error = |error: std::io::Error| endpoint.unreachable(error);
+    let io_error = |error: io::Error| endpoint.unreachable(error);
     let socket = TcpStream::connect(&endpoint.address).await.map_err(io_error)?;
     socket.set_nodelay(true).map_err(io_error)?;
     Ok(socket)
 }
 
+#[cfg(unix)]
+async fn connect_unix(endpoint: &Endpoint) -> Result<Box<dyn Stream>, Error> {
+    let socket = tokio::net::UnixStream::connect(&endpoint.address).await;
+    Ok(Box::new(socket.map_err(|error| endpoint.unreachable(error))?))
+}
+
+#[cfg(not(unix))]
+async fn connect_unix(endpoint: &Endpoint) -> Result<Box<dyn Stream>, Error> {
+    Err(endpoint.unreachable("this system has no Unix sockets"))
+}
+
 #[cfg(feature = "tls")]
 async fn start_tls(
-    socket: TcpStream,
+    socket: Box<dyn Stream>,
     endpoint: &Endpoint,
     options: &Options,
-) -> Result<Box<dyn Stream>, Error> {
+) -> Result<Box<dyn Stream>, DialError> {
+    use tokio_rustls::rustls::Error::InvalidMessage;
     use tokio_rustls::rustls::pki_types::ServerName;
     let config = options.tls.as_ref().expect("a TLS endpoint needs a TLS configuration");
-    let (host, _port) = endpoint.address.rsplit_once(':').expect("an address has a port");
-    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-    let name = ServerName::try_from(host).map_err(|error| endpoint.unreachable(error))?;
+    let name = ServerName::try_from(endpoint.host().to_owned());
+    let name = name.map_err(|error| DialError::mismatch(endpoint, error))?;
     let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::clone(config));
-    let stream = connector.connect(name, socket).await;
-    Ok(Box::new(stream.map_err(|error| endpoint.unreachable(error))?))
+    match connector.connect(name, socket).await {
+        Ok(stream) => Ok(Box::new(stream)),
+        Err(error) => Err(match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            Some(InvalidMessage(_)) => {
+                DialError::mismatch(endpoint, "this port does not use TLS; connect with http://")
+            }
+            _ => DialError::of_stream(endpoint, &error),
+        }),
+    }
 }
 
 #[cfg(not(feature = "tls"))]
-async fn start_tls(_: TcpStream, _: &Endpoint, _: &Options) -> Result<Box<dyn Stream>, Error> {
+async fn start_tls(
+    _: Box<dyn Stream>,
+    _: &Endpoint,
+    _: &Options,
+) -> Result<Box<dyn Stream>, DialError> {
     unreachable!("no endpoint uses TLS without the tls feature")
 }
 
@@ -129,7 +142,7 @@ async fn exchange_hellos(
     stream: &mut impl Stream,
     endpoint: &Endpoint,
     client_name: &str,
-) -> Result<ClientSession, Error> {
+) -> Result<ClientSession, DialError> {
     let hello = ClientHello { client: client_name, ..ClientHello::default() };
     let mut session = ClientSession::new(&hello);
     let find_response = |message: &Message<'_>| matches!(message, Message::Hello(_)).then_some(());
@@ -144,7 +157,7 @@ async fn log_in(
     session: &mut ClientSession,
     endpoint: &Endpoint,
     credentials: &Credentials,
-) -> Result<(), Error> {
+) -> Result<(), DialError> {
     let Credentials { name, password } = credentials;
     let request = Request::Authenticate { name, password: Password(password) };
     let id = session.request(&request).expect("two truncated strings fit in a frame");
@@ -169,7 +182,7 @@ async fn log_in(
         }
         _ => None,
     };
-    exchange(stream, session, endpoint, find_response).await?
+    Ok(exchange(stream, session, endpoint, find_response).await??)
 }
 
 /// Sends the session's output, then reads until `find_response` recognises a message.
@@ -178,52 +191,52 @@ async fn exchange<T>(
     session: &mut ClientSession,
     endpoint: &Endpoint,
     find_response: impl Fn(&Message<'_>) -> Option<T>,
-) -> Result<T, Error> {
-    let io_error = |error: std::io::Error| endpoint.unreachable(error);
+) -> Result<T, DialError> {
+    let io_error = |error: io::Error| DialError::of_stream(endpoint, &error);
     stream.write_all(&session.take_output(Vec::new())).await.map_err(io_error)?;
     stream.flush().await.map_err(io_error)?;
     let mut buffer = [0; 4096];
     loop {
         let size = stream.read(&mut buffer).await.map_err(io_error)?;
         if size == 0 {
-            return Err(endpoint.unreachable("connection closed during the handshake"));
+            return Err(endpoint.unreachable("connection closed during the handshake").into());
+        }
+        if session.server().is_none()
+            && let Some(reason) = other_protocol(&buffer[..size])
+        {
+            return Err(DialError::mismatch(endpoint, reason));
         }
         let (mut response, mut refusal) = (None, None);
         session
             .feed(&buffer[..size], &mut |message| match message {
+                Message::Error { request_id: 0, code: FAILED_PRECONDITION, message } => {
+                    refusal = Some(DialError::mismatch(endpoint, message));
+                }
                 Message::Error { request_id: 0, message, .. } | Message::GoAway { message, .. } => {
-                    refusal = Some(message.to_owned());
+                    refusal = Some(endpoint.unreachable(message).into());
                 }
                 // Other messages, such as an early request to reconnect, are ignored.
                 message => response = response.take().or_else(|| find_response(&message)),
             })
             .map_err(|malformed| endpoint.unreachable(malformed))?;
         match (response, refusal) {
-            (_, Some(refusal)) => return Err(endpoint.unreachable(refusal)),
+            (_, Some(refusal)) => return Err(refusal),
             (Some(response), None) => return Ok(response),
             (None, None) => {}
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn endpoints_are_hosts_with_or_without_port_and_scheme() {
-        let check = |endpoint: &str| {
-            let checked = Endpoint::parse(endpoint, &Options::default()).ok()?;
-            assert!(!checked.uses_tls, "TLS is not configured");
-            Some(checked.address)
-        };
-        assert_eq!(check("a:1").as_deref(), Some("a:1"));
-        assert_eq!(check("http://a:1/").as_deref(), Some("a:1"));
-        assert_eq!(check("a").as_deref(), Some("a:2378"));
-        assert_eq!(check("[::1]").as_deref(), Some("[::1]:2378"));
-        assert_eq!(check("[::1]:9").as_deref(), Some("[::1]:9"));
-        for endpoint in ["", "http://", "https://a:1", "a:b", "a:70000", "a:1/path", "u@a:1"] {
-            assert_eq!(check(endpoint), None, "{endpoint}");
-        }
+/// Recognises how servers of other protocols respond to a hello, and says what to change.
+fn other_protocol(response: &[u8]) -> Option<&'static str> {
+    match response {
+        // A TLS record of two bytes with an alert.
+        [21, 3, _, 0, 2, _, _] => Some("this port requires TLS; connect with https://"),
+        // An HTTP/1 status line, or the header of an HTTP/2 SETTINGS frame.
+        [b'H', b'T', b'T', b'P', b'/', b'1', b'.', ..] | [0, 0, _, 4, 0, 0, 0, 0, 0, ..] => Some(
+            "this port serves HTTP or gRPC, not corestone's binary protocol; use the port in the \
+             member's --listen-binary-urls, which is 2378 by default",
+        ),
+        _ => None,
     }
 }

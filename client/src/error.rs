@@ -99,4 +99,5 @@ const CANCELED: u32 = 1;
 const UNKNOWN: u32 = 2;
 pub(crate) const DEADLINE_EXCEEDED: u32 = 4;
 pub(crate) const RESOURCE_EXHAUSTED: u32 = 8;
+pub(crate) const FAILED_PRECONDITION: u32 = 9;
 pub(crate) const UNAVAILABLE: u32 = 14;

@@ -53,6 +53,7 @@ mod backoff;
 mod client;
 mod connection;
 mod dial;
+mod endpoint;
 mod error;
 mod keeper;
 mod options;

@@ -26,9 +26,9 @@ impl fmt::Debug for Credentials {
 pub struct Options {
     /// The members to connect to, tried in turn.
     ///
-    /// Each endpoint is `host:port`, `http://host:port` or `https://host:port`. The port defaults
-    /// to 2378. `https` needs a TLS configuration; if there is one, endpoints without a scheme use
-    /// TLS too.
+    /// Each endpoint is `host:port`, `http://host:port`, `https://host:port`, `unix://path` or
+    /// `unixs://path`. The port defaults to 2378. `https` and `unixs` need a TLS configuration; if
+    /// there is one, `unix` and endpoints without a scheme use TLS too.
     pub endpoints: Vec<String>,
     /// The user to authenticate as. Each new connection authenticates once, which may take up to
     /// `request_timeout`. Default: none.

@@ -15,7 +15,8 @@ use api::wire::{Answer, ClientSession, Message, Opcode, Request, ServerHello};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-use crate::dial::{Endpoint, dial_plain};
+use crate::dial::dial_plain;
+use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::options::Options;
 use crate::response::ResponseHeader;
@@ -83,7 +84,7 @@ impl Completion<'_> {
 }
 
 impl Pipeline {
-    /// Connects to one endpoint without TLS.
+    /// Connects to one TCP endpoint without TLS.
     ///
     /// If the cluster has authentication enabled, submit a [`Request::Authenticate`] and wait for
     /// its completion before other requests.
@@ -91,8 +92,11 @@ impl Pipeline {
     /// # Errors
     /// [`Error::InvalidEndpoint`] or [`Error::Unreachable`].
     pub async fn connect(endpoint: &str) -> Result<Pipeline, Error> {
-        let endpoint = Endpoint::parse(endpoint, &Options::default())?;
-        let (socket, session) = dial_plain(&endpoint, CLIENT_NAME).await?;
+        let parsed = Endpoint::parse(endpoint, &Options::default())?;
+        if parsed.is_unix {
+            return Err(Error::InvalidEndpoint { endpoint: endpoint.to_owned() });
+        }
+        let (socket, session) = dial_plain(&parsed, CLIENT_NAME).await?;
         let server = session.server().expect("dialing completes the handshake");
         let in_flight_max = server.limits.requests_in_flight_max as usize;
         Ok(Pipeline {

@@ -23,7 +23,8 @@ use tokio::time::{Instant, timeout_at};
 use crate::connection::{
     Body, Connection, ConnectionState, Failure, Notice, Outcome, is_login_expired,
 };
-use crate::dial::Endpoint;
+use crate::dial::DialError;
+use crate::endpoint::Endpoint;
 use crate::error::{Error, request_too_large};
 use crate::options::Options;
 use crate::response::ResponseHeader;
@@ -74,14 +75,16 @@ struct State {
     watches: WatchTable,
     /// The endpoint that the server asked the client to move to.
     redirect: Option<Endpoint>,
-    /// The last authentication failure. `refusals` counts them, so that a call fails only for one
-    /// that happened after the call began.
+    /// The last failure that ends waiting calls: a refused login, or a mismatch at every endpoint.
+    /// `refusals` counts them, so that a call fails only for one that happened after it began.
     refusal: Option<Error>,
     refusals: u64,
     /// Authentication failed and no call has started since. The client does not retry until one
     /// does, because each attempt costs the server about 100 ms.
     is_login_refused: bool,
     attempts_failed: usize,
+    /// How many attempts in a row reached the wrong port or other TLS settings.
+    mismatches: usize,
     error_last: Option<Error>,
     closed: bool,
 }
@@ -115,6 +118,7 @@ impl Shared {
             refusals: 0,
             is_login_refused: false,
             attempts_failed: 0,
+            mismatches: 0,
             error_last: None,
             closed: false,
         };
@@ -197,8 +201,8 @@ impl Shared {
         }
     }
 
-    /// Queues the request if a connection can take it. `refusals` is the number of authentication
-    /// failures when the call began.
+    /// Queues the request if a connection can take it. `refusals` is the value of
+    /// `State::refusals` when the call began.
     fn maybe_submit(&self, request: &impl ClientRequest, refusals: u64) -> Submitted {
         let mut state = self.lock();
         if state.closed {
@@ -284,13 +288,16 @@ impl Shared {
         }
     }
 
-    pub(crate) fn on_dial_failed(&self, error: Error) {
+    pub(crate) fn on_dial_failed(&self, DialError { error, is_mismatch }: DialError) {
         let mut state = self.lock();
         state.attempts_failed += 1;
-        if let Error::LoginRefused { .. } = error
-            && state.current.is_none()
-        {
-            (state.refusal, state.is_login_refused) = (Some(error.clone()), true);
+        state.mismatches = if is_mismatch { state.mismatches + 1 } else { 0 };
+        // Endpoints that have worked before are right, so a mismatch there may pass.
+        let is_misconfigured =
+            state.generation_last == 0 && self.endpoints.len() <= state.mismatches;
+        let is_login_refused = matches!(error, Error::LoginRefused { .. });
+        if (is_login_refused || is_misconfigured) && state.current.is_none() {
+            (state.refusal, state.is_login_refused) = (Some(error.clone()), is_login_refused);
             state.refusals += 1;
             state.watches.end_all(&error);
         }

@@ -14,6 +14,8 @@ use corestone_client::{
     PutRequest, RangeRequest, Request, SubmitError, Txn, WatchRequest, prefix_end,
 };
 use fake::FakeServer;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
 
 fn options(servers: &[&FakeServer]) -> Options {
     Options {
@@ -531,4 +533,41 @@ async fn a_pipeline_returns_every_token_once() {
     let mut nothing = |_: Completion<'_>| panic!("no response is expected");
     let (_, lost) = tokio::join!(cut, pipeline.drive(&mut nothing));
     assert_eq!(lost, Err(Error::Disconnected));
+}
+
+/// Starts a server that sends `response` to every client, and returns its address.
+async fn server_of_another_protocol(response: Vec<u8>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        loop {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            socket.write_all(&response).await.unwrap();
+            let _ = socket.read_to_end(&mut Vec::new()).await;
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn the_wrong_port_fails_at_once_unless_another_endpoint_works() {
+    let refusal = api::status::Status::fixed(api::status::Code::FailedPrecondition, "a peer port");
+    let server = FakeServer::start(5).await;
+    for (response, expected) in [
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec(), "--listen-binary-urls"),
+        (vec![0, 0, 0, 4, 0, 0, 0, 0, 0], "--listen-binary-urls"),
+        (vec![21, 3, 3, 0, 2, 2, 50], "requires TLS"),
+        (api::wire::refusal(&refusal), "a peer port"),
+    ] {
+        let wrong = server_of_another_protocol(response).await;
+        let patient = Options { request_timeout: Duration::from_secs(3600), ..options(&[]) };
+        let endpoints = vec![wrong.clone()];
+        let client = Client::lazy(Options { endpoints, ..patient.clone() }).unwrap();
+        let failed = tokio::time::timeout(Duration::from_secs(60), client.get("a")).await.unwrap();
+        let Err(Error::Unreachable { reason }) = failed else { panic!("{failed:?}") };
+        assert!(reason.starts_with(&wrong) && reason.contains(expected), "{reason}");
+
+        let endpoints = vec![wrong, server.address.clone()];
+        Client::lazy(Options { endpoints, ..patient }).unwrap().get("a").await.unwrap();
+    }
 }

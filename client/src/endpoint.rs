@@ -1,0 +1,101 @@
+//! Parses the address of a member: a host and port or a Unix socket, with or without TLS.
+
+use crate::error::Error;
+use crate::options::Options;
+
+/// The default port of the binary protocol.
+const PORT_DEFAULT: u16 = 2378;
+
+/// A parsed endpoint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Endpoint {
+    /// `host:port`, or the path of a Unix socket.
+    pub(crate) address: String,
+    pub(crate) is_unix: bool,
+    /// Whether connections to this endpoint use TLS.
+    pub(crate) uses_tls: bool,
+}
+
+impl Endpoint {
+    /// Parses an endpoint. One without a scheme, or with `unix`, uses TLS if `options` has a TLS
+    /// configuration.
+    pub(crate) fn parse(endpoint: &str, options: &Options) -> Result<Endpoint, Error> {
+        let invalid = || Error::InvalidEndpoint { endpoint: endpoint.to_owned() };
+        // `unix:2378` is a host and a port.
+        if let Some((scheme @ ("unix" | "unixs"), path)) = endpoint.split_once(':')
+            && path.parse::<u16>().is_err()
+        {
+            let path = path.strip_prefix("//").unwrap_or(path);
+            if path.is_empty() || scheme == "unixs" && !options.has_tls() {
+                return Err(invalid());
+            }
+            let uses_tls = options.has_tls();
+            return Ok(Endpoint { address: path.to_owned(), is_unix: true, uses_tls });
+        }
+        let (uses_tls, address) = match endpoint.split_once("://") {
+            None => (options.has_tls(), endpoint),
+            Some(("http" | "tcp", rest)) => (false, rest),
+            Some(("https", rest)) if options.has_tls() => (true, rest),
+            Some(_) => return Err(invalid()),
+        };
+        let address = address.strip_suffix('/').unwrap_or(address);
+        if address.is_empty() || address.contains(['/', ' ', '@']) {
+            return Err(invalid());
+        }
+        let after_bracket = address.rsplit(']').next().unwrap_or(address);
+        let address = match after_bracket.rsplit_once(':') {
+            None => format!("{address}:{PORT_DEFAULT}"),
+            Some((_, port)) if port.parse::<u16>().is_ok() => address.to_owned(),
+            Some(_) => return Err(invalid()),
+        };
+        Ok(Endpoint { address, is_unix: false, uses_tls })
+    }
+
+    /// The name that the server's certificate must have. For a Unix socket, it is the file's name
+    /// without a port, as in etcd's client.
+    #[cfg(feature = "tls")]
+    pub(crate) fn host(&self) -> &str {
+        let name = self.address.rsplit('/').next().unwrap_or_default();
+        let host = name.rsplit_once(':').map_or(name, |(host, _port)| host);
+        host.trim_start_matches('[').trim_end_matches(']')
+    }
+
+    pub(crate) fn unreachable(&self, reason: impl std::fmt::Display) -> Error {
+        Error::Unreachable { reason: format!("{}: {reason}", self.address) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoints_are_hosts_with_or_without_port_and_scheme() {
+        let check = |endpoint: &str| {
+            let checked = Endpoint::parse(endpoint, &Options::default()).ok()?;
+            assert!(!checked.uses_tls, "TLS is not configured");
+            Some(checked.address)
+        };
+        assert_eq!(check("a:1").as_deref(), Some("a:1"));
+        assert_eq!(check("http://a:1/").as_deref(), Some("a:1"));
+        assert_eq!(check("a").as_deref(), Some("a:2378"));
+        assert_eq!(check("[::1]").as_deref(), Some("[::1]:2378"));
+        assert_eq!(check("[::1]:9").as_deref(), Some("[::1]:9"));
+        for endpoint in ["", "http://", "https://a:1", "a:b", "a:70000", "a:1/path", "u@a:1"] {
+            assert_eq!(check(endpoint), None, "{endpoint}");
+        }
+    }
+
+    #[test]
+    fn unix_endpoints_are_paths() {
+        let parse = |endpoint| Endpoint::parse(endpoint, &Options::default());
+        for (endpoint, path) in
+            [("unix:///run/a", "/run/a"), ("unix://a:1", "a:1"), ("unix:run/a", "run/a")]
+        {
+            let parsed = parse(endpoint).unwrap();
+            assert_eq!((&parsed.address[..], parsed.is_unix), (path, true));
+        }
+        assert!(!parse("unix:2378").unwrap().is_unix);
+        assert!(parse("unix://").is_err() && parse("unixs://a").is_err());
+    }
+}
