@@ -11,6 +11,7 @@ use super::SnapshotError;
 use super::accounts::Accounts;
 use super::file::BackupFile;
 use super::quoted::Quoted;
+use crate::ctl::progress;
 
 /// The largest revision or key version that can be restored. The values above it are left for new
 /// writes.
@@ -38,12 +39,15 @@ pub(super) struct Contents {
     /// Whether the file may lack the deletions at the compact revision. If so, no watch may start
     /// there.
     pub may_lack_deletions: bool,
+    /// The number of versions of keys.
+    pub versions_count: u64,
     /// The ID and TTL of each lease.
     pub leases: Vec<(i64, i64)>,
     pub accounts: Accounts,
 }
 
 pub(super) fn summary(backup: &BackupFile) -> Result<Summary, SnapshotError> {
+    let _spinner = progress::spinner("Reading the backup");
     let mut summary = Summary::default();
     let mut live = HashSet::new();
     let failed = |error| backup.refuse(error);
@@ -74,6 +78,7 @@ pub(super) fn summary(backup: &BackupFile) -> Result<Summary, SnapshotError> {
 impl Contents {
     /// Reads and validates the metadata. Of the keys' versions, only the revisions are read.
     pub(super) fn read(backup: &BackupFile) -> Result<Contents, SnapshotError> {
+        let _spinner = progress::spinner("Reading the backup");
         let (mut compact_revision, mut keeps_deletions) = (0, false);
         backup.for_each(record::META, |key, value| {
             keeps_deletions |= key == record::KEEPS_DELETIONS;
@@ -92,8 +97,9 @@ impl Contents {
         })?;
         // An empty store has revision 1.
         let mut revision = compact_revision.max(1);
-        let mut has_unnamed_deletion = false;
+        let (mut versions_count, mut has_unnamed_deletion) = (0, false);
         let has_keys = backup.for_each(record::KEYS, |key, value| {
+            versions_count += 1;
             // Skip invalid records here; loading them later fails with an error that names the key.
             if let Some((place, is_deletion)) = RevisionKey::decode(key) {
                 revision = revision.max(place.main.min(REVISION_MAX));
@@ -113,6 +119,7 @@ impl Contents {
             revision,
             compact_revision,
             may_lack_deletions: is_from_corestone && !keeps_deletions && 1 < compact_revision,
+            versions_count,
             leases: read_leases(backup)?,
             accounts: Accounts::read(backup)?,
         })

@@ -9,6 +9,7 @@ use std::{fmt, io};
 use net::etcd::backup::{BackupError, CHECKSUM_SIZE_BYTES, Checksum, Reader, Source};
 
 use super::SnapshotError;
+use crate::ctl::progress;
 
 /// An open backup file. Its errors include its path.
 #[derive(Debug)]
@@ -94,12 +95,14 @@ fn checksum_fault(file: &File) -> io::Result<Option<String>> {
 fn checksum_of(file: &File, end: u64) -> io::Result<[u8; CHECKSUM_SIZE_BYTES]> {
     let mut checksum = Checksum::default();
     let mut piece = vec![0; PIECE_SIZE_BYTES];
+    let bar = progress::bytes("Verifying the checksum", end);
     let mut offset = 0;
     while offset < end {
         let size = (end - offset).min(PIECE_SIZE_BYTES as u64) as usize;
         file.read_exact_at(&mut piece[..size], offset)?;
         checksum.update(&piece[..size]);
         offset += size as u64;
+        bar.set_position(offset);
     }
     Ok(checksum.finish())
 }

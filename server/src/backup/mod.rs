@@ -1,8 +1,8 @@
 //! `corestone snapshot`: summarises a backup, restores a member from a backup, or salvages a backup
 //! from the files of a stopped member.
 //!
-//! etcd calls a backup a snapshot. A running member serves one to `etcdctl snapshot save`. The
-//! flags of `restore` mean the same as those of `etcdutl snapshot restore`.
+//! etcd calls a backup a snapshot. A running member serves one to `corestone ctl snapshot save`.
+//! The flags of `restore` mean the same as those of `etcdutl snapshot restore`.
 //!
 //! Invariants:
 //! - The backup is opened read-only.
@@ -18,6 +18,7 @@ mod contents;
 mod destination;
 mod file;
 mod new_store;
+mod part_file;
 mod quoted;
 mod restore;
 #[cfg(test)]
@@ -36,6 +37,7 @@ use destination::Destination;
 use engine::engine::ApplyError;
 use engine::page::map::Corruption;
 use file::BackupFile;
+pub(crate) use part_file::PartFile;
 
 use crate::config::{self, ConfigError, Invocation, Settings};
 use crate::ctl::human_size;
@@ -54,7 +56,7 @@ struct SnapshotArguments {
 enum SnapshotCommand {
     /// Print a backup's hash, revision, number of keys, size and storage version
     Status {
-        /// A backup of corestone or etcd, as written by `etcdctl snapshot save`
+        /// A backup of corestone or etcd, as written by `corestone ctl snapshot save` or etcdctl
         file: PathBuf,
     },
     /// Create a member's data directory from a backup; run it once per member of the new cluster
@@ -67,7 +69,7 @@ enum SnapshotCommand {
 
 #[derive(Debug, Args)]
 struct RestoreArguments {
-    /// A backup of corestone or etcd, as written by `etcdctl snapshot save`
+    /// A backup of corestone or etcd, as written by `corestone ctl snapshot save` or etcdctl
     file: PathBuf,
     /// The data directory to create; it must be empty or absent [default: NAME.corestone, or
     /// corestone.data without --name]

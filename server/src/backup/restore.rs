@@ -24,6 +24,7 @@ use super::new_store::{NewStore, TERM};
 use super::{SnapshotError, versions};
 use crate::bootstrap;
 use crate::config::Settings;
+use crate::ctl::progress;
 use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory, random_u64};
 use crate::driver::wal::files::{SegmentJob, WalDirectory};
 use crate::driver::workers::thread::Worker;
@@ -66,6 +67,7 @@ pub(super) fn build_member(
     store.apply(&Command::ClusterUpgrade(ClusterVersion::NEWEST))?;
     store.apply(&shard::bootstrap::members(members))?;
     let restored = fill(&mut store, backup, contents, revision)?;
+    let _spinner = progress::spinner("Syncing");
     // Overwrite both meta pages: falling back to an older checkpoint would need log entries that do
     // not exist.
     store.checkpoint()?;
@@ -87,7 +89,8 @@ pub(super) fn fill(
     for (id, ttl_s) in &contents.leases {
         store.apply(&Command::LeaseGrant { id: *id, ttl_s: *ttl_s })?;
     }
-    versions::restore(backup, store)?;
+    versions::restore(backup, contents.versions_count, store)?;
+    let _spinner = progress::spinner("Compacting");
     let mut compact_revision = contents.compact_revision;
     if contents.revision < revision {
         compact_revision = revision;

@@ -16,15 +16,22 @@ use super::contents::REVISION_MAX;
 use super::file::BackupFile;
 use super::new_store::NewStore;
 use super::quoted::Quoted;
+use crate::ctl::progress;
 
 /// The limit on changes in one revision. It is well below `u32::MAX`, because compaction counts
 /// past the last change.
 const CHANGES_MAX: u32 = 1 << 31;
 
-/// Loads every version of `backup` into `store`.
-pub(super) fn restore(backup: &BackupFile, store: &mut NewStore) -> Result<(), SnapshotError> {
+/// Loads every version of `backup`, of which there are `count`, into `store`.
+pub(super) fn restore(
+    backup: &BackupFile,
+    count: u64,
+    store: &mut NewStore,
+) -> Result<(), SnapshotError> {
+    let bar = progress::percent("Restoring", count);
     let mut previous = None;
     backup.for_each(record::KEYS, |place, value| {
+        bar.inc(1);
         let corrupt = || backup.refuse(format_args!("the record {} is corrupt", Quoted(place)));
         let decoded = record::decode_key_value(value).map_err(|_| corrupt())?;
         let kv = KeyValue::from(&decoded);

@@ -6,19 +6,23 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{Arg, ArgAction, Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 
+use super::admin::AdminCommand;
+use super::concurrency::elect::ElectArguments;
+use super::concurrency::lock::LockArguments;
 use super::security::SecurityArguments;
 
-/// A command-line client for the binary protocol, with etcdctl's commands, flags and output.
+/// A command-line client with etcdctl's commands, flags and output.
 #[derive(Debug, Parser)]
 #[command(name = "corestone ctl", subcommand_required = true, arg_required_else_help = true)]
-#[command(max_term_width = 100)]
+#[command(max_term_width = 100, args_override_self = true, next_help_heading = "Global options")]
 pub struct CtlArguments {
     /// Comma-separated addresses of the members' binary ports (not their etcd client ports)
     #[arg(long, global = true, value_delimiter = ',', default_value = "127.0.0.1:2378")]
     pub(super) endpoints: Vec<String>,
-    /// Output format: simple, json or fields; also table for member lists and endpoint commands
+    /// Output format: simple, json or fields; some commands also have table or protobuf
     #[arg(long, short = 'w', global = true, default_value = "simple")]
     pub(super) write_out: String,
     /// Print keys, values and IDs in hexadecimal
@@ -27,9 +31,10 @@ pub struct CtlArguments {
     /// Time limit for one connection attempt
     #[arg(long, global = true, default_value = "2s", value_parser = go_duration)]
     pub(super) dial_timeout: Duration,
-    /// Time limit for a request; a watch or lease keep-alive runs until it is stopped
-    #[arg(long, global = true, default_value = "5s", value_parser = go_duration)]
-    pub(super) command_timeout: Duration,
+    /// Time limit for a request; a watch, keep-alive, lock or election runs until it is stopped
+    /// [default: 5s, and none for the download of a backup]
+    #[arg(long, global = true, value_parser = go_duration)]
+    pub(super) command_timeout: Option<Duration>,
     /// Idle time after which the client pings the server
     #[arg(long, global = true, default_value = "2s", value_parser = go_duration)]
     pub(super) keepalive_time: Duration,
@@ -40,6 +45,34 @@ pub struct CtlArguments {
     pub(super) security: SecurityArguments,
     #[command(subcommand)]
     pub(super) command: CtlCommand,
+}
+
+impl CtlArguments {
+    /// Parses a command line. As in Go programs, a switch may have a value: `--prefix=true`.
+    pub(super) fn parse_like_go(words: &[OsString]) -> Result<CtlArguments, clap::Error> {
+        match CtlArguments::try_parse_from(words) {
+            // The values are allowed only when one is given, which keeps them out of the help.
+            Err(error) if error.kind() == ErrorKind::TooManyValues => {
+                let command = allow_switch_values(CtlArguments::command());
+                CtlArguments::from_arg_matches(&command.try_get_matches_from(words)?)
+            }
+            parsed => parsed,
+        }
+    }
+}
+
+fn allow_switch_values(command: Command) -> Command {
+    let allow_value = |flag: Arg| match flag.get_action() {
+        ArgAction::SetTrue => flag
+            .action(ArgAction::Set)
+            .value_parser(go_bool)
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_value("false")
+            .default_missing_value("true"),
+        _ => flag,
+    };
+    command.mut_args(allow_value).mut_subcommands(allow_switch_values)
 }
 
 #[derive(Debug, Subcommand)]
@@ -80,6 +113,12 @@ pub(super) enum CtlCommand {
     /// Manage the cluster version
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    #[command(flatten)]
+    Admin(AdminCommand),
+    /// Hold a named lock while a program runs, or until this command is stopped
+    Lock(LockArguments),
+    /// Campaign in a named election and lead until this command is stopped, or observe it
+    Elect(ElectArguments),
 }
 
 #[derive(Clone, Copy, Debug, Subcommand)]
@@ -326,6 +365,15 @@ pub(super) enum TxnOp {
     Del(DelArguments),
 }
 
+/// Parses a Boolean in one of Go's spellings.
+pub(super) fn go_bool(text: &str) -> Result<bool, String> {
+    match text {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
+        _ => Err("expected true or false".to_owned()),
+    }
+}
+
 /// Parses a duration in Go's syntax, such as `1m30s`, `500ms` or `0`.
 fn go_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("invalid duration {text:?}");
@@ -388,6 +436,19 @@ mod tests {
         let CtlCommand::Watch(watch) = arguments.command else { panic!("a watch") };
         assert_eq!((watch.words.len(), watch.rev, watch.exec.len()), (2, 3, 3));
         assert_eq!(arguments.endpoints, ["127.0.0.1:2378"]);
-        assert_eq!(arguments.command_timeout, Duration::from_secs(5));
+        assert_eq!(arguments.command_timeout, None);
+    }
+
+    #[test]
+    fn switches_take_go_values_and_the_last_flag_counts() {
+        let parse = |line: &str| {
+            CtlArguments::parse_like_go(&line.split(' ').map(OsString::from).collect::<Vec<_>>())
+        };
+        let line = "ctl get --prefix=true --keys-only k --from-key=F --hex=1 --limit=1 --limit=2";
+        let arguments = parse(line).unwrap();
+        let CtlCommand::Get(get) = arguments.command else { panic!("a get") };
+        assert!(arguments.hex && get.prefix && get.keys_only && !get.from_key && !get.count_only);
+        assert!(get.words == ["k"] && get.limit == 2);
+        assert_eq!(parse("ctl get k --prefix=no").unwrap_err().kind(), ErrorKind::ValueValidation);
     }
 }

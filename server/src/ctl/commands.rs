@@ -3,6 +3,7 @@
 //! Each command validates its arguments, sends a request and prints the response.
 
 use std::io::{self, Write};
+use std::time::Duration;
 
 use corestone_client::{Options, Txn};
 
@@ -10,13 +11,14 @@ use super::arguments::{
     ClusterCommand, CompactionArguments, CtlArguments, CtlCommand, GetArguments, MemberCommand,
     TxnArguments,
 };
+use super::concurrency::{elect, lock};
 use super::connection::connect;
 use super::printable::Printable;
 use super::printer::{Format, Printer};
 use super::requests::{OwnedDelete, OwnedPut, OwnedRange};
 use super::txn_text::TxnText;
 use super::{
-    EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, EXIT_ERROR, Failure, lease, member, status, watch,
+    EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, EXIT_ERROR, Failure, admin, lease, member, status, watch,
 };
 
 /// Runs a command to completion and writes its output to `out`.
@@ -53,6 +55,11 @@ pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(),
         CtlCommand::MoveLeader { words } => {
             member::move_leader(&words, options, &mut printer).await?;
         }
+        CtlCommand::Admin(command) => {
+            admin::run(command, options, arguments.command_timeout, &mut printer).await?;
+        }
+        CtlCommand::Lock(lock) => lock::run(lock, connect(options)?, &mut printer).await?,
+        CtlCommand::Elect(elect) => elect::run(elect, connect(options)?, &mut printer).await?,
     }
     Ok(())
 }
@@ -62,6 +69,9 @@ pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(),
 fn check_format(format: Format, command: &CtlCommand) -> Result<(), Failure> {
     let is_supported = match (format, command) {
         (Format::Simple | Format::Json, _) => true,
+        (_, CtlCommand::Admin(command)) => command.supports(format),
+        (_, CtlCommand::Lock(lock)) if lock.has_program() => true,
+        (Format::Protobuf, _) => false,
         (_, CtlCommand::Member(MemberCommand::List { .. })) => true,
         (_, CtlCommand::Endpoint(_) | CtlCommand::Status) => true,
         (_, CtlCommand::Member(_)) => false,
@@ -77,7 +87,7 @@ fn check_format(format: Format, command: &CtlCommand) -> Result<(), Failure> {
 fn options(arguments: &CtlArguments) -> Result<Options, Failure> {
     let mut options = Options {
         endpoints: arguments.endpoints.clone(),
-        request_timeout: arguments.command_timeout,
+        request_timeout: arguments.command_timeout.unwrap_or(COMMAND_TIMEOUT_DEFAULT),
         connect_timeout: arguments.dial_timeout,
         keep_alive_interval: arguments.keepalive_time.max(KEEP_ALIVE_MIN),
         keep_alive_timeout: arguments.keepalive_timeout.max(KEEP_ALIVE_MIN),
@@ -141,6 +151,7 @@ async fn run_compaction<W: Write>(
     Ok(printer.show_line(&format!("compacted revision {revision}"))?)
 }
 
+const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// The lower bound for the keep-alive interval and timeout; shorter ones would fail on healthy
 /// connections.
-const KEEP_ALIVE_MIN: std::time::Duration = std::time::Duration::from_millis(100);
+const KEEP_ALIVE_MIN: Duration = Duration::from_millis(100);

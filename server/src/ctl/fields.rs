@@ -70,6 +70,16 @@ pub(super) fn show(
     }
 }
 
+/// Prints a header alone. Its revision is left out if it has none.
+pub(super) fn show_header(
+    out: &mut Vec<u8>,
+    header: &ResponseHeader,
+    style: Style,
+) -> io::Result<()> {
+    let mut fields = Fields { out, style };
+    if header.revision == 0 { fields.header_of_cluster(header) } else { fields.header(header) }
+}
+
 struct Fields<'a> {
     out: &'a mut Vec<u8>,
     style: Style,

@@ -75,11 +75,11 @@ fn line(out: &mut Vec<u8>, value: &impl Serialize) -> io::Result<()> {
     Ok(())
 }
 
-fn is_zero(number: &i64) -> bool {
+pub(super) fn is_zero(number: &i64) -> bool {
     *number == 0
 }
 
-fn is_zero_unsigned(number: &u64) -> bool {
+pub(super) fn is_zero_unsigned(number: &u64) -> bool {
     *number == 0
 }
 
@@ -88,7 +88,7 @@ fn is_false(condition: &bool) -> bool {
 }
 
 #[derive(Clone, Copy, Serialize)]
-struct Header {
+pub(super) struct Header {
     #[serde(skip_serializing_if = "is_zero_unsigned")]
     cluster_id: u64,
     #[serde(skip_serializing_if = "is_zero_unsigned")]
@@ -100,7 +100,7 @@ struct Header {
 }
 
 impl Header {
-    fn of(header: &ResponseHeader) -> Header {
+    pub(super) fn of(header: &ResponseHeader) -> Header {
         let ResponseHeader { cluster_id, member_id, revision, raft_term } = *header;
         Header { cluster_id, member_id, revision, raft_term }
     }
@@ -507,6 +507,6 @@ impl<'a> Status<'a> {
     }
 }
 
-fn base64(bytes: &[u8]) -> String {
+pub(super) fn base64(bytes: &[u8]) -> String {
     base64::engine::general_purpose::STANDARD.encode(bytes)
 }

@@ -1,23 +1,28 @@
 //! `corestone ctl`, a command-line client.
 //!
 //! Its commands, flags, output and exit codes follow etcdctl 3.7.1, so that existing scripts keep
-//! working. It connects with corestone's own binary protocol instead of gRPC, so its endpoints are
-//! the members' binary ports.
+//! working. Its endpoints are the members' binary ports. Most commands use corestone's own binary
+//! protocol there, and those in `admin` use gRPC.
 //!
 //! Source: etcd's `pkg/cobrautl/error.go` for the exit codes.
 
+mod admin;
 mod arguments;
 mod commands;
+mod concurrency;
 mod connection;
 mod fields;
 mod json;
 mod lease;
 mod member;
+mod password;
 mod printable;
 mod printer;
+pub(crate) mod progress;
 mod quoted;
 mod requests;
 mod security;
+mod signals;
 mod simple;
 mod size;
 mod status;
@@ -30,8 +35,8 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 pub use arguments::CtlArguments;
+use clap::CommandFactory;
 use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser};
 use corestone_client::Error;
 pub(crate) use size::human_size;
 
@@ -44,13 +49,14 @@ struct Failure {
 
 /// A general failure, including an error from the server.
 const EXIT_ERROR: u8 = 1;
-/// etcdctl's code for a bad connection; also used when a lease to renew does not exist.
+/// etcdctl's code for a bad connection; also used for a refused login, and when a lease to renew
+/// does not exist.
 const EXIT_BAD_CONNECTION: u8 = 2;
 /// The transaction on standard input cannot be parsed.
 const EXIT_INVALID_INPUT: u8 = 3;
 /// A flag has an unsupported value.
 const EXIT_BAD_FEATURE: u8 = 4;
-/// The server cancelled a watch.
+/// The server cancelled a watch, or a backup could not be saved.
 const EXIT_INTERRUPTED: u8 = 5;
 /// Reading standard input or writing standard output failed.
 const EXIT_IO: u8 = 6;
@@ -96,7 +102,7 @@ pub fn run(arguments: CtlArguments) -> ExitCode {
 /// codes.
 pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
     let name = OsString::from("corestone ctl");
-    match CtlArguments::try_parse_from(std::iter::once(name).chain(words)) {
+    match CtlArguments::parse_like_go(&std::iter::once(name).chain(words).collect::<Vec<_>>()) {
         Ok(arguments) => run(arguments),
         Err(error) => {
             // If the message cannot be written, the exit code still reports the failure.

@@ -13,6 +13,7 @@ pub(super) enum Format {
     Json,
     Fields,
     Table,
+    Protobuf,
 }
 
 impl Format {
@@ -22,10 +23,7 @@ impl Format {
             "json" => Ok(Format::Json),
             "fields" => Ok(Format::Fields),
             "table" => Ok(Format::Table),
-            "protobuf" => {
-                let message = "protobuf not supported as output format";
-                Err(Failure::new(EXIT_BAD_FEATURE, message))
-            }
+            "protobuf" => Ok(Format::Protobuf),
             _ => Err(Failure::new(EXIT_BAD_FEATURE, "unsupported output format")),
         }
     }
@@ -36,6 +34,7 @@ impl Format {
             Format::Json => "json",
             Format::Fields => "fields",
             Format::Table => "table",
+            Format::Protobuf => "protobuf",
         }
     }
 }
@@ -55,6 +54,10 @@ impl<W: Write> Printer<W> {
         self.format
     }
 
+    pub(super) fn style(&self) -> Style {
+        self.style
+    }
+
     pub(super) fn show_values_only(&mut self) {
         self.style.values_only = true;
     }
@@ -71,8 +74,14 @@ impl<W: Write> Printer<W> {
             Format::Json => json::show(&mut text, header, printable, self.style)?,
             Format::Table => table::show(&mut text, printable)?,
             Format::Fields => fields::show(&mut text, header, printable, self.style)?,
+            Format::Protobuf => unreachable!("check_format refuses this format for the command"),
         }
-        self.out.write_all(&text)?;
+        self.show_bytes(&text)
+    }
+
+    /// Prints bytes verbatim, whatever the output format.
+    pub(super) fn show_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.out.write_all(bytes)?;
         self.out.flush()
     }
 

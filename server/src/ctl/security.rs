@@ -1,14 +1,12 @@
 //! The authentication and TLS flags of `corestone ctl`, which have etcdctl's names.
 
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 
 use clap::Args;
 use corestone_client::{Credentials, Options};
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use super::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
+use super::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, password};
 use crate::config::ConfigError;
 use crate::tls::{KeyFiles, client_config};
 
@@ -38,7 +36,7 @@ impl SecurityArguments {
     /// Adds the credentials and TLS configuration to `options`, whose endpoints must already be
     /// set.
     pub(super) fn apply(&self, options: &mut Options) -> Result<(), Failure> {
-        options.credentials = self.credentials(prompt_for_password)?;
+        options.credentials = self.credentials(|| password::from_terminal("Password: "))?;
         let key_files = match (&self.cert, &self.key) {
             (Some(certificates), Some(key)) => {
                 Some(KeyFiles { certificates: certificates.clone(), key: key.clone() })
@@ -76,9 +74,10 @@ impl SecurityArguments {
     }
 }
 
-/// Enables TLS with the system's CAs if an endpoint is https and no TLS flag was given.
+/// Enables TLS with the system's CAs if an endpoint is https or unixs and no TLS flag was given.
 pub(super) fn enable_tls_for_https(options: &mut Options) -> Result<(), Failure> {
-    let uses_tls = options.endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
+    let is_secure = |url: &str| url.starts_with("https://") || url.starts_with("unixs:");
+    let uses_tls = options.endpoints.iter().any(|endpoint| is_secure(endpoint));
     if uses_tls && options.tls.is_none() {
         options.tls = Some(client_config(None, None, false).map_err(unusable)?);
     }
@@ -87,22 +86,6 @@ pub(super) fn enable_tls_for_https(options: &mut Options) -> Result<(), Failure>
 
 fn unusable(error: ConfigError) -> Failure {
     Failure::new(EXIT_BAD_ARGUMENTS, error.to_string())
-}
-
-/// Reads a password from the terminal with echo turned off.
-fn prompt_for_password() -> io::Result<String> {
-    let terminal = File::options().read(true).write(true).open(Path::new("/dev/tty"))?;
-    (&terminal).write_all(b"Password: ")?;
-    let before = tcgetattr(&terminal)?;
-    let mut no_echo = before.clone();
-    no_echo.local_modes.remove(LocalModes::ECHO);
-    tcsetattr(&terminal, OptionalActions::Now, &no_echo)?;
-    let mut line = String::new();
-    let read = BufReader::new(&terminal).read_line(&mut line);
-    tcsetattr(&terminal, OptionalActions::Now, &before)?;
-    (&terminal).write_all(b"\n")?;
-    read?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ use std::process::ExitCode;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 pub(crate) use page_reader::{CopiedPages, PageReader, Slot};
 pub(crate) use paths::KeyspacePaths;
-pub(crate) use segments::is_truncated;
+pub(crate) use segments::{WithProgress, is_truncated};
 
 use crate::data_directory::DEFAULT_KEYSPACE;
 

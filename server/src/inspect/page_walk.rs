@@ -16,8 +16,10 @@ use engine::page::limits::{BITMAP_PAGES, INDEX_BITMAPS, TREES};
 use engine::page::map::{Checksum, Corruption, PageNumber};
 use engine::page::meta::Meta;
 use engine::page::node::{Node, Summary};
+use indicatif::ProgressBar;
 
 use super::page_reader::PageReader;
+use crate::ctl::progress;
 
 /// What is wrong with a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,7 +60,10 @@ pub(super) struct WalkResult {
 
 /// Visits every page of a checkpoint.
 pub(super) fn walk(reader: &PageReader, meta: &Meta) -> WalkResult {
-    let mut walk = Walk { reader, found: WalkResult::default(), tree: 0 };
+    // The number of pages in use is not known yet, so the bar counts the trees' entries.
+    let entries = meta.roots().fold(0, |sum, tree| tree.entries.saturating_add(sum));
+    let bar = progress::percent("Verifying pages", entries);
+    let mut walk = Walk { reader, found: WalkResult::default(), tree: 0, bar };
     for (slot, tree) in meta.roots().enumerate() {
         walk.tree = slot.min(RANGE_TOMBSTONES);
         if let Some(level) = tree.height.checked_sub(1) {
@@ -75,6 +80,7 @@ struct Walk<'a> {
     reader: &'a PageReader,
     found: WalkResult,
     tree: usize,
+    bar: ProgressBar,
 }
 
 impl Walk<'_> {
@@ -122,6 +128,7 @@ impl Walk<'_> {
     }
 
     fn leaf(&mut self, page: PageNumber, leaf: Node<'_>) {
+        self.bar.inc(leaf.count() as u64);
         for slot in 0..leaf.count() {
             let cell = leaf.leaf_cell(slot);
             self.found.trees[self.tree].entries += 1;

@@ -20,6 +20,7 @@ use super::page_reader::{CopiedPages, PageReader, Slot};
 use super::page_walk::{Fault, WalkResult, walk};
 use super::paths::KeyspacePaths;
 use super::{InspectError, READ_ATTEMPTS_MAX, Verdict};
+use crate::ctl::progress;
 
 /// The result of the engine's verification.
 enum Check {
@@ -71,6 +72,7 @@ pub(super) fn inspect(
 }
 
 fn check(reader: &PageReader, meta: &Meta) -> Check {
+    let _spinner = progress::spinner("Verifying the store");
     let opened = Engine::open(CopiedPages::new(reader, meta), meta);
     let (engine, leases) = match opened.and_then(|engine| {
         let leases = engine.leases()?.len();

@@ -8,13 +8,15 @@
 use std::path::Path;
 
 use engine::wal::limits::{SEGMENT_FIRST_SIZE_BYTES, SEGMENT_SIZE_BYTES};
-use engine::wal::position::{GroupId, WalPosition};
+use engine::wal::position::{GroupId, SegmentId, WalPosition};
 use engine::wal::recovered::{Gap, RecoverError, Recovered};
 use engine::wal::recovery::recover_history;
-use engine::wal::source::SegmentSource;
+use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::SegmentFile;
+use indicatif::ProgressBar;
 
 use super::READ_ATTEMPTS_MAX;
+use crate::ctl::progress;
 use crate::segment_files::SegmentFiles;
 
 /// Read-only access to the segment files of one WAL.
@@ -42,7 +44,7 @@ impl Segments {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let recovered = recover_history(&self.files);
+            let recovered = recover_history(&WithProgress::new(self.files.clone()));
             let corruption = WalCorruption::of(&recovered);
             let is_settled =
                 corruption == WalCorruption::default() || before.as_ref() == Some(&corruption);
@@ -51,6 +53,30 @@ impl Segments {
             }
             before = Some(corruption);
         }
+    }
+}
+
+/// Segment files with a progress bar that shows how much of them has been read.
+pub(crate) struct WithProgress {
+    files: SegmentFiles,
+    bar: ProgressBar,
+}
+
+impl WithProgress {
+    pub(crate) fn new(files: SegmentFiles) -> WithProgress {
+        let size_bytes = files.segments().iter().map(|file| file.size_bytes).sum();
+        WithProgress { files, bar: progress::percent("Reading the WAL", size_bytes) }
+    }
+}
+
+impl SegmentSource for WithProgress {
+    fn segments(&self) -> Vec<SegmentFile> {
+        self.files.segments()
+    }
+
+    fn read(&self, segment: SegmentId, offset: u64, bytes: &mut [u8]) -> Result<(), ReadFailed> {
+        self.bar.inc(bytes.len() as u64);
+        self.files.read(segment, offset, bytes)
     }
 }
 

@@ -17,7 +17,8 @@ use engine::wal::writer::SegmentFile;
 
 use super::report::Report;
 use super::{Failure, WorkingStore};
-use crate::inspect::{KeyspacePaths, is_truncated};
+use crate::ctl::progress;
+use crate::inspect::{KeyspacePaths, WithProgress, is_truncated};
 use crate::segment_files::SegmentFiles;
 
 /// One keyspace's log, as recovered from the WAL.
@@ -33,7 +34,9 @@ pub(super) struct Log {
 impl Log {
     pub(super) fn read(paths: &KeyspacePaths) -> Log {
         match paths.wal() {
-            Some((_, path)) => Log::recover(SegmentFiles::new(path), paths.group()),
+            Some((_, path)) => {
+                Log::recover(WithProgress::new(SegmentFiles::new(path)), paths.group())
+            }
             None => Log::unknown(
                 "the WAL was not found; if the member ran with --wal-dir, pass the same flag"
                     .into(),
@@ -97,7 +100,9 @@ impl Log {
         // No member has this ID, so the engine builds no responses.
         engine.respond_only_to(0, u64::MAX);
         let mut obstacle = None;
-        for entry in self.entries_after(engine.applied_index()) {
+        let start = engine.applied_index();
+        let bar = progress::percent("Applying the log", self.end_after(start) - start);
+        for entry in bar.wrap_iter(self.entries_after(start)) {
             let engine = store.engine();
             if losses.affect(&entry.data) {
                 obstacle = Some("its outcome depends on lost data".to_owned());

@@ -32,6 +32,7 @@ use source::Source;
 
 use super::SnapshotError;
 use super::new_store::NewStore;
+use crate::ctl::progress;
 use crate::data_directory::DEFAULT_KEYSPACE;
 use crate::driver::pages::page_file::PageFileMap;
 use crate::inspect::{CopiedPages, PageReader};
@@ -204,11 +205,13 @@ impl Salvage<'_> {
     fn rebuild(&self, reader: &PageReader, meta: &Meta, report: Report) -> Result<Report, Failure> {
         let pages = CopiedPages::new(reader, meta);
         let mut store = self.output.scratch_store()?;
+        let spinner = progress::spinner("Copying the readable pages");
         let mut rebuild = Rebuild::new(&pages, meta, &mut store.engine)?;
         while rebuild.step(&mut store.engine)? {
             store.checkpoint_if_full()?;
         }
         let losses = rebuild.finish(&mut store.engine)?;
+        drop(spinner);
         let revision = store.engine.revision();
         self.finish(store, &losses, Some(revision), report)
     }

@@ -4,16 +4,15 @@
 //! Invariants:
 //! - The backup gets its final name only when it is complete and durable.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use engine::mvcc::budget::WorkBudget;
 use net::etcd::backup::Export;
 
 use super::{Failure, NewStore, SnapshotError, WorkingStore};
-use crate::data_directory::sync_directory;
+use crate::backup::PartFile;
+use crate::ctl::progress;
 
 /// The amount of export work between two chances to release memory.
 const STEP_WORK_UNITS: u32 = 4_096;
@@ -22,7 +21,6 @@ const STEP_WORK_UNITS: u32 = 4_096;
 #[derive(Debug)]
 pub(super) struct Output {
     path: PathBuf,
-    directory: PathBuf,
 }
 
 impl Output {
@@ -44,7 +42,7 @@ impl Output {
             let member = member.display();
             return Err(refused(format!("the backup must be written outside of {member}")));
         }
-        Ok(Output { path: path.to_path_buf(), directory })
+        Ok(Output { path: path.to_path_buf() })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -53,53 +51,29 @@ impl Output {
 
     /// Creates an empty store in an unlinked file, which disappears when the process ends.
     pub(super) fn scratch_store(&self) -> Result<NewStore, SnapshotError> {
-        let (path, _) = self.create_temporary("pages")?;
-        let store = NewStore::create(&path);
-        std::fs::remove_file(&path).map_err(|error| self.failed(&error))?;
-        store
+        let scratch = PartFile::create(&self.path).map_err(|error| self.failed(&error))?;
+        NewStore::create(scratch.path())
     }
 
     /// Writes a backup of `store`. On failure, removes the partial file.
     pub(super) fn write(&self, store: &mut impl WorkingStore) -> Result<(), Failure> {
-        let (temporary, mut file) = self.create_temporary("part")?;
-        let written = self.export(store, &mut file).and_then(|()| {
-            let named = file
-                .sync_all()
-                .and_then(|()| std::fs::rename(&temporary, &self.path))
-                .and_then(|()| sync_directory(&self.directory));
-            Ok(named.map_err(|error| self.failed(&error))?)
-        });
-        if written.is_err() {
-            // Report the original error, not a failure to clean up.
-            let _ = std::fs::remove_file(&temporary);
-        }
-        written
-    }
-
-    fn export(&self, store: &mut impl WorkingStore, file: &mut File) -> Result<(), Failure> {
+        let mut file = PartFile::create(&self.path).map_err(|error| self.failed(&error))?;
         let mut export = Export::new(store.engine())?;
+        let (mut measuring, mut bar) = (Some(progress::spinner("Measuring the backup")), None);
         while !export.is_finished() {
             let step = export.step(store.engine(), &mut WorkBudget::new(STEP_WORK_UNITS))?;
             if let Some(piece) = step.expect("the store is not compacted during the export") {
                 let checksum = piece.checksum.as_ref().map_or(&[][..], |checksum| checksum);
                 let written = file.write_all(&piece.bytes).and_then(|()| file.write_all(checksum));
                 written.map_err(|error| self.failed(&error))?;
+                drop(measuring.take());
+                let size_bytes = piece.bytes.len() as u64;
+                let start = || progress::bytes("Saving", size_bytes + piece.remaining_bytes);
+                bar.get_or_insert_with(start).inc(size_bytes);
             }
             store.release_memory()?;
         }
-        Ok(())
-    }
-
-    /// Creates a temporary file next to the backup, readable only by its owner.
-    fn create_temporary(&self, suffix: &str) -> Result<(PathBuf, File), SnapshotError> {
-        let name = self.path.file_name().unwrap_or_default();
-        let mut path = self.directory.join(name).into_os_string();
-        path.push(format!(".{}.{suffix}", std::process::id()));
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-        match file {
-            Ok(file) => Ok((path.into(), file)),
-            Err(error) => Err(SnapshotError::File(path.into(), error.to_string())),
-        }
+        Ok(file.commit().map_err(|error| self.failed(&error))?)
     }
 
     fn failed(&self, error: &io::Error) -> SnapshotError {

@@ -1,1 +1,10 @@
-//! Tests the administrative commands of `corestone ctl`.
+//! Tests `corestone ctl` against real members, and compares it with etcdctl where that is
+//! installed.
+
+mod accounts;
+mod concurrency;
+mod connections;
+mod maintenance;
+mod snapshot;
+mod terminal;
+mod tool;

@@ -1,0 +1,60 @@
+//! A backup file that is being written, under a temporary name in the directory where it belongs.
+//!
+//! Invariants:
+//! - The file gets its final name only when it is complete and durable.
+//! - Only its owner can read it, because a backup holds every value and password hash.
+//! - A file that is dropped before it is committed is removed.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use crate::data_directory::{random_u64, sync_directory};
+
+/// A temporary file that can replace its destination atomically.
+#[derive(Debug)]
+pub(crate) struct PartFile {
+    file: File,
+    path: PathBuf,
+    destination: PathBuf,
+}
+
+impl PartFile {
+    /// Creates the temporary file. Its name is random, so neither a concurrent backup nor the
+    /// leftover of a killed one is in the way.
+    pub(crate) fn create(destination: &Path) -> io::Result<PartFile> {
+        // Renaming would replace a device or a pipe instead of writing to it.
+        if destination.metadata().is_ok_and(|existing| !existing.is_file()) {
+            return Err(io::Error::other("it is not a regular file"));
+        }
+        let mut path = destination.as_os_str().to_owned();
+        path.push(format!(".{:08x}.part", random_u64()? as u32));
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+        Ok(PartFile { file, path: path.into(), destination: destination.to_path_buf() })
+    }
+
+    /// The temporary name.
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_all(bytes)
+    }
+
+    /// Makes the file durable under its final name.
+    pub(crate) fn commit(self) -> io::Result<()> {
+        self.file.sync_all()?;
+        std::fs::rename(&self.path, &self.destination)?;
+        let parent = self.destination.parent().filter(|parent| !parent.as_os_str().is_empty());
+        sync_directory(parent.unwrap_or(Path::new(".")))
+    }
+}
+
+impl Drop for PartFile {
+    fn drop(&mut self) {
+        // After a commit, nothing has this name. Otherwise, the caller reports its own error.
+        let _ = std::fs::remove_file(&self.path);
+    }
+}

@@ -1,0 +1,192 @@
+//! The gRPC client of `corestone ctl`. It finds an endpoint that responds, logs in, and applies
+//! the command timeout.
+//!
+//! Invariants:
+//! - An endpoint is chosen before the command's first request is sent. A request is repeated only
+//!   if the server refused its token, so no change is made twice.
+
+use std::time::Duration;
+
+use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN};
+use corestone_client::{Credentials, Error, Options};
+use net::etcd::method::Method;
+use net::etcd::proto::health::{HealthCheckRequest, HealthCheckResponse};
+use prost::Message;
+use tokio::time::{Instant, timeout};
+use tonic::{Code, Status, Streaming};
+
+use crate::ctl::connection::connect;
+use crate::ctl::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
+use crate::grpc_client::{self, Connection, Endpoint};
+
+/// A connection to one member, logged in if there are credentials.
+pub(super) struct AdminClient {
+    connection: Connection,
+    credentials: Option<Credentials>,
+    request_timeout: Duration,
+}
+
+impl AdminClient {
+    /// Connects to the first endpoint that responds, waiting up to the command timeout for one.
+    pub(super) async fn connect(options: &Options) -> Result<AdminClient, Failure> {
+        let mut client = AdminClient {
+            connection: find_member(options).await?,
+            credentials: options.credentials.clone(),
+            request_timeout: options.request_timeout,
+        };
+        client.log_in().await?;
+        Ok(client)
+    }
+
+    /// Sends a request and waits for its response.
+    pub(super) async fn call<R: Message + Default + 'static>(
+        &mut self,
+        method: Method,
+        request: impl Message + Clone + 'static,
+    ) -> Result<R, Failure> {
+        let limit = self.request_timeout;
+        match within(limit, self.connection.unary(method, request.clone())).await {
+            Err(status) if self.credentials.is_some() && is_token_outdated(&status) => {
+                self.log_in().await?;
+                Ok(within(limit, self.connection.unary(method, request)).await?)
+            }
+            response => Ok(response?),
+        }
+    }
+
+    /// Sends a request whose responses are a stream. No time limit applies.
+    pub(super) async fn stream<R: Message + Default + 'static>(
+        &self,
+        method: Method,
+        request: impl Message + 'static,
+    ) -> Result<Streaming<R>, Failure> {
+        Ok(self.connection.stream(method, tokio_stream::once(request)).await?)
+    }
+
+    async fn log_in(&mut self) -> Result<(), Failure> {
+        let Some(Credentials { name, password }) = &self.credentials else { return Ok(()) };
+        let login = within(self.request_timeout, self.connection.log_in(name, password)).await;
+        login.map_err(|status| Failure::new(EXIT_BAD_CONNECTION, status.message()))
+    }
+}
+
+impl From<Status> for Failure {
+    fn from(status: Status) -> Failure {
+        Failure::new(EXIT_ERROR, grpc_client::with_cause(status).message())
+    }
+}
+
+/// Connects to an endpoint that serves gRPC.
+///
+/// If none does, the binary protocol's client finds out why. It waits for a member that is still
+/// starting, names a wrong port or certificate, and reaches a member that is too old.
+async fn find_member(options: &Options) -> Result<Connection, Failure> {
+    let endpoints: Vec<_> = options.endpoints.iter().map(parse).collect::<Result<_, _>>()?;
+    let started_at = Instant::now();
+    let time_left = || options.request_timeout.saturating_sub(started_at.elapsed());
+    let first_error = match within(time_left(), open_any(&endpoints, options)).await {
+        Ok(connection) => return Ok(connection),
+        Err(status) if time_left().is_zero() => return Err(status.into()),
+        Err(status) => status,
+    };
+    let anonymous = Options { credentials: None, request_timeout: time_left(), ..options.clone() };
+    let Ok(binary_client) = connect(anonymous) else { return Err(first_error.into()) };
+    let binary_response = binary_client.versions().await;
+    let status = match within(time_left(), open_any(&endpoints, options)).await {
+        Ok(connection) => return Ok(connection),
+        Err(status) => status,
+    };
+    Err(match binary_response {
+        Ok(_) | Err(Error::Status { .. }) if status.code() == Code::Unavailable => {
+            let message = format!(
+                "the member at {} runs an older release, which does not serve this command on \
+                 its binary port; upgrade the member, or give its client URL in --endpoints",
+                options.endpoints.join(" or ")
+            );
+            Failure::new(EXIT_ERROR, message)
+        }
+        Ok(_) | Err(Error::Status { .. }) => status.into(),
+        Err(error) => error.into(),
+    })
+}
+
+/// Tries each endpoint once. The error is a timeout if any attempt timed out.
+async fn open_any(endpoints: &[Endpoint], options: &Options) -> Result<Connection, Status> {
+    let mut error = Status::unavailable("no endpoint was given");
+    for endpoint in endpoints {
+        match within(options.connect_timeout, open(endpoint, options)).await {
+            Ok(connection) => return Ok(connection),
+            Err(_) if error.code() == Code::DeadlineExceeded => {}
+            Err(status) => {
+                error = Status::new(status.code(), format!("{endpoint}: {}", status.message()));
+            }
+        }
+    }
+    Err(error)
+}
+
+/// Connects, and checks that the endpoint responds in gRPC.
+async fn open(endpoint: &Endpoint, options: &Options) -> Result<Connection, Status> {
+    let grpc_options = grpc_client::Options {
+        tls: options.tls.clone(),
+        server_name: None,
+        // The caller's shorter limit must end first, so that it sees a timeout as one.
+        dial_timeout: options.connect_timeout.saturating_mul(2),
+        keepalive_time: options.keep_alive_interval,
+        keepalive_timeout: options.keep_alive_timeout,
+        response_bytes_max: RESPONSE_BYTES_MAX,
+    };
+    let connection = Connection::open(endpoint, &grpc_options).await?;
+    let check = HealthCheckRequest::default();
+    match connection.unary::<_, HealthCheckResponse>(Method::HealthCheck, check).await {
+        Err(status) if status.code() == Code::Unavailable => Err(status),
+        _ => Ok(connection),
+    }
+}
+
+/// Parses an endpoint, with the binary client's default port and its `tcp` scheme.
+fn parse(text: impl AsRef<str>) -> Result<Endpoint, Failure> {
+    let text = text.as_ref();
+    let url = text.strip_prefix("tcp://").map_or(text.to_owned(), |rest| format!("http://{rest}"));
+    let url = url.strip_suffix('/').unwrap_or(&url);
+    let endpoint = url.parse().or_else(|_| format!("{url}:{PORT_DEFAULT}").parse());
+    endpoint.map_err(|_| Failure::new(EXIT_BAD_ARGUMENTS, format!("invalid endpoint {text:?}")))
+}
+
+/// Gives up on a call after `limit`, with etcdctl's message.
+pub(super) async fn within<T, E: From<Status>>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    let timed_out = |_| Status::deadline_exceeded("context deadline exceeded");
+    timeout(limit, call).await.map_err(timed_out)?
+}
+
+fn is_token_outdated(status: &Status) -> bool {
+    [INVALID_AUTH_TOKEN, AUTH_OLD_REVISION]
+        .iter()
+        .any(|refusal| refusal.message == status.message())
+}
+
+const PORT_DEFAULT: u16 = 2378;
+/// etcdctl's limit.
+const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoints_are_read_as_the_binary_client_reads_them() {
+        for (text, expected) in [
+            ("a:1/", "a:1"),
+            ("a", "a:2378"),
+            ("https://[::1]/", "https://[::1]:2378"),
+            ("tcp://a:1", "http://a:1"),
+            ("unix:///run/a", "unix:///run/a"),
+        ] {
+            assert_eq!(parse(text).unwrap().to_string(), expected);
+        }
+        assert_eq!(parse("a:b").unwrap_err().code, EXIT_BAD_ARGUMENTS);
+    }
+}

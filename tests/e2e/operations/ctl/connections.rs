@@ -1,0 +1,114 @@
+//! Tests that the commands of `corestone ctl` that use gRPC take the same endpoints and TLS flags as
+//! those that use the binary protocol, and what they report when they cannot connect.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+
+use ::tests::process::Member;
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+
+use super::tool::{CORESTONE, Tool, binary_endpoint, member};
+use crate::ca::CertificateAuthority;
+
+/// One command of each kind of connection.
+const COMMANDS: [&str; 3] = ["put a 1", "user list", "lock a true"];
+
+#[test]
+fn a_client_certificate_names_the_user_over_tcp_and_unix_sockets() {
+    let ca = CertificateAuthority::new();
+    ca.sign_for_hosts("server", vec![ServerAuth], &["127.0.0.1", "localhost"]);
+    ca.sign("root", ClientAuth);
+    ca.sign("guest", ClientAuth);
+    let path = |name: &str| ca.path(name).display().to_string();
+    let mut member = Member::unstarted(&CORESTONE, &["--client-cert-auth"]);
+    let (tcp, unix) = (binary_endpoint(&member), format!("unixs://{}", path("localhost:1")));
+    member.add_flag(&format!("--listen-binary-urls=https://{tcp},{unix}"));
+    member.add_flag(&format!("--cert-file={}", path("server.pem")));
+    member.add_flag(&format!("--key-file={}", path("server.key")));
+    member.add_flag(&format!("--trusted-ca-file={}", path("ca.pem")));
+    member.restart();
+    let as_user = |endpoint: &str, name: &str| {
+        let (ca, own) = (path("ca.pem"), path(name));
+        Tool::ctl_at(endpoint).with(&format!("--cacert={ca} --cert={own}.pem --key={own}.key"))
+    };
+    as_user(&tcp, "root").ok("user add root --no-password");
+    as_user(&tcp, "root").ok("auth enable");
+    let other_ca = CertificateAuthority::new();
+    for command in COMMANDS {
+        for endpoint in [&tcp, &format!("https://{tcp}"), &unix] {
+            as_user(endpoint, "root").ok(command);
+        }
+        as_user(&tcp, "guest").fails(command, 1, "etcdserver: ");
+        let distrusting = format!("--cacert={}", other_ca.path("ca.pem").display());
+        as_user(&tcp, "root").with(&distrusting).fails(command, 1, "certificate");
+        Tool::ctl_at(&tcp).fails(command, 1, "TLS");
+    }
+    as_user(&tcp, "root").ok(&format!("snapshot save {}", path("backup.db")));
+}
+
+#[test]
+fn an_endpoint_that_is_down_or_silent_is_passed_over() {
+    let (member, stopped) = (member(&[]), Member::unstarted(&CORESTONE, &[]));
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (down, silent) = (binary_endpoint(&stopped), silent.local_addr().unwrap());
+    let ctl = Tool::ctl_at(&format!("{down},{silent},{}", binary_endpoint(&member)));
+    assert_eq!(ctl.ok("role add a --dial-timeout=2s"), "Role a created\n");
+    Tool::ctl_at(&down).fails("user list --command-timeout=1s", 1, "Connection refused");
+}
+
+#[test]
+fn a_command_waits_for_a_member_that_is_starting() {
+    let mut member = Member::unstarted(&CORESTONE, &[]);
+    let status = Tool::ctl(&member).start("auth status");
+    member.restart();
+    status.line_with("Authentication Status: false");
+}
+
+#[test]
+fn the_wrong_port_or_scheme_is_named() {
+    let member = member(&[]);
+    let ctl = Tool::ctl_at(&member.client_url());
+    ctl.ok("user list");
+    ctl.fails("put a 1", 1, "binary");
+    let with_tls = Tool::ctl(&member).with("--insecure-skip-tls-verify");
+    for command in COMMANDS {
+        with_tls.fails(command, 1, "does not use TLS");
+    }
+}
+
+/// Stands in for the binary port of a release without gRPC there: it relays the binary protocol to
+/// `member`, and refuses HTTP/2 as a malformed frame.
+fn older_binary_port(member: &Member) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (endpoint, target) = (listener.local_addr().unwrap().to_string(), binary_endpoint(member));
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().map(Result::unwrap) {
+            let mut header = [0; 32];
+            client.read_exact(&mut header).unwrap();
+            if header.starts_with(b"PRI * HTTP/2.0") {
+                header.fill(0);
+            }
+            let mut server = TcpStream::connect(&target).unwrap();
+            server.write_all(&header).unwrap();
+            let pairs = [(&client, &server), (&server, &client)];
+            for [mut from, mut to] in pairs.map(|(a, b)| [a, b].map(|it| it.try_clone().unwrap())) {
+                std::thread::spawn(move || {
+                    let _ = std::io::copy(&mut from, &mut to);
+                    let _ = to.shutdown(std::net::Shutdown::Write);
+                });
+            }
+        }
+    });
+    endpoint
+}
+
+#[test]
+fn an_older_member_is_named_and_serves_the_other_commands() {
+    let member = member(&[]);
+    let older = older_binary_port(&member);
+    let ctl = Tool::ctl_at(&older);
+    ctl.fails("alarm list", 1, &format!("the member at {older} runs an older release"));
+    ctl.ok("put a 1");
+    ctl.ok("lock a true");
+    Tool::ctl_at(&format!("{older},{}", binary_endpoint(&member))).ok("alarm list");
+}

@@ -1,0 +1,197 @@
+//! Runs `corestone ctl` or etcdctl as a child process, and compares the two.
+
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use ::tests::process::{IoDriver, LogCapture, Member, Program, corestone_binary, find_on_path};
+use regex::Regex;
+use rustix::process::{Pid, Signal, kill_process};
+
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub const CORESTONE: Program = Program::Corestone(IoDriver::Portable);
+
+/// Starts a member that hashes passwords quickly.
+pub fn member(flags: &[&str]) -> Member {
+    Member::start(&CORESTONE, &[&["--bcrypt-cost=4"], flags].concat())
+}
+
+pub fn binary_endpoint(member: &Member) -> String {
+    let (host, port) = member.binary_address();
+    format!("{host}:{port}")
+}
+
+/// A client program with the flags that every command gets.
+#[derive(Clone)]
+pub struct Tool {
+    pub words: Vec<String>,
+}
+
+/// What a finished command printed, and its exit code.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Outcome {
+    pub code: i32,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+impl Tool {
+    /// `corestone ctl` at the member's binary port.
+    pub fn ctl(member: &Member) -> Tool {
+        Tool::ctl_at(&binary_endpoint(member))
+    }
+
+    pub fn ctl_at(endpoints: &str) -> Tool {
+        let program = corestone_binary().display().to_string();
+        Tool { words: vec![program, "ctl".to_owned()] }.aimed_at(endpoints)
+    }
+
+    /// etcdctl 3.7 at the member's client port. Prints that the test is skipped if there is none.
+    pub fn etcdctl(member: &Member) -> Option<Tool> {
+        let named = std::env::var_os("CORESTONE_TEST_ETCDCTL").map(PathBuf::from);
+        let found = named.into_iter().chain(find_on_path("etcdctl")).find_map(|path| {
+            let version = Command::new(&path).arg("version").output().ok()?.stdout;
+            version.starts_with(b"etcdctl version: 3.7.").then(|| path.display().to_string())
+        });
+        if found.is_none() {
+            println!("skipped: no etcdctl 3.7 on the path, nor in CORESTONE_TEST_ETCDCTL");
+        }
+        Some(Tool { words: vec![found?] }.aimed_at(&member.client_url()))
+    }
+
+    fn aimed_at(self, endpoints: &str) -> Tool {
+        self.with(&format!("--endpoints={endpoints} --dial-timeout=20s --command-timeout=40s"))
+    }
+
+    /// Adds flags, which are separated by spaces.
+    pub fn with(&self, flags: &str) -> Tool {
+        let words = self.words.iter().map(String::as_str).chain(flags.split(' '));
+        Tool { words: words.map(str::to_owned).collect() }
+    }
+
+    pub fn command<'a>(&self, words: impl IntoIterator<Item = &'a str>) -> Command {
+        let mut command = Command::new(&self.words[0]);
+        command.args(&self.words[1..]).args(words);
+        command
+    }
+
+    /// Runs a command. Its words are separated by spaces, `''` is an empty word, and the text after
+    /// ` < ` is its standard input.
+    pub fn run(&self, line: &str) -> Outcome {
+        let (line, input) = line.split_once(" < ").unwrap_or((line, ""));
+        let words = line.split(' ').map(|word| if word == "''" { "" } else { word });
+        Outcome::of(&mut self.command(words), input)
+    }
+
+    /// Runs a command that must succeed, and returns its output.
+    pub fn ok(&self, line: &str) -> String {
+        let outcome = self.run(line);
+        assert_eq!(outcome.code, 0, "{line}: {outcome:?}");
+        outcome.stdout
+    }
+
+    /// Runs a command that must fail with `code`, and with `text` in its error.
+    pub fn fails(&self, line: &str, code: i32, text: &str) {
+        let outcome = self.run(line);
+        assert!(outcome.code == code && outcome.stderr.contains(text), "{line}: {outcome:?}");
+    }
+
+    pub fn start(&self, line: &str) -> Running {
+        Running::start(&mut self.command(line.split(' ')))
+    }
+}
+
+impl Outcome {
+    pub fn of(command: &mut Command, input: &str) -> Outcome {
+        let mut child = spawn(command);
+        // A command that fails may exit without reading.
+        let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
+        let output = child.wait_with_output().unwrap();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let code = output.status.code().expect("no signal ends the command");
+        Outcome { code, stdout: text(&output.stdout), stderr: text(&output.stderr) }
+    }
+
+    /// Removes what differs between two runs, and etcdctl's log lines.
+    fn comparable(self) -> Outcome {
+        let replace = |text: &str, pattern, new| {
+            Regex::new(pattern).unwrap().replace_all(text, new).into_owned()
+        };
+        let stdout = replace(&self.stdout, r"\[.*\]\. took .*", "[ENDPOINT]. took TIME");
+        // Go's protobuf library varies its spacing from build to build.
+        let stdout = replace(&stdout, " +alarm:", " alarm:");
+        let errors = self.stderr.lines().filter(|line| line.starts_with("Error: "));
+        Outcome { code: self.code, stdout, stderr: errors.collect() }
+    }
+}
+
+/// Runs each line with etcdctl and with `corestone ctl`, each against its own member, and expects
+/// the same output, errors and exit codes.
+pub fn assert_same_as_etcdctl(flags: &[&str], lines: &[&str]) {
+    // The same cluster settings give both members the same IDs.
+    let peer = "http://127.0.0.1:1";
+    let (url, cluster) = (
+        format!("--initial-advertise-peer-urls={peer}"),
+        format!("--initial-cluster=default={peer}"),
+    );
+    let flags = [&[&url[..], &cluster], flags].concat();
+    let members = [member(&flags), member(&flags)];
+    let Some(etcdctl) = Tool::etcdctl(&members[0]) else { return };
+    let ctl = Tool::ctl(&members[1]);
+    let differences = lines.iter().filter_map(|line| {
+        let (expected, found) = (etcdctl.run(line).comparable(), ctl.run(line).comparable());
+        (expected != found).then(|| format!("{line}\n  etcdctl: {expected:?}\n  ctl: {found:?}\n"))
+    });
+    let differences: String = differences.collect();
+    assert!(differences.is_empty(), "{differences}");
+}
+
+/// A command that runs in the background. Dropping it kills the process.
+pub struct Running {
+    child: Child,
+    pub stdout: LogCapture,
+    pub stderr: LogCapture,
+}
+
+impl Running {
+    pub fn start(command: &mut Command) -> Running {
+        let mut child = spawn(command);
+        let stdout = LogCapture::start(child.stdout.take().unwrap());
+        let stderr = LogCapture::start(child.stderr.take().unwrap());
+        Running { child, stdout, stderr }
+    }
+
+    /// Waits for a line of standard output that contains `text`, and returns it.
+    pub fn line_with(&self, text: &str) -> String {
+        let line = self.stdout.wait_for(text, TIMEOUT);
+        line.unwrap_or_else(|| {
+            panic!("no {text:?} in {}{}", self.stdout.tail(9), self.stderr.tail(9))
+        })
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
+    /// Waits for the command to end, which must be with `code` and with `text` in its error.
+    pub fn ends_with(mut self, code: i32, text: &str) {
+        // Standard error closes when the process ends, and no line has a null character.
+        self.stderr.wait_for("\0", TIMEOUT);
+        let errors = self.stderr.tail(9);
+        assert!(self.stderr.is_closed() && errors.contains(text), "{errors}");
+        assert_eq!(self.child.wait().unwrap().code(), Some(code), "{errors}");
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // An error means that the process has already exited.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+pub fn spawn(command: &mut Command) -> Child {
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
