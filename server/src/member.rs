@@ -147,6 +147,10 @@ impl Member {
         let rendezvous = directory
             .pending_change()
             .map(|change| Arc::new(Rendezvous::new(change, keyspaces.len())));
+        let peer_tls = match directory.is_new {
+            true => bootstrap::first_peer_tls(settings)?,
+            false => settings.peer_tls.clone(),
+        };
         let plan = Arc::new(Plan {
             config: shard_config(settings, &directory, origin, cores)?,
             keyspaces,
@@ -158,7 +162,7 @@ impl Member {
             wal_faults: settings.wal_faults.clone(),
             password_cost: settings.password_cost,
             token_keys,
-            peer_tls: settings.peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?,
+            peer_tls: peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?,
             logger: logger.clone(),
         });
         let mut listeners_by_core = listeners_by_core.into_iter();

@@ -30,10 +30,11 @@ use members::{FetchError, RemoteCluster, fetch};
 use names::NameWait;
 use net::url::Url;
 use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 
 use crate::config::discovery::Discovery;
 use crate::config::initial_cluster::{InitialCluster, UrlMismatch, check_same_urls};
-use crate::config::{ClusterState, Settings, cluster_id};
+use crate::config::{ClusterState, ConfigError, Settings, cluster_id};
 use crate::data_directory::random_u64;
 use crate::error::{StartError, system};
 use crate::identity::{FORMAT_VERSION, Identity, KnownMember, StoredOrigin};
@@ -46,7 +47,8 @@ pub fn create_identity(
     cores: u16,
     logger: &Logger,
 ) -> Result<Identity, StartError> {
-    let tls = settings.peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?;
+    let tls = first_peer_tls(settings)?;
+    let tls = tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?;
     let cluster = member_list(settings, logger)?;
     let membership = match settings.cluster_state {
         ClusterState::New => bootstrap_cluster(settings, &cluster, tls.as_ref(), logger)?,
@@ -55,6 +57,21 @@ pub fn create_identity(
         }
     };
     identity(settings, cores, membership)
+}
+
+/// The peer TLS settings of a member's first run. Forged SRV records could name any host that has a
+/// certificate from a public CA, so without a CA file, peers must have the discovery domain in
+/// their certificates. etcd has the same rule.
+pub fn first_peer_tls(settings: &Settings) -> Result<Option<TlsFiles>, ConfigError> {
+    let mut tls = settings.peer_tls.clone();
+    if let (Some(files), Some(Discovery::Srv { domain, .. })) = (&mut tls, &settings.discovery)
+        && files.authorities.is_none()
+    {
+        let name = ServerName::try_from(domain.trim_end_matches('.').to_owned());
+        let invalid = |_| ConfigError::Invalid(format!("--discovery-srv={domain} is not a domain"));
+        files.dialed_name = Some(name.map_err(invalid)?);
+    }
+    Ok(tls)
 }
 
 /// Reads the member list from the flags, or discovers it.

@@ -1,12 +1,15 @@
 //! Tests discovery through DNS SRV records, and host names that resolve only after a member has
 //! started.
 
+use std::process::Command;
+
 use ::tests::process::Member;
 
 use super::private_dns::{Zone, with_private_dns};
 use super::{
     CORESTONE, assert_refused, call, etcd, logged, membership_after_replacing, membership_of, named,
 };
+use crate::ca::CertificateAuthority;
 
 fn host_of(member: &Member) -> String {
     format!("{}.cluster.test", member.name())
@@ -72,6 +75,57 @@ fn a_member_joins_through_records() {
         plain[0].add_flag("--discovery-srv-name=tls");
         add_records(zone, "_etcd-server-ssl-tls", &plain);
         assert_refused(&mut plain[0], "scheme mismatch");
+    });
+}
+
+/// Two members with TLS, whose certificates have their host and, if `has_domain`, the domain. The
+/// system trusts the CA.
+fn with_tls(
+    zone: &Zone,
+    ca: &CertificateAuthority,
+    service: &str,
+    has_domain: bool,
+) -> [Member; 2] {
+    let mut members = ["a", "b"].map(discovering);
+    add_records(zone, &format!("_etcd-server-ssl-{service}"), &members);
+    for member in &mut members {
+        let host = host_of(member);
+        let hosts = [&*host, "cluster.test"];
+        let name = format!("{service}-{}", member.name());
+        ca.sign_for_hosts(&name, Vec::new(), &hosts[..1 + usize::from(has_domain)]);
+        let url = member.peer_url().replace("http:", "https:");
+        member.add_flag(&format!("--discovery-srv-name={service}"));
+        member.add_flag(&format!("--listen-peer-urls={url}"));
+        member.add_flag(&format!("--initial-advertise-peer-urls={url}"));
+        member.add_flag(&format!("--peer-cert-file={}.pem", ca.path(&name).display()));
+        member.add_flag(&format!("--peer-key-file={}.key", ca.path(&name).display()));
+        member.set_command_hook(|command: &mut Command| {
+            let own =
+                command.get_args().find_map(|it| it.to_str()?.strip_prefix("--peer-key-file="));
+            let bundle = std::path::Path::new(own.unwrap()).with_file_name("ca.pem");
+            command.env("SSL_CERT_FILE", bundle);
+        });
+    }
+    members
+}
+
+#[test]
+fn without_a_ca_file_peers_need_the_domain_in_their_certificates() {
+    with_private_dns(|zone| {
+        zone.add_host("a.cluster.test");
+        zone.add_host("b.cluster.test");
+        let ca = CertificateAuthority::new();
+        let mut members = with_tls(zone, &ca, "domain", true);
+        members.iter_mut().for_each(Member::spawn);
+        membership_of(&mut members);
+
+        let mut members = with_tls(zone, &ca, "host", false);
+        members.iter_mut().for_each(Member::spawn);
+        logged(&members[0], "not cluster.test");
+        for member in &mut members {
+            member.add_flag(&format!("--peer-trusted-ca-file={}", ca.path("ca.pem").display()));
+        }
+        membership_after_replacing(&mut members, &CORESTONE);
     });
 }
 
