@@ -106,6 +106,7 @@ impl Member {
         // Check the TLS files first, so that a member is never bootstrapped with unusable ones.
         for files in [&settings.tls, &settings.peer_tls].into_iter().flatten() {
             files.check()?;
+            files.reload_log.attach(logger);
         }
         // Only peers are dialed, so only their settings need CAs for dialing, possibly the
         // system's.
