@@ -1,1 +1,93 @@
-//! Tests the certificates and keys that a member accepts and refuses.
+//! Tests the certificates and keys that a member accepts and refuses, how it reloads them, and that
+//! etcd restores its backups. Where etcd is installed, the same cases run against it.
+
+mod backups;
+mod cases;
+mod chains;
+mod flags;
+mod handshake;
+mod keys;
+mod openssl;
+mod reload;
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::Value;
+use tests::process::{IoDriver, Member, Program, etcd_binary, find_on_path};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const CORESTONE: Program = Program::Corestone(IoDriver::Portable);
+
+/// corestone, and etcd if it is installed.
+fn programs() -> Vec<Program> {
+    let etcd = etcd_binary().map(Program::Etcd);
+    if etcd.is_none() {
+        println!("skipped the comparison: no etcd on the path, nor in CORESTONE_TEST_ETCD");
+    }
+    [CORESTONE].into_iter().chain(etcd).collect()
+}
+
+fn etcdctl() -> Option<PathBuf> {
+    let named = std::env::var_os("CORESTONE_TEST_ETCDCTL").map(PathBuf::from);
+    let found = named.or_else(|| find_on_path("etcdctl"));
+    if found.is_none() {
+        println!("skipped: no etcdctl on the path, nor in CORESTONE_TEST_ETCDCTL");
+    }
+    found
+}
+
+fn https(url: &str) -> String {
+    url.replace("http://", "https://")
+}
+
+/// An unstarted member that elects itself quickly.
+fn unstarted(program: &Program, flags: &[&str]) -> Member {
+    let quick = ["--heartbeat-interval=20", "--election-timeout=200", "--bcrypt-cost=4"];
+    let mut member = Member::unstarted(program, &[&quick, flags].concat());
+    member.use_tmpfs();
+    member
+}
+
+fn use_client_tls(member: &mut Member) {
+    for flag in ["listen-client-urls", "advertise-client-urls"] {
+        member.add_flag(&format!("--{flag}={}", https(&member.client_url())));
+    }
+}
+
+fn use_peer_tls(member: &mut Member) {
+    member.set_initial_cluster(&https(&member.initial_cluster_entry()), false);
+    for flag in ["listen-peer-urls", "initial-advertise-peer-urls"] {
+        member.add_flag(&format!("--{flag}={}", https(&member.peer_url())));
+    }
+}
+
+/// Presents `NAME.pem` and `NAME.key`, and trusts `trusted`. `prefix` is empty or `peer-`.
+fn use_files(member: &mut Member, prefix: &str, name: &Path, trusted: &Path) {
+    let (chain, key) = (name.with_extension("pem"), name.with_extension("key"));
+    for (flag, path) in [("cert", &*chain), ("key", &key), ("trusted-ca", trusted)] {
+        member.add_flag(&format!("--{prefix}{flag}-file={}", path.display()));
+    }
+}
+
+/// Waits for a log line with `text`, and returns it.
+fn logged(member: &Member, text: &str) -> String {
+    let line = member.log().wait_for(text, TIMEOUT);
+    line.unwrap_or_else(|| panic!("no {text:?} in:\n{}", member.log().tail(20)))
+}
+
+/// Calls the JSON gateway of a member without TLS, and returns the response's body.
+fn post(member: &Member, path: &str, token: &str, body: &Value) -> Value {
+    let mut socket = TcpStream::connect(member.client_url().replace("http://", "")).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let token =
+        if token.is_empty() { String::new() } else { format!("Authorization: {token}\r\n") };
+    let body = body.to_string();
+    let head = format!("POST /v3/{path} HTTP/1.0\r\n{token}Content-Length: {}", body.len());
+    socket.write_all(format!("{head}\r\nHost: localhost\r\n\r\n{body}").as_bytes()).unwrap();
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+}
