@@ -7,8 +7,10 @@ use super::{ConfigError, Values, parse_switch};
 pub(super) fn level(values: &Values) -> Result<String, ConfigError> {
     let text = values.text("log-level");
     let level = text.to_lowercase();
+    // In etcd 3.4, --debug affects only the default logger, which is not zap.
+    let is_zap = values.is_set("logger") && values.text("logger") == "zap";
     match level.as_str() {
-        _ if parse_switch("debug", values.text("debug"))? => Ok("debug".to_owned()),
+        _ if parse_switch("debug", values.text("debug"))? && !is_zap => Ok("debug".to_owned()),
         "" => Ok("info".to_owned()),
         "warning" => Ok("warn".to_owned()),
         "debug" | "info" | "warn" | "error" | "dpanic" | "panic" | "fatal" => Ok(level),

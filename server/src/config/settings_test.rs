@@ -285,6 +285,7 @@ fn flags_affect_each_other_as_in_etcd() {
             "2h0m0s",
         ),
         ("--debug --log-level=error --logger=capnslog --log-format=", "log-level", "debug"),
+        ("--debug --log-level=error --logger=zap", "log-level", "error"),
     ] {
         assert_eq!(reported(flags, field).0, used, "{flags}");
     }

@@ -29,10 +29,33 @@ pub(super) struct Mapping {
 /// Parses the content of a file. An error names the line.
 pub(super) fn parse(bytes: &[u8]) -> Result<Node, String> {
     let text = decode(bytes)?;
-    match serde_yaml_ng::Deserializer::from_str(text.trim_start_matches('\u{feff}')).next() {
-        Some(document) => Node::deserialize(document).map_err(|error| error.to_string()),
-        None => Ok(Node::Null),
-    }
+    let text = text.trim_start_matches('\u{feff}');
+    let Some(document) = serde_yaml_ng::Deserializer::from_str(text).next() else {
+        return Ok(Node::Null);
+    };
+    Node::deserialize(document).map_err(|error| match likely_cause(text) {
+        Some(cause) => format!("{error}; {cause}"),
+        None => error.to_string(),
+    })
+}
+
+/// Looks for the mistakes that pasting and editors cause, which the parser's errors do not name.
+/// The line is not quoted, because it may hold a password.
+fn likely_cause(text: &str) -> Option<String> {
+    // Tabs are allowed inside braces.
+    let is_json = text.trim_start().starts_with('{');
+    text.lines().zip(1..).find_map(|(line, number)| {
+        let content = line.trim_start_matches(' ');
+        let mistake = match content {
+            _ if content.starts_with('#') => return None,
+            _ if content.starts_with('\t') && !is_json => "is indented with a tab; use spaces",
+            _ if content.starts_with("```") => "is a Markdown fence; remove it",
+            _ if content.trim_start().starts_with("//") => "has a // comment; begin it with #",
+            _ if content.contains('\u{a0}') => "has a no-break space; use an ordinary one",
+            _ => return None,
+        };
+        Some(format!("line {number} {mistake}"))
+    })
 }
 
 fn decode(bytes: &[u8]) -> Result<String, String> {

@@ -284,7 +284,8 @@ const LOGGING: &[Flag] = &[
     text("log-level", "info",
         "The lowest level to log, in any letter case: `debug`, `info`, `warn` or `error`. \
          `dpanic`, `panic` and `fatal` mean `error`."),
-    switch("debug", "false", "The same as `--log-level=debug`, as in etcd 3.4."),
+    switch("debug", "false",
+        "The same as `--log-level=debug`. As in etcd 3.4, it has no effect beside `--logger=zap`."),
     text("log-format", "json",
         "`json` for one JSON object per line, or `console` for tab-separated text."),
     text("log-outputs", "default",
