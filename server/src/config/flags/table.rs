@@ -212,11 +212,12 @@ const CLIENT_TLS: &[Flag] = &[
         "Generate a self-signed certificate for clients, unless `--cert-file` is set."),
     text("trusted-ca-file", "",
         "PEM file of the CAs that sign client certificates. If it is set, every TLS client must \
-         present one."),
+         present one. The file is reloaded when it changes."),
     switch("client-cert-auth", "false",
-        "Use the common name of a client's certificate as its user name. Requires \
-         `--trusted-ca-file`."),
-    text("client-crl-file", "", "DER file of revoked client certificates."),
+        "Use the common name of a client's certificate as its user name. Without \
+         `--trusted-ca-file`, the system's CAs verify certificates, and with `--auto-tls` the flag \
+         has no effect."),
+    text("client-crl-file", "", "DER or PEM file of revoked client certificates."),
     text("client-cert-allowed-cn", "",
         "Accept only client certificates with one of these comma-separated common names. etcd has \
          this setting only in its configuration file."),
@@ -237,11 +238,12 @@ const PEER_TLS: &[Flag] = &[
         .defaults_to("`--peer-key-file`"),
     text("peer-trusted-ca-file", "",
         "PEM file of the CAs that sign peer certificates. If it is set, every TLS peer must \
-         present one."),
+         present one. The file is reloaded when it changes."),
     switch("peer-client-cert-auth", "false",
-        "Require certificates from peers. Requires `--peer-trusted-ca-file`, which already has \
-         this effect."),
-    text("peer-crl-file", "", "DER file of revoked peer certificates."),
+        "Require certificates from peers, which `--peer-trusted-ca-file` already does. Without that \
+         file, the system's CAs verify certificates, and with `--peer-auto-tls` the flag has no \
+         effect."),
+    text("peer-crl-file", "", "DER or PEM file of revoked peer certificates."),
     text("peer-cert-allowed-cn", "",
         "Accept only peer certificates with one of these comma-separated common names."),
     text("peer-cert-allowed-hostname", "",
@@ -265,7 +267,7 @@ const COMMON_TLS: &[Flag] = &[
          ChaCha20-Poly1305 is supported.")
         .defaults_to("all supported suites"),
     integer("self-signed-cert-validity", "1",
-        "Years for which a generated certificate is valid, from 1 to 1000."),
+        "Years for which a generated certificate is valid. More than 1000 counts as 1000."),
 ];
 
 #[rustfmt::skip]

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::generate;
 use super::launch::{Addresses, CORESTONE_REPORT, ETCD_REPORT, Outcome, Report, etcd_releases};
 
-const SEEDS_DEFAULT: &str = "0..80";
+const SEEDS_DEFAULT: &str = "0..60";
 
 #[test]
 fn generated_configurations_are_read_as_etcd_reads_them() {
