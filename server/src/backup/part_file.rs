@@ -24,6 +24,7 @@ impl PartFile {
     /// Creates the temporary file. Its name is random, so neither a concurrent backup nor the
     /// leftover of a killed one is in the way.
     pub(crate) fn create(destination: &Path) -> io::Result<PartFile> {
+        let destination = std::path::absolute(destination)?;
         // Renaming would replace a device or a pipe instead of writing to it.
         if destination.metadata().is_ok_and(|existing| !existing.is_file()) {
             return Err(io::Error::other("it is not a regular file"));
@@ -31,10 +32,10 @@ impl PartFile {
         let mut path = destination.as_os_str().to_owned();
         path.push(format!(".{:08x}.part", random_u64()? as u32));
         let file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
-        Ok(PartFile { file, path: path.into(), destination: destination.to_path_buf() })
+        Ok(PartFile { file, path: path.into(), destination })
     }
 
-    /// The temporary name.
+    /// The temporary name, as an absolute path.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
@@ -47,8 +48,7 @@ impl PartFile {
     pub(crate) fn commit(self) -> io::Result<()> {
         self.file.sync_all()?;
         std::fs::rename(&self.path, &self.destination)?;
-        let parent = self.destination.parent().filter(|parent| !parent.as_os_str().is_empty());
-        sync_directory(parent.unwrap_or(Path::new(".")))
+        sync_directory(self.destination.parent().expect("the path is absolute and names a file"))
     }
 }
 
