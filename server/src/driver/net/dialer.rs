@@ -172,6 +172,7 @@ impl Dialer {
         } else {
             DialFailure::Unreachable
         };
+        self.failed.push(Input::DialError { dial: dial.id, error: dial.reason.clone() });
         self.failed.push(Input::DialFailed { dial: dial.id, failure });
     }
 
@@ -478,7 +479,10 @@ mod tests {
             assert!(dialer.poll(&epoll, DIAL_TIMEOUT_US, &mut inputs).is_empty());
             std::thread::yield_now();
         }
-        assert!(matches!(inputs[..], [Input::DialFailed { dial: DialId(1), .. }]), "{inputs:?}");
+        let [Input::DialError { error, .. }, Input::DialFailed { .. }] = &inputs[..] else {
+            panic!("{inputs:?}")
+        };
+        assert_eq!(error, "the name lookup timed out");
         let _connected = dialer.dial(&epoll, DialId(2), &url, DIAL_TIMEOUT_US);
         assert!(dialer.lookups.is_idle() && !dialer.has_inputs());
         listener.accept().unwrap();
@@ -522,6 +526,7 @@ mod tests {
         assert!(dialer.has_inputs());
         // Every dial is reported exactly once by the deadline.
         dialer.poll(&epoll, DIAL_TIMEOUT_US, &mut inputs);
+        inputs.retain(|input| matches!(input, Input::DialFailed { .. }));
         assert_eq!(inputs.len(), DIALS_MAX + 1);
         assert_eq!(dialer.deadline_us(), None);
     }

@@ -177,7 +177,10 @@ impl Connections {
                 self.mark_dirty(connection);
                 Input::Dialed { dial, connection }
             }
-            Err(_) => Input::DialFailed { dial, failure: DialFailure::Unreachable },
+            Err(error) => {
+                self.pending.push(Input::DialError { dial, error: error.to_string() });
+                Input::DialFailed { dial, failure: DialFailure::Unreachable }
+            }
         };
         self.pending.push(input);
     }
