@@ -38,7 +38,7 @@ pub(crate) fn listen_options(
 pub(crate) struct EarlyPorts(Vec<BoundSocket>);
 
 impl EarlyPorts {
-    /// Listens on the client ports that are free. [`bind_all`] reports the others.
+    /// Listens on the client ports that are free. [`bind_remaining`] reports the others.
     pub(crate) fn open(settings: &Settings) -> EarlyPorts {
         let ports = in_bind_order(&settings.listen_client).filter(|it| it.socket().is_some());
         let bound = ports.filter_map(|it| BoundSocket::bind(it, settings.reuse_port).ok());
@@ -49,16 +49,6 @@ impl EarlyPorts {
         let index = self.0.iter().position(|bound| bound.address() == address)?;
         Some(self.0.swap_remove(index))
     }
-}
-
-/// [`bind_remaining`] without early ports.
-pub(crate) fn bind_all(
-    settings: &Settings,
-    options: [&ListenOptions; 2],
-    origin: &MemberOrigin,
-    logger: &Logger,
-) -> Result<Vec<ListenSocket>, StartError> {
-    bind_remaining(settings, EarlyPorts::default(), options, origin, logger)
 }
 
 /// Binds the default keyspace's listeners. An optional listener on a default port is skipped with a
