@@ -1,7 +1,7 @@
 //! Parses the URLs of members: `http` and `https` with a host and a port, and `unix` and `unixs`
 //! with a socket path.
 //!
-//! etcd reads these URLs with Go's `net/url` and hashes their printed form into member IDs. A
+//! etcd reads these URLs with Go's URL parser and hashes their printed form into member IDs. A
 //! parser of the WHATWG standard cannot stand in for it, because it drops default ports, adds a
 //! path and rewrites hosts.
 //!

@@ -29,7 +29,8 @@ pub fn garbage(program: &Program) {
         let mut frame = text.to_vec();
         frame.resize(text.len().max(32), b'x');
         let response = response_to(&binary_endpoint(&member), &frame);
-        assert!(contains(&response, b"wire: "), "{:?} to {:?}", shown(&response), shown(text));
+        let reason: &[u8] = if text[0] == 0x16 { b"does not use TLS" } else { b"wire: " };
+        assert!(contains(&response, reason), "{:?} to {:?}", shown(&response), shown(text));
     }
     // Closing with unread input may reset the connection and lose the response, so ignore it.
     response_to(&binary_endpoint(&member), &noise);

@@ -1,12 +1,15 @@
 //! Recognizes a connection on which only one end uses TLS, from the first bytes that arrive.
 //!
 //! Invariants:
-//! - No plaintext protocol of a member begins like a TLS record.
+//! - A hello of the binary protocol counts as plaintext, although it begins with a checksum that
+//!   can look like a TLS record.
 //! - The reply to a mismatch makes the other end fail at once, with a reason that it can show.
 //!
 //! Source: RFC 8446, sections 5.1 and 6.
 
 use std::fmt;
+
+use api::wire::{FrameHeader, MAGIC};
 
 use super::tls::is_tls_handshake;
 
@@ -22,7 +25,7 @@ pub enum Mismatch {
 impl Mismatch {
     /// Checks the first bytes of a connection, of which there is at least one.
     pub fn of(first: &[u8], uses_tls: bool) -> Option<Mismatch> {
-        let has_record_type = is_tls_handshake(first[0]) || first[0] == ALERT;
+        let has_record_type = begins_handshake(first) || first[0] == ALERT && !is_hello(first);
         match first {
             _ if uses_tls => (!has_record_type).then_some(Mismatch::Plaintext),
             [_, 3, 0..=4, ..] if has_record_type => Some(Mismatch::Tls),
@@ -39,7 +42,7 @@ impl Mismatch {
             }
             // A fatal `unexpected_message` alert, which a dialing member recognizes as TLS.
             Mismatch::Plaintext => &[ALERT, 3, 3, 0, 2, 2, 10],
-            Mismatch::Tls => b"HTTP/1.0 400 Bad Request\r\n\r\nThis port does not use TLS.\n",
+            Mismatch::Tls => b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\nThis port does not use TLS.\n",
         }
     }
 
@@ -70,6 +73,17 @@ impl fmt::Display for Mismatch {
     }
 }
 
+/// Whether the first bytes of a connection begin a TLS handshake.
+pub fn begins_handshake(first: &[u8]) -> bool {
+    is_tls_handshake(first[0]) && !is_hello(first)
+}
+
+/// Whether the bytes begin with a hello of the binary protocol.
+fn is_hello(first: &[u8]) -> bool {
+    let body = first.get(size_of::<FrameHeader>()..).unwrap_or_default();
+    body.starts_with(&MAGIC.to_le_bytes())
+}
+
 /// The record type of a TLS alert.
 const ALERT: u8 = 0x15;
 
@@ -78,13 +92,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_binary_hello_is_plaintext_whatever_its_checksum() {
+        for record_type in [0x16, ALERT] {
+            let hello = [&[record_type, 3, 1][..], &[0; 29], &MAGIC.to_le_bytes()].concat();
+            assert!(!begins_handshake(&hello));
+            assert_eq!(Mismatch::of(&hello, false), None);
+            assert_eq!(Mismatch::of(&hello, true), Some(Mismatch::Plaintext));
+        }
+    }
+
+    #[test]
     fn each_end_recognizes_the_other_and_its_reply() {
         let hello = b"\x16\x03\x01\x02\x00";
         assert_eq!(Mismatch::of(hello, true), None);
         assert_eq!(Mismatch::of(&hello[..1], true), None);
         assert_eq!(Mismatch::of(hello, false), Some(Mismatch::Tls));
         assert_eq!(Mismatch::of(Mismatch::Tls.reply(hello), true), Some(Mismatch::Plaintext));
-        for plain in [&b"GET / HTTP/1.1"[..], b"PRI * HTTP/2.0", b"corepeer", b"corestne"] {
+        for plain in [&b"GET / HTTP/1.1"[..], b"PRI * HTTP/2.0", b"corepeer"] {
             assert_eq!(Mismatch::of(plain, false), None);
             assert_eq!(Mismatch::of(plain, true), Some(Mismatch::Plaintext));
             let is_alert = Mismatch::of(Mismatch::Plaintext.reply(plain), false).is_some();

@@ -60,7 +60,7 @@ impl RejectionLog {
                 ("error", json!(mismatch.to_string())),
                 ("remedy", json!(mismatch.remedy(is_dialed))),
             ]),
-            Cause::Error(error) => fields.push(("error", json!(error_text(error, is_dialed)))),
+            Cause::Error(error) => fields.push(("error", json!(error_text(error)))),
         }
         if 0 < left_out {
             fields.push(("left-out", json!(left_out)));
@@ -100,11 +100,8 @@ impl RejectionLog {
 }
 
 /// Describes the error in etcd's words where possible, because operators search for those.
-fn error_text(error: &Error, is_dialed: bool) -> String {
+fn error_text(error: &Error) -> String {
     let alert = match error {
-        Error::InvalidCertificate(CertificateError::NotValidForName) if !is_dialed => {
-            return "client certificate authentication failed".to_owned();
-        }
         Error::InvalidCertificate(CertificateError::Other(error)) => return error.to_string(),
         Error::AlertReceived(alert) => alert,
         error => return error.to_string(),

@@ -56,7 +56,7 @@ fn the_wrong_kind_of_connection_is_closed_and_logged_on_every_port() {
     let binary = format!("127.0.0.1:{}", member.binary_address().1);
     for address in [address_of(&client), address_of(&peer), &metrics, &binary] {
         let (reply, line) = rejection(&member, address, TLS_HELLO);
-        assert!(reply.starts_with(b"HTTP/1.0 400 "), "{reply:?}");
+        assert!(reply.starts_with(b"HTTP/1.1 400 "), "{reply:?}");
         assert!(line.contains("this port does not use TLS"), "{line}");
     }
     let (reply, line) = rejection(&member, &secure, b"GET /health HTTP/1.1\r\n\r\n");

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 
 use super::namespace::Namespace;
 use super::*;
+use crate::client::Client;
 
 #[test]
 fn requests_wait_on_the_client_port_until_there_is_a_quorum() {
@@ -50,12 +51,10 @@ fn the_client_port_accepts_connections_while_a_member_waits_to_join() {
 
 #[test]
 fn without_the_gateway_an_http_url_gives_no_access_to_the_store() {
-    // An HTTP/2 server responds to this with a SETTINGS frame, whose type is 4.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let serves_grpc = |address: &str| {
-        let mut stream = connect(address);
-        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
-        let mut header = [0; 9];
-        stream.read_exact(&mut header).is_ok() && header[3] == 4
+        let url = format!("http://{address}");
+        runtime.block_on(async { Client::lazy(&url).rpc("KV.Range", r#"key: "a""#).await.is_ok() })
     };
     for program in programs() {
         let http = free_address();

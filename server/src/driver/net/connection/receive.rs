@@ -19,10 +19,10 @@ use socket2::Socket;
 use super::send::SEND_FLAGS;
 use super::{Connection, Connections, State, slot_of};
 use crate::driver::net::address_check::Check;
-use crate::driver::net::mismatch::Mismatch;
+use crate::driver::net::mismatch::{Mismatch, begins_handshake};
 use crate::driver::net::rejections::{Cause, TlsFailure};
 use crate::driver::net::remote::Remote;
-use crate::driver::net::tls::{TlsMode, TlsSession, is_tls_handshake};
+use crate::driver::net::tls::{TlsMode, TlsSession};
 use crate::tls::{AddressClaim, AddressPolicy};
 
 /// The result of one read from a socket.
@@ -251,7 +251,7 @@ impl Connection {
     ) -> Result<(), TlsFailure> {
         self.is_new = false;
         if let Some(server_tls) = self.optional_tls.take()
-            && is_tls_handshake(first[0])
+            && begins_handshake(first)
         {
             let session = TlsSession::new(TlsMode::Server(server_tls));
             self.tls = Some(Box::new(session.map_err(|error| self.failure(Cause::Error(error)))?));
