@@ -248,7 +248,7 @@ fn a_backup_is_logged_when_it_begins_and_when_it_finishes_or_is_abandoned() {
     }
     send(&mut group, 0, "", "maintenance/snapshot", "{}");
     assert_once(&mut group, 0, BEGUN, &["total-bytes"]);
-    assert_once(&mut group, 0, FINISHED, &["total-bytes", "took-ms"]);
+    assert_once(&mut group, 0, FINISHED, &["total-bytes", "took"]);
     assert_never(&mut group, 0, ABANDONED);
     clear_logs(&mut group);
     let stalled = group.member(0).connect(ListenerKind::Client);

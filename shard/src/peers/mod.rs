@@ -277,9 +277,9 @@ impl Peers {
         }
     }
 
-    /// Logs the peers that were lost or are back. `silence_us_max` gives the longest normal silence
-    /// of a peer with which heartbeats are exchanged.
-    pub fn review(&mut self, silence_us_max: impl Fn(u64) -> Option<u64>, fx: &mut Effects) {
+    /// Logs the peers that were lost or are back. Call it at each Raft tick. `quiet_ticks_max`
+    /// gives the longest normal silence of a peer with which heartbeats are exchanged.
+    pub fn review(&mut self, quiet_ticks_max: impl Fn(u64) -> Option<u64>, fx: &mut Effects) {
         for (member, peer) in &mut self.peers {
             let link = peer.link.map(|connection| &self.links[&connection]);
             let seen = Observation {
@@ -289,7 +289,7 @@ impl Peers {
                 urls: &peer.urls,
                 is_member: peer.is_member,
                 received_us: link.map(|link| link.received_us.max(link.opened_us)),
-                silence_us_max: silence_us_max(*member),
+                quiet_ticks_max: quiet_ticks_max(*member),
             };
             peer.reachability.review(&seen, fx);
         }

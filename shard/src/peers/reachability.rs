@@ -49,8 +49,8 @@ pub(super) struct Observation<'a> {
     pub is_member: bool,
     /// When the open connection last received bytes; `None` if there is no connection.
     pub received_us: Option<u64>,
-    /// The longest normal silence, if heartbeats should be passing between the two members.
-    pub silence_us_max: Option<u64>,
+    /// The longest normal silence in ticks, if heartbeats should pass between the two members.
+    pub quiet_ticks_max: Option<u64>,
 }
 
 /// What was last logged about a peer.
@@ -79,7 +79,11 @@ pub(super) struct Reachability {
     /// The driver's description of the last failed dial.
     dial_error: Option<String>,
     trouble_since_us: Option<u64>,
-    heartbeats_since_us: Option<u64>,
+    /// `Observation::received_us` at the last review.
+    received_us: Option<u64>,
+    /// The reviews in a row at which a heartbeat was expected and nothing had arrived. Counting
+    /// ticks rather than time keeps a stall of this member from being blamed on the peer.
+    quiet_ticks: u64,
     /// While the connection is silent: when it last received bytes.
     silent_since_us: Option<u64>,
     /// When a full burst of reports is allowed again.
@@ -117,16 +121,13 @@ impl Reachability {
     }
 
     fn measure_silence(&mut self, seen: &Observation<'_>) {
-        // A silence ends only when bytes arrive, even if none are expected any longer.
-        self.silent_since_us = self.silent_since_us.filter(|at| Some(*at) == seen.received_us);
-        let (Some(received_us), Some(silence_us_max)) = (seen.received_us, seen.silence_us_max)
-        else {
-            self.heartbeats_since_us = None;
-            return;
-        };
-        let since_us = *self.heartbeats_since_us.get_or_insert(seen.now_us);
-        if since_us.max(received_us) + silence_us_max <= seen.now_us {
-            self.silent_since_us = Some(received_us);
+        if std::mem::replace(&mut self.received_us, seen.received_us) != seen.received_us {
+            // A silence ends only when bytes arrive, even if none are expected any longer.
+            (self.quiet_ticks, self.silent_since_us) = (0, None);
+        }
+        self.quiet_ticks = seen.quiet_ticks_max.map_or(0, |_| self.quiet_ticks + 1);
+        if seen.quiet_ticks_max.is_some_and(|ticks_max| ticks_max < self.quiet_ticks) {
+            self.silent_since_us = seen.received_us;
         }
     }
 
@@ -158,7 +159,7 @@ impl Reachability {
             (Reported::Nothing, Some(Failure::Handshake(_))) => since_us + FIRST_HANDSHAKE_US_MAX,
             (Reported::Nothing, _) => since_us + FIRST_DIAL_US_MAX,
             // Two followers exchange nothing, so one cannot know whether the other is still stalled.
-            (Reported::Inactive { .. }, _) if is_silent && seen.silence_us_max.is_none() => return,
+            (Reported::Inactive { .. }, _) if is_silent && seen.quiet_ticks_max.is_none() => return,
             (Reported::Inactive { reminder_us }, _) => reminder_us,
         };
         if now_us < due_us || !self.take_report(now_us) {
@@ -234,7 +235,7 @@ mod tests {
                 urls: &[],
                 is_member: true,
                 received_us: is_up.then_some(now_us),
-                silence_us_max: None,
+                quiet_ticks_max: None,
             };
             peer.review(&seen, &mut fx);
         }

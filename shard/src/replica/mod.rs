@@ -258,17 +258,12 @@ impl<M: PageMap> Replica<M> {
             return;
         }
         // Less than an election timeout, after which a follower no longer expects heartbeats.
-        let silence_us_max = cx.config.raft.election_timeout_us / 5 * 4;
-        // A late tick means that this member was stalled, which says nothing about the others.
-        let was_stalled = self.consensus.next_tick_us + silence_us_max / 2 < cx.now_us;
+        let ticks_max = cx.config.raft.election_timeout_us / 5 * 4 / self.consensus.tick_us;
         let has_heartbeats = |member: u64| match cx.is_leader() {
             true => cx.raft.configuration().members().any(|id| id.0 == member),
             false => cx.leader() == Some(member),
         };
-        peers.review(
-            |member| (!was_stalled && has_heartbeats(member)).then_some(silence_us_max),
-            fx,
-        );
+        peers.review(|member| has_heartbeats(member).then_some(ticks_max), fx);
     }
 
     /// A jump in time counts as one tick.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{Line, changes};
 use crate::call::{Message, Origin, Outcome};
-use crate::effect::Effects;
+use crate::effect::{Effects, duration};
 use crate::log_limiter::LogLimiter;
 use crate::replica::auth::access::Identity;
 use crate::replica::context::Outbox;
@@ -38,7 +38,7 @@ impl Download {
     /// The last line about the download, which failed if there is an `error`.
     fn end(&self, error: Option<String>, now_us: u64) -> Line {
         let mut fields = self.fields();
-        fields.push(("took-ms", json!((now_us - self.since_us) / 1_000)));
+        fields.push(("took", duration(now_us - self.since_us)));
         let Some(error) = error else {
             return Line::info("successfully sent database snapshot to client", fields);
         };
