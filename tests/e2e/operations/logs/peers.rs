@@ -23,6 +23,7 @@ fn a_paused_peer_and_a_killed_one_are_logged_with_different_reasons() {
     cluster.member(0).kill();
     let killed = line(cluster.member(1), "connection refused");
     assert_eq!((&killed["level"], &killed["peer-id"]), (&"warn".into(), &id.into()));
+    assert!(killed["dial-error"].to_string().contains("refused"), "{killed}");
 }
 
 #[test]
