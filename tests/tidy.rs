@@ -63,6 +63,7 @@ const UNSAFE_FILES: &[&str] = &[
     "server/src/driver/pages/page_file.rs",
     "server/src/driver/pages/write_back.rs",
     "server/src/driver/uring/ring.rs",
+    "server/src/static_resolver.rs",
     "server/src/tls/aws_lc/certificate.rs",
     "server/src/tls/aws_lc/mod.rs",
     "server/src/tls/aws_lc/path.rs",

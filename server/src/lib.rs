@@ -9,12 +9,9 @@
 //!   machine. `driver` is the event loop, which performs the state machine's I/O.
 //! - `ctl` is the command-line client, `inspect` examines a member's files, and `backup` restores a
 //!   member from a backup.
-//! - `grpc_client` calls etcd's gRPC API.
+//! - `grpc_client` calls etcd's gRPC API, and `generate` writes man pages and shell completions.
 //!
-//! Invariants:
-//! - `unsafe` appears only in `driver/pages/checked_read.rs`, `driver/pages/fault_signal.rs`,
-//!   `driver/pages/page_file.rs`, `driver/pages/write_back.rs`, `driver/uring/ring.rs` and
-//!   `tls/peer_address.rs`.
+//! `tests/tidy.rs` lists the files that may use `unsafe`.
 
 pub mod backup;
 pub mod bootstrap;
@@ -24,6 +21,7 @@ pub mod ctl;
 pub mod data_directory;
 pub mod driver;
 pub mod error;
+pub mod generate;
 pub mod grpc_client;
 pub mod identity;
 pub mod inspect;
@@ -35,5 +33,7 @@ pub mod member;
 pub mod rendezvous;
 mod segment_files;
 mod shard_config;
+#[cfg(target_env = "gnu")]
+pub mod static_resolver;
 pub mod tls;
 mod wal_base;

@@ -1,5 +1,5 @@
-//! The `corestone` binary: runs a member, or one of the subcommands `ctl`, `inspect` and
-//! `snapshot`.
+//! The `corestone` binary: runs a member, or one of the subcommands `ctl`, `generate`, `inspect`
+//! and `snapshot`.
 
 use std::process::ExitCode;
 
@@ -8,12 +8,15 @@ use server::config::{self, ConfigError, Invocation, Settings};
 use server::error::StartError;
 use server::log::{LogLevel, Logger};
 use server::member::{self, ETCD_VERSION, Ended};
-use server::{backup, ctl, inspect};
+use server::{backup, ctl, generate, inspect};
 
 fn main() -> ExitCode {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    server::static_resolver::restrict_sources();
     let mut words = std::env::args_os().skip(1);
     match words.next() {
         Some(word) if word == "ctl" => return ctl::run_from(words),
+        Some(word) if word == "generate" => return generate::run_from(words),
         Some(word) if word == "inspect" => return inspect::run_from(words),
         Some(word) if word == "snapshot" => return backup::run_from(words),
         _ => {}
@@ -46,7 +49,7 @@ fn main() -> ExitCode {
 fn print_version() {
     println!("etcd Version: {ETCD_VERSION}");
     println!("corestone Version: {}", env!("CARGO_PKG_VERSION"));
-    println!("Git SHA: {}", option_env!("CORESTONE_GIT_SHA").unwrap_or("Not provided"));
+    println!("Git SHA: {}", env!("CORESTONE_GIT_SHA"));
     println!("OS/Arch: {}/{}", std::env::consts::OS, std::env::consts::ARCH);
 }
 

@@ -17,8 +17,9 @@ Usage:
   corestone ctl COMMAND         Send requests to a cluster, as etcdctl does
   corestone snapshot COMMAND    Examine a backup, restore one, or salvage one from a stopped member
   corestone inspect COMMAND     Print and verify a member's files
+  corestone generate COMMAND    Write shell completions and man pages
 
-Add --help after ctl, snapshot or inspect to list its commands.
+Add --help after ctl, snapshot, inspect or generate to list its commands.
 
 Each flag can also be set in the environment: --data-dir is ETCD_DATA_DIR. A flag overrides its
 variable. An ignored flag has no effect. A refused flag stops the member from starting, unless it

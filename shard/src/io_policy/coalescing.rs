@@ -3,7 +3,7 @@
 //!
 //! A client with hundreds of writes outstanding keeps most of them in its own queues and sends a
 //! few at a time. Each small batch costs the server a wake-up, a WAL write and a send. From the
-//! number of outstanding writes and their rate, Little's law gives the time that one write takes
+//! number of outstanding writes and their rate, the rule derives the time that one write takes
 //! for its caller. The server knows its own part of that time, and waits for a third of the rest.
 //!
 //! Invariants:
