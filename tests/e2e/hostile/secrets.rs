@@ -29,7 +29,7 @@ fn a_refused_start_shows_no_secret() {
         ("--auth-token=jwt,sign-method=HS256,priv-key=s3cr3t==", "invalid auth options"),
         ("--auth-token=jwt,sign-method=HS256,priv-key=s3cr3t", "priv-key"),
         ("--auth-token=jwt,sign-method=RS256,priv-key=flat.key", "priv-key"),
-        ("--listen-peer-urls=http://ann:s3cr3t@127.0.0.1:0", "@127.0.0.1:0"),
+        ("--listen-peer-urls=http://ann:s3cr3t@127.0.0.1:0/path", "@127.0.0.1:0"),
         ("--initial-cluster=default=http://ann:s3cr3t@127.0.0.1", "@127.0.0.1"),
         (&format!("{tls};--cert-file=flat.key;--key-file=flat.key"), "flat.key"),
         (&format!("{tls};--cert-file=flat.key;--key-file={flat_key}"), "instead of a path"),
