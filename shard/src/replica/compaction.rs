@@ -22,6 +22,7 @@ use super::write::propose::Proposals;
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::config::AutoCompaction;
 use crate::effect::{Effects, duration};
+use crate::log_limiter::LogLimiter;
 use crate::metrics::{Histogram, Metrics, Scalar};
 
 /// The interval of compaction by revision: five minutes, as in etcd.
@@ -59,6 +60,8 @@ pub(super) struct Compaction {
     /// The revision of the last automatic compaction that this member proposed, and when it did.
     proposed: Option<(i64, u64)>,
     removal: Option<Removal>,
+    /// Clients can compact at every revision.
+    log_limiter: LogLimiter,
 }
 
 /// The removal of the versions before one compact revision, as far as this process has seen it.
@@ -101,11 +104,11 @@ impl Compaction {
     ) {
         cx.needs_step = true;
         let revision = cx.engine.compact_revision();
-        if cx.stage != Stage::Starting {
-            let fields = vec![
-                ("compact-revision", json!(revision)),
-                ("current-revision", json!(cx.engine.revision())),
-            ];
+        let mut fields = vec![
+            ("compact-revision", json!(revision)),
+            ("current-revision", json!(cx.engine.revision())),
+        ];
+        if cx.stage != Stage::Starting && self.log_limiter.admit(cx.now_us, &mut fields) {
             fx.info("compacted the history; old versions are removed in the background", fields);
         }
         if let Some((_, proposed_us)) = self.proposed.take_if(|(own, _)| *own == revision) {
@@ -152,13 +155,15 @@ impl Compaction {
         let took_us = cx.now_us - removal.started_us;
         metrics.observe_work(Histogram::Compaction.into(), took_us);
         metrics.set(Scalar::LastCompaction, cx.now_us);
-        let fields = vec![
+        let mut fields = vec![
             ("compact-revision", json!(revision)),
             ("took", duration(took_us)),
             ("number-of-keys-compacted", json!(removal.removed_events)),
             ("current-db-size-in-use-bytes", json!(cx.engine.in_use_size_bytes())),
         ];
-        fx.info("finished scheduled compaction", fields);
+        if self.log_limiter.admit(cx.now_us, &mut fields) {
+            fx.info("finished scheduled compaction", fields);
+        }
     }
 
     /// Proposes the next removal step. It is preflighted, because an entry that hits a corrupt page
