@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::load::{Load, verify};
-use crate::query::{assert_same_hash, leader, member_id, retry_rpc, without};
+use crate::query::{assert_same_hash, leader, member_id, retry_rpc, wait_for_metric, without};
 use crate::{run_exclusively, three_members};
 
 const ALL: [usize; 3] = [0, 1, 2];
@@ -42,6 +42,13 @@ fn a_lagging_member_catches_up_by_snapshot_while_clients_write() {
     cluster.member(lagging).restart();
     let log = cluster.members()[lagging].log();
     assert!(log.wait_for(INSTALLED, LOG_TIMEOUT).is_some(), "it received a snapshot");
+    for timed in ["etcd_snap_db_save_total", "etcd_snap_db_fsync"] {
+        wait_for_metric(
+            &cluster.client_url(lagging),
+            &format!("{timed}_duration_seconds_count"),
+            1,
+        );
+    }
     load.wait_for_new(100);
     // Repeat, and kill the member during the snapshot transfer.
     cluster.member(lagging).kill();
