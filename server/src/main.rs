@@ -5,10 +5,12 @@ use std::process::ExitCode;
 
 use serde_json::json;
 use server::config::{self, ConfigError, Invocation, Settings};
-use server::error::StartError;
+use server::error::{DirectoryError, StartError};
 use server::log::{LogLevel, Logger};
 use server::member::{self, ETCD_VERSION, Ended};
 use server::{backup, ctl, generate, inspect};
+
+const CANNOT_START: &str = "the member cannot start";
 
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
@@ -73,7 +75,16 @@ fn run(settings: &Settings) -> i32 {
     };
     match member::run(settings, &logger) {
         Ended::Start(StartError::Config(error)) => fail(&error),
-        Ended::Start(error) => log_failure(&logger, "the member cannot start", &error.to_string()),
+        // Bitnami's entry script deletes the data directory after a fatal line, and this one holds
+        // etcd's data.
+        Ended::Start(StartError::Directory(
+            error @ (DirectoryError::Etcd { .. } | DirectoryError::EtcdWal(_)),
+        )) => {
+            logger.log(LogLevel::Error, CANNOT_START, &[("error", json!(error.to_string()))]);
+            logger.flush();
+            1
+        }
+        Ended::Start(error) => log_failure(&logger, CANNOT_START, &error.to_string()),
         // As in etcd, removal from the cluster is not a failure.
         Ended::Removed => {
             logger.flush();
@@ -96,6 +107,7 @@ fn run(settings: &Settings) -> i32 {
 
 fn log_failure(logger: &Logger, message: &str, error: &str) -> i32 {
     logger.log(LogLevel::Error, message, &[("error", json!(error))]);
+    logger.fatal("exiting after a failure", &[("error", json!(error))]);
     logger.flush();
     1
 }

@@ -4,7 +4,7 @@
 
 use tests::process::{Cluster, Member};
 
-use super::{PROGRAM, ctl, id_of, line};
+use super::{PROGRAM, TIMEOUT, ctl, id_of, line};
 
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -68,4 +68,22 @@ fn a_member_whose_url_was_given_to_a_new_member_logs_the_mismatch() {
     line(cluster.member(1), OTHER_MEMBER);
     line(cluster.member(0), "a different member responded at a peer's URL");
     assert_data_is_kept(cluster.member(0));
+}
+
+#[test]
+fn a_failed_start_is_fatal_unless_the_directory_holds_the_data_of_etcd() {
+    let mut member = Member::start(&PROGRAM, &[]);
+    member.terminate();
+    std::fs::write(member.data_directory().join("corestone.json"), "corrupt").unwrap();
+    member.spawn();
+    assert!(line(&member, FATAL)["error"].to_string().contains("identity file"));
+
+    let mut member = Member::unstarted(&PROGRAM, &[]);
+    let snap = member.data_directory().join("member/snap");
+    std::fs::create_dir_all(&snap).unwrap();
+    std::fs::write(snap.join("db"), "etcd's store").unwrap();
+    member.spawn();
+    line(&member, "belongs to etcd");
+    assert_eq!(member.log().wait_for(FATAL, TIMEOUT), None);
+    assert!(member.log().is_closed());
 }
