@@ -22,7 +22,7 @@ pub enum Discovery {
         service_name: String,
     },
     /// In the store of another cluster.
-    Service(DiscoveryService),
+    Service(Box<DiscoveryService>),
 }
 
 /// How to reach a discovery service. The `Debug` output omits the token and the credentials.
@@ -96,7 +96,7 @@ pub(super) fn check(values: &Values) -> Result<Option<Discovery>, ConfigError> {
     let duration = |flag: &str| parse_duration(values, flag).map(Duration::from_micros);
     let switch = |flag: &str| parse_switch(flag, values.text(flag));
     let path = |flag: &str| has(flag).then(|| PathBuf::from(values.text(flag)));
-    Ok(Some(Discovery::Service(DiscoveryService {
+    Ok(Some(Discovery::Service(Box::new(DiscoveryService {
         token: text("discovery-token"),
         endpoints,
         dial_timeout: duration("discovery-dial-timeout")?,
@@ -111,5 +111,5 @@ pub(super) fn check(values: &Values) -> Result<Option<Discovery>, ConfigError> {
         server_name: has("discovery-server-name").then(|| text("discovery-server-name")),
         user: text("discovery-user"),
         password: text("discovery-password"),
-    })))
+    }))))
 }
