@@ -272,16 +272,6 @@ pub enum Effect {
     Stop,
 }
 
-/// A member ID as a log field: hexadecimal, as etcd prints it.
-pub(crate) fn hex_id(id: u64) -> serde_json::Value {
-    format!("{id:x}").into()
-}
-
-/// A duration as a log field, in a form that Go's `time.ParseDuration` reads.
-pub(crate) fn duration(us: u64) -> serde_json::Value {
-    format!("{}.{:03}ms", us / 1_000, us % 1_000).into()
-}
-
 /// The effects of one step. The driver reuses the value from step to step.
 #[derive(Debug, Default)]
 pub struct Effects {

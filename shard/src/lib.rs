@@ -19,6 +19,7 @@ pub mod input;
 pub mod io_policy;
 pub mod keyspace;
 pub mod limits;
+mod log_fields;
 pub mod log_limiter;
 pub mod metrics;
 mod peers;

@@ -29,6 +29,7 @@ use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId, Input, ListenerKind};
 use crate::io_policy::{Coalescing, IoHint};
 use crate::limits::MEMORY_POLL_US;
+use crate::log_fields;
 use crate::metrics::Metrics;
 use crate::metrics::method::MethodLabels;
 use crate::peers::{HandshakeContext, Peers};
@@ -212,7 +213,7 @@ impl<M: PageMap> Shard<M> {
             (Claim::LoggedIn(login), _) => Some(&*login.name),
             (Claim::Token(_) | Claim::Anonymous | Claim::Member, _) => None,
         };
-        call.fields.extend(user.map(|user| ("user", user.into())));
+        call.fields.extend(user.map(|user| ("user", log_fields::text(user))));
         fx.warn("request stats", call.fields);
     }
 

@@ -253,7 +253,7 @@ fn a_wiped_member_exits_and_names_the_remedy() {
         }
         roll_back(&mut group, follower, &Storage::default());
         group.run_until("it ends", |group| group.member(follower).has_exited);
-        let remedy = format!("etcdctl member remove {:x}", id_of(follower));
+        let remedy = format!("corestone ctl member remove {:x}", id_of(follower));
         assert!(has_warned(&mut group, follower, &remedy));
         assert!(!group.member(follower).is_serving);
         put(&mut group, leader, b"the others go on");

@@ -261,6 +261,21 @@ fn a_backup_is_logged_when_it_begins_and_when_it_finishes_or_is_abandoned() {
     assert_never(&mut group, 0, FINISHED);
 }
 
+/// Bitnami's entry script deletes the data of a member that logs a cluster ID mismatch.
+#[test]
+fn only_the_member_that_most_others_refuse_logs_a_cluster_id_mismatch() {
+    let mut group = Group::new(3);
+    group.configs[2].cluster_id = 0xee;
+    (0..3).for_each(|slot| group.start(slot));
+    group.advance(4_000_000);
+    for slot in 0..3 {
+        let refused = lines(&mut group, slot, "a peer refused the connection");
+        let has = |text: &str| refused.iter().any(|line| line.contains(text));
+        assert!(has("the peer belongs to another cluster"), "{refused:?}");
+        assert_eq!(has("error, cluster ID mismatch"), slot == 2, "{refused:?}");
+    }
+}
+
 #[test]
 fn a_member_of_another_cluster_is_logged_once_on_each_side() {
     let mut group = Group::new(2);

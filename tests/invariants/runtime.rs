@@ -6,6 +6,7 @@ use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest};
 use shard::config::ClientOptions;
 use shard::io_policy::IoHint;
+use shard::metrics::Scalar;
 use tests::sim::clients::binary::{Outcome, SimClient};
 use tests::sim::member::{DiskOp, SimMember, Storage, config};
 
@@ -96,6 +97,7 @@ fn writes_overtake_the_long_ranges_of_a_transaction_but_compactions_wait() {
     let [ResponseOp::Range(range), ResponseOp::Put(_)] = &response.responses[..] else {
         panic!("a range and a put");
     };
+    assert_eq!(member.metric(Scalar::Puts), 24_002, "the put beside the long range is counted");
     let first = range.kvs.iter().next().expect("there are keys");
     assert_eq!((range.kvs.len(), first.value), (24_000, &[7; 640][..]));
 }

@@ -23,8 +23,9 @@ use super::peer::{Dialing, Peer, PeerIdentity, encode_peer_record};
 use super::reachability::Failure;
 use super::warnings::Refuser;
 use super::{HandshakeContext, PeerEvent, Peers};
-use crate::effect::{Effect, Effects, hex_id};
+use crate::effect::{Effect, Effects};
 use crate::input::ConnectionId;
+use crate::log_fields::hex_id;
 use crate::wal::ShardWal;
 
 /// A connection that has been silent for this long may be replaced by a new one from the same peer.
@@ -332,8 +333,7 @@ impl Peers {
         refusal: Refusal,
         fx: &mut Effects,
     ) {
-        let is_member = self.peers.get(&hello.from_member).is_some_and(|peer| peer.is_member);
-        self.log_refusal(hello.from_member, Refuser::Local { is_member }, refusal, fx);
+        self.log_refusal(hello.from_member, Refuser::Local, refusal, fx);
         let link = self.links.get_mut(&connection).expect("the link received the hello");
         link.member = None;
         if !link.is_dialed {

@@ -157,6 +157,8 @@ impl Peers {
                 peer.redial_at_us = 0;
             }
         }
+        let others = self.peers.iter().filter(|(_, peer)| peer.is_member);
+        self.warnings.set_other_members(others.map(|(member, _)| *member).collect());
     }
 
     /// Closes the connections of removed members. They get no more entries, so one that lags would

@@ -11,7 +11,8 @@
 
 use serde_json::{Value, json};
 
-use crate::effect::{Effects, LogLevel, hex_id};
+use crate::effect::{Effects, LogLevel};
+use crate::log_fields::{hex_id, text, url_list};
 
 /// A connection that is replaced within this time is no loss. Both ends may dial at once, and one
 /// of the two connections is then closed.
@@ -212,8 +213,8 @@ impl Reachability {
         let id_name = if message.starts_with("peer became") { "peer-id" } else { "remote-peer-id" };
         let mut fields =
             vec![("local-member-id", hex_id(seen.own_id)), (id_name, hex_id(seen.peer_id))];
-        fields.extend(self.name.as_ref().map(|name| ("remote-peer-name", json!(name))));
-        fields.push(("remote-peer-urls", json!(seen.urls)));
+        fields.extend(self.name.as_ref().map(|name| ("remote-peer-name", text(name))));
+        fields.push(("remote-peer-urls", url_list(seen.urls)));
         fields.extend(details);
         fx.log(level, message.to_owned(), fields);
     }

@@ -13,9 +13,10 @@ use serde_json::json;
 use super::link::Phase;
 use super::traffic::Traffic;
 use super::{HandshakeContext, NonPeerConnection, Peers};
-use crate::effect::{Effect, Effects, hex_id};
+use crate::effect::{Effect, Effects};
 use crate::input::ConnectionId;
 use crate::limits::UNSENT_BYTES_MAX;
+use crate::log_fields::hex_id;
 use crate::wal::ShardWal;
 
 impl Peers {

@@ -1,21 +1,22 @@
 //! Words and rate-limits the warnings about peer connections that are refused or misbehave.
 //!
 //! Bitnami's entry script deletes a member's data directory when the log has one of these texts of
-//! etcd: `"error":"cluster ID mismatch"`, `ignored streaming request; ID mismatch`, or `the member
-//! has been permanently removed from the cluster`.
+//! etcd: `"error":"cluster ID mismatch"`, or `the member has been permanently removed from the
+//! cluster`.
 //!
 //! Invariants:
-//! - Those texts appear only when the cluster has no place for this member's data, and never
-//!   because another member is the one at fault.
+//! - Those texts appear only when the cluster has no place for this member's data, so a cluster ID
+//!   mismatch needs the refusal of most other members.
 //! - Any host that reaches the peer port can cause only a bounded rate of lines.
 //! - A peer that keeps failing for the same reason is logged once a minute.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use net::peer::{Hello, Refusal};
 use serde_json::{Value, json};
 
-use crate::effect::{Effects, hex_id};
+use crate::effect::Effects;
+use crate::log_fields::{hex_id, text};
 use crate::log_limiter::LogLimiter;
 
 const REPEAT_US: u64 = 60_000_000;
@@ -27,10 +28,7 @@ const QUOTED_CHARS_MAX: usize = 200;
 /// Which side refused a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refuser {
-    /// This member did. `is_member` says whether the refused peer is in the configuration.
-    Local {
-        is_member: bool,
-    },
+    Local,
     Peer,
 }
 
@@ -41,11 +39,26 @@ pub(super) struct Warnings {
     limiter: LogLimiter,
     /// When each problem was last logged, by peer and explanation.
     recent: BTreeMap<(u64, &'static str), u64>,
+    /// The other members of the group.
+    others: BTreeSet<u64>,
+    /// Those that have said that they belong to another cluster, and have not connected since.
+    foreign: BTreeSet<u64>,
 }
 
 impl Warnings {
     pub fn new(is_default_keyspace: bool) -> Warnings {
-        Warnings { is_default_keyspace, limiter: LogLimiter::default(), recent: BTreeMap::new() }
+        Warnings {
+            is_default_keyspace,
+            limiter: LogLimiter::default(),
+            recent: BTreeMap::new(),
+            others: BTreeSet::new(),
+            foreign: BTreeSet::new(),
+        }
+    }
+
+    pub fn set_other_members(&mut self, others: BTreeSet<u64>) {
+        self.foreign.retain(|member| others.contains(member));
+        self.others = others;
     }
 
     /// Logs a warning. Returns false if the rate limit suppressed the line.
@@ -67,6 +80,7 @@ impl Warnings {
     /// A peer has connected, so its next problem is a new one.
     pub fn forget(&mut self, member: u64) {
         self.recent.retain(|(known, _), _| *known != member);
+        self.foreign.remove(&member);
     }
 
     /// Logs a refusal. Returns its explanation, unless it is part of normal operation.
@@ -78,12 +92,15 @@ impl Warnings {
         (refuser, refusal): (Refuser, Refusal),
         fx: &mut Effects,
     ) -> Option<&'static str> {
+        if matches!((refuser, refusal), (Refuser::Peer, Refusal::Cluster { .. })) {
+            self.foreign.extend(self.others.get(&member));
+        }
         let message = match (refuser, refusal) {
             (Refuser::Peer, Refusal::WrongMember { .. }) => {
                 "a different member responded at a peer's URL"
             }
             (Refuser::Peer, _) => "a peer refused the connection",
-            (Refuser::Local { .. }, _) => "refused a peer's connection",
+            (Refuser::Local, _) => "refused a peer's connection",
         };
         let mut fields = vec![
             ("local-member-id", hex_id(own.from_member)),
@@ -116,10 +133,10 @@ impl Warnings {
         fx: &mut Effects,
     ) -> &'static str {
         let (error, quoted) = describe_service(response);
-        let mut fields = vec![("remote-peer-id", hex_id(member)), ("url", json!(url))];
+        let mut fields = vec![("remote-peer-id", hex_id(member)), ("url", json!(url.map(text)))];
         fields.extend(quoted.map(|quoted| ("response", json!(quoted))));
         let message = "a peer URL does not lead to a corestone peer port; correct \
-                       --initial-cluster, or run `etcdctl member update`";
+                       --initial-cluster, or run `corestone ctl member update`";
         self.warn_once(now_us, (member, error), message, fields, fx);
         error
     }
@@ -146,33 +163,32 @@ impl Warnings {
     /// A refusal in words, or `None` if it is part of normal operation.
     fn explain(&self, own: &Hello, refuser: Refuser, refusal: Refusal) -> Option<&'static str> {
         use Refuser::{Local, Peer};
+        let is_outvoted = self.others.len() < 2 * self.foreign.len();
         Some(match (refuser, refusal) {
             (_, Refusal::Busy | Refusal::SelfConnection) => return None,
-            (Peer, Refusal::Cluster { .. }) if self.is_default_keyspace => "cluster ID mismatch",
+            (Peer, Refusal::Cluster { .. }) if self.is_default_keyspace && is_outvoted => {
+                "cluster ID mismatch"
+            }
+            (Peer, Refusal::Cluster { .. }) if self.is_default_keyspace => {
+                "the peer belongs to another cluster"
+            }
             (Peer, Refusal::Cluster { .. }) => {
                 "the peer lacks this keyspace, or belongs to another cluster"
             }
-            (Local { .. }, Refusal::Cluster { .. }) => "request cluster ID mismatch",
+            (Local, Refusal::Cluster { .. }) => "request cluster ID mismatch",
             (Peer, Refusal::Epoch { epoch }) if own.epoch < epoch && self.is_default_keyspace => {
                 "the peer was restarted with --force-new-cluster, so the member has been \
                  permanently removed from the cluster"
             }
             (_, Refusal::Epoch { .. }) => "--force-new-cluster has separated the two members",
             (Peer, Refusal::WrongMember { .. }) => "the peer's URL leads to another member",
-            (Local { is_member: true }, Refusal::WrongMember { .. }) => {
-                "ignored streaming request; ID mismatch"
-            }
-            (Local { .. }, Refusal::WrongMember { .. }) => {
-                "the peer expected another member at this URL"
-            }
+            (Local, Refusal::WrongMember { .. }) => "the peer expected another member at this URL",
             (Peer, Refusal::Removed) => "the member has been permanently removed from the cluster",
-            (Local { .. }, Refusal::Removed) => {
-                "rejected stream from remote peer because it was removed"
-            }
+            (Local, Refusal::Removed) => "rejected stream from remote peer because it was removed",
             (Peer, Refusal::DataDirectory | Refusal::Incarnation { .. }) => {
                 "the peer knows this member with another data directory, or a newer copy of it"
             }
-            (Local { .. }, Refusal::DataDirectory | Refusal::Incarnation { .. }) => {
+            (Local, Refusal::DataDirectory | Refusal::Incarnation { .. }) => {
                 "the peer's data directory is not the one that it last ran with"
             }
             (_, Refusal::Version { .. }) => "the releases of the two members are incompatible",

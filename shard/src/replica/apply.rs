@@ -191,7 +191,7 @@ impl<M: PageMap> Replica<M> {
         if outcome.auth_changed {
             self.auth.on_rules_changed(&mut self.cx, &outcome.response);
         }
-        self.record_entry(&outcome.response, metrics, fx);
+        self.record_entry(&outcome, metrics, fx);
         self.writes.quota.on_applied(takes_space(&outcome.response));
         if outcome.members_changed && is_done(&outcome.response) {
             self.membership.reload(&mut self.cx);
@@ -297,18 +297,19 @@ impl<M: PageMap> Replica<M> {
 
     /// Counts and times an applied entry.
     #[inline]
-    fn record_entry(&mut self, response: &Response, metrics: &mut Metrics, fx: &mut Effects) {
+    fn record_entry(&mut self, outcome: &EntryOutcome, metrics: &mut Metrics, fx: &mut Effects) {
         let cx = &mut self.cx;
         let Some((operation, started_us)) = cx.counters.applying else { return };
         if operation == Operation::CompactStep {
             return self.compaction.on_step_applied(cx, metrics, fx);
         }
         let mut is_success = true;
-        match response {
+        match &outcome.response {
             Response::Put(_) => metrics.add(Scalar::Puts, 1),
             Response::DeleteRange(_) => metrics.add(Scalar::Deletes, 1),
             Response::Txn(txn) => {
                 metrics.add(Scalar::Txns, 1);
+                let txn = outcome.open.as_ref().map_or(txn, |open| open.partial_response());
                 count_operations(txn, metrics);
             }
             Response::Compact { .. } => self.compaction.on_compacted(cx, metrics, fx),

@@ -21,7 +21,8 @@ use super::repair::pages::Need;
 use super::write::propose::Proposals;
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::config::AutoCompaction;
-use crate::effect::{Effects, duration};
+use crate::effect::Effects;
+use crate::log_fields::duration;
 use crate::log_limiter::LogLimiter;
 use crate::metrics::{Histogram, Metrics, Scalar};
 

@@ -17,7 +17,8 @@ use raft::{DiskHealth, LocalHealth, RaftNode};
 use serde_json::json;
 
 use crate::config::Config;
-use crate::effect::{Effects, hex_id};
+use crate::effect::Effects;
+use crate::log_fields::hex_id;
 use crate::wal::ShardWal;
 
 /// The disk is stuck if an unsynced write is older than both the election timeout and this many

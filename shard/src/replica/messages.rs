@@ -15,7 +15,8 @@ use serde_json::json;
 use super::context::Context;
 use super::repair::rollback::Rollback;
 use super::snapshot::send::Sender;
-use crate::effect::{Effect, Effects, hex_id};
+use crate::effect::{Effect, Effects};
+use crate::log_fields::hex_id;
 use crate::peers::Peers;
 
 /// The messages that wait for the disk.
@@ -134,8 +135,9 @@ pub(super) fn on_directory_mismatch<M: PageMap>(
         let own = cx.config.member_id;
         let reason = format!(
             "member {member:x} knows member {own:x} with another data directory: this one was \
-             emptied or replaced. Put the original directory back, or run `etcdctl member remove \
-             {own:x}` and `etcdctl member add`, then start this member on an empty directory with \
+             emptied or replaced. Put the original directory back, or run `corestone ctl member \
+             remove {own:x}` and `corestone ctl member add`, then start this member on an empty \
+             directory with \
              --initial-cluster-state=existing"
         );
         fx.push(Effect::Fail { reason });

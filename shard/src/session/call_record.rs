@@ -156,7 +156,9 @@ impl CallRecord {
             ("range_end", &rest[..range_end_bytes], self.range_end_bytes),
         ] {
             if 0 < size_bytes {
-                let (shown, more) = (kept.escape_ascii(), ellipsis(kept, size_bytes));
+                // The logger would take what precedes an `@` for a password, and hide it.
+                let shown = kept.escape_ascii().to_string().replace('@', r"\x40");
+                let more = ellipsis(kept, size_bytes);
                 write!(text, " {name}:\"{shown}\"{more}").expect("writing to a String cannot fail");
             }
         }
@@ -191,8 +193,8 @@ mod tests {
     #[test]
     fn keys_are_escaped_and_truncated() {
         let mut record = record();
-        record.on_keys(b"a\"\n\x1b\xff", b"\0");
-        assert_eq!(record.content(), r#"key:"a\"\n\x1b\xff" range_end:"\x00""#);
+        record.on_keys(b"a\"\n\x1b\xff@", b"\0");
+        assert_eq!(record.content(), r#"key:"a\"\n\x1b\xff\x40" range_end:"\x00""#);
         let long = "k".repeat(KEPT_BYTES_MAX - 2);
         record.on_keys(long.as_bytes(), b"end");
         assert_eq!(record.content(), format!(r#"key:"{long}" range_end:"en"..."#));

@@ -360,7 +360,8 @@ impl SessionLayer {
             match &mut session.codec {
                 Codec::Grpc(grpc) => grpc.tick(connection, &mut self.context),
                 Codec::Http(http) => http.tick(connection, &mut self.context),
-                Codec::Binary(_) | Codec::Unknown(_) | Codec::Refused(_) => {}
+                Codec::Binary(binary) => binary.tick(),
+                Codec::Unknown(_) | Codec::Refused(_) => {}
             }
             let is_silent = match &session.codec {
                 Codec::Unknown(_) => true,

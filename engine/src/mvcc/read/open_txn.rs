@@ -35,6 +35,11 @@ impl OpenTxn {
         OpenTxn { size: response.size(), response, ranges, read: VecDeque::new() }
     }
 
+    /// The response so far. The ranges that were left open are empty in it.
+    pub fn partial_response(&self) -> &TxnResponse {
+        &self.response
+    }
+
     /// The rows that are held for the response.
     pub fn gathered_size(&self) -> ResponseSize {
         self.ranges.front().map_or(self.size, |(_, range)| self.size + range.gathered_size())

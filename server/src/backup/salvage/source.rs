@@ -107,7 +107,7 @@ fn share_lock(data: &Path) -> Result<Option<File>, SnapshotError> {
     match flock(&lock, FlockOperation::NonBlockingLockShared) {
         Ok(()) => Ok(Some(lock)),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(SnapshotError::Usage(format!(
-            "a member is running in {}; stop it first, or use `etcdctl snapshot save`",
+            "a member is running in {}; stop it first, or use `corestone ctl snapshot save`",
             data.display()
         ))),
         Err(error) => Err(failed(error.into())),

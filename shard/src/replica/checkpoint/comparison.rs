@@ -23,7 +23,8 @@ use net::peer::PeerMessage;
 use raft::{EntryId, Index, ReplicaId, Term};
 use serde_json::json;
 
-use crate::effect::{Effect, Effects, hex_id};
+use crate::effect::{Effect, Effects};
+use crate::log_fields::hex_id;
 use crate::peers::Peers;
 use crate::replica::context::{Context, Stage};
 use crate::replica::write::propose::Proposals;
@@ -253,7 +254,7 @@ impl Comparison {
 
     fn on_no_majority<M: PageMap>(&mut self, cx: &Context<M>, dispute: Dispute, fx: &mut Effects) {
         let remedy = "no store has a majority: start the voters that are down, or replace the members \
-                      whose data is wrong; then run `etcdctl alarm disarm`";
+                      whose data is wrong; then run `corestone ctl alarm disarm`";
         log_difference(dispute.index, &[0], remedy, fx);
         if cx.config.storage.has_initial_corrupt_check
             && cx.stage == Stage::Starting

@@ -13,7 +13,8 @@ use engine::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber};
 use serde_json::json;
 
 use super::holes::Holes;
-use crate::effect::{Effect, Effects, duration};
+use crate::effect::{Effect, Effects};
+use crate::log_fields::duration;
 use crate::log_limiter::LogLimiter;
 use crate::metrics::Histogram;
 use crate::replica::context::Context;

@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::{Line, changes};
+use super::Line;
 use crate::call::{Message, Origin, Outcome};
-use crate::effect::{Effects, duration};
+use crate::effect::Effects;
+use crate::log_fields::{duration, text};
 use crate::log_limiter::LogLimiter;
 use crate::replica::auth::access::Identity;
 use crate::replica::context::Outbox;
@@ -63,7 +64,7 @@ impl Backups {
     #[cold]
     pub fn on_requested(&mut self, origin: Origin, identity: &Identity, now_us: u64) {
         let user = match identity {
-            Identity::User(name, _) => Some(changes::text(&**name)),
+            Identity::User(name, _) => Some(text(&**name)),
             Identity::Member | Identity::Anonymous => None,
         };
         let begun = Download {

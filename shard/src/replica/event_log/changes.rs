@@ -10,17 +10,7 @@ use serde_json::{Value, json};
 
 use super::Line;
 use crate::config::Config;
-use crate::effect::hex_id;
-
-const TEXT_BYTES_MAX: usize = 256;
-
-/// A client's name or key as a field.
-pub(super) fn text(bytes: impl AsRef<[u8]>) -> Value {
-    match bytes.as_ref().split_at_checked(TEXT_BYTES_MAX) {
-        Some((head, [_, ..])) => json!(format!("{}...", String::from_utf8_lossy(head))),
-        _ => json!(String::from_utf8_lossy(bytes.as_ref())),
-    }
-}
+use crate::log_fields::{hex_id, text, url_list};
 
 /// The line for an accepted change. A login has none.
 pub(super) fn of_auth(change: &AuthChange<'_>) -> Option<Line> {
@@ -67,7 +57,8 @@ pub(super) fn of_auth(change: &AuthChange<'_>) -> Option<Line> {
 /// A member as an element of a list of members.
 pub(super) fn member_summary(member: &Member) -> Value {
     let Member { id, name, peer_urls, is_learner, .. } = member;
-    json!({ "id": hex_id(*id), "name": name, "peer-urls": peer_urls, "is-learner": is_learner })
+    let (name, urls) = (text(name), url_list(peer_urls));
+    json!({ "id": hex_id(*id), "name": name, "peer-urls": urls, "is-learner": is_learner })
 }
 
 /// One line for each difference between two member lists.
@@ -77,10 +68,10 @@ pub(super) fn of_members(config: &Config, before: &[Member], after: &[Member]) -
             ("cluster-id", hex_id(config.cluster_id)),
             ("local-member-id", hex_id(config.member_id)),
             (id, hex_id(member.id)),
-            (urls, json!(member.peer_urls)),
+            (urls, url_list(&member.peer_urls)),
             (is_learner, json!(member.is_learner)),
         ];
-        fields.extend((!member.name.is_empty()).then(|| ("name", json!(member.name))));
+        fields.extend((!member.name.is_empty()).then(|| ("name", text(&member.name))));
         Line::info(message, fields)
     };
     let mut lines = Vec::new();
@@ -110,7 +101,7 @@ pub(super) fn of_members(config: &Config, before: &[Member], after: &[Member]) -
                 "updated-remote-peer-is-learner",
             ];
             let mut updated = line("updated member", names, new);
-            updated.fields.push(("previous-peer-urls", json!(old.peer_urls)));
+            updated.fields.push(("previous-peer-urls", url_list(&old.peer_urls)));
             lines.push(updated);
         }
     }
@@ -138,10 +129,10 @@ pub(super) fn raised_alarm_fields(alarm: (u64, AlarmType)) -> Vec<(&'static str,
     let remedy = match alarm.1 {
         AlarmType::NoSpace => {
             "delete keys and compact, raise --quota-backend-bytes, or free disk space; then run \
-             `etcdctl alarm disarm`"
+             `corestone ctl alarm disarm`"
         }
         AlarmType::Corrupt => {
-            "replace the member whose store is corrupt, then run `etcdctl alarm disarm`"
+            "replace the member whose store is corrupt, then run `corestone ctl alarm disarm`"
         }
     };
     [alarm_fields(alarm), vec![("remedy", json!(remedy))]].concat()

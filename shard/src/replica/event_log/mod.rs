@@ -21,7 +21,8 @@ use engine::page::map::PageMap;
 use serde_json::{Value, json};
 
 use super::context::Context;
-use crate::effect::{Effects, LogLevel, hex_id};
+use crate::effect::{Effects, LogLevel};
+use crate::log_fields::{hex_id, text};
 use crate::log_limiter::LogLimiter;
 
 /// The limit on lines about changes. It is high because they serve as an audit trail, and a script
@@ -163,7 +164,7 @@ impl EventLog {
         let (index, term) = (cx.engine.applied_index(), cx.engine.applied_term());
         let is_replayed = index <= self.recovered.0 && term <= self.recovered.1;
         for mut line in lines {
-            line.fields.extend(user.map(|user| ("requested-by", changes::text(user))));
+            line.fields.extend(user.map(|user| ("requested-by", text(user))));
             line.fields.push(("index", json!(index)));
             if is_replayed {
                 line.fields.push(("replayed", json!(true)));

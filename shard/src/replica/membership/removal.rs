@@ -13,7 +13,8 @@
 
 use engine::page::map::PageMap;
 
-use crate::effect::{Effects, hex_id};
+use crate::effect::Effects;
+use crate::log_fields::hex_id;
 use crate::peers::Peers;
 use crate::replica::context::{Context, Stage};
 use crate::wal::ShardWal;

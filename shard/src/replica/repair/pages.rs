@@ -24,7 +24,8 @@ use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use serde_json::json;
 
 use crate::call::Unavailable;
-use crate::effect::{Effect, Effects, hex_id};
+use crate::effect::{Effect, Effects};
+use crate::log_fields::hex_id;
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::Peers;
 use crate::replica::context::Context;

@@ -26,8 +26,9 @@ use raft::{Body, Configuration, Index, Message, ReplicaId, Role, Snapshot, Term}
 use serde_json::json;
 
 use super::staging::Staging;
-use crate::effect::{Effect, Effects, hex_id};
+use crate::effect::{Effect, Effects};
 use crate::input::ConnectionId;
+use crate::log_fields::hex_id;
 use crate::peers::Peers;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::context::Context;

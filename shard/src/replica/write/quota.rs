@@ -51,7 +51,7 @@ impl Quota {
         self.is_disk_full = is_low;
         if is_low {
             let message = "the disk is full and the member is using its space reserve; free some \
-                           space, then run `etcdctl alarm disarm`";
+                           space, then run `corestone ctl alarm disarm`";
             fx.warn(message, Vec::new());
         } else {
             fx.info("the disk has free space again; the space reserve is restored", Vec::new());

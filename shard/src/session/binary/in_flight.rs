@@ -15,9 +15,6 @@ use net::etcd::method::Method;
 use crate::input::ConnectionId;
 use crate::session::call_record::{Api, CallRecord};
 
-/// An empty queue keeps at most this capacity.
-const IDLE_CAPACITY_MAX: usize = 1_024;
-
 /// The requests in progress on one connection, by ID.
 #[derive(Default)]
 pub(super) struct InFlight {
@@ -53,9 +50,11 @@ impl InFlight {
             self.records.retain(|(_, record)| record.is_some());
             self.gaps = 0;
         }
-        if self.records.is_empty() {
-            self.records.shrink_to(IDLE_CAPACITY_MAX);
-        }
+    }
+
+    /// Frees the memory that a burst of requests has left, so that idle connections hold none.
+    pub fn shrink(&mut self) {
+        self.records.shrink_to(2 * self.records.len());
     }
 
     /// The requests that have not ended.
@@ -137,6 +136,7 @@ mod tests {
         }
         assert_eq!(in_flight.iter().count(), 1);
         assert_eq!(end(&mut in_flight, 1), Some(1));
-        assert!(in_flight.records.is_empty());
+        in_flight.shrink();
+        assert_eq!(in_flight.records.capacity(), 0);
     }
 }

@@ -151,6 +151,10 @@ impl BinarySession {
         self.session.outbox().go_away(&status::STOPPED);
     }
 
+    pub fn tick(&mut self) {
+        self.in_flight.shrink();
+    }
+
     pub fn on_closed(&mut self, connection: ConnectionId, context: &mut Context) {
         for id in self.watches.keys() {
             context.metrics.subtract(Scalar::WatchStreams, 1);

@@ -60,12 +60,13 @@ fn only_the_member_that_dials_another_cluster_logs_the_mismatch() {
 }
 
 #[test]
-fn a_member_whose_url_was_given_to_a_new_member_logs_the_mismatch() {
+fn a_member_whose_url_was_given_to_a_new_member_keeps_its_data() {
     let mut cluster = Cluster::start(&PROGRAM, 2, &["--strict-reconfig-check=false"]);
     // The same port under another name, since the member list refuses a duplicate URL.
     let url = cluster.member(1).peer_url().replace("127.0.0.1", "localhost");
     ctl(cluster.member(0), &["member", "add", "new", "--learner", "--peer-urls", &url]);
-    line(cluster.member(1), OTHER_MEMBER);
+    line(cluster.member(1), "the peer expected another member at this URL");
+    assert_data_is_kept(cluster.member(1));
     line(cluster.member(0), "a different member responded at a peer's URL");
     assert_data_is_kept(cluster.member(0));
 }
