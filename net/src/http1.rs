@@ -279,7 +279,7 @@ impl Http1 {
         self.finish_request();
     }
 
-    /// Starts a response of unknown size. [`Http1::send_chunk`] sends its body.
+    /// Starts a response of unknown size. [`Http1::send_piece`] sends its body.
     pub fn begin_chunks(&mut self, status: u16, content_type: &str) {
         if self.is_upgraded {
             return;
@@ -292,11 +292,6 @@ impl Http1 {
         self.head.keep_alive &= !self.head.is_http_1_0;
         self.write_head(status, content_type, Framing::Chunked);
         self.stage = Stage::Responding;
-    }
-
-    /// Sends part of the body as one chunk or WebSocket message. An empty chunk is ignored.
-    pub fn send_chunk(&mut self, bytes: &[u8]) {
-        self.send_piece(bytes, true);
     }
 
     /// Starts a chunk that the following calls of [`Http1::send_piece`] must fill exactly.

@@ -158,8 +158,8 @@ fn chunked_responses() {
     server.feed(b"POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}");
     assert_eq!(server.next_request().unwrap().body, b"{}");
     server.begin_chunks(200, "application/json");
-    server.send_chunk(b"{\"a\":1}\n");
-    server.send_chunk(b"");
+    server.send_piece(b"{\"a\":1}\n", true);
+    server.send_piece(b"", true);
     server.end_chunks();
     let output = String::from_utf8(std::mem::take(server.output())).unwrap();
     assert!(output.contains("Transfer-Encoding: chunked\r\n"));

@@ -37,13 +37,18 @@ fn serve(bytes: &[u8], pattern: u8, mode: u8) -> Vec<String> {
                 server.respond(200, "text/plain", &body);
             } else {
                 server.begin_chunks(200, "text/plain");
-                server.send_chunk(&body);
+                let (head, tail) = body.split_at(body.len() / 2);
+                server.begin_chunk(body.len());
+                server.send_piece(head, false);
+                server.send_piece(tail, true);
                 server.end_chunks();
             }
         }
         while let Some(message) = server.next_message() {
             assert!(message.len() <= BODY_LIMIT);
-            server.send_chunk(&message);
+            let (head, tail) = message.split_at(message.len() / 2);
+            server.send_piece(head, false);
+            server.send_piece(tail, true);
             parsed.push(message.escape_ascii().to_string());
         }
         server.output().clear();
