@@ -1,6 +1,8 @@
 //! The `corestone` binary: runs a member, or one of the subcommands `ctl`, `generate`, `inspect`
 //! and `snapshot`.
 
+use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
 use serde_json::json;
@@ -15,7 +17,7 @@ const CANNOT_START: &str = "the member cannot start";
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     server::static_resolver::restrict_sources();
-    let mut words = std::env::args_os().skip(1);
+    let mut words = words_after_program();
     match words.next() {
         Some(word) if word == "ctl" => return ctl::run_from(words),
         Some(word) if word == "generate" => return generate::run_from(words),
@@ -24,7 +26,7 @@ fn main() -> ExitCode {
         _ => {}
     }
     let arguments: Vec<String> =
-        std::env::args_os().skip(1).map(|text| text.to_string_lossy().into_owned()).collect();
+        words_after_program().map(|text| text.to_string_lossy().into_owned()).collect();
     let environment: Vec<(String, String)> = std::env::vars_os()
         .map(|(key, value)| {
             (key.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
@@ -45,6 +47,18 @@ fn main() -> ExitCode {
         Ok(settings) => std::process::exit(run(&settings)),
         Err(error) => fail(&error),
     }
+}
+
+/// The command line without the program's name. Commands that were written for etcd's image begin
+/// with that name, which follows the entry point of corestone's image, so it may appear twice.
+fn words_after_program() -> impl Iterator<Item = OsString> {
+    let mut words = std::env::args_os().skip(1).peekable();
+    let is_program = |word: &OsString| {
+        let name = Path::new(word).file_name().unwrap_or_default();
+        !word.as_encoded_bytes().starts_with(b"-") && (name == "etcd" || name == "corestone")
+    };
+    words.next_if(is_program);
+    words
 }
 
 /// Prints the versions. The first line has an etcd version, because tools parse it.

@@ -8,13 +8,16 @@ CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-$repository/target}")
 work=$(mktemp -d)
 chmod 755 "$work"
 pids=()
+# A mount point below $work, if the test has one.
+mounted=
 trap finish EXIT
 cd "$work" || exit
 
 finish() {
     local status=$?
     stop_all
-    [ $status = 0 ] || tail -n 20 "$work"/*.log >&2 || true
+    [ "$status" = 0 ] || tail -n 20 "$work"/*.log >&2 || true
+    [ -z "$mounted" ] || umount --lazy "$work/$mounted"
     rm -rf "$work"
 }
 

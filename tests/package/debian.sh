@@ -15,7 +15,7 @@ for directory in etc usr var; do
 done
 # This hides the host's systemd from the package's scripts.
 mount -t tmpfs none /run
-trap 'umount --lazy layers; finish' EXIT
+mounted=layers
 # Minimal systems configure dpkg to leave out man pages.
 install_package() { dpkg --path-include='*' --install "$1" >>dpkg.log; }
 

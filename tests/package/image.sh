@@ -11,7 +11,7 @@ user=$(sed -n 's/^USER //p' "$repository/Dockerfile")
 mkdir pods
 mount -t tmpfs none pods
 mount -t tmpfs none /run
-trap 'umount --lazy pods; finish' EXIT
+mounted=pods
 ip link add bridge0 type bridge
 ip link set bridge0 up
 
@@ -60,6 +60,7 @@ start_pod defaults "$user"
 await_ready defaults.log "${pids[0]}"
 expect OK run_in_pod defaults "$user" corestone ctl put greeting hello
 expect "etcd Version" run_in_pod defaults "$user" etcd --version
+expect "etcd Version" run_in_pod defaults "$user" corestone /usr/local/bin/etcd --version
 stop_all
 
 for number in 0 1 2; do

@@ -2,15 +2,11 @@
 # Tests what users install: the Debian package, the tarball, the container image's files with the
 # Kubernetes examples, and the packaged crates. The arguments go to tuning/release.sh.
 #
-# It needs root and Debian's tools. Each part runs in network, mount and process namespaces of its
+# Running them needs root and Debian's tools. Each part runs in network, mount and process namespaces of its
 # own, so the host's ports, users and packages are not affected.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 
-if ! command -v dpkg-deb >/dev/null || ! unshare --net --mount true 2>/dev/null; then
-    echo "skipped: the package tests need root and dpkg"
-    exit
-fi
 # shellcheck source=tests/package/common.sh
 source "$here/common.sh"
 
@@ -23,12 +19,16 @@ isolated() {
 (cd dist && sha256sum --check --quiet SHA256SUMS)
 tar -x -f dist/*.tar.gz --strip-components 1 --one-top-level=tarball
 expect "Git SHA: $(git -C "$repository" rev-parse HEAD | cut -c 1-12)" tarball/bin/corestone --version
+tarball/bin/corestone generate completion bash | bash -n
+"$here/client/build.sh" "$work/client"
+
+if ! command -v dpkg-deb >/dev/null || ! unshare --net --mount true 2>/dev/null; then
+    echo "skipped: the packages were built, but running them needs root and dpkg"
+    exit
+fi
 isolated "$here/debian.sh" "$work"/dist/*.deb
 
 "$repository/tuning/container/rootfs.sh" "$work/rootfs" "$@"
 isolated "$here/image.sh" "$work/rootfs"
-
-"$here/client/build.sh" "$work/client"
-tarball/bin/corestone generate completion bash | bash -n
 isolated "$here/client/run.sh" "$work/tarball/bin/corestone" "$work/client"
 echo "the packages work"
