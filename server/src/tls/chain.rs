@@ -1,8 +1,8 @@
 //! Verifies the certificate chain that the other end of a connection presents.
 //!
 //! AWS-LC builds and verifies the path. This module adds the rules in which Go's `crypto/x509`,
-//! which etcd uses, differs: extended key usage, weak signatures, and how path length is counted.
-//! It also refuses RSA keys under 2048 bits, which Go accepts.
+//! which etcd uses, differs: extended key usage, weak signatures, elliptic curves, and how path
+//! length is counted. It also refuses RSA keys under 2048 bits, which Go accepts.
 //!
 //! Invariants:
 //! - A chain is accepted only if AWS-LC has verified a path to a trusted certificate.
@@ -104,6 +104,11 @@ impl Rules {
     fn check<'a>(&self, path: &[&'a Certificate]) -> Result<(), Failure<'a>> {
         for (depth, &at) in path.iter().enumerate() {
             check_key_size(at).map_err(|reason| (at, BAD_CERTIFICATE, reason))?;
+            if at.has_other_curve {
+                let reason = "its key is on an unsupported elliptic curve; reissue it with P-256, \
+                              P-384 or P-521";
+                return Err((at, BAD_CERTIFICATE, reason.to_owned()));
+            }
             // The trusted certificate's own signature proves nothing, so it may be weak.
             if depth + 1 < path.len() && !self.allows_signature_of(at) {
                 let reason = "it is signed with an insecure or unsupported algorithm, such as \

@@ -173,6 +173,19 @@ fn the_search_for_an_issuer_is_bounded() {
 }
 
 #[test]
+fn an_ipv4_mapped_name_does_not_match_the_ipv4_address() {
+    let is_valid = |name: &str| {
+        let [der] = chain([CertificateParams::new(vec![name.to_owned()]).unwrap()]);
+        let certificate = Certificate::parse(&der, Origin::Presented).unwrap();
+        let claim = crate::tls::peer_address::AddressClaim::new([10, 0, 0, 1].into(), &der);
+        let as_server = crate::tls::hostname::is_valid_for(&certificate, "10.0.0.1");
+        (as_server, claim.unwrap().matches_without_dns())
+    };
+    assert_eq!(is_valid("10.0.0.1"), (true, Some(true)));
+    assert_eq!(is_valid("::ffff:10.0.0.1"), (false, Some(false)));
+}
+
+#[test]
 fn the_last_common_name_is_used() {
     let named = |names: &[(DnType, &str)]| {
         let mut params = CertificateParams::default();

@@ -55,12 +55,15 @@ pub struct Certificate {
     pub not_after_s: i64,
     /// The DNS names among the subject alternative names.
     pub names: Vec<String>,
-    /// The IP addresses among them.
+    /// The IP addresses among them. An IPv4-mapped address stays an IPv6 address, because name
+    /// constraints for IPv4 do not apply to it.
     pub addresses: Vec<IpAddr>,
     /// The DER `SubjectPublicKeyInfo`.
     pub public_key: Vec<u8>,
     /// The size of the key, if it is an RSA key.
     pub rsa_bits: Option<usize>,
+    /// Whether the key is an EC key on a curve other than P-224, P-256, P-384 and P-521.
+    pub has_other_curve: bool,
     /// The DER `AlgorithmIdentifier` of the issuer's signature.
     pub signature_algorithm: Vec<u8>,
     /// How many intermediate CAs may follow this one.
@@ -108,6 +111,7 @@ impl Certificate {
                 addresses,
                 public_key: written(|out| sys::i2d_X509_PUBKEY(key_info, out))?,
                 rsa_bits: is_rsa.then(|| sys::EVP_PKEY_bits(key) as usize),
+                has_other_curve: !key.is_null() && has_other_curve(key),
                 signature_algorithm: written(|out| sys::i2d_X509_ALGOR(algorithm, out))?,
                 intermediates_max: sys::X509_get_pathlen(x509).try_into().ok(),
                 has_critical_netscape_type: find(x509, sys::NID_netscape_cert_type).is_some(),
@@ -187,6 +191,20 @@ unsafe fn find(x509: *const sys::X509, nid: c_int) -> Option<(c_int, bool)> {
     }
 }
 
+/// # Safety
+/// `key` is valid.
+unsafe fn has_other_curve(key: *const sys::EVP_PKEY) -> bool {
+    let nist =
+        [sys::NID_secp224r1, sys::NID_X9_62_prime256v1, sys::NID_secp384r1, sys::NID_secp521r1];
+    // SAFETY: a parsed key of the type EC has an `EC_KEY`, and that has a group.
+    unsafe {
+        sys::EVP_PKEY_id(key) == sys::EVP_PKEY_EC && {
+            let group = sys::EC_KEY_get0_group(sys::EVP_PKEY_get0_EC_KEY(key));
+            !nist.contains(&sys::EC_GROUP_get_curve_name(group))
+        }
+    }
+}
+
 /// The DNS names and IP addresses, or `None` if one is malformed.
 ///
 /// # Safety
@@ -207,7 +225,7 @@ unsafe fn alternative_names(x509: *const sys::X509) -> Option<(Vec<String>, Vec<
                 let bytes = string_bytes(value.cast());
                 let v4 = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
                 let any = v4.or(<[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from));
-                addresses.push(any.ok()?.to_canonical());
+                addresses.push(any.ok()?);
             }
         }
     }

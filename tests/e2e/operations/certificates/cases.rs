@@ -2,7 +2,7 @@
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 
-use super::openssl::{ED25519, Openssl, P384, P521, RSA, Recipe, WEAK_RSA};
+use super::openssl::{ED25519, Openssl, P224, P384, P521, RSA, Recipe, SECP256K1, WEAK_RSA};
 
 /// What becomes of a certificate. A refusal carries part of corestone's reason.
 #[derive(Clone, Copy, Debug)]
@@ -98,7 +98,6 @@ impl Cases {
                 ),
                 Accepted,
             ),
-            ("mapped-address", with("subjectAltName=IP:::ffff:127.0.0.1"), Accepted),
             ("no-subject", leaf("").subject("/"), Accepted),
             (
                 "unicode-subject",
@@ -208,6 +207,8 @@ impl Cases {
             ("via-leaf", "ca", with("basicConstraints=CA:FALSE"), NOT_CA),
             ("via-crl-signer", "ca", ca("keyUsage=cRLSign"), NOT_CA),
             ("via-sha-1", "ca", ca("").options("-sha1"), Refused("such as SHA-1")),
+            ("via-p-224", "ca", ca("").key(P224), Accepted),
+            ("via-secp256k1", "ca", ca("").key(SECP256K1), Refused("elliptic curve")),
             (
                 "via-mail-ca",
                 "ca",

@@ -22,9 +22,11 @@ pub struct Recipe {
     pub options: &'static str,
 }
 
+pub const P224: &str = "-algorithm EC -pkeyopt ec_paramgen_curve:P-224";
 pub const P256: &str = "-algorithm EC -pkeyopt ec_paramgen_curve:P-256";
 pub const P384: &str = "-algorithm EC -pkeyopt ec_paramgen_curve:P-384";
 pub const P521: &str = "-algorithm EC -pkeyopt ec_paramgen_curve:P-521";
+pub const SECP256K1: &str = "-algorithm EC -pkeyopt ec_paramgen_curve:secp256k1";
 pub const RSA: &str = "-algorithm RSA -pkeyopt rsa_keygen_bits:2048";
 pub const WEAK_RSA: &str = "-algorithm RSA -pkeyopt rsa_keygen_bits:1024";
 pub const ED25519: &str = "-algorithm ED25519";
