@@ -25,8 +25,9 @@ impl PartFile {
     /// leftover of a killed one is in the way.
     pub(crate) fn create(destination: &Path) -> io::Result<PartFile> {
         let destination = std::path::absolute(destination)?;
-        // Renaming would replace a device or a pipe instead of writing to it.
-        if destination.metadata().is_ok_and(|existing| !existing.is_file()) {
+        // Renaming would replace a device, a pipe or a symbolic link such as /dev/stdout, instead
+        // of writing to it.
+        if destination.symlink_metadata().is_ok_and(|existing| !existing.is_file()) {
             return Err(io::Error::other("it is not a regular file"));
         }
         let mut path = destination.as_os_str().to_owned();
@@ -56,5 +57,25 @@ impl Drop for PartFile {
     fn drop(&mut self) {
         // After a commit, nothing has this name. Otherwise, the caller reports its own error.
         let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_regular_file_is_replaced_and_a_symbolic_link_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let (file, link) = (folder.path().join("file"), folder.path().join("link"));
+        std::os::unix::fs::symlink(&file, &link).unwrap();
+        let refusal = || PartFile::create(&link).unwrap_err().to_string();
+        assert_eq!(refusal(), "it is not a regular file");
+        std::fs::write(&file, "old").unwrap();
+        assert_eq!(refusal(), "it is not a regular file");
+        let mut part = PartFile::create(&file).unwrap();
+        part.write_all(b"new").unwrap();
+        part.commit().unwrap();
+        assert_eq!(std::fs::read(&link).unwrap(), b"new");
     }
 }
