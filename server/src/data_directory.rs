@@ -83,7 +83,7 @@ impl DataDirectory {
                 let keyspaces = std::iter::once(DEFAULT_KEYSPACE).chain(keyspaces);
                 wal_base::check_logs(wal_base, path, keyspaces)?;
                 if !path.join(FIRST_START_NAME).exists() {
-                    wal_base::check_log(wal_base, DEFAULT_KEYSPACE)?;
+                    check_default_log(path, wal_base)?;
                 }
                 let wal_lock = wal_base::take(wal_base, path, identity.birth_id)?;
                 (identity, wal_lock)
@@ -174,6 +174,16 @@ impl DataDirectory {
     /// The path of the data directory.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+}
+
+/// Refuses an existing member whose default keyspace has no WAL.
+fn check_default_log(path: &Path, wal_base: &Path) -> Result<(), DirectoryError> {
+    match wal_base::check_log(wal_base, DEFAULT_KEYSPACE) {
+        Err(DirectoryError::WalMissing(log)) if !contents::may_have_served(path) => {
+            Err(DirectoryError::OnlyIdentity { log, identity: path.join(IDENTITY_NAME) })
+        }
+        result => result,
     }
 }
 
@@ -435,7 +445,18 @@ mod tests {
         first.unwrap().commit_new_identity().unwrap();
         assert!(!open(base.path()).unwrap().is_new);
         std::fs::remove_dir_all(base.path().join("wal-0")).unwrap();
-        assert!(matches!(open(base.path()), Err(DirectoryError::WalMissing(_))));
+        for name in ["default.pages", "reserve"] {
+            std::fs::write(base.path().join(name), "").unwrap();
+            assert!(matches!(open(base.path()), Err(DirectoryError::WalMissing(_))), "{name}");
+            std::fs::remove_file(base.path().join(name)).unwrap();
+        }
+        // Without those files, the member may never have served, and the remedy for that works.
+        let identity = base.path().join(IDENTITY_NAME);
+        let error = open(base.path()).unwrap_err().to_string();
+        assert!(error.starts_with("the log of this member is missing"), "{error}");
+        assert!(error.contains(&format!("delete {}", identity.display())), "{error}");
+        std::fs::remove_file(identity).unwrap();
+        assert!(open(base.path()).unwrap().is_new);
     }
 
     #[test]

@@ -96,6 +96,34 @@ pub enum DirectoryError {
         /// corestone's default directory.
         own: PathBuf,
     },
+    /// A new member's data directory has a subdirectory that holds a corestone member.
+    #[error(
+        "data directory {0} holds no member, but {1} holds a corestone member; nothing was \
+         changed. Set --data-dir={1} to start that member, or move it away to start with an empty \
+         store",
+        path.display(),
+        found.display()
+    )]
+    MemberBelow {
+        /// The data directory.
+        path: PathBuf,
+        /// The subdirectory.
+        found: PathBuf,
+    },
+    /// A new member's data directory has a subdirectory `NAME.etcd` that holds etcd's data.
+    #[error(
+        "data directory {} holds no member, but {} holds etcd's data, which corestone cannot open; \
+         nothing was changed. {MIGRATION}. To start with an empty store instead, move that \
+         directory away",
+        path.display(),
+        found.display()
+    )]
+    EtcdBelow {
+        /// The data directory.
+        path: PathBuf,
+        /// The subdirectory.
+        found: PathBuf,
+    },
     /// The directory has some of a member's files, but no identity file.
     #[error(
         "data directory {} holds part of a member: it contains {entry:?} but no corestone.json; \
@@ -145,6 +173,20 @@ pub enum DirectoryError {
         .0.display()
     )]
     WalMissing(PathBuf),
+    /// The member has an identity, but no WAL, page file or reserve. Either they are lost, or the
+    /// first start was interrupted under a release that did not mark it as unfinished.
+    #[error(
+        "{}. If this member has never served, its first start was interrupted: delete {} and start \
+         it again",
+        DirectoryError::WalMissing(log.clone()),
+        identity.display()
+    )]
+    OnlyIdentity {
+        /// The directory that should hold the WAL.
+        log: PathBuf,
+        /// The identity file.
+        identity: PathBuf,
+    },
     /// The identity file cannot be parsed.
     #[error("identity file {} cannot be used: {reason}", path.display())]
     Identity {

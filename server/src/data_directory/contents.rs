@@ -23,7 +23,8 @@ use crate::error::DirectoryError;
 use crate::log::Logger;
 use crate::wal_base::OWNER_NAME;
 
-/// Refuses a directory that has no identity file, but holds etcd's data or a member's other files.
+/// Refuses a directory that has no identity file, but holds etcd's data or a member's other files,
+/// or that seems to be the parent of the intended directory.
 pub(super) fn check(path: &Path) -> Result<(), DirectoryError> {
     let names = names_in(path).map_err(failed(path, "read the data directory"))?;
     if names.iter().any(|name| name == IDENTITY_NAME) {
@@ -36,10 +37,28 @@ pub(super) fn check(path: &Path) -> Result<(), DirectoryError> {
     if names.iter().any(|name| name == RESTORE_NAME) {
         return Err(DirectoryError::RestoreUnfinished(path));
     }
-    match names.into_iter().find(|name| is_member_file(name)) {
-        Some(entry) => Err(DirectoryError::IdentityMissing { path, entry }),
-        None => Ok(()),
+    if let Some(entry) = names.iter().find(|name| is_member_file(name)).cloned() {
+        return Err(DirectoryError::IdentityMissing { path, entry });
     }
+    // etcd's data under another name may be a copy that a launcher has set aside, such as
+    // `etcd-old`. `report` warns of that.
+    for name in names {
+        let found = path.join(&name);
+        if found.join(IDENTITY_NAME).exists() {
+            return Err(DirectoryError::MemberBelow { path, found });
+        }
+        if name.ends_with(".etcd") && holds_store(&found) {
+            return Err(DirectoryError::EtcdBelow { path, found });
+        }
+    }
+    Ok(())
+}
+
+/// Whether the directory has a page file or the reserve, or cannot be read. A member creates them
+/// after its WAL and before it serves.
+pub(super) fn may_have_served(path: &Path) -> bool {
+    let is_late = |name: &String| is_member_file(name) && !is_wal_name(name);
+    names_in(path).map_or(true, |names| names.iter().any(is_late))
 }
 
 /// Refuses to create a member in the default data directory, `own`, while etcd's default one holds
@@ -71,26 +90,27 @@ pub fn check_etcd_default(etcd_default: &Path, own: &Path) -> Result<(), Directo
 /// logs the files of other programs.
 pub fn report(path: &Path, is_new: bool, etcd_default: Option<&Path>, logger: &Logger) {
     let data_dir = ("data-dir", json!(path.display().to_string()));
-    let mut foreign = if is_new { names_in(path).unwrap_or_default() } else { Vec::new() };
+    let mut foreign = names_in(path).unwrap_or_default();
     foreign.retain(|name| !name.starts_with(IDENTITY_NAME) && !BEFORE_IDENTITY.contains(&&**name));
-    if !foreign.is_empty() {
+    if is_new && !foreign.is_empty() {
         let files = ("files", json!(foreign[..foreign.len().min(NAMES_LOGGED_MAX)]));
         let message = "the data directory holds other programs' files; leaving them as they are";
         logger.info(message, &[data_dir.clone(), files]);
     }
     let below = foreign.iter().map(|name| path.join(name));
-    let stores = below.chain(etcd_default.map(Path::to_path_buf)).filter(|directory| {
-        let names = [IDENTITY_NAME, ETCD_DATABASE, ETCD_DATABASE_IN_MEMBER];
-        names.iter().any(|name| directory.join(name).exists())
-    });
-    let inside = path.join(ETCD_DATABASE).exists().then(|| path.join(ETCD_MEMBER_NAME));
-    for store in inside.into_iter().chain(stores).take(NAMES_LOGGED_MAX) {
+    let stores = below.chain(etcd_default.map(Path::to_path_buf)).filter(|it| holds_store(it));
+    for store in stores.take(NAMES_LOGGED_MAX) {
         logger.warn(
             "found another store, which this member does not serve; if clients need its data, \
              correct --data-dir or restore a backup of it, and otherwise move it away",
             &[("found", json!(store.display().to_string())), data_dir.clone()],
         );
     }
+}
+
+fn holds_store(directory: &Path) -> bool {
+    let names = [IDENTITY_NAME, ETCD_DATABASE, ETCD_DATABASE_IN_MEMBER];
+    names.iter().any(|name| directory.join(name).exists())
 }
 
 /// Whether `name` is the name of a keyspace's WAL directory.
@@ -168,6 +188,13 @@ mod tests {
     }
 
     #[test]
+    fn a_store_below_is_accepted_if_it_is_set_aside_or_the_member_exists() {
+        check(directory_with(&["etcd-old/member/snap/db", "m1.etcd/config"]).path()).unwrap();
+        let existing = ["corestone.json", "old/corestone.json", "m1.etcd/member/snap/db"];
+        check(directory_with(&existing).path()).unwrap();
+    }
+
+    #[test]
     fn any_trace_of_a_store_is_refused() {
         let segment = "0000000000000001-00000000000000af.wal";
         for (file, part) in [
@@ -175,7 +202,9 @@ mod tests {
             ("snap/db", "belongs to etcd (it contains snap/db)"),
             (&format!("wal/{segment}"), "belongs to etcd (it contains wal/)"),
             (segment, "belongs to etcd"),
-            ("restoring/x", "restore"),
+            ("restoring/corestone.json", "unfinished restore"),
+            ("data/corestone.json", "/data holds a corestone member"),
+            ("m1.etcd/member/snap/db", "/m1.etcd holds etcd's data"),
             ("wal-0/x", "\"wal-0\" but no corestone.json"),
             ("wal-events/x", "\"wal-events\" but no"),
             ("default.pages", "\"default.pages\" but no"),

@@ -104,12 +104,19 @@ fn etcds_default_directory_stops_a_new_member_and_is_reported_by_an_existing_one
 }
 
 #[test]
-fn a_store_inside_the_data_directory_is_reported() {
+fn a_store_inside_the_data_directory_is_refused_or_reported_at_every_start() {
     let mut member = named(&CORESTONE, "a");
-    create(&member.data_directory(), "default.etcd/member/snap/db");
-    member.restart();
-    assert!(logged(&member, "found another store").contains("data/default.etcd"));
-    member.kill();
+    let data = member.data_directory();
+    create(&data, "default.etcd/member/snap/db");
+    assert_refused(&mut member, "data/default.etcd holds etcd's data");
+    assert_eq!(names_in(&data), ["default.etcd"]);
+    std::fs::rename(data.join("default.etcd"), data.join("etcd-old")).unwrap();
+    for _ in 0..2 {
+        member.restart();
+        assert!(logged(&member, "found another store").contains("data/etcd-old"));
+        member.kill();
+    }
+    std::fs::remove_dir_all(data.join("etcd-old")).unwrap();
     // As after `etcdutl snapshot restore` into the directory of a member.
     create(&member.data_directory(), "member/snap/db");
     member.restart();
