@@ -3,8 +3,8 @@
 //! Invariants:
 //! - A wildcard address, IPv4 or IPv6, accepts both families if the host has both.
 //! - A bound TCP port is exclusive from the start, unless `SO_REUSEPORT` is requested.
-//! - A Unix socket replaces a socket file at its path, but never any other kind of file. Its file
-//!   is removed when the socket is dropped.
+//! - A Unix socket replaces an abandoned socket file at its path, but never one that is in use or
+//!   any other kind of file. Its file is removed when the socket is dropped.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr};
@@ -121,7 +121,10 @@ fn reserve_port(socket: &Socket) -> io::Result<()> {
 fn bind_unix(path: &Path) -> io::Result<(Socket, SocketFile)> {
     let target = SockAddr::unix(path)?;
     match std::fs::symlink_metadata(path) {
-        Ok(found) if found.file_type().is_socket() => std::fs::remove_file(path)?,
+        Ok(found) if found.file_type().is_socket() => {
+            check_abandoned(&target)?;
+            std::fs::remove_file(path)?;
+        }
         Ok(_) => {
             let text = "a file that is not a socket has this path; remove it or change the URL";
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
@@ -132,6 +135,26 @@ fn bind_unix(path: &Path) -> io::Result<(Socket, SocketFile)> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.bind(&target)?;
     Ok((socket, SocketFile { path: path.to_owned(), inode: inode_at(path)? }))
+}
+
+/// Fails unless the socket file at `target` refuses connections.
+fn check_abandoned(target: &SockAddr) -> io::Result<()> {
+    // A member that is still starting has bound its socket but does not listen yet. It refuses a
+    // stream, but a datagram socket fails to connect with another error: the wrong type.
+    for kind in [Type::DGRAM, Type::STREAM] {
+        let probe = Socket::new(Domain::UNIX, kind, None)?;
+        probe.set_nonblocking(true)?;
+        match probe.connect(target) {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
+            Err(error)
+                if !matches!(error.raw_os_error(), Some(libc::EPROTOTYPE | libc::EAGAIN)) =>
+            {
+                return Err(error);
+            }
+            _ => return Err(io::Error::from_raw_os_error(libc::EADDRINUSE)),
+        }
+    }
+    Ok(())
 }
 
 /// The file of a bound Unix socket.
@@ -205,12 +228,18 @@ mod tests {
     }
 
     #[test]
-    fn only_socket_files_are_replaced_and_only_the_own_one_is_removed() {
+    fn only_abandoned_socket_files_are_replaced_and_only_the_own_one_is_removed() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("socket");
         let bind = || BoundSocket::bind(&ListenAddress::Unix(path.clone(), Security::Plain), false);
         drop(UnixListener::bind(&path).unwrap());
-        let (first, second) = (bind().unwrap(), bind().unwrap());
+        let first = bind().unwrap();
+        assert_eq!(bind().unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        first.listen().unwrap();
+        assert_eq!(bind().unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        UnixStream::connect(&path).unwrap();
+        std::fs::remove_file(&path).unwrap();
+        let second = bind().unwrap();
         second.listen().unwrap();
         drop(first);
         UnixStream::connect(&path).unwrap();
