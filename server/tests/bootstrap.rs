@@ -177,6 +177,29 @@ fn v2_discovery_is_refused_at_bootstrap_and_ignored_later() {
 }
 
 #[test]
+fn left_over_discovery_flags_do_not_prevent_a_restart() {
+    let base = tempfile::tempdir().unwrap();
+    let ports = ports();
+    let data = base.path().join("data");
+    let srv = "--discovery-srv=example.invalid";
+    let cluster = format!("--initial-cluster=a={}", url(ports[1]));
+    let invalid = [&[srv, &cluster][..], &["--discovery-token=t"]];
+    for flags in invalid {
+        let (code, log) = run_to_exit(&data, ports, flags);
+        assert!(code == 1 && log.contains("discovery-endpoints"), "{log}");
+        assert!(!data.join("corestone.json").exists());
+    }
+    drop(Serving::start(&data, ports, &[]));
+    let first = identity(&data);
+    drop(Serving::start(&data, ports, &[srv]));
+    for flags in invalid {
+        let serving = Serving::start(&data, ports, flags);
+        assert!(serving.log.contains("discovery is ignored"), "{}", serving.log);
+    }
+    assert_eq!(identity(&data), first);
+}
+
+#[test]
 fn a_forced_cluster_has_a_new_epoch_each_time() {
     let base = tempfile::tempdir().unwrap();
     let ports = ports();

@@ -67,6 +67,7 @@ impl fmt::Debug for DiscoveryService {
 }
 
 /// Returns the kind of discovery that the flags select, if any. The error texts are etcd's.
+/// An error matters only to a member that has to bootstrap.
 pub(super) fn check(values: &Values) -> Result<Option<Discovery>, ConfigError> {
     let invalid = |text: &str| Err(ConfigError::Invalid(text.to_owned()));
     let has = |flag: &str| !values.text(flag).is_empty();

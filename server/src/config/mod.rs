@@ -6,6 +6,8 @@
 //! Invariants:
 //! - Validation writes no file and binds no port.
 //! - A flag that requests an unimplemented security or safety feature is refused, never ignored.
+//!   The exception is etcd's: `--client-cert-auth` with `--auto-tls` and no CA file requires no
+//!   certificate and only causes a warning. The same holds for the `--peer-` flags.
 
 mod advertised;
 pub mod auth_token;
@@ -197,7 +199,7 @@ impl Settings {
     pub fn check(mut values: Values) -> Result<Settings, ConfigError> {
         advertised::drop_default_cluster(&mut values);
         let mut warnings = values.warnings.clone();
-        let bootstrap_refusal = check_support(&values, &mut warnings)?;
+        let mut bootstrap_refusal = check_support(&values, &mut warnings)?;
         let has_initial_corrupt_check = check_gates(&values, &mut warnings)?;
         let log_outputs = logging::outputs(&values);
         let log_rotation = log_rotation::check(&values, &log_outputs, &mut warnings)?;
@@ -208,6 +210,7 @@ impl Settings {
                 "this member has the name 'default'; give each member a unique --name".to_owned(),
             );
         }
+        tls::check_empty_listen_urls(&values, &mut warnings)?;
         let peer_urls = advertised::peer_urls(&values)?;
         let listen = |flag: &str| url::check_listen(flag, values.text(flag));
         let switch = |flag: &str| parse_switch(flag, values.text(flag));
@@ -251,7 +254,11 @@ impl Settings {
         };
         let wal = values.text("wal-dir");
         let listen_peer = listen("listen-peer-urls")?;
-        let discovery = discovery::check(&values)?;
+        let discovery = discovery::check(&values).unwrap_or_else(|error| {
+            // A member that has data needs no discovery, so left-over flags must not stop it.
+            bootstrap_refusal.get_or_insert(error);
+            None
+        });
         // The peers that discovery finds may have https URLs.
         let has_peer_certificate =
             !values.text("peer-cert-file").is_empty() || switch("peer-auto-tls")?;
@@ -260,13 +267,21 @@ impl Settings {
             || url::any_uses_tls(values.text("initial-cluster"))
             || discovery.is_some() && has_peer_certificate;
         let peer_tls = check_tls(Side::Peers, (&listen_peer, uses_tls))?;
+        let has_only_sockets =
+            !listen_client.is_empty() && listen_client.iter().all(|it| it.path().is_some());
+        if has_only_sockets && !requires_certificates && !values.is_set("listen-binary-urls") {
+            warnings.push(format!(
+                "all client URLs are Unix sockets, but every local user can reach the whole API on \
+                 the default binary port, {}; to close it, set --listen-binary-urls to a unix:// \
+                 URL or pass --listen-binary-urls=",
+                values.text("listen-binary-urls")
+            ));
+        }
         Ok(Settings {
             tls,
             peer_tls,
-            checks_client_certificates: switch("client-cert-auth")?
-                || !values.text("trusted-ca-file").is_empty(),
-            checks_peer_certificates: switch("peer-client-cert-auth")?
-                || !values.text("peer-trusted-ca-file").is_empty(),
+            checks_client_certificates: tls::asks_for_certificates(&values, "")?,
+            checks_peer_certificates: tls::asks_for_certificates(&values, "peer-")?,
             data_directory,
             etcd_default_directory: values
                 .text("data-dir")

@@ -313,7 +313,47 @@ fn discovery_excludes_other_sources_of_members() {
     let (domain, service_name) = ("example".to_owned(), "s".to_owned());
     let found = settings(&[srv, "--discovery-srv-name=s"]).unwrap().discovery;
     assert_eq!(found, Some(Discovery::Srv { domain, service_name }));
+    // Only a member without data is refused.
+    let refusal = |flags: &[&str]| {
+        let found = settings(flags).unwrap();
+        assert_eq!(found.discovery, None);
+        found.bootstrap_refusal.unwrap().to_string()
+    };
     assert!(refusal(&[srv, "--initial-cluster=a=http://a:1"]).contains("multiple discovery"));
     assert!(refusal(&[token]).contains("both --discovery-token and"));
     assert!(refusal(&[token, "--discovery-endpoints=a:1,"]).contains("empty endpoints"));
+}
+
+#[test]
+fn an_empty_listen_url_is_not_explicit_and_is_refused_where_certificates_are_required() {
+    let found = settings(&["--listen-client-urls=", "--listen-peer-urls="]).unwrap();
+    assert_eq!(found.listen_client[0].to_string(), "127.0.0.1:2379");
+    assert!(!found.is_peer_explicit);
+    assert_eq!(found.warnings.len(), 2, "{:?}", found.warnings);
+    for (side, own, other) in [("client", "", "peer-"), ("peer", "peer-", "")] {
+        let empty = format!("--listen-{side}-urls=");
+        for flag in ["trusted-ca-file=a", "client-cert-auth"] {
+            let text = refusal(&[&empty, &format!("--{own}{flag}")]);
+            assert!(text.contains(&format!("--listen-{side}-urls is empty")), "{text}");
+            settings(&[&empty, &format!("--{other}{flag}")]).unwrap();
+        }
+    }
+    let replaced = ["--listen-peer-urls=", "--listen-peer-urls=http://127.0.0.1:1"];
+    let found = settings(&[replaced[0], replaced[1], "--peer-trusted-ca-file=a"]).unwrap();
+    assert!(found.is_peer_explicit);
+}
+
+#[test]
+fn the_default_binary_port_beside_only_unix_sockets_causes_a_warning() {
+    let warns = |client: &str, more: &[&str]| {
+        let client = format!("--listen-client-urls={client}");
+        let flags = [&[&client[..], "--advertise-client-urls=unix://a"], more].concat();
+        settings(&flags).unwrap().warnings.iter().any(|it| it.contains("--listen-binary-urls="))
+    };
+    assert!(warns("unix://a", &[]));
+    assert!(warns("unixs://a", &["--auto-tls"]));
+    assert!(!warns("unixs://a", &["--auto-tls", "--trusted-ca-file=a"]));
+    assert!(!warns("unix://a,http://127.0.0.1:1", &[]));
+    assert!(!warns("unix://a", &["--listen-binary-urls="]));
+    assert!(!warns("unix://a", &["--listen-binary-urls=unix://b"]));
 }

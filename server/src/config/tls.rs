@@ -49,6 +49,37 @@ pub(super) fn check_metrics(
     Ok(())
 }
 
+/// Handles an empty `--listen-client-urls` or `--listen-peer-urls`. It may be meant to turn the
+/// listener off, but as in etcd it leaves the plaintext default in place. That is refused on a side
+/// that asks for certificates.
+pub(super) fn check_empty_listen_urls(
+    values: &Values,
+    warnings: &mut Vec<String>,
+) -> Result<(), ConfigError> {
+    for (flag, prefix) in [("listen-client-urls", ""), ("listen-peer-urls", "peer-")] {
+        if !values.is_emptied(flag) {
+            continue;
+        }
+        let text = format!("--{flag} is empty, which does not turn the listener off");
+        if asks_for_certificates(values, prefix)? {
+            return Err(ConfigError::Invalid(format!(
+                "{text}, and its default URL would accept callers without the certificate that \
+                 --{prefix}trusted-ca-file or --{prefix}client-cert-auth requires; set it to an \
+                 https URL"
+            )));
+        }
+        warnings.push(format!("{text}; set it to the URLs to listen on"));
+    }
+    Ok(())
+}
+
+/// Whether the flags that begin with `prefix` ask callers for certificates.
+pub(super) fn asks_for_certificates(values: &Values, prefix: &str) -> Result<bool, ConfigError> {
+    let switch = format!("{prefix}client-cert-auth");
+    Ok(parse_switch(&switch, values.text(&switch))?
+        || !values.text(&format!("{prefix}trusted-ca-file")).is_empty())
+}
+
 impl TlsFiles {
     /// Reads the TLS flags of one side, given its listen addresses and whether any of its URLs is
     /// https. Returns `None` if none is.

@@ -11,13 +11,16 @@
 //! Invariant: [`Values`] stores each value under the flag's name as declared in the `flags` module,
 //! never under an alias.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::error::{ContextKind, ContextValue};
 
 use super::command::{command, is_switch};
 use super::flags::{self, ALIASES, GATE_PREFIX, OBSOLETE, Support, Syntax};
 use super::{ConfigError, duration, file, number, url};
+
+/// The flags for which an empty value is recorded apart; see [`Values::is_emptied`].
+pub(super) const MAIN_LISTEN_FLAGS: [&str; 2] = ["listen-client-urls", "listen-peer-urls"];
 
 /// Where a value came from. A later origin overrides an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +47,7 @@ struct Value {
 #[derive(Debug, Default)]
 pub struct Values {
     set: BTreeMap<&'static str, Value>,
+    emptied: BTreeSet<&'static str>,
     /// Feature gates that were set through their old `--experimental-*` switches.
     pub gates: BTreeMap<String, bool>,
     /// Warnings to log at startup, one line each.
@@ -66,6 +70,12 @@ impl Values {
     /// Whether the flag was set explicitly.
     pub fn is_set(&self, name: &str) -> bool {
         self.set.contains_key(name)
+    }
+
+    /// Whether the last value of one of [`MAIN_LISTEN_FLAGS`] was empty. Such a value does not set
+    /// the flag.
+    pub(super) fn is_emptied(&self, name: &str) -> bool {
+        self.emptied.contains(name)
     }
 
     /// Whether the flag was set by the configuration file.
@@ -96,6 +106,10 @@ impl Values {
             return Ok(());
         }
         let flag = flags::find(target).expect("the caller has looked the name up");
+        if text.is_empty() && MAIN_LISTEN_FLAGS.contains(&flag.name) {
+            self.emptied.insert(flag.name);
+            return Ok(());
+        }
         // A number or duration that has no effect need not be valid.
         let is_used = flag.support() == Support::Implemented && text != flag.default;
         let text = match flag.syntax {
@@ -130,6 +144,7 @@ impl Values {
         let precedence = |value: &Value| (value.origin, value.has_current_name);
         if self.set.get(flag.name).is_none_or(|old| precedence(old) <= precedence(&value)) {
             self.set.insert(flag.name, value);
+            self.emptied.remove(flag.name);
         }
     }
 }
@@ -164,9 +179,9 @@ pub fn read(
     let variables = environment.iter().filter(|(key, _)| key.starts_with("ETCD_"));
     let (file_variable, variables): (Vec<_>, Vec<_>) =
         variables.partition(|(key, _)| key == "ETCD_CONFIG_FILE");
-    let paths = [occurrences("config-file").last(), file_variable.first().map(|(_, path)| path)];
+    let path = occurrences("config-file").last().or(file_variable.first().map(|(_, path)| path));
     let mut values = Values::default();
-    if let Some(path) = paths.into_iter().flatten().find(|path| !path.is_empty()) {
+    if let Some(path) = path.filter(|path| !path.is_empty()) {
         file::read(&mut values, path)?;
         if !variables.is_empty() || all_names().any(|name| matches.contains_id(name)) {
             values.warnings.push(format!(
@@ -181,8 +196,9 @@ pub fn read(
     for name in OBSOLETE.iter().filter(|name| matches.contains_id(name)) {
         values.warnings.push(format!("--{name} has no effect in corestone"));
     }
-    for (key, text) in variables {
-        read_variable(&mut values, key, text, |name| matches.contains_id(name))?;
+    let has_variable = |key: &str| variables.iter().any(|it| it.0 == key && !it.1.is_empty());
+    for (key, text) in &variables {
+        read_variable(&mut values, key, text, |name| matches.contains_id(name), has_variable)?;
     }
     Ok(Invocation::Run(values))
 }
@@ -230,23 +246,36 @@ fn normalize(arguments: &[String]) -> Vec<String> {
     out
 }
 
+/// Reads one `ETCD_` variable. After that prefix, letter case does not matter and a dash counts as
+/// an underscore, but etcd's exact spelling overrides the others.
 fn read_variable(
     values: &mut Values,
     key: &str,
     text: &str,
     is_on_command_line: impl Fn(&str) -> bool,
+    has_variable: impl Fn(&str) -> bool,
 ) -> Result<(), ConfigError> {
     let variable_of = |name: &str| format!("ETCD_{}", name.to_ascii_uppercase().replace('-', "_"));
-    let warning = match all_names().find(|name| variable_of(name) == key) {
+    let exact = key.to_ascii_uppercase().replace('-', "_");
+    let name = all_names().find(|name| *name != "config-file" && variable_of(name) == exact);
+    let warning = match name {
         None if matches!(key, "ETCD_UNSUPPORTED_ARCH" | "ETCD_VERSION") => return Ok(()),
         None => format!("unrecognized environment variable {key}"),
         Some(name) if is_on_command_line(name) => {
             format!("recognized environment variable {key} is shadowed by the flag --{name}")
         }
         Some(_) if text.is_empty() => return Ok(()),
+        Some(_) if key != exact && has_variable(&exact) => {
+            format!("environment variable {key} is shadowed by {exact}")
+        }
         Some(name) => match values.put(name, text, Origin::Environment) {
+            Ok(()) if key != exact => {
+                format!("reading the environment variable {key} as {exact}; rename it")
+            }
             // etcd 3.7 does not know the variable, so it starts whatever the value is.
-            Err(error) if flags::is_old(name) => format!("ignoring {key}: {error}"),
+            Err(error) if flags::tolerates_invalid_value(name) => {
+                format!("ignoring {key}: {error}")
+            }
             result => return result,
         },
     };
@@ -362,10 +391,27 @@ mod tests {
     }
 
     #[test]
-    fn variables_match_exactly_and_old_ones_never_prevent_a_start() {
+    fn a_variable_may_be_spelled_loosely_but_the_exact_spelling_wins() {
+        let exact = ("ETCD_DATA_DIR", "/exact");
+        for loose in [("ETCD_data_dir", "/loose"), ("ETCD_DATA-DIR", "/loose")] {
+            for (environment, expected) in [
+                (&[loose][..], "/loose"),
+                (&[loose, ("ETCD_DATA_DIR", "")], "/loose"),
+                (&[loose, exact], "/exact"),
+                (&[exact, loose], "/exact"),
+            ] {
+                let values = run(&[], environment).unwrap();
+                assert_eq!(values.text("data-dir"), expected, "{environment:?}");
+                assert!(matches!(&values.warnings[..], [line] if line.contains(loose.0)));
+            }
+            assert_eq!(run(&["--data-dir=/flag"], &[loose]).unwrap().text("data-dir"), "/flag");
+        }
+    }
+
+    #[test]
+    fn an_invalid_old_variable_prevents_a_start_only_if_it_requests_a_safety_check() {
+        assert!(run(&[], &[("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "yes")]).is_err());
         let environment = [
-            ("ETCD_name", "a"),
-            ("ETCD_DATA-DIR", "/d"),
             ("ETCD_DEBUG", "*"),
             ("ETCD_EXPERIMENTAL_MAX_LEARNERS", "many"),
             ("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "false"),
@@ -379,8 +425,10 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_config_file_flag_defers_to_the_variable() {
-        let error = run(&["--config-file="], &[("ETCD_CONFIG_FILE", "/no/such/file")]).unwrap_err();
+    fn an_empty_config_file_flag_overrides_the_variable() {
+        let environment = [("ETCD_CONFIG_FILE", "/no/such/file")];
+        assert_eq!(run(&["--config-file=", "--name=a"], &environment).unwrap().text("name"), "a");
+        let error = run(&["--name=a"], &environment).unwrap_err();
         assert!(error.to_string().contains("/no/such/file"), "{error}");
     }
 

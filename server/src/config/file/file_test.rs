@@ -111,15 +111,52 @@ fn the_structure_is_read_as_in_etcd() {
     ] {
         assert_reads(content, "name", "right");
     }
-    assert_reads(
-        "Peer-Transport-Security: {Cert-File: a}\npeer-cert-file: b",
-        "peer-cert-file",
-        "a",
-    );
+    assert_reads("Peer-Transport-Security: {Cert-File: a}", "peer-cert-file", "a");
     assert_reads("ClientTLSInfo: {CRLFile: a}", "client-crl-file", "a");
     assert_reads("socket-options.reuse-port: true", "socket-reuse-port", "false");
     let warnings = values_of("name: a\nname: b\nnmae: c").unwrap().warnings;
     assert!(warnings[0].contains("\"name\" is repeated") && warnings[1].contains("\"nmae\""));
+}
+
+#[test]
+fn an_empty_or_false_value_yields_to_the_other_spelling() {
+    for (flag, on, blanks) in [
+        ("trusted-ca-file", "ca.pem", &["''", "[]", "~", "ca.pem"][..]),
+        ("client-cert-auth", "true", &["false", "No", "~", "yes"]),
+    ] {
+        for (top, nested) in blanks.iter().flat_map(|&blank| [(on, blank), (blank, on)]) {
+            let content = format!("{flag}: {top}\nclient-transport-security: {{{flag}: {nested}}}");
+            assert_reads(&content, flag, on);
+        }
+    }
+    let both = "peer-transport-security: {allowed-hostname: a, allowed-hostnames: []}";
+    assert_reads(both, "peer-cert-allowed-hostname", "a");
+}
+
+#[test]
+fn two_spellings_with_different_values_are_refused() {
+    for content in [
+        "trusted-ca-file: a\nclient-transport-security: {trusted-ca-file: s3cr3t}",
+        "peer-transport-security: {allowed-hostname: a, allowed-hostnames: [s3cr3t]}",
+        "discovery-insecure-transport: no\n\
+         discovery-config: {client: {secure: {insecure-transport: yes}}}",
+    ] {
+        let error = values_of(content).unwrap_err();
+        assert!(error.contains("different values") && !error.contains("s3cr3t"), "{error}");
+    }
+    let equal = "discovery-dial-timeout: 3s\ndiscovery-config: {client: {dial-timeout: 3e9}}";
+    assert_reads(equal, "discovery-dial-timeout", "3s");
+}
+
+#[test]
+fn an_empty_listen_url_is_refused_beside_a_ca_file() {
+    for (side, empty) in [("client", "''"), ("peer", "[]")] {
+        let content = format!(
+            "listen-{side}-urls: {empty}\n{side}-transport-security: {{trusted-ca-file: a}}"
+        );
+        let error = Settings::check(values_of(content).unwrap()).unwrap_err().to_string();
+        assert!(error.contains(&format!("--listen-{side}-urls is empty")), "{error}");
+    }
 }
 
 #[test]
@@ -135,6 +172,8 @@ fn old_names_work_but_lose_to_current_ones() {
     assert_reads(&format!("experimental-{flag}: 1s\n{}: 2s", flag.to_uppercase()), flag, "2s");
     let values = values_of("experimental-initial-corrupt-check: yes").unwrap();
     assert!(Settings::check(values).unwrap().has_initial_corrupt_check);
+    let error = values_of("experimental-initial-corrupt-check: always").unwrap_err();
+    assert!(error.contains("must be true or false"), "{error}");
     // etcd 3.7 does not know these keys, so it starts whatever they hold.
     let values = values_of(format!("experimental-{flag}: soon\nenable-v2: {{a: b}}")).unwrap();
     assert_eq!((values.iter().count(), values.warnings.len()), (0, 2));

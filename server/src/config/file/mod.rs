@@ -4,7 +4,8 @@
 //! As in etcd, keys match in any letter case, and a null value leaves the default in place.
 //!
 //! Invariants:
-//! - A key in a section overrides a top-level key for the same flag, which etcd would not read.
+//! - If a flag has a key in a section and another key, an empty or false value yields to the other
+//!   one. Any other two values must be equal.
 //! - An unknown key in a TLS section is an error if it may request a protection. Other unknown keys
 //!   cause a warning.
 
@@ -17,8 +18,8 @@ use std::io::Read;
 use yaml::{Mapping, Node};
 
 use super::flags::{self, Syntax};
-use super::values::{Origin, Values};
-use super::{ConfigError, number};
+use super::values::{MAIN_LISTEN_FLAGS, Origin, Values};
+use super::{ConfigError, duration, number};
 
 /// The keys inside sections, in lower case, each with the flag that it sets.
 const NESTED_KEYS: &[(&str, &str)] = &[
@@ -105,9 +106,11 @@ fn read_mapping(values: &mut Values, prefix: &str, mapping: &Mapping) -> Result<
         let nested = NESTED_KEYS.iter().find(|(known, _)| *known == path && !key.contains('.'));
         let name = nested.map_or(&path[..], |(_, flag)| flag);
         if let Some(syntax) = flags::syntax_of(name) {
-            if let Err(expected) = read_key(values, name, syntax, value) {
+            if nested.is_some() && values.is_set(name) {
+                read_second_spelling(values, &path, name, value)?;
+            } else if let Err(expected) = read_key(values, name, syntax, value) {
                 let reason = format!("{path} must be {expected}");
-                if !flags::is_old(name) {
+                if !flags::tolerates_invalid_value(name) {
                     return Err(reason);
                 }
                 values.warnings.push(format!("ignoring a configuration file key: {reason}"));
@@ -129,6 +132,44 @@ fn read_mapping(values: &mut Values, prefix: &str, mapping: &Mapping) -> Result<
         Node::Mapping(mapping) => read_mapping(values, &section, mapping),
         _ => Err(format!("{} must be a mapping", section.trim_end_matches('.'))),
     })
+}
+
+/// Reads the nested key at `path` for the flag `name`, which another key has set. The error quotes
+/// neither value, because they may be secrets.
+fn read_second_spelling(
+    values: &mut Values,
+    path: &str,
+    name: &str,
+    value: &Node,
+) -> Result<(), String> {
+    let flag = flags::find(name).expect("every nested key names a flag");
+    let read = |values: &mut Values| {
+        read_key(values, name, flag.syntax, value)
+            .map_err(|expected| format!("{path} must be {expected}"))
+    };
+    let is_blank = |values: &Values| {
+        let text = values.text(name);
+        // Where true is the default, false is a request.
+        !values.is_set(name) || text.is_empty() || (text == "false" && flag.default == "false")
+    };
+    let mut second = Values::default();
+    read(&mut second)?;
+    if is_blank(&second) {
+        return Ok(());
+    }
+    if is_blank(values) {
+        return read(values);
+    }
+    let is_equal = match flag.syntax {
+        Syntax::Duration => {
+            duration::parse_ns(values.text(name)) == duration::parse_ns(second.text(name))
+        }
+        _ => values.list(name) == second.list(name),
+    };
+    if is_equal {
+        return Ok(());
+    }
+    Err(format!("{path} and another key give {name} different values; remove one of them"))
 }
 
 /// Whether ignoring an unknown key of `section` could leave the member less protected than the file
@@ -198,7 +239,7 @@ fn read_key(
         ("initial-cluster-state" | "log-outputs", "") | ("self-signed-cert-validity", "0") => {
             Ok(())
         }
-        (_, "") if syntax == Syntax::Urls => Ok(()),
+        (_, "") if syntax == Syntax::Urls && !MAIN_LISTEN_FLAGS.contains(&name) => Ok(()),
         _ => values.put(name, text, Origin::File).map_err(|_| expected),
     }
 }

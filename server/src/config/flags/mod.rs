@@ -98,10 +98,13 @@ pub fn syntax_of(name: &str) -> Option<Syntax> {
     }
 }
 
-/// Whether `name` is an alias or a flag that only earlier etcd releases have.
-pub fn is_old(name: &str) -> bool {
+/// Whether an invalid value for `name` in a variable or the file only causes a warning. That holds
+/// for the names that etcd 3.7 does not know, unless the member would then lack a safety check.
+pub fn tolerates_invalid_value(name: &str) -> bool {
+    let target = resolve_alias(name);
     let is_removed = table::REMOVED.iter().any(|flag| flag.name == name);
-    is_removed || name == "debug" || resolve_alias(name) != name
+    let is_old = is_removed || name == "debug" || target != name;
+    is_old && target.strip_prefix(GATE_PREFIX) != Some("InitialCorruptCheck")
 }
 
 impl Flag {

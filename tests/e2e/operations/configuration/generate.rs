@@ -166,7 +166,7 @@ fn command_line(random: &mut Random, settings: Settings) -> Configuration {
         }
     }
     if random.chance(300) {
-        let stray = random.pick(&["ETCD_max_learners", "ETCD_PORT", "ETCD_VERSION"]);
+        let stray = random.pick(&["ETCD_MAX_LEARNER", "ETCD_PORT", "ETCD_VERSION"]);
         environment.push((stray.to_string(), "5".to_owned()));
     }
     if random.chance(100) {
