@@ -13,6 +13,7 @@ use crate::client::{Client, Metadata, Method};
 use crate::fields::{list, number, value};
 use crate::gateway::post;
 use crate::restored::restore;
+use crate::script::unchunked;
 use crate::{TIMEOUT, block_on, with_timeout};
 
 const LIMIT: &str = "--max-request-bytes=10485760";
@@ -63,9 +64,9 @@ pub fn check(program: &Program) {
         let event = &list(&second, "events")[0];
         assert!(value(event, "kv.value").as_bytes().unwrap() == &text);
         assert!(value(event, "prev_kv.value").as_bytes().unwrap() == &large(1));
+        let response = post(&member, "kv/range", "", r#"{"key":"YQ=="}"#).await;
+        assert!(unchunked(response.split_once("\r\n\r\n").unwrap().1).contains(&field));
         if let Program::Corestone(_) = program {
-            // etcd splits its response into chunks.
-            assert!(post(&member, "kv/range", "", r#"{"key":"YQ=="}"#).await.contains(&field));
             check_binary_protocol(&member).await;
         }
         std::fs::write(&file, save(&client, &Metadata::new()).await).unwrap();

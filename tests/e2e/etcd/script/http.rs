@@ -40,7 +40,7 @@ pub async fn send(url: &str, request: &str, normalizer: &Normalizer) -> String {
 }
 
 /// Decodes a chunked body.
-fn unchunked(body: &str) -> String {
+pub fn unchunked(body: &str) -> String {
     let mut decoded = String::new();
     let mut rest = body;
     while let Some((size, after)) = rest.split_once("\r\n") {

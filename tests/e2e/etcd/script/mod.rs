@@ -31,6 +31,7 @@ mod run;
 
 use std::path::PathBuf;
 
+pub use http::unchunked;
 pub use parse::{Case, Script, Step};
 pub use run::Runner;
 use tests::process::{Cluster, Member, Program};
