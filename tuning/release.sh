@@ -54,7 +54,9 @@ install_files() {
         install -D -m 644 "$work/completion" "$prefix/share/${shell_and_path#*:}"
     done
     mkdir -p "$doc"
-    cp -r --no-preserve=mode README.md CHANGELOG.md SECURITY.md LICENSE docs tuning "$doc"
+    # The manual links to the pages for contributors.
+    cp -r --parents ./*.md LICENSE docs tuning {bench,raft}/README.md tests/*.md tests/*/README.md "$doc"
+    chmod -R u=rwX,go=rX "$doc"
     install -m 644 tuning/debian/copyright "$doc"
 }
 

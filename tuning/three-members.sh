@@ -5,14 +5,14 @@
 #   tuning/three-members.sh [DIRECTORY] [FLAG...]
 #
 # DIRECTORY holds their data and logs (default ./corestone.three); flags go to every member.
-# CORESTONE names the binary. By default, the script builds and uses target/release/corestone.
+# CORESTONE names the binary. The default is the corestone on the PATH or, without one, a new build.
 # Undo: remove DIRECTORY.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")/.." && pwd)
 directory=${1:-corestone.three}
 [ $# -eq 0 ] || shift
-if [ -z "${CORESTONE:-}" ]; then
+if [ -z "${CORESTONE:-}" ] && ! CORESTONE=$(command -v corestone); then
     cargo build --release --quiet --manifest-path "$here/Cargo.toml" -p corestone
     CORESTONE=${CARGO_TARGET_DIR:-$here/target}/release/corestone
 fi
@@ -47,6 +47,7 @@ for n in 1 2 3; do
     pids+=($!)
     echo "m$n: process ${pids[-1]}, clients http://127.0.0.1:${n}2379, log $directory/m$n.log"
 done
+echo "alias ctl='corestone ctl --endpoints 127.0.0.1:12378,127.0.0.1:22378,127.0.0.1:32378'"
 echo "export ETCDCTL_ENDPOINTS=127.0.0.1:12379,127.0.0.1:22379,127.0.0.1:32379"
 
 # The script runs until all members have exited, so you can kill one to watch a failover.

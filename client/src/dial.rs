@@ -30,7 +30,24 @@ impl DialError {
     /// Converts an error of the stream. rustls reports its refusals as invalid data.
     fn of_stream(endpoint: &Endpoint, error: &io::Error) -> DialError {
         let is_mismatch = error.kind() == io::ErrorKind::InvalidData;
+        #[cfg(feature = "tls")]
+        if let Some(reason) = explain_tls(error) {
+            return DialError { error: endpoint.unreachable(reason), is_mismatch };
+        }
         DialError { error: endpoint.unreachable(error), is_mismatch }
+    }
+}
+
+/// Describes the TLS errors whose own text is hard to read.
+#[cfg(feature = "tls")]
+fn explain_tls(error: &io::Error) -> Option<String> {
+    use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
+    match error.get_ref()?.downcast_ref()? {
+        Error::InvalidCertificate(CertificateError::Other(cause)) => Some(cause.to_string()),
+        Error::AlertReceived(AlertDescription::CertificateRequired) => {
+            Some("the member requires a client certificate (CertificateRequired)".to_owned())
+        }
+        _ => None,
     }
 }
 

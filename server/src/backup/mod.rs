@@ -24,11 +24,12 @@ mod restore;
 #[cfg(test)]
 mod restore_test;
 mod salvage;
+mod status;
 mod versions;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
@@ -40,7 +41,6 @@ use file::BackupFile;
 pub(crate) use part_file::PartFile;
 
 use crate::config::{self, ConfigError, Invocation, Settings};
-use crate::ctl::human_size;
 use crate::error::{Fault, StartError};
 
 /// Examine a backup, restore a member from one, or salvage one from a stopped member.
@@ -58,6 +58,9 @@ enum SnapshotCommand {
     Status {
         /// A backup of corestone or etcd, as written by `corestone ctl snapshot save` or etcdctl
         file: PathBuf,
+        /// The output format
+        #[arg(short, long, value_name = "FORMAT", default_value = "simple")]
+        write_out: status::Format,
     },
     /// Create a member's data directory from a backup; run it once per member of the new cluster
     Restore(RestoreArguments),
@@ -160,7 +163,7 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     let done = match &arguments.command {
-        SnapshotCommand::Status { file } => status(file),
+        SnapshotCommand::Status { file, write_out } => status::describe(file, *write_out),
         SnapshotCommand::Restore(arguments) => restore(arguments),
         SnapshotCommand::Salvage(arguments) => return salvage::run(arguments),
     };
@@ -175,15 +178,6 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// Returns the line that `etcdutl snapshot status` prints.
-fn status(path: &Path) -> Result<String, SnapshotError> {
-    let backup = BackupFile::open(path, true)?;
-    let contents = contents::summary(&backup)?;
-    let size = human_size(i64::try_from(backup.reader().size_bytes()).unwrap_or(i64::MAX));
-    let contents::Summary { hash, revision, keys, version } = contents;
-    Ok(format!("{hash:x}, {revision}, {keys}, {size}, {version}"))
 }
 
 fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {

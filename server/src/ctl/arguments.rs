@@ -107,7 +107,7 @@ pub(super) enum CtlCommand {
     /// Make another member the leader; --endpoints must include the current leader
     MoveLeader {
         /// ID of the new leader, in hexadecimal
-        #[arg(num_args = 0..)]
+        #[arg(num_args = 0.., value_name = "ID")]
         words: Vec<String>,
     },
     /// Manage the cluster version
@@ -249,19 +249,19 @@ pub(super) enum LeaseCommand {
     /// Create a lease and print its ID
     Grant {
         /// Time to live, in seconds
-        #[arg(num_args = 0..)]
+        #[arg(num_args = 0.., value_name = "TTL")]
         words: Vec<String>,
     },
     /// End a lease and delete its keys
     Revoke {
         /// Lease ID, in hexadecimal
-        #[arg(num_args = 0..)]
+        #[arg(num_args = 0.., value_name = "ID")]
         words: Vec<String>,
     },
     /// Print a lease's granted and remaining time to live
     Timetolive {
         /// Lease ID, in hexadecimal
-        #[arg(num_args = 0..)]
+        #[arg(num_args = 0.., value_name = "ID")]
         words: Vec<String>,
         /// Also list the keys attached to the lease
         #[arg(long)]
@@ -270,7 +270,7 @@ pub(super) enum LeaseCommand {
     /// Renew a lease repeatedly, until this command is stopped
     KeepAlive {
         /// Lease ID, in hexadecimal
-        #[arg(num_args = 0..)]
+        #[arg(num_args = 0.., value_name = "ID")]
         words: Vec<String>,
         /// Renew once and exit
         #[arg(long)]
@@ -283,7 +283,7 @@ pub(super) enum LeaseCommand {
 #[derive(Debug, Args)]
 pub(super) struct CompactionArguments {
     /// The oldest revision to keep
-    #[arg(num_args = 0..)]
+    #[arg(num_args = 0.., value_name = "REVISION")]
     pub(super) words: Vec<String>,
     /// Wait until the old revisions have been removed from the store
     #[arg(long)]
@@ -318,7 +318,7 @@ pub(super) enum MemberCommand {
     /// Add a member and print the environment variables to start it with
     Add {
         /// The new member's name
-        #[arg(num_args = 0..)]
+        #[arg(num_args = 0.., value_name = "NAME")]
         words: Vec<String>,
         /// The new member's peer URLs, separated by commas
         #[arg(long, default_value = "")]
@@ -330,13 +330,13 @@ pub(super) enum MemberCommand {
     /// Remove a member permanently
     Remove {
         /// Member ID, in hexadecimal
-        #[arg(num_args = 0..)]
+        #[arg(num_args = 0.., value_name = "ID")]
         words: Vec<String>,
     },
     /// Change a member's peer URLs
     Update {
         /// Member ID, in hexadecimal
-        #[arg(num_args = 0..)]
+        #[arg(num_args = 0.., value_name = "ID")]
         words: Vec<String>,
         /// The member's new peer URLs, separated by commas
         #[arg(long, default_value = "")]
@@ -345,7 +345,7 @@ pub(super) enum MemberCommand {
     /// Turn a learner into a voting member
     Promote {
         /// Member ID, in hexadecimal
-        #[arg(num_args = 0..)]
+        #[arg(num_args = 0.., value_name = "ID")]
         words: Vec<String>,
     },
 }

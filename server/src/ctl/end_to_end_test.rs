@@ -110,7 +110,8 @@ async fn member_commands_change_the_membership() {
             ..ClusterMember::default()
         });
     });
-    let why = "these members advertise no binary protocol URL and were skipped: m3";
+    let why = "these members advertise no binary protocol URL and were skipped: m3; set \
+               --listen-binary-urls or --advertise-binary-urls on them";
     for command in ["status", "health"] {
         fails(&server, &["endpoint", "--cluster", command], EXIT_ERROR, why).await;
     }

@@ -39,6 +39,7 @@ use clap::CommandFactory;
 use clap::error::ErrorKind;
 use corestone_client::Error;
 pub(crate) use size::human_size;
+pub(crate) use table::draw as draw_table;
 
 /// A failed command: etcdctl's exit code, and the message to print after `Error: `.
 #[derive(Debug, PartialEq, Eq)]

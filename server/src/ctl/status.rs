@@ -31,8 +31,10 @@ pub(super) async fn run<W: Write>(
         return Ok(());
     }
     let names = without_url.join(", ");
-    let message =
-        format!("these members advertise no binary protocol URL and were skipped: {names}");
+    let message = format!(
+        "these members advertise no binary protocol URL and were skipped: {names}; set \
+         --listen-binary-urls or --advertise-binary-urls on them"
+    );
     Err(Failure::new(EXIT_ERROR, message))
 }
 

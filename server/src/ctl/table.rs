@@ -78,7 +78,7 @@ pub(super) fn status_row(one: &EndpointStatus) -> [String; 19] {
 }
 
 /// Draws a table with centred headings and right-aligned cells.
-fn draw(out: &mut Vec<u8>, columns: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
+pub(crate) fn draw(out: &mut Vec<u8>, columns: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
     let size = |text: &str| text.chars().count();
     let widths: Vec<usize> = (0..columns.len())
         .map(|slot| {

@@ -98,7 +98,11 @@ fn reason(port: ListenerKind, protocol: Protocol) -> String {
         Protocol::Grpc => ("gRPC or HTTP/2", "use a URL from --listen-client-urls"),
         Protocol::Http => ("HTTP requests", "use a URL from --listen-client-urls"),
         Protocol::Gateway => ("the JSON gateway", "use a URL from --listen-client-urls"),
-        Protocol::Binary => ("the binary protocol", "use a URL from --listen-binary-urls"),
+        Protocol::Binary => (
+            "the binary protocol",
+            "use a URL from --listen-binary-urls, or for another keyspace from \
+             --listen-keyspace-binary-urls",
+        ),
         Protocol::Peer | Protocol::Join => ("other members", "use a URL from --listen-peer-urls"),
         Protocol::EtcdPeer => (
             "etcd's peer protocol",
