@@ -297,6 +297,9 @@ impl Http1 {
     /// Starts a chunk that the following calls of [`Http1::send_piece`] must fill exactly.
     pub fn begin_chunk(&mut self, size_bytes: usize) {
         assert!(!self.is_upgraded && self.chunk_left_bytes == 0, "the previous chunk is complete");
+        if !self.sends_body() {
+            return;
+        }
         self.chunk_left_bytes = size_bytes;
         if self.is_chunking() && 0 < size_bytes {
             self.output.extend_from_slice(format!("{size_bytes:x}\r\n").as_bytes());
@@ -309,7 +312,7 @@ impl Http1 {
         if self.is_upgraded {
             return self.send_text(bytes, is_last);
         }
-        if self.stage != Stage::Responding || bytes.is_empty() || self.head.verb == "HEAD" {
+        if !self.sends_body() || bytes.is_empty() {
             return;
         }
         if self.chunk_left_bytes == 0 {
@@ -324,9 +327,14 @@ impl Http1 {
         }
     }
 
+    /// Whether a response is in progress whose body goes to the client.
+    fn sends_body(&self) -> bool {
+        self.stage == Stage::Responding && self.head.verb != "HEAD"
+    }
+
     /// Whether a body is being sent in the chunked encoding.
     fn is_chunking(&self) -> bool {
-        self.stage == Stage::Responding && !self.head.is_http_1_0 && self.head.verb != "HEAD"
+        self.sends_body() && !self.head.is_http_1_0
     }
 
     /// Ends a chunked response.

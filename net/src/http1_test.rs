@@ -153,6 +153,24 @@ fn a_delayed_response_holds_up_the_next_request() {
 }
 
 #[test]
+fn chunks_that_are_not_sent_leave_no_state() {
+    let mut server = Http1::new();
+    server.feed(b"HEAD / HTTP/1.1\r\nHost: x\r\n\r\nGET / HTTP/1.1\r\nHost: x\r\n\r\n");
+    for ending in ["chunked\r\n\r\n", "\r\n2\r\nab\r\n2\r\nab\r\n0\r\n\r\n"] {
+        server.next_request().unwrap();
+        server.begin_chunks(200, "text/plain");
+        for _ in 0..2 {
+            server.begin_chunk(2);
+            server.send_piece(b"a", false);
+            server.send_piece(b"b", true);
+        }
+        server.end_chunks();
+        let output = String::from_utf8(std::mem::take(server.output())).unwrap();
+        assert!(output.ends_with(ending), "{output}");
+    }
+}
+
+#[test]
 fn chunked_responses() {
     let mut server = Http1::new();
     server.feed(b"POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}");
