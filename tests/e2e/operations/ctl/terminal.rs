@@ -23,7 +23,9 @@ impl Terminal {
             println!("skipped: no script on the path");
             return None;
         };
-        let mut command = Command::new(script);
+        // Background jobs of a shell inherit an ignored SIGINT, which a terminal's commands do not.
+        let mut command = Command::new("env");
+        command.arg("--default-signal=INT").arg(script);
         command.args(["--quiet", "--return", "--command", line, "/dev/null"]);
         let mut child = spawn(command.env("TERM", "xterm").env("SHELL", "/bin/sh"));
         let stdout = std::io::BufReader::new(child.stdout.take().unwrap());
