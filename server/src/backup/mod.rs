@@ -230,6 +230,8 @@ fn settings_of(arguments: &RestoreArguments) -> Result<Settings, SnapshotError> 
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
     use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory};
 

@@ -38,7 +38,9 @@ fn each_change_names_the_member_and_its_urls_and_is_not_repeated_at_a_restart() 
     let removed = line(cluster.member(0), "removed member");
     assert_eq!((&removed["removed-remote-peer-id"], &removed["name"]), (&json!(id), &json!("m1")));
 
+    // The next write makes the commit of the removal durable, so the restart replays it.
     let member = cluster.member(0);
+    ctl(member, &["put", "a", "1"]);
     member.kill();
     member.restart();
     let members = &line(member, "published this member")["members"];
