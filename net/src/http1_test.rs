@@ -156,7 +156,7 @@ fn a_delayed_response_holds_up_the_next_request() {
 fn chunks_that_are_not_sent_leave_no_state() {
     let mut server = Http1::new();
     server.feed(b"HEAD / HTTP/1.1\r\nHost: x\r\n\r\nGET / HTTP/1.1\r\nHost: x\r\n\r\n");
-    for ending in ["chunked\r\n\r\n", "\r\n2\r\nab\r\n2\r\nab\r\n0\r\n\r\n"] {
+    for ending in ["text/plain\r\n\r\n", "\r\n2\r\nab\r\n2\r\nab\r\n0\r\n\r\n"] {
         server.next_request().unwrap();
         server.begin_chunks(200, "text/plain");
         for _ in 0..2 {
