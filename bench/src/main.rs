@@ -1,0 +1,3 @@
+//! `corestone-bench`: benchmarks corestone against etcd.
+
+fn main() {}

@@ -1,0 +1,1 @@
+//! End-to-end tests of `corestone-bench`, against real members of both servers.
