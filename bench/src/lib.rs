@@ -19,6 +19,7 @@ pub mod member;
 pub mod metrics;
 mod recorder;
 pub mod report;
+pub mod results;
 pub mod workload;
 
 /// The tonic client types that `build.rs` generates from `net/proto`.
