@@ -2,6 +2,8 @@
 
 use std::io;
 
+use crate::client::CallError;
+
 /// Why a benchmark run failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
@@ -17,6 +19,21 @@ pub enum BenchError {
     /// The arguments are invalid.
     #[error("{0}")]
     Usage(String),
+    /// Connecting or logging in failed. The text names the endpoint and a remedy.
+    #[error("{0}")]
+    Connect(String),
+    /// The user pressed Ctrl-C, or the process received a signal to end.
+    #[error("interrupted")]
+    Interrupted,
+    /// Any other failure. The text is a whole message.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<CallError> for BenchError {
+    fn from(error: CallError) -> BenchError {
+        BenchError::Call(error.to_string())
+    }
 }
 
 impl From<tonic::Status> for BenchError {

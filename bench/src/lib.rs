@@ -11,6 +11,7 @@
 pub mod affinity;
 mod binary;
 pub mod blocking;
+pub mod client;
 pub mod error;
 pub mod floor;
 mod grpc;
