@@ -190,6 +190,21 @@ fn every_command_round_trips() {
 }
 
 #[test]
+fn the_entry_of_a_transaction_is_allocated_at_its_exact_size() {
+    let put = PutRequest { key: b"k", value: &[7; 8192], ..Default::default() };
+    let large = TxnRequest {
+        success: vec![RequestOp::Put(put)],
+        failure: vec![RequestOp::Range(RangeRequest { key: b"k", ..Default::default() })],
+        ..Default::default()
+    };
+    let small = samples().into_iter().filter(|command| matches!(command, Command::Txn(_)));
+    for command in small.chain([Command::Txn(large)]) {
+        let entry = encoded(&command);
+        assert_eq!(entry.capacity(), entry.len());
+    }
+}
+
+#[test]
 fn golden_bytes_of_a_put_and_a_txn() {
     let put = PutRequest { key: b"k", value: b"vw", lease: 7, prev_kv: true, ..Default::default() };
     let mut header = vec![1, KIND_PUT, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0];

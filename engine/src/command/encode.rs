@@ -15,6 +15,10 @@ use super::{
 /// Appends the entry for `command` to `out`. Fields longer than `u32::MAX` are the caller's error.
 pub fn encode(command: &Command<'_>, proposal: ProposalId, out: &mut Vec<u8>) {
     let start = out.len();
+    if let Command::Txn(txn) = command {
+        // Growing past a large value would copy it again, and double the memory that the log holds.
+        out.reserve(COMMAND_HEADER_SIZE_BYTES + txn_size_bytes(txn));
+    }
     put_header(kind_of(command), proposal, out);
     put_fields(command, out);
     assert!(out.len() >= start + COMMAND_HEADER_SIZE_BYTES);
@@ -135,6 +139,26 @@ pub fn encode_put(put: &PutRequest<'_>, proposal: ProposalId, out: &mut impl Buf
 /// Size of what [`encode_put`] appends.
 pub fn put_size_bytes(put: &PutRequest<'_>) -> usize {
     PUT_HEAD_SIZE_BYTES + put.key.len() + size_of::<u32>() + put.value.len()
+}
+
+/// Size of what [`put_txn`] appends.
+fn txn_size_bytes(txn: &TxnRequest<'_>) -> usize {
+    let (count, number) = (size_of::<u32>(), size_of::<i64>());
+    let bytes = |field: &[u8]| count + field.len();
+    let compares = txn.compare.iter().map(|compare| {
+        let operand =
+            if let Operand::Value(value) = compare.operand { bytes(value) } else { number };
+        3 + bytes(compare.key) + bytes(compare.range_end) + operand
+    });
+    let ops = txn.success.iter().chain(&txn.failure).map(|op| {
+        1 + match op {
+            RequestOp::Range(range) => 3 + 6 * number + bytes(range.key) + bytes(range.range_end),
+            RequestOp::Put(put) => 1 + number + bytes(put.key) + bytes(put.value),
+            RequestOp::DeleteRange(delete) => 1 + bytes(delete.key) + bytes(delete.range_end),
+            RequestOp::Txn(nested) => txn_size_bytes(nested),
+        }
+    });
+    3 * count + compares.chain(ops).sum::<usize>()
 }
 
 fn kind_of(command: &Command<'_>) -> u8 {
