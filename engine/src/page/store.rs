@@ -352,15 +352,14 @@ impl<M: PageMap> Store<M> {
         let size_bytes: usize = parts.iter().map(|part| part.len()).sum();
         assert!(size_bytes <= RUN_SIZE_BYTES_MAX);
         let pages = size_bytes.div_ceil(PAGE_SIZE_BYTES).max(1);
-        let mut image = zeros(pages * PAGE_SIZE_BYTES);
-        let mut at = 0;
+        let mut image = Vec::with_capacity(pages * PAGE_SIZE_BYTES);
         for part in parts {
-            image[at..at + part.len()].copy_from_slice(part);
-            at += part.len();
+            image.extend_from_slice(part);
         }
+        image.resize(pages * PAGE_SIZE_BYTES, 0);
         let sum = checksum(&image);
         let first = self.freelist.take_run(pages as u32);
-        self.insert(first, image, Some(sum));
+        self.insert(first, image.into(), Some(sum));
         self.dirty_run_pages += pages as u64;
         let run = RunRef::new(first, size_bytes, sum);
         assert!(run.pages() as usize == pages);
