@@ -88,7 +88,7 @@ impl World {
     }
 
     fn owner(&mut self) -> WatchOwner {
-        WatchOwner(self.random.below(2), self.random.below(3))
+        WatchOwner(self.random.below(6) as usize)
     }
 
     fn add(&mut self) {
@@ -358,7 +358,7 @@ fn every_watcher_receives_every_event_once_and_in_order() {
             }
         }
         world.check_prefixes();
-        for owner in (0..6).map(|number| WatchOwner(number / 3, number % 3)) {
+        for owner in (0..6).map(WatchOwner) {
             world.credit.insert(owner, u64::MAX);
         }
         world.catch_up.on_credit();
@@ -387,7 +387,7 @@ fn list(revision: i64, keys: &[&str]) -> EventList {
     events
 }
 
-const OWNER: WatchOwner = WatchOwner(1, 1);
+const OWNER: WatchOwner = WatchOwner(1);
 
 fn prefix_spec() -> WatcherSpec<'static> {
     WatcherSpec { key: b"a", range_end: b"b", owner: OWNER, ..WatcherSpec::default() }
@@ -412,19 +412,19 @@ fn only_watchers_of_what_was_deleted_fall_behind() {
         (b"0", b"", true),
     ];
     for (number, (key, range_end, _)) in watched.into_iter().enumerate() {
-        let owner = WatchOwner(0, number as u64);
+        let owner = WatchOwner(number);
         registry.add(&WatcherSpec { key, range_end, owner, ..WatcherSpec::default() }).unwrap();
     }
     let ranges = [(b"c".to_vec(), b"f".to_vec()), (b"0".to_vec(), Vec::new())];
     registry.publish_unlisted(11, Some(&ranges));
     for (number, (key, range_end, is_behind)) in watched.into_iter().enumerate() {
-        let progress = registry.progress(WatchOwner(0, number as u64));
+        let progress = registry.progress(WatchOwner(number));
         assert_eq!(progress, (!is_behind).then_some(11), "{key:?} {range_end:?}");
     }
     // The other watchers receive the next revision at once.
     let mut received = Vec::new();
     registry.publish(12, &list(12, &["b", "d", "f"]), &mut |delivery| {
-        received.push((delivery.owner.1, delivery.slots.to_vec()));
+        received.push((delivery.owner.0, delivery.slots.to_vec()));
         Credit::Taken
     });
     received.sort_unstable();
@@ -560,13 +560,13 @@ fn a_watcher_without_credit_costs_no_memory_and_no_event() {
 fn search_queue(
     catch_up: &mut CatchUp,
     registry: &mut Registry,
-    rich: Option<u64>,
+    rich: Option<usize>,
 ) -> (usize, bool) {
     let mut calls = 0;
     while catch_up.may_find(registry) {
         let mut has_credit = |owner: WatchOwner| {
             calls += 1;
-            Some(owner.1) == rich
+            Some(owner.0) == rich
         };
         if catch_up.begin(registry, &mut has_credit, &mut |_| panic!("not compacted")) {
             catch_up.abort(registry);
@@ -580,11 +580,11 @@ fn search_queue(
 fn watchers_without_credit_are_examined_once_and_not_in_every_step() {
     const COUNT: usize = 10_000;
     let (mut registry, mut catch_up) = (Registry::new(1, 0), CatchUp::new());
-    let add = |registry: &mut Registry, number: u64| {
-        let owner = WatchOwner(0, number);
+    let add = |registry: &mut Registry, number: usize| {
+        let owner = WatchOwner(number);
         registry.add(&WatcherSpec { owner, start_revision: 1, ..prefix_spec() }).unwrap()
     };
-    let poor: Vec<_> = (0..COUNT as u64).map(|number| add(&mut registry, number)).collect();
+    let poor: Vec<_> = (0..COUNT).map(|number| add(&mut registry, number)).collect();
     assert_eq!(search_queue(&mut catch_up, &mut registry, None), (COUNT, false));
     for revision in 2..100 {
         registry.publish(revision, &list(revision, &["a"]), &mut |_| panic!("all are behind"));
@@ -592,7 +592,7 @@ fn watchers_without_credit_are_examined_once_and_not_in_every_step() {
     }
     // The last watcher now has credit, and is found after all the others.
     catch_up.on_credit();
-    assert!(search_queue(&mut catch_up, &mut registry, Some(COUNT as u64 - 1)).1);
+    assert!(search_queue(&mut catch_up, &mut registry, Some(COUNT - 1)).1);
     assert_eq!(search_queue(&mut catch_up, &mut registry, None), (COUNT, false));
     // A new watcher is found too, and so is one queued after removed watchers.
     add(&mut registry, 77_777);
@@ -606,16 +606,8 @@ fn watchers_without_credit_are_examined_once_and_not_in_every_step() {
 #[test]
 fn watched_keys_have_a_bound_in_bytes() {
     let mut registry = Registry::new(1, 0);
-    let spec = WatcherSpec {
-        key: &vec![7; WATCHED_SIZE_BYTES_MAX / 256],
-        range_end: b"",
-        start_revision: 0,
-        filters: WatchFilters::default(),
-        prev_kv: PrevKv::Omit,
-        progress_notify: ProgressNotify::OnRequest,
-        owner: WatchOwner::default(),
-        tag: 0,
-    };
+    let spec =
+        WatcherSpec { key: &vec![7; WATCHED_SIZE_BYTES_MAX / 256], ..WatcherSpec::default() };
     let ids: Vec<_> = (0..256).map(|_| registry.add(&spec).unwrap()).collect();
     assert_eq!(registry.add(&spec), Err(WatchReject::TooMany));
     assert!(registry.remove(ids[0]) && registry.add(&spec).is_ok());

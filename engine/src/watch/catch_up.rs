@@ -387,6 +387,7 @@ impl CatchUp {
                 watcher: selected.id,
                 owner: watcher.owner,
                 tag: watcher.tag,
+                framing: watcher.framing,
                 prev_kv: watcher.prev_kv,
                 revision: registry.revision(),
                 slots: &self.passed,

@@ -12,7 +12,17 @@ pub struct WatcherId {
 
 /// The caller's ID for the stream that owns a watcher, opaque here. Progress is reported per owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct WatchOwner(pub u64, pub u64);
+pub struct WatchOwner(pub usize);
+
+/// How the caller sends a watcher's events, opaque here. Each delivery carries it, so that the
+/// caller need not look the watcher up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Framing {
+    /// A large response is split into fragments.
+    pub fragment: bool,
+    /// The stream can send encoded events that it shares with other streams.
+    pub shares_events: bool,
+}
 
 /// Kinds of events that a watcher does not want.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,6 +86,8 @@ pub struct WatcherSpec<'a> {
     pub owner: WatchOwner,
     /// The caller's ID of the watcher within its owner. It is copied into each delivery.
     pub tag: i64,
+    /// It is copied into each delivery.
+    pub framing: Framing,
 }
 
 /// Whether a watcher is up to date.
@@ -93,6 +105,7 @@ pub(crate) struct Watcher {
     pub generation: u32,
     pub owner: WatchOwner,
     pub tag: i64,
+    pub framing: Framing,
     /// The watcher's target in the index.
     pub target: u32,
     pub target_position: u32,
@@ -118,6 +131,8 @@ pub struct Delivery<'a> {
     pub owner: WatchOwner,
     /// The caller's ID of the watcher.
     pub tag: i64,
+    /// How the caller sends the events.
+    pub framing: Framing,
     /// Whether the watcher wants previous key-values.
     pub prev_kv: PrevKv,
     /// The revision for the response header. For live events it is their revision. During catch-up

@@ -36,7 +36,7 @@ use grpc::shared_events::SharedEvents;
 use serde_json::json;
 
 use crate::call::{
-    CallResponse, Claim, Message, Origin, Outcome, PutAck, Unavailable, WatchBatch, WatchNotice,
+    CallResponse, Claim, Message, Outcome, PutAck, Unavailable, WatchBatch, WatchNotice,
 };
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, ListenerKind};
@@ -287,19 +287,31 @@ impl SessionLayer {
     #[inline(never)]
     fn on_events(&mut self, batch: &WatchBatch) {
         let mut shared = SharedEvents::default();
-        for delivery in &batch.deliveries {
-            let Origin { connection, stream, .. } = delivery.origin;
+        for deliveries in
+            batch.deliveries.chunk_by(|a, b| a.origin.connection == b.origin.connection)
+        {
+            let connection = deliveries[0].origin.connection;
             let Some(session) = self.sessions.get_mut(&connection) else { continue };
-            self.context.metrics.add(Scalar::Events, u64::from(delivery.slots_count));
+            let events = deliveries.iter().map(|delivery| u64::from(delivery.slots_count));
+            self.context.metrics.add(Scalar::Events, events.sum());
             match &mut session.codec {
                 Codec::Grpc(grpc) => {
-                    grpc.on_events(stream, batch, delivery, &mut shared, &mut self.context)
+                    for of_stream in deliveries.chunk_by(|a, b| a.origin.stream == b.origin.stream)
+                    {
+                        grpc.on_events(batch, of_stream, &mut shared, &mut self.context);
+                    }
                 }
                 Codec::Binary(binary) => {
-                    let events = shared.packed(batch, delivery);
-                    binary.on_events(batch, delivery, events, &mut self.context);
+                    for delivery in deliveries {
+                        let events = shared.packed(batch, delivery);
+                        binary.on_events(batch, delivery, events, &mut self.context);
+                    }
                 }
-                Codec::Http(http) => http.on_events(batch, delivery, &mut self.context),
+                Codec::Http(http) => {
+                    for delivery in deliveries {
+                        http.on_events(batch, delivery, &mut self.context);
+                    }
+                }
                 Codec::Unknown(_) | Codec::Refused(_) => {
                     unreachable!("a session without a protocol has no watches")
                 }
@@ -307,7 +319,7 @@ impl SessionLayer {
             // Charge before the batch releases its own charge, because another core may take the
             // freed budget at once.
             session.charge_output(&self.context);
-            self.touch(connection);
+            session.touch(connection, &mut self.touched);
         }
     }
 

@@ -311,6 +311,18 @@ proptest! {
     }
 
     #[test]
+    fn watch_templates(list in event_list(), watch_ids in vec(number(), 1..4)) {
+        let header = RESPONDER.at(9);
+        let template = WatchTemplate::new(&header, list.iter(), 0);
+        for watch_id in watch_ids {
+            let events = events_of(&list, WatchFilters::default(), true);
+            let wanted = pb::WatchResponse {
+                header: Some(header.into()), watch_id, events, ..pb::WatchResponse::default() };
+            prop_assert_eq!(written(|out| template.encode(out, watch_id)), wanted.encode_to_vec());
+        }
+    }
+
+    #[test]
     fn watch_fragments(list in event_list(), filters in filters(), prev_kv in any::<bool>(),
         size_max in prop_oneof![0_usize..400, 1000_usize..100_000])
     {

@@ -31,7 +31,9 @@ pub use lease::{
 };
 pub use pieces::ResponsePieces;
 pub use txn::encode_txn;
-pub use watch::{WatchFragments, WatchHead, encode_events, encode_watch, encode_watch_events};
+pub use watch::{
+    WatchFragments, WatchHead, WatchTemplate, encode_events, encode_watch, encode_watch_events,
+};
 
 /// The protobuf key of the header in every response: field 1, length-delimited.
 const HEADER_KEY: u8 = 0x0a;

@@ -8,11 +8,12 @@ use std::iter::Peekable;
 
 use api::{Event, EventType};
 
-use super::Header;
 use super::kv::{key_value, key_value_field_size_bytes};
+use super::{HEADER_SIZE_BYTES_MAX, Header};
 use crate::etcd::decode::WatchFilters;
 use crate::etcd::protobuf::writer;
 
+const WATCH_ID_FIELD: u32 = 2;
 const EVENTS_FIELD: u32 = 11;
 const FRAGMENT_FIELD: u32 = 7;
 
@@ -38,7 +39,7 @@ pub struct WatchHead<'a> {
 /// to the header's revision.
 pub fn encode_watch(out: &mut Vec<u8>, header: &Header, head: &WatchHead<'_>) {
     header.encode(out);
-    writer::int64(out, 2, head.watch_id);
+    writer::int64(out, WATCH_ID_FIELD, head.watch_id);
     writer::boolean(out, 3, head.created);
     writer::boolean(out, 4, head.canceled);
     writer::int64(out, 5, head.compact_revision);
@@ -73,6 +74,39 @@ pub fn encode_watch_events<'a>(
 pub fn encode_events<'a>(out: &mut Vec<u8>, events: impl IntoIterator<Item = Event<'a>>) {
     for event in events {
         write_event(out, &event);
+    }
+}
+
+/// An encoded `etcdserverpb.WatchResponse` with events, but without a watch ID. Watches that get the
+/// same events each copy it, which costs far less than encoding them again.
+#[derive(Debug)]
+pub struct WatchTemplate {
+    bytes: Vec<u8>,
+    /// The watch ID goes here, between the header and the events.
+    header_size_bytes: usize,
+}
+
+impl WatchTemplate {
+    /// Encodes all of `events`, which take about `size_bytes`.
+    pub fn new<'a>(
+        header: &Header,
+        events: impl IntoIterator<Item = Event<'a>>,
+        size_bytes: usize,
+    ) -> WatchTemplate {
+        let mut bytes = Vec::with_capacity(HEADER_SIZE_BYTES_MAX + size_bytes);
+        header.encode(&mut bytes);
+        let header_size_bytes = bytes.len();
+        encode_events(&mut bytes, events);
+        WatchTemplate { bytes, header_size_bytes }
+    }
+
+    /// Writes the response for one watch.
+    #[inline]
+    pub fn encode(&self, out: &mut Vec<u8>, watch_id: i64) {
+        let (header, events) = self.bytes.split_at(self.header_size_bytes);
+        out.extend_from_slice(header);
+        writer::int64(out, WATCH_ID_FIELD, watch_id);
+        out.extend_from_slice(events);
     }
 }
 

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::{EventList, MemoryBudget, UNCHARGED_RESPONSE_BYTES_MAX};
-use engine::watch::watcher::{Credit, Delivery, PrevKv, WatchOwner};
+use engine::watch::watcher::{Credit, Delivery, Framing, PrevKv};
 
-use super::Stream;
+use super::streams::Streams;
 use crate::call::{Message, WatchBatch, WatchDelivery};
 use crate::input::{ConnectionId, CoreId};
 use crate::limits::{SHARED_EVENTS_BYTES_MIN, UNSENT_BYTES_MAX};
@@ -64,15 +64,15 @@ impl<'m> Batches<'m> {
 
     pub fn deliver(
         &mut self,
-        streams: &mut BTreeMap<WatchOwner, Stream>,
+        streams: &mut Streams,
         delivery: &Delivery<'_>,
         events: &EventList,
     ) -> Credit {
-        let stream = streams.get_mut(&delivery.owner).expect("a watcher's stream is there");
+        let stream = &mut streams[delivery.owner];
         if stream.credit_bytes <= 0 {
             return Credit::Refused;
         }
-        let (origin, watch) = (stream.origin, stream.watches[&delivery.tag]);
+        let (origin, Framing { fragment, shares_events }) = (stream.origin, delivery.framing);
         let place = self.by_core.binary_search_by_key(&origin.core, |(core, _)| *core);
         let slot = place.unwrap_or_else(|slot| {
             self.by_core.insert(slot, (origin.core, CoreBatch::default()));
@@ -90,7 +90,7 @@ impl<'m> Batches<'m> {
         }
         let prev_kv = delivery.prev_kv == PrevKv::Include;
         let size_bytes = core.last.size_bytes[usize::from(prev_kv)];
-        let is_shared = watch.shares_events && SHARED_EVENTS_BYTES_MIN <= size_bytes;
+        let is_shared = shares_events && SHARED_EVENTS_BYTES_MIN <= size_bytes;
         let (mut copied_bytes, mut encoded_bytes) = (size_bytes, 0);
         if is_shared {
             let framed_bytes = core.framed_bytes.get(&origin.connection).copied().unwrap_or(0);
@@ -115,7 +115,7 @@ impl<'m> Batches<'m> {
             slots_count: delivery.slots.len() as u32,
             size_bytes,
             prev_kv,
-            fragment: watch.fragment,
+            fragment,
             is_shared,
         });
         Credit::Taken

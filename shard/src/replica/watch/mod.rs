@@ -11,8 +11,9 @@
 //!   it covers.
 
 mod batches;
+mod streams;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use api::{Charge, EventList, KeyRange, MemoryBudget};
 use batches::Batches;
@@ -21,9 +22,10 @@ use engine::page::map::{Corruption, PageMap};
 use engine::watch::catch_up::{CatchUp, CatchUpState, CompactedWatcher};
 use engine::watch::registry::{Registry, WatchReject};
 use engine::watch::watcher::{
-    PrevKv, ProgressNotify, WatchFilters, WatchOwner, WatcherId, WatcherSpec,
+    Framing, PrevKv, ProgressNotify, WatchFilters, WatchOwner, WatcherSpec,
 };
 use serde_json::json;
+use streams::Streams;
 
 use super::context::Context;
 use super::repair::pages::Need;
@@ -38,9 +40,6 @@ const CATCH_UP_WORK_UNITS: u32 = 1_000;
 const CATCH_UP_RETRY_US: u64 = 50_000;
 /// The delay if the page cannot be repaired.
 const CATCH_UP_CORRUPT_US: u64 = 10_000_000;
-/// The most watches of a stream that are remembered after compaction ended them. A client that never
-/// cancels them gets no response to cancelling the oldest.
-const COMPACTED_MAX: usize = 1_024;
 /// The events of one revision may take a quarter of the memory budget.
 const REVISION_SHARE: usize = 4;
 /// However small that is, they may take this many times the largest request.
@@ -58,7 +57,7 @@ pub(super) struct Watches {
     scan_charge: Charge,
     /// The last step began no scan because memory was low.
     waits_for_memory: bool,
-    streams: BTreeMap<WatchOwner, Stream>,
+    streams: Streams,
     /// The streams that get a progress notice as soon as all their watches are synced.
     awaiting_progress: BTreeSet<WatchOwner>,
     progress_interval_us: u64,
@@ -73,38 +72,6 @@ pub(super) struct Watches {
     are_events_listed: bool,
 }
 
-/// One client stream.
-#[derive(Debug)]
-struct Stream {
-    origin: Origin,
-    watches: BTreeMap<i64, Watch>,
-    /// Those that compaction ended: as in etcd they keep their ids until the client cancels them too.
-    compacted: BTreeSet<i64>,
-    next_watch_id: i64,
-    credit_bytes: i64,
-}
-
-impl Stream {
-    fn has_id(&self, watch_id: i64) -> bool {
-        self.watches.contains_key(&watch_id) || self.compacted.contains(&watch_id)
-    }
-
-    fn on_compacted(&mut self, watch_id: i64) {
-        self.watches.remove(&watch_id);
-        self.compacted.insert(watch_id);
-        if COMPACTED_MAX < self.compacted.len() {
-            self.compacted.pop_first();
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Watch {
-    watcher: WatcherId,
-    fragment: bool,
-    shares_events: bool,
-}
-
 impl Watches {
     pub fn new(progress_interval_us: u64, now_us: u64) -> Watches {
         assert!(0 < progress_interval_us);
@@ -114,7 +81,7 @@ impl Watches {
             memory: MemoryBudget::default(),
             scan_charge: Charge::default(),
             waits_for_memory: false,
-            streams: BTreeMap::new(),
+            streams: Streams::default(),
             awaiting_progress: BTreeSet::new(),
             progress_interval_us,
             next_progress_us: now_us + progress_interval_us,
@@ -150,14 +117,8 @@ impl Watches {
         origin: Origin,
         create: &WatchCreate,
     ) {
-        let owner = owner_of(origin);
-        let stream = self.streams.entry(owner).or_insert_with(|| Stream {
-            origin,
-            watches: BTreeMap::new(),
-            compacted: BTreeSet::new(),
-            next_watch_id: 0,
-            credit_bytes: WATCH_CREDIT_BYTES as i64,
-        });
+        let owner = self.streams.find_or_add(origin);
+        let stream = &mut self.streams[owner];
         let watch_id = if create.watch_id == 0 {
             while stream.has_id(stream.next_watch_id) {
                 stream.next_watch_id += 1;
@@ -178,6 +139,7 @@ impl Watches {
             },
             owner,
             tag: watch_id,
+            framing: Framing { fragment: create.fragment, shares_events: create.shares_events },
         };
         let refusal = match self.registry.add(&spec) {
             // As in etcd, a duplicate ID is reported only if nothing else is wrong.
@@ -189,8 +151,7 @@ impl Watches {
                 if create.watch_id == 0 {
                     stream.next_watch_id += 1;
                 }
-                let WatchCreate { fragment, shares_events, .. } = *create;
-                stream.watches.insert(watch_id, Watch { watcher, fragment, shares_events });
+                stream.watches.insert(watch_id, watcher);
                 return self.notify(cx, origin, watch_id, WatchNoticeKind::Created);
             }
             Err(WatchReject::NegativeStart) => WatchNoticeKind::RefusedNegativeStart,
@@ -207,12 +168,13 @@ impl Watches {
 
     /// Cancels a watch. An unknown ID is ignored, as in etcd.
     pub fn cancel<M: PageMap>(&mut self, cx: &mut Context<M>, origin: Origin, watch_id: i64) {
-        let Some(stream) = self.streams.get_mut(&owner_of(origin)) else { return };
+        let Some(owner) = self.streams.find(origin) else { return };
+        let stream = &mut self.streams[owner];
         if stream.compacted.remove(&watch_id) {
             return self.notify(cx, origin, watch_id, WatchNoticeKind::CanceledCompacted);
         }
-        let Some(watch) = stream.watches.remove(&watch_id) else { return };
-        self.registry.remove(watch.watcher);
+        let Some(watcher) = stream.watches.remove(&watch_id) else { return };
+        self.registry.remove(watcher);
         self.notify(cx, origin, watch_id, WatchNoticeKind::Canceled);
     }
 
@@ -224,7 +186,7 @@ impl Watches {
         origin: Origin,
         waits: bool,
     ) {
-        let owner = owner_of(origin);
+        let Some(owner) = self.streams.find(origin) else { return };
         if self.registry.progress(owner).is_some() {
             self.notify(cx, origin, NO_WATCH, WatchNoticeKind::Progress);
         } else if waits {
@@ -234,7 +196,8 @@ impl Watches {
 
     /// The stream's client has consumed this many bytes.
     pub fn on_credit(&mut self, origin: Origin, size_bytes: usize) {
-        if let Some(stream) = self.streams.get_mut(&owner_of(origin)) {
+        if let Some(owner) = self.streams.find(origin) {
+            let stream = &mut self.streams[owner];
             let had_credit = 0 < stream.credit_bytes;
             stream.credit_bytes += size_bytes as i64;
             if !had_credit && 0 < stream.credit_bytes {
@@ -245,10 +208,10 @@ impl Watches {
     }
 
     pub fn on_stream_closed(&mut self, origin: Origin) {
-        self.awaiting_progress.remove(&owner_of(origin));
-        let Some(stream) = self.streams.remove(&owner_of(origin)) else { return };
-        for watch in stream.watches.values() {
-            self.registry.remove(watch.watcher);
+        let Some(owner) = self.streams.find(origin) else { return };
+        self.awaiting_progress.remove(&owner);
+        for watcher in self.streams.remove(owner).watches.into_values() {
+            self.registry.remove(watcher);
         }
     }
 
@@ -269,7 +232,7 @@ impl Watches {
     pub fn cancel_all<M: PageMap>(&mut self, cx: &mut Context<M>) {
         let compact_revision = self.registry.revision();
         let mut ended = Vec::new();
-        for stream in self.streams.values_mut() {
+        for stream in self.streams.iter_mut() {
             for watch_id in std::mem::take(&mut stream.watches).into_keys() {
                 stream.on_compacted(watch_id);
                 ended.push((stream.origin, watch_id));
@@ -373,16 +336,14 @@ impl Watches {
         let held_bytes = if self.catch_up.is_active() { self.catch_up.size_bytes() } else { 0 };
         self.memory.resize(&mut self.scan_charge, held_bytes);
         for owner in std::mem::take(&mut self.awaiting_progress) {
-            if let Some(stream) = self.streams.get(&owner) {
-                self.request_progress(cx, stream.origin, true);
-            }
+            self.request_progress(cx, self.streams[owner].origin, true);
         }
         if self.next_progress_us <= cx.now_us {
             self.next_progress_us = cx.now_us + self.progress_interval_us;
             let mut due = Vec::new();
             self.registry.tick_progress(&mut |_, owner, tag, _| due.push((owner, tag)));
             for (owner, tag) in due {
-                self.notify(cx, self.streams[&owner].origin, tag, WatchNoticeKind::Progress);
+                self.notify(cx, self.streams[owner].origin, tag, WatchNoticeKind::Progress);
             }
         }
     }
@@ -437,7 +398,7 @@ impl Watches {
         let mut compacted = Vec::new();
         let has_begun = catch_up.begin(
             registry,
-            &mut |owner| streams.get(&owner).is_some_and(|stream| 0 < stream.credit_bytes),
+            &mut |owner| 0 < streams[owner].credit_bytes,
             &mut |watcher| compacted.push(watcher),
         );
         self.cancel_compacted(cx, compacted, false);
@@ -487,7 +448,7 @@ impl Watches {
         is_too_large: bool,
     ) {
         for CompactedWatcher { owner, tag, compact_revision, .. } in watchers {
-            let stream = self.streams.get_mut(&owner).expect("a watch's stream exists");
+            let stream = &mut self.streams[owner];
             stream.on_compacted(tag);
             let origin = stream.origin;
             self.notify(
@@ -503,10 +464,4 @@ impl Watches {
 /// The compact revision, or 0 before the first compaction.
 fn compact_revision<M: PageMap>(cx: &Context<M>) -> i64 {
     cx.engine.compact_revision().max(0)
-}
-
-/// A stream's name in the registry; connection numbers stay far below 2^48.
-fn owner_of(origin: Origin) -> WatchOwner {
-    assert!(origin.connection.0 < 1 << 48);
-    WatchOwner(u64::from(origin.core.0) << 48 | origin.connection.0, origin.stream)
 }

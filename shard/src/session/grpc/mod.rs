@@ -36,7 +36,9 @@ use super::connection::Client;
 use super::errors::{DEADLINE_EXCEEDED, OK};
 use super::http::http2_streams::PlainStreams;
 use super::output_buffer::next_output_buffer;
-use crate::call::{CallResponse, PutAck, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind};
+use crate::call::{
+    CallResponse, Origin, PutAck, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
+};
 use crate::input::ConnectionId;
 
 /// The message size limit is the request size limit plus this, as in etcd.
@@ -214,31 +216,38 @@ impl GrpcSession {
         }
     }
 
+    /// Sends deliveries of `batch` that are all for one stream.
     pub fn on_events(
         &mut self,
-        id: u64,
         batch: &WatchBatch,
-        delivery: &WatchDelivery,
+        deliveries: &[WatchDelivery],
         shared: &mut SharedEvents,
         context: &mut Context,
     ) {
-        let transmit = self.connection.transmit();
-        match self.streams.get(id as u32) {
+        let Origin { connection, stream: id, .. } = deliveries[0].origin;
+        let (id, transmit) = (id as u32, self.connection.transmit());
+        match self.streams.get(id).map(|stream| stream.recipe.is_some()) {
             None => {
-                return self.plain.on_events(transmit, id as u32, (batch, delivery), context);
+                for delivery in deliveries {
+                    self.plain.on_events(transmit, id, (batch, delivery), context);
+                }
             }
-            Some(stream) if stream.recipe.is_none() => {
-                response::send_events(transmit, id as u32, batch, delivery, shared, context);
+            Some(false) => {
+                for delivery in deliveries {
+                    response::send_events(transmit, id, batch, delivery, shared, context);
+                }
             }
-            Some(_) => {
-                feed_recipe(transmit, &mut self.streams, id as u32, batch, delivery, context)
+            Some(true) => {
+                for delivery in deliveries {
+                    feed_recipe(transmit, &mut self.streams, id, batch, delivery, context);
+                }
             }
         }
-        let Some(stream) = self.streams.get_mut(id as u32) else { return };
-        stream.uncredited_bytes += delivery.size_bytes;
-        let is_congested = transmit.congested(StreamId(id as u32));
+        let Some(stream) = self.streams.get_mut(id) else { return };
+        stream.uncredited_bytes += deliveries.iter().map(|it| it.size_bytes).sum::<usize>();
+        let is_congested = transmit.congested(StreamId(id));
         if !is_congested && CREDIT_PORTION_BYTES <= stream.uncredited_bytes {
-            credit(delivery.origin.connection, id as u32, stream, context);
+            credit(connection, id, stream, context);
         }
     }
 

@@ -22,6 +22,7 @@ use crate::call::{
     CallResponse, MemberChangeKind, Outcome, WatchBatch, WatchDelivery, WatchNotice,
     WatchNoticeKind,
 };
+use crate::limits::SHARED_EVENTS_BYTES_MIN;
 use crate::session::Context;
 use crate::session::errors::{OK, error_status};
 
@@ -258,9 +259,14 @@ pub(crate) fn send_events(
 ) {
     let stream = StreamId(id);
     let method = Method::Watch.id() as usize - 1;
+    let header = context.responder(batch.raft_term).at(batch.header_revision);
+    if delivery.size_bytes < SHARED_EVENTS_BYTES_MIN {
+        context.metrics.grpc_sent(method);
+        let template = shared.template(batch, delivery, &header);
+        return transmit.send(stream, |out| template.encode(out, delivery.watch_id));
+    }
     if delivery.is_shared {
         context.metrics.grpc_sent(method);
-        let header = context.responder(batch.raft_term).at(batch.header_revision);
         let mut head = Vec::new();
         encode::encode_watch(
             &mut head,
@@ -277,7 +283,6 @@ pub(crate) fn send_events(
         context.metrics.grpc_sent(method);
         return transmit.send(stream, |out| encode_events(out, batch, delivery, context));
     }
-    let header = context.responder(batch.raft_term).at(batch.header_revision);
     let events = delivery.events(batch);
     let filters = WatchFilters::default();
     let size_bytes_max = context.config.clients.max_request_bytes + FRAGMENT_SLACK_BYTES;
@@ -308,6 +313,7 @@ pub(crate) fn encode_events(
 
 /// etcd fragments a watch response at the request size limit plus this.
 const FRAGMENT_SLACK_BYTES: usize = 512 << 10;
+const _: () = assert!(SHARED_EVENTS_BYTES_MIN < FRAGMENT_SLACK_BYTES, "small events are not split");
 
 const TOO_MANY: &str = "etcdserver: too many requests";
 

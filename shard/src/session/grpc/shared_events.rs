@@ -4,14 +4,16 @@
 //! Invariants:
 //! - A protobuf encoding that several connections share counts only once against the memory limit
 //!   for responses. It counts until all of those connections have sent it.
+//! - Only small events get a template, which lives no longer than the handling of its batch.
 
 use std::sync::Arc;
 
 use api::{Charge, Event, EventList, MemoryBudget};
 use bytes::Bytes;
-use net::etcd::encode::encode_events;
+use net::etcd::encode::{Header, WatchTemplate, encode_events};
 
 use crate::call::{WatchBatch, WatchDelivery};
+use crate::limits::SHARED_EVENTS_BYTES_MIN;
 
 /// Encoded events, which are charged to the budget until they are dropped.
 struct Encoded {
@@ -31,11 +33,27 @@ impl AsRef<[u8]> for Encoded {
 #[derive(Default)]
 pub(crate) struct SharedEvents {
     slots_start: u32,
+    template: [Option<WatchTemplate>; 2],
     protobuf: [Option<Bytes>; 2],
     packed: [Option<Arc<EventList>>; 2],
 }
 
 impl SharedEvents {
+    /// The `WatchResponse` of a small delivery, for its watch to copy. `header` is the batch's.
+    #[inline]
+    pub fn template(
+        &mut self,
+        batch: &WatchBatch,
+        delivery: &WatchDelivery,
+        header: &Header,
+    ) -> &WatchTemplate {
+        self.select(delivery);
+        self.template[usize::from(delivery.prev_kv)].get_or_insert_with(|| {
+            assert!(delivery.size_bytes < SHARED_EVENTS_BYTES_MIN);
+            WatchTemplate::new(header, events_of(batch, delivery), delivery.size_bytes)
+        })
+    }
+
     /// The events of a delivery as the fields that end a `WatchResponse`.
     pub fn protobuf(
         &mut self,
@@ -75,4 +93,60 @@ fn events_of<'a>(
     let wants_previous = delivery.prev_kv;
     let events = delivery.events(batch);
     events.map(move |event| Event { prev_kv: event.prev_kv.filter(|_| wants_previous), ..event })
+}
+
+#[cfg(test)]
+mod tests {
+    use api::{EventType, KeyValue};
+    use net::etcd::decode::WatchFilters;
+    use net::etcd::encode::encode_watch_events;
+
+    use super::*;
+    use crate::call::Origin;
+    use crate::input::{ConnectionId, CoreId};
+
+    #[test]
+    fn adjacent_watches_with_the_same_events_share_one_encoding() {
+        let events = [b"a", b"b"].map(|key| {
+            let kv = KeyValue { key, value: b"new", mod_revision: 5, ..KeyValue::default() };
+            let prev_kv = Some(KeyValue { value: b"old", mod_revision: 4, ..kv });
+            Event { event_type: EventType::Put, kv, prev_kv }
+        });
+        let events = Arc::new(events.into_iter().collect());
+        let batch = WatchBatch { events, slots: vec![0, 1], ..WatchBatch::default() };
+        let mut shared = SharedEvents::default();
+        // Each call offers another header, so a response shows which call encoded it.
+        let header = |revision| Header { revision, ..Header::default() };
+        for (watch_id, slots_start, prev_kv, encoded_by) in [
+            (0, 0, false, 0),
+            (1, 0, true, 1),
+            (2, 0, false, 0),
+            (3, 0, true, 1),
+            (4, 1, true, 4),
+            (5, 1, true, 4),
+        ] {
+            let delivery = WatchDelivery {
+                origin: Origin { core: CoreId(0), connection: ConnectionId(1), stream: 1 },
+                watch_id,
+                slots_start,
+                slots_count: 1,
+                size_bytes: 100,
+                prev_kv,
+                fragment: false,
+                is_shared: false,
+            };
+            let (mut sent, mut wanted) = (Vec::new(), Vec::new());
+            shared.template(&batch, &delivery, &header(watch_id)).encode(&mut sent, watch_id);
+            let (filters, events) = (WatchFilters::default(), delivery.events(&batch));
+            encode_watch_events(
+                &mut wanted,
+                &header(encoded_by),
+                watch_id,
+                filters,
+                prev_kv,
+                events,
+            );
+            assert_eq!(sent, wanted, "watch {watch_id}");
+        }
+    }
 }

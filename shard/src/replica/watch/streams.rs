@@ -1,0 +1,124 @@
+//! The table of the client streams that have created watches, with each stream's watch IDs and
+//! flow-control credit.
+//!
+//! Invariants:
+//! - A stream's [`WatchOwner`] is its slot in the table, so delivering an event needs no search.
+//! - A slot is reused. Whoever removes a stream also forgets its owner everywhere else.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Index, IndexMut};
+
+use engine::watch::watcher::{WatchOwner, WatcherId};
+use slab::Slab;
+
+use crate::call::Origin;
+use crate::limits::WATCH_CREDIT_BYTES;
+
+/// The most watches of a stream that are remembered after compaction ended them. A client that never
+/// cancels them gets no response to cancelling the oldest.
+const COMPACTED_MAX: usize = 1_024;
+
+/// All watch streams of the group on this member.
+#[derive(Debug, Default)]
+pub(super) struct Streams {
+    slots: Slab<Stream>,
+    owners: BTreeMap<Origin, WatchOwner>,
+}
+
+/// One client stream.
+#[derive(Debug)]
+pub(super) struct Stream {
+    pub origin: Origin,
+    pub watches: BTreeMap<i64, WatcherId>,
+    /// Those that compaction ended: as in etcd they keep their ids until the client cancels them too.
+    pub compacted: BTreeSet<i64>,
+    pub next_watch_id: i64,
+    pub credit_bytes: i64,
+}
+
+impl Streams {
+    pub fn find(&self, origin: Origin) -> Option<WatchOwner> {
+        self.owners.get(&origin).copied()
+    }
+
+    /// A new stream has no watches and full credit.
+    pub fn find_or_add(&mut self, origin: Origin) -> WatchOwner {
+        *self.owners.entry(origin).or_insert_with(|| {
+            WatchOwner(self.slots.insert(Stream {
+                origin,
+                watches: BTreeMap::new(),
+                compacted: BTreeSet::new(),
+                next_watch_id: 0,
+                credit_bytes: WATCH_CREDIT_BYTES as i64,
+            }))
+        })
+    }
+
+    /// Removing the last stream frees the table.
+    pub fn remove(&mut self, owner: WatchOwner) -> Stream {
+        let stream = self.slots.remove(owner.0);
+        self.owners.remove(&stream.origin);
+        if self.slots.is_empty() {
+            self.slots = Slab::new();
+        }
+        stream
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Stream> {
+        self.slots.iter_mut().map(|(_, stream)| stream)
+    }
+}
+
+impl Index<WatchOwner> for Streams {
+    type Output = Stream;
+
+    fn index(&self, owner: WatchOwner) -> &Stream {
+        &self.slots[owner.0]
+    }
+}
+
+impl IndexMut<WatchOwner> for Streams {
+    fn index_mut(&mut self, owner: WatchOwner) -> &mut Stream {
+        &mut self.slots[owner.0]
+    }
+}
+
+impl Stream {
+    pub fn has_id(&self, watch_id: i64) -> bool {
+        self.watches.contains_key(&watch_id) || self.compacted.contains(&watch_id)
+    }
+
+    pub fn on_compacted(&mut self, watch_id: i64) {
+        self.watches.remove(&watch_id);
+        self.compacted.insert(watch_id);
+        if COMPACTED_MAX < self.compacted.len() {
+            self.compacted.pop_first();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::input::{ConnectionId, CoreId};
+
+    #[test]
+    fn a_reused_slot_keeps_nothing_of_its_last_stream() {
+        let origin = |stream| Origin { core: CoreId(0), connection: ConnectionId(7), stream };
+        let mut streams = Streams::default();
+        let [first, second] = [1, 3].map(|stream| streams.find_or_add(origin(stream)));
+        assert_eq!(streams.find_or_add(origin(1)), first);
+        streams[first].credit_bytes = 0;
+        streams[first].on_compacted(4);
+        streams.remove(first);
+
+        assert_eq!(streams.find_or_add(origin(5)), first);
+        assert_eq!(streams.find(origin(1)), None);
+        assert_eq!(streams[first].credit_bytes, WATCH_CREDIT_BYTES as i64);
+        assert!(!streams[first].has_id(4));
+
+        streams.remove(first);
+        streams.remove(second);
+        assert_eq!(streams.slots.capacity(), 0);
+    }
+}
