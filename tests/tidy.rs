@@ -56,7 +56,6 @@ const RECORDED: &[&str] = &[
 /// The files that may use `unsafe`. Outside `server`, only test and benchmark code does.
 const UNSAFE_FILES: &[&str] = &[
     "bench/src/floor.rs",
-    "bench/src/recorder.rs",
     "net/tests/counting/mod.rs",
     "server/src/driver/pages/checked_read.rs",
     "server/src/driver/pages/fault_signal.rs",

@@ -9,12 +9,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bench::affinity::{Cores, pin_to};
+use bench::client::Endpoint;
 use bench::error::{BenchError, io_error};
 use bench::floor::FloorProbe;
-use bench::load::{Operation, Pacing, Plan, Protocol};
+use bench::load::{DataSet, Distribution, Operation, Pacing, Plan, Protocol};
 use bench::member::{Member, MemberOptions, Program};
 use bench::report::{self, median};
-use bench::workload::{KeyOrder, Workload};
 use clap::Parser;
 
 #[derive(Debug, Parser)]
@@ -57,7 +57,7 @@ const fn case(
     Case { operation, protocol, clients, connections }
 }
 
-use Operation::{Get, Put, Txn};
+use Operation::{Get, Put, Swap};
 use Protocol::{Binary, Grpc};
 
 /// The gRPC cases run against both servers, and the binary-protocol cases only against corestone.
@@ -66,14 +66,14 @@ const CASES: [Case; 12] = [
     case(Put, Grpc, [64, 16]),
     case(Put, Grpc, [256, 16]),
     case(Get, Grpc, [64, 16]),
-    case(Txn, Grpc, [64, 16]),
+    case(Swap, Grpc, [64, 16]),
     case(Put, Binary, [1, 1]),
     case(Put, Binary, [64, 4]),
     case(Put, Binary, [256, 4]),
     case(Put, Binary, [256, 256]),
     case(Get, Binary, [64, 4]),
     case(Get, Binary, [256, 4]),
-    case(Txn, Binary, [64, 4]),
+    case(Swap, Binary, [64, 4]),
 ];
 
 /// The results of one round, or the medians over all rounds.
@@ -142,24 +142,16 @@ fn measure(arguments: &Arguments, case: Case, program: &Program) -> Result<Summa
         Protocol::Grpc => member.client_address(),
         Protocol::Binary => member.binary_address().expect("corestone has a binary port"),
     };
+    let endpoints = vec![Endpoint::parse(&address)?];
+    let data = DataSet::new("compare/", KEYS, [16, 256], Distribution::Uniform);
     let plan = Plan {
         protocol: case.protocol,
-        addresses: vec![address],
-        operation: case.operation,
-        workload: Workload::new("compare/", KEYS, [16, 256], KeyOrder::Random),
         connections: case.connections,
         pacing: Pacing::Closed { outstanding: case.clients },
-        calls: None,
+        ..Plan::new(endpoints, case.operation, data)
     };
     if case.operation == Operation::Get {
-        let fill = Plan {
-            operation: Operation::Put,
-            workload: plan.workload.ordered(KeyOrder::Ascending),
-            pacing: Pacing::Closed { outstanding: 256 },
-            calls: Some(KEYS),
-            ..plan.clone()
-        };
-        fill.start()?.join()?;
+        plan.fill()?;
     }
     let probe = FloorProbe::new(&arguments.directory, cores.of_member(1), cores.of_load(1))?;
     let floor = probe.measure(FLOOR_SAMPLES)?;
@@ -190,10 +182,12 @@ fn medians(rounds: &[Summary]) -> Option<Summary> {
 }
 
 fn write_rows(table: &mut String, case: Case, ours: Summary, theirs: Option<Summary>) {
-    let title = format!(
-        "{:?}, {:?}, {} calls on {}",
-        case.operation, case.protocol, case.clients, case.connections
-    );
+    let operation = match case.operation {
+        Swap => "txn".to_owned(),
+        other => format!("{other:?}"),
+    };
+    let title =
+        format!("{operation}, {:?}, {} calls on {}", case.protocol, case.clients, case.connections);
     let title = title.to_lowercase();
     let mut row = |name: &str, per_s: String, rest: [String; 4]| {
         let [p50, p99, cpu, floor] = rest;

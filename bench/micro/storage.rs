@@ -4,7 +4,7 @@
 use std::hint::black_box;
 
 use api::{Command, Event, ProposalId, PutRequest, VersionLayout};
-use bench::workload::{KeyOrder, Workload};
+use bench::load::{DataSet, Distribution};
 use criterion::{Criterion, Throughput};
 use engine::command;
 use engine::engine::{Applied, Engine};
@@ -21,7 +21,7 @@ use crate::{KEY_SIZE_BYTES, VALUE_SIZE_BYTES};
 /// An engine whose checkpoints become durable as soon as an interval is full.
 struct Store {
     engine: Engine<HeapPages>,
-    workload: Workload,
+    data: DataSet,
     key: Vec<u8>,
     entry: Vec<u8>,
 }
@@ -30,9 +30,9 @@ impl Store {
     /// Creates a store with `keys` keys, inserted in random order.
     fn filled(keys: u64) -> Store {
         let sizes = [KEY_SIZE_BYTES, VALUE_SIZE_BYTES];
-        let workload = Workload::new("micro/", keys, sizes, KeyOrder::Shuffled);
+        let data = DataSet::new("micro/", keys, sizes, Distribution::Shuffled);
         let engine = Engine::create(HeapPages::new(), 1);
-        let mut store = Store { engine, workload, key: Vec::new(), entry: Vec::new() };
+        let mut store = Store { engine, data, key: Vec::new(), entry: Vec::new() };
         let genesis = Command::Genesis {
             page_size_bytes: 4096,
             value_inline_bytes_max: 640,
@@ -46,12 +46,12 @@ impl Store {
         for _ in 0..keys {
             store.put();
         }
-        store.workload = store.workload.ordered(KeyOrder::Random);
+        store.data = store.data.ordered(Distribution::Uniform);
         store
     }
 
     fn put(&mut self) {
-        let value = self.workload.next_put(&mut self.key);
+        let value = self.data.next_put(&mut self.key);
         let put = PutRequest { key: &self.key, value: &value, ..PutRequest::default() };
         self.entry.clear();
         command::encode_put(&put, ProposalId::default(), &mut self.entry);
@@ -89,7 +89,7 @@ impl Store {
     }
 
     fn get(&mut self) -> i64 {
-        self.workload.next_key(&mut self.key);
+        self.data.next_key(&mut self.key);
         let found = self.engine.get(&self.key, 0).expect("heap pages are never corrupt");
         let kv = found.expect("the newest revision is never compacted");
         kv.expect("every key was put").mod_revision

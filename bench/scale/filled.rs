@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use bench::affinity::{Cores, pin_to};
 use bench::blocking::BlockingClient;
+use bench::client::Endpoint;
 use bench::error::BenchError;
-use bench::load::{Operation, Pacing, Plan, Protocol};
+use bench::load::{DataSet, Distribution, Operation, Pacing, Plan, Protocol};
 use bench::member::{Member, MemberOptions};
 use bench::report::{median, mib, ms};
-use bench::workload::{KeyOrder, Workload};
 
 use crate::{Arguments, steady};
 
@@ -19,14 +19,14 @@ pub(crate) fn measure_shuffled(
     options: &MemberOptions,
 ) -> Result<(), BenchError> {
     println!("# {} keys of {} B, random order", arguments.keys, arguments.value_bytes);
-    let workload = workload(arguments);
-    let mut member = filled(options, &workload, KeyOrder::Shuffled)?;
-    measure_memory(&member, &workload)?;
-    measure_count(&member, &workload)?;
-    measure_restarts(&mut member, &workload)?;
+    let data = data(arguments);
+    let mut member = filled(options, &data, Distribution::Shuffled)?;
+    measure_memory(&member, &data)?;
+    measure_count(&member, &data)?;
+    measure_restarts(&mut member, &data)?;
     let write_revisions =
-        || write(&member, workload.ordered(KeyOrder::Random), arguments.revisions);
-    steady::measure(arguments, &member, &workload, &write_revisions)?;
+        || write(&member, data.ordered(Distribution::Uniform), arguments.revisions);
+    steady::measure(arguments, &member, &data, &write_revisions)?;
     member.stop()
 }
 
@@ -35,49 +35,48 @@ pub(crate) fn measure_ordered(
     options: &MemberOptions,
 ) -> Result<(), BenchError> {
     println!("# {} keys of {} B, key order", arguments.keys, arguments.value_bytes);
-    let workload = workload(arguments);
-    let mut member = filled(options, &workload, KeyOrder::Ascending)?;
-    measure_memory(&member, &workload)?;
-    measure_count(&member, &workload)?;
+    let data = data(arguments);
+    let mut member = filled(options, &data, Distribution::Ascending)?;
+    measure_memory(&member, &data)?;
+    measure_count(&member, &data)?;
     member.stop()
 }
 
-fn workload(arguments: &Arguments) -> Workload {
+fn data(arguments: &Arguments) -> DataSet {
     let sizes = [arguments.key_bytes, arguments.value_bytes];
-    Workload::new("scale/", arguments.keys, sizes, KeyOrder::Ascending)
+    DataSet::new("scale/", arguments.keys, sizes, Distribution::Ascending)
 }
 
 fn filled(
     options: &MemberOptions,
-    workload: &Workload,
-    order: KeyOrder,
+    data: &DataSet,
+    order: Distribution,
 ) -> Result<Member, BenchError> {
     let member = Member::start(options)?;
     let cores = Cores::allowed()?;
     pin_to(cores.of_load(options.cores))?;
     let begin = Instant::now();
-    write(&member, workload.ordered(order), workload.keys())?;
+    write(&member, data.ordered(order), data.keys())?;
     let elapsed = begin.elapsed();
-    let per_s = workload.keys() as f64 / elapsed.as_secs_f64();
+    let per_s = data.keys() as f64 / elapsed.as_secs_f64();
     println!("loaded in {:.1} s ({per_s:.0} puts/s)", elapsed.as_secs_f64());
     pin_to(cores.of_member(0))?;
     Ok(member)
 }
 
 /// Writes `count` keys as fast as the member accepts them.
-fn write(member: &Member, workload: Workload, count: u64) -> Result<(), BenchError> {
+fn write(member: &Member, data: DataSet, count: u64) -> Result<(), BenchError> {
     let (protocol, address, connections) = match member.binary_address() {
         Some(address) => (Protocol::Binary, address, 4),
         None => (Protocol::Grpc, member.client_address(), 16),
     };
+    let endpoints = vec![Endpoint::parse(&address)?];
     let plan = Plan {
         protocol,
-        addresses: vec![address],
-        operation: Operation::Put,
-        workload,
         connections,
         pacing: Pacing::Closed { outstanding: 256 },
         calls: Some(count),
+        ..Plan::new(endpoints, Operation::Put, data)
     };
     let tally = plan.start()?.join()?;
     match tally.failure {
@@ -88,19 +87,19 @@ fn write(member: &Member, workload: Workload, count: u64) -> Result<(), BenchErr
 
 /// Measures resident memory before and after a compaction. All keys are read first, because a page
 /// counts as resident only once it has been touched.
-fn measure_memory(member: &Member, workload: &Workload) -> Result<(), BenchError> {
+fn measure_memory(member: &Member, data: &DataSet) -> Result<(), BenchError> {
     let mut caller = BlockingClient::connect(&member.client_address())?;
     caller.read_everything()?;
-    print_memory("before a compaction, everything read", member, workload)?;
+    print_memory("before a compaction, everything read", member, data)?;
     let revision = caller.put(b"mark", b"")?;
     let begin = Instant::now();
     caller.compact(revision)?;
     println!("compacted {revision} revisions in {}", ms(begin.elapsed()));
     let begin = Instant::now();
     wait_for_memory_to_settle(member)?;
-    print_memory(&format!("{} after it", ms(begin.elapsed())), member, workload)?;
+    print_memory(&format!("{} after it", ms(begin.elapsed())), member, data)?;
     caller.read_everything()?;
-    print_memory("with everything read again", member, workload)
+    print_memory("with everything read again", member, data)
 }
 
 /// Waits until resident memory stops falling, which takes a few idle checkpoints.
@@ -117,9 +116,9 @@ fn wait_for_memory_to_settle(member: &Member) -> Result<(), BenchError> {
     Ok(())
 }
 
-fn print_memory(when: &str, member: &Member, workload: &Workload) -> Result<(), BenchError> {
+fn print_memory(when: &str, member: &Member, data: &DataSet) -> Result<(), BenchError> {
     let memory = member.memory()?;
-    let live = workload.live_size_bytes() as f64;
+    let live = data.live_size_bytes() as f64;
     println!(
         "resident {when}: {:.2} x live ({}: private {}, mapped {}; on disk {})",
         memory.resident_bytes() as f64 / live,
@@ -131,15 +130,15 @@ fn print_memory(when: &str, member: &Member, workload: &Workload) -> Result<(), 
     Ok(())
 }
 
-fn measure_count(member: &Member, workload: &Workload) -> Result<(), BenchError> {
+fn measure_count(member: &Member, data: &DataSet) -> Result<(), BenchError> {
     let mut caller = BlockingClient::connect(&member.client_address())?;
     let mut times_ms = Vec::new();
     for _ in 0..COUNTS {
         let begin = Instant::now();
         let count = caller.count()?;
         times_ms.push(begin.elapsed().as_secs_f64() * 1e3);
-        // The workload's keys plus the key `mark`.
-        if count != workload.keys() as i64 + 1 {
+        // The data set's keys plus the key `mark`.
+        if count != data.keys() as i64 + 1 {
             return Err(BenchError::Call(format!(
                 "the member holds an unexpected number of keys: {count}"
             )));
@@ -149,16 +148,16 @@ fn measure_count(member: &Member, workload: &Workload) -> Result<(), BenchError>
     Ok(())
 }
 
-fn measure_restarts(member: &mut Member, workload: &Workload) -> Result<(), BenchError> {
+fn measure_restarts(member: &mut Member, data: &DataSet) -> Result<(), BenchError> {
     let mut clean_ms = Vec::new();
     let mut killed_ms = Vec::new();
     for _ in 0..RESTARTS {
-        write(member, workload.ordered(KeyOrder::Random), WRITES_BEFORE_STOP)?;
+        write(member, data.ordered(Distribution::Uniform), WRITES_BEFORE_STOP)?;
         let begin = Instant::now();
         member.stop()?;
         let stopping = begin.elapsed();
         clean_ms.push(member.restart()?.as_secs_f64() * 1e3);
-        write(member, workload.ordered(KeyOrder::Random), WRITES_BEFORE_STOP)?;
+        write(member, data.ordered(Distribution::Uniform), WRITES_BEFORE_STOP)?;
         member.kill()?;
         killed_ms.push(member.restart()?.as_secs_f64() * 1e3);
         println!(

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use bench::affinity::{Cores, pin_to};
 use bench::blocking::BlockingClient;
+use bench::client::Endpoint;
 use bench::error::{BenchError, io_error};
-use bench::load::{Operation, Pacing, Plan, Protocol, Running};
+use bench::load::{DataSet, Distribution, Operation, Pacing, Plan, Running};
 use bench::member::Member;
 use bench::metrics::Buckets;
 use bench::report::{median, ms};
-use bench::workload::{KeyOrder, Workload};
 use bytes::Bytes;
 
 use crate::Arguments;
@@ -20,7 +20,7 @@ use crate::Arguments;
 pub(crate) fn measure(
     arguments: &Arguments,
     member: &Member,
-    workload: &Workload,
+    data: &DataSet,
     write_revisions: &dyn Fn() -> Result<(), BenchError>,
 ) -> Result<(), BenchError> {
     // Pin only the load; the member is already pinned.
@@ -37,7 +37,7 @@ pub(crate) fn measure(
     {
         steady.during(title, &mut |caller| {
             let count = if put.is_some() { 127 } else { 128 };
-            let ranges = ranges(workload, count);
+            let ranges = ranges(data, count);
             let read = caller.read_ranges(ranges, arguments.range_keys, put)?;
             Ok(format!("{read} keys read"))
         })?;
@@ -55,23 +55,21 @@ pub(crate) fn measure(
 
 fn start(arguments: &Arguments, member: &Member) -> Result<Running, BenchError> {
     let sizes = [arguments.key_bytes, arguments.value_bytes];
+    let endpoints = vec![Endpoint::parse(&member.client_address())?];
+    let data = DataSet::new("steady/", STEADY_KEYS, sizes, Distribution::Uniform);
     let plan = Plan {
-        protocol: Protocol::Grpc,
-        addresses: vec![member.client_address()],
-        operation: Operation::Put,
-        workload: Workload::new("steady/", STEADY_KEYS, sizes, KeyOrder::Random),
         connections: 4,
         pacing: Pacing::Open { per_s: arguments.rate },
-        calls: None,
+        ..Plan::new(endpoints, Operation::Put, data)
     };
     plan.start()
 }
 
 /// Returns `count` open-ended ranges whose start keys are evenly spaced.
-fn ranges(workload: &Workload, count: u64) -> Vec<[Bytes; 2]> {
+fn ranges(data: &DataSet, count: u64) -> Vec<[Bytes; 2]> {
     let mut key = Vec::new();
     let mut range = |slot: u64| {
-        workload.write_key(slot * workload.keys() / count, &mut key);
+        data.write_key(slot * data.keys() / count, &mut key);
         [Bytes::copy_from_slice(&key), Bytes::from_static(b"\0")]
     };
     (0..count).map(&mut range).collect()

@@ -9,19 +9,16 @@
 //!   which avoids coordinated omission.
 
 pub mod affinity;
-mod binary;
 pub mod blocking;
 pub mod client;
 pub mod error;
 pub mod floor;
-mod grpc;
 pub mod load;
 pub mod member;
 pub mod metrics;
-mod recorder;
+pub mod programs;
 pub mod report;
 pub mod results;
-pub mod workload;
 
 /// The tonic client types that `build.rs` generates from `net/proto`.
 #[allow(missing_docs, clippy::all, rust_2018_idioms)]

@@ -13,7 +13,7 @@
 mod client;
 mod driver;
 
-use bench::workload::{KeyOrder, Workload};
+use bench::load::{DataSet, Distribution};
 use client::Client;
 use driver::Driver;
 use shard::input::{ConnectionId, Input, ListenerKind};
@@ -39,7 +39,7 @@ fn main() {
     load.calls_each = CALLS / connections;
     load.run(keys);
     load.calls_each = calls / connections;
-    load.workload = load.workload.ordered(KeyOrder::Random);
+    load.data = load.data.ordered(Distribution::Uniform);
     load.driver.is_measured = true;
     load.run(puts);
     let Driver { steps, wal_writes, spent, .. } = load.driver;
@@ -51,7 +51,7 @@ fn main() {
 struct Load {
     driver: Driver,
     clients: Vec<Client>,
-    workload: Workload,
+    data: DataSet,
     key: Vec<u8>,
     /// The number of requests in flight per connection.
     calls_each: usize,
@@ -68,8 +68,8 @@ impl Load {
             driver.inputs.push(Input::Received { connection, bytes: client.take_output() });
         }
         let sizes = [KEY_SIZE_BYTES, VALUE_SIZE_BYTES];
-        let workload = Workload::new("step/", keys, sizes, KeyOrder::Shuffled);
-        Load { driver, clients, workload, key: Vec::new(), calls_each: 1 }
+        let data = DataSet::new("step/", keys, sizes, Distribution::Shuffled);
+        Load { driver, clients, data, key: Vec::new(), calls_each: 1 }
     }
 
     /// Runs `puts` puts to completion, keeping every connection's pipeline full.
@@ -78,7 +78,7 @@ impl Load {
         while completed < puts {
             for (number, client) in self.clients.iter_mut().enumerate() {
                 while client.outstanding < self.calls_each && made < puts {
-                    let value = self.workload.next_put(&mut self.key);
+                    let value = self.data.next_put(&mut self.key);
                     client.put(&self.key, &value);
                     made += 1;
                 }

@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 
 use bench::affinity::{Cores, pin_to};
 use bench::blocking::BlockingClient;
+use bench::client::Endpoint;
 use bench::error::{BenchError, io_error};
-use bench::load::{Operation, Pacing, Plan, Protocol, Running, Tally};
+use bench::load::{DataSet, Distribution, Operation, Pacing, Plan, Protocol, Running, Tally};
 use bench::member::{Member, MemberOptions, Program, TIMEOUT, leader_of, wait_for};
 use bench::metrics::{Buckets, fetch};
 use bench::report;
-use bench::workload::{KeyOrder, Workload};
 use clap::Parser;
 
 #[derive(Debug, Parser)]
@@ -217,14 +217,18 @@ fn wait_until_received(address: &str) -> Result<(), BenchError> {
 
 /// Writes `keys` keys through the leader.
 fn fill(leader: &Member, prefix: &str, keys: u64) -> Result<(), BenchError> {
+    let endpoints = leader
+        .binary_address()
+        .iter()
+        .map(|address| Endpoint::parse(address))
+        .collect::<Result<_, _>>()?;
+    let data = DataSet::new(prefix, keys, [16, VALUE_SIZE_BYTES], Distribution::Ascending);
     let plan = Plan {
         protocol: Protocol::Binary,
-        addresses: leader.binary_address().into_iter().collect(),
-        operation: Operation::Put,
-        workload: Workload::new(prefix, keys, [16, VALUE_SIZE_BYTES], KeyOrder::Ascending),
         connections: 2,
         pacing: Pacing::Closed { outstanding: FILL_OUTSTANDING },
         calls: Some(keys),
+        ..Plan::new(endpoints, Operation::Put, data)
     };
     let tally = plan.start()?.join()?;
     match tally.failure {
@@ -234,14 +238,12 @@ fn fill(leader: &Member, prefix: &str, keys: u64) -> Result<(), BenchError> {
 }
 
 fn start_load(arguments: &Arguments, leader: &Member) -> Result<Running, BenchError> {
+    let endpoints = vec![Endpoint::parse(&leader.client_address())?];
+    let data = DataSet::new("beside/", 10_000, [16, 256], Distribution::Uniform);
     let plan = Plan {
-        protocol: Protocol::Grpc,
-        addresses: vec![leader.client_address()],
-        operation: Operation::Put,
-        workload: Workload::new("beside/", 10_000, [16, 256], KeyOrder::Random),
         connections: 4,
         pacing: Pacing::Open { per_s: arguments.rate },
-        calls: None,
+        ..Plan::new(endpoints, Operation::Put, data)
     };
     plan.start()
 }

@@ -11,11 +11,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bench::affinity::{Cores, pin_to};
+use bench::client::Endpoint;
 use bench::error::{BenchError, io_error};
-use bench::load::{Operation, Pacing, Plan, Protocol};
+use bench::load::{DataSet, Distribution, Operation, Pacing, Plan, Protocol};
 use bench::member::{Member, MemberOptions, Program, leader_of};
 use bench::report::{self, median};
-use bench::workload::{KeyOrder, Workload};
 use clap::Parser;
 
 #[derive(Debug, Parser)]
@@ -166,19 +166,19 @@ fn measure_once(
         Protocol::Grpc => member.client_address(),
         Protocol::Binary => member.binary_address().expect("corestone has a binary port"),
     };
-    let addresses = loaded.into_iter().map(address).collect();
+    let addresses: Vec<String> = loaded.into_iter().map(address).collect();
     let connections = match case.protocol {
         Protocol::Grpc => GRPC_CONNECTIONS,
         Protocol::Binary => BINARY_CONNECTIONS,
     };
+    let endpoints =
+        addresses.iter().map(|address| Endpoint::parse(address)).collect::<Result<_, _>>()?;
+    let data = DataSet::new("three/", KEYS, [16, 256], Distribution::Uniform);
     let plan = Plan {
         protocol: case.protocol,
-        addresses,
-        operation: Operation::Put,
-        workload: Workload::new("three/", KEYS, [16, 256], KeyOrder::Random),
         connections: connections.min(case.clients),
         pacing: Pacing::Closed { outstanding: case.clients },
-        calls: None,
+        ..Plan::new(endpoints, Operation::Put, data)
     };
     let processes: Vec<u32> = members.iter().map(Member::process).collect();
     let windows = [Duration::from_secs(1), Duration::from_secs_f64(arguments.seconds)];

@@ -1,0 +1,41 @@
+//! The workloads, one in each module. A workload prepares its workers on a generator thread and
+//! hands them to the generator, which paces their calls.
+
+pub(super) mod fill;
+mod get;
+pub(super) mod kubernetes;
+mod lease;
+mod list;
+pub(super) mod lock;
+mod mixed;
+mod put;
+mod subscription;
+mod swap;
+pub(super) mod watch;
+
+use std::rc::Rc;
+
+use super::control::Job;
+use super::generator::Generator;
+use super::plan::Operation;
+use crate::client::Consistency;
+use crate::error::BenchError;
+
+/// Runs this thread's share of the plan.
+pub(super) async fn run(generator: &Rc<Generator>) -> Result<(), BenchError> {
+    if generator.control.job == Job::Fill {
+        return fill::run(generator).await;
+    }
+    match generator.plan().operation {
+        Operation::Put => put::run(generator).await,
+        Operation::Get => get::run(generator, Consistency::Linearizable).await,
+        Operation::SerializableGet => get::run(generator, Consistency::Serializable).await,
+        Operation::Swap => swap::run(generator).await,
+        Operation::Mixed { get_percent } => mixed::run(generator, get_percent).await,
+        Operation::List { page_keys } => list::run(generator, page_keys).await,
+        Operation::Watch { watchers } => watch::run(generator, watchers).await,
+        Operation::Lease => lease::run(generator).await,
+        Operation::Lock { locks } => lock::run(generator, locks).await,
+        Operation::Kubernetes { compact_every } => kubernetes::run(generator, compact_every).await,
+    }
+}

@@ -1,0 +1,31 @@
+//! The put workload: each call writes one key of the data set.
+
+use std::rc::Rc;
+
+use crate::client::Connection;
+use crate::error::BenchError;
+use crate::load::generator::{Failure, Generator, Worker};
+use crate::load::recorder::{Call, Done};
+
+pub(super) async fn run(generator: &Rc<Generator>) -> Result<(), BenchError> {
+    generator.drive(generator.worker_numbers().map(|_| Putter::default())).await
+}
+
+#[derive(Default)]
+pub(super) struct Putter {
+    key: Vec<u8>,
+}
+
+impl Worker for Putter {
+    async fn call(
+        &mut self,
+        generator: &Generator,
+        connection: &Connection,
+        call: Call,
+    ) -> Result<Done, Failure> {
+        let data = generator.data();
+        data.write_key(data.slot(call.index), &mut self.key);
+        connection.put(&self.key, data.value(call.index), 0).await?;
+        Ok(Done::default())
+    }
+}

@@ -1,0 +1,305 @@
+//! Runs each workload of the load generator briefly against real corestone (both protocols) and
+//! etcd members, and checks what it did to the store.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use bench::client::{BlockingClient, Endpoint, List, Security};
+use bench::load::{
+    DataSet, Distribution, KUBERNETES_OBJECT_SIZES_BYTES, Operation, Pacing, Plan, Protocol,
+    Running, Tally,
+};
+use bench::member::{Member, MemberOptions, Program, leader_of};
+use net::etcd::proto::etcdserverpb::{LeaseLeasesRequest, LeaseLeasesResponse};
+use rustix::process::{Pid, Signal, kill_process};
+use tests::process::{corestone_binary, etcd_binary};
+
+fn options(program: Program) -> MemberOptions {
+    MemberOptions { program, cores: 0, directory: std::env::temp_dir(), flags: Vec::new() }
+}
+
+fn corestone() -> MemberOptions {
+    options(Program::Corestone(corestone_binary().into()))
+}
+
+fn endpoint(member: &Member, protocol: Protocol) -> Endpoint {
+    let address = match protocol {
+        Protocol::Grpc => member.client_address(),
+        Protocol::Binary => member.binary_address().unwrap(),
+    };
+    Endpoint::parse(&address).unwrap()
+}
+
+/// A member, and a client that inspects it.
+struct Store {
+    member: Member,
+    protocol: Protocol,
+    client: BlockingClient,
+}
+
+impl Store {
+    fn start(options: &MemberOptions, protocol: Protocol) -> Store {
+        let member = Member::start(options).unwrap();
+        let grpc = endpoint(&member, Protocol::Grpc);
+        let client = BlockingClient::open(&grpc, &Security::default()).unwrap();
+        Store { member, protocol, client }
+    }
+
+    /// `calls` calls on 100 keys, by eight workers on two threads.
+    fn plan(&self, prefix: &str, operation: Operation, calls: u64) -> Plan {
+        let data = DataSet::new(prefix, 100, [24, 100], Distribution::Shuffled);
+        Plan {
+            protocol: self.protocol,
+            connections: 3,
+            pacing: Pacing::Closed { outstanding: 8 },
+            threads: 2,
+            calls: Some(calls),
+            ..Plan::new(vec![endpoint(&self.member, self.protocol)], operation, data)
+        }
+    }
+
+    /// Runs the plan to its end without a failure. Returns the results, and the revisions it made.
+    fn run(&mut self, plan: &Plan) -> (Tally, i64) {
+        if plan.operation.needs_fill() {
+            plan.fill().unwrap();
+        }
+        let before = self.revision();
+        let tally = plan.clone().start().unwrap().join().unwrap();
+        assert_eq!((&tally.failure, tally.guards_failed, tally.pending), (&None, 0, 0));
+        assert_eq!(Some(tally.calls()), plan.calls);
+        (tally, self.revision() - before)
+    }
+
+    fn revision(&mut self) -> i64 {
+        self.client.status().unwrap().revision
+    }
+
+    fn count(&mut self, prefix: &str) -> i64 {
+        self.client.count_prefix(prefix.as_bytes()).unwrap()
+    }
+
+    fn leases(&mut self) -> usize {
+        let path = "/etcdserverpb.Lease/LeaseLeases";
+        let response: LeaseLeasesResponse = self.client.call(path, &LeaseLeasesRequest {}).unwrap();
+        response.leases.len()
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_raw(self.member.process() as i32).unwrap(), signal).unwrap();
+    }
+}
+
+/// Adds up consecutive windows until `is_enough` accepts the sum.
+fn collect_until(running: &Running, mut is_enough: impl FnMut(&Tally) -> bool) -> Tally {
+    let (mut sum, begin) = (Tally::default(), Instant::now());
+    while !is_enough(&sum) {
+        assert!(
+            begin.elapsed() < Duration::from_secs(60),
+            "{} calls, {:?}",
+            sum.calls(),
+            sum.failure
+        );
+        std::thread::sleep(Duration::from_millis(5));
+        sum.merge(&running.next_window());
+    }
+    sum
+}
+
+#[test]
+fn every_workload_runs_on_corestone_over_grpc() {
+    run_every_workload(Store::start(&corestone(), Protocol::Grpc));
+}
+
+#[test]
+fn every_workload_runs_on_corestone_over_the_binary_protocol() {
+    run_every_workload(Store::start(&corestone(), Protocol::Binary));
+}
+
+#[test]
+fn every_workload_runs_on_etcd() {
+    let Some(etcd) = etcd_binary() else { return println!("skipped: etcd is not installed") };
+    run_every_workload(Store::start(&options(Program::Etcd(etcd)), Protocol::Grpc));
+}
+
+fn run_every_workload(mut store: Store) {
+    check_writes(&mut store);
+    check_reads(&mut store);
+    check_watches(&mut store);
+    check_leases_and_locks(&mut store);
+    check_kubernetes(&mut store);
+    let everything = List { key: b"\0", range_end: b"\0", count_only: true, ..List::default() };
+    let everything = store.client.run(async |connection| connection.list(&everything).await);
+    assert_eq!(store.count("t/"), everything.unwrap().count, "a key is outside its prefix");
+}
+
+fn check_writes(store: &mut Store) {
+    let puts = store.plan("t/put/", Operation::Put, 100);
+    assert_eq!((store.run(&puts).1, store.count("t/put/")), (100, 100));
+    let open =
+        Plan { pacing: Pacing::Open { per_s: 1000 }, ..store.plan("t/open/", Operation::Put, 100) };
+    let (tally, revisions) = store.run(&open);
+    assert_eq!((tally.latencies_ns().len(), revisions, store.count("t/open/")), (100, 100, 100));
+    // The second run finds the keys of the first.
+    let swaps = store.plan("t/swap/", Operation::Swap, 80);
+    for _ in 0..2 {
+        assert_eq!((store.run(&swaps).1, store.count("t/swap/")), (80, 8));
+    }
+}
+
+fn check_reads(store: &mut Store) {
+    let unfilled = store.plan("t/read/", Operation::Get, 8).start().unwrap().join().unwrap();
+    assert_eq!((unfilled.calls(), unfilled.failures), (0, 8));
+    for (operation, calls, pairs, revisions) in [
+        (Operation::Get, 50, 50, 0),
+        (Operation::SerializableGet, 50, 50, 0),
+        (Operation::Mixed { get_percent: 80 }, 200, 160, 40),
+        (Operation::List { page_keys: None }, 10, 1000, 0),
+        (Operation::List { page_keys: Some(30) }, 10, 1000, 0),
+    ] {
+        let (tally, made) = store.run(&store.plan("t/read/", operation, calls));
+        assert_eq!((tally.received_bytes, made), (pairs * 124, revisions), "{operation:?}");
+    }
+}
+
+fn check_watches(store: &mut Store) {
+    let plan = store.plan("t/fan/", Operation::Watch { watchers: 25 }, 40);
+    for pacing in [Pacing::Open { per_s: 500 }, Pacing::Closed { outstanding: 2 }] {
+        let (tally, revisions) = store.run(&Plan { pacing, ..plan.clone() });
+        assert_eq!((revisions, tally.events, tally.latencies_ns().len()), (40, 1000, 1000));
+    }
+}
+
+fn check_leases_and_locks(store: &mut Store) {
+    // Each call puts a key, and deletes it by revoking its lease.
+    let leases = store.plan("t/lease/", Operation::Lease, 24);
+    assert_eq!((store.run(&leases).1, store.count("t/lease/"), store.leases()), (48, 0, 0));
+    let locks = store.plan("t/lock/", Operation::Lock { locks: 2 }, 24);
+    if store.protocol == Protocol::Binary {
+        return assert!(locks.start().unwrap_err().to_string().contains("use gRPC"));
+    }
+    // Each call creates its place in the lock's queue, puts a key, and deletes its place.
+    assert_eq!((store.run(&locks).1, store.count("t/lock/"), store.leases()), (72, 2, 0));
+    let running = Plan { calls: None, ..locks }.start().unwrap();
+    collect_until(&running, |sum| 0 < sum.calls());
+    assert_eq!(store.leases(), 8);
+    drop(running);
+    assert_eq!((store.count("t/lock/lock/"), store.leases()), (0, 0));
+}
+
+fn check_kubernetes(store: &mut Store) {
+    let mut plan = store.plan("t/k/", Operation::Kubernetes { compact_every: None }, 400);
+    plan.data =
+        plan.data.with_value_sizes(KUBERNETES_OBJECT_SIZES_BYTES).ordered(Distribution::Zipf);
+    let (tally, revisions) = store.run(&plan);
+    // Four calls in five write, and revoking the leases of the events makes a few revisions more.
+    assert!((310..345).contains(&revisions), "{revisions}");
+    assert!(0 < tally.events);
+    let counts = ["secrets/", "leases/", "events/"].map(|name| store.count(&format!("t/k/{name}")));
+    assert_eq!((counts, store.leases()), ([25, 8, 0], 0));
+    let is_compacted = |store: &mut Store| {
+        let first = List { key: b"t/", revision: 2, ..List::default() };
+        let read = store.client.run(async |connection| Ok(connection.list(&first).await));
+        read.unwrap().is_err_and(|error| error.is_compacted())
+    };
+    assert!(!is_compacted(store));
+
+    let operation = Operation::Kubernetes { compact_every: Some(Duration::from_millis(50)) };
+    let running = Plan { operation, calls: None, ..plan }.start().unwrap();
+    let tally = collect_until(&running, |sum| 0 < sum.calls() && is_compacted(store));
+    running.stop().unwrap();
+    assert_eq!((tally.guards_failed, store.leases()), (0, 0));
+}
+
+#[test]
+fn windows_and_pauses_lose_no_call() {
+    let mut store = Store::start(&corestone(), Protocol::Grpc);
+    let before = store.revision();
+    let watch = store.plan("t/", Operation::Watch { watchers: 10 }, 0);
+    let running = Plan { calls: None, ..watch }.start().unwrap();
+    let mut sum = Tally::default();
+    for _ in 0..3 {
+        sum.merge(&collect_until(&running, |sum| 20 < sum.calls()));
+        running.pause_for(|| {
+            sum.merge(&running.next_window());
+            assert_eq!(sum.calls() as i64, store.revision() - before);
+            assert_eq!(sum.events, 10 * sum.calls());
+        });
+    }
+    sum.merge(&running.stop().unwrap());
+    assert_eq!(sum.calls() as i64, store.revision() - before);
+    assert!(0.0 < sum.generator_cpu_share());
+}
+
+#[test]
+fn a_frozen_member_shows_in_the_latencies_and_cannot_prevent_a_stop() {
+    let store = Store::start(&corestone(), Protocol::Grpc);
+    let (pacing, frozen) = (Pacing::Open { per_s: 1000 }, Duration::from_millis(400));
+    let running =
+        Plan { pacing, calls: None, ..store.plan("t/", Operation::Put, 0) }.start().unwrap();
+    collect_until(&running, |sum| 0 < sum.calls());
+    store.signal(Signal::STOP);
+    // About 400 calls become due meanwhile. Their ages are spread evenly up to `frozen`.
+    let stalled = running.measure([Duration::ZERO, frozen], &[]).unwrap().tally;
+    assert!(200 < stalled.pending, "{}", stalled.pending);
+    assert!(frozen / 4 < stalled.latency(0.75), "{:?}", stalled.latency(0.75));
+    store.signal(Signal::CONT);
+    let recovered = collect_until(&running, |sum| stalled.pending <= sum.calls());
+    assert!(frozen / 4 < recovered.latency_max(), "{:?}", recovered.latency_max());
+
+    store.signal(Signal::STOP);
+    running.measure([Duration::ZERO, frozen / 4], &[]).unwrap();
+    assert!(0 < running.stop().unwrap().pending);
+}
+
+#[test]
+fn puts_and_watchers_move_on_when_the_leader_is_killed() {
+    let mut members = Member::start_cluster(&corestone(), 3).unwrap();
+    let leader = leader_of(&members).unwrap();
+    members.swap(0, leader);
+    let endpoints = members.iter().map(|member| endpoint(member, Protocol::Grpc)).collect();
+    let data = DataSet::new("t/", 100, [16, 16], Distribution::Uniform);
+    let plan = Plan {
+        connections: 3,
+        pacing: Pacing::Open { per_s: 200 },
+        calls: Some(200),
+        ..Plan::new(endpoints, Operation::Watch { watchers: 6 }, data)
+    };
+    let running = plan.start().unwrap();
+    running.pause_for(|| members[0].kill().unwrap());
+    // The load itself verifies that no watcher has missed an event.
+    let tally = running.join().unwrap();
+    assert_eq!(tally.calls(), 200);
+    assert!(1200 <= tally.events && 2 <= tally.failures, "{} {}", tally.events, tally.failures);
+}
+
+fn load_command(store: &Store, flags: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_load"));
+    command.arg(format!("--address=http://{}", store.member.client_address()));
+    command.args(flags.split(' '));
+    command
+}
+
+#[test]
+fn the_load_program_prints_one_line_and_refuses_bad_flags() {
+    let mut store = Store::start(&corestone(), Protocol::Grpc);
+    let flags = "--operation=mixed --keys=50 --prefix=p/ --clients=4 --seconds=0.3 \
+                 --warmup-seconds=0 --listers=1 --listed-keys=20";
+    let output = load_command(&store, flags).output().unwrap();
+    let line = String::from_utf8(output.stdout).unwrap();
+    assert!(line.starts_with("mixed grpc, 4 clients: "), "{line} {:?}", output.stderr);
+    assert!(line.contains(" ops/s, p50 ") && line.contains("; beside it, 1 listers: "), "{line}");
+    assert!(!line.contains("FAILED") && line.lines().count() == 1, "{line}");
+    assert_eq!(store.count("p/"), 70);
+    for (flags, message) in [
+        ("--keys=0", "at least 1"),
+        ("--rate=0", "the rate must be"),
+        ("--seconds=-1", "expected 0 to"),
+        ("--value-bytes=9-3", "smallest value size"),
+        ("--operation=watch --value-bytes=8", "at least 16 bytes"),
+        ("--operation=kubernetes --keys=300 --no-fill", "fill the data set first"),
+    ] {
+        let output = load_command(&store, flags).output().unwrap();
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(!output.status.success() && error.contains(message), "{flags}: {error}");
+    }
+}
