@@ -1,3 +1,5 @@
 //! End-to-end tests of `corestone-bench`, against real members of both servers.
 
+mod browser;
+mod page;
 mod workloads;

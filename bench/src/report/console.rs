@@ -1,4 +1,4 @@
-//! Formats benchmark results and a description of the machine.
+//! Formats single measurements and a description of the machine, for programs that print lines.
 
 use std::fs::read_to_string;
 use std::time::Duration;
