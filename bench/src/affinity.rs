@@ -63,6 +63,18 @@ pub fn pin_to(cores: &[usize]) -> Result<(), BenchError> {
     sched_setaffinity(None, &set).map_err(io_error("setting the affinity mask"))
 }
 
+/// Runs `work` on a new thread that is pinned to `cores`, so that the caller's mask is unchanged.
+///
+/// # Errors
+/// If the mask cannot be set, or `work` fails.
+pub fn run_on<T: Send>(
+    cores: &[usize],
+    work: impl FnOnce() -> Result<T, BenchError> + Send,
+) -> Result<T, BenchError> {
+    std::thread::scope(|scope| scope.spawn(|| pin_to(cores).and_then(|()| work())).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

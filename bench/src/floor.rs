@@ -17,14 +17,71 @@ use std::time::{Duration, Instant};
 use io_uring::{IoUring, opcode, squeue, types};
 use rustix::fs::{Advice, OFlags, fadvise, fcntl_setfl};
 use rustix::io::{ReadWriteFlags, pwritev2};
+use serde::{Deserialize, Serialize};
 
-use crate::affinity::pin_to;
+use crate::affinity::{Cores, pin_to, run_on};
+use crate::cluster::unusable_directory;
 use crate::error::{BenchError, io_error};
+
+/// The floors of a directory's disk and of loopback, as a report states them.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Floors {
+    /// A durable 4 KiB write, by the fastest of three methods.
+    pub disk: DiskFloor,
+    /// The median 64-byte round trip between the load's cores and the members'.
+    pub loopback_us: f64,
+    /// The median round trip to an echo server that does a durable write before it responds.
+    pub writing_echo_us: f64,
+}
+
+/// The latency of a durable 4 KiB write.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DiskFloor {
+    /// Whether the writes bypassed the page cache. Some file systems do not allow that.
+    pub direct: bool,
+    /// The fastest write.
+    pub fastest_us: f64,
+    /// The median.
+    pub median_us: f64,
+    /// The 99th percentile.
+    pub p99_us: f64,
+}
+
+impl Floors {
+    /// Measures for about a second at most, with members on the first `cores` cores. The caller's
+    /// affinity mask is unchanged.
+    ///
+    /// # Errors
+    /// If `directory` is full or not writable.
+    pub fn measure(directory: &Path, cores: usize) -> Result<Floors, BenchError> {
+        let allowed = Cores::allowed()?;
+        let probe = FloorProbe::new(directory, allowed.of_member(cores), allowed.of_load(cores))?;
+        let write = |samples| {
+            measure_write(&probe.file, samples)
+                .map_err(|error| unusable_directory(directory, &error))
+        };
+        run_on(probe.member_cores, || {
+            let affordable = METHOD_DURATION.div_duration_f64(median(write(3)?)) as u64;
+            let samples = affordable.clamp(10, 500);
+            let writes = write(samples)?;
+            Ok(Floors {
+                disk: DiskFloor {
+                    direct: probe.is_direct,
+                    fastest_us: quantile_us(&writes, 0.0),
+                    median_us: quantile_us(&writes, 0.5),
+                    p99_us: quantile_us(&writes, 0.99),
+                },
+                loopback_us: micros(probe.measure_echo(None, 500)?),
+                writing_echo_us: micros(probe.measure_echo(Some(&probe.file), samples)?),
+            })
+        })
+    }
+}
 
 /// The median latencies of one measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Floor {
-    /// A durable direct 4 KiB write, by the fastest of three methods.
+    /// A durable 4 KiB write, by the fastest of three methods.
     pub write: Duration,
     /// A 64-byte round trip between the load's core and the member's.
     pub round_trip: Duration,
@@ -43,6 +100,7 @@ impl Floor {
 #[derive(Debug)]
 pub struct FloorProbe<'a> {
     file: File,
+    is_direct: bool,
     member_cores: &'a [usize],
     load_cores: &'a [usize],
 }
@@ -51,14 +109,16 @@ impl<'a> FloorProbe<'a> {
     /// Creates an unnamed test file in `directory`.
     ///
     /// # Errors
-    /// If the file system is full or does not support direct I/O.
+    /// If the file system is full or not writable.
     pub fn new(
         directory: &Path,
         member_cores: &'a [usize],
         load_cores: &'a [usize],
     ) -> Result<FloorProbe<'a>, BenchError> {
-        let file = prepare_file(directory).map_err(io_error("preparing a file"))?;
-        Ok(FloorProbe { file, member_cores, load_cores })
+        let file =
+            prepare_file(directory).map_err(|error| unusable_directory(directory, &error))?;
+        let is_direct = try_direct_io(&file);
+        Ok(FloorProbe { file, is_direct, member_cores, load_cores })
     }
 
     /// Takes `samples` samples of each latency and returns the medians. Writes and the echo server
@@ -69,7 +129,7 @@ impl<'a> FloorProbe<'a> {
     pub fn measure(&self, samples: u64) -> Result<Floor, BenchError> {
         assert!(0 < samples && samples <= FILE_BLOCKS);
         pin_to(self.member_cores)?;
-        let write = measure_write(&self.file, samples);
+        let write = measure_write(&self.file, samples).map(median);
         let write = write.map_err(io_error("measuring durable writes"))?;
         let round_trip = self.measure_echo(None, samples)?;
         let writing_echo = self.measure_echo(Some(&self.file), samples)?;
@@ -98,8 +158,18 @@ fn median(mut times: Vec<Duration>) -> Duration {
     times[times.len() / 2]
 }
 
-/// Creates a file and writes every block, so that later writes change no metadata. Then enables
-/// direct I/O.
+/// The `quantile` of `times`, which must not be empty, in microseconds.
+pub(crate) fn quantile_us(times: &[Duration], quantile: f64) -> f64 {
+    let mut sorted = times.to_vec();
+    sorted.sort_unstable();
+    micros(sorted[((sorted.len() as f64 * quantile) as usize).min(sorted.len() - 1)])
+}
+
+fn micros(time: Duration) -> f64 {
+    time.as_nanos() as f64 / 1e3
+}
+
+/// Creates a file and writes every block, so that later writes change no metadata.
 fn prepare_file(directory: &Path) -> std::io::Result<File> {
     let mut file = tempfile::tempfile_in(directory)?;
     let zeros = vec![0; 1 << 20];
@@ -109,17 +179,30 @@ fn prepare_file(directory: &Path) -> std::io::Result<File> {
     file.sync_all()?;
     // A direct write to a cached block would first have to invalidate it.
     fadvise(&file, 0, None, Advice::DontNeed)?;
-    fcntl_setfl(&file, OFlags::DIRECT)?;
     Ok(file)
 }
 
-fn measure_write(file: &File, samples: u64) -> std::io::Result<Duration> {
+/// Enables direct I/O, and returns whether it works. Some file systems refuse the flag, and others
+/// only the write.
+fn try_direct_io(file: &File) -> bool {
+    let works = fcntl_setfl(file, OFlags::DIRECT).is_ok()
+        && file.write_all_at(AlignedBlock::new().bytes(), 0).is_ok();
+    if !works {
+        let _ = fcntl_setfl(file, OFlags::empty());
+    }
+    works
+}
+
+/// Returns the samples of the method with the lowest median.
+fn measure_write(file: &File, samples: u64) -> std::io::Result<Vec<Duration>> {
     let buffer = AlignedBlock::new();
-    let plain = median(measure_plain(file, buffer.bytes(), samples)?);
-    let single = median(measure_single(file, buffer.bytes(), samples)?);
+    let mut methods = vec![
+        measure_plain(file, buffer.bytes(), samples)?,
+        measure_single(file, buffer.bytes(), samples)?,
+    ];
     // If io_uring is unavailable, use only the other two methods.
-    let linked = measure_linked(file, buffer.bytes(), samples).map_or(plain, median);
-    Ok(plain.min(single).min(linked))
+    methods.extend(measure_linked(file, buffer.bytes(), samples).ok());
+    Ok(methods.into_iter().min_by_key(|times| median(times.clone())).expect("there are methods"))
 }
 
 fn measure_plain(file: &File, block: &[u8], samples: u64) -> std::io::Result<Vec<Duration>> {
@@ -147,8 +230,7 @@ fn measure_single(file: &File, block: &[u8], samples: u64) -> std::io::Result<Ve
 
 fn write_durably(file: &File, block: &[u8], offset: u64) -> std::io::Result<()> {
     let written = pwritev2(file, &[IoSlice::new(block)], offset, ReadWriteFlags::DSYNC)?;
-    assert!(written == block.len(), "a direct block write is never short");
-    Ok(())
+    if written == block.len() { Ok(()) } else { Err(std::io::ErrorKind::StorageFull.into()) }
 }
 
 fn measure_linked(file: &File, block: &[u8], samples: u64) -> std::io::Result<Vec<Duration>> {
@@ -236,3 +318,5 @@ impl AlignedBlock {
 const BLOCK_SIZE_BYTES: u64 = 4096;
 const FILE_BLOCKS: u64 = 4096;
 const MESSAGE_SIZE_BYTES: usize = 64;
+/// The time to spend on each method of writing.
+const METHOD_DURATION: Duration = Duration::from_millis(200);

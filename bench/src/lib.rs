@@ -8,14 +8,16 @@
 //! - Latency is measured from the time a request was scheduled, not from the time it was sent,
 //!   which avoids coordinated omission.
 
+pub use cluster::{member, metrics};
 pub mod affinity;
 pub mod blocking;
 pub mod client;
+pub mod cluster;
 pub mod error;
 pub mod floor;
+pub mod host;
+pub mod interrupt;
 pub mod load;
-pub mod member;
-pub mod metrics;
 pub mod programs;
 pub mod report;
 pub mod results;

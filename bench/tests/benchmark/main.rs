@@ -1,5 +1,6 @@
 //! End-to-end tests of `corestone-bench`, against real members of both servers.
 
 mod browser;
+mod clusters;
 mod page;
 mod workloads;
