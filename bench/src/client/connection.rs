@@ -294,7 +294,8 @@ impl Connection {
             Some(login) if error.is_token_refused() && *renewals <= RENEWALS_MAX => {
                 self.log_in(login, logins).await
             }
-            _ => Err(error),
+            None => Err(error.with_login_remedy()),
+            Some(_) => Err(error),
         };
         result.map_err(|error| self.name_endpoint(error))
     }

@@ -56,9 +56,19 @@ impl CallError {
 
     /// Whether a new login could make the call succeed.
     pub(super) fn is_token_refused(&self) -> bool {
-        ["invalid auth token", "revision of auth store is old", "user name is empty"]
+        ["invalid auth token", "revision of auth store is old", NO_USER]
             .iter()
             .any(|text| self.says(text))
+    }
+
+    /// Adds a remedy if the server requires a user and the client has none.
+    pub(super) fn with_login_remedy(mut self) -> CallError {
+        if let CallError::Status { message, .. } = &mut self
+            && message.contains(NO_USER)
+        {
+            message.push_str("; the cluster requires a login, so pass --user");
+        }
+        self
     }
 
     pub(super) fn says(&self, text: &str) -> bool {
@@ -66,6 +76,7 @@ impl CallError {
     }
 }
 
+const NO_USER: &str = "user name is empty";
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 fn code_name(code: u32) -> String {

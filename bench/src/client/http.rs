@@ -79,6 +79,9 @@ fn body_of(response: &[u8], transport: Transport) -> Result<String, String> {
     };
     let body = &response[head_size..];
     let text = String::from_utf8_lossy(body);
+    if head.code == Some(400) && text.contains("HTTPS server") {
+        return Err("the port serves TLS; use https://".to_owned());
+    }
     if head.code != Some(200) {
         let start: String = text.trim().chars().take(200).collect();
         return Err(format!("HTTP status {}: {}", head.code.unwrap_or(0), printable(&start)));

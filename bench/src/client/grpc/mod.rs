@@ -10,6 +10,8 @@ mod decode;
 mod encode;
 mod headers;
 mod http2;
+#[cfg(test)]
+mod session_test;
 
 use std::collections::VecDeque;
 use std::rc::Rc;
