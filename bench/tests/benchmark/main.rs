@@ -1,6 +1,8 @@
 //! End-to-end tests of `corestone-bench`, against real members of both servers.
 
 mod browser;
+mod client;
+mod client_security;
 mod clusters;
 mod page;
 mod workloads;

@@ -4,17 +4,15 @@
 
 use std::time::{Duration, Instant};
 
-use bench::affinity::{Cores, pin_to};
-use bench::blocking::BlockingClient;
-use bench::client::Endpoint;
-use bench::error::BenchError;
-use bench::load::{DataSet, Distribution, Operation, Pacing, Plan, Protocol};
-use bench::member::{Member, MemberOptions};
-use bench::report::{median, mib, ms};
+use super::{Arguments, steady};
+use crate::affinity::{Cores, pin_to};
+use crate::client::{BlockingClient, Endpoint};
+use crate::error::BenchError;
+use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Protocol};
+use crate::member::{Member, MemberOptions};
+use crate::report::{median, mib, ms};
 
-use crate::{Arguments, steady};
-
-pub(crate) fn measure_shuffled(
+pub(super) fn measure_shuffled(
     arguments: &Arguments,
     options: &MemberOptions,
 ) -> Result<(), BenchError> {
@@ -30,7 +28,7 @@ pub(crate) fn measure_shuffled(
     member.stop()
 }
 
-pub(crate) fn measure_ordered(
+pub(super) fn measure_ordered(
     arguments: &Arguments,
     options: &MemberOptions,
 ) -> Result<(), BenchError> {
@@ -88,17 +86,17 @@ fn write(member: &Member, data: DataSet, count: u64) -> Result<(), BenchError> {
 /// Measures resident memory before and after a compaction. All keys are read first, because a page
 /// counts as resident only once it has been touched.
 fn measure_memory(member: &Member, data: &DataSet) -> Result<(), BenchError> {
-    let mut caller = BlockingClient::connect(&member.client_address())?;
-    caller.read_everything()?;
+    let mut client = BlockingClient::connect(&member.client_address())?;
+    client.read_everything()?;
     print_memory("before a compaction, everything read", member, data)?;
-    let revision = caller.put(b"mark", b"")?;
+    let revision = client.put(b"mark", b"")?;
     let begin = Instant::now();
-    caller.compact(revision)?;
+    client.compact(revision)?;
     println!("compacted {revision} revisions in {}", ms(begin.elapsed()));
     let begin = Instant::now();
     wait_for_memory_to_settle(member)?;
     print_memory(&format!("{} after it", ms(begin.elapsed())), member, data)?;
-    caller.read_everything()?;
+    client.read_everything()?;
     print_memory("with everything read again", member, data)
 }
 
@@ -131,11 +129,11 @@ fn print_memory(when: &str, member: &Member, data: &DataSet) -> Result<(), Bench
 }
 
 fn measure_count(member: &Member, data: &DataSet) -> Result<(), BenchError> {
-    let mut caller = BlockingClient::connect(&member.client_address())?;
+    let mut client = BlockingClient::connect(&member.client_address())?;
     let mut times_ms = Vec::new();
     for _ in 0..COUNTS {
         let begin = Instant::now();
-        let count = caller.count()?;
+        let count = client.count()?;
         times_ms.push(begin.elapsed().as_secs_f64() * 1e3);
         // The data set's keys plus the key `mark`.
         if count != data.keys() as i64 + 1 {

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use api::random::Random;
-use bench::error::BenchError;
-use bench::member::{Member, MemberOptions, cpu_time_of};
-use bench::report::{median, mib};
 
-use crate::Arguments;
+use super::Arguments;
+use crate::error::BenchError;
+use crate::member::{Member, MemberOptions, cpu_time_of};
+use crate::report::{median, mib};
 
-pub(crate) fn measure(arguments: &Arguments, options: &MemberOptions) -> Result<(), BenchError> {
+pub(super) fn measure(arguments: &Arguments, options: &MemberOptions) -> Result<(), BenchError> {
     let options = MemberOptions { cores: 0, ..options.clone() };
     let mut starts_ms = Vec::new();
     for _ in 0..STARTS {

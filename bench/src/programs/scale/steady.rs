@@ -5,19 +5,18 @@
 
 use std::time::{Duration, Instant};
 
-use bench::affinity::{Cores, pin_to};
-use bench::blocking::BlockingClient;
-use bench::client::Endpoint;
-use bench::error::{BenchError, io_error};
-use bench::load::{DataSet, Distribution, Operation, Pacing, Plan, Running};
-use bench::member::Member;
-use bench::metrics::Buckets;
-use bench::report::{median, ms};
 use bytes::Bytes;
 
-use crate::Arguments;
+use super::Arguments;
+use crate::affinity::{Cores, pin_to};
+use crate::client::{BlockingClient, Endpoint};
+use crate::error::{BenchError, io_error};
+use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Running};
+use crate::member::Member;
+use crate::metrics::Buckets;
+use crate::report::{median, ms};
 
-pub(crate) fn measure(
+pub(super) fn measure(
     arguments: &Arguments,
     member: &Member,
     data: &DataSet,
@@ -28,22 +27,22 @@ pub(crate) fn measure(
     let running = start(arguments, member)?;
     let steady = Steady { member, running };
     steady.warm_up();
-    steady.during("nothing else", &mut |_caller| {
+    steady.during("nothing else", &mut |_client| {
         std::thread::sleep(QUIET);
         Ok(String::new())
     })?;
     steady.measure_compactions(arguments.revisions, write_revisions)?;
     for (title, put) in [("128 big ranges", None), ("127 big ranges and a put", Some(&b"mark"[..]))]
     {
-        steady.during(title, &mut |caller| {
+        steady.during(title, &mut |client| {
             let count = if put.is_some() { 127 } else { 128 };
             let ranges = ranges(data, count);
-            let read = caller.read_ranges(ranges, arguments.range_keys, put)?;
+            let read = client.read_ranges(ranges, arguments.range_keys, put)?;
             Ok(format!("{read} keys read"))
         })?;
     }
-    steady.during("a deletion of everything", &mut |caller| {
-        Ok(format!("{} keys deleted", caller.delete_everything()?))
+    steady.during("a deletion of everything", &mut |client| {
+        Ok(format!("{} keys deleted", client.delete_everything()?))
     })?;
     let tally = steady.running.stop()?;
     pin_to(Cores::allowed()?.of_member(0))?;
@@ -96,10 +95,10 @@ impl Steady<'_> {
         for _ in 0..COMPACTIONS {
             write_revisions()?;
             std::thread::sleep(SETTLE);
-            let quiet = self.during("nothing else", &mut |_caller| Ok(String::new()))?;
-            let busy = self.during("a compaction", &mut |caller| {
-                let revision = caller.put(b"mark", b"")?;
-                caller.compact(revision)?;
+            let quiet = self.during("nothing else", &mut |_client| Ok(String::new()))?;
+            let busy = self.during("a compaction", &mut |client| {
+                let revision = client.put(b"mark", b"")?;
+                client.compact(revision)?;
                 Ok(format!("at revision {revision}"))
             })?;
             quiet_ms.push(quiet.as_secs_f64() * 1e3);
@@ -122,14 +121,14 @@ impl Steady<'_> {
         work: &mut (dyn FnMut(&mut BlockingClient) -> Result<String, BenchError> + Send),
     ) -> Result<Duration, BenchError> {
         let address = self.member.client_address();
-        let mut caller = BlockingClient::connect(&address)?;
         let steps_before = Buckets::fetch(&address, STEP_HISTOGRAM)?;
         let begin = self.running.begin_window();
         let done = std::thread::scope(|scope| {
             let worker = scope.spawn(|| {
+                let mut client = BlockingClient::connect(&address)?;
                 rustix::process::nice(NICENESS).map_err(io_error("lowering the priority"))?;
                 let begin = Instant::now();
-                let text = work(&mut caller)?;
+                let text = work(&mut client)?;
                 Ok::<_, BenchError>((text, begin.elapsed()))
             });
             worker.join().expect("the work reports errors, it does not panic")
