@@ -5,7 +5,8 @@
 //! Invariants:
 //! - A call costs one clock read and one uncontended lock in a closed loop, and at most two of each
 //!   in an open loop.
-//! - After a stop, calls in flight get `STOP_GRACE`, and revoking leases gets `CLEANUP_TIME_MAX`.
+//! - After a stop, calls in flight get `STOP_GRACE`. Revoking the leases is given up when none has
+//!   been revoked for `CLEANUP_SILENCE_MAX`.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -26,6 +27,7 @@ use super::recorder::{Call, Done, Next, Recorder};
 use super::workloads;
 use crate::client::{CallError, Connection, Security, block_on};
 use crate::error::{BenchError, io_error};
+use crate::interrupt;
 
 /// The state and the calls of one worker of a workload.
 pub(super) trait Worker: 'static {
@@ -182,12 +184,14 @@ impl Generator {
             () = self.supervise() => {}
         }
         self.background.take().shutdown().await;
-        if timeout(CLEANUP_TIME_MAX, self.revoke_leases()).await.is_err() {
-            self.control.fail(BenchError::Other(format!(
-                "the server did not revoke {} of the load's leases; they and their keys expire \
-                 within ten minutes",
-                self.leases.held().len()
-            )));
+        tokio::select! {
+            () = self.revoke_leases() => {}
+            left = self.leases.stalled(CLEANUP_SILENCE_MAX) => {
+                self.control.fail(BenchError::Other(format!(
+                    "the server did not revoke {left} of the load's leases; they and their keys \
+                     expire within ten minutes"
+                )));
+            }
         }
         self.links.take();
     }
@@ -211,6 +215,9 @@ impl Generator {
             .is_err()
         {
             self.control.clock(self.thread).publish();
+            if interrupt::requested() {
+                self.control.fail(BenchError::Interrupted);
+            }
             let is_waiting = self.is_preparing() || !self.control.is_idle();
             let latest = (0..self.control.thread_count())
                 .map(|thread| self.control.recorder(thread).progress())
@@ -323,4 +330,4 @@ const SUPERVISION_PERIOD: Duration = Duration::from_millis(100);
 /// The load fails if it waits for the server and receives nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const STOP_GRACE: Duration = Duration::from_secs(2);
-const CLEANUP_TIME_MAX: Duration = Duration::from_secs(3);
+const CLEANUP_SILENCE_MAX: Duration = Duration::from_secs(3);

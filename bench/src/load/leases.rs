@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
 
 use crate::client::{CallError, Connection};
 
@@ -44,6 +45,17 @@ impl Leases {
             _ => self.held.borrow_mut().remove(&id),
         };
         Ok(())
+    }
+
+    /// Returns the number of leases once a whole `period` has passed in which it did not fall.
+    pub async fn stalled(&self, period: Duration) -> usize {
+        loop {
+            let before = self.held.borrow().len();
+            tokio::time::sleep(period).await;
+            if before <= self.held.borrow().len() {
+                return before;
+            }
+        }
     }
 
     /// The leases that may exist.

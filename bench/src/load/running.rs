@@ -15,6 +15,7 @@ use super::plan::Plan;
 use super::tally::Tally;
 use super::thread_time::ThreadTime;
 use crate::error::{BenchError, io_error};
+use crate::interrupt;
 use crate::member::cpu_time_of;
 
 /// The results of one measured window.
@@ -157,8 +158,8 @@ impl Running {
         result
     }
 
-    /// Stops the load, revokes its leases and returns the last window. It takes at most about five
-    /// seconds, even if the server hangs.
+    /// Stops the load, revokes its leases and returns the last window. If the server hangs, it
+    /// takes about five seconds.
     ///
     /// # Errors
     /// The error that ended the load early, or that leases are left.
@@ -187,7 +188,7 @@ impl Running {
     fn sleep(&self, time: Duration) -> Result<(), BenchError> {
         let begin = Instant::now();
         loop {
-            std::thread::sleep(time.saturating_sub(begin.elapsed()).min(Duration::from_millis(250)));
+            interrupt::sleep(time.saturating_sub(begin.elapsed()).min(Duration::from_millis(250)))?;
             if self.is_finished() {
                 return Err(BenchError::Call(
                     "the load ended before the measurement did".to_owned(),

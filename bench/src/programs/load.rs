@@ -15,8 +15,10 @@ use clap::ValueEnum;
 
 use crate::affinity::{Cores, pin_to};
 use crate::client::{Endpoint, SecurityFlags};
+use crate::cluster::raise_file_limit;
 use crate::error::BenchError;
 use crate::floor::{Floor, FloorProbe};
+use crate::interrupt;
 use crate::load::{
     DataSet, Distribution, KUBERNETES_OBJECT_SIZES_BYTES, Operation, Outcome, Pacing, Plan,
     Protocol, Running,
@@ -154,9 +156,11 @@ enum OperationName {
 /// # Errors
 /// If the arguments are invalid, the member cannot be started or reached, or the load fails.
 pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
+    interrupt::install()?;
     let cores = Cores::allowed()?;
     let (theirs, ours) = (cores.of_member(arguments.cores), cores.of_load(arguments.cores));
     let mut plan = arguments.plan(ours.len())?;
+    raise_file_limit(plan.connections.saturating_add(arguments.listers))?;
     let member = maybe_start(arguments)?;
     pin_to(ours)?;
     let mut processes = arguments.pid.clone();

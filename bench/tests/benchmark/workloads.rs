@@ -272,6 +272,16 @@ fn puts_and_watchers_move_on_when_the_leader_is_killed() {
     assert!(1200 <= tally.events && 2 <= tally.failures, "{} {}", tally.events, tally.failures);
 }
 
+#[test]
+fn a_lock_with_two_holders_ends_the_load() {
+    // Two members that are not one cluster each grant the lock.
+    let stores = [(); 2].map(|()| Store::start(&corestone(), Protocol::Grpc));
+    let endpoints = stores.iter().map(|store| endpoint(&store.member, Protocol::Grpc)).collect();
+    let plan = Plan { endpoints, ..stores[0].plan("t/", Operation::Lock { locks: 1 }, 10_000) };
+    let error = plan.start().and_then(Running::join).unwrap_err();
+    assert_eq!(error.to_string(), "the server gave lock 0 to two clients at once");
+}
+
 fn load_command(store: &Store, flags: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_load"));
     command.arg(format!("--address=http://{}", store.member.client_address()));
@@ -302,4 +312,18 @@ fn the_load_program_prints_one_line_and_refuses_bad_flags() {
         let error = String::from_utf8(output.stderr).unwrap();
         assert!(!output.status.success() && error.contains(message), "{flags}: {error}");
     }
+}
+
+#[test]
+fn an_interrupted_load_program_revokes_its_leases_and_locks() {
+    let mut store = Store::start(&corestone(), Protocol::Grpc);
+    let mut command = load_command(&store, "--operation=lock --clients=4 --seconds=100");
+    let mut load = command.stderr(std::process::Stdio::null()).spawn().unwrap();
+    while store.count("bench/locked/") == 0 {
+        assert_eq!(load.try_wait().unwrap(), None);
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    kill_process(Pid::from_child(&load), Signal::INT).unwrap();
+    assert!(!load.wait().unwrap().success());
+    assert_eq!((store.leases(), store.count("bench/lock/")), (0, 0));
 }

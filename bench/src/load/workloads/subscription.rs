@@ -29,10 +29,7 @@ impl Subscription {
         on_event: impl Fn(&Event<'_>) + 'static,
     ) -> Result<(), CallError> {
         let (on_event, resume_at) = (Rc::new(on_event), Rc::new(Cell::new(0)));
-        let mut watch = self.create(&on_event, &resume_at).await;
-        if let Err(error) = watch {
-            return Err(error);
-        }
+        let mut watch = Ok(self.create(&on_event, &resume_at).await?);
         let owner = generator.clone();
         generator.spawn(async move {
             loop {
