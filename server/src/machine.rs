@@ -3,7 +3,10 @@
 //!
 //! Source: sched_getaffinity(2), cgroups(7), sd_notify(3).
 
-mod memory_limit;
+pub(crate) mod cgroup;
+pub(crate) mod cpu_quota;
+pub(crate) mod memory_limit;
+pub(crate) mod mounts;
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;
@@ -31,7 +34,8 @@ impl Cpus {
         let mask: Vec<_> = (0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect();
         assert!(!mask.is_empty());
         let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        Ok(Cpus { mask, quota: cgroup_quota(Path::new("/sys/fs/cgroup"), &groups) })
+        let quota = cpu_quota::tightest(Path::new("/sys/fs/cgroup"), &groups);
+        Ok(Cpus { mask, quota: quota.map(|quota| quota.whole_cpus()) })
     }
 
     /// The number of cores to run: `requested` or, if that is 0, the number of available CPUs up to
@@ -44,6 +48,11 @@ impl Cpus {
         u16::try_from(allowed.clamp(1, usize::from(CORES_MAX_DEFAULT)))
             .expect("at most the default maximum")
     }
+
+    /// Like [`Cpus::cores`], but with a core for the default keyspace and each of `others` more.
+    pub fn cores_with_keyspaces(&self, requested: u16, others: usize) -> u16 {
+        self.cores(requested).max(1 + others as u16)
+    }
 }
 
 /// Pins the calling thread to one CPU.
@@ -51,58 +60,6 @@ pub fn pin_thread(cpu: usize) -> io::Result<()> {
     let mut set = CpuSet::new();
     set.set(cpu);
     Ok(sched_setaffinity(None, &set)?)
-}
-
-/// The tightest CPU quota from the process's group up to the root, in CPUs rounded up.
-fn cgroup_quota(root: &Path, groups: &str) -> Option<usize> {
-    let mut tightest: Option<usize> = None;
-    for line in groups.lines() {
-        let mut parts = line.splitn(3, ':');
-        let (Some(_), Some(controllers), Some(path)) = (parts.next(), parts.next(), parts.next())
-        else {
-            continue;
-        };
-        let is_v2 = controllers.is_empty();
-        let base = if is_v2 {
-            root.to_path_buf()
-        } else if controllers.split(',').any(|name| name == "cpu") {
-            root.join(controllers)
-        } else {
-            continue;
-        };
-        let mut group = base.join(path.trim_start_matches('/'));
-        loop {
-            let quota = if is_v2 { quota_v2(&group) } else { quota_v1(&group) };
-            tightest = match (tightest, quota) {
-                (Some(one), Some(other)) => Some(one.min(other)),
-                (one, other) => one.or(other),
-            };
-            if group == base || !group.pop() {
-                break;
-            }
-        }
-    }
-    tightest
-}
-
-fn quota_v2(group: &Path) -> Option<usize> {
-    let text = std::fs::read_to_string(group.join("cpu.max")).ok()?;
-    let (quota, period) = text.trim().split_once(' ')?;
-    rounded_up(quota.parse().ok()?, period.parse().ok()?)
-}
-
-fn quota_v1(group: &Path) -> Option<usize> {
-    let read = |name: &str| -> Option<i64> {
-        std::fs::read_to_string(group.join(name)).ok()?.trim().parse().ok()
-    };
-    rounded_up(read("cpu.cfs_quota_us")?, read("cpu.cfs_period_us")?)
-}
-
-fn rounded_up(quota_us: i64, period_us: i64) -> Option<usize> {
-    if quota_us <= 0 || period_us <= 0 {
-        return None;
-    }
-    usize::try_from((quota_us - 1) / period_us + 1).ok()
 }
 
 /// Raises the soft open-file limit to the hard limit, and returns the limit now in effect.
@@ -177,32 +134,6 @@ const CORES_MAX_DEFAULT: u16 = 4;
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_tightest_quota_up_to_the_root_counts() {
-        let root = tempfile::tempdir().unwrap();
-        let leaf = root.path().join("pods/one");
-        std::fs::create_dir_all(&leaf).unwrap();
-        std::fs::write(leaf.join("cpu.max"), "max 100000\n").unwrap();
-        std::fs::write(root.path().join("pods/cpu.max"), "150000 100000\n").unwrap();
-        assert_eq!(cgroup_quota(root.path(), "0::/pods/one\n"), Some(2));
-        std::fs::write(leaf.join("cpu.max"), "50000 100000\n").unwrap();
-        assert_eq!(cgroup_quota(root.path(), "0::/pods/one\n"), Some(1));
-        assert_eq!(cgroup_quota(root.path(), "0::/\n"), None);
-    }
-
-    #[test]
-    fn cgroup_v1_quotas_count_too() {
-        let root = tempfile::tempdir().unwrap();
-        let group = root.path().join("cpu,cpuacct/docker/x");
-        std::fs::create_dir_all(&group).unwrap();
-        std::fs::write(group.join("cpu.cfs_quota_us"), "210000\n").unwrap();
-        std::fs::write(group.join("cpu.cfs_period_us"), "100000\n").unwrap();
-        let groups = "12:memory:/docker/x\n4:cpu,cpuacct:/docker/x\n";
-        assert_eq!(cgroup_quota(root.path(), groups), Some(3));
-        std::fs::write(group.join("cpu.cfs_quota_us"), "-1\n").unwrap();
-        assert_eq!(cgroup_quota(root.path(), groups), None);
-    }
 
     #[test]
     fn process_metrics_come_from_proc() {

@@ -102,7 +102,7 @@ impl Member {
         logger.info("settings in effect", &crate::config::report(settings));
         let files = machine::raise_file_limit();
         let cpus = Cpus::of_this_process().map_err(system("read the affinity mask"))?;
-        let cores_for = |others: usize| cpus.cores(settings.cores).max(1 + others as u16);
+        let cores_for = |others: usize| cpus.cores_with_keyspaces(settings.cores, others);
         // Check the TLS files first, so that a member is never bootstrapped with unusable ones.
         for files in [&settings.tls, &settings.peer_tls].into_iter().flatten() {
             files.check()?;
@@ -356,7 +356,7 @@ fn choose_driver(
         Err(failure) => {
             let fields = [
                 ("refused", json!(failure.to_string())),
-                ("cost", json!("commits take about 25% longer and use more CPU")),
+                ("cost", json!("in a cluster, commits take up to 25% longer")),
                 ("remedy", json!(failure.remedy())),
             ];
             logger.warn("io_uring is unavailable; using the portable driver", &fields);

@@ -4,7 +4,10 @@
 //! controller in cgroup versions 1 and 2.
 
 use std::fs::read_to_string;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use super::cgroup::{self, Cgroup};
+use super::mounts;
 
 /// The machine's memory, or the lowest limit of the process's cgroup and its ancestors.
 pub fn memory_limit_bytes() -> usize {
@@ -15,32 +18,14 @@ pub fn memory_limit_bytes() -> usize {
     usize::try_from(total.min(limit.unwrap_or(u64::MAX))).unwrap_or(usize::MAX)
 }
 
-/// The lowest memory limit in any mounted hierarchy, from the process's cgroup up to the mount
-/// point.
-fn cgroup_limit(mountinfo: &str, cgroups: &str) -> Option<u64> {
-    let limits = mountinfo.lines().filter_map(|line| {
-        let (mount, file_system) = line.split_once(" - ")?;
-        let mut mount = mount.split(' ').skip(3);
-        let (root, mount_point) = (unescaped(mount.next()?), unescaped(mount.next()?));
-        let mut file_system = file_system.split(' ');
-        let (controller, limit_of): (_, fn(&Path) -> Option<u64>) = match file_system.next()? {
-            "cgroup2" => ("", limit_v2),
-            "cgroup" if lists(file_system.nth(1)?, "memory") => ("memory", limit_v1),
-            _ => return None,
-        };
-        // A container often has only its own part of the hierarchy mounted.
-        let own = Path::new(cgroup_path(cgroups, controller)?).strip_prefix(root).ok()?;
-        own.ancestors().filter_map(|cgroup| limit_of(&mount_point.join(cgroup))).min()
-    });
-    limits.min()
+/// The lowest memory limit of `cgroups`, which are a process's cgroup and its ancestors.
+pub fn lowest_limit(cgroups: &[Cgroup]) -> Option<u64> {
+    let limit_of = |it: &Cgroup| if it.is_v2 { limit_v2(&it.path) } else { limit_v1(&it.path) };
+    cgroups.iter().filter_map(limit_of).min()
 }
 
-/// The process's cgroup in the hierarchy of `controller`, which is empty for version 2.
-fn cgroup_path<'a>(cgroups: &'a str, controller: &str) -> Option<&'a str> {
-    cgroups.lines().find_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        lists(controllers, controller).then_some(path)
-    })
+fn cgroup_limit(mountinfo: &str, cgroups: &str) -> Option<u64> {
+    lowest_limit(&cgroup::ancestry(&mounts::parse(mountinfo), cgroups, "memory"))
 }
 
 fn limit_v2(cgroup: &Path) -> Option<u64> {
@@ -59,17 +44,8 @@ fn number_in(file: &Path) -> Option<u64> {
 }
 
 /// The number after `name` in a text with one name per line.
-fn value_of(name: &str, text: &str) -> Option<u64> {
+pub fn value_of(name: &str, text: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
-}
-
-fn lists(names: &str, wanted: &str) -> bool {
-    names.split(',').any(|name| name == wanted)
-}
-
-/// The kernel writes spaces and backslashes in a mount's paths as octal escapes.
-fn unescaped(path: &str) -> PathBuf {
-    path.replace("\\040", " ").replace("\\134", "\\").into()
 }
 
 /// Assumed where /proc is not mounted.
