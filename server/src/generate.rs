@@ -10,7 +10,7 @@ use clap::{Command, CommandFactory, Parser};
 use clap_complete::Shell;
 use clap_mangen::Man;
 
-use crate::{backup, config, ctl, inspect};
+use crate::{backup, config, ctl, doctor, inspect};
 
 /// Write shell completions and man pages
 #[derive(Debug, Parser)]
@@ -53,6 +53,7 @@ fn program() -> Command {
         ("ctl", ctl::command()),
         ("snapshot", backup::command()),
         ("inspect", inspect::command()),
+        ("doctor", doctor::command()),
         ("generate", Arguments::command()),
     ];
     config::command()
@@ -93,6 +94,7 @@ mod tests {
         for (page, flag) in [
             ("corestone.1", r"\-\-data\-dir"),
             ("corestone-ctl-get.1", r"\-\-prefix"),
+            ("corestone-doctor.1", r"\-\-json"),
             ("corestone-snapshot-restore.1", r"\-\-bump\-revision"),
         ] {
             let text = std::fs::read_to_string(directory.path().join(page)).unwrap();
@@ -104,7 +106,7 @@ mod tests {
     fn completions_cover_the_server_and_the_subcommands() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             let script = String::from_utf8(completion(shell)).unwrap();
-            for word in ["listen-client-urls", "bump-revision", "endpoints"] {
+            for word in ["listen-client-urls", "bump-revision", "endpoints", "doctor"] {
                 assert!(script.contains(word), "{shell} lacks {word}");
             }
         }

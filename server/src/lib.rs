@@ -8,7 +8,7 @@
 //! - `cores` starts the event-loop threads, each with one instance of the `shard` crate's state
 //!   machine. `driver` is the event loop, which performs the state machine's I/O.
 //! - `ctl` is the command-line client, `inspect` examines a member's files, and `backup` restores a
-//!   member from a backup.
+//!   member from a backup. `doctor` checks whether a host suits a member.
 //! - `grpc_client` calls etcd's gRPC API, and `generate` writes man pages and shell completions.
 //!
 //! `tests/tidy.rs` lists the files that may use `unsafe`.
@@ -19,6 +19,7 @@ pub mod config;
 pub mod cores;
 pub mod ctl;
 pub mod data_directory;
+pub mod doctor;
 pub mod driver;
 pub mod error;
 pub mod generate;

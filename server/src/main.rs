@@ -1,5 +1,5 @@
-//! The `corestone` binary: runs a member, or one of the subcommands `ctl`, `generate`, `inspect`
-//! and `snapshot`.
+//! The `corestone` binary: runs a member, or one of the subcommands `ctl`, `doctor`, `generate`,
+//! `inspect` and `snapshot`.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -10,7 +10,7 @@ use server::config::{self, ConfigError, Invocation, Settings};
 use server::error::{DirectoryError, StartError};
 use server::log::{LogLevel, Logger};
 use server::member::{self, ETCD_VERSION, Ended};
-use server::{backup, ctl, generate, inspect};
+use server::{backup, ctl, doctor, generate, inspect};
 
 const CANNOT_START: &str = "the member cannot start";
 
@@ -20,18 +20,15 @@ fn main() -> ExitCode {
     let mut words = words_after_program();
     match words.next() {
         Some(word) if word == "ctl" => return ctl::run_from(words),
+        Some(word) if word == "doctor" => {
+            return doctor::run(&as_text(without_program(words)), &environment());
+        }
         Some(word) if word == "generate" => return generate::run_from(words),
         Some(word) if word == "inspect" => return inspect::run_from(words),
         Some(word) if word == "snapshot" => return backup::run_from(words),
         _ => {}
     }
-    let arguments: Vec<String> =
-        words_after_program().map(|text| text.to_string_lossy().into_owned()).collect();
-    let environment: Vec<(String, String)> = std::env::vars_os()
-        .map(|(key, value)| {
-            (key.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
-        })
-        .collect();
+    let (arguments, environment) = (as_text(words_after_program()), environment());
     let settings = config::read(&arguments, &environment).and_then(|invocation| match invocation {
         Invocation::Run(values) => Settings::check(values),
         Invocation::Version => {
@@ -52,13 +49,27 @@ fn main() -> ExitCode {
 /// The command line without the program's name. Commands that were written for etcd's image begin
 /// with that name, which follows the entry point of corestone's image, so it may appear twice.
 fn words_after_program() -> impl Iterator<Item = OsString> {
-    let mut words = std::env::args_os().skip(1).peekable();
+    without_program(std::env::args_os().skip(1))
+}
+
+/// Drops the first word if it names this program or etcd.
+fn without_program(words: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
+    let mut words = words.peekable();
     let is_program = |word: &OsString| {
         let name = Path::new(word).file_name().unwrap_or_default();
         !word.as_encoded_bytes().starts_with(b"-") && (name == "etcd" || name == "corestone")
     };
     words.next_if(is_program);
     words
+}
+
+fn as_text(words: impl Iterator<Item = OsString>) -> Vec<String> {
+    words.map(|text| text.to_string_lossy().into_owned()).collect()
+}
+
+fn environment() -> Vec<(String, String)> {
+    let text = |text: OsString| text.to_string_lossy().into_owned();
+    std::env::vars_os().map(|(key, value)| (text(key), text(value))).collect()
 }
 
 /// Prints the versions. The first line has an etcd version, because tools parse it.

@@ -17,6 +17,7 @@ Usage:
   corestone ctl COMMAND         Send requests to a cluster, as etcdctl does
   corestone snapshot COMMAND    Examine a backup, restore one, or salvage one from a stopped member
   corestone inspect COMMAND     Print and verify a member's files
+  corestone doctor [FLAGS]      Check whether this host suits a member, and say what to change
   corestone generate COMMAND    Write shell completions and man pages
 
 Add --help after ctl, snapshot, inspect or generate to list its commands.

@@ -25,7 +25,7 @@ use crate::wal_base::OWNER_NAME;
 
 /// Refuses a directory that has no identity file, but holds etcd's data or a member's other files,
 /// or that seems to be the parent of the intended directory.
-pub(super) fn check(path: &Path) -> Result<(), DirectoryError> {
+pub(crate) fn check(path: &Path) -> Result<(), DirectoryError> {
     let names = names_in(path).map_err(failed(path, "read the data directory"))?;
     if names.iter().any(|name| name == IDENTITY_NAME) {
         return Ok(());
@@ -159,7 +159,7 @@ fn etcd_entry(path: &Path, name: &str) -> Option<String> {
 
 /// What an interrupted first start or a new file system leaves, besides a temporary identity file.
 const BEFORE_IDENTITY: &[&str] = &[LOCK_NAME, FIRST_START_NAME, CERTIFICATES_NAME, "lost+found"];
-const RESERVE_NAME: &str = "reserve";
+pub(crate) const RESERVE_NAME: &str = "reserve";
 /// The directory in which `corestone snapshot restore` builds a member.
 const RESTORE_NAME: &str = "restoring";
 const ETCD_MEMBER_NAME: &str = "member";

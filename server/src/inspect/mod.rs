@@ -12,6 +12,7 @@
 //! Source: docs/format/wal.md, docs/format/page.md and docs/format/command.md.
 
 mod log;
+mod members;
 mod meta;
 mod page_reader;
 mod page_walk;
@@ -26,6 +27,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+pub(crate) use members::recorded_members;
 pub(crate) use page_reader::{CopiedPages, PageReader, Slot};
 pub(crate) use paths::KeyspacePaths;
 pub(crate) use segments::{WithProgress, is_truncated};

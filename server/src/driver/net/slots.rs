@@ -66,7 +66,8 @@ impl Drop for ClientSlot {
     }
 }
 
-fn slots_within(files_max: u64, cores: u64) -> u64 {
+/// How many clients can connect to a member with this open-file limit and this many cores.
+pub fn slots_within(files_max: u64, cores: u64) -> u64 {
     let reserved = FILES_RESERVED.max(cores * FILES_PER_CORE);
     // Under a very low limit, clients get half of the descriptors rather than none.
     files_max - reserved.min(files_max / 2)

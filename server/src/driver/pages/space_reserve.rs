@@ -65,6 +65,11 @@ pub fn retry_if_full<T>(
     }
 }
 
+/// The size of the reserve on a file system of `disk_bytes`, unless a flag sets it.
+pub fn default_size_bytes(disk_bytes: u64) -> u64 {
+    (disk_bytes / DISK_SHARE).clamp(SIZE_BYTES_MIN, SIZE_BYTES_MAX).min(disk_bytes / DISK_SHARE_MAX)
+}
+
 impl SpaceReserve {
     /// Opens or creates the reserve of a data directory. `size_bytes` overrides the default size,
     /// and 0 disables the reserve. If the disk lacks the space, the reserve starts out depleted.
@@ -76,10 +81,7 @@ impl SpaceReserve {
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let file = options.open(directory.join(NAME))?;
         let disk = fstatvfs(&file)?;
-        let disk_bytes = disk.f_blocks * disk.f_frsize;
-        let usual_bytes = (disk_bytes / DISK_SHARE)
-            .clamp(SIZE_BYTES_MIN, SIZE_BYTES_MAX)
-            .min(disk_bytes / DISK_SHARE_MAX);
+        let usual_bytes = default_size_bytes(disk.f_blocks * disk.f_frsize);
         let mut reserve = SpaceReserve {
             // Truncating inside a block rewrites that block, which needs space on btrfs.
             size_bytes: size_bytes.unwrap_or(usual_bytes).next_multiple_of(disk.f_frsize.max(1)),

@@ -17,12 +17,16 @@ use engine::wal::limits::BLOCK_SIZE_BYTES;
 use engine::wal::position::{SegmentId, WalPosition};
 use engine::wal::writer::WalWrite;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Resource, getrlimit};
 
 use super::executor;
 use super::ring::RingWalWriter;
 use crate::driver::pages::space_reserve::{SpaceReserve, retry_if_full};
 use crate::driver::wal::open_segments::OpenSegment;
 use crate::driver::wal::writer::WalWriter;
+
+/// The executor refuses to start if the memlock limit is lower, even for root.
+pub const MEMLOCK_BYTES_MIN: u64 = 512 << 10;
 
 /// The step of the probe that failed, and its error.
 #[derive(Debug, thiserror::Error)]
@@ -33,8 +37,15 @@ pub struct ProbeError {
 }
 
 impl ProbeError {
+    /// The kernel's error number, if there is one.
+    pub fn errno(&self) -> Option<i32> {
+        self.error.raw_os_error()
+    }
+
     /// What an operator can do about the failure.
     pub fn remedy(&self) -> &'static str {
+        const RAISE_MEMLOCK: &str = "raise the memlock limit (ulimit -l) to 8 MiB or more";
+        let memlock_bytes = getrlimit(Resource::Memlock).current.unwrap_or(u64::MAX);
         match self.error.raw_os_error() {
             Some(libc::EPERM | libc::EACCES) => {
                 "allow the io_uring system calls in the seccomp profile, and set \
@@ -42,7 +53,9 @@ impl ProbeError {
             }
             Some(libc::EINVAL) => "run on Linux 6.1 or later",
             Some(libc::ENOSYS | libc::EOPNOTSUPP) => "run on a kernel with io_uring",
-            Some(libc::ENOMEM) => "raise the memlock limit (ulimit -l) to 8 MiB or more",
+            Some(libc::ENOMEM) => RAISE_MEMLOCK,
+            // The executor checks the limit itself, and its error has no number.
+            None if memlock_bytes < MEMLOCK_BYTES_MIN => RAISE_MEMLOCK,
             _ => "set --io-driver=portable to skip io_uring and silence this warning",
         }
     }
@@ -63,7 +76,8 @@ pub fn probe(wal_directory: &Path, reserve: Option<&Arc<SpaceReserve>>) -> Resul
     outcome
 }
 
-fn probe_on_thread(open: OpenSegment) -> Result<(), ProbeError> {
+/// Like [`probe`], but writes the first block of a file that is already open.
+pub fn probe_on_thread(open: OpenSegment) -> Result<(), ProbeError> {
     let thread = std::thread::Builder::new()
         .name("uring-probe".to_owned())
         .spawn(move || probe_here(open))

@@ -118,14 +118,19 @@ fn probe_access(path: &Path, reserve: Option<&Arc<SpaceReserve>>) -> io::Result<
     };
     let access = match retry_if_full(reserve, direct) {
         Ok(()) => Access::Direct,
-        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Access::Buffered,
-        Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Access::Buffered,
+        Err(error) if refuses_direct_io(&error) => Access::Buffered,
         Err(error) => return Err(error),
     };
     match std::fs::remove_file(&probe_path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(access),
     }
+}
+
+/// Whether the error of an open or a write with `O_DIRECT` means that the file system lacks direct
+/// I/O.
+pub fn refuses_direct_io(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidInput || error.raw_os_error() == Some(libc::EOPNOTSUPP)
 }
 
 impl SegmentSource for WalDirectory {
