@@ -13,6 +13,7 @@ pub mod affinity;
 pub mod blocking;
 pub mod client;
 pub mod cluster;
+pub mod compare;
 pub mod error;
 pub mod floor;
 pub mod host;

@@ -149,7 +149,7 @@ pub struct ClusterRecord {
     pub flags: Vec<String>,
     /// Resident memory of all members before any load.
     pub idle_memory_bytes: Option<u64>,
-    /// The network's floor for a remote target: the median round trip to its leader.
+    /// The network's floor for a remote target: the median round trip to its members.
     pub round_trip_us: Option<f64>,
     /// Whether it flushed before it acknowledged.
     pub flush: Option<Flush>,
@@ -519,7 +519,7 @@ pub struct Skipped {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Warning {
     /// A stable name: `tmpfs`, `debug-build`, `shared-cpu`, `spread`, `flush`, `failures`,
-    /// `busy-neighbor`, `short-window`, `target`, `leftover-keys`. More can be added.
+    /// `busy-neighbor`, `short-window`, `target`, `quick`, `cleanup`. More can be added.
     pub code: String,
     /// What is wrong and what to do, in sentences.
     pub message: String,

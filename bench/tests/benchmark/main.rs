@@ -4,5 +4,7 @@ mod browser;
 mod client;
 mod client_security;
 mod clusters;
+mod command;
 mod page;
+mod quick;
 mod workloads;

@@ -1,0 +1,419 @@
+//! The workloads that `compare` knows: their names, their loads and their data.
+//!
+//! Invariant: a name keeps its meaning, because `--only` takes it and report.json stores it.
+
+use std::time::Duration;
+
+use super::Arguments;
+use crate::load::{DataSet, KUBERNETES_OBJECT_SIZES_BYTES, Operation, Pacing};
+use crate::results::{Focus, Load};
+
+/// The clients that list the whole data set in `put-beside-lists`.
+pub(super) const LISTERS: usize = 4;
+const WATCHERS: usize = 1000;
+const PAGE_KEYS: u32 = 500;
+/// Each call in flight of the Kubernetes mix needs an object of its own.
+const OBJECTS_MIN: u64 = 64;
+
+/// A named load, and how it is measured.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Workload {
+    pub name: &'static str,
+    /// `{keys}` and `{size}` stand for the number of keys and the size of a value.
+    description: &'static str,
+    pub method: Method,
+    pub operation: Operation,
+    pub data: Data,
+    pub connections: usize,
+    pub pacing: Pacing,
+    /// The length of a round, in multiples of `--seconds`.
+    pub length: u32,
+    /// The shortest run that measures it on a second cluster size.
+    pub larger_cluster: Extent,
+    /// The shortest run that measures it over the binary protocol.
+    pub binary: Extent,
+}
+
+/// How a workload is measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Method {
+    Rounds(Focus),
+    /// Rounds, while other clients list the data set.
+    BesideLists,
+    Sweep,
+    Timeline(Disturbance),
+}
+
+/// What happens in the middle of a timeline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Disturbance {
+    Backup,
+    Compaction,
+    LeaderKill,
+}
+
+/// How much a run covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Extent {
+    Quick,
+    Default,
+    All,
+}
+
+/// A data set. Each has its own prefix, so that one cluster can hold them all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Data {
+    /// Values of 256 bytes, written in advance.
+    Small,
+    /// Values of 1 KiB, written in advance.
+    Large,
+    /// Values of 1 to 16 KiB, written in advance.
+    Objects,
+    /// Starts empty. The fields are the prefix and the default size of a value.
+    Empty(&'static str, usize),
+    /// Starts empty, and has values of 8 KiB.
+    Swapped,
+}
+
+impl Data {
+    pub fn needs_fill(self) -> bool {
+        matches!(self, Data::Small | Data::Large | Data::Objects)
+    }
+
+    fn keys(self, arguments: &Arguments) -> u64 {
+        if self == Data::Objects {
+            (arguments.keys() / 20).max(OBJECTS_MIN)
+        } else {
+            arguments.keys()
+        }
+    }
+
+    /// The size of a value, or the mean size.
+    pub fn value_bytes(self, arguments: &Arguments) -> usize {
+        let objects = KUBERNETES_OBJECT_SIZES_BYTES;
+        match self {
+            Data::Small => arguments.value_bytes.unwrap_or(256),
+            Data::Large => arguments.value_bytes.unwrap_or(1024),
+            Data::Empty(_, default) => arguments.value_bytes.unwrap_or(default),
+            Data::Objects => objects.start().midpoint(*objects.end()),
+            Data::Swapped => 8192,
+        }
+    }
+
+    /// A generous estimate of what one version of a key adds to either server's store.
+    pub fn version_bytes(self, arguments: &Arguments) -> u64 {
+        (arguments.key_bytes + self.value_bytes(arguments)) as u64 * 3 / 2 + 128
+    }
+
+    /// The same for the whole data set.
+    pub fn stored_bytes(self, arguments: &Arguments) -> u64 {
+        self.keys(arguments) * self.version_bytes(arguments)
+    }
+
+    /// The keys and values under a cluster's `prefix`.
+    pub fn under(self, prefix: &str, arguments: &Arguments) -> DataSet {
+        let name = match self {
+            Data::Small => "s",
+            Data::Large => "l",
+            Data::Objects => "o",
+            Data::Swapped => "x",
+            Data::Empty(name, _) => name,
+        };
+        let sizes = [arguments.key_bytes, self.value_bytes(arguments)];
+        let prefix = format!("{prefix}{name}/");
+        let data = DataSet::new(&prefix, self.keys(arguments), sizes, arguments.distribution);
+        match self {
+            Data::Objects => data.with_value_sizes(KUBERNETES_OBJECT_SIZES_BYTES),
+            _ => data,
+        }
+    }
+}
+
+impl Workload {
+    pub fn describe(&self, arguments: &Arguments) -> String {
+        let size = match self.data.value_bytes(arguments) {
+            bytes if bytes % 1024 == 0 => format!("{} KiB", bytes / 1024),
+            bytes => format!("{bytes} B"),
+        };
+        let keys = indicatif::HumanCount(self.data.keys(arguments)).to_string();
+        self.description.replace("{keys}", &keys).replace("{size}", &size)
+    }
+
+    /// The load's parameters on a cluster with this key prefix.
+    pub fn load(&self, prefix: &str, arguments: &Arguments) -> Load {
+        let data = self.data.under(prefix, arguments);
+        let (calls_in_flight, rate_per_s) = match self.pacing {
+            _ if self.method == Method::Sweep => (None, None),
+            Pacing::Closed { outstanding } => (Some(outstanding), None),
+            Pacing::Open { per_s } => (None, Some(f64::from(per_s))),
+        };
+        Load {
+            connections: self.connections,
+            calls_in_flight,
+            rate_per_s,
+            keys: data.keys(),
+            key_bytes: data.key_size_bytes(),
+            value_bytes: (self.data != Data::Objects).then(|| self.data.value_bytes(arguments)),
+            distribution: format!("{:?}", arguments.distribution).to_lowercase(),
+        }
+    }
+
+    /// What counts as one operation.
+    pub fn unit(&self) -> &'static str {
+        match self.operation {
+            Operation::Put | Operation::Watch { .. } => "put",
+            Operation::Get | Operation::SerializableGet => "get",
+            Operation::Swap => "swap",
+            Operation::List { .. } => "list",
+            Operation::Lease => "lease",
+            Operation::Lock { .. } => "lock",
+            Operation::Mixed { .. } | Operation::Kubernetes { .. } => "request",
+        }
+    }
+
+    /// About how many versions of keys an operation writes.
+    pub fn writes_per_operation(&self) -> f64 {
+        match self.operation {
+            Operation::Get | Operation::SerializableGet | Operation::List { .. } => 0.0,
+            Operation::Mixed { get_percent } => 1.0 - f64::from(get_percent) / 100.0,
+            Operation::Lease => 2.0,
+            Operation::Lock { .. } => 3.0,
+            _ => 1.0,
+        }
+    }
+
+    pub fn writes(&self) -> bool {
+        0.0 < self.writes_per_operation()
+    }
+
+    /// Whether it writes as fast as the server allows, so that it leaves much history behind, and
+    /// more in the faster server.
+    pub fn writes_in_bulk(&self) -> bool {
+        self.writes() && matches!(self.pacing, Pacing::Closed { outstanding } if 1 < outstanding)
+    }
+
+    /// The measured time of one round.
+    pub fn round(&self, arguments: &Arguments) -> Duration {
+        arguments.round() * if arguments.quick { 1 } else { self.length }
+    }
+
+    /// The operation, with compactions where they belong to the workload and are allowed.
+    pub fn operation(&self, arguments: &Arguments) -> Operation {
+        match self.operation {
+            Operation::Kubernetes { .. } => {
+                let period = self.round(arguments) / 4;
+                Operation::Kubernetes { compact_every: arguments.may_compact().then_some(period) }
+            }
+            other => other,
+        }
+    }
+}
+
+const fn closed(outstanding: usize) -> Pacing {
+    Pacing::Closed { outstanding }
+}
+
+const PUT: Workload = Workload {
+    name: "put",
+    description: "Put of {size}, 256 calls on 16 connections",
+    method: Method::Rounds(Focus::Cpu),
+    operation: Operation::Put,
+    data: Data::Empty("p", 256),
+    connections: 16,
+    pacing: closed(256),
+    length: 1,
+    larger_cluster: Extent::Default,
+    binary: Extent::Default,
+};
+
+const GET: Workload = Workload {
+    name: "get",
+    description: "Linearizable get of {size}, 64 calls",
+    operation: Operation::Get,
+    data: Data::Small,
+    pacing: closed(64),
+    ..PUT
+};
+
+const LIST: Workload = Workload {
+    name: "list-whole",
+    description: "List of {keys} keys of {size} in one response",
+    operation: Operation::List { page_keys: None },
+    data: Data::Large,
+    connections: 1,
+    pacing: closed(1),
+    ..PUT
+};
+
+const BACKUP: Workload = Workload {
+    name: "backup",
+    description: "1,000 puts/s through a backup of {keys} keys of {size}",
+    method: Method::Timeline(Disturbance::Backup),
+    data: Data::Large,
+    pacing: Pacing::Open { per_s: 1000 },
+    larger_cluster: Extent::All,
+    ..PUT
+};
+
+/// All workloads, in the order in which they run. Those that share a data set are neighbours, with
+/// the readers first, so that the data is written once.
+pub(super) const WORKLOADS: [Workload; 22] = [
+    GET,
+    Workload {
+        name: "get-serializable",
+        description: "Serializable get of {size}, 64 calls",
+        operation: Operation::SerializableGet,
+        ..GET
+    },
+    Workload {
+        name: "get-saturation",
+        description: "Linearizable get of {size} at saturation, 1,024 calls",
+        method: Method::Rounds(Focus::Saturation),
+        pacing: closed(1024),
+        larger_cluster: Extent::All,
+        binary: Extent::Quick,
+        ..GET
+    },
+    Workload {
+        name: "sweep-get",
+        description: "Linearizable gets of {size} at rising rates",
+        method: Method::Sweep,
+        pacing: closed(256),
+        larger_cluster: Extent::All,
+        binary: Extent::All,
+        ..GET
+    },
+    LIST,
+    Workload {
+        name: "list-paged",
+        description: "List of {keys} keys of {size} in pages of 500",
+        operation: Operation::List { page_keys: Some(PAGE_KEYS) },
+        ..LIST
+    },
+    Workload {
+        name: "put-beside-lists",
+        description: "500 puts/s beside 4 lists of {keys} keys of {size}",
+        method: Method::BesideLists,
+        data: Data::Large,
+        connections: 4,
+        pacing: Pacing::Open { per_s: 500 },
+        length: 3,
+        larger_cluster: Extent::All,
+        binary: Extent::All,
+        ..PUT
+    },
+    Workload {
+        name: "mixed",
+        description: "80 % gets and 20 % puts of {size}, 64 calls",
+        operation: Operation::Mixed { get_percent: 80 },
+        data: Data::Large,
+        length: 2,
+        ..GET
+    },
+    Workload {
+        name: "put-single",
+        description: "Put of {size}, one call at a time",
+        method: Method::Rounds(Focus::Latency),
+        connections: 1,
+        pacing: closed(1),
+        ..PUT
+    },
+    Workload {
+        name: "watch-fan-out",
+        description: "1,000 watchers of one prefix, 200 puts/s of {size}",
+        operation: Operation::Watch { watchers: WATCHERS },
+        data: Data::Empty("w", 256),
+        pacing: Pacing::Open { per_s: 200 },
+        length: 2,
+        ..PUT
+    },
+    Workload { length: 2, larger_cluster: Extent::Quick, ..PUT },
+    Workload {
+        name: "put-connections",
+        description: "Put of {size} over 1,000 connections, one call each",
+        connections: 1000,
+        pacing: closed(1000),
+        length: 2,
+        larger_cluster: Extent::All,
+        binary: Extent::All,
+        ..PUT
+    },
+    Workload {
+        name: "put-saturation",
+        description: "Put of {size} at saturation, 1,024 calls",
+        method: Method::Rounds(Focus::Saturation),
+        pacing: closed(1024),
+        larger_cluster: Extent::All,
+        binary: Extent::Quick,
+        ..PUT
+    },
+    Workload {
+        name: "sweep-put",
+        description: "Puts of {size} at rising rates",
+        method: Method::Sweep,
+        larger_cluster: Extent::All,
+        binary: Extent::All,
+        ..PUT
+    },
+    Workload {
+        name: "swap",
+        description: "Compare-and-swap of {size}, 64 calls",
+        operation: Operation::Swap,
+        data: Data::Empty("c", 256),
+        pacing: closed(64),
+        ..PUT
+    },
+    Workload {
+        name: "swap-large",
+        description: "Compare-and-swap of 8 KiB, 64 calls",
+        operation: Operation::Swap,
+        data: Data::Swapped,
+        pacing: closed(64),
+        length: 2,
+        larger_cluster: Extent::All,
+        binary: Extent::All,
+        ..PUT
+    },
+    Workload {
+        name: "lease",
+        description: "Lease grant, put, renewal and revocation, 64 at a time",
+        operation: Operation::Lease,
+        data: Data::Empty("e", 256),
+        pacing: closed(64),
+        ..PUT
+    },
+    Workload {
+        name: "lock",
+        description: "Lock, put and unlock; 32 clients contend for 4 locks",
+        operation: Operation::Lock { locks: 4 },
+        data: Data::Empty("k", 256),
+        pacing: closed(32),
+        ..PUT
+    },
+    Workload {
+        name: "kubernetes",
+        description: "Kubernetes-like mix on {keys} objects, 64 calls",
+        operation: Operation::Kubernetes { compact_every: None },
+        data: Data::Objects,
+        pacing: closed(64),
+        length: 2,
+        binary: Extent::All,
+        ..PUT
+    },
+    BACKUP,
+    Workload {
+        name: "compaction",
+        description: "1,000 puts/s through a compaction of {keys} old values",
+        method: Method::Timeline(Disturbance::Compaction),
+        ..BACKUP
+    },
+    Workload {
+        name: "leader-kill",
+        description: "500 puts/s through a SIGKILL of the leader",
+        method: Method::Timeline(Disturbance::LeaderKill),
+        data: Data::Empty("p", 256),
+        pacing: Pacing::Open { per_s: 500 },
+        larger_cluster: Extent::Quick,
+        ..BACKUP
+    },
+];

@@ -1,0 +1,172 @@
+//! One cluster under test, with what the benchmark has done to it: which data sets it holds, and
+//! how much more it may store.
+//!
+//! Invariant: after [`Contender::settle`], the cluster has finished the work that earlier calls
+//! caused, unless that takes longer than `SETTLE_TIME_MAX` or the run is `--quick`.
+
+use std::time::{Duration, Instant};
+
+use super::Arguments;
+use super::catalog::{Data, Method, Workload};
+use super::schedule::Job;
+use crate::client::{BlockingClient, Endpoint, Protocol};
+use crate::cluster::{Cluster, Kind};
+use crate::error::BenchError;
+use crate::interrupt;
+use crate::load::Plan;
+use crate::results::Setup;
+
+/// corestone begins a checkpoint one second after the last write.
+const IDLE_CHECKPOINT_DELAY: Duration = Duration::from_millis(1020);
+/// etcd commits its store every 100 ms, so a longer span without work shows that it has finished.
+const QUIET_AFTER_WRITES: Duration = Duration::from_millis(110);
+const QUIET_AFTER_READS: Duration = Duration::from_millis(30);
+/// A member is quiet below this share of a core. Heartbeats take less.
+const QUIET_CPU_SHARE: f64 = 0.04;
+const QUIET_WRITTEN_BYTES: u64 = 64 * 1024;
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
+/// A remote cluster gets a fixed time instead: it may have other clients, and each look at its
+/// metrics costs it CPU.
+const REMOTE_SETTLE_TIME: Duration = Duration::from_millis(400);
+
+/// A cluster under test.
+pub(super) struct Contender<'a> {
+    pub cluster: Cluster,
+    pub setup: Setup,
+    arguments: &'a Arguments,
+    generator_threads: usize,
+    filled: Vec<Data>,
+    /// The share of the remaining space that one window may use.
+    window_space_share: f64,
+    /// Space that windows leave for data sets that are not written yet.
+    reserved_bytes: u64,
+}
+
+impl<'a> Contender<'a> {
+    pub fn new(cluster: Cluster, setup: Setup, arguments: &'a Arguments, threads: usize) -> Self {
+        Contender {
+            cluster,
+            setup,
+            arguments,
+            generator_threads: threads,
+            filled: Vec::new(),
+            window_space_share: 0.5,
+            reserved_bytes: 0,
+        }
+    }
+
+    pub fn name(&self) -> &str {
+        &self.cluster.description().name
+    }
+
+    /// Those of a job's protocols that this cluster serves, or else gRPC.
+    pub fn protocols(&self, wanted: &[Protocol]) -> Vec<Protocol> {
+        let is_served = |protocol: &Protocol| !self.cluster.endpoints(*protocol).is_empty();
+        let served: Vec<_> = wanted.iter().copied().filter(is_served).collect();
+        if served.is_empty() { vec![Protocol::Grpc] } else { served }
+    }
+
+    /// The endpoints with the leader's first, so that a single connection goes to the leader.
+    pub fn endpoints(&self, protocol: Protocol) -> Result<Vec<Endpoint>, BenchError> {
+        let mut endpoints = self.cluster.endpoints(protocol).to_vec();
+        if 1 < endpoints.len() {
+            endpoints.rotate_left(self.cluster.leader()?.unwrap_or(0));
+        }
+        Ok(endpoints)
+    }
+
+    /// The load of `workload` on this cluster, limited to the calls that it has space for.
+    pub fn plan(&self, workload: &Workload, protocol: Protocol) -> Result<Plan, BenchError> {
+        let data = workload.data.under(self.cluster.prefix(), self.arguments);
+        let operation = workload.operation(self.arguments);
+        let mut calls = None;
+        if workload.writes() {
+            let left = self.cluster.space_left_bytes()?;
+            let usable = left.saturating_sub(self.reserved_bytes).max(left / 4);
+            let space = usable as f64 * self.window_space_share;
+            let version_bytes = workload.data.version_bytes(self.arguments) as f64;
+            calls = Some(((space / version_bytes / workload.writes_per_operation()) as u64).max(1));
+        }
+        Ok(Plan {
+            security: self.cluster.security().clone(),
+            admin_security: Some(self.cluster.admin_security().clone()),
+            lease_ids: self.cluster.lease_ids(),
+            protocol,
+            connections: workload.connections,
+            pacing: workload.pacing,
+            threads: self.generator_threads,
+            calls,
+            ..Plan::new(self.endpoints(protocol)?, operation, data)
+        })
+    }
+
+    /// Divides the remaining space between `jobs`, for a cluster that serves them all.
+    pub fn ration_space(&mut self, jobs: &[Job]) {
+        let (mut windows, mut unwritten) = (2, Vec::new());
+        for job in jobs.iter().filter(|job| job.setup == self.setup) {
+            let (workload, data) = (&job.workload, job.workload.data);
+            if workload.writes_in_bulk() {
+                let rounds =
+                    if workload.method == Method::Sweep { 8 } else { self.arguments.rounds() };
+                windows += rounds * self.protocols(&job.protocols).len();
+            }
+            if data.needs_fill() && !self.holds(data) && !unwritten.contains(&data) {
+                unwritten.push(data);
+            }
+        }
+        self.window_space_share = 1.0 / windows as f64;
+        self.reserved_bytes = unwritten.iter().map(|data| data.stored_bytes(self.arguments)).sum();
+    }
+
+    pub fn holds(&self, data: Data) -> bool {
+        self.filled.contains(&data)
+    }
+
+    /// Writes every key of the workload's data set.
+    pub fn fill(&mut self, workload: &Workload) -> Result<(), BenchError> {
+        let plan = self.plan(workload, Protocol::Grpc)?;
+        Plan { calls: None, ..plan }.fill().map_err(|error| self.cluster.explain(error))?;
+        interrupt::check()?;
+        self.filled.push(workload.data);
+        Ok(())
+    }
+
+    /// Discards all history, and waits until that is done.
+    pub fn compact(&self) -> Result<(), BenchError> {
+        let endpoint = &self.cluster.endpoints(Protocol::Grpc)[0];
+        let mut client = BlockingClient::open(endpoint, self.cluster.admin_security())?;
+        client.run(async |connection| {
+            match connection.compact(connection.status().await?.revision, true).await {
+                Err(error) if error.is_compacted() => Ok(()),
+                result => result,
+            }
+        })
+    }
+
+    /// Waits until the cluster is idle. `written_at` is when it received its last write, if any.
+    pub fn settle(&self, written_at: Option<Instant>) -> Result<(), BenchError> {
+        let description = self.cluster.description();
+        let checkpoints = description.kind == Kind::Corestone && !self.arguments.quick;
+        if let Some(written_at) = written_at.filter(|_| checkpoints) {
+            interrupt::sleep(IDLE_CHECKPOINT_DELAY.saturating_sub(written_at.elapsed()))?;
+        }
+        let span = if written_at.is_some() { QUIET_AFTER_WRITES } else { QUIET_AFTER_READS };
+        if !self.cluster.is_local() {
+            let waits = written_at.is_some() && checkpoints;
+            return interrupt::sleep(if waits { REMOTE_SETTLE_TIME } else { span });
+        }
+        let quiet_cpu = span.mul_f64(QUIET_CPU_SHARE * description.members as f64);
+        let deadline =
+            Instant::now() + if self.arguments.quick { 3 * span } else { SETTLE_TIME_MAX };
+        loop {
+            let before = self.cluster.usage();
+            interrupt::sleep(span)?;
+            let used = self.cluster.usage().since(&before);
+            let is_quiet = used.cpu.unwrap_or_default() < quiet_cpu
+                && used.written_bytes.unwrap_or(0) < QUIET_WRITTEN_BYTES;
+            if is_quiet || deadline <= Instant::now() {
+                return Ok(());
+            }
+        }
+    }
+}

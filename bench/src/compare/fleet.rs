@@ -1,0 +1,309 @@
+//! Provides the clusters for each job: it starts local ones or connects to remote ones, writes
+//! their data, and records what they are.
+//!
+//! Invariants:
+//! - [`Fleet::open`] checks every program, directory and target, so bad input fails at once.
+//! - Local clusters are replaced together, so they always have the same age and data.
+//! - Dropping the fleet ends the local members and removes the keys from remote clusters.
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use super::catalog::{Data, Disturbance, Method};
+use super::contender::Contender;
+use super::progress::Progress;
+use super::schedule::Job;
+use super::warnings::warning;
+use super::{Arguments, facts};
+use crate::affinity::{Cores, pin_to};
+use crate::client::{SecurityFlags, printable};
+use crate::cluster::{self, Cluster, LocalOptions, Program, Protection, RemoteOptions, Target};
+use crate::error::BenchError;
+use crate::floor::{DiskFloor, Floors};
+use crate::host::Storage;
+use crate::load::Operation;
+use crate::results::{Results, Server, Setup, Skipped};
+
+/// The disk space for three members of each server, without the data sets.
+const BASE_SPACE_BYTES: u64 = 2 << 30;
+/// The puts, one at a time, that show whether a cluster flushes.
+const FLUSH_PUTS: u32 = 100;
+
+/// The clusters of a run.
+pub(super) struct Fleet<'a> {
+    arguments: &'a Arguments,
+    /// Absent for remote targets.
+    local: Option<Local>,
+    contenders: Vec<Contender<'a>>,
+    generator_threads: usize,
+    /// The jobs that the local clusters have served.
+    served: Vec<Job>,
+    /// Whether the data directory is in memory.
+    pub is_in_memory: bool,
+}
+
+struct Local {
+    programs: [Program; 2],
+    directory: PathBuf,
+    disk_floor: DiskFloor,
+}
+
+impl<'a> Fleet<'a> {
+    /// Checks the input, pins this thread to the generator's CPUs, and describes the servers and
+    /// the machine in `results`.
+    pub fn open(arguments: &'a Arguments, results: &mut Results) -> Result<Self, BenchError> {
+        let cores = Cores::allowed()?;
+        let generator = match arguments.is_remote() {
+            true => cores.of_member(0),
+            false => cores.of_load(arguments.server_cores),
+        };
+        results.settings.generator_cpus = generator.to_vec();
+        results.host = facts::host();
+        let mut fleet = Fleet {
+            arguments,
+            local: None,
+            contenders: Vec::new(),
+            generator_threads: generator.len(),
+            served: Vec::new(),
+            is_in_memory: false,
+        };
+        if arguments.is_remote() {
+            fleet.connect(results)?;
+        } else {
+            fleet.check_local(&cores, results)?;
+        }
+        pin_to(generator)?;
+        Ok(fleet)
+    }
+
+    fn check_local(&mut self, cores: &Cores, results: &mut Results) -> Result<(), BenchError> {
+        let arguments = self.arguments;
+        if has_flags(&arguments.security) {
+            return Err(BenchError::Usage(
+                "the certificate and user flags are for --target; for servers on this machine, \
+                 use --tls or --auth"
+                    .to_owned(),
+            ));
+        }
+        if cores.count() < arguments.server_cores {
+            let (wanted, count) = (arguments.server_cores, cores.count());
+            let message =
+                format!("--server-cores is {wanted}, but only {count} CPUs are available");
+            return Err(BenchError::Usage(message));
+        }
+        let beside = std::env::current_exe().map(|path| path.with_file_name("corestone"));
+        let beside = beside.ok().filter(|path| path.is_file());
+        let corestone = arguments.corestone.clone().or(beside).unwrap_or("corestone".into());
+        let etcd = arguments.etcd.clone().unwrap_or("etcd".into());
+        let programs = [Program::Corestone(corestone.clone()), Program::Etcd(etcd.clone())];
+        for (program, path) in programs.iter().zip([corestone, etcd]) {
+            results.servers.push(Server {
+                name: program.name().to_owned(),
+                kind: facts::kind(program.kind()),
+                version: program.version()?,
+                program: Some(path.display().to_string()),
+                clusters: Vec::new(),
+            });
+        }
+        let directory = arguments.directory.clone().or(arguments.out.clone()).unwrap_or_default();
+        let copies = 2 * arguments.members.iter().max().map_or(1, |&members| members as u64);
+        let data_bytes = copies * Data::Large.stored_bytes(arguments);
+        cluster::check_directory(&directory, BASE_SPACE_BYTES + data_bytes)?;
+        let storage = Storage::describe(&directory);
+        let floors = Floors::measure(&directory, arguments.server_cores)?;
+        results.settings.server_cpus = cores.of_member(arguments.server_cores).to_vec();
+        facts::record_storage(results, &storage, &floors);
+        self.is_in_memory = storage.in_memory;
+        self.local = Some(Local { programs, directory, disk_floor: floors.disk });
+        Ok(())
+    }
+
+    fn connect(&mut self, results: &mut Results) -> Result<(), BenchError> {
+        let arguments = self.arguments;
+        check_target_names(&arguments.target, &arguments.binary_target)?;
+        let security = arguments.security.load()?;
+        for target in &arguments.target {
+            let binary = arguments.binary_target.iter().find(|binary| binary.name == target.name);
+            let cluster = Cluster::connect(&RemoteOptions {
+                target: target.clone(),
+                binary_endpoints: binary.map(|binary| binary.endpoints.clone()).unwrap_or_default(),
+                security: security.clone(),
+                prefix: arguments.prefix.clone(),
+            })?;
+            // A process that is killed cannot clean up, so the user must know where its keys are.
+            eprintln!("{}: writing under {}", target.name, printable(cluster.prefix()));
+            let description = cluster.description();
+            let setup = Setup {
+                members: description.members,
+                tls: target.endpoints.iter().any(|endpoint| endpoint.uses_tls(&security)),
+                auth: security.user().is_some(),
+            };
+            let notes = description.notes.iter().map(|note| format!("{}: {note}", target.name));
+            results.warnings.extend(notes.map(|note| warning("target", note)));
+            results.servers.push(Server {
+                name: target.name.clone(),
+                kind: facts::kind(description.kind),
+                version: description.version.clone(),
+                ..Server::default()
+            });
+            self.contenders.push(Contender::new(cluster, setup, arguments, self.generator_threads));
+        }
+        Ok(())
+    }
+
+    /// The setups that the command line asks for.
+    pub fn setups(&self) -> Vec<Setup> {
+        let Arguments { tls, auth, .. } = *self.arguments;
+        let local = |&members| Setup { members, tls: tls || auth, auth };
+        match self.local {
+            Some(_) => self.arguments.members.iter().map(local).collect(),
+            None => self.contenders.iter().map(|contender| contender.setup).collect(),
+        }
+    }
+
+    /// Returns idle clusters that hold the data of `jobs[0]`. The other jobs follow it in the run.
+    /// A cluster that has no space for the data is left out, and noted in `results`.
+    pub fn prepare(
+        &mut self,
+        jobs: &[Job],
+        results: &mut Results,
+        progress: &Progress,
+    ) -> Result<Vec<&mut Contender<'a>>, BenchError> {
+        let (job, arguments) = (&jobs[0], self.arguments);
+        if self.local.is_some() && !self.can_reuse(job) {
+            progress.step("starting the clusters", 0.0);
+            self.restart(job.setup)?;
+        }
+        self.served.push(job.clone());
+        let disk_floor = self.local.as_ref().map(|local| &local.disk_floor);
+        let (mut ready, mut written) = (Vec::new(), Vec::new());
+        for (contender, server) in self.contenders.iter_mut().zip(&mut results.servers) {
+            if contender.setup != job.setup {
+                continue;
+            }
+            let mut written_at = None;
+            if server.clusters.iter().all(|record| record.setup != job.setup) {
+                progress.step(&format!("checking that {} flushes", server.name), 0.0);
+                server.clusters.push(facts::cluster(contender, FLUSH_PUTS, disk_floor)?);
+                written_at = Some(Instant::now());
+            }
+            if let Some(reason) = lack_of_space(contender, job, arguments)? {
+                let (name, server) = (job.workload.name.to_owned(), Some(server.name.clone()));
+                results.skipped.push(Skipped { name, server, reason });
+                continue;
+            }
+            if job.workload.data.needs_fill() && !contender.holds(job.workload.data) {
+                progress.step(&format!("writing the data to {}", server.name), 0.0);
+                contender.fill(&job.workload)?;
+                written_at = Some(Instant::now());
+            }
+            if !contender.cluster.is_local() {
+                contender.ration_space(jobs);
+            }
+            ready.push(contender);
+            written.push(written_at);
+        }
+        for (contender, written_at) in ready.iter().zip(written).filter(|(_, at)| at.is_some()) {
+            contender.settle(written_at)?;
+        }
+        Ok(ready)
+    }
+
+    /// Whether the running local clusters can serve `job`. Bulk writes leave more history in the
+    /// faster server, which would show in its memory. A quick run accepts that, unless the job
+    /// would compact or back up that history.
+    fn can_reuse(&self, job: &Job) -> bool {
+        let Some(last) = self.served.last() else { return false };
+        let workload = &job.workload;
+        let has_history = self.served.iter().any(|served| served.workload.writes_in_bulk());
+        if last.setup != job.setup
+            || last.workload.method == Method::Timeline(Disturbance::LeaderKill)
+        {
+            false
+        } else if self.arguments.quick {
+            let reads_history = matches!(workload.operation, Operation::Kubernetes { .. })
+                || matches!(
+                    workload.method,
+                    Method::Timeline(Disturbance::Backup | Disturbance::Compaction)
+                );
+            !(has_history && reads_history)
+        } else {
+            !has_history && last.workload.data == workload.data
+        }
+    }
+
+    fn restart(&mut self, setup: Setup) -> Result<(), BenchError> {
+        self.finish().into_iter().try_for_each(Err)?;
+        self.served.clear();
+        let Some(local) = &self.local else { return Ok(()) };
+        for program in &local.programs {
+            let cluster = Cluster::start(&LocalOptions {
+                program: program.clone(),
+                members: setup.members,
+                cores: self.arguments.server_cores,
+                directory: local.directory.clone(),
+                protection: match setup {
+                    Setup { auth: true, .. } => Protection::TlsAndAuth,
+                    Setup { tls: true, .. } => Protection::Tls,
+                    _ => Protection::Plain,
+                },
+                flags: Vec::new(),
+            })?;
+            let contender = Contender::new(cluster, setup, self.arguments, self.generator_threads);
+            self.contenders.push(contender);
+        }
+        Ok(())
+    }
+
+    /// Ends or cleans every cluster, and returns the errors of those where that failed.
+    pub fn finish(&mut self) -> Vec<BenchError> {
+        self.contenders.drain(..).filter_map(|contender| contender.cluster.finish().err()).collect()
+    }
+}
+
+/// Why `contender` cannot store what `job` needs, if it cannot.
+fn lack_of_space(
+    contender: &Contender<'_>,
+    job: &Job,
+    arguments: &Arguments,
+) -> Result<Option<String>, BenchError> {
+    /// Less than this is too little for a meaningful round.
+    const WRITES_BYTES_MIN: u64 = 8 << 20;
+    let (workload, data) = (&job.workload, job.workload.data);
+    let fills = u64::from(data.needs_fill() && !contender.holds(data))
+        + u64::from(workload.method == Method::Timeline(Disturbance::Compaction));
+    let needed =
+        fills * data.stored_bytes(arguments) + u64::from(workload.writes()) * WRITES_BYTES_MIN;
+    let left = contender.cluster.space_left_bytes()?;
+    Ok((left < needed).then(|| {
+        format!(
+            "It needs about {} MiB, and the benchmark may use only {} MiB more of the quota or the \
+             disk. Lower --keys, or provide more space.",
+            needed.div_ceil(1 << 20),
+            left >> 20
+        )
+    }))
+}
+
+fn has_flags(flags: &SecurityFlags) -> bool {
+    [&flags.cacert, &flags.cert, &flags.key].iter().any(|path| path.is_some())
+        || flags.user.is_some()
+        || flags.password.is_some()
+        || flags.insecure_skip_tls_verify
+}
+
+fn check_target_names(targets: &[Target], binary: &[Target]) -> Result<(), BenchError> {
+    for (flag, list) in [("--target", targets), ("--binary-target", binary)] {
+        for (index, Target { name, .. }) in list.iter().enumerate() {
+            if list[..index].iter().any(|earlier| earlier.name == *name) {
+                return Err(BenchError::Usage(format!("{flag} has the name \"{name}\" twice")));
+            }
+            if targets.iter().all(|target| target.name != *name) {
+                return Err(BenchError::Usage(format!(
+                    "{flag} names \"{name}\", but no --target does"
+                )));
+            }
+        }
+    }
+    Ok(())
+}

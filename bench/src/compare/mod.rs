@@ -1,0 +1,199 @@
+//! `corestone-bench compare`: measures several servers under the same workloads, and writes the
+//! report. `schedule` lists the jobs, `fleet` provides their clusters, and `scenario`, `sweep` and
+//! `timeline` measure them.
+//!
+//! Invariants:
+//! - All input is checked before the first job.
+//! - However a run ends, its clusters are ended or cleaned, and the finished jobs are written.
+//! - A run that measured nothing leaves an earlier report in the same directory alone.
+//!
+//! Source: docs/benchmarking.md.
+
+mod arguments;
+mod catalog;
+mod contender;
+mod facts;
+mod fleet;
+mod progress;
+mod scenario;
+mod schedule;
+mod search;
+mod stage;
+mod sweep;
+mod timeline;
+mod warnings;
+mod window;
+
+use std::io::Write;
+use std::path::Path;
+use std::time::Instant;
+
+pub use arguments::Arguments;
+
+use self::catalog::{Method, WORKLOADS};
+use self::fleet::Fleet;
+use self::progress::Progress;
+use self::schedule::Job;
+use self::stage::Stage;
+use self::warnings::{Observations, warning};
+use crate::error::BenchError;
+use crate::results::{FORMAT_VERSION, Results, Settings};
+use crate::{cluster, interrupt, report};
+
+/// Runs the comparison that `arguments` describe.
+///
+/// # Errors
+/// If the input is invalid, a server fails, or the run is interrupted. The report then holds the
+/// jobs that had finished, and is marked as incomplete.
+pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
+    let (false, Some(out)) = (arguments.list, &arguments.out) else {
+        let line = |workload: &catalog::Workload| {
+            format!("{:18}{}\n", workload.name, workload.describe(arguments))
+        };
+        print(&WORKLOADS.iter().map(line).collect::<String>());
+        return Ok(());
+    };
+    let start = Instant::now();
+    let mut results = empty_results(arguments);
+    schedule::check_names(arguments)?;
+    let mut fleet = Fleet::open(arguments, &mut results)?;
+    let jobs;
+    (jobs, results.skipped) = schedule::jobs(arguments, &fleet.setups());
+    let Some(connections) = jobs.iter().map(|job| job.workload.connections).max() else {
+        return Err(nothing_measured(&results));
+    };
+    cluster::raise_file_limit(connections)?;
+    check_writable(out)?;
+    results.warnings.extend(warnings::about_setup(&results, fleet.is_in_memory));
+    for warning in &results.warnings {
+        eprintln!("Warning: {}", warning.message);
+    }
+
+    let mut observations = Observations::default();
+    let outcome = run_jobs(arguments, &jobs, &mut fleet, &mut results, &mut observations);
+    let leftovers = fleet.finish();
+    for error in &leftovers {
+        let _ = writeln!(std::io::stderr(), "corestone-bench: {error}");
+        results.warnings.push(warning("cleanup", error.to_string()));
+    }
+    results.incomplete = outcome.as_ref().err().map(ToString::to_string);
+    results.duration_s = start.elapsed().as_secs_f64();
+    results.warnings.extend(warnings::about_measurements(&results, observations));
+    if results.scenarios.is_empty() && results.sweeps.is_empty() && results.timelines.is_empty() {
+        return outcome.and(Err(nothing_measured(&results)));
+    }
+    print(&report::terminal_summary(&results));
+    // If the disk is full, the cause matters more than the report that it prevented.
+    match (write_report(&results, out), outcome) {
+        (Err(unwritten), Err(cause)) => {
+            Err(BenchError::Other(format!("{cause}; also, {unwritten}")))
+        }
+        (Ok(()), Ok(())) if !leftovers.is_empty() => {
+            Err(BenchError::Other("the cleanup failed; see above".to_owned()))
+        }
+        (written, outcome) => outcome.and(written),
+    }
+}
+
+/// Draws the report in `directory` again from its report.json.
+///
+/// # Errors
+/// If that file cannot be read or has another format version, or the report cannot be written.
+pub fn redraw(directory: &Path) -> Result<(), BenchError> {
+    #[derive(serde::Deserialize)]
+    struct Versioned {
+        format_version: u32,
+    }
+    let path = directory.join("report.json");
+    let unreadable =
+        |cause: String| BenchError::Other(format!("cannot read {}: {cause}", path.display()));
+    let json = std::fs::read(&path).map_err(|error| unreadable(error.to_string()))?;
+    let invalid = |error: serde_json::Error| unreadable(error.to_string());
+    let version = serde_json::from_slice::<Versioned>(&json).map_err(invalid)?.format_version;
+    if version != FORMAT_VERSION {
+        return Err(unreadable(format!(
+            "it has format version {version}, and this program reads version {FORMAT_VERSION}; \
+             use the corestone-bench that wrote it"
+        )));
+    }
+    write_report(&serde_json::from_slice(&json).map_err(invalid)?, directory)
+}
+
+fn empty_results(arguments: &Arguments) -> Results {
+    let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+    Results {
+        format_version: FORMAT_VERSION,
+        started_at: format!("{:.0}", jiff::Timestamp::now()),
+        settings: Settings {
+            bench_version: env!("CARGO_PKG_VERSION").to_owned(),
+            command: arguments::recorded_command(words),
+            remote: arguments.is_remote(),
+            quick: arguments.quick,
+            rounds: arguments.rounds() as u32,
+            round_s: arguments.round().as_secs_f64(),
+            ..Settings::default()
+        },
+        ..Results::default()
+    }
+}
+
+fn run_jobs<'a>(
+    arguments: &'a Arguments,
+    jobs: &[Job],
+    fleet: &mut Fleet<'a>,
+    results: &mut Results,
+    observations: &mut Observations,
+) -> Result<(), BenchError> {
+    let estimates = jobs.iter().map(|job| (job.title(), job.estimate_s(arguments)));
+    let mut progress = Progress::new(estimates.collect());
+    for (index, job) in jobs.iter().enumerate() {
+        progress.begin_job(index);
+        let progress = &progress;
+        let outcome = fleet.prepare(&jobs[index..], results, progress).and_then(|contenders| {
+            let stage = &mut Stage { job, arguments, contenders, progress, observations };
+            match job.workload.method {
+                _ if stage.contenders.is_empty() => {}
+                Method::Rounds(_) | Method::BesideLists => {
+                    results.scenarios.push(scenario::run(stage)?)
+                }
+                Method::Sweep => results.sweeps.push(sweep::run(stage)?),
+                Method::Timeline(kind) => results.timelines.push(timeline::run(stage, kind)?),
+            }
+            Ok(())
+        });
+        interrupt::check()?;
+        outcome.map_err(|error| BenchError::Other(format!("{}: {error}", job.title())))?;
+    }
+    Ok(())
+}
+
+fn nothing_measured(results: &Results) -> BenchError {
+    let reasons =
+        results.skipped.iter().map(|skipped| format!("\n  {}: {}", skipped.name, skipped.reason));
+    BenchError::Usage(format!("no selected workload can run:{}", reasons.collect::<String>()))
+}
+
+fn check_writable(out: &Path) -> Result<(), BenchError> {
+    let probe = || {
+        std::fs::create_dir_all(out)?;
+        tempfile::tempfile_in(out)?.write_all(&[0; 1 << 20])
+    };
+    probe().map_err(|error| {
+        BenchError::Usage(format!(
+            "cannot write to {}: {error}; choose another --out",
+            out.display()
+        ))
+    })
+}
+
+fn write_report(results: &Results, out: &Path) -> Result<(), BenchError> {
+    report::write(results, out).map_err(|error| BenchError::Other(error.to_string()))?;
+    let state = if results.incomplete.is_some() { "Incomplete report" } else { "Report" };
+    print(&format!("{state}: {}\n", out.join("report.html").display()));
+    Ok(())
+}
+
+/// Prints to standard output. A closed pipe must not cost a finished run its report.
+fn print(text: &str) {
+    let _ = std::io::stdout().write_all(text.as_bytes());
+}

@@ -1,0 +1,176 @@
+//! Turns the command line into the list of jobs to run. A *job* is one workload on clusters of one
+//! setup. Nothing here touches a server.
+//!
+//! Invariants:
+//! - Jobs of one setup are consecutive, so that they can share clusters.
+//! - A remote target is never killed, and is compacted or backed up only if a flag allows it.
+
+use super::Arguments;
+use super::catalog::{Disturbance, Extent, Method, WORKLOADS, Workload};
+use crate::client::{Protocol, printable};
+use crate::error::BenchError;
+use crate::load::Operation;
+use crate::results::{Setup, Skipped};
+
+/// One workload on clusters of one setup.
+#[derive(Clone, Debug)]
+pub(super) struct Job {
+    pub workload: Workload,
+    pub setup: Setup,
+    /// The protocols for corestone. Never empty.
+    pub protocols: Vec<Protocol>,
+}
+
+impl Job {
+    pub fn title(&self) -> String {
+        format!("{} ({})", self.workload.name, self.setup)
+    }
+
+    /// Roughly how many seconds the job takes with two servers. The progress bar corrects the sum
+    /// by how long the finished jobs took.
+    pub fn estimate_s(&self, arguments: &Arguments) -> f64 {
+        let (workload, quick) = (&self.workload, arguments.quick);
+        let window = (workload.round(arguments) + arguments.warm_up()).as_secs_f64() + 0.15;
+        let checkpoint = if workload.writes() && !quick { 1.2 } else { 0.0 };
+        let round = window + self.protocols.len() as f64 * (window + checkpoint);
+        let preparation = if quick { 0.3 } else { 2.0 * self.setup.members as f64 };
+        preparation
+            + match workload.method {
+                Method::Rounds(_) | Method::BesideLists => round * arguments.rounds() as f64,
+                Method::Sweep => round * if quick { 6.0 } else { 11.0 },
+                Method::Timeline(_) => 3.0 + 14.0 * arguments.round().as_secs_f64(),
+            }
+    }
+}
+
+/// Checks that `--only` names known workloads.
+pub(super) fn check_names(arguments: &Arguments) -> Result<(), BenchError> {
+    let is_known = |name: &&String| WORKLOADS.iter().any(|workload| workload.name == *name);
+    match arguments.only.iter().find(|name| !is_known(name)) {
+        None => Ok(()),
+        Some(name) => Err(BenchError::Usage(format!(
+            "--only names the unknown workload \"{}\"; --list prints the names",
+            printable(name)
+        ))),
+    }
+}
+
+/// The jobs for clusters of `setups`, and the selected workloads that cannot run.
+pub(super) fn jobs(arguments: &Arguments, setups: &[Setup]) -> (Vec<Job>, Vec<Skipped>) {
+    let mut setups = setups.to_vec();
+    setups.sort();
+    setups.dedup();
+    let extent = match (arguments.all || !arguments.only.is_empty(), arguments.quick) {
+        (true, _) => Extent::All,
+        (false, true) => Extent::Quick,
+        (false, false) => Extent::Default,
+    };
+    let is_selected = |workload: &&Workload| {
+        arguments.only.is_empty() || arguments.only.iter().any(|name| name == workload.name)
+    };
+    let (mut jobs, mut skipped) = (Vec::new(), Vec::new());
+    for workload in WORKLOADS.iter().filter(is_selected) {
+        if let Some(reason) = obstacle(workload, arguments, &setups) {
+            let (name, reason) = (workload.name.to_owned(), reason.to_owned());
+            skipped.push(Skipped { name, server: None, reason });
+            continue;
+        }
+        let mut add = |setup: Setup, is_first: bool| {
+            let wants_binary = extent == Extent::All
+                || (is_first && workload.binary <= extent)
+                || (extent == Extent::Default && ["put", "get"].contains(&workload.name));
+            let protocols = protocols(workload, arguments, wants_binary);
+            jobs.push(Job { workload: *workload, setup, protocols });
+        };
+        let kills = workload.method == Method::Timeline(Disturbance::LeaderKill);
+        for (index, &setup) in setups.iter().enumerate() {
+            // Remote targets of different sizes each get every workload.
+            let is_first = index == 0 || arguments.is_remote();
+            if (is_first || workload.larger_cluster <= extent) && !(kills && setup.members < 3) {
+                add(setup, is_first);
+            }
+            let is_kubernetes = matches!(workload.operation, Operation::Kubernetes { .. });
+            if is_kubernetes && setup.members == 3 && !setup.tls && !arguments.is_remote() {
+                add(Setup { tls: true, ..setup }, false);
+            }
+        }
+    }
+    jobs.sort_by_key(|job| job.setup);
+    (jobs, skipped)
+}
+
+fn protocols(workload: &Workload, arguments: &Arguments, wants_binary: bool) -> Vec<Protocol> {
+    let has_binary = arguments.protocol.contains(&Protocol::Binary)
+        && workload.operation.runs_over(Protocol::Binary)
+        && !matches!(workload.method, Method::Timeline(_));
+    match (arguments.protocol.contains(&Protocol::Grpc), has_binary) {
+        (false, true) => vec![Protocol::Binary],
+        (true, true) if wants_binary => vec![Protocol::Grpc, Protocol::Binary],
+        _ => vec![Protocol::Grpc],
+    }
+}
+
+/// Why `workload` cannot run at all.
+fn obstacle(workload: &Workload, arguments: &Arguments, setups: &[Setup]) -> Option<&'static str> {
+    let Method::Timeline(disturbance) = workload.method else { return None };
+    match disturbance {
+        Disturbance::Compaction if !arguments.may_compact() => {
+            Some("A compaction discards the history of all keys. --allow-compaction permits it.")
+        }
+        Disturbance::Backup if arguments.is_remote() && !arguments.allow_backup => {
+            Some("A backup reads the whole store. --allow-backup permits it.")
+        }
+        Disturbance::LeaderKill if arguments.is_remote() => {
+            Some("The members of a running cluster are never killed.")
+        }
+        Disturbance::LeaderKill if setups.iter().all(|setup| setup.members < 3) => {
+            Some("It needs three members. Add 3 to --members.")
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    fn schedule(flags: &str, sizes: &[usize]) -> (Vec<Job>, Vec<String>) {
+        let arguments = Arguments::parse_from(format!("c --out o {flags}").split_whitespace());
+        let setups: Vec<_> =
+            sizes.iter().map(|&members| Setup { members, ..Setup::default() }).collect();
+        let (jobs, skipped) = jobs(&arguments, &setups);
+        (jobs, skipped.into_iter().map(|skipped| skipped.name).collect())
+    }
+
+    #[test]
+    fn quick_and_default_runs_have_every_workload() {
+        for flags in ["", "--quick"] {
+            let (jobs, skipped) = schedule(flags, &[3, 1]);
+            assert!(skipped.is_empty());
+            for workload in WORKLOADS {
+                assert!(jobs.iter().any(|job| job.workload.name == workload.name));
+            }
+            assert_eq!(jobs.last().unwrap().title(), "kubernetes (3 members, TLS)");
+        }
+    }
+
+    #[test]
+    fn a_named_workload_runs_on_every_size_and_protocol() {
+        let (jobs, _) = schedule("--only swap-large", &[1, 3]);
+        let cases: Vec<_> =
+            jobs.iter().map(|job| (job.setup.members, job.protocols.len())).collect();
+        assert_eq!(cases, [(1, 2), (3, 2)]);
+    }
+
+    #[test]
+    fn a_target_is_disturbed_only_with_permission() {
+        let target = "--target a=http://127.0.0.1:1";
+        let (jobs, skipped) = schedule(target, &[3]);
+        assert_eq!(skipped, ["backup", "compaction", "leader-kill"]);
+        assert!(jobs.iter().all(|job| !matches!(job.workload.method, Method::Timeline(_))));
+        let (_, skipped) = schedule(&format!("{target} --allow-backup --allow-compaction"), &[3]);
+        assert_eq!(skipped, ["leader-kill"]);
+    }
+}

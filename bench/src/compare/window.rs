@@ -1,0 +1,185 @@
+//! Measures one window: a stretch of load on one cluster, with what it cost the servers.
+//!
+//! Rates and latencies come from the window alone, after a warm-up. CPU and written bytes count
+//! from before the warm-up until the cluster is idle again, and are divided by all operations in
+//! that time. Work that a server defers, such as a checkpoint, is therefore charged to it and does
+//! not run during the next server's window.
+//!
+//! Invariant: no call is in flight at either end of the charged time, and connections are opened
+//! before it and closed after it.
+
+use std::time::{Duration, Instant};
+
+use super::Arguments;
+use super::catalog::{LISTERS, Method, Workload};
+use super::contender::Contender;
+use crate::client::Protocol;
+use crate::error::{BenchError, io_error};
+use crate::interrupt;
+use crate::load::{Operation, Pacing, Plan, Running, Tally};
+use crate::results::{GeneratorLimit, Latency, PERCENTILES, Percentile, Window};
+
+/// A thread or a set of cores counts as full from this share on.
+const FULL_SHARE: f64 = 0.9;
+/// How often a wait checks whether the load has ended.
+const POLL: Duration = Duration::from_millis(20);
+/// The niceness of the threads that list beside measured puts. Where they share a CPU with the
+/// thread that puts, they must not delay it.
+const LISTER_NICENESS: i32 = 10;
+
+/// A measured window.
+pub(super) struct Measured {
+    pub window: Window,
+    pub tally: Tally,
+    /// Whether the window ended early, because it had written all that it may.
+    pub is_cut_short: bool,
+}
+
+/// Runs `plan`, which is a load of `workload`, for one round.
+pub(super) fn measure(
+    contender: &Contender<'_>,
+    workload: &Workload,
+    plan: Plan,
+    arguments: &Arguments,
+) -> Result<Measured, BenchError> {
+    let measured = measure_running(contender, workload, plan, arguments);
+    interrupt::check()?;
+    let measured = measured.map_err(|error| contender.cluster.explain(error))?;
+    contender.cluster.check()?;
+    Ok(measured)
+}
+
+fn measure_running(
+    contender: &Contender<'_>,
+    workload: &Workload,
+    plan: Plan,
+    arguments: &Arguments,
+) -> Result<Measured, BenchError> {
+    let cluster = &contender.cluster;
+    let is_open = matches!(plan.pacing, Pacing::Open { .. });
+    // A window holds only a few lists, so it begins and ends between two of them.
+    let is_list = matches!(plan.operation, Operation::List { .. });
+    let has_listers = workload.method == Method::BesideLists;
+    let mut listers = has_listers.then(|| start_listers(contender, &plan)).transpose()?;
+    let running = plan.start()?;
+    if is_list {
+        wait(&running, arguments.warm_up())?;
+    }
+    let (idle_before, mut first) = running.pause_for(|| (cluster.usage(), running.next_window()));
+    let mut at_start = (idle_before, Instant::now());
+    let mut charged_calls = 0;
+    if !is_list && wait(&running, arguments.warm_up())? {
+        at_start = (cluster.usage(), Instant::now());
+        first = running.next_window();
+        charged_calls = first.calls();
+    }
+    let is_cut_short = !wait(&running, workload.round(arguments))?;
+    let mut tally = running.end_window();
+    let mut at_end = (cluster.usage(), Instant::now());
+    let idle_after = running.pause_for(|| {
+        let rest = running.next_window();
+        charged_calls += tally.calls() + rest.calls();
+        if is_list || tally.calls() == 0 {
+            tally.merge(&rest);
+            at_end = (cluster.usage(), Instant::now());
+        }
+        if let Some(failure) =
+            listers.take().map(Running::stop).transpose()?.and_then(|lists| lists.failure)
+        {
+            return Err(BenchError::Call(failure));
+        }
+        contender.settle(workload.writes().then(Instant::now)).map(|()| cluster.usage())
+    })?;
+    running.stop()?;
+    if is_cut_short && tally.calls() == 0 {
+        tally = first;
+    }
+
+    let charged = idle_after.since(&idle_before);
+    // Beside lists, the server's work is not that of the measured calls.
+    let per_call =
+        |total: f64| (0 < charged_calls && !has_listers).then(|| total / charged_calls as f64);
+    let busy = at_end.0.since(&at_start.0).cpu;
+    let server_cpu_share = busy.map(|cpu| cpu.div_duration_f64(at_end.1 - at_start.1));
+    let cores = cluster.description().cpus.len() as f64;
+    let is_server_full =
+        cluster.is_local() && server_cpu_share.is_some_and(|share| FULL_SHARE * cores <= share);
+    let window = Window {
+        duration_s: tally.elapsed.as_secs_f64(),
+        operations: tally.calls(),
+        failures: tally.failures,
+        rate_per_s: tally.per_s(),
+        latency: latency(&tally),
+        cpu_per_operation_us: charged.cpu.map(microseconds).and_then(per_call),
+        deferred_cpu_s: idle_after.since(&at_end.0).cpu.map(|cpu| cpu.as_secs_f64()),
+        server_cpu_share,
+        memory_bytes: at_end.0.resident_bytes,
+        written_per_operation_bytes: charged.written_bytes.and_then(|bytes| per_call(bytes as f64)),
+        generator_cpu_share: tally.generator_cpu_share(),
+        generator_limit: generator_limit(&tally, is_server_full && !is_open),
+    };
+    Ok(Measured { window, tally, is_cut_short })
+}
+
+/// Starts the clients that list the data set of `puts` over and over.
+fn start_listers(contender: &Contender<'_>, puts: &Plan) -> Result<Running, BenchError> {
+    let plan = Plan {
+        endpoints: contender.endpoints(Protocol::Grpc)?,
+        protocol: Protocol::Grpc,
+        operation: Operation::List { page_keys: None },
+        connections: LISTERS,
+        pacing: Pacing::Closed { outstanding: LISTERS },
+        calls: None,
+        ..puts.clone()
+    };
+    // On Linux, niceness belongs to a thread, and the threads that it starts inherit it.
+    let start = move || {
+        rustix::process::nice(LISTER_NICENESS).map_err(io_error("lowering a thread's priority"))?;
+        plan.start()
+    };
+    std::thread::spawn(start).join().expect("a load reports errors, it does not panic")
+}
+
+/// Lets the load run for `duration`. Returns false if it ended earlier.
+fn wait(running: &Running, duration: Duration) -> Result<bool, BenchError> {
+    let deadline = Instant::now() + duration;
+    while !running.is_finished() {
+        match deadline.checked_duration_since(Instant::now()) {
+            Some(left) => interrupt::sleep(left.min(POLL))?,
+            None => return Ok(true),
+        }
+    }
+    Ok(false)
+}
+
+/// A busy generator does not limit a closed loop whose server is full too.
+fn generator_limit(tally: &Tally, is_server_the_limit: bool) -> Option<GeneratorLimit> {
+    if is_server_the_limit || !tally.is_generator_limited() {
+        None
+    } else if FULL_SHARE <= tally.generator_cpu_share() || tally.send_delay(0.99).is_zero() {
+        Some(GeneratorLimit::Cpu)
+    } else {
+        Some(GeneratorLimit::Late)
+    }
+}
+
+pub(super) fn latency(tally: &Tally) -> Latency {
+    let histogram = tally.latencies_ns();
+    if histogram.is_empty() {
+        return Latency::default();
+    }
+    let point = |percentile: f64| Percentile {
+        percentile,
+        latency_us: microseconds(tally.latency(percentile / 100.0)),
+    };
+    Latency {
+        samples: histogram.len(),
+        mean_us: histogram.mean() / 1e3,
+        max_us: microseconds(tally.latency_max()),
+        percentiles: PERCENTILES.map(point).to_vec(),
+    }
+}
+
+pub(super) fn microseconds(duration: Duration) -> f64 {
+    duration.as_nanos() as f64 / 1e3
+}

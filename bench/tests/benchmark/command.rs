@@ -1,0 +1,142 @@
+//! Runs `corestone-bench` as a user does: with bad input, against a running cluster, and with
+//! Ctrl-C in the middle.
+
+use std::io::{BufRead, BufReader, Read};
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+
+use bench::client::{BlockingClient, Protocol};
+use bench::cluster::{Cluster, LocalOptions, Program, Protection};
+use bench::results::Results;
+use rustix::process::{Pid, Signal, kill_process};
+use tests::process::corestone_binary;
+
+/// The program with `words`, in `directory`.
+fn bench(directory: &Path, words: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_corestone-bench"));
+    command.current_dir(directory).args(words.split_whitespace());
+    command
+}
+
+fn errors(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+fn results(directory: &Path) -> Results {
+    serde_json::from_slice(&std::fs::read(directory.join("out/report.json")).unwrap()).unwrap()
+}
+
+/// A running member, the flags that make it a target, and a client.
+fn target(directory: &Path) -> (Cluster, String, BlockingClient) {
+    let cluster = Cluster::start(&LocalOptions {
+        program: Program::Corestone(corestone_binary().to_owned()),
+        members: 1,
+        cores: 0,
+        directory: directory.to_owned(),
+        protection: Protection::Plain,
+        flags: Vec::new(),
+    })
+    .unwrap();
+    let [grpc, binary] = [Protocol::Grpc, Protocol::Binary].map(|p| &cluster.endpoints(p)[0]);
+    let flags = format!("--target it={grpc} --binary-target it={binary}");
+    let client = BlockingClient::open(grpc, cluster.security()).unwrap();
+    (cluster, flags, client)
+}
+
+#[test]
+fn bad_input_is_named_before_anything_is_written() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    std::os::unix::fs::symlink(corestone_binary(), directory.join("server")).unwrap();
+    std::fs::write(directory.join("report.json"), r#"{"format_version": 999}"#).unwrap();
+    let (cluster, running, _) = target(directory);
+    let url = cluster.endpoints(Protocol::Grpc)[0].to_string();
+    let check = |words: &str, expected: &str| {
+        let output = bench(directory, words).output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{words}");
+        assert!(errors(&output).contains(expected), "{words}: {}", errors(&output));
+        assert!(!directory.join("out").exists(), "{words}");
+    };
+    check("compare --out out --corestone ./server --etcd ./missing", "./missing");
+    check("compare --out out --only put,putt", "\"putt\"; --list");
+    check("compare --out out --cacert ca.pem", "are for --target");
+    check(&format!("compare --out out {running} --cacert ca.pem"), "ca.pem");
+    check(&format!("compare --out out {running} {running}"), "\"it\" twice");
+    check(&format!("compare --out out {running} --only leader-kill"), "never killed");
+    check(&format!("compare --out report.json/out {running}"), "choose another --out");
+    check("report .", "format version 999");
+    cluster.finish().unwrap();
+    check(&format!("compare --out out {running}"), url.trim_start_matches("http://"));
+}
+
+#[test]
+fn a_target_keeps_its_keys_and_its_history() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_cluster, flags, mut client) = target(directory.path());
+    for value in [b"old", b"new"] {
+        client.run(async |connection| connection.put(b"mine", value, 0).await).unwrap();
+    }
+    let only = "--only put,kubernetes,compaction,backup --keys 200 --rounds 1 --quick";
+    let output =
+        bench(directory.path(), &format!("compare --out out {flags} {only}")).output().unwrap();
+    assert!(output.status.success(), "{}", errors(&output));
+
+    let results = results(directory.path());
+    assert_eq!(
+        results.skipped.iter().map(|skipped| &skipped.name).collect::<Vec<_>>(),
+        ["backup", "compaction"]
+    );
+    assert_eq!(
+        results.scenarios.iter().map(|scenario| &scenario.name).collect::<Vec<_>>(),
+        ["put", "kubernetes"]
+    );
+    let [grpc, binary] = &results.scenarios[0].measurements[..] else { panic!("{results:?}") };
+    assert_ne!(grpc.protocol, binary.protocol);
+    assert!(grpc.cpu_per_operation_us.is_some() && grpc.memory_bytes.is_some());
+    assert_eq!(count_keys(&mut client, 0), 1);
+    assert_eq!(count_keys(&mut client, 2), 1, "the history was compacted");
+}
+
+#[test]
+fn an_interrupted_run_cleans_up_and_keeps_what_it_measured() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_cluster, flags, mut client) = target(directory.path());
+    let words = format!("compare --out out {flags} --quick --keys 200 --all");
+    let mut command = bench(directory.path(), &words);
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut progress = BufReader::new(child.stderr.take().unwrap());
+    assert!(progress.by_ref().lines().any(|line| line.unwrap().starts_with("[2/")));
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(130));
+
+    let results = results(directory.path());
+    assert!(results.incomplete.is_some());
+    assert_eq!(results.scenarios[0].name, "get");
+    assert_eq!(count_keys(&mut client, 0), 0);
+}
+
+#[test]
+fn every_visible_command_has_a_man_page() {
+    let directory = tempfile::tempdir().unwrap();
+    assert!(bench(directory.path(), "generate man .").status().unwrap().success());
+    for command in ["", "-compare", "-report", "-load", "-scale", "-stream", "-step"] {
+        assert!(
+            directory.path().join(format!("corestone-bench{command}.1")).is_file(),
+            "{command}"
+        );
+    }
+    let script = bench(directory.path(), "generate completion bash").output().unwrap().stdout;
+    assert!(String::from_utf8(script).unwrap().contains("--allow-compaction"));
+}
+
+/// The number of keys in the store at `revision`, or now if that is 0.
+fn count_keys(client: &mut BlockingClient, revision: i64) -> i64 {
+    let list = bench::client::List {
+        key: b"\0",
+        range_end: b"\0",
+        revision,
+        count_only: true,
+        ..Default::default()
+    };
+    client.run(async |connection| connection.list(&list).await).unwrap().count
+}
