@@ -36,24 +36,6 @@ impl From<CallError> for BenchError {
     }
 }
 
-impl From<tonic::Status> for BenchError {
-    fn from(status: tonic::Status) -> BenchError {
-        BenchError::Call(format!("{:?}: {}", status.code(), status.message()))
-    }
-}
-
-impl From<tonic::transport::Error> for BenchError {
-    fn from(error: tonic::transport::Error) -> BenchError {
-        BenchError::Call(error.to_string())
-    }
-}
-
-impl From<corestone_client::Error> for BenchError {
-    fn from(error: corestone_client::Error) -> BenchError {
-        BenchError::Call(error.to_string())
-    }
-}
-
 /// Returns a `map_err` adapter that labels an I/O error with the operation `what`.
 pub fn io_error<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> BenchError {
     move |error| BenchError::Io(what, error.into())

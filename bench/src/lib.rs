@@ -10,7 +10,6 @@
 
 pub use cluster::{member, metrics};
 pub mod affinity;
-pub mod blocking;
 pub mod client;
 pub mod cluster;
 pub mod compare;

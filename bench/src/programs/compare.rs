@@ -11,10 +11,10 @@ use clap::Parser;
 
 use crate::affinity::{Cores, pin_to};
 use crate::client::Endpoint;
+use crate::cluster::member::{Member, MemberOptions, Program};
 use crate::error::{BenchError, io_error};
 use crate::floor::FloorProbe;
 use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Protocol};
-use crate::member::{Member, MemberOptions, Program};
 use crate::report::{self, median};
 
 /// Runs the same loads on corestone and etcd, and prints a Markdown table.

@@ -12,15 +12,18 @@ pub mod three;
 use std::process::ExitCode;
 
 use crate::error::BenchError;
+use crate::interrupt;
 
 /// The `main` function of the program `name`: parses the command line, calls `run`, and prints its
-/// error.
+/// error. A signal makes `run` stop its members and remove their data.
 pub fn main<A: clap::Parser>(name: &str, run: fn(&A) -> Result<(), BenchError>) -> ExitCode {
-    match run(&A::parse()) {
+    let arguments = A::parse();
+    match interrupt::install().and_then(|()| run(&arguments)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{name}: {error}");
-            ExitCode::FAILURE
+            // 130 is the status with which a shell reports SIGINT.
+            if interrupt::requested() { ExitCode::from(130) } else { ExitCode::FAILURE }
         }
     }
 }

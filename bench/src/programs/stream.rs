@@ -17,10 +17,11 @@ use clap::Parser;
 
 use crate::affinity::{Cores, pin_to};
 use crate::client::{BlockingClient, Endpoint};
+use crate::cluster::member::{Member, MemberOptions, Program, TIMEOUT, leader_of, wait_for};
+use crate::cluster::metrics::{Buckets, fetch};
 use crate::error::{BenchError, io_error};
+use crate::interrupt;
 use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Protocol, Running, Tally};
-use crate::member::{Member, MemberOptions, Program, TIMEOUT, leader_of, wait_for};
-use crate::metrics::{Buckets, fetch};
 use crate::report;
 
 /// Measures put latency during a snapshot transfer, and prints a Markdown table.
@@ -176,9 +177,9 @@ fn measure(arguments: &Arguments, members: &mut [Member]) -> Result<Round, Bench
     let leader = leader_of(members)?;
     let leader_address = members[leader].client_address();
     let load = start_load(arguments, &members[leader])?;
-    std::thread::sleep(WARM_UP);
+    interrupt::sleep(WARM_UP)?;
     let mut windows = WindowRecorder::start(&load, &members[leader])?;
-    std::thread::sleep(Duration::from_secs_f64(arguments.seconds));
+    interrupt::sleep(Duration::from_secs_f64(arguments.seconds))?;
     let before = windows.cut()?;
     let sent_before = sum_of(&fetch(&leader_address)?, SENT_BYTES);
     let reader = Reader::start(receiver_address.clone())?;
@@ -203,7 +204,7 @@ fn wait_until_received(address: &str) -> Result<(), BenchError> {
         if 1.0 <= sum_of(&text, INSTALLING) + sum_of(&text, RECEIVED) {
             return Ok(());
         }
-        std::thread::sleep(READ_INTERVAL);
+        interrupt::sleep(READ_INTERVAL)?;
     }
     Err(BenchError::Member("the snapshot transfer did not finish in time".to_owned()))
 }

@@ -13,9 +13,9 @@ use clap::Parser;
 
 use crate::affinity::{Cores, pin_to};
 use crate::client::Endpoint;
+use crate::cluster::member::{Member, MemberOptions, Program, leader_of};
 use crate::error::{BenchError, io_error};
 use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Protocol};
-use crate::member::{Member, MemberOptions, Program, leader_of};
 use crate::report::{self, median};
 
 /// Measures puts on three members that share a core, and prints a Markdown table.

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use super::{Arguments, steady};
 use crate::affinity::{Cores, pin_to};
 use crate::client::{BlockingClient, Endpoint};
+use crate::cluster::member::{Member, MemberOptions};
 use crate::error::BenchError;
+use crate::interrupt;
 use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Protocol};
-use crate::member::{Member, MemberOptions};
 use crate::report::{median, mib, ms};
 
 pub(super) fn measure_shuffled(
@@ -105,7 +106,7 @@ fn wait_for_memory_to_settle(member: &Member) -> Result<(), BenchError> {
     let deadline = Instant::now() + SETTLE_MAX;
     let (mut lowest, mut since) = (u64::MAX, Instant::now());
     while since.elapsed() < SETTLE && Instant::now() < deadline {
-        std::thread::sleep(SETTLE_POLL);
+        interrupt::sleep(SETTLE_POLL)?;
         let resident = member.memory()?.resident_bytes();
         if resident < lowest {
             (lowest, since) = (resident, Instant::now());

@@ -6,8 +6,9 @@ use std::time::Duration;
 use api::random::Random;
 
 use super::Arguments;
+use crate::cluster::member::{Member, MemberOptions, cpu_time_of};
 use crate::error::BenchError;
-use crate::member::{Member, MemberOptions, cpu_time_of};
+use crate::interrupt;
 use crate::report::{median, mib};
 
 pub(super) fn measure(arguments: &Arguments, options: &MemberOptions) -> Result<(), BenchError> {
@@ -27,9 +28,9 @@ pub(super) fn measure(arguments: &Arguments, options: &MemberOptions) -> Result<
 
 fn measure_idle(options: &MemberOptions) -> Result<(), BenchError> {
     let member = Member::start(options)?;
-    std::thread::sleep(SETTLE);
+    interrupt::sleep(SETTLE)?;
     let before = cpu_time_of(member.process())?;
-    std::thread::sleep(IDLE);
+    interrupt::sleep(IDLE)?;
     let cpu = cpu_time_of(member.process())? - before;
     let memory = member.memory()?;
     println!(
@@ -52,10 +53,11 @@ fn measure_kills(kills: u32, options: &MemberOptions) -> Result<(), BenchError> 
     for number in 0..kills {
         let mut member = Member::launch(options)?;
         let moment = Duration::from_micros(random.below(1_000_000));
-        std::thread::sleep(moment);
+        interrupt::sleep(moment)?;
         member.kill()?;
         match member.restart() {
             Ok(elapsed) => slowest = slowest.max(elapsed),
+            Err(BenchError::Interrupted) => return Err(BenchError::Interrupted),
             Err(error) => {
                 failed += 1;
                 println!("kill {number} after {} ms: {error}", moment.as_millis());

@@ -15,8 +15,8 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
+use crate::cluster::member::{MemberOptions, Program};
 use crate::error::BenchError;
-use crate::member::{MemberOptions, Program};
 use crate::report;
 
 /// Measures a member with a million keys, and an idle one.

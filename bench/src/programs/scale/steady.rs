@@ -10,10 +10,11 @@ use bytes::Bytes;
 use super::Arguments;
 use crate::affinity::{Cores, pin_to};
 use crate::client::{BlockingClient, Endpoint};
+use crate::cluster::member::Member;
+use crate::cluster::metrics::Buckets;
 use crate::error::{BenchError, io_error};
+use crate::interrupt;
 use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Running};
-use crate::member::Member;
-use crate::metrics::Buckets;
 use crate::report::{median, ms};
 
 pub(super) fn measure(
@@ -26,9 +27,9 @@ pub(super) fn measure(
     pin_to(Cores::allowed()?.of_load(1))?;
     let running = start(arguments, member)?;
     let steady = Steady { member, running };
-    steady.warm_up();
+    interrupt::sleep(WARM_UP)?;
     steady.during("nothing else", &mut |_client| {
-        std::thread::sleep(QUIET);
+        interrupt::sleep(QUIET)?;
         Ok(String::new())
     })?;
     steady.measure_compactions(arguments.revisions, write_revisions)?;
@@ -80,10 +81,6 @@ struct Steady<'a> {
 }
 
 impl Steady<'_> {
-    fn warm_up(&self) {
-        std::thread::sleep(WARM_UP);
-    }
-
     /// Alternates windows with and without a compaction, and compares their medians. A virtual
     /// machine's disk stalls in bursts, so a single pair of windows would not be reliable.
     fn measure_compactions(
@@ -94,7 +91,7 @@ impl Steady<'_> {
         let (mut quiet_ms, mut busy_ms) = (Vec::new(), Vec::new());
         for _ in 0..COMPACTIONS {
             write_revisions()?;
-            std::thread::sleep(SETTLE);
+            interrupt::sleep(SETTLE)?;
             let quiet = self.during("nothing else", &mut |_client| Ok(String::new()))?;
             let busy = self.during("a compaction", &mut |client| {
                 let revision = client.put(b"mark", b"")?;
@@ -134,7 +131,7 @@ impl Steady<'_> {
             worker.join().expect("the work reports errors, it does not panic")
         });
         let rest = WINDOW_MIN.saturating_sub(begin.elapsed());
-        std::thread::sleep(rest.max(DRAIN));
+        interrupt::sleep(rest.max(DRAIN))?;
         let tally = self.running.end_window();
         let (text, elapsed) = done?;
         let steps = Buckets::fetch(&address, STEP_HISTOGRAM)?.since(&steps_before);

@@ -19,6 +19,7 @@ use shard::input::{ConnectionId, Input, ListenerKind};
 use self::client::Client;
 use self::driver::Driver;
 use crate::error::BenchError;
+use crate::interrupt;
 use crate::load::{DataSet, Distribution, Protocol};
 
 /// The default number of requests in flight, over all connections.
@@ -57,11 +58,11 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     }
     let mut load = Load::opened(protocol == Protocol::Grpc, keys, connections);
     load.calls_each = (CALLS / connections).max(1);
-    load.run(keys);
+    load.run(keys)?;
     load.calls_each = calls / connections;
     load.data = load.data.ordered(Distribution::Uniform);
     load.driver.is_measured = true;
-    load.run(puts);
+    load.run(puts)?;
     let Driver { steps, wal_writes, spent, .. } = load.driver;
     let nanoseconds = spent.as_nanos() as f64 / puts as f64;
     println!("{puts} puts: {nanoseconds:.0} ns a put, {steps} steps, {wal_writes} WAL writes");
@@ -94,9 +95,10 @@ impl Load {
     }
 
     /// Runs `puts` puts to completion, keeping every connection's pipeline full.
-    fn run(&mut self, puts: u64) {
+    fn run(&mut self, puts: u64) -> Result<(), BenchError> {
         let (mut made, mut completed) = (0, 0);
         while completed < puts {
+            interrupt::check()?;
             for (number, client) in self.clients.iter_mut().enumerate() {
                 while client.outstanding < self.calls_each && made < puts {
                     let value = self.data.next_put(&mut self.key);
@@ -114,5 +116,6 @@ impl Load {
                 completed += self.clients[connection.0 as usize].take_responses(&bytes);
             }
         }
+        Ok(())
     }
 }
