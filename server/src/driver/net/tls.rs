@@ -10,7 +10,7 @@
 //! Source: RFC 8446.
 
 use std::collections::VecDeque;
-use std::io::{Read, Write};
+use std::io::{BufRead, Write};
 use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -141,7 +141,8 @@ impl TlsSession {
         Some((policy, self.session.peer_certificates()?.first()?))
     }
 
-    /// Decrypts bytes from the socket into non-empty buffers obtained from `take_buffer`.
+    /// Decrypts bytes from the socket into non-empty buffers obtained from `take_buffer`. Records
+    /// share a buffer while they fit in its capacity.
     ///
     /// # Errors
     /// The bytes are not valid TLS, or the remote certificate is refused. The caller should send
@@ -161,15 +162,7 @@ impl TlsSession {
             } else {
                 self.session.process_new_packets()?
             };
-            let size_bytes = state.plaintext_bytes_to_read();
-            if 0 < size_bytes {
-                let mut buffer = take_buffer();
-                assert!(buffer.is_empty());
-                buffer.resize(size_bytes, 0);
-                let read = self.session.reader().read_exact(&mut buffer);
-                assert!(read.is_ok(), "rustls returns the plaintext that it announced: {read:?}");
-                plaintext.push(buffer);
-            }
+            self.read_plaintext(state.plaintext_bytes_to_read(), &mut take_buffer, plaintext);
             if ciphertext.len() == before {
                 // rustls accepts no more input after `close_notify`.
                 break;
@@ -178,21 +171,78 @@ impl TlsSession {
         Ok(())
     }
 
+    fn read_plaintext(
+        &mut self,
+        mut size_bytes: usize,
+        mut take_buffer: impl FnMut() -> Vec<u8>,
+        plaintext: &mut Vec<Vec<u8>>,
+    ) {
+        let mut reader = self.session.reader();
+        while 0 < size_bytes {
+            let record = reader.fill_buf().expect("rustls has the plaintext that it announced");
+            let record_bytes = record.len();
+            assert!(0 < record_bytes);
+            if plaintext.last().is_none_or(|last| last.capacity() - last.len() < record_bytes) {
+                let buffer = take_buffer();
+                assert!(buffer.is_empty());
+                plaintext.push(buffer);
+            }
+            plaintext.last_mut().expect("checked above").extend_from_slice(record);
+            reader.consume(record_bytes);
+            size_bytes -= record_bytes;
+        }
+    }
+
     /// Whether the handshake is still in progress.
     pub fn is_handshaking(&self) -> bool {
         self.session.is_handshaking()
     }
 
-    /// Encrypts bytes for the socket. During the handshake they may be queued instead.
+    /// Encrypts `bytes` and appends the ciphertext to `unsent`. During the handshake they may be
+    /// queued instead.
+    ///
+    /// Each record overwrites plaintext that rustls has already read, so a large message needs no
+    /// second buffer and stays in the CPU's cache. Only what exceeds the capacity gets a new one.
     ///
     /// # Errors
     /// The keys have encrypted as many records as is safe, and TLS 1.2 cannot rotate them. The
     /// caller closes the connection, and the remote end reconnects.
-    pub fn encrypt(&mut self, plain: &[u8]) -> Result<Option<Vec<u8>>, rustls::Error> {
-        let written = self.session.writer().write_all(plain);
-        written.map_err(|_| rustls::Error::EncryptError)?;
-        self.queued_plain_bytes += plain.len();
-        Ok(self.take_ciphertext())
+    pub fn encrypt(
+        &mut self,
+        mut bytes: Vec<u8>,
+        unsent: &mut VecDeque<Vec<u8>>,
+    ) -> Result<(), rustls::Error> {
+        let (mut read, mut written, mut result) = (0, 0, Ok(()));
+        while read < bytes.len() && result.is_ok() {
+            let end = bytes.len().min(read + RECORD_BYTES_MAX);
+            result = self.session.writer().write_all(&bytes[read..end]);
+            read = end;
+            written += self.move_ciphertext(&mut bytes[written..read]);
+        }
+        self.queued_plain_bytes += if result.is_ok() { read } else { 0 };
+        let overhead_bytes = read.div_ceil(RECORD_BYTES_MAX) * RECORD_OVERHEAD_BYTES_MAX;
+        bytes.resize(bytes.capacity().min(read + overhead_bytes), 0);
+        written += self.move_ciphertext(&mut bytes[written..]);
+        // Whatever follows the ciphertext may be plaintext.
+        bytes.truncate(written);
+        if !bytes.is_empty() {
+            self.count_buffer();
+            unsent.push_back(bytes);
+        }
+        unsent.extend(self.take_ciphertext());
+        result.map_err(|_| rustls::Error::EncryptError)
+    }
+
+    /// Moves as much waiting ciphertext as fits to the start of `out`, and returns its size.
+    fn move_ciphertext(&mut self, mut out: &mut [u8]) -> usize {
+        self.session.write_tls(&mut out).expect("writing to a slice cannot fail")
+    }
+
+    /// Records a new ciphertext buffer. Plaintext counts towards the buffer that completes it.
+    fn count_buffer(&mut self) {
+        let is_complete = !self.session.is_handshaking() && !self.session.wants_write();
+        let size_bytes = if is_complete { std::mem::take(&mut self.queued_plain_bytes) } else { 0 };
+        self.plain_sizes.push_back(size_bytes);
     }
 
     /// Returns the `close_notify` alert. Nothing may be sent after it.
@@ -212,19 +262,22 @@ impl TlsSession {
         if !self.session.wants_write() {
             return None;
         }
-        let is_early = self.session.is_handshaking();
-        let plain_size_bytes =
-            if is_early { 0 } else { std::mem::take(&mut self.queued_plain_bytes) };
-        let mut ciphertext = Vec::with_capacity(plain_size_bytes + RECORD_SLACK_BYTES);
+        let mut ciphertext = Vec::new();
         while self.session.wants_write() {
             let written = self.session.write_tls(&mut ciphertext);
             assert!(written.is_ok(), "a Vec grows as it is written to: {written:?}");
         }
         assert!(!ciphertext.is_empty(), "rustls announced output");
-        self.plain_sizes.push_back(plain_size_bytes);
+        self.count_buffer();
         Some(ciphertext)
     }
 }
 
-/// Extra capacity for the headers and tags of a few records.
-const RECORD_SLACK_BYTES: usize = 256;
+/// The most plaintext in one record.
+const RECORD_BYTES_MAX: usize = 16 << 10;
+/// What a record adds to its plaintext: the header, TLS 1.2's explicit nonce, and the tag.
+const RECORD_OVERHEAD_BYTES_MAX: usize = 5 + 8 + 16;
+
+#[cfg(test)]
+#[path = "tls_test.rs"]
+mod tests;

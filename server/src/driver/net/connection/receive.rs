@@ -60,8 +60,7 @@ impl Connections {
     fn receive(&mut self, epoll: &OwnedFd, id: ConnectionId, inputs: &mut Vec<Input>) -> usize {
         let mut total = 0;
         while total < RECEIVE_PER_STEP_BYTES_MAX {
-            let mut buffer = self.receive_pool.pop().unwrap_or_default();
-            buffer.reserve_exact(RECEIVE_BUFFER_BYTES);
+            let mut buffer = take_buffer(&mut self.receive_pool);
             let Some(connection) = self.find(id) else { break };
             if connection.held.is_some() {
                 self.recycle_receive_buffer(buffer);
@@ -136,7 +135,7 @@ impl Connections {
         let tls = connection.tls.as_mut().expect("the caller checked for TLS");
         let mut plaintext = Vec::new();
         let pool = &mut self.receive_pool;
-        let result = tls.decrypt(&ciphertext, || pool.pop().unwrap_or_default(), &mut plaintext);
+        let result = tls.decrypt(&ciphertext, || take_buffer(pool), &mut plaintext);
         let user = if plaintext.is_empty() { None } else { tls.take_user() };
         let tls_output = tls.take_ciphertext();
         connection.unsent.extend(tls_output);
@@ -271,6 +270,10 @@ impl Connection {
     fn failure(&self, cause: Cause) -> TlsFailure {
         TlsFailure { listener: self.listener, remote: self.remote, cause }
     }
+}
+
+fn take_buffer(pool: &mut Vec<Vec<u8>>) -> Vec<u8> {
+    pool.pop().unwrap_or_else(|| Vec::with_capacity(RECEIVE_BUFFER_BYTES))
 }
 
 fn read_into(socket: &Socket, buffer: &mut Vec<u8>) -> ReadOutcome {

@@ -25,15 +25,15 @@ impl Connections {
             return;
         }
         assert!(connection.state == State::Open, "nothing is sent after Close");
-        let ciphertext = match &mut connection.tls {
-            Some(tls) => tls.encrypt(&bytes),
-            None => Ok(Some(bytes)),
-        };
-        let Ok(ciphertext) = ciphertext else {
-            connection.is_tls_exhausted = true;
-            return self.close(epoll, id, now_us);
-        };
-        connection.unsent.extend(ciphertext);
+        match &mut connection.tls {
+            None => connection.unsent.push_back(bytes),
+            Some(tls) => {
+                if tls.encrypt(bytes, &mut connection.unsent).is_err() {
+                    connection.is_tls_exhausted = true;
+                    return self.close(epoll, id, now_us);
+                }
+            }
+        }
         self.mark_dirty(id);
     }
 
