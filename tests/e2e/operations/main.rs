@@ -12,6 +12,7 @@ mod certificates;
 mod client;
 mod configuration;
 mod ctl;
+mod doctor;
 mod http;
 mod launchers;
 mod logs;
