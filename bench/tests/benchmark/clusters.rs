@@ -45,7 +45,6 @@ fn options(program: Program, directory: &Path) -> LocalOptions {
 }
 
 /// `--cacert`, `--cert` and `--key` for a client of these certificates.
-#[allow(dead_code)]
 pub fn client_flags(certificates: &Certificates) -> [String; 3] {
     let flags = certificates.client_flags();
     [("cacert", flags.cacert), ("cert", flags.cert), ("key", flags.key)]
@@ -221,7 +220,7 @@ fn a_user_without_root_can_measure_and_clean_its_prefix() {
     for program in both() {
         let directory = tempfile::tempdir().unwrap();
         let protection = Protection::TlsAndAuth;
-        let options = LocalOptions { protection, ..options(program.clone(), directory.path()) };
+        let options = LocalOptions { protection, ..options(program, directory.path()) };
         let server = Cluster::start(&options).unwrap();
         let mut root = client(&server, server.admin_security());
         let foreign = ForeignData::write(&mut root);
@@ -237,8 +236,8 @@ fn a_user_without_root_can_measure_and_clean_its_prefix() {
                     .await
             })
             .unwrap();
-        // This etcd serves its metrics on another port, which the target does not name.
-        if let Program::Etcd(_) = program {
+        // The metrics are then on another port, which the target does not name.
+        if server.description().flags.iter().any(|it| it.starts_with("--listen-client-http-urls")) {
             assert_eq!(target.usage(), Usage::default());
             assert_eq!(target.flush_evidence(1, None).unwrap().verdict, Verdict::Unknown);
             assert!(target.description().notes[0].contains("does not serve /metrics"));

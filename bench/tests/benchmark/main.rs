@@ -1,5 +1,6 @@
 //! End-to-end tests of `corestone-bench`, against real members of both servers.
 
+mod bad_input;
 mod browser;
 mod client;
 mod client_security;
@@ -7,4 +8,5 @@ mod clusters;
 mod command;
 mod page;
 mod quick;
+mod remote;
 mod workloads;
