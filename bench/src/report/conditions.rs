@@ -1,7 +1,7 @@
 //! The parts of a report that state its conditions: warnings, hardware, versions and flags, the
 //! floors, the evidence of flushing, what was skipped, and the method.
 
-use super::document::{Block, Cell, Row, Section, Table, Tone};
+use super::document::{Block, Cell, NOT_MEASURED, Row, Section, Table, Tone};
 use super::metric::by_setup;
 use super::series::Series;
 use super::units::{self, counted, or_unknown};
@@ -59,13 +59,14 @@ fn cluster_labels(results: &Results, server: &Server, cluster: &ClusterRecord) -
 
 pub fn environment(results: &Results) -> Section {
     let (host, settings) = (&results.host, &results.settings);
-    let list = |cpus: &[usize]| cpus.iter().map(usize::to_string).collect::<Vec<_>>().join(", ");
+    let list =
+        |cpus: &[usize]| cpus.iter().map(|it| format!("cpu{it}")).collect::<Vec<_>>().join(", ");
     let memory = (0 < host.memory_bytes).then_some(host.memory_bytes as f64);
     let facts = [
         ("Processor", host.cpu_model.clone()),
         ("Usable CPUs", host.cpus.to_string()),
-        ("Servers' CPU numbers", list(&settings.server_cpus)),
-        ("Generator's CPU numbers", list(&settings.generator_cpus)),
+        ("Servers pinned to", list(&settings.server_cpus)),
+        ("Generator pinned to", list(&settings.generator_cpus)),
         ("Memory", or_unknown(memory, units::bytes)),
         ("Kernel", host.kernel.clone()),
         ("Data directory", settings.data_directory.clone().unwrap_or_default()),
@@ -107,7 +108,7 @@ pub fn environment(results: &Results) -> Section {
 }
 
 pub fn floor(results: &Results) -> Section {
-    let mut table = Table::new(&["Without a store"], &["Median latency"]);
+    let mut table = Table::new(&["Floor"], &["Median latency"]);
     let mut add =
         |label: &str, value_us| table.push([label, &units::duration(value_us)].map(Cell::new));
     if let Some(floor) = results.floor {
@@ -117,7 +118,7 @@ pub fn floor(results: &Results) -> Section {
     }
     for (server, cluster) in clusters(results) {
         if let Some(round_trip_us) = cluster.round_trip_us {
-            add(&format!("A round trip to the leader of {}", server.name), round_trip_us);
+            add(&format!("A round trip to the members of {}", server.name), round_trip_us);
         }
     }
     let mut text =
@@ -125,7 +126,7 @@ pub fn floor(results: &Results) -> Section {
                     Several members add a round trip between them."
             .to_owned();
     if table.rows.is_empty() {
-        text = "Not measured in this run.".to_owned();
+        text = NOT_MEASURED.to_owned();
     } else if results.floor.is_none() {
         text += " The floor of the servers' disks is unknown.";
     }
@@ -155,7 +156,7 @@ pub fn flush(results: &Results) -> Section {
         explanations.extend(flush.map(|flush| explain(&flush.explanation)));
     }
     let text = match explanations.is_empty() {
-        true => "Not measured in this run.",
+        true => NOT_MEASURED,
         false => {
             "A server that acknowledges a put before it is on disk would win unfairly. Puts that \
              are sent one at a time cannot share a flush, so each must cause its own."
@@ -213,8 +214,10 @@ pub fn method(results: &Results) -> Section {
     let items = [
         placement,
         &rounds,
-        "The same generator sent the same calls to every server, over etcd's gRPC API. Results \
+        "The same generator ran the same workloads on every server, over etcd's gRPC API. Results \
          labelled \"binary\" use corestone's own protocol, which etcd's clients do not speak.",
+        "CPU time and written bytes go on counting for a while after the load, so that deferred \
+         work is charged to the server that deferred it. A quick run can miss some of that work.",
         "At a fixed rate, latency counts from when a call was due, so a stall counts against every \
          call that it delays. With a fixed number of calls in flight, it counts from when the call \
          was sent.",

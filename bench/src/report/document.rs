@@ -10,6 +10,9 @@ pub const LIMITED: &str = "†";
 /// Follows a value that was measured while calls failed.
 pub const FAILED: &str = "‡";
 
+/// The text of a section that has no results.
+pub const NOT_MEASURED: &str = "Not measured in this run.";
+
 /// Reasons to read a value with care.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Marks {
@@ -57,8 +60,8 @@ impl Document {
     /// Every chart, in order.
     pub fn charts(&self) -> impl Iterator<Item = &Chart> {
         self.sections.iter().flat_map(|section| &section.blocks).flat_map(|block| match block {
-            Block::Headline(chart) => std::slice::from_ref(&**chart),
-            Block::Charts(charts) => charts,
+            Block::Wide(chart) => std::slice::from_ref(&**chart),
+            Block::Charts(charts) | Block::FoldedCharts(_, charts) => charts,
             _ => &[],
         })
     }
@@ -86,10 +89,12 @@ pub enum Block {
     Table(Table),
     /// A long table, which a page shows when its label is clicked.
     Folded(&'static str, Table),
-    /// A chart at full width.
-    Headline(Box<Chart>),
+    /// A chart at full width, which the Markdown summary shows too.
+    Wide(Box<Chart>),
     /// Charts side by side.
     Charts(Vec<Chart>),
+    /// Further charts, which a page shows when their label is clicked.
+    FoldedCharts(String, Vec<Chart>),
 }
 
 impl Block {

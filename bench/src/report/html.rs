@@ -9,7 +9,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use sha2::{Digest, Sha256};
 
-use super::chart::{NARROW, WIDE};
+use super::chart::{Chart, NARROW, WIDE};
 use super::document::{Block, Cell, Document, Row, Table, Tone, command_line, printable};
 
 const STYLE: &str = include_str!("page.css");
@@ -74,13 +74,20 @@ fn block(block: &Block) -> io::Result<Markup> {
             details { summary { (printable(label)) } (table(content)) }
         },
         // The style sheet shows the one that suits the screen.
-        Block::Headline(chart) => html! {
+        Block::Wide(chart) => html! {
             figure.wide { (PreEscaped(chart.svg(WIDE, &[])?)) }
             figure.narrow { (PreEscaped(chart.svg(NARROW, &[])?)) }
         },
-        Block::Charts(charts) => html! {
-            div.charts { @for chart in charts { figure { (PreEscaped(chart.svg(NARROW, &[])?)) } } }
+        Block::Charts(charts) => grid(charts)?,
+        Block::FoldedCharts(label, charts) => html! {
+            details { summary { (printable(label)) } (grid(charts)?) }
         },
+    })
+}
+
+fn grid(charts: &[Chart]) -> io::Result<Markup> {
+    Ok(html! {
+        div.charts { @for chart in charts { figure { (PreEscaped(chart.svg(NARROW, &[])?)) } } }
     })
 }
 
@@ -91,7 +98,7 @@ fn list(items: &[String]) -> Markup {
 fn table(table: &Table) -> Markup {
     html! {
         div.scroll tabindex="0" {
-            table {
+            table.slim[table.head.len() <= 3] {
                 thead { tr {
                     @for (column, title) in table.head.iter().enumerate() {
                         th.number[table.labels <= column] scope="col" { (printable(title)) }

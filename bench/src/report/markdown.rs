@@ -34,10 +34,10 @@ fn block(block: &Block) -> String {
         Block::Folded(label, content) => {
             format!("<details><summary>{label}</summary>\n\n{}\n\n</details>", table(content))
         }
-        Block::Headline(chart) => {
+        Block::Wide(chart) => {
             format!("![{}](charts/{}.svg)", escape(&chart.title), chart.file_stem())
         }
-        Block::Charts(_) => String::new(),
+        Block::Charts(_) | Block::FoldedCharts(..) => String::new(),
     }
 }
 

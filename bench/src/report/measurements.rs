@@ -1,14 +1,16 @@
 //! The sections that show one metric for every workload, and the spread between rounds.
 
 use super::chart::{Axis, Bar, BarRow, Bars, Chart, Line, Lines, Plot, Point, Scale};
-use super::document::{Block, Cell, Marks, Row, Section, Table, Tone};
+use super::document::{Block, Cell, Marks, NOT_MEASURED, Row, Section, Table, Tone};
 use super::metric::{Metric, Reading, by_setup, marks, supported};
 use super::series::Series;
 use super::units;
-use crate::results::{Measurement, Results, Scenario, Setup, Spread};
+use crate::results::{Focus, Measurement, Results, Scenario, Setup, Spread};
 
 /// The percentiles that axes and tables label.
 const LABELLED: [f64; 5] = [50.0, 90.0, 99.0, 99.9, 99.99];
+/// The percentile charts that a page shows at first.
+const UNFOLDED_CHARTS: usize = 6;
 
 pub fn throughput(results: &Results) -> Section {
     let text = "Operations per second at each workload's own concurrency. A workload with a fixed \
@@ -17,14 +19,15 @@ pub fn throughput(results: &Results) -> Section {
 }
 
 pub fn cpu(results: &Results) -> Section {
-    let text = "The CPU time of all members, divided by the operations that succeeded. The load \
-                generator's time is not included.";
+    let text = "The CPU time of all members, divided by the operations that succeeded. It includes \
+                what a server did just after the load had stopped.";
     metric_section(results, "cpu", "CPU per operation", Metric::Cpu, text)
 }
 
 pub fn memory(results: &Results) -> Section {
     let text = "The resident memory of all members at the end of a round. It includes the pages of \
-                mapped files, which the kernel can reclaim, and what earlier workloads left behind.";
+                mapped files, which the kernel can reclaim. A server that writes faster has stored \
+                more history by then.";
     let mut section = metric_section(results, "memory", "Memory", Metric::Memory, text);
     let mut idle = Table::new(&["Server", "Cluster"], &["Memory before any load"]);
     for server in &results.servers {
@@ -63,7 +66,7 @@ fn metric_section(
 /// `text` and `charts`, or a statement that there is nothing to draw.
 pub fn introduced(text: &str, charts: Vec<Chart>) -> Vec<Block> {
     if charts.is_empty() {
-        return vec![Block::paragraph("Not measured in this run.")];
+        return vec![Block::paragraph(NOT_MEASURED)];
     }
     vec![Block::paragraph(text), Block::Charts(charts)]
 }
@@ -73,9 +76,9 @@ pub fn definition(metric: Metric) -> &'static str {
     match metric {
         Metric::Throughput => "Operations that succeeded per second.",
         Metric::P50 | Metric::P99 => "Latency as the client saw it.",
-        Metric::Cpu => "CPU time of all members divided by the operations.",
+        Metric::Cpu => "CPU time of all members, per operation.",
         Metric::Memory => "Resident memory of all members, including mapped files.",
-        Metric::Written => "Bytes that all members wrote to storage divided by the operations.",
+        Metric::Written => "Bytes that all members wrote to storage, per operation.",
     }
 }
 
@@ -105,7 +108,7 @@ pub fn chart(
                     value: reading.spread,
                     text: reading.marked_text(),
                     detail: String::new(),
-                    is_hollow: reading.marks.limited,
+                    is_hatched: reading.marks.limited,
                 });
                 legend.push(series);
                 known.extend(reading.spread.map(|_| reading.marks));
@@ -168,9 +171,19 @@ pub fn percentiles(results: &Results) -> Section {
     let text = "The latencies of all rounds together. A line ends at the last percentile that its \
                 samples support: p99 needs 100 of them, and p99.99 needs 10,000. Unless a workload \
                 has a fixed rate, each server ran at the rate that it reached, which the legend gives.";
-    let scenarios = by_setup(results).into_iter().flat_map(|(_, scenarios)| scenarios);
-    let mut blocks =
-        introduced(text, scenarios.filter_map(|it| percentile_chart(results, it)).collect());
+    let mut scenarios: Vec<_> = by_setup(results).into_iter().flat_map(|(_, all)| all).collect();
+    // Latencies compare best where every server had the same rate, or one call at a time.
+    scenarios.sort_by_key(|it| it.focus != Focus::Latency && it.load.rate_per_s.is_none());
+    let mut charts: Vec<_> =
+        scenarios.iter().filter_map(|it| percentile_chart(results, it)).collect();
+    let others = charts.split_off(charts.len().min(UNFOLDED_CHARTS));
+    let mut blocks = introduced(text, charts);
+    if !others.is_empty() {
+        blocks.push(Block::FoldedCharts(
+            units::counted(others.len() as u64, "more workload"),
+            others,
+        ));
+    }
     let columns = ["p50", "p90", "p99", "p99.9", "p99.99", "Slowest", "Samples"];
     let table = table_of(results, &columns, |measurement| {
         let latency = &measurement.latency;
@@ -208,13 +221,14 @@ fn percentile_chart(results: &Results, scenario: &Scenario) -> Option<Chart> {
         y: latency_axis(&lines, None),
         y_title: "Latency (log scale)",
         lines,
+        has_markers: true,
         rule: None,
         spans: Vec::new(),
     };
     plot.has_points().then(|| Chart {
         name: format!("percentiles {} {}", scenario.name, scenario.setup),
-        title: format!("Latency of {}: {}", scenario.name, scenario.setup),
-        subtitle: scenario.description.clone(),
+        title: format!("Latency percentiles: {}", scenario.name),
+        subtitle: format!("{} · {}", scenario.description, scenario.setup),
         legend: plot.lines.iter().map(|line| line.series.clone()).collect(),
         plot: Plot::Lines(plot),
         marks: Marks::union(scenario.measurements.iter().map(marks)),

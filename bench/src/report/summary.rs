@@ -16,7 +16,7 @@ pub fn section(results: &Results) -> Section {
         blocks.push(Block::Paragraph(contest.introduction()));
         blocks.push(Block::Table(contest.overview()));
     }
-    blocks.extend(headline(results, &contests).map(|chart| Block::Headline(Box::new(chart))));
+    blocks.extend(headline(results, &contests).map(|chart| Block::Wide(Box::new(chart))));
     for contest in &contests {
         blocks.push(Block::Heading(format!("{} against {}", contest.server, contest.baseline)));
         blocks.push(Block::Table(contest.by_workload()));
@@ -63,7 +63,9 @@ impl Contest<'_> {
     /// The two values that were compared.
     fn values(&self, scenario: &Scenario, metric: Metric) -> String {
         let pair = pair(scenario, self.server, self.baseline).into_iter().flatten();
-        pair.map(|it| metric.read(it).marked_text()).collect::<Vec<_>>().join(" vs ")
+        // A line may break only between the two.
+        let unbroken = pair.map(|it| metric.read(it).marked_text().replace(' ', "\u{a0}"));
+        unbroken.collect::<Vec<_>>().join(" vs\u{a0}")
     }
 
     /// Names the protocols if they are not both gRPC.
@@ -78,8 +80,8 @@ impl Contest<'_> {
         let is_grpc = self.scenarios().all(|scenario| self.protocols(scenario).is_empty());
         let protocol = if is_grpc { ", both over gRPC" } else { "" };
         format!(
-            "How {} compares with {}{protocol}. Better and worse need a difference of 5 % between \
-             the medians, and rounds that do not overlap.",
+            "How {} compares with {}{protocol}. A result counts as better or worse only if the \
+             medians differ by 5 % and the rounds do not overlap.",
             self.server, self.baseline
         )
     }
@@ -87,7 +89,7 @@ impl Contest<'_> {
     /// For each metric, the typical and the extreme workloads and the count of each verdict.
     fn overview(&self) -> Table {
         let columns =
-            ["Median workload", "Best", "Worst", "Better in", "No clear difference", "Worse in"];
+            ["Median workload", "Better in", "Worse in", "No clear difference", "Best", "Worst"];
         let mut table = Table::new(&["Metric"], &columns);
         for metric in Metric::ALL {
             let compared = |scenario| Some((self.compare(scenario, metric)?, scenario));
@@ -100,13 +102,13 @@ impl Contest<'_> {
             let named = |(comparison, scenario): &(Comparison, &Scenario)| {
                 comparison.cell().detailed(format!("{}, {}", scenario.name, scenario.setup))
             };
-            let counts = [Tone::Better, Tone::Plain, Tone::Worse].map(|tone| {
+            let counts = [Tone::Better, Tone::Worse, Tone::Plain].map(|tone| {
                 let found: Vec<_> = all.iter().filter(|it| it.0.tone() == tone).collect();
                 let marks = Marks::union(found.iter().map(|it| it.0.marks));
                 Cell::new(format!("{} of {}", found.len(), all.len())).marked(marks)
             });
-            let cells = [Cell::new(metric.title()), named(middle), named(best), named(worst)];
-            table.push(cells.into_iter().chain(counts));
+            let cells = [Cell::new(metric.title()), middle.0.cell()];
+            table.push(cells.into_iter().chain(counts).chain([best, worst].map(named)));
         }
         table
     }
@@ -179,7 +181,7 @@ fn ratio_chart(results: &Results, contests: &[Contest<'_>], metric: Metric) -> O
                     value: Some(Spread { median, min, max }),
                     text: marks.after(&comparison.text(words)),
                     detail: contest.values(scenario, metric),
-                    is_hollow: marks.limited,
+                    is_hatched: marks.limited,
                 });
                 protocols = protocols.max(contest.protocols(scenario));
                 comparisons.push(comparison);
@@ -194,7 +196,8 @@ fn ratio_chart(results: &Results, contests: &[Contest<'_>], metric: Metric) -> O
     let mut title = format!("{subject}, relative to {baseline}");
     if let [contest] = contests {
         title = format!("{subject}: {} against {baseline}", contest.server);
-        legend.iter_mut().for_each(|series| series.label += " did better");
+        let verdict = if metric == Metric::Cpu { " used less" } else { " was faster" };
+        legend.iter_mut().for_each(|series| series.label += verdict);
     }
     (!rows.is_empty()).then(|| Chart {
         name: String::new(),

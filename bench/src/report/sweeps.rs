@@ -23,7 +23,7 @@ pub fn highest_rate(curve: &Curve) -> Cell {
     let text = match curve.highest_rate_per_s {
         Some(rate) if curve.bounded && !curve.generator_limited => units::rate(rate),
         Some(rate) => format!("at least {}", units::rate(rate)),
-        None => "none".to_owned(),
+        None => "no rate held".to_owned(),
     };
     Cell::new(text).marked(Marks { limited: curve.generator_limited, failed: false })
 }
@@ -78,29 +78,32 @@ fn chart(results: &Results, sweep: &Sweep) -> Option<Chart> {
     };
     let lines: Vec<_> = sweep.curves.iter().map(line).collect();
     let points = || lines.iter().flat_map(|line| &line.points);
-    let mut note = "The legend and the rings give the highest rate that held the limit.".to_owned();
+    let limit = units::duration(sweep.p99_limit_us);
+    let mut note =
+        format!("The legend and the rings give the highest rate with p99 within {limit}.");
     let has_hollow = points().any(|point| point.is_hollow);
     if has_hollow {
-        note += " Hollow points: the generator was the limit (†).";
+        note += " Hollow points: the generator was the limit.";
     }
     if points().any(|point| point.has_failures) {
         note += " Crosses: calls failed.";
     }
-    let limit = format!("limit: {}", units::duration(sweep.p99_limit_us));
+
     let plot = Lines {
         x: Axis::logarithmic(points().map(|point| point.x), units::short),
         x_title: "Offered operations per second (log scale)",
         y: latency_axis(&lines, Some(sweep.p99_limit_us * 1.5)),
         y_title: "p99 latency (log scale)",
         lines,
-        rule: Some(Rule::Horizontal(sweep.p99_limit_us, limit)),
+        has_markers: true,
+        rule: Some(Rule::Horizontal(sweep.p99_limit_us, "limit")),
         spans: Vec::new(),
     };
     let limited = has_hollow || sweep.curves.iter().any(|curve| curve.generator_limited);
     plot.has_points().then(|| Chart {
         name: format!("{} {}", sweep.name, sweep.setup),
-        title: format!("{}: {}", sweep.name, sweep.setup),
-        subtitle: sweep.description.clone(),
+        title: format!("Latency against throughput: {}", sweep.name),
+        subtitle: format!("{} · {}", sweep.description, sweep.setup),
         legend: plot.lines.iter().map(|line| line.series.clone()).collect(),
         plot: Plot::Lines(plot),
         marks: Marks { limited, failed: false },

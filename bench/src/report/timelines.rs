@@ -3,8 +3,8 @@
 //! Invariant: time counts from the start of each server's own event, so the traces are aligned.
 
 use super::chart::{Axis, Chart, Line, Lines, Plot, Point, Rule, Span};
-use super::document::{Block, Cell, Marks, Row, Section, Table};
-use super::measurements::{introduced, latency_axis};
+use super::document::{Block, Cell, Marks, NOT_MEASURED, Row, Section, Table};
+use super::measurements::latency_axis;
 use super::series::Series;
 use super::units;
 use crate::results::{Interval, Results, Spread, Timeline, Trace};
@@ -12,15 +12,21 @@ use crate::results::{Interval, Results, Spread, Timeline, Trace};
 pub fn section(results: &Results) -> Section {
     let text = "Puts arrive at a fixed rate while the cluster is disturbed. A compaction or a backup \
                 lasts until it has finished, and the loss of the leader until a put succeeds under \
-                a new one.";
-    let charts = results.timelines.iter().filter_map(|it| chart(results, it)).collect();
-    let mut blocks = introduced(text, charts);
+                a new one. Each timeline was recorded once.";
+    let mut blocks =
+        vec![Block::paragraph(if results.timelines.is_empty() { NOT_MEASURED } else { text })];
+    let charts = results.timelines.iter().filter_map(|it| chart(results, it));
+    blocks.extend(charts.map(|chart| Block::Wide(Box::new(chart))));
     blocks.push(Block::Table(table(results)));
     Section { id: "timelines", title: "Latency over time", in_summary: true, blocks }
 }
 
 fn marks(trace: &Trace) -> Marks {
     Marks { limited: trace.generator_limited, failed: false }
+}
+
+fn event(timeline: &Timeline) -> String {
+    timeline.name.replace('-', " ")
 }
 
 fn duration(trace: &Trace) -> String {
@@ -68,14 +74,13 @@ fn chart(results: &Results, timeline: &Timeline) -> Option<Chart> {
         spans.push(Span {
             color: series.color,
             range: [0.0, trace.event_end_s - trace.event_start_s],
-            label: format!("{}: {}", timeline.name, duration(trace)),
+            label: format!("{}: {}", event(timeline), duration(trace)),
         });
         let points = trace.intervals.iter().map(|interval| Point {
             x: interval.end_s - trace.event_start_s,
             y: interval.p99_us,
-            is_hollow: trace.generator_limited,
-            is_ringed: false,
             has_failures: 0 < interval.failures,
+            ..Point::default()
         });
         lines.push(Line { series, points: points.collect() });
     }
@@ -97,13 +102,14 @@ fn chart(results: &Results, timeline: &Timeline) -> Option<Chart> {
         y: latency_axis(&lines, None),
         y_title: "p99 latency (log scale)",
         lines,
+        has_markers: false,
         rule: Some(Rule::Vertical(0.0)),
         spans,
     };
     plot.has_points().then(|| Chart {
         name: format!("timeline {} {}", timeline.name, timeline.setup),
-        title: format!("p99 through a {}: {}", timeline.name.replace('-', " "), timeline.setup),
-        subtitle: timeline.description.clone(),
+        title: format!("p99 through a {}", event(timeline)),
+        subtitle: format!("{} · {}", timeline.description, timeline.setup),
         legend: plot.lines.iter().map(|line| line.series.clone()).collect(),
         plot: Plot::Lines(plot),
         marks: Marks::union(timeline.traces.iter().map(marks)),

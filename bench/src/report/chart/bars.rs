@@ -6,10 +6,10 @@ use std::io;
 
 use plotters::coord::ranged1d::Ranged;
 use plotters::style::text_anchor::HPos;
-use plotters::style::{Color, RGBColor};
+use plotters::style::{Color, RGBColor, WHITE};
 
 use super::axis::Axis;
-use super::canvas::{Canvas, Drawn, Font, GRID, INK, Layer, MUTED};
+use super::canvas::{Canvas, Drawn, Font, GRID, INK, Layer, MUTED, height_of};
 use crate::report::units;
 use crate::results::Spread;
 
@@ -58,7 +58,7 @@ pub struct Bar {
     /// Follows the text in a wide chart.
     pub detail: String,
     /// Whether the generator was the limit.
-    pub is_hollow: bool,
+    pub is_hatched: bool,
 }
 
 /// The horizontal layout.
@@ -82,13 +82,21 @@ impl Bars {
                 draw_ratio_axis(canvas, &ratios, captions, columns.plot, bottom)?;
             }
             let mut top = 0;
-            for (row, height) in self.rows.iter().zip(&heights) {
+            for (index, (row, height)) in self.rows.iter().zip(&heights).enumerate() {
                 if let Some(heading) = &row.heading {
+                    canvas.rectangle(
+                        (0, top + 5),
+                        (HEADING.width(heading), top + HEADING_HEIGHT - 2),
+                        WHITE,
+                    )?;
                     canvas.text(heading, HEADING, (0, top + HEADING_HEIGHT / 2 + 2), HPos::Left)?;
                     top += HEADING_HEIGHT;
                 }
+                if index % 2 == 0 {
+                    canvas.rectangle((0, top), (width, top + height), INK.mix(0.04))?;
+                }
                 let lines = row.label(&columns);
-                canvas.paragraphs(&lines, top + (height - super::canvas::height_of(&lines)) / 2)?;
+                canvas.paragraphs(&lines, top + (height - height_of(&lines)) / 2)?;
                 let axis = match self.scale {
                     Scale::PerRow => linear_axis(row.bars.iter()),
                     Scale::Shared => linear_axis(self.bars()),
@@ -101,9 +109,6 @@ impl Bars {
                     y += PITCH;
                 }
                 top += height;
-                if !matches!(self.scale, Scale::Ratio(_)) {
-                    canvas.rectangle((0, top - 1), (width, top), GRID)?;
-                }
             }
             Ok(())
         })
@@ -162,7 +167,7 @@ impl BarRow {
     }
 
     fn height(&self, columns: &Columns) -> i32 {
-        let label = super::canvas::height_of(&self.label(columns));
+        let label = height_of(&self.label(columns));
         (label + ROW_GAP / 2).max(PITCH * self.bars.len() as i32 + ROW_GAP)
     }
 }
@@ -185,9 +190,10 @@ impl Bar {
         let left = start.min(x(value.median));
         let right = start.max(x(value.median)).max(left + 2);
         canvas.rectangle((left, y - 6), (right, y + 6), self.color)?;
-        if self.is_hollow && 4 < right - left {
-            let white = RGBColor(255, 255, 255).mix(0.85);
-            canvas.rectangle((left + 2, y - 4), (right - 2, y + 4), white)?;
+        if self.is_hatched {
+            for x in (left + 1..right - 6).step_by(6) {
+                canvas.path([(x, y + 5), (x + 6, y - 5)], WHITE, 1)?;
+            }
         }
         let (min, max) = (x(value.min), x(value.max));
         if 2 < max - min {

@@ -14,8 +14,6 @@ use crate::report::series::Series;
 const TICK: Font = Font::new(12, MUTED);
 const ANNOTATION: Font = Font::new(11, INK);
 const SPAN_HEIGHT: i32 = 14;
-/// A line with more points than this has no markers.
-const MAX_MARKERS: usize = 24;
 
 /// A line plot.
 pub struct Lines {
@@ -24,6 +22,8 @@ pub struct Lines {
     pub y: Axis,
     pub y_title: &'static str,
     pub lines: Vec<Line>,
+    /// Whether each point has a marker.
+    pub has_markers: bool,
     pub rule: Option<Rule>,
     pub spans: Vec<Span>,
 }
@@ -49,8 +49,8 @@ pub struct Point {
 
 /// A dashed reference line.
 pub enum Rule {
-    /// At a value of y, with a label.
-    Horizontal(f64, String),
+    /// At a value of y, with a short label in the margin.
+    Horizontal(f64, &'static str),
     /// At a value of x.
     Vertical(f64),
 }
@@ -71,11 +71,15 @@ impl Lines {
 
     pub fn draw(&self, width: i32) -> io::Result<Layer> {
         let top = 10 + SPAN_HEIGHT * self.spans.len() as i32;
-        Canvas::layer(width, top + 110 + width * 3 / 10, |canvas| {
+        Canvas::layer(width, top + 220 + width / 12, |canvas| {
             let labels = self.y.labels().map(|(_, label)| TICK.width(&label));
+            let margin = match self.rule {
+                Some(Rule::Horizontal(_, label)) => ANNOTATION.width(label) + 12,
+                _ => 22,
+            };
             let mut chart = ChartBuilder::on(&canvas.area)
                 .margin_top(top)
-                .margin_right(22)
+                .margin_right(margin)
                 .x_label_area_size(40)
                 .y_label_area_size(labels.max().unwrap_or(0) + 26)
                 .build_cartesian_2d(self.x.clone(), self.y.clone())?;
@@ -96,7 +100,7 @@ impl Lines {
                 Some(Rule::Horizontal(y, label)) => {
                     let (_, y) = pixel(0.0, *y);
                     canvas.dashes((left, y), (right, y))?;
-                    canvas.text(label, ANNOTATION, (left + 6, y - 9), HPos::Left)?;
+                    canvas.text(label, ANNOTATION, (right + 10, y), HPos::Left)?;
                 }
                 Some(Rule::Vertical(x)) => {
                     let (x, _) = pixel(*x, 0.0);
@@ -108,16 +112,18 @@ impl Lines {
                 let [from, to] = span.range.map(|x| pixel(x, 0.0).0);
                 span.draw(canvas, [from, to.max(from + 2)], 7 + row * SPAN_HEIGHT, width)?;
             }
-            self.lines.iter().try_for_each(|line| line.draw(canvas, &pixel, top))
+            // Each line has its own row for crosses, so that none hides another's.
+            let mut rows = self.lines.iter().zip((top + 7..).step_by(12));
+            rows.try_for_each(|(line, row)| line.draw(canvas, &pixel, self.has_markers, row))
         })
     }
 }
 
 impl Span {
-    /// The label goes on the side of the span that has more space.
+    /// The label follows the span, unless it fits only before it.
     fn draw(&self, canvas: &Canvas<'_>, [from, to]: [i32; 2], y: i32, width: i32) -> Drawn {
         canvas.rectangle((from, y - 3), (to, y + 3), self.color)?;
-        let (x, space, anchor) = match from < width - to {
+        let (x, space, anchor) = match from.min(ANNOTATION.width(&self.label) + 5) <= width - to {
             true => (to + 5, width - to - 5, HPos::Left),
             false => (from - 5, from - 5, HPos::Right),
         };
@@ -132,10 +138,16 @@ impl Point {
 }
 
 impl Line {
-    fn draw(&self, canvas: &Canvas<'_>, pixel: &impl Fn(f64, f64) -> Pixel, top: i32) -> Drawn {
+    fn draw(
+        &self,
+        canvas: &Canvas<'_>,
+        pixel: &impl Fn(f64, f64) -> Pixel,
+        has_markers: bool,
+        cross_row: i32,
+    ) -> Drawn {
         let color = self.series.color;
         let locate = |point: &Point| point.position().map(|(x, y)| pixel(x, y));
-        let has_markers = self.points.len() <= MAX_MARKERS;
+
         for run in self.points.split(|point| point.position().is_none()) {
             match run.iter().filter_map(locate).collect::<Vec<_>>()[..] {
                 [] => {}
@@ -157,8 +169,8 @@ impl Line {
                 canvas.area.draw(&Circle::new(at, 9, color.stroke_width(2)))?;
             }
             if point.has_failures {
-                let at = at.unwrap_or((pixel(point.x, 0.0).0, top));
-                canvas.area.draw(&Cross::new(at, 5, color.stroke_width(2)))?;
+                let at = at.unwrap_or((pixel(point.x, 0.0).0, cross_row));
+                canvas.area.draw(&Cross::new(at, 4, color.stroke_width(2)))?;
             }
         }
         Ok(())

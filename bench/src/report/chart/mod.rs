@@ -27,7 +27,7 @@ pub const NARROW: i32 = 500;
 
 const CLASS: &str = "corestone-chart";
 const PADDING: i32 = 16;
-const TITLE: Font = Font::new(16, INK).bold();
+const TITLE: Font = Font::new(15, INK).bold();
 const SUBTITLE: Font = Font::new(12, MUTED);
 const LEGEND: Font = Font::new(13, INK);
 const NOTE: Font = Font::new(11, MUTED);
@@ -125,7 +125,7 @@ impl Chart {
 
 fn foot(notes: &[String], width: i32) -> io::Result<canvas::Layer> {
     let lines: Vec<_> = notes.iter().flat_map(|note| NOTE.wrap(note, width)).collect();
-    Canvas::layer(width, canvas::height_of(&lines) + 8, |canvas| canvas.paragraphs(&lines, 4))
+    Canvas::layer(width, canvas::height_of(&lines) + 8, |canvas| canvas.paragraphs(&lines, 7))
 }
 
 /// Whether `text` is a chart that this module drew.
