@@ -519,7 +519,7 @@ pub struct Skipped {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Warning {
     /// A stable name: `tmpfs`, `debug-build`, `shared-cpu`, `spread`, `flush`, `failures`,
-    /// `busy-neighbor`, `short-window`, `target`, `quick`, `cleanup`. More can be added.
+    /// `busy-neighbor`, `short-window`, `cluster`, `quick`, `cleanup`. More can be added.
     pub code: String,
     /// What is wrong and what to do, in sentences.
     pub message: String,

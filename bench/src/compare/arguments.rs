@@ -35,7 +35,7 @@ const LOAD: &str = "Load";
 #[derive(Clone, Debug, clap::Parser)]
 #[command(after_help = EXAMPLES)]
 pub struct Arguments {
-    /// The directory for report.html, report.json and summary.md
+    /// The directory for report.html, report.json and the Markdown summary
     #[arg(long, value_name = "DIR", required_unless_present = "list")]
     pub out: Option<PathBuf>,
     /// Take about one minute instead of ten, with less data and rough results

@@ -145,8 +145,22 @@ impl<'a> Contender<'a> {
 
     /// Waits until the cluster is idle. `written_at` is when it received its last write, if any.
     pub fn settle(&self, written_at: Option<Instant>) -> Result<(), BenchError> {
+        self.wait_until_idle(written_at, self.arguments.quick)
+    }
+
+    /// Like [`Contender::settle`], but a quick run waits too: the checkpoint of a whole data set
+    /// would dominate a short round.
+    pub fn settle_after_fill(&self, written_at: Instant) -> Result<(), BenchError> {
+        self.wait_until_idle(Some(written_at), false)
+    }
+
+    fn wait_until_idle(
+        &self,
+        written_at: Option<Instant>,
+        is_hasty: bool,
+    ) -> Result<(), BenchError> {
         let description = self.cluster.description();
-        let checkpoints = description.kind == Kind::Corestone && !self.arguments.quick;
+        let checkpoints = description.kind == Kind::Corestone && !is_hasty;
         if let Some(written_at) = written_at.filter(|_| checkpoints) {
             interrupt::sleep(IDLE_CHECKPOINT_DELAY.saturating_sub(written_at.elapsed()))?;
         }
@@ -156,8 +170,7 @@ impl<'a> Contender<'a> {
             return interrupt::sleep(if waits { REMOTE_SETTLE_TIME } else { span });
         }
         let quiet_cpu = span.mul_f64(QUIET_CPU_SHARE * description.members as f64);
-        let deadline =
-            Instant::now() + if self.arguments.quick { 3 * span } else { SETTLE_TIME_MAX };
+        let deadline = Instant::now() + if is_hasty { 3 * span } else { SETTLE_TIME_MAX };
         loop {
             let before = self.cluster.usage();
             interrupt::sleep(span)?;

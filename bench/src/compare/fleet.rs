@@ -138,8 +138,6 @@ impl<'a> Fleet<'a> {
                 tls: target.endpoints.iter().any(|endpoint| endpoint.uses_tls(&security)),
                 auth: security.user().is_some(),
             };
-            let notes = description.notes.iter().map(|note| format!("{}: {note}", target.name));
-            results.warnings.extend(notes.map(|note| warning("target", note)));
             results.servers.push(Server {
                 name: target.name.clone(),
                 kind: facts::kind(description.kind),
@@ -176,16 +174,22 @@ impl<'a> Fleet<'a> {
         }
         self.served.push(job.clone());
         let disk_floor = self.local.as_ref().map(|local| &local.disk_floor);
-        let (mut ready, mut written) = (Vec::new(), Vec::new());
+        let (mut ready, mut filled) = (Vec::new(), Vec::new());
         for (contender, server) in self.contenders.iter_mut().zip(&mut results.servers) {
             if contender.setup != job.setup {
                 continue;
             }
-            let mut written_at = None;
+            for note in &contender.cluster.description().notes {
+                let note = warning("cluster", note);
+                if !results.warnings.contains(&note) {
+                    results.warnings.push(note);
+                }
+            }
+            let mut filled_at = None;
             if server.clusters.iter().all(|record| record.setup != job.setup) {
                 progress.step(&format!("checking that {} flushes", server.name), 0.0);
                 server.clusters.push(facts::cluster(contender, FLUSH_PUTS, disk_floor)?);
-                written_at = Some(Instant::now());
+                contender.settle(Some(Instant::now()))?;
             }
             if let Some(reason) = lack_of_space(contender, job, arguments)? {
                 let (name, server) = (job.workload.name.to_owned(), Some(server.name.clone()));
@@ -195,16 +199,16 @@ impl<'a> Fleet<'a> {
             if job.workload.data.needs_fill() && !contender.holds(job.workload.data) {
                 progress.step(&format!("writing the data to {}", server.name), 0.0);
                 contender.fill(&job.workload)?;
-                written_at = Some(Instant::now());
+                filled_at = Some(Instant::now());
             }
             if !contender.cluster.is_local() {
                 contender.ration_space(jobs);
             }
             ready.push(contender);
-            written.push(written_at);
+            filled.push(filled_at);
         }
-        for (contender, written_at) in ready.iter().zip(written).filter(|(_, at)| at.is_some()) {
-            contender.settle(written_at)?;
+        for (contender, filled_at) in ready.iter().zip(filled) {
+            filled_at.map_or(Ok(()), |at| contender.settle_after_fill(at))?;
         }
         Ok(ready)
     }

@@ -153,9 +153,7 @@ fn run_jobs<'a>(
             let stage = &mut Stage { job, arguments, contenders, progress, observations };
             match job.workload.method {
                 _ if stage.contenders.is_empty() => {}
-                Method::Rounds(_) | Method::BesideLists => {
-                    results.scenarios.push(scenario::run(stage)?)
-                }
+                Method::Rounds(_) | Method::BesideLists => scenario::run(stage, results)?,
                 Method::Sweep => results.sweeps.push(sweep::run(stage)?),
                 Method::Timeline(kind) => results.timelines.push(timeline::run(stage, kind)?),
             }
@@ -170,7 +168,7 @@ fn run_jobs<'a>(
 fn nothing_measured(results: &Results) -> BenchError {
     let reasons =
         results.skipped.iter().map(|skipped| format!("\n  {}: {}", skipped.name, skipped.reason));
-    BenchError::Usage(format!("no selected workload can run:{}", reasons.collect::<String>()))
+    BenchError::Usage(format!("no workload was measured:{}", reasons.collect::<String>()))
 }
 
 fn check_writable(out: &Path) -> Result<(), BenchError> {

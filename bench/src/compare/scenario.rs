@@ -3,12 +3,15 @@
 
 use super::catalog::Method;
 use super::stage::{Lane, Stage, turns};
+use super::warnings::warning;
 use super::window::{Measured, latency};
 use crate::error::BenchError;
 use crate::load::Tally;
-use crate::results::{Focus, Measurement, Scenario, Spread, Window};
+use crate::results::{Focus, Measurement, Results, Scenario, Skipped, Spread, Window};
 
-pub(super) fn run(stage: &mut Stage<'_, '_>) -> Result<Scenario, BenchError> {
+/// Adds the scenario to `results`. A server that refuses every call, for example for lack of a
+/// permission, is recorded as skipped, and the run continues.
+pub(super) fn run(stage: &mut Stage<'_, '_>, results: &mut Results) -> Result<(), BenchError> {
     let (workload, rounds) = (stage.job.workload, stage.arguments.rounds());
     let lanes = stage.lanes();
     let mut measured: Vec<Vec<Measured>> = lanes.iter().map(|_| Vec::new()).collect();
@@ -23,9 +26,21 @@ pub(super) fn run(stage: &mut Stage<'_, '_>) -> Result<Scenario, BenchError> {
     }
     let mut measurements = Vec::new();
     for (lane, rounds) in lanes.into_iter().zip(measured) {
-        measurements.push(summarize(stage.server(lane), lane, rounds)?);
+        let server = stage.server(lane);
+        match summarize(server.clone(), lane, rounds) {
+            Ok(measurement) => measurements.push(measurement),
+            Err(reason) => {
+                let message = format!("{} is missing for {server}. {reason}", stage.job.title());
+                results.warnings.push(warning("failures", message));
+                let name = workload.name.to_owned();
+                results.skipped.push(Skipped { name, server: Some(server), reason });
+            }
+        }
     }
-    Ok(Scenario {
+    if measurements.is_empty() {
+        return Ok(());
+    }
+    results.scenarios.push(Scenario {
         name: workload.name.to_owned(),
         description: workload.describe(stage.arguments),
         operation: workload.unit().to_owned(),
@@ -33,17 +48,19 @@ pub(super) fn run(stage: &mut Stage<'_, '_>) -> Result<Scenario, BenchError> {
         setup: stage.job.setup,
         load: stage.load(),
         measurements,
-    })
+    });
+    Ok(())
 }
 
-fn summarize(server: String, lane: Lane, rounds: Vec<Measured>) -> Result<Measurement, BenchError> {
+/// Summarises a lane's rounds, or says why there is nothing to summarise.
+fn summarize(server: String, lane: Lane, rounds: Vec<Measured>) -> Result<Measurement, String> {
     let mut total = Tally::default();
     rounds.iter().for_each(|round| total.merge(&round.tally));
     let rounds: Vec<Window> = rounds.into_iter().map(|round| round.window).collect();
     let spread = |of: fn(&Window) -> Option<f64>| Spread::of(rounds.iter().filter_map(of));
     if total.calls() == 0 {
         let cause = total.failure.as_deref().unwrap_or("no response arrived in time");
-        return Err(BenchError::Other(format!("no call to {server} succeeded: {cause}")));
+        return Err(format!("No call succeeded: {cause}."));
     }
     let limited = rounds.iter().filter(|round| round.generator_limit.is_some()).count();
     Ok(Measurement {

@@ -12,6 +12,9 @@ use crate::error::BenchError;
 use crate::load::Operation;
 use crate::results::{Setup, Skipped};
 
+/// A server holds several copies of a response in memory, and a gRPC message ends at 2 GiB.
+const LIST_BYTES_MAX: u64 = 1 << 30;
+
 /// One workload on clusters of one setup.
 #[derive(Clone, Debug)]
 pub(super) struct Job {
@@ -112,6 +115,12 @@ fn protocols(workload: &Workload, arguments: &Arguments, wants_binary: bool) -> 
 
 /// Why `workload` cannot run at all.
 fn obstacle(workload: &Workload, arguments: &Arguments, setups: &[Setup]) -> Option<&'static str> {
+    let lists_at_once = workload.method == Method::BesideLists
+        || workload.operation == Operation::List { page_keys: None };
+    let key_value_bytes = arguments.key_bytes + workload.data.value_bytes(arguments);
+    if lists_at_once && LIST_BYTES_MAX < arguments.keys() * key_value_bytes as u64 {
+        return Some("One response would exceed 1 GiB. Lower --keys or --value-bytes.");
+    }
     let Method::Timeline(disturbance) = workload.method else { return None };
     match disturbance {
         Disturbance::Compaction if !arguments.may_compact() => {
@@ -162,6 +171,11 @@ mod tests {
         let cases: Vec<_> =
             jobs.iter().map(|job| (job.setup.members, job.protocols.len())).collect();
         assert_eq!(cases, [(1, 2), (3, 2)]);
+    }
+
+    #[test]
+    fn a_list_that_no_response_can_hold_is_skipped() {
+        assert_eq!(schedule("--keys 2000000", &[3]).1, ["list-whole", "put-beside-lists"]);
     }
 
     #[test]

@@ -83,10 +83,10 @@ fn measure_running(
             tally.merge(&rest);
             at_end = (cluster.usage(), Instant::now());
         }
-        if let Some(failure) =
-            listers.take().map(Running::stop).transpose()?.and_then(|lists| lists.failure)
-        {
-            return Err(BenchError::Call(failure));
+        if let Some(lists) = listers.take().map(Running::stop).transpose()? {
+            // A refused list makes the puts look better than they are.
+            tally.failures += lists.failures;
+            tally.failure = tally.failure.take().or(lists.failure);
         }
         contender.settle(workload.writes().then(Instant::now)).map(|()| cluster.usage())
     })?;
