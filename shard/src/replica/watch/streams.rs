@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - A stream's [`WatchOwner`] is its slot in the table, so delivering an event needs no search.
-//! - A slot is reused. Whoever removes a stream also forgets its owner everywhere else.
+//! - A slot is reused. The caller that removes a stream also forgets its owner everywhere else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Index, IndexMut};
