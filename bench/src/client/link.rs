@@ -66,15 +66,15 @@ impl State {
     }
 
     /// Whether a call may start now. It is an error if waiting would not help.
-    fn has_room(&self) -> Result<bool, CallError> {
+    fn has_capacity(&self) -> Result<bool, CallError> {
         self.check()?;
-        let has_room = 0 < self.session.room();
-        if !has_room && self.session.is_open() && self.calls.unfinished() == 0 {
+        let has_capacity = 0 < self.session.capacity();
+        if !has_capacity && self.session.is_open() && self.calls.unfinished() == 0 {
             let message = "the server allows no more streams on this connection; use more \
                            connections, or raise its --max-concurrent-streams";
             return Err(CallError::status(RESOURCE_EXHAUSTED, message));
         }
-        Ok(has_room)
+        Ok(has_capacity)
     }
 }
 
@@ -114,13 +114,13 @@ impl Link {
 
     /// Waits until the handshake is complete and the server accepts another call.
     pub async fn admit(&self) -> Result<(), CallError> {
-        if self.state.borrow().has_room()? && self.queued.get() == 0 {
+        if self.state.borrow().has_capacity()? && self.queued.get() == 0 {
             return Ok(());
         }
         let _queued = Queued::new(self);
         loop {
             self.turn.notified().await;
-            if self.state.borrow().has_room()? {
+            if self.state.borrow().has_capacity()? {
                 return Ok(());
             }
         }
@@ -166,9 +166,9 @@ impl Link {
             return;
         }
         let state = self.state.borrow();
-        match state.has_room() {
+        match state.has_capacity() {
             Ok(_) => {
-                (0..self.queued.get().min(state.session.room()))
+                (0..self.queued.get().min(state.session.capacity()))
                     .for_each(|_| self.turn.notify_one());
             }
             Err(_) => self.turn.notify_waiters(),

@@ -25,7 +25,7 @@ impl Records {
     }
 
     /// Calls `on_record` with each record that `bytes` completes. `size_of` gets the start of a
-    /// record and returns the record's whole size, or `None` if it needs more bytes to tell.
+    /// record and returns the record's whole size, or `None` if that takes more bytes.
     #[inline]
     pub fn feed(
         &mut self,

@@ -157,7 +157,7 @@ struct Tls {
     other: Arc<ClientConfig>,
 }
 
-/// The newest token for an endpoint. Whoever logs in holds the lock meanwhile.
+/// The newest token for an endpoint. A connection holds the lock while it logs in.
 pub(super) type SharedToken = Arc<tokio::sync::Mutex<Option<Vec<u8>>>>;
 
 /// A user's credentials and tokens.

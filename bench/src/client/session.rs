@@ -25,12 +25,12 @@ pub(super) trait Session {
     fn refusal(&self) -> Option<&str>;
 
     /// How many more calls the server accepts now.
-    fn room(&self) -> usize;
+    fn capacity(&self) -> usize;
 
     /// Queues a request. Returns the number with which to cancel it.
     fn start(&mut self, request: &Request<'_>, call: CallId) -> Result<u64, CallError>;
 
-    /// Tells the server, if the protocol can, that an unfinished call is no longer wanted.
+    /// Notifies the server, if the protocol can, that an unfinished call is no longer wanted.
     fn cancel(&mut self, number: u64, calls: &mut Calls);
 
     /// Queues the creation of a watch.

@@ -155,8 +155,8 @@ fn logins(program: &Program) {
 
             let wrong = connect(&url, &root.with_user("root", "guess"), protocol).await;
             assert_says(&wrong.unwrap_err(), &url, "check --user and --password");
-            let nobody = connect(&url, &root.without_user(), protocol).await.unwrap();
-            assert_says(&nobody.put(b"k", b"", 0).await.unwrap_err().to_string(), "", "--user");
+            let anonymous = connect(&url, &root.without_user(), protocol).await.unwrap();
+            assert_says(&anonymous.put(b"k", b"", 0).await.unwrap_err().to_string(), "", "--user");
         });
     }
     for (protocol, url) in urls(&member, "https") {

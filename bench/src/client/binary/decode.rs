@@ -75,9 +75,9 @@ pub(super) fn reply(
         }
         _ => {}
     }
-    let (header, answer) = Answer::decode(opcode, body)?;
+    let (header, decoded) = Answer::decode(opcode, body)?;
     let revision = header.revision;
-    Ok(match (wanted, answer) {
+    Ok(match (wanted, decoded) {
         (Wanted::Swapped | Wanted::DeletedIf, Answer::Txn(txn)) => {
             let seen = match txn.responses.first() {
                 Some(ResponseOp::Range(range)) => range.kvs.first().map_or(0, |kv| kv.mod_revision),

@@ -199,7 +199,7 @@ impl Session for BinarySession {
         self.refusal.as_deref()
     }
 
-    fn room(&self) -> usize {
+    fn capacity(&self) -> usize {
         let limit = self.wire.server().map_or(0, |server| server.limits.requests_in_flight_max);
         (limit as usize).saturating_sub(self.requests.len())
     }

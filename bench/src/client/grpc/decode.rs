@@ -177,7 +177,7 @@ fn field_size(start: &[u8]) -> Result<Option<usize>, CallError> {
 fn leading_varint(bytes: &[u8]) -> Result<Option<(u64, usize)>, CallError> {
     let mut number = 0;
     for (at, byte) in bytes.iter().enumerate() {
-        number |= u64::from(byte & 0x7f).checked_shl(7 * at as u32).ok_or_else(|| INVALID)?;
+        number |= u64::from(byte & 0x7f).checked_shl(7 * at as u32).ok_or(INVALID)?;
         if *byte < 0x80 {
             return Ok(Some((number, at + 1)));
         }

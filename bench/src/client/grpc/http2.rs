@@ -112,7 +112,7 @@ impl<T> Http2<T> {
     }
 
     /// How many more streams may be open.
-    pub fn room(&self) -> usize {
+    pub fn capacity(&self) -> usize {
         self.streams_max.unwrap_or(0).saturating_sub(self.streams.len())
     }
 
@@ -124,7 +124,7 @@ impl<T> Http2<T> {
         self.streams.get_mut(&id).map(|stream| &mut stream.state)
     }
 
-    /// Opens a stream and returns its ID. The caller has checked `room` and `refusal`.
+    /// Opens a stream and returns its ID. The caller has checked `capacity` and `refusal`.
     pub fn open(&mut self, path: &str, state: T) -> u64 {
         let stream = StreamId(self.next_id);
         self.next_id += 2;

@@ -110,8 +110,8 @@ impl Session for GrpcSession {
         self.http2.refusal()
     }
 
-    fn room(&self) -> usize {
-        self.http2.room()
+    fn capacity(&self) -> usize {
+        self.http2.capacity()
     }
 
     fn start(&mut self, request: &Request<'_>, call: CallId) -> Result<u64, CallError> {

@@ -24,7 +24,7 @@ impl Script {
         let session = GrpcSession::new("host:1".to_owned(), false);
         let mut script = Script { session, calls: Calls::default() };
         assert!(script.session.take_output(Vec::new()).starts_with(frame::PREFACE));
-        assert_eq!((script.session.is_open(), script.session.room()), (false, 0));
+        assert_eq!((script.session.is_open(), script.session.capacity()), (false, 0));
         script.settings(settings);
         assert_eq!(script.sent(), [(kind::SETTINGS, flag::ACK, 0, Vec::new())]);
         script
@@ -178,12 +178,12 @@ fn a_long_response_renews_its_window() {
 fn a_canceled_streams_headers_still_enter_the_table() {
     let mut script = Script::new(&[(setting::MAX_CONCURRENT_STREAMS, 2)]);
     let (first, second) = (script.put(1), script.put(1));
-    assert_eq!(script.session.room(), 0);
+    assert_eq!(script.session.capacity(), 0);
     script.sent();
     assert!(script.calls.abandon(first));
     script.session.cancel(1, &mut script.calls);
     assert_eq!(script.sent(), [(kind::RST_STREAM, 0, 1, vec![0, 0, 0, 8])]);
-    assert_eq!((script.session.room(), script.calls.unfinished()), (1, 1));
+    assert_eq!((script.session.capacity(), script.calls.unfinished()), (1, 1));
     let status = block(&[("grpc-status", "5"), ("grpc-message", "caf%C3%A9%1B 100%")]);
     script.receive(kind::HEADERS, LAST, 1, &status);
     script.receive(kind::HEADERS, LAST, 3, &[0x80 | 63, 0x80 | 62]);
