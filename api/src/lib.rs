@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod auth;
+mod blocks;
 mod cluster_version;
 mod memory;
 mod packed;
@@ -24,7 +25,7 @@ pub use memory::{
     Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, OverBudget, ResponseSize,
     UNCHARGED_RESPONSE_BYTES_MAX,
 };
-pub use packed::{EventList, EventListMark, KvList, varint_size_bytes};
+pub use packed::{EventList, EventListMark, KvList, KvQueue, varint_size_bytes};
 
 /// A member of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,11 @@
 //! A buffer that holds such data owns a [`Charge`], a guard that counts the buffer's bytes against
 //! the budget. Dropping the guard, on any thread, returns the bytes.
 //!
+//! The budget also keeps the blocks of long lists that have been sent, for the next list to reuse.
+//!
 //! Invariants:
+//! - Spare blocks are not charged, so they never keep a response from being served. They take at
+//!   most a quarter of the limit.
 //! - The budget decides only what a client receives and when. It never changes what a log entry
 //!   writes, because members may have different budgets.
 
@@ -13,12 +17,15 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::blocks::SpareBlocks;
 use super::{KvList, Response, ResponseOp, TxnResponse};
 
 /// A response up to this size is neither charged nor refused while it is built.
 pub const UNCHARGED_RESPONSE_BYTES_MAX: usize = 4 << 10;
 /// A response below this size may use the reserve above the limit.
 pub const LARGE_RESPONSE_BYTES_MIN: usize = 256 << 10;
+/// The limit divided by this bounds the spare blocks.
+const SPARE_SHARE: usize = 4;
 
 /// A handle to one budget. The default has no limit and counts nothing.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +36,7 @@ struct Pool {
     limit_bytes: usize,
     reserve_bytes: usize,
     used_bytes: AtomicUsize,
+    spare: Arc<SpareBlocks>,
 }
 
 /// Why the budget refused a response.
@@ -61,7 +69,8 @@ impl MemoryBudget {
     /// `reserve_bytes`.
     pub fn new(limit_bytes: usize, reserve_bytes: usize) -> MemoryBudget {
         let used_bytes = AtomicUsize::new(0);
-        MemoryBudget(Some(Arc::new(Pool { limit_bytes, reserve_bytes, used_bytes })))
+        let spare = Arc::new(SpareBlocks::new(limit_bytes / SPARE_SHARE));
+        MemoryBudget(Some(Arc::new(Pool { limit_bytes, reserve_bytes, used_bytes, spare })))
     }
 
     /// The limit, without the reserve.
@@ -88,6 +97,20 @@ impl MemoryBudget {
     /// Whether the usage has reached [`MemoryBudget::high_water_bytes`].
     pub fn is_low(&self) -> bool {
         self.high_water_bytes() <= self.used_bytes()
+    }
+
+    /// The memory that earlier lists have left for reuse.
+    pub fn spare_bytes(&self) -> usize {
+        self.spare_blocks().map_or(0, |spare| spare.size_bytes())
+    }
+
+    /// Frees one spare block. Call this regularly, so that memory which no list needs is returned.
+    pub fn free_spare_block(&self) {
+        drop(self.spare_blocks().and_then(|spare| spare.take()));
+    }
+
+    pub(crate) fn spare_blocks(&self) -> Option<&Arc<SpareBlocks>> {
+        self.0.as_ref().map(|pool| &pool.spare)
     }
 
     /// Charges memory that is already allocated, even if that exceeds the limit.

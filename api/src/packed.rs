@@ -1,21 +1,25 @@
-//! Lists of key-values and watch events, packed into contiguous buffers so that a list of any
-//! length needs only a few allocations.
+//! Lists of key-values and watch events, packed into buffers so that an item needs no allocation
+//! of its own.
 //!
 //! Invariants:
 //! - A list keeps its item count and its encoded size up to date as it grows, so both are available
 //!   in constant time.
+//! - A list is in one buffer unless it was built with [`KvList::push_in`].
 
 use std::fmt;
 
-use super::{Event, EventType, KeyValue};
+use super::blocks::{BLOCK_BYTES, Blocks, prefetch_ahead};
+use super::{Event, EventType, KeyValue, MemoryBudget};
 
-/// A list of key-values in a single buffer. Read it with [`KvList::iter`] or [`KvList::first`].
+/// A list of packed key-values. Read it with [`KvList::iter`] or [`KvList::first`].
 ///
 /// Each item is packed as four little-endian `i64` (create revision, mod revision, version, lease),
 /// the key length and the value length as `u32`, the key, and the value.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default)]
 pub struct KvList {
     bytes: Vec<u8>,
+    /// The items after those in `bytes`.
+    blocks: Option<Box<Blocks>>,
     count: usize,
     messages_size_bytes: usize,
 }
@@ -40,7 +44,7 @@ impl KvList {
 
     /// The size of the packed data.
     pub fn size_bytes(&self) -> usize {
-        self.bytes.len()
+        self.bytes.len() + self.blocks.as_ref().map_or(0, |blocks| blocks.size_bytes())
     }
 
     /// The size of all items as length-prefixed `mvccpb.KeyValue` protobuf messages. Takes constant
@@ -50,8 +54,22 @@ impl KvList {
     }
 
     /// The packed data, exactly as the binary protocol sends it.
+    ///
+    /// # Panics
+    /// If [`KvList::push_in`] has spread the list over several buffers.
     pub fn packed(&self) -> &[u8] {
+        assert!(self.blocks.is_none(), "the list is in one buffer");
         &self.bytes
+    }
+
+    /// Appends the packed data of any list to `output`.
+    pub fn append_packed(&self, output: &mut Vec<u8>) {
+        output.reserve(self.size_bytes());
+        self.buffers().for_each(|buffer| output.extend_from_slice(buffer));
+    }
+
+    fn buffers(&self) -> impl Iterator<Item = &[u8]> {
+        std::iter::once(&self.bytes[..]).chain(self.blocks.iter().flat_map(|blocks| blocks.iter()))
     }
 
     /// Builds a list from untrusted packed data. Returns `None` unless `bytes` is a sequence of
@@ -70,38 +88,57 @@ impl KvList {
             rest = behind;
             count += 1;
         }
-        Some(KvList { bytes: bytes.to_vec(), count, messages_size_bytes })
+        Some(KvList { bytes: bytes.to_vec(), blocks: None, count, messages_size_bytes })
     }
 
     /// Appends a key-value.
     pub fn push(&mut self, kv: KeyValue<'_>) {
-        self.bytes.reserve(kv.packed_size_bytes());
-        for field in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
-            self.bytes.extend_from_slice(&field.to_le_bytes());
+        let bytes = match &mut self.blocks {
+            Some(blocks) => blocks.appendable(kv.packed_size_bytes()),
+            None => &mut self.bytes,
+        };
+        bytes.reserve(kv.packed_size_bytes());
+        let mut header = [0; KV_HEADER_SIZE_BYTES];
+        let numbers = [kv.create_revision, kv.mod_revision, kv.version, kv.lease];
+        for (field, number) in header.chunks_exact_mut(8).zip(numbers) {
+            field.copy_from_slice(&number.to_le_bytes());
         }
-        for part in [kv.key, kv.value] {
+        for (field, part) in header[32..].chunks_exact_mut(4).zip([kv.key, kv.value]) {
             let size = u32::try_from(part.len())
                 .expect("keys and values are bounded by the request limit");
-            self.bytes.extend_from_slice(&size.to_le_bytes());
+            field.copy_from_slice(&size.to_le_bytes());
         }
-        self.bytes.extend_from_slice(kv.key);
-        self.bytes.extend_from_slice(kv.value);
+        bytes.extend_from_slice(&header);
+        bytes.extend_from_slice(kv.key);
+        bytes.extend_from_slice(kv.value);
         self.count += 1;
         self.messages_size_bytes += element_size_bytes(&kv);
+    }
+
+    /// Like [`KvList::push`], but a long list continues in blocks that `memory` keeps for reuse.
+    #[inline]
+    pub fn push_in(&mut self, kv: KeyValue<'_>, memory: &MemoryBudget) {
+        let is_long = !self.is_empty() && BLOCK_BYTES < self.bytes.len() + kv.packed_size_bytes();
+        if is_long && self.blocks.is_none() {
+            self.blocks = memory.spare_blocks().map(|spare| Box::new(Blocks::new(spare.clone())));
+        }
+        self.push(kv);
     }
 
     /// Removes all key-values and keeps the allocation.
     pub fn clear(&mut self) {
         self.bytes.clear();
+        self.blocks = None;
         (self.count, self.messages_size_bytes) = (0, 0);
     }
 
     /// Iterates over the key-values in order.
     pub fn iter(&self) -> impl Iterator<Item = KeyValue<'_>> {
         let mut rest = &self.bytes[..];
+        let mut blocks = self.blocks.as_ref().map(|blocks| blocks.iter());
         std::iter::from_fn(move || {
             if rest.is_empty() {
-                return None;
+                rest = blocks.as_mut()?.next()?;
             }
             let (kv, size) = kv_at(rest);
             rest = &rest[size..];
@@ -111,9 +148,11 @@ impl KvList {
 
     /// Returns the key-value at byte `offset` and the offset of the next one, or `None` at the end
     /// of the list. `offset` must be 0 or a value that this method returned.
+    ///
+    /// # Panics
+    /// As [`KvList::packed`].
     pub fn at(&self, offset: usize) -> Option<(KeyValue<'_>, usize)> {
-        assert!(offset <= self.bytes.len());
-        let rest = &self.bytes[offset..];
+        let rest = &self.packed()[offset..];
         (!rest.is_empty()).then(|| {
             let (kv, size) = kv_at(rest);
             (kv, offset + size)
@@ -126,6 +165,14 @@ impl KvList {
     }
 }
 
+impl PartialEq for KvList {
+    fn eq(&self, other: &KvList) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl Eq for KvList {}
+
 impl fmt::Debug for KvList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.iter()).finish()
@@ -137,6 +184,53 @@ impl<'a> FromIterator<KeyValue<'a>> for KvList {
         let mut list = KvList::default();
         kvs.into_iter().for_each(|kv| list.push(kv));
         list
+    }
+}
+
+/// A [`KvList`] that is consumed from the front. Each block is given up as soon as it has been read.
+#[derive(Debug)]
+pub struct KvQueue {
+    /// The list's first buffer. It is empty once it has been read.
+    bytes: Vec<u8>,
+    blocks: Option<Box<Blocks>>,
+    /// The position of the first key-value in its buffer or block.
+    offset: usize,
+}
+
+impl From<KvList> for KvQueue {
+    fn from(list: KvList) -> KvQueue {
+        KvQueue { bytes: list.bytes, blocks: list.blocks, offset: 0 }
+    }
+}
+
+impl KvQueue {
+    /// The size of the packed data that is left.
+    pub fn size_bytes(&self) -> usize {
+        self.bytes.len() + self.blocks.as_ref().map_or(0, |rest| rest.size_bytes()) - self.offset
+    }
+
+    /// Passes key-values to `take` and removes them, until it returns false for one, which stays.
+    /// Returns whether the queue is empty.
+    pub fn pop_while(&mut self, mut take: impl FnMut(KeyValue<'_>) -> bool) -> bool {
+        while let Some(buffer) = match &self.bytes[..] {
+            [] => self.blocks.as_ref().and_then(|blocks| blocks.front()),
+            bytes => Some(bytes),
+        } {
+            while self.offset < buffer.len() {
+                let (kv, size) = kv_at(&buffer[self.offset..]);
+                prefetch_ahead(buffer, self.offset, size);
+                if !take(kv) {
+                    return false;
+                }
+                self.offset += size;
+            }
+            self.offset = 0;
+            match &mut self.blocks {
+                Some(blocks) if self.bytes.is_empty() => blocks.pop_front(),
+                _ => self.bytes = Vec::new(),
+            }
+        }
+        true
     }
 }
 
@@ -179,7 +273,7 @@ impl EventList {
     pub fn check_parts(kinds: &[u8], kvs: KvList) -> Option<EventList> {
         let known = kinds.iter().all(|kind| *kind < 4);
         let kvs_count = kinds.len() + kinds.iter().filter(|kind| **kind & 2 != 0).count();
-        if !known || kvs_count != kvs.len() {
+        if !known || kvs_count != kvs.len() || kvs.blocks.is_some() {
             return None;
         }
         let mut starts = Vec::with_capacity(kinds.len());
@@ -200,6 +294,7 @@ impl EventList {
             EventType::Put => 0,
             EventType::Delete => 1,
         };
+        self.kvs.bytes.reserve(event.packed_size_bytes());
         self.starts.push(self.kvs.size_bytes());
         self.kinds.push(kind | if event.prev_kv.is_some() { 2 } else { 0 });
         self.kvs.push(event.kv);
@@ -284,6 +379,7 @@ impl EventListMark {
     }
 }
 
+#[inline]
 fn kv_at(bytes: &[u8]) -> (KeyValue<'_>, usize) {
     assert!(bytes.len() >= KV_HEADER_SIZE_BYTES);
     let field = |slot: usize| {
@@ -320,6 +416,7 @@ impl KeyValue<'_> {
 
     /// The size of the key-value as an `mvccpb.KeyValue` protobuf message, in which zero and empty
     /// fields are omitted.
+    #[inline]
     pub fn message_size_bytes(&self) -> usize {
         let number = |number: i64| match number {
             0 => 0,
@@ -330,11 +427,12 @@ impl KeyValue<'_> {
             size => 1 + varint_size_bytes(size as u64) + size,
         };
         let numbers = [self.create_revision, self.mod_revision, self.version, self.lease];
-        bytes(self.key) + bytes(self.value) + numbers.map(number).iter().sum::<usize>()
+        bytes(self.key) + bytes(self.value) + numbers.into_iter().map(number).sum::<usize>()
     }
 }
 
 /// The size of `kv` as a protobuf message plus its length prefix.
+#[inline]
 fn element_size_bytes(kv: &KeyValue<'_>) -> usize {
     let size_bytes = kv.message_size_bytes();
     varint_size_bytes(size_bytes as u64) + size_bytes
@@ -349,6 +447,36 @@ pub fn varint_size_bytes(number: u64) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_list_in_blocks_reads_like_one_in_a_single_buffer() {
+        let (memory, value) = (MemoryBudget::new(1 << 30, 0), vec![7; 2 * BLOCK_BYTES]);
+        let sizes = [0, 1_000, 30_000, 1, value.len(), 1_000].into_iter().cycle();
+        let kvs = sizes.zip(1..50).map(|(size, version)| KeyValue {
+            key: b"k",
+            value: &value[..size],
+            version,
+            ..KeyValue::default()
+        });
+        let (single, mut spread) = (kvs.clone().collect::<KvList>(), KvList::default());
+        kvs.for_each(|kv| spread.push_in(kv, &memory));
+        assert!(2 < spread.buffers().count());
+        assert!(spread == single && spread.size() == single.size());
+        assert_eq!(spread.messages_size_bytes(), single.messages_size_bytes());
+        let mut packed = Vec::new();
+        spread.append_packed(&mut packed);
+        assert!(packed == single.packed());
+
+        let (mut queue, mut taken) = (KvQueue::from(spread), KvList::default());
+        for count in 1..=single.len() {
+            let is_empty =
+                queue.pop_while(|kv| (taken.len() < count).then(|| taken.push(kv)).is_some());
+            assert_eq!(is_empty, count == single.len());
+            assert_eq!(queue.size_bytes() + taken.size_bytes(), single.size_bytes());
+            assert!(count < 20 || 0 < memory.spare_bytes(), "blocks are given up on the way");
+        }
+        assert!(taken == single);
+    }
 
     #[test]
     fn packed_events_round_trip() {

@@ -1,7 +1,8 @@
 //! Tests the memory budget for responses. A command whose response exceeds the budget gets an error
 //! instead, but writes the same pages and events as with no limit.
 //!
-//! Also tests that a large sorted range read is split into bounded steps.
+//! Also tests that long lists reuse their memory, and that a large sorted range read is split into
+//! bounded steps.
 
 #![allow(clippy::unwrap_used)]
 
@@ -64,6 +65,27 @@ fn pages_and_events_are_the_same_with_any_budget() {
         assert!(pages[0] == pages[1] && pages[0] == pages[2], "slices of {slice_units}");
         assert_eq!((budgets[1].used_bytes(), budgets[2].used_bytes()), (0, 9 << 20));
     }
+}
+
+#[test]
+fn a_long_list_reuses_the_memory_of_the_one_before() {
+    let mut replica = Replica { verifies: false, ..Replica::new(512) };
+    for number in 0..100 {
+        replica.apply(&Command::Put(put(format!("k{number}").as_bytes())));
+    }
+    let expected = replica.engine.range(&all()).unwrap().unwrap();
+    let memory = MemoryBudget::new(64 << 20, 0);
+    replica.engine.limit_responses(memory.clone());
+    for _ in 0..2 {
+        let list = replica.engine.range(&all()).unwrap().unwrap();
+        assert!(list == expected);
+        assert_eq!(memory.spare_bytes(), 0);
+        drop(list);
+        assert!(expected.kvs.size_bytes() / 4 * 3 < memory.spare_bytes());
+        assert_eq!(memory.used_bytes(), 0, "spare blocks keep no response from being served");
+    }
+    (0..20).for_each(|_| memory.free_spare_block());
+    assert_eq!(memory.spare_bytes(), 0);
 }
 
 #[test]

@@ -514,7 +514,7 @@ fn a_response_in_pieces_takes_bounded_memory() {
     let mut server = server();
     let size_bytes = 5_000_001_u32;
     server.feed(&call(1, "/etcdserverpb.KV/Range", &size_bytes.to_be_bytes()));
-    let pending_max = Limits::default().stream_pending_bytes_max + PIECE_BYTES + 5;
+    let pending_max = PIECE_BYTES;
     let mut rounds = 0;
     while server.app.pieces.contains_key(&StreamId(1)) {
         assert!(server.connection.transmit().pending_bytes_total() <= pending_max);
@@ -535,6 +535,36 @@ fn a_response_in_pieces_takes_bounded_memory() {
     server.feed(&frame(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes()));
     assert!(server.app.pieces.is_empty() && server.app.gone == 1);
     assert_eq!(server.connection.transmit().pending_bytes_total(), 0);
+}
+
+/// With open windows, each output buffer holds a bounded run of whole pieces, only one piece per
+/// stream is queued, and two responses alternate.
+#[test]
+fn pieces_are_framed_directly_and_streams_take_turns() {
+    let mut server = Server::new();
+    let window_bytes = 1_u32 << 30;
+    let settings =
+        [(setting::INITIAL_WINDOW_SIZE, window_bytes), (setting::MAX_FRAME_SIZE, 1 << 20)];
+    server.feed(&hello(&settings));
+    server.feed(&frame(kind::WINDOW_UPDATE, 0, 0, &window_bytes.to_be_bytes()));
+    let size_bytes = 2_000_001_u32;
+    for stream in [1, 3] {
+        server.feed_only(&call(stream, RANGE_PATH, &size_bytes.to_be_bytes()));
+    }
+    let run_bytes = net::http2::limits::PIECES_OUTPUT_BYTES_MAX + 2 * PIECE_BYTES;
+    while server.app.pieces.len() == 2 {
+        assert!(server.connection.transmit().pending_bytes_total() <= 2 * PIECE_BYTES);
+        let output = std::mem::take(server.connection.output());
+        assert!(!output.is_empty() && output.len() <= run_bytes);
+        server.sent.extend(parse(&output));
+        assert!(server.data(1).len().abs_diff(server.data(3).len()) <= 2 * run_bytes);
+        server.connection.flushed(&mut server.app);
+    }
+    server.take();
+    for stream in [1, 3] {
+        assert!(server.data(stream) == message(&blob(size_bytes as usize)));
+        assert_eq!(server.status(stream).1, "0");
+    }
 }
 
 #[test]

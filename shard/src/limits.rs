@@ -10,6 +10,9 @@ pub const UNSENT_BYTES_MAX: usize = 1 << 20;
 /// Replaces `UNSENT_BYTES_MAX` while response memory is low. It must exceed the amount that the
 /// driver may send without reporting it in a step.
 pub const UNSENT_BYTES_MAX_LOW_MEMORY: usize = 64 << 10;
+/// A connection that has been given this many bytes in a step gets no more until the next, so that
+/// large responses keep steps short. The driver reports a send of this size without waiting.
+pub const STEP_OUTPUT_BYTES_MAX: usize = 256 << 10;
 /// The driver completes every dial within this time.
 pub const DIAL_TIMEOUT_US: u64 = 1_000_000;
 /// The default number of applied entries kept in memory (`--snapshot-catchup-entries`).

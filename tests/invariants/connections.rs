@@ -200,6 +200,22 @@ fn frames(mut bytes: &[u8]) -> impl Iterator<Item = (u8, usize)> {
 }
 
 #[test]
+fn a_large_response_is_sent_over_several_steps() {
+    let mut fixture = fixture(10);
+    let stream = fixture.open(Method::Range);
+    fixture.send(stream, &everything(), true);
+    fixture.member.receive(fixture.connection, fixture.http2.take_output());
+    for _ in 0..20 {
+        fixture.member.step();
+        let sent = fixture.member.take_sent(fixture.connection);
+        assert!(sent.len() < 2 * shard::limits::STEP_OUTPUT_BYTES_MAX, "{} bytes", sent.len());
+        fixture.http2.feed(&sent, &mut |event| fixture.events.push(event));
+    }
+    assert_eq!(fixture.status(stream), Some("0"));
+    assert_eq!(fixture.messages::<pb::RangeResponse>(stream)[0].kvs.len(), 10);
+}
+
+#[test]
 fn an_unread_range_stream_blocks_no_other_call() {
     let mut fixture = fixture(120);
     let list = fixture.open(Method::RangeStream);

@@ -310,7 +310,7 @@ pub(super) fn encode_range(range: &RangeResponse, output: &mut Vec<u8>) {
         reserved: [0; 7],
     };
     output.extend_from_slice(fields.as_bytes());
-    output.extend_from_slice(range.kvs.packed());
+    range.kvs.append_packed(output);
 }
 
 pub(super) fn decode_range(

@@ -87,6 +87,9 @@ pub const DEFAULT_WINDOW_BYTES: i64 = 65_535;
 pub const FRAME_SIZE_BYTES_MAX: usize = 16_384;
 /// Largest DATA payload written, whatever the peer allows.
 pub const DATA_SIZE_BYTES_MAX: usize = 32 << 10;
+/// Size of the output buffer at which a message that is sent in pieces pauses. A buffer of this size
+/// is still in the CPU's cache when it is encrypted or sent.
+pub const PIECES_OUTPUT_BYTES_MAX: usize = 256 << 10;
 /// Limit on the HEADERS and CONTINUATION frames of one block together. Exceeding it gets
 /// ENHANCE_YOUR_CALM.
 pub const HEADER_BLOCK_SIZE_BYTES_MAX: usize = 64 << 10;

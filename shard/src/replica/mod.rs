@@ -291,7 +291,7 @@ impl<M: PageMap> Replica<M> {
             Stage::Starting | Stage::Serving => {}
         }
         self.membership.moves.retry(cx);
-        self.reads.fail_overdue(cx);
+        self.reads.on_tick(cx);
     }
 
     /// The work that no client requested: bootstrap, alarms, compaction, checkpoints and the scrub.

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - Output is held back while the connection's unsent bytes in the I/O layer are at or above a
-//!   limit.
+//!   limit. It is also limited per step.
 //! - A closing connection stays open until its output is sent or its client stops reading.
 
 use super::Context;
@@ -15,7 +15,7 @@ use super::protocol::{self, Protocol};
 use crate::call::Claim;
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, ListenerKind};
-use crate::limits::{UNSENT_BYTES_MAX, UNSENT_BYTES_MAX_LOW_MEMORY};
+use crate::limits::{STEP_OUTPUT_BYTES_MAX, UNSENT_BYTES_MAX, UNSENT_BYTES_MAX_LOW_MEMORY};
 use crate::metrics::Scalar;
 
 /// A closing connection is dropped if its client reads nothing for this long.
@@ -125,6 +125,7 @@ impl Session {
     pub fn flush(&mut self, connection: ConnectionId, context: &mut Context, fx: &mut Effects) {
         let unsent_bytes_max =
             if context.memory.is_low() { UNSENT_BYTES_MAX_LOW_MEMORY } else { UNSENT_BYTES_MAX };
+        let unsent_bytes_max = unsent_bytes_max.min(self.unsent_bytes + STEP_OUTPUT_BYTES_MAX);
         while !self.is_close_sent && self.unsent_bytes < unsent_bytes_max {
             let bytes = self.codec.take_output(connection, context);
             if bytes.is_empty() {

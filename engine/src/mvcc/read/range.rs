@@ -384,7 +384,7 @@ impl RangeRead {
         };
         match &mut self.sorter {
             Some(sorter) => sorter.push(kv, budget),
-            None => self.kvs.push(kv),
+            None => self.kvs.push_in(kv, &trees.memory),
         }
         Ok(true)
     }

@@ -10,17 +10,20 @@ use super::{Header, Responder};
 use crate::etcd::protobuf::writer;
 
 /// Size of what [`key_value`] writes.
+#[inline]
 pub(super) fn key_value_field_size_bytes(field: u32, kv: &KeyValue<'_>) -> usize {
     writer::length_delimited_size_bytes(field, kv.message_size_bytes())
 }
 
 /// Writes a `mvccpb.KeyValue` as a field.
+#[inline]
 pub(super) fn key_value(out: &mut Vec<u8>, field: u32, kv: &KeyValue<'_>) {
     writer::message_head(out, field, kv.message_size_bytes());
     encode_key_value(out, kv);
 }
 
 /// Writes a `mvccpb.KeyValue`.
+#[inline]
 pub fn encode_key_value(out: &mut Vec<u8>, kv: &KeyValue<'_>) {
     writer::bytes(out, 1, kv.key);
     writer::int64(out, 2, kv.create_revision);

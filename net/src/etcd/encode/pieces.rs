@@ -11,9 +11,9 @@
 
 use std::collections::VecDeque;
 
-use api::{DeleteRangeResponse, KvList, RangeResponse, ResponseOp, TxnResponse};
+use api::{DeleteRangeResponse, KvList, KvQueue, RangeResponse, ResponseOp, TxnResponse};
 
-use super::kv::{delete_range_body, key_value, put_body};
+use super::kv::{delete_range_body, key_value, key_value_field_size_bytes, put_body};
 use super::{Header, Responder};
 use crate::etcd::protobuf::writer;
 
@@ -27,11 +27,10 @@ pub struct ResponsePieces {
 #[derive(Debug)]
 enum Part {
     Bytes(Vec<u8>),
-    /// The key-values from `offset` on, each to be written as field number `field`.
+    /// Key-values, each to be written as field number `field`.
     KeyValues {
         field: u32,
-        list: KvList,
-        offset: usize,
+        queue: KvQueue,
     },
 }
 
@@ -56,26 +55,30 @@ impl ResponsePieces {
         self.size_bytes
     }
 
-    /// Appends the next `size_bytes_max` bytes or so. Always makes progress unless the message is
-    /// complete.
+    /// Appends the fields that fit in `size_bytes_max`, or else one field. Always makes progress
+    /// unless the message is complete.
     pub fn encode_some(&mut self, out: &mut Vec<u8>, size_bytes_max: usize) {
         let begin = out.len();
-        while out.len() - begin < size_bytes_max {
-            match self.parts.front_mut() {
-                None => break,
-                Some(Part::Bytes(bytes)) => out.extend_from_slice(bytes),
-                Some(Part::KeyValues { field, list, offset }) => {
-                    while let Some((kv, next)) = list.at(*offset) {
-                        if size_bytes_max <= out.len() - begin {
-                            break;
-                        }
-                        key_value(out, *field, &kv);
-                        *offset = next;
-                    }
-                    if list.at(*offset).is_some() {
-                        break;
-                    }
+        let fits = |out: &[u8], size_bytes: usize| {
+            out.len() == begin || out.len() - begin + size_bytes <= size_bytes_max
+        };
+        while let Some(part) = self.parts.front_mut() {
+            let is_complete = match part {
+                Part::Bytes(bytes) if fits(out, bytes.len()) => {
+                    out.extend_from_slice(bytes);
+                    true
                 }
+                Part::Bytes(_) => false,
+                Part::KeyValues { field, queue } => queue.pop_while(|kv| {
+                    let is_taken = fits(out, key_value_field_size_bytes(*field, &kv));
+                    if is_taken {
+                        key_value(out, *field, &kv);
+                    }
+                    is_taken
+                }),
+            };
+            if !is_complete {
+                break;
             }
             self.parts.pop_front();
         }
@@ -98,7 +101,7 @@ impl ResponsePieces {
         if !list.is_empty() {
             self.size_bytes +=
                 list.len() * writer::key_size_bytes(field) + list.messages_size_bytes();
-            self.parts.push_back(Part::KeyValues { field, list, offset: 0 });
+            self.parts.push_back(Part::KeyValues { field, queue: list.into() });
         }
     }
 

@@ -205,15 +205,19 @@ impl Connection {
             }
             let Some(id) = self.transmit.blocked.pop_front() else { return };
             let slot = self.transmit.streams.find(id).expect("a removed stream is in no queue");
-            let stream = &mut self.transmit.streams[slot];
-            if self.transmit.limits.stream_pending_bytes_max / 2 <= stream.pending.size_bytes() {
+            if self.transmit.has_backlog(slot, self.transmit.limits.stream_pending_bytes_max / 2) {
                 self.transmit.blocked.push_back(id);
                 continue;
             }
+            let stream = &mut self.transmit.streams[slot];
             stream.blocked = false;
-            let method = stream.method;
+            let (method, sends_pieces) = (stream.method, 0 < stream.message_left_bytes);
             if stream.app_state == AppState::Open {
                 app.writable(&mut self.transmit, id, method);
+            }
+            if sends_pieces && !self.transmit.accepts_pieces() {
+                // The other streams stay first in line, so large messages take turns.
+                return;
             }
         }
     }

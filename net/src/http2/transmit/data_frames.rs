@@ -136,9 +136,13 @@ impl Transmit {
         }
     }
 
+    /// The size of the output at which no more pending bytes are framed.
+    pub(super) fn framed_bytes_max(&self) -> usize {
+        if self.is_memory_low { FRAME_SIZE_BYTES_MAX } else { self.limits.output_bytes_max }
+    }
+
     fn frame_pending(&mut self) {
-        let output_bytes_max =
-            if self.is_memory_low { FRAME_SIZE_BYTES_MAX } else { self.limits.output_bytes_max };
+        let output_bytes_max = self.framed_bytes_max();
         while 0 < self.window && self.output.len() < output_bytes_max {
             let Some(id) = self.ready.pop_front() else { return };
             // The queue may hold stale entries for streams that were reset or dropped their pending

@@ -12,6 +12,7 @@
 
 mod close;
 mod data_frames;
+mod pieces;
 mod unary;
 
 use std::collections::VecDeque;
@@ -148,56 +149,6 @@ impl Transmit {
         self.pump();
     }
 
-    /// Starts a gRPC message of `size_bytes`, to be sent in pieces with
-    /// [`Transmit::continue_message`]. Returns false if no pieces may follow, because the stream is
-    /// closed or finished or the message is too large.
-    pub fn begin_message(&mut self, stream: StreamId, size_bytes: usize) -> bool {
-        let Some(slot) = self.open_slot(stream) else { return false };
-        assert!(self.streams[slot].message_left_bytes == 0, "the previous message is complete");
-        if !self.streams[slot].headers_sent {
-            self.streams[slot].headers_sent = true;
-            self.headers.write_headers(stream, &mut self.output);
-        }
-        self.budget.refill_for_sent(1);
-        self.sent_since_ping = true;
-        if self.limits.response_size_bytes_max < size_bytes {
-            self.refuse_response(slot, PREFIX_SIZE_BYTES + size_bytes);
-            return false;
-        }
-        self.streams[slot].message_left_bytes = size_bytes;
-        let pending = self.streams[slot].pending.appendable();
-        pending.extend_from_slice(&message_prefix(size_bytes));
-        self.pending_total += PREFIX_SIZE_BYTES;
-        self.enqueue(slot);
-        self.pump();
-        true
-    }
-
-    /// Sends the next piece of the current message, which `encode` appends. Check
-    /// [`Transmit::congested`] first. Returns false if the stream is closed.
-    pub fn continue_message(
-        &mut self,
-        stream: StreamId,
-        encode: impl FnOnce(&mut Vec<u8>),
-    ) -> bool {
-        let Some(slot) = self.open_slot(stream) else { return false };
-        let pending = self.streams[slot].pending.appendable();
-        let begin = pending.len();
-        encode(pending);
-        assert!(begin <= pending.len(), "encode only appends");
-        let size_bytes = pending.len() - begin;
-        assert!(
-            size_bytes <= self.streams[slot].message_left_bytes,
-            "the pieces fit the declared size"
-        );
-        self.streams[slot].message_left_bytes -= size_bytes;
-        self.pending_total += size_bytes;
-        self.sent_since_ping = true;
-        self.enqueue(slot);
-        self.pump();
-        true
-    }
-
     /// Ends a call with a gRPC status, which follows all messages sent before. Without any message,
     /// the response is trailers-only. Does nothing if the stream is already finished. For an
     /// aborted stream, this reports that its lingering work is done.
@@ -274,8 +225,7 @@ impl Transmit {
     /// Whether to stop producing for this stream until `Application::writable`.
     pub fn congested(&mut self, stream: StreamId) -> bool {
         let Some(slot) = self.open_slot(stream) else { return false };
-        let pending_bytes = self.streams[slot].pending.size_bytes();
-        if pending_bytes < self.limits.stream_pending_bytes_max && !self.is_full() {
+        if !self.has_backlog(slot, self.limits.stream_pending_bytes_max) && !self.is_full() {
             return false;
         }
         if !self.streams[slot].blocked {
@@ -283,6 +233,15 @@ impl Transmit {
             self.blocked.push_back(stream);
         }
         true
+    }
+
+    /// Whether the stream has `size_bytes` pending, or any in the middle of a message that is sent
+    /// in pieces.
+    #[inline]
+    pub(super) fn has_backlog(&self, slot: usize, size_bytes: usize) -> bool {
+        let stream = &self.streams[slot];
+        let size_bytes = if 0 < stream.message_left_bytes { 1 } else { size_bytes };
+        size_bytes <= stream.pending.size_bytes()
     }
 
     /// Bytes of this stream that wait for flow-control window or for space in the output buffer.

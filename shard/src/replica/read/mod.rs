@@ -157,8 +157,14 @@ impl ReadQueue {
         }
     }
 
+    /// Runs on every Raft tick.
+    pub fn on_tick<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        self.memory.free_spare_block();
+        self.fail_overdue(cx);
+    }
+
     /// Times out the reads that have waited too long for a leader, a round or an entry.
-    pub fn fail_overdue<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    fn fail_overdue<M: PageMap>(&mut self, cx: &mut Context<M>) {
         if self.count == self.running.len() + self.waiting.len() {
             return;
         }

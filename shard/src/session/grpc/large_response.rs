@@ -6,7 +6,7 @@
 //! - A response that has been started is sent to its end, even if its deadline passes or the leader
 //!   is lost.
 
-use api::{Charge, KvList, RangeResponse, Response};
+use api::{Charge, KvList, KvQueue, RangeResponse, Response};
 use net::etcd::encode::{Header, ResponsePieces, encode_range_stream};
 use net::etcd::method::Method;
 use net::http2::{StreamId, Transmit};
@@ -18,8 +18,6 @@ use crate::session::errors::OK;
 
 /// A response with at least this many bytes of key-values is sent in pieces.
 pub(crate) const LARGE_RESPONSE_BYTES_MIN: usize = 256 << 10;
-/// The size of one piece.
-const PIECE_BYTES: usize = 64 << 10;
 /// The approximate size of the key-values in one `RangeStream` message.
 const MESSAGE_BYTES: usize = 512 << 10;
 
@@ -51,9 +49,10 @@ impl LargeResponse {
         let outcome =
             std::mem::replace(&mut response.outcome, Outcome::Failed(Unavailable::Stopped));
         let body = match outcome {
-            Outcome::Range(Ok(range)) if method == Method::RangeStream => {
+            Outcome::Range(Ok(mut range)) if method == Method::RangeStream => {
                 let header = responder.at(range.revision);
-                Body::Messages(RangeMessages { header, range, offset: 0 })
+                let kvs = std::mem::take(&mut range.kvs).into();
+                Body::Messages(RangeMessages { header, range, kvs })
             }
             Outcome::Range(Ok(range)) => Body::Message(ResponsePieces::of_range(&responder, range)),
             Outcome::Applied(Response::DeleteRange(delete)) => {
@@ -126,7 +125,8 @@ impl LargeResponse {
     fn send_next(&mut self, transmit: &mut Transmit, id: StreamId) -> bool {
         match &mut self.body {
             Body::Message(pieces) => {
-                transmit.continue_message(id, |out| pieces.encode_some(out, PIECE_BYTES))
+                let size_bytes = transmit.piece_size_bytes();
+                transmit.continue_message(id, |out| pieces.encode_some(out, size_bytes))
             }
             Body::Messages(messages) => {
                 let (header, message) = messages.take_message();
@@ -140,25 +140,27 @@ impl LargeResponse {
 /// The messages that a `RangeStream` has yet to send.
 struct RangeMessages {
     header: Header,
+    /// The response without its key-values.
     range: RangeResponse,
-    /// The offset of the first unsent key-value.
-    offset: usize,
+    /// The unsent key-values.
+    kvs: KvQueue,
 }
 
 impl RangeMessages {
     fn size_bytes(&self) -> usize {
-        self.range.kvs.size_bytes() - self.offset
+        self.kvs.size_bytes()
     }
 
     /// Takes the next message. Only the last one carries the header, `count` and `more`.
     fn take_message(&mut self) -> (Option<Header>, RangeResponse) {
         let mut kvs = KvList::default();
-        while kvs.size_bytes() < MESSAGE_BYTES
-            && let Some((kv, next)) = self.range.kvs.at(self.offset)
-        {
-            kvs.push(kv);
-            self.offset = next;
-        }
+        self.kvs.pop_while(|kv| {
+            let is_taken = kvs.size_bytes() < MESSAGE_BYTES;
+            if is_taken {
+                kvs.push(kv);
+            }
+            is_taken
+        });
         let RangeResponse { revision, more, count, .. } = self.range;
         let header = (self.size_bytes() == 0).then_some(self.header);
         (header, RangeResponse { revision, more, count, kvs })
