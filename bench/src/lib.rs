@@ -1,14 +1,12 @@
-//! Shared code of the benchmark programs: starting cluster members pinned to CPUs, generating load
-//! over gRPC or corestone's own binary protocol, and measuring latency, CPU time and memory.
+//! The library behind `corestone-bench`. It starts corestone and etcd or connects to running clusters,
+//! generates load over gRPC or corestone's binary protocol, and reports latency, CPU time and memory.
 //!
 //! Invariants:
-//! - The member under test and the load generator run on different CPUs, unless the member was
+//! - The members under test and the load generator run on different CPUs, unless the members were
 //!   given all of them.
-//! - A request is counted only if its response arrives within the measured window.
-//! - Latency is measured from the time a request was scheduled, not from the time it was sent,
+//! - At a fixed rate, latency counts from the time a call was due, not from the time it was sent,
 //!   which avoids coordinated omission.
 
-pub use cluster::{member, metrics};
 pub mod affinity;
 pub mod client;
 pub mod cluster;
@@ -21,17 +19,3 @@ pub mod load;
 pub mod programs;
 pub mod report;
 pub mod results;
-
-/// The tonic client types that `build.rs` generates from `net/proto`.
-#[allow(missing_docs, clippy::all, rust_2018_idioms)]
-pub mod proto {
-    pub mod authpb {
-        tonic::include_proto!("authpb");
-    }
-    pub mod mvccpb {
-        tonic::include_proto!("mvccpb");
-    }
-    pub mod etcdserverpb {
-        tonic::include_proto!("etcdserverpb");
-    }
-}

@@ -14,9 +14,9 @@ use super::generator;
 use super::plan::Plan;
 use super::tally::Tally;
 use super::thread_time::ThreadTime;
+use crate::cluster::member::cpu_time_of;
 use crate::error::{BenchError, io_error};
 use crate::interrupt;
-use crate::member::cpu_time_of;
 
 /// The results of one measured window.
 #[derive(Clone, Debug)]

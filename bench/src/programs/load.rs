@@ -15,6 +15,7 @@ use clap::ValueEnum;
 
 use crate::affinity::{Cores, pin_to};
 use crate::client::{Endpoint, SecurityFlags};
+use crate::cluster::member::{Member, MemberOptions, Program};
 use crate::cluster::raise_file_limit;
 use crate::error::BenchError;
 use crate::floor::{Floor, FloorProbe};
@@ -23,7 +24,6 @@ use crate::load::{
     DataSet, Distribution, KUBERNETES_OBJECT_SIZES_BYTES, Operation, Outcome, Pacing, Plan,
     Protocol, Running,
 };
-use crate::member::{Member, MemberOptions, Program};
 use crate::report::{self, median};
 
 /// The command line.

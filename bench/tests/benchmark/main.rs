@@ -1,5 +1,7 @@
 //! End-to-end tests of `corestone-bench`, against real members of both servers.
 
+#![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
+
 mod bad_input;
 mod browser;
 mod client;

@@ -5,11 +5,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use bench::client::{BlockingClient, Endpoint, List, Security};
+use bench::cluster::member::{Member, MemberOptions, Program, leader_of};
 use bench::load::{
     DataSet, Distribution, KUBERNETES_OBJECT_SIZES_BYTES, Operation, Pacing, Plan, Protocol,
     Running, Tally,
 };
-use bench::member::{Member, MemberOptions, Program, leader_of};
 use net::etcd::proto::etcdserverpb::{LeaseLeasesRequest, LeaseLeasesResponse};
 use rustix::process::{Pid, Signal, kill_process};
 use tests::process::{corestone_binary, etcd_binary};
