@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Builds a release for this machine's architecture: a tarball and a Debian package, each with a
-# statically linked binary, the systemd unit, man pages, shell completions and the manual.
+# Builds a release for this machine's architecture: a tarball and a Debian package, each with the
+# statically linked programs, the systemd unit, man pages, shell completions and the manual.
 #
 #   tuning/release.sh [--profile NAME] [--binary-only] [DIRECTORY]
 #
 # The files go to DIRECTORY, by default target/dist. --profile selects a cargo profile other than
-# release. --binary-only writes just the binary. Needs Rust, a C compiler and a static glibc 2.34 or
+# release. --binary-only writes just the server. Needs Rust, a C compiler and a static glibc 2.34 or
 # later. Without dpkg-deb, the Debian package is left out.
 set -euo pipefail
 umask 022
@@ -34,25 +34,31 @@ if ! printf '2.34\n%s\n' "$glibc" | sort -VC; then
     exit 1
 fi
 
-build_binary() {
-    cargo rustc --locked --profile "$profile" --package corestone --bin corestone -- \
+build_program() {
+    cargo rustc --locked --profile "$profile" --package "$1" --bin "$1" -- \
         -C target-feature=+crt-static -C strip=debuginfo
-    install -m 755 "$target/${profile/#dev/debug}/corestone" "$work/corestone"
+    install -m 755 "$target/${profile/#dev/debug}/$1" "$work/$1"
+}
+
+# Installs the program $2, its man pages and its completions under the prefix $1.
+install_program() {
+    local prefix=$1 name=$2 shell_and_path
+    install -D "$work/$name" "$prefix/bin/$name"
+    "$work/$name" generate man "$prefix/share/man/man1"
+    for shell_and_path in "bash:bash-completion/completions/$name" \
+        "zsh:zsh/vendor-completions/_$name" "fish:fish/vendor_completions.d/$name.fish"; do
+        "$work/$name" generate completion "${shell_and_path%%:*}" >"$work/completion"
+        install -D -m 644 "$work/completion" "$prefix/share/${shell_and_path#*:}"
+    done
 }
 
 # Installs the files that both formats share under the prefix $1.
 install_files() {
     local prefix=$1 doc=$1/share/doc/corestone
-    install -D "$work/corestone" "$prefix/bin/corestone"
-    install -D -m 644 tuning/systemd/corestone.service "$prefix/lib/systemd/system/corestone.service"
-    "$work/corestone" generate man "$prefix/share/man/man1"
+    install_program "$prefix" corestone
+    install_program "$prefix" corestone-bench
     gzip -9n "$prefix"/share/man/man1/*.1
-    local shell_and_path
-    for shell_and_path in bash:bash-completion/completions/corestone \
-        zsh:zsh/vendor-completions/_corestone fish:fish/vendor_completions.d/corestone.fish; do
-        "$work/corestone" generate completion "${shell_and_path%%:*}" >"$work/completion"
-        install -D -m 644 "$work/completion" "$prefix/share/${shell_and_path#*:}"
-    done
+    install -D -m 644 tuning/systemd/corestone.service "$prefix/lib/systemd/system/corestone.service"
     mkdir -p "$doc"
     # The manual links to the pages for contributors.
     cp -r --parents ./*.md LICENSE docs tuning {bench,raft}/README.md tests/*.md tests/*/README.md "$doc"
@@ -85,12 +91,13 @@ build_deb() {
     files+=("$name")
 }
 
-build_binary
+build_program corestone
 mkdir -p "$out"
 if $binary_only; then
     cp "$work/corestone" "$out/corestone"
     exit
 fi
+build_program corestone-bench
 version=$("$work/corestone" --version | sed -n 's/^corestone Version: //p')
 # File times are the commit's, so that one commit always gives the same archives.
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}

@@ -35,6 +35,7 @@ PATH=/usr/sbin:/usr/bin:/sbin:/bin
 install_package "$1"
 expect "700 corestone" stat -c '%a %U' /var/lib/corestone
 expect 'data\-dir' zcat /usr/share/man/man1/corestone.1.gz
+expect etcd zcat /usr/share/man/man1/corestone-bench-compare.1.gz
 [ -s /usr/share/bash-completion/completions/corestone ] || fail "no bash completion"
 ! command -v systemd-analyze >/dev/null || systemd-analyze verify --man=no corestone.service
 
@@ -42,6 +43,7 @@ printf '%s\n' ETCD_NAME=packaged ETCD_SPACE_RESERVE_BYTES=0 >>/etc/default/cores
 start_service
 expect OK corestone ctl put greeting hello
 expect hello corestone ctl get greeting
+expect ops/s corestone-bench load --address 127.0.0.1:2379 --keys 10 --clients 2 --seconds 1
 stop_all
 
 install_package "$1"
