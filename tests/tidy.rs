@@ -241,7 +241,8 @@ fn cited_files_exist() {
             _ => line.split_once("# ").map_or("", |(_, comment)| comment),
         };
         let cited = citation.find_iter(prose).map(|found| found.as_str().trim_matches('`'));
-        let missing = cited.filter(|path| !exists(path));
+        // The benchmark writes its summary to a file of this name.
+        let missing = cited.filter(|path| *path != "summary.md" && !exists(path));
         missing.map(|path| format!("{path} is not in the repository")).collect()
     });
 }
@@ -270,9 +271,10 @@ fn only_the_listed_files_use_unsafe() {
 
 #[test]
 fn ci_runs_every_long_suite() {
-    let manifest = text_of("tests/Cargo.toml").expect("the manifest exists");
+    let manifests = ["tests/Cargo.toml", "bench/Cargo.toml"];
+    let manifests = manifests.map(|path| text_of(path).expect("the manifest exists")).concat();
     let long_suite = regex(r#"\[\[test\]\]\nname = "(\w+)"\npath = .*\ntest = false"#);
-    let long: Vec<_> = long_suite.captures_iter(manifest).map(|it| it[1].to_owned()).collect();
+    let long: Vec<_> = long_suite.captures_iter(&manifests).map(|it| it[1].to_owned()).collect();
     let line = format!("long_suites=({})", long.join(" "));
     assert!(text_of(".ci/run").expect("the script exists").contains(&line), "expected {line}");
 }
