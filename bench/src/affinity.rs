@@ -2,6 +2,9 @@
 //!
 //! A child process inherits the affinity mask of the thread that spawns it, so a member is pinned
 //! before it creates any thread.
+//!
+//! Invariant: the load gets a member's CPU, or a sibling hyperthread of one, only if there is no
+//! other CPU. A busy sibling slows a member down and inflates its CPU time.
 
 use std::sync::OnceLock;
 
@@ -13,6 +16,8 @@ use crate::error::{BenchError, io_error};
 #[derive(Clone, Debug)]
 pub struct Cores {
     allowed: Vec<usize>,
+    /// The load's CPUs beside a member with 1, 2, ... CPUs, and whether they are their siblings.
+    loads: Vec<(Vec<usize>, bool)>,
 }
 
 impl Cores {
@@ -22,14 +27,34 @@ impl Cores {
     /// # Errors
     /// If the mask cannot be read.
     pub fn allowed() -> Result<Cores, BenchError> {
-        static ALLOWED: OnceLock<Vec<usize>> = OnceLock::new();
-        if let Some(allowed) = ALLOWED.get() {
-            return Ok(Cores { allowed: allowed.clone() });
+        static ALLOWED: OnceLock<Cores> = OnceLock::new();
+        if let Some(cores) = ALLOWED.get() {
+            return Ok(cores.clone());
         }
         let set = sched_getaffinity(None).map_err(io_error("reading the affinity mask"))?;
         let allowed: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|core| set.is_set(*core)).collect();
         assert!(!allowed.is_empty(), "a running thread has a core");
-        Ok(Cores { allowed: ALLOWED.get_or_init(|| allowed).clone() })
+        let siblings = |cpu: &usize| {
+            let path = format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list");
+            crate::host::read(path).unwrap_or_else(|| cpu.to_string())
+        };
+        let siblings: Vec<String> = allowed.iter().map(siblings).collect();
+        Ok(ALLOWED.get_or_init(|| Cores::new(allowed, &siblings)).clone())
+    }
+
+    /// `physical` has a value for each allowed CPU, which is equal for hyperthreads of one core.
+    fn new(allowed: Vec<usize>, physical: &[impl PartialEq]) -> Cores {
+        let beside = |count: usize| {
+            let is_apart = |index: &usize| !physical[..count].contains(&physical[*index]);
+            let apart = (count..allowed.len()).filter(is_apart).map(|index| allowed[index]);
+            let apart: Vec<usize> = apart.collect();
+            match apart.is_empty() {
+                true => (allowed[count.min(allowed.len() - 1)..].to_vec(), count < allowed.len()),
+                false => (apart, false),
+            }
+        };
+        let loads = (1..=allowed.len()).map(beside).collect();
+        Cores { allowed, loads }
     }
 
     /// The member's cores: the first `count`, or all if `count` is 0.
@@ -38,11 +63,15 @@ impl Cores {
         &self.allowed[..count]
     }
 
-    /// The load's cores: those that the member does not use, or the last core if it uses all.
+    /// The load's cores: those on physical cores that the member does not use, or else the member's
+    /// sibling hyperthreads, or else the last core.
     pub fn of_load(&self, member_count: usize) -> &[usize] {
-        let member_count = self.of_member(member_count).len();
-        let begin = member_count.min(self.allowed.len() - 1);
-        &self.allowed[begin..]
+        &self.loads[self.of_member(member_count).len() - 1].0
+    }
+
+    /// Whether only the member's sibling hyperthreads were left for the load.
+    pub fn load_has_sibling_of_member(&self, member_count: usize) -> bool {
+        self.loads[self.of_member(member_count).len() - 1].1
     }
 
     /// The number of cores.
@@ -81,10 +110,20 @@ mod tests {
 
     #[test]
     fn member_and_load_share_a_core_only_if_there_is_no_other() {
-        let cores = Cores { allowed: vec![2, 5, 7] };
+        let cores = Cores::new(vec![2, 5, 7], &[0, 1, 2]);
         assert_eq!((cores.of_member(1), cores.of_load(1)), (&[2][..], &[5, 7][..]));
         assert_eq!((cores.of_member(0), cores.of_load(0)), (&[2, 5, 7][..], &[7][..]));
-        let one = Cores { allowed: vec![3] };
+        let one = Cores::new(vec![3], &[0]);
         assert_eq!((one.of_member(1), one.of_load(1)), (&[3][..], &[3][..]));
+    }
+
+    #[test]
+    fn the_load_avoids_the_siblings_of_the_member() {
+        let cores = Cores::new(vec![0, 1, 2, 3], &['a', 'b', 'a', 'b']);
+        let load = |count| (cores.of_load(count).to_vec(), cores.load_has_sibling_of_member(count));
+        assert_eq!(
+            [1, 2, 4].map(load),
+            [(vec![1, 3], false), (vec![2, 3], true), (vec![3], false)]
+        );
     }
 }

@@ -27,6 +27,8 @@ pub(super) struct Access {
     /// Where each serves its metrics. It is empty unless all of them do.
     pub(super) metrics: Vec<Endpoint>,
     pub(super) security: Security,
+    /// The quota of a member that states none.
+    pub(super) quota_bytes: Option<u64>,
 }
 
 /// What a member says about itself.
@@ -66,7 +68,25 @@ impl Access {
         self.metrics.get(member).map(scrape).unwrap_or_default()
     }
 
+    /// Fails if the member's quota is unknown, because a guess could make it raise NOSPACE.
     pub(super) fn status(&self, member: usize) -> Result<MemberStatus, BenchError> {
+        let status = self.stated_status(member)?;
+        let quota_bytes = match (status.quota_bytes, self.quota_bytes) {
+            (stated @ 1.., _) => stated,
+            (_, Some(given)) => i64::try_from(given).unwrap_or(i64::MAX),
+            (..0, None) => WITHOUT_QUOTA_BYTES,
+            (0, None) => {
+                return Err(BenchError::Usage(format!(
+                    "{} states its quota neither in its status nor in /metrics, so the benchmark \
+                     could fill it; give --metrics-target, or the quota with --quota-bytes",
+                    self.endpoints[member]
+                )));
+            }
+        };
+        Ok(MemberStatus { quota_bytes, ..status })
+    }
+
+    fn stated_status(&self, member: usize) -> Result<MemberStatus, BenchError> {
         let path = "/etcdserverpb.Maintenance/Status";
         match self.open(member)?.call::<_, StatusResponse>(path, &StatusRequest::default()) {
             Ok(status) => Ok(MemberStatus {
@@ -86,7 +106,7 @@ impl Access {
                 MemberStatus::of_metrics(&self.scrape(member)).ok_or_else(|| {
                     BenchError::Other(format!(
                         "{} gives this user neither its status nor /metrics, so the benchmark \
-                         cannot keep within its quota; use a user with the root role",
+                         cannot keep within its quota; give --metrics-target, or a user with the root role",
                         self.endpoints[member]
                     ))
                 })
@@ -142,15 +162,9 @@ impl MemberStatus {
         })
     }
 
-    /// The bytes by which the store can grow before it reaches its quota. A store without a quota
-    /// is given a generous one, because the size of its disk is unknown.
+    /// The bytes by which the store can grow before it reaches its quota.
     pub(super) fn free_bytes(&self, kind: Kind) -> u64 {
-        let quota_bytes = match self.quota_bytes {
-            ..0 => 8 << 30,
-            0 => 2 << 30,
-            quota_bytes => quota_bytes as u64,
-        };
-        quota_bytes.saturating_sub(match kind {
+        (self.quota_bytes.max(0) as u64).saturating_sub(match kind {
             Kind::Corestone => self.in_use_bytes,
             Kind::Etcd => self.file_bytes,
         })
@@ -158,5 +172,7 @@ impl MemberStatus {
 }
 
 const QUOTA: &str = "etcd_server_quota_backend_bytes";
+/// Stands in for a quota that is turned off, because the size of the disk is unknown.
+const WITHOUT_QUOTA_BYTES: i64 = 8 << 30;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const ROUND_TRIPS_DURATION: Duration = Duration::from_millis(250);

@@ -117,7 +117,9 @@ impl Observation {
                 return (Verdict::Contradicted, text);
             }
             Some(count) => format!("{counted}, and the disk completed {count} {what}."),
-            None => format!("{counted}. That is their own count; the disk could not be observed."),
+            None => format!(
+                "{counted}. That is their own count, for all clients; the disk could not be observed."
+            ),
         };
         if let Some(floor_us) = self.fastest_durable_write_us {
             let put_us = quantile_us(&self.puts, 0.0);

@@ -14,7 +14,7 @@ use net::etcd::proto::etcdserverpb::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::member::{Member, MemberOptions, Transport, wait_for_cluster};
+use super::member::{Member, MemberOptions, QUOTA_BYTES, Transport, wait_for_cluster};
 use super::resources::{check_directory, full_disk, raise_file_limit};
 use super::scratch::Scratch;
 use super::{Access, Certificates, Description, Kind, Program, Reach, Usage, random_hex};
@@ -100,7 +100,12 @@ impl Local {
         let binary_endpoints =
             if program.kind() == Kind::Corestone { port(2)? } else { Vec::new() };
         let metrics = port(if transport.separate_http { 2 } else { 0 })?;
-        let mut access = Access { endpoints: port(0)?, metrics, security: transport.security };
+        let mut access = Access {
+            endpoints: port(0)?,
+            metrics,
+            security: transport.security,
+            quota_bytes: Some(QUOTA_BYTES),
+        };
         let mut security = access.security.clone();
         if *protection == Protection::TlsAndAuth {
             [access.security, security] = enable_auth(&mut access.open(0)?, &security)?;

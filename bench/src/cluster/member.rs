@@ -502,4 +502,4 @@ fn free_ports(count: usize) -> Result<Vec<[u16; 3]>, BenchError> {
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A quota large enough for every benchmark, on both servers.
-const QUOTA_BYTES: u64 = 8 << 30;
+pub(super) const QUOTA_BYTES: u64 = 8 << 30;

@@ -4,6 +4,7 @@
 //! - The URLs of a target belong to different members of one cluster.
 //! - A remote store is never compacted here, so deleted keys keep their space. The benchmark
 //!   therefore gets only half of the space that was free under the quota when it connected.
+//! - A cluster whose quota is unknown is refused.
 //! - Missing metrics make measurements unknown; they never end the run.
 
 use std::str::FromStr;
@@ -24,6 +25,22 @@ pub struct Target {
     pub name: String,
     /// One client URL for each member that is to be used.
     pub endpoints: Vec<Endpoint>,
+    /// Where those members serve `/metrics`. If it is empty, the client URLs are tried.
+    pub metrics_endpoints: Vec<Endpoint>,
+    /// The quota, in case the members state none.
+    pub quota_bytes: Option<u64>,
+}
+
+impl Target {
+    /// A cluster that states its quota, and serves any metrics at its client URLs.
+    pub fn new(name: &str, endpoints: Vec<Endpoint>) -> Target {
+        Target {
+            name: name.to_owned(),
+            endpoints,
+            metrics_endpoints: Vec::new(),
+            quota_bytes: None,
+        }
+    }
 }
 
 impl FromStr for Target {
@@ -41,7 +58,7 @@ impl FromStr for Target {
             )
         })?;
         let endpoints = urls.split(',').map(|url| Endpoint::parse(url.trim()));
-        Ok(Target { name: name.to_owned(), endpoints: endpoints.collect::<Result<_, _>>()? })
+        Ok(Target::new(name, endpoints.collect::<Result<_, _>>()?))
     }
 }
 
@@ -71,12 +88,21 @@ pub(super) struct Remote {
 impl Remote {
     pub(super) fn connect(options: &RemoteOptions) -> Result<(Remote, Reach), BenchError> {
         let RemoteOptions { target, binary_endpoints, security, prefix: parent } = options.clone();
-        let Target { name, endpoints } = target;
-        if endpoints.is_empty() || ![0, endpoints.len()].contains(&binary_endpoints.len()) {
-            let text = "give at least one client URL, and a binary URL for each or for none";
+        let Target { name, endpoints, metrics_endpoints, quota_bytes } = target;
+        let is_complete = |urls: &[Endpoint]| urls.is_empty() || urls.len() == endpoints.len();
+        if endpoints.is_empty()
+            || !is_complete(&binary_endpoints)
+            || !is_complete(&metrics_endpoints)
+        {
+            let text = "give client URLs, and as many binary or metrics URLs if you give any";
             return Err(BenchError::Usage(text.to_owned()));
         }
-        let mut access = Access { metrics: endpoints.clone(), endpoints, security };
+        for endpoint in &metrics_endpoints {
+            http_get(endpoint, &security, "/metrics", HTTP_TIMEOUT)?;
+        }
+        let metrics =
+            if metrics_endpoints.is_empty() { endpoints.clone() } else { metrics_endpoints };
+        let mut access = Access { endpoints, metrics, security, quota_bytes };
         let mut client = access.open(0)?;
         let prefix = prefix::choose(&mut client, &parent.unwrap_or_default())?;
         prefix::check_writable(&mut client, &prefix)?;
@@ -96,8 +122,8 @@ impl Remote {
         if let Some(member) = metrics.iter().position(|it| it.wal_syncs().is_none()) {
             notes.push(format!(
                 "{} does not serve /metrics, so the CPU time, memory and WAL syncs of {name} are \
-                 unknown.",
-                access.endpoints[member]
+                 unknown. If another port serves them, give --metrics-target.",
+                access.metrics[member]
             ));
             access.metrics.clear();
         }

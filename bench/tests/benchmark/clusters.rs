@@ -92,7 +92,7 @@ pub fn leases(client: &mut BlockingClient) -> Vec<i64> {
 fn as_target(cluster: &Cluster, members: usize) -> RemoteOptions {
     let endpoints = cluster.endpoints(Protocol::Grpc)[..members].to_vec();
     RemoteOptions {
-        target: Target { name: "there".to_owned(), endpoints },
+        target: Target::new("there", endpoints),
         binary_endpoints: Vec::new(),
         security: cluster.security().clone(),
         prefix: Some(cluster.prefix().to_owned()),
