@@ -306,7 +306,10 @@ pub struct Measurement {
     /// Whether the generator was the limit in at least half of the rounds. The rate is then a lower
     /// bound, and the latencies are upper bounds.
     pub generator_limited: bool,
-    /// Every round, in order. Never empty.
+    /// Whether a round ended early, to stay within the quota or the disk.
+    #[serde(default)]
+    pub cut_short: bool,
+    /// The rounds in order, without those that ended in their warm-up. Never empty.
     pub rounds: Vec<Window>,
 }
 
@@ -519,7 +522,7 @@ pub struct Skipped {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Warning {
     /// A stable name: `tmpfs`, `debug-build`, `shared-cpu`, `spread`, `flush`, `failures`,
-    /// `busy-neighbor`, `short-window`, `cluster`, `quick`, `cleanup`. More can be added.
+    /// `busy-neighbor`, `short-window`, `missing`, `cluster`, `quick`, `cleanup`. More can be added.
     pub code: String,
     /// What is wrong and what to do, in sentences.
     pub message: String,

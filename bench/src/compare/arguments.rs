@@ -8,7 +8,6 @@ use std::time::Duration;
 use clap::builder::RangedU64ValueParser;
 
 use crate::client::{Protocol, SecurityFlags};
-use crate::cluster::Target;
 use crate::load::Distribution;
 
 const EXAMPLES: &str = "\
@@ -107,10 +106,10 @@ pub struct Arguments {
 
     /// Measure this running cluster instead of starting servers; repeatable
     #[arg(long, value_name = "NAME=URL,...", help_heading = REMOTE)]
-    pub target: Vec<Target>,
+    pub target: Vec<String>,
     /// The binary-protocol URLs of the corestone target NAME, in the same order
     #[arg(long, value_name = "NAME=URL,...", requires = "target", help_heading = REMOTE)]
-    pub binary_target: Vec<Target>,
+    pub binary_target: Vec<String>,
     /// Write only under this key prefix
     #[arg(long, requires = "target", help_heading = REMOTE)]
     pub prefix: Option<String>,

@@ -182,6 +182,10 @@ impl Workload {
         }
     }
 
+    pub fn lists(&self) -> bool {
+        self.method == Method::BesideLists || matches!(self.operation, Operation::List { .. })
+    }
+
     pub fn writes(&self) -> bool {
         0.0 < self.writes_per_operation()
     }

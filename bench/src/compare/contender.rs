@@ -40,11 +40,15 @@ pub(super) struct Contender<'a> {
     window_space_share: f64,
     /// Space that windows leave for data sets that are not written yet.
     reserved_bytes: u64,
+    /// The space that a remote cluster had before the run.
+    initial_space_bytes: Option<u64>,
 }
 
 impl<'a> Contender<'a> {
     pub fn new(cluster: Cluster, setup: Setup, arguments: &'a Arguments, threads: usize) -> Self {
+        let initial_space_bytes = (!cluster.is_local()).then(|| cluster.space_left_bytes().ok());
         Contender {
+            initial_space_bytes: initial_space_bytes.flatten(),
             cluster,
             setup,
             arguments,
@@ -118,6 +122,21 @@ impl<'a> Contender<'a> {
         self.reserved_bytes = unwritten.iter().map(|data| data.stored_bytes(self.arguments)).sum();
     }
 
+    /// Says how much a remote cluster has grown, and how to undo that. Deleting keys frees nothing.
+    pub fn growth_notice(&self) -> Option<String> {
+        let before = self.initial_space_bytes?;
+        let grown_mib = before.saturating_sub(self.cluster.space_left_bytes().ok()?) >> 20;
+        let defragment = match self.cluster.description().kind {
+            Kind::Etcd => ", then `etcdctl defrag` on one member at a time",
+            Kind::Corestone => "",
+        };
+        (0 < grown_mib).then(|| format!(
+            "{}: the store has grown by about {grown_mib} MiB, which counts against its quota. To \
+             regain the space, run `etcdctl compact REVISION` with the current revision{defragment}.",
+            self.name()
+        ))
+    }
+
     pub fn holds(&self, data: Data) -> bool {
         self.filled.contains(&data)
     }
@@ -160,14 +179,16 @@ impl<'a> Contender<'a> {
         is_hasty: bool,
     ) -> Result<(), BenchError> {
         let description = self.cluster.description();
-        let checkpoints = description.kind == Kind::Corestone && !is_hasty;
-        if let Some(written_at) = written_at.filter(|_| checkpoints) {
+        // Every remote cluster waits equally long, because its idle CPU time is charged too.
+        let (is_local, is_corestone) =
+            (self.cluster.is_local(), description.kind == Kind::Corestone);
+        let checkpoint_after = written_at.filter(|_| !is_hasty && (is_corestone || !is_local));
+        if let Some(written_at) = checkpoint_after {
             interrupt::sleep(IDLE_CHECKPOINT_DELAY.saturating_sub(written_at.elapsed()))?;
         }
         let span = if written_at.is_some() { QUIET_AFTER_WRITES } else { QUIET_AFTER_READS };
-        if !self.cluster.is_local() {
-            let waits = written_at.is_some() && checkpoints;
-            return interrupt::sleep(if waits { REMOTE_SETTLE_TIME } else { span });
+        if !is_local {
+            return interrupt::sleep(checkpoint_after.map_or(span, |_| REMOTE_SETTLE_TIME));
         }
         let quiet_cpu = span.mul_f64(QUIET_CPU_SHARE * description.members as f64);
         let deadline = Instant::now() + if is_hasty { 3 * span } else { SETTLE_TIME_MAX };

@@ -6,6 +6,7 @@
 //! - Local clusters are replaced together, so they always have the same age and data.
 //! - Dropping the fleet ends the local members and removes the keys from remote clusters.
 
+use std::io::Write;
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -120,10 +121,12 @@ impl<'a> Fleet<'a> {
 
     fn connect(&mut self, results: &mut Results) -> Result<(), BenchError> {
         let arguments = self.arguments;
-        check_target_names(&arguments.target, &arguments.binary_target)?;
+        let targets = parse_targets("--target", &arguments.target)?;
+        let binary = parse_targets("--binary-target", &arguments.binary_target)?;
+        check_target_names(&targets, &binary)?;
         let security = arguments.security.load()?;
-        for target in &arguments.target {
-            let binary = arguments.binary_target.iter().find(|binary| binary.name == target.name);
+        for target in &targets {
+            let binary = binary.iter().find(|binary| binary.name == target.name);
             let cluster = Cluster::connect(&RemoteOptions {
                 target: target.clone(),
                 binary_endpoints: binary.map(|binary| binary.endpoints.clone()).unwrap_or_default(),
@@ -220,7 +223,9 @@ impl<'a> Fleet<'a> {
         let Some(last) = self.served.last() else { return false };
         let workload = &job.workload;
         let has_history = self.served.iter().any(|served| served.workload.writes_in_bulk());
+        // Lists leave etcd with a large heap, which makes its garbage collection cheaper.
         if last.setup != job.setup
+            || (last.workload.lists() && !workload.lists())
             || last.workload.method == Method::Timeline(Disturbance::LeaderKill)
         {
             false
@@ -261,6 +266,9 @@ impl<'a> Fleet<'a> {
 
     /// Ends or cleans every cluster, and returns the errors of those where that failed.
     pub fn finish(&mut self) -> Vec<BenchError> {
+        for notice in self.contenders.iter().filter_map(Contender::growth_notice) {
+            let _ = writeln!(std::io::stderr(), "{notice}");
+        }
         self.contenders.drain(..).filter_map(|contender| contender.cluster.finish().err()).collect()
     }
 }
@@ -294,6 +302,16 @@ fn has_flags(flags: &SecurityFlags) -> bool {
         || flags.user.is_some()
         || flags.password.is_some()
         || flags.insecure_skip_tls_verify
+}
+
+/// Parses targets here, because clap's errors would repeat a password in a URL.
+fn parse_targets(flag: &str, texts: &[String]) -> Result<Vec<Target>, BenchError> {
+    let invalid = |cause: String| BenchError::Usage(format!("invalid {flag}: {cause}"));
+    if texts.iter().any(|text| text.contains('@')) {
+        return Err(invalid("a URL cannot hold a user name or password; use --user".to_owned()));
+    }
+    let parse = |text: &String| text.parse::<Target>().map_err(|error| invalid(error.to_string()));
+    texts.iter().map(parse).collect()
 }
 
 fn check_target_names(targets: &[Target], binary: &[Target]) -> Result<(), BenchError> {

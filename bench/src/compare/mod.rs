@@ -154,7 +154,7 @@ fn run_jobs<'a>(
             match job.workload.method {
                 _ if stage.contenders.is_empty() => {}
                 Method::Rounds(_) | Method::BesideLists => scenario::run(stage, results)?,
-                Method::Sweep => results.sweeps.push(sweep::run(stage)?),
+                Method::Sweep => sweep::run(stage, results)?,
                 Method::Timeline(kind) => results.timelines.push(timeline::run(stage, kind)?),
             }
             Ok(())

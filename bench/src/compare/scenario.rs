@@ -4,7 +4,7 @@
 use super::catalog::Method;
 use super::stage::{Lane, Stage, turns};
 use super::warnings::warning;
-use super::window::{Measured, latency};
+use super::window::{Measured, OUT_OF_SPACE, latency};
 use crate::error::BenchError;
 use crate::load::Tally;
 use crate::results::{Focus, Measurement, Results, Scenario, Skipped, Spread, Window};
@@ -15,14 +15,20 @@ pub(super) fn run(stage: &mut Stage<'_, '_>, results: &mut Results) -> Result<()
     let (workload, rounds) = (stage.job.workload, stage.arguments.rounds());
     let lanes = stage.lanes();
     let mut measured: Vec<Vec<Measured>> = lanes.iter().map(|_| Vec::new()).collect();
-    for round in 0..rounds {
-        for (turn, index) in turns(lanes.len(), round).enumerate() {
-            let lane = lanes[index];
-            let done = (round * lanes.len() + turn) as f64 / (rounds * lanes.len()) as f64;
-            stage.announce(lane, &format!("round {} of {rounds}", round + 1), done);
-            let plan = stage.plan(lane)?;
-            measured[index].push(stage.measure(lane, plan)?);
-        }
+    let mut order: Vec<(usize, usize)> = (0..rounds)
+        .flat_map(|round| turns(lanes.len(), round).map(move |index| (round, index)))
+        .collect();
+    // A cluster's second protocol writes last, so that its history is not in the first's memory.
+    let writes_second = |index: usize| {
+        workload.writes() && 0 < index && lanes[index - 1].contender == lanes[index].contender
+    };
+    order.sort_by_key(|&(_, index)| writes_second(index));
+    for (turn, &(round, index)) in order.iter().enumerate() {
+        let (lane, done) = (lanes[index], turn as f64 / order.len() as f64);
+        stage.announce(lane, &format!("round {} of {rounds}", round + 1), done);
+        let mut outcome = stage.measure(lane, stage.plan(lane)?)?;
+        outcome.window.memory_bytes.take_if(|_| writes_second(index));
+        measured[index].push(outcome);
     }
     let mut measurements = Vec::new();
     for (lane, rounds) in lanes.into_iter().zip(measured) {
@@ -31,7 +37,7 @@ pub(super) fn run(stage: &mut Stage<'_, '_>, results: &mut Results) -> Result<()
             Ok(measurement) => measurements.push(measurement),
             Err(reason) => {
                 let message = format!("{} is missing for {server}. {reason}", stage.job.title());
-                results.warnings.push(warning("failures", message));
+                results.warnings.push(warning("missing", message));
                 let name = workload.name.to_owned();
                 results.skipped.push(Skipped { name, server: Some(server), reason });
             }
@@ -53,7 +59,12 @@ pub(super) fn run(stage: &mut Stage<'_, '_>, results: &mut Results) -> Result<()
 }
 
 /// Summarises a lane's rounds, or says why there is nothing to summarise.
-fn summarize(server: String, lane: Lane, rounds: Vec<Measured>) -> Result<Measurement, String> {
+fn summarize(server: String, lane: Lane, mut rounds: Vec<Measured>) -> Result<Measurement, String> {
+    let cut_short = rounds.iter().any(|round| round.is_cut_short);
+    rounds.retain(|round| !round.is_cut_short || 0 < round.tally.calls() + round.tally.failures);
+    if rounds.is_empty() {
+        return Err(OUT_OF_SPACE.to_owned());
+    }
     let mut total = Tally::default();
     rounds.iter().for_each(|round| total.merge(&round.tally));
     let rounds: Vec<Window> = rounds.into_iter().map(|round| round.window).collect();
@@ -77,6 +88,7 @@ fn summarize(server: String, lane: Lane, rounds: Vec<Measured>) -> Result<Measur
         failures: total.failures,
         failure_example: total.failure.clone(),
         generator_limited: rounds.len() <= 2 * limited,
+        cut_short,
         rounds,
     })
 }

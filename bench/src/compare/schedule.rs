@@ -14,6 +14,8 @@ use crate::results::{Setup, Skipped};
 
 /// A server holds several copies of a response in memory, and a gRPC message ends at 2 GiB.
 const LIST_BYTES_MAX: u64 = 1 << 30;
+/// The workloads that remote targets get only on request.
+const QUOTA_HUNGRY: [&str; 3] = ["put-connections", "put-saturation", "swap-large"];
 
 /// One workload on clusters of one setup.
 #[derive(Clone, Debug)]
@@ -121,6 +123,10 @@ fn obstacle(workload: &Workload, arguments: &Arguments, setups: &[Setup]) -> Opt
     if lists_at_once && LIST_BYTES_MAX < arguments.keys() * key_value_bytes as u64 {
         return Some("One response would exceed 1 GiB. Lower --keys or --value-bytes.");
     }
+    let is_default = !arguments.all && arguments.only.is_empty();
+    if arguments.is_remote() && is_default && QUOTA_HUNGRY.contains(&workload.name) {
+        return Some("It would use much of a target's quota. --only or --all includes it.");
+    }
     let Method::Timeline(disturbance) = workload.method else { return None };
     match disturbance {
         Disturbance::Compaction if !arguments.may_compact() => {
@@ -182,9 +188,10 @@ mod tests {
     fn a_target_is_disturbed_only_with_permission() {
         let target = "--target a=http://127.0.0.1:1";
         let (jobs, skipped) = schedule(target, &[3]);
-        assert_eq!(skipped, ["backup", "compaction", "leader-kill"]);
+        assert_eq!(skipped, [QUOTA_HUNGRY, ["backup", "compaction", "leader-kill"]].concat());
         assert!(jobs.iter().all(|job| !matches!(job.workload.method, Method::Timeline(_))));
-        let (_, skipped) = schedule(&format!("{target} --allow-backup --allow-compaction"), &[3]);
+        let (_, skipped) =
+            schedule(&format!("{target} --all --allow-backup --allow-compaction"), &[3]);
         assert_eq!(skipped, ["leader-kill"]);
     }
 }

@@ -62,6 +62,11 @@ impl Search {
         self.advance();
     }
 
+    /// Ends the search, and leaves the current rate undecided.
+    pub fn abandon(&mut self) {
+        self.current = None;
+    }
+
     fn advance(&mut self) {
         self.current = None;
         while let Some(rate) = self.propose() {

@@ -27,11 +27,16 @@ const POLL: Duration = Duration::from_millis(20);
 /// thread that puts, they must not delay it.
 const LISTER_NICENESS: i32 = 10;
 
+/// Why a cluster has no result, if no window outlasted its warm-up.
+pub(super) const OUT_OF_SPACE: &str = "It used up its share of the quota or the disk before \
+    anything was measured. Provide more space, or measure fewer workloads with --only.";
+
 /// A measured window.
 pub(super) struct Measured {
     pub window: Window,
     pub tally: Tally,
-    /// Whether the window ended early, because it had written all that it may.
+    /// Whether the window ended early, because it had written all that it may. If that happened
+    /// in the warm-up, the window has no operations.
     pub is_cut_short: bool,
 }
 
@@ -60,46 +65,47 @@ fn measure_running(
     // A window holds only a few lists, so it begins and ends between two of them.
     let is_list = matches!(plan.operation, Operation::List { .. });
     let has_listers = workload.method == Method::BesideLists;
-    let mut listers = has_listers.then(|| start_listers(contender, &plan)).transpose()?;
+    let listers = has_listers.then(|| start_listers(contender, &plan)).transpose()?;
     let running = plan.start()?;
     if is_list {
         wait(&running, arguments.warm_up())?;
     }
-    let (idle_before, mut first) = running.pause_for(|| (cluster.usage(), running.next_window()));
+    let (idle_before, _) = running.pause_for(|| (cluster.usage(), running.begin_window()));
     let mut at_start = (idle_before, Instant::now());
     let mut charged_calls = 0;
-    if !is_list && wait(&running, arguments.warm_up())? {
+    if !is_list {
+        wait(&running, arguments.warm_up())?;
         at_start = (cluster.usage(), Instant::now());
-        first = running.next_window();
-        charged_calls = first.calls();
+        charged_calls = running.next_window().calls();
     }
     let is_cut_short = !wait(&running, workload.round(arguments))?;
     let mut tally = running.end_window();
     let mut at_end = (cluster.usage(), Instant::now());
-    let idle_after = running.pause_for(|| {
-        let rest = running.next_window();
-        charged_calls += tally.calls() + rest.calls();
-        if is_list || tally.calls() == 0 {
-            tally.merge(&rest);
-            at_end = (cluster.usage(), Instant::now());
-        }
-        if let Some(lists) = listers.take().map(Running::stop).transpose()? {
-            // A refused list makes the puts look better than they are.
-            tally.failures += lists.failures;
-            tally.failure = tally.failure.take().or(lists.failure);
-        }
-        contender.settle(workload.writes().then(Instant::now)).map(|()| cluster.usage())
-    })?;
+    running.pause();
+    let rest = running.next_window();
+    charged_calls += tally.calls() + rest.calls();
+    if is_list || tally.calls() == 0 {
+        tally.merge(&rest);
+        at_end = (cluster.usage(), Instant::now());
+    }
+    if let Some(lists) = listers.map(Running::stop).transpose()? {
+        // A refused list makes the puts look better than they are.
+        tally.failures += lists.failures;
+        tally.failure = tally.failure.take().or(lists.failure);
+    }
+    contender.settle(workload.writes().then(Instant::now))?;
+    let idle_after = cluster.usage();
     running.stop()?;
-    if is_cut_short && tally.calls() == 0 {
-        tally = first;
+    if matches!(workload.operation, Operation::Lock { .. } | Operation::Kubernetes { .. }) {
+        // Stopping has revoked their leases. That is not charged, but must not outlast the turn.
+        contender.settle(Some(Instant::now()))?;
     }
 
     let charged = idle_after.since(&idle_before);
     // Beside lists, the server's work is not that of the measured calls.
     let per_call =
         |total: f64| (0 < charged_calls && !has_listers).then(|| total / charged_calls as f64);
-    let busy = at_end.0.since(&at_start.0).cpu;
+    let busy = at_end.0.since(&at_start.0).cpu.filter(|_| !is_cut_short);
     let server_cpu_share = busy.map(|cpu| cpu.div_duration_f64(at_end.1 - at_start.1));
     let cores = cluster.description().cpus.len() as f64;
     let is_server_full =

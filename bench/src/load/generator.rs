@@ -186,7 +186,7 @@ impl Generator {
         self.background.take().shutdown().await;
         tokio::select! {
             () = self.revoke_leases() => {}
-            left = self.leases.stalled(CLEANUP_SILENCE_MAX) => {
+            left = self.cleanup_stalled() => {
                 self.control.fail(BenchError::Other(format!(
                     "the server did not revoke {left} of the load's leases; they and their keys \
                      expire within ten minutes"
@@ -194,6 +194,23 @@ impl Generator {
             }
         }
         self.links.take();
+    }
+
+    /// Returns the number of leases left, once none has been revoked for too long. The wait covers
+    /// an election, unless the user has interrupted the process.
+    async fn cleanup_stalled(&self) -> usize {
+        let interrupted = async {
+            loop {
+                let left = self.leases.stalled(INTERRUPTED_CLEANUP_SILENCE_MAX).await;
+                if crate::interrupt::requested() {
+                    return left;
+                }
+            }
+        };
+        tokio::select! {
+            left = self.leases.stalled(CLEANUP_SILENCE_MAX) => left,
+            left = interrupted => left,
+        }
     }
 
     async fn connect(&self) -> Result<(), BenchError> {
@@ -330,4 +347,5 @@ const SUPERVISION_PERIOD: Duration = Duration::from_millis(100);
 /// The load fails if it waits for the server and receives nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const STOP_GRACE: Duration = Duration::from_secs(2);
-const CLEANUP_SILENCE_MAX: Duration = Duration::from_secs(3);
+const CLEANUP_SILENCE_MAX: Duration = Duration::from_secs(30);
+const INTERRUPTED_CLEANUP_SILENCE_MAX: Duration = Duration::from_secs(3);

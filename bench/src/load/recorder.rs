@@ -135,6 +135,7 @@ impl Recorder {
         self.progress += 1;
         let Some(done) = done else { return };
         self.tally.calls += 1;
+        self.tally.last_call = Some(now);
         self.tally.received_bytes += done.received_bytes;
         self.tally.guards_failed += u64::from(done.guard_failed);
         if !done.is_untimed {

@@ -93,7 +93,10 @@ impl Running {
         }
         let mut tally = fresh.pop().expect("a load has a thread");
         fresh.iter().for_each(|other| tally.add_counts(other));
-        tally.elapsed = now - std::mem::replace(begin, now);
+        // The window of a load that has made all its calls ends with the last of them.
+        let has_run_out = self.is_finished() && !self.control.is_stopping();
+        let end = tally.last_call.filter(|_| has_run_out).unwrap_or(now);
+        tally.elapsed = end.saturating_duration_since(std::mem::replace(begin, now));
         for (thread, before) in times.iter_mut().enumerate() {
             let time = self.control.clock(thread).read();
             let spent = time.since(std::mem::replace(before, time));
@@ -148,18 +151,23 @@ impl Running {
     /// seconds, until the calls in flight have completed. An open loop records its backlog as
     /// pending, and starts a new schedule afterwards.
     pub fn pause_for<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.control.pause();
-        let begin = Instant::now();
-        while !self.control.is_idle() && !self.is_finished() && begin.elapsed() < DRAIN_TIME_MAX {
-            std::thread::sleep(Duration::from_micros(100) + begin.elapsed() / 100);
-        }
+        self.pause();
         let result = work();
         self.control.resume();
         result
     }
 
+    /// Pauses like [`Running::pause_for`], but does not resume: no further call begins.
+    pub fn pause(&self) {
+        self.control.pause();
+        let begin = Instant::now();
+        while !self.control.is_idle() && !self.is_finished() && begin.elapsed() < DRAIN_TIME_MAX {
+            std::thread::sleep(Duration::from_micros(100) + begin.elapsed() / 100);
+        }
+    }
+
     /// Stops the load, revokes its leases and returns the last window. If the server hangs, it
-    /// takes about five seconds.
+    /// takes about half a minute, or five seconds after Ctrl-C.
     ///
     /// # Errors
     /// The error that ended the load early, or that leases are left.

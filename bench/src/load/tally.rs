@@ -1,7 +1,7 @@
 //! The results of one time window of a load: latencies, counts, failures, and the evidence for
 //! whether the generator or the server was the limit.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
@@ -26,6 +26,8 @@ pub struct Tally {
     /// The size of the keys and values received.
     pub received_bytes: u64,
     pub(super) calls: u64,
+    /// When the last successful call completed.
+    pub(super) last_call: Option<Instant>,
     /// The time of the busiest generator thread.
     pub(super) generator: ThreadTime,
     latencies_ns: Histogram<u64>,
@@ -89,6 +91,7 @@ impl Tally {
     /// Adds what another thread recorded in the same window.
     pub(super) fn add_counts(&mut self, other: &Tally) {
         self.calls += other.calls;
+        self.last_call = self.last_call.max(other.last_call);
         self.failures += other.failures;
         self.failure = self.failure.take().or_else(|| other.failure.clone());
         self.guards_failed += other.guards_failed;
@@ -136,6 +139,7 @@ impl Default for Tally {
             events: 0,
             received_bytes: 0,
             calls: 0,
+            last_call: None,
             generator: ThreadTime::default(),
             latencies_ns: histogram(3),
             send_delays_ns: histogram(2),

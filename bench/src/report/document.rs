@@ -9,6 +9,8 @@ use super::series::Series;
 pub const LIMITED: &str = "†";
 /// Follows a value that was measured while calls failed.
 pub const FAILED: &str = "‡";
+/// Follows a value from rounds that ended early.
+pub const SHORT: &str = "§";
 
 /// The text of a section that has no results.
 pub const NOT_MEASURED: &str = "Not measured in this run.";
@@ -18,6 +20,7 @@ pub const NOT_MEASURED: &str = "Not measured in this run.";
 pub struct Marks {
     pub limited: bool,
     pub failed: bool,
+    pub short: bool,
 }
 
 impl Marks {
@@ -26,6 +29,7 @@ impl Marks {
         all.into_iter().fold(Marks::default(), |union, marks| Marks {
             limited: union.limited || marks.limited,
             failed: union.failed || marks.failed,
+            short: union.short || marks.short,
         })
     }
 
@@ -33,8 +37,9 @@ impl Marks {
     pub fn after(self, text: &str) -> String {
         let limited = if self.limited { LIMITED } else { "" };
         let failed = if self.failed { FAILED } else { "" };
+        let short = if self.short { SHORT } else { "" };
         let space = if self == Marks::default() { "" } else { "\u{a0}" };
-        format!("{text}{space}{limited}{failed}")
+        format!("{text}{space}{limited}{failed}{short}")
     }
 
     /// What each of the marks means.
@@ -44,7 +49,9 @@ impl Marks {
              higher rate and a lower latency."
         );
         let failed = format!("{FAILED} Some calls failed. Only those that succeeded are counted.");
-        self.limited.then_some(limited).into_iter().chain(self.failed.then_some(failed)).collect()
+        let short = format!("{SHORT} Rounds ended early, to stay within the quota or the disk.");
+        let notes = [(self.limited, limited), (self.failed, failed), (self.short, short)];
+        notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect()
     }
 }
 

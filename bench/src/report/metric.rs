@@ -70,7 +70,11 @@ impl Metric {
 
 /// The marks of every value of `measurement`.
 pub fn marks(measurement: &Measurement) -> Marks {
-    Marks { limited: measurement.generator_limited, failed: 0 < measurement.failures }
+    Marks {
+        limited: measurement.generator_limited,
+        failed: 0 < measurement.failures,
+        short: measurement.cut_short,
+    }
 }
 
 /// The latency at `percentile`, if there are enough samples for it.

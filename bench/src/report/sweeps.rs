@@ -25,7 +25,7 @@ pub fn highest_rate(curve: &Curve) -> Cell {
         Some(rate) => format!("at least {}", units::rate(rate)),
         None => "no rate held".to_owned(),
     };
-    Cell::new(text).marked(Marks { limited: curve.generator_limited, failed: false })
+    Cell::new(text).marked(Marks { limited: curve.generator_limited, ..Marks::default() })
 }
 
 fn is_highest(curve: &Curve, point: &SweepPoint) -> bool {
@@ -33,7 +33,11 @@ fn is_highest(curve: &Curve, point: &SweepPoint) -> bool {
 }
 
 fn marks(point: &SweepPoint) -> Marks {
-    Marks { limited: point.window.generator_limit.is_some(), failed: 0 < point.window.failures }
+    Marks {
+        limited: point.window.generator_limit.is_some(),
+        failed: 0 < point.window.failures,
+        short: false,
+    }
 }
 
 fn table(results: &Results) -> Table {
@@ -106,7 +110,7 @@ fn chart(results: &Results, sweep: &Sweep) -> Option<Chart> {
         subtitle: format!("{} · {}", sweep.description, sweep.setup),
         legend: plot.lines.iter().map(|line| line.series.clone()).collect(),
         plot: Plot::Lines(plot),
-        marks: Marks { limited, failed: false },
+        marks: Marks { limited, ..Marks::default() },
         notes: vec![note],
     })
 }

@@ -22,7 +22,7 @@ pub fn section(results: &Results) -> Section {
 }
 
 fn marks(trace: &Trace) -> Marks {
-    Marks { limited: trace.generator_limited, failed: false }
+    Marks { limited: trace.generator_limited, ..Marks::default() }
 }
 
 fn event(timeline: &Timeline) -> String {

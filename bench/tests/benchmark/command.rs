@@ -64,6 +64,7 @@ fn bad_input_is_named_before_anything_is_written() {
     check(&format!("compare --out out {running} {running}"), "\"it\" twice");
     check(&format!("compare --out out {running} --only leader-kill"), "never killed");
     check(&format!("compare --out report.json/out {running}"), "choose another --out");
+    check("compare --out out --target a=http://me:se,cret@127.0.0.1:1", "use --user");
     check("report .", "format version 999");
     cluster.finish().unwrap();
     check(&format!("compare --out out {running}"), url.trim_start_matches("http://"));

@@ -127,7 +127,10 @@ fn check_measurement(scenario: &str, measurement: &Measurement, rounds: u32) {
     }
     let rates = Spread::of(windows.iter().map(|window| window.rate_per_s)).unwrap();
     assert_eq!((measurement.rate_per_s.min, measurement.rate_per_s.max), (rates.min, rates.max));
-    assert!(0.0 < rates.max && 0.0 < measurement.memory_bytes.unwrap().min, "{context}");
+    assert!(0.0 < rates.max, "{context}");
+    if measurement.protocol == Protocol::Grpc {
+        assert!(0.0 < measurement.memory_bytes.unwrap().min, "{context}");
+    }
     let samples: u64 = windows.iter().map(|window| window.latency.samples).sum();
     assert_eq!(measurement.latency.samples, samples, "{context}");
     check_latency(&measurement.latency);

@@ -104,9 +104,10 @@ pub(super) async fn run(
         let link =
             generator.open_link(plan.admin_security.as_ref().unwrap_or(&plan.security)).await?;
         let key = generator.data().path("compact_rev_key");
-        let key_revision = revision_of(&link, &key).await?;
-        generator
-            .spawn(Compactor { link, key, key_revision, target: 0 }.run(generator.clone(), period));
+        let got = link.connection().await.get(&key, Consistency::Linearizable).await?;
+        let compactor =
+            Compactor { link, key, key_revision: got.mod_revision, target: got.revision };
+        generator.spawn(compactor.run(generator.clone(), period));
     }
     generator.drive(workers).await
 }
@@ -277,7 +278,7 @@ impl Client {
 }
 
 /// Claims each round with a transaction, as the API servers do, and compacts to the revision of the
-/// previous round.
+/// previous round, or at first to that of the load's start.
 struct Compactor {
     link: Rc<Link>,
     key: Vec<u8>,
@@ -287,8 +288,11 @@ struct Compactor {
 
 impl Compactor {
     async fn run(mut self, generator: Rc<Generator>, period: Duration) {
+        // A fixed schedule gives a slower server as many compactions as a faster one.
+        let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         loop {
-            tokio::time::sleep(period).await;
+            ticks.tick().await;
             if !generator.recorder().is_running() {
                 continue;
             }
@@ -307,7 +311,7 @@ impl Compactor {
         let claim = connection.swap(&self.key, self.key_revision, value.as_bytes(), 0).await?;
         self.key_revision = claim.mod_revision;
         let target = std::mem::replace(&mut self.target, claim.revision);
-        if claim.succeeded && target != 0 {
+        if claim.succeeded {
             connection.compact(target, false).await?;
         }
         Ok(())
