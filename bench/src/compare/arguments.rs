@@ -110,6 +110,13 @@ pub struct Arguments {
     /// The binary-protocol URLs of the corestone target NAME, in the same order
     #[arg(long, value_name = "NAME=URL,...", requires = "target", help_heading = REMOTE)]
     pub binary_target: Vec<String>,
+    /// Where the members of the target NAME serve /metrics, in the same order [default: at their
+    /// client URLs]
+    #[arg(long, value_name = "NAME=URL,...", requires = "target", help_heading = REMOTE)]
+    pub metrics_target: Vec<String>,
+    /// The storage quota of any target that does not state one
+    #[arg(long, value_name = "N", requires = "target", help_heading = REMOTE)]
+    pub quota_bytes: Option<u64>,
     /// Write only under this key prefix
     #[arg(long, requires = "target", help_heading = REMOTE)]
     pub prefix: Option<String>,

@@ -113,6 +113,13 @@ impl<'a> Fleet<'a> {
         let storage = Storage::describe(&directory);
         let floors = Floors::measure(&directory, arguments.server_cores)?;
         results.settings.server_cpus = cores.of_member(arguments.server_cores).to_vec();
+        if cores.load_has_sibling_of_member(arguments.server_cores) {
+            results.warnings.push(warning(
+                "shared-core",
+                "The generator and the servers run on hyperthreads of one core, so they slow each \
+                 other down. Lower --server-cores, or use a machine with more cores.",
+            ));
+        }
         facts::record_storage(results, &storage, &floors);
         self.is_in_memory = storage.in_memory;
         self.local = Some(Local { programs, directory, disk_floor: floors.disk });
@@ -123,12 +130,18 @@ impl<'a> Fleet<'a> {
         let arguments = self.arguments;
         let targets = parse_targets("--target", &arguments.target)?;
         let binary = parse_targets("--binary-target", &arguments.binary_target)?;
-        check_target_names(&targets, &binary)?;
+        let metrics = parse_targets("--metrics-target", &arguments.metrics_target)?;
+        check_target_names(&targets, &binary, &metrics)?;
         let security = arguments.security.load()?;
         for target in &targets {
             let binary = binary.iter().find(|binary| binary.name == target.name);
+            let metrics = metrics.iter().find(|it| it.name == target.name);
             let cluster = Cluster::connect(&RemoteOptions {
-                target: target.clone(),
+                target: Target {
+                    metrics_endpoints: metrics.map(|it| it.endpoints.clone()).unwrap_or_default(),
+                    quota_bytes: arguments.quota_bytes,
+                    ..target.clone()
+                },
                 binary_endpoints: binary.map(|binary| binary.endpoints.clone()).unwrap_or_default(),
                 security: security.clone(),
                 prefix: arguments.prefix.clone(),
@@ -314,8 +327,14 @@ fn parse_targets(flag: &str, texts: &[String]) -> Result<Vec<Target>, BenchError
     texts.iter().map(parse).collect()
 }
 
-fn check_target_names(targets: &[Target], binary: &[Target]) -> Result<(), BenchError> {
-    for (flag, list) in [("--target", targets), ("--binary-target", binary)] {
+fn check_target_names(
+    targets: &[Target],
+    binary: &[Target],
+    metrics: &[Target],
+) -> Result<(), BenchError> {
+    for (flag, list) in
+        [("--target", targets), ("--binary-target", binary), ("--metrics-target", metrics)]
+    {
         for (index, Target { name, .. }) in list.iter().enumerate() {
             if list[..index].iter().any(|earlier| earlier.name == *name) {
                 return Err(BenchError::Usage(format!("{flag} has the name \"{name}\" twice")));
