@@ -29,6 +29,8 @@ const SHORT_RUN: &str =
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 const BINARY_PORT: u16 = 2378;
+/// etcd serves gRPC over TLS faster if HTTP, and so its metrics, have a port of their own.
+const HTTP_PORT: u16 = 2381;
 
 /// A member in the namespace that has its number. Dropping it kills it.
 struct Member {
@@ -51,7 +53,7 @@ impl Member {
                  ip route add default via {near}'"
         );
         assert!(Command::new("sh").args(["-ec", &script]).status().unwrap().success());
-        for port in [CLIENT_PORT, PEER_PORT, BINARY_PORT] {
+        for port in [CLIENT_PORT, PEER_PORT, BINARY_PORT, HTTP_PORT] {
             relay::start(&format!("{near}:{port}"), format!("{far}:{port}"), ROUND_TRIP / 2);
         }
         let peers: Vec<_> =
@@ -71,6 +73,8 @@ impl Member {
             command.arg(format!("--listen-binary-urls=https://{far}:{BINARY_PORT}"));
             // Each member would otherwise pin its busiest thread to the same CPU.
             command.arg("--pin=false");
+        } else {
+            command.arg(format!("--listen-client-http-urls=https://{far}:{HTTP_PORT}"));
         }
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         Member { log: LogCapture::start(child.stderr.take().unwrap()), child }
@@ -133,6 +137,7 @@ fn targets_are_measured_across_a_slow_network() {
             .args(["compare", "--out", &out])
             .args(clusters.iter().map(target))
             .arg(format!("--binary-target=corestone={}", urls(&clusters[0].1, BINARY_PORT)))
+            .arg(format!("--metrics-target=etcd={}", urls(&clusters[1].1, HTTP_PORT)))
             .args(client_flags(&certificates))
             .args(setting("CORESTONE_TEST_BENCH_FLAGS", SHORT_RUN).split_whitespace())
             .status();
