@@ -568,6 +568,26 @@ fn pieces_are_framed_directly_and_streams_take_turns() {
 }
 
 #[test]
+fn a_response_in_pieces_keeps_its_share_beside_a_stream_with_a_backlog() {
+    let mut server = Server::new();
+    let window_bytes = 1_u32 << 30;
+    server.feed(&hello(&[(setting::INITIAL_WINDOW_SIZE, window_bytes)]));
+    server.feed(&frame(kind::WINDOW_UPDATE, 0, 0, &window_bytes.to_be_bytes()));
+    let size_bytes = 4_000_001_u32;
+    server.feed_only(&call(1, RANGE_PATH, &size_bytes.to_be_bytes()));
+    server.feed_only(&call(3, "/etcdserverpb.Watch/Watch", &u32::MAX.to_be_bytes()));
+    let mut rival_bytes = 0;
+    while !server.app.pieces.is_empty() {
+        let output = std::mem::take(server.connection.output());
+        server.sent.extend(parse(&output));
+        rival_bytes = server.data(3).len();
+        assert!(rival_bytes < 2 * size_bytes as usize, "{} bytes sent", server.data(1).len());
+        server.connection.flushed(&mut server.app);
+    }
+    assert!(size_bytes as usize / 4 < rival_bytes, "the other stream has its share too");
+}
+
+#[test]
 fn a_response_over_its_limit_is_refused() {
     let mut server = Server::with(Limits { response_size_bytes_max: 1000, ..Limits::default() });
     server.feed(&hello(&[]));

@@ -143,6 +143,9 @@ impl Transmit {
 
     fn frame_pending(&mut self) {
         let output_bytes_max = self.framed_bytes_max();
+        if 0 < self.window && self.output.len() < output_bytes_max {
+            self.is_contended = false;
+        }
         while 0 < self.window && self.output.len() < output_bytes_max {
             let Some(id) = self.ready.pop_front() else { return };
             // The queue may hold stale entries for streams that were reset or dropped their pending
@@ -169,6 +172,7 @@ impl Transmit {
             if self.streams[slot].pending.is_empty() {
                 self.end(slot);
             } else {
+                self.is_contended |= self.streams[slot].message_left_bytes == 0;
                 self.enqueue(slot);
             }
         }

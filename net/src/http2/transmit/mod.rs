@@ -55,6 +55,8 @@ pub struct Transmit {
     peer_frame_size_bytes_max: usize,
     /// Streams that have pending bytes and window, in round-robin order.
     ready: VecDeque<StreamId>,
+    /// When pending bytes were last framed, a stream that sends whole messages had a backlog.
+    is_contended: bool,
     pending_total: usize,
     /// The part of `pending_total` that is shared with other streams.
     pub(super) shared_total: usize,
@@ -90,6 +92,7 @@ impl Transmit {
             peer_initial_window: DEFAULT_WINDOW_BYTES,
             peer_frame_size_bytes_max: FRAME_SIZE_BYTES_MAX,
             ready: VecDeque::new(),
+            is_contended: false,
             pending_total: 0,
             shared_total: 0,
             tail: None,
@@ -236,11 +239,13 @@ impl Transmit {
     }
 
     /// Whether the stream has `size_bytes` pending, or any in the middle of a message that is sent
-    /// in pieces.
+    /// in pieces. Beside another stream's backlog, such a message needs one too, or it would get only
+    /// one frame of each output buffer.
     #[inline]
     pub(super) fn has_backlog(&self, slot: usize, size_bytes: usize) -> bool {
         let stream = &self.streams[slot];
-        let size_bytes = if 0 < stream.message_left_bytes { 1 } else { size_bytes };
+        let is_unbuffered = 0 < stream.message_left_bytes && !self.is_contended;
+        let size_bytes = if is_unbuffered { 1 } else { size_bytes };
         size_bytes <= stream.pending.size_bytes()
     }
 
