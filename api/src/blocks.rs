@@ -89,6 +89,16 @@ impl Blocks {
         last
     }
 
+    /// Replaces the last block with a smaller copy if too much of it is unused.
+    pub fn trim(&mut self) {
+        if let Some(last) = self.blocks.back_mut()
+            && UNUSED_BYTES_MAX < last.capacity() - last.len()
+        {
+            let copy = last.clone();
+            self.spare.give(std::mem::replace(last, copy));
+        }
+    }
+
     /// The contents of the blocks, in order.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         self.blocks.iter().map(Vec::as_slice)
@@ -144,6 +154,15 @@ mod tests {
             assert!(capacity <= blocks.size_bytes() / 7 * 8 + BLOCK_BYTES, "{sizes:?}");
         }
         assert!(std::iter::from_fn(|| spare.take()).all(|block| block.capacity() == BLOCK_BYTES));
+    }
+
+    #[test]
+    fn trimming_gives_up_a_nearly_empty_last_block() {
+        let spare = Arc::new(SpareBlocks::new(usize::MAX));
+        let mut blocks = filled(&spare, [BLOCK_BYTES, 2_000].into_iter());
+        blocks.trim();
+        assert_eq!(blocks.blocks.iter().map(Vec::capacity).sum::<usize>(), blocks.size_bytes());
+        assert_eq!(spare.size_bytes(), BLOCK_BYTES);
     }
 
     #[test]

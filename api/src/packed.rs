@@ -4,7 +4,7 @@
 //! Invariants:
 //! - A list keeps its item count and its encoded size up to date as it grows, so both are available
 //!   in constant time.
-//! - A list is in one buffer unless it was built with [`KvList::push_in`].
+//! - A list is in one buffer unless the server built it with `KvList::push_in`.
 
 use std::fmt;
 
@@ -56,14 +56,14 @@ impl KvList {
     /// The packed data, exactly as the binary protocol sends it.
     ///
     /// # Panics
-    /// If [`KvList::push_in`] has spread the list over several buffers.
+    /// If the server has spread the list over several buffers. A client's lists are in one.
     pub fn packed(&self) -> &[u8] {
         assert!(self.blocks.is_none(), "the list is in one buffer");
         &self.bytes
     }
 
     /// Appends the packed data of any list to `output`.
-    pub fn append_packed(&self, output: &mut Vec<u8>) {
+    pub(crate) fn append_packed(&self, output: &mut Vec<u8>) {
         output.reserve(self.size_bytes());
         self.buffers().for_each(|buffer| output.extend_from_slice(buffer));
     }
@@ -116,6 +116,7 @@ impl KvList {
     }
 
     /// Like [`KvList::push`], but a long list continues in blocks that `memory` keeps for reuse.
+    #[doc(hidden)]
     #[inline]
     pub fn push_in(&mut self, kv: KeyValue<'_>, memory: &MemoryBudget) {
         let is_long = !self.is_empty() && BLOCK_BYTES < self.bytes.len() + kv.packed_size_bytes();
@@ -123,6 +124,15 @@ impl KvList {
             self.blocks = memory.spare_blocks().map(|spare| Box::new(Blocks::new(spare.clone())));
         }
         self.push(kv);
+    }
+
+    /// Frees the unused end of the last block, which the memory budget does not count.
+    #[doc(hidden)]
+    #[inline]
+    pub fn trim_blocks(&mut self) {
+        if let Some(blocks) = &mut self.blocks {
+            blocks.trim();
+        }
     }
 
     /// Removes all key-values and keeps the allocation.

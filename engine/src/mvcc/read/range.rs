@@ -503,6 +503,7 @@ impl RangeRead {
 
     fn finish(&mut self) -> RangeResponse {
         assert!(self.kvs.len() as i64 <= self.matched);
+        self.kvs.trim_blocks();
         RangeResponse {
             revision: self.header_revision,
             kvs: std::mem::take(&mut self.kvs),
