@@ -2,6 +2,7 @@
 //! and which member it holds. The functions that read run in a child process, because a disk may
 //! hang.
 
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -10,7 +11,7 @@ use rustix::fs::{Access, AtFlags, CWD, accessat, major, minor, statvfs};
 use serde::{Deserialize, Serialize};
 
 use super::finding::{Check, Finding, shell_word};
-use super::host::{entries, text_of};
+use super::host::{entries, name_of, text_of};
 use super::probe::ProbeError;
 use super::units::size;
 use crate::data_directory::contents::{self, RESERVE_NAME};
@@ -18,12 +19,11 @@ use crate::data_directory::{DEFAULT_KEYSPACE, IDENTITY_NAME, LOCK_NAME, read_ide
 use crate::driver::pages::space_reserve;
 use crate::identity::{KnownMember, StoredOrigin};
 use crate::inspect::{KeyspacePaths, recorded_members};
+use crate::wal_base;
 
 /// The member in a data directory.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StoredMember {
-    /// The process that runs it, if that is visible.
-    pub pid: Option<u32>,
     /// The number of keyspaces besides the default one.
     pub other_keyspaces: usize,
     /// The other members.
@@ -42,17 +42,36 @@ pub(super) fn read_member(data: &Path, wal: Option<&Path>) -> Option<StoredMembe
     let mut peers = recorded.or(initial).unwrap_or_default();
     peers.retain(|member| member.id != identity.member_id);
     let other_keyspaces = identity.keyspaces.len();
-    Some(StoredMember { pid: lock_holder(data), other_keyspaces, peers, are_peers_initial })
+    Some(StoredMember { other_keyspaces, peers, are_peers_initial })
 }
 
 /// The process that the lock file names, if it has that file open. Testing the lock itself could
 /// make a member's start fail.
-fn lock_holder(data: &Path) -> Option<u32> {
+pub(super) fn lock_holder(data: &Path) -> Option<u32> {
     let lock = data.join(LOCK_NAME);
     let pid: u32 = text_of(&lock)?.parse().ok()?;
     let lock = lock.canonicalize().ok()?;
     let files = entries(Path::new(&format!("/proc/{pid}/fd")));
     files.iter().any(|file| file.read_link().is_ok_and(|target| target == lock)).then_some(pid)
+}
+
+/// Why a member would refuse this combination of a data directory, a WAL directory and etcd's
+/// default data directory.
+pub(super) fn conflict(data: &Path, wal: Option<&Path>, etcd: Option<&Path>) -> Option<String> {
+    let wal = wal.unwrap_or(data);
+    let checked = etcd.map_or(Ok(()), |etcd| contents::check_etcd_default(etcd, data));
+    let checked = checked.and_then(|()| match data.join(IDENTITY_NAME).try_exists() {
+        Ok(true) => wal_base::check_logs(wal, data, [DEFAULT_KEYSPACE].into_iter()),
+        Ok(false) => wal_base::check_unused(wal, data),
+        // The data directory's own finding reports this.
+        Err(_) => Ok(()),
+    });
+    checked.err().map(|error| error.to_string())
+}
+
+pub(super) fn judge_conflict(data: &Path, conflict: &str) -> Finding {
+    let (why, change) = ("A member does not start with these directories.", "Correct that.");
+    Check::Directory.failure(conflict, why, change).about(data.display())
 }
 
 pub(super) fn judge_unread_member(data: &Path, error: &ProbeError) -> Finding {
@@ -82,9 +101,10 @@ struct Space {
     free_bytes: u64,
     /// `None` if the file system has no fixed number of inodes.
     free_inodes: Option<u64>,
-    /// What the member's space reserve and page files already take.
+    /// What the member's space reserve, page files and WALs already take.
     reserve_bytes: u64,
     store_bytes: u64,
+    wal_bytes: u64,
 }
 
 /// What a member keeps in a directory.
@@ -102,7 +122,8 @@ impl Directory {
     pub(super) fn read(path: &Path, is_data: bool) -> Directory {
         let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf());
         let nearest = absolute.ancestors().find(|it| it.exists()).unwrap_or(Path::new("/"));
-        let is_missing = nearest != absolute;
+        // A path behind a closed directory may well exist.
+        let is_missing = nearest != absolute && !is_hidden(&absolute);
         let existing = nearest.canonicalize().unwrap_or_else(|_| nearest.to_path_buf());
         let device = existing.metadata().map_or(0, |metadata| metadata.dev());
         let access = accessat(CWD, &existing, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS);
@@ -171,8 +192,8 @@ impl Directory {
         let segment_bytes = needs.wals * SEGMENT_SIZE_BYTES;
         let least_bytes = reserve_bytes + SEGMENTS_MIN * segment_bytes;
         let growth_bytes = needs.quota_bytes.unwrap_or(0).saturating_sub(space.store_bytes);
-        let enough_bytes =
-            growth_bytes.saturating_add(reserve_bytes + SEGMENTS_USUAL * segment_bytes);
+        let wal_bytes = (SEGMENTS_USUAL * segment_bytes).saturating_sub(space.wal_bytes);
+        let enough_bytes = growth_bytes.saturating_add(least_bytes.max(reserve_bytes + wal_bytes));
         let found = format!("{} free of {}", size(space.free_bytes), size(space.total_bytes));
         let provide =
             format!("Provide {} more", size(enough_bytes.saturating_sub(space.free_bytes)));
@@ -206,18 +227,24 @@ impl Directory {
     }
 }
 
+fn is_hidden(path: &Path) -> bool {
+    path.try_exists().is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+}
+
 impl Space {
     fn read(existing: &Path, path: &Path) -> Option<Space> {
         let disk = statvfs(existing).ok().filter(|disk| 0 < disk.f_blocks)?;
         let length = |file: &Path| file.metadata().map_or(0, |metadata| metadata.len());
         let mut page_files = entries(path);
         page_files.retain(|file| file.extension().is_some_and(|it| it == "pages"));
+        let wals = entries(path).into_iter().filter(|it| contents::is_wal_name(&name_of(it)));
         Some(Space {
             total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
             free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
             free_inodes: (0 < disk.f_files).then_some(disk.f_favail),
             reserve_bytes: length(&path.join(RESERVE_NAME)),
             store_bytes: page_files.iter().map(|file| length(file)).sum(),
+            wal_bytes: wals.flat_map(|wal| entries(&wal)).map(|file| length(&file)).sum(),
         })
     }
 }
@@ -254,6 +281,15 @@ mod tests {
     }
 
     #[test]
+    fn another_members_wal_is_a_conflict() {
+        let base = tempfile::tempdir().unwrap();
+        let (data, wal) = (base.path().join("data"), base.path().join("wal"));
+        assert_eq!(conflict(&data, Some(&wal), None), None);
+        std::fs::create_dir_all(wal.join("wal-0")).unwrap();
+        assert!(conflict(&data, Some(&wal), None).unwrap().contains(wal.to_str().unwrap()));
+    }
+
+    #[test]
     fn free_space_must_cover_the_wal_the_reserve_and_the_quota() {
         let data = Needs { wals: 1, quota_bytes: Some(2 << 30), reserve_bytes: None };
         let wal = Needs { quota_bytes: None, ..data };
@@ -270,6 +306,7 @@ mod tests {
         judge(grown, data).assert(Pass, "600 MiB");
         judge(free(1024), wal).assert(Pass, "1 GiB");
         judge(free(400), wal).assert(Warning, "Provide 112 MiB");
+        judge(Space { wal_bytes: 512 << 20, ..free(400) }, wal).assert(Pass, "400 MiB");
         judge(Space { free_inodes: Some(3), ..free(4096) }, data).assert(Failure, "3 inodes");
         Directory::default().judge_space(data).assert(Unknown, "does not report");
     }

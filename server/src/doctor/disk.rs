@@ -30,6 +30,8 @@ pub(super) struct Disk {
     is_flushed: Option<bool>,
     /// The device itself reports a volatile cache.
     reports_cache: bool,
+    /// The device above this one that passes no flushes on.
+    unflushed_layer: Option<String>,
     has_fua: bool,
     is_rotational: Option<bool>,
     scheduler: Option<String>,
@@ -57,8 +59,14 @@ impl Stack {
             return;
         }
         self.numbers.push(number);
-        let below = entries(&directory.join("slaves"));
+        let (below, first) = (entries(&directory.join("slaves")), self.disks.len());
         below.iter().for_each(|device| self.descend(device, is_virtual));
+        if text_of(&directory.join("queue/write_cache")).as_deref() == Some("write through") {
+            for disk in self.disks[first..].iter_mut().filter(|it| it.is_flushed == Some(true)) {
+                (disk.is_flushed, disk.reports_cache) = (Some(false), true);
+                disk.unflushed_layer = Some(name_of(&directory));
+            }
+        }
         if below.is_empty() {
             self.disks.push(Disk::read(&directory, is_virtual));
         }
@@ -105,6 +113,7 @@ impl Disk {
             // The NVMe driver offers FUA only for a device with a volatile cache.
             reports_cache: cache_types.any(|it| it.starts_with("write back"))
                 || name.starts_with("nvme") && has_fua,
+            unflushed_layer: None,
             has_fua,
             is_rotational: queue("rotational").map(|flag| flag == "1"),
             scheduler: queue("scheduler").and_then(chosen),
@@ -137,7 +146,8 @@ impl Disk {
                     "The kernel sends no flushes, so a power cut can lose acknowledged writes.",
                     "Restore \"write back\", and remove the rule or script that changed it.",
                 );
-                return finding.command(self.set_command("write_cache", "'write back'"));
+                let device = self.unflushed_layer.as_ref().unwrap_or(&self.name);
+                return finding.command(set_command(device, "write_cache", "'write back'"));
             }
             Some(false) => "no volatile write cache, so a write needs no flush",
             Some(true) if self.has_fua => "write-back cache with FUA, so a write can bypass it",
@@ -161,7 +171,7 @@ impl Disk {
         let found = format!("the scheduler is {scheduler}");
         let why =
             "A scheduler can hold a WAL write back to reorder it, which gains nothing on an SSD.";
-        let command = self.set_command("scheduler", "none");
+        let command = set_command(&self.name, "scheduler", "none");
         let finding = match self.is_rotational {
             _ if scheduler == "none" => check.pass(found),
             Some(false) => {
@@ -193,10 +203,10 @@ impl Disk {
             ),
         }
     }
+}
 
-    fn set_command(&self, file: &str, value: &str) -> String {
-        format!("echo {value} | sudo tee /sys/block/{}/queue/{file}", self.name)
-    }
+fn set_command(device: &str, file: &str, value: &str) -> String {
+    format!("echo {value} | sudo tee /sys/block/{device}/queue/{file}")
 }
 
 /// The findings for a file system whose disks are not known.
@@ -244,6 +254,15 @@ mod tests {
         let mount = mounts::parse(&format!("1 0 {device} / / rw - any {source} rw")).pop();
         let stack = Stack::read(&fake.host, device, mount.as_ref());
         stack.disks.into_iter().map(|disk| disk.name).collect()
+    }
+
+    #[test]
+    fn a_layer_that_drops_flushes_fails_the_disks_below_it() {
+        let fake = stacked();
+        fake.write("/sys/devices/sda/queue/write_cache", "write back");
+        fake.write("/sys/devices/dm-0/queue/write_cache", "write through");
+        let stack = Stack::read(&fake.host, "253:0", None);
+        stack.disks[0].judge_cache().assert(Failure, "/sys/block/dm-0/queue/write_cache");
     }
 
     #[test]

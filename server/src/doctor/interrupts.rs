@@ -64,7 +64,8 @@ impl Device {
         }
     }
 
-    fn judge(&self, placement: &Placement, is_pinned: bool) -> Finding {
+    /// `is_split` means that the devices are on different NUMA nodes, so no node suits them all.
+    fn judge(&self, placement: &Placement, is_pinned: bool, is_split: bool) -> Finding {
         let check = Check::Interrupts;
         if self.cpus.is_empty() || placement.cpus.is_empty() {
             return check.unknown("its interrupts are not visible");
@@ -82,7 +83,7 @@ impl Device {
             )
         };
         let suffice = |cpus: &BTreeSet<usize>| usize::from(placement.cores) <= cpus.len();
-        if suffice(&self.local_cpus) && self.local_cpus.is_disjoint(&placement.cpus) {
+        if !is_split && suffice(&self.local_cpus) && self.local_cpus.is_disjoint(&placement.cpus) {
             let why =
                 "The device is on another NUMA node, so its data crosses between the sockets.";
             return check.warning(found, why, move_to(&self.local_cpus));
@@ -124,7 +125,10 @@ pub(super) fn judge(devices: &[Device], placement: &Placement, is_pinned: bool) 
     if devices.is_empty() {
         return vec![Check::Interrupts.unknown("no disk or network card is visible")];
     }
-    devices.iter().map(|device| device.judge(placement, is_pinned).about(&device.name)).collect()
+    let nodes = devices.iter().map(|device| &device.local_cpus).filter(|cpus| !cpus.is_empty());
+    let is_split = 1 < nodes.collect::<BTreeSet<_>>().len();
+    let judge = |device: &Device| device.judge(placement, is_pinned, is_split).about(&device.name);
+    devices.iter().map(judge).collect()
 }
 
 /// A device with more interrupts than this has several queues.
@@ -176,6 +180,10 @@ mod tests {
         let far = card(&[("4", 9), ("5", 9)], "4-7");
         on("0-1", 2, &far).assert(Warning, "CPUAffinity=4-7");
         on("6-7", 2, &far).assert(Pass, "eth0");
+        let split: Vec<_> = far.into_iter().chain(card(&[("2", 9), ("3", 9)], "0-3")).collect();
+        let (cpus, online) = (parse_cpus("0-1"), parse_cpus("0-7"));
+        let placement = Placement { cores: 2, cpus, online, is_running: true };
+        judge(&split, &placement, true).iter().for_each(|finding| finding.assert(Pass, "eth0"));
     }
 
     #[test]

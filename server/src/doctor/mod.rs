@@ -137,7 +137,9 @@ fn examine(settings: &Settings, skipped: &[Check]) -> Result<Report, ConfigError
     let stored: Result<Option<StoredMember>, _> = probe::run(&job);
     let member = stored.as_ref().ok().and_then(Option::as_ref);
     let peers = peers::configured(settings, member)?;
-    let host = Host::new(Path::new("/"), member.and_then(|member| member.pid));
+    // Reading a long WAL may time out, which must not hide the member's process.
+    let pid = probe::run::<Option<u32>>(&Job::FindProcess { data: data.clone() });
+    let host = Host::new(Path::new("/"), pid.ok().flatten());
     let keyspaces = member.map_or(0, |member| member.other_keyspaces).max(settings.keyspaces.len());
     let placement = cpu::Placement::read(&host, |cpus: &Cpus| {
         cpus.cores_with_keyspaces(settings.cores, keyspaces)
@@ -154,6 +156,12 @@ fn examine(settings: &Settings, skipped: &[Check]) -> Result<Report, ConfigError
     findings.extend(storage.judge(settings));
     if let Err(error) = &stored {
         findings.push(directory::judge_unread_member(data, error));
+    }
+    if findings.iter().all(|it| it.check != Check::Directory || it.status == Status::Pass) {
+        let etcd = settings.etcd_default_directory.clone();
+        let job = Job::FindConflict { data: data.clone(), wal: wal.clone(), etcd };
+        let conflict = probe::run::<Option<String>>(&job).ok().flatten();
+        findings.extend(conflict.map(|conflict| directory::judge_conflict(data, &conflict)));
     }
     findings.push(cpu::judge_governors(&cpu::read_governors(&host, &placement)));
     let cgroups = cgroup::Cgroups::read(&host);

@@ -271,7 +271,6 @@ mod tests {
         assert_eq!(urls(&["--discovery-srv=example.test"], None), None);
         let peer = KnownMember { id: 3, name: "c".into(), peer_urls: vec!["http://c:1".into()] };
         let stored = StoredMember {
-            pid: None,
             other_keyspaces: 0,
             peers: vec![peer],
             are_peers_initial: false,

@@ -26,6 +26,10 @@ pub(super) const FLAG: &str = "--internal-probe";
 pub(super) enum Job {
     /// [`directory::read_member`].
     ReadMember { data: PathBuf, wal: Option<PathBuf> },
+    /// [`directory::lock_holder`].
+    FindProcess { data: PathBuf },
+    /// [`directory::conflict`].
+    FindConflict { data: PathBuf, wal: Option<PathBuf>, etcd: Option<PathBuf> },
     /// [`directory::Directory::read`].
     ReadDirectory { path: PathBuf, is_data: bool },
     /// [`sync::measure`].
@@ -82,6 +86,10 @@ pub(super) fn serve(job: &str) -> ExitCode {
     let printed = serde_json::from_str(job).and_then(|job| match job {
         Job::ReadMember { data, wal } => {
             serde_json::to_writer(out, &directory::read_member(&data, wal.as_deref()))
+        }
+        Job::FindProcess { data } => serde_json::to_writer(out, &directory::lock_holder(&data)),
+        Job::FindConflict { data, wal, etcd } => {
+            serde_json::to_writer(out, &directory::conflict(&data, wal.as_deref(), etcd.as_deref()))
         }
         Job::ReadDirectory { path, is_data } => {
             serde_json::to_writer(out, &directory::Directory::read(&path, is_data))

@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 use api::{BootstrapMember, Command};
 use engine::command::decode;
 use engine::engine::Engine;
+use engine::wal::recovery::recover;
 
 use super::page_reader::{CopiedPages, PageReader};
 use super::paths::KeyspacePaths;
-use super::segments::Segments;
 use crate::identity::KnownMember;
+use crate::segment_files::SegmentFiles;
 
 /// Returns the members by ascending ID, or `None` if the files cannot be read or name no member.
 pub(crate) fn recorded_members(paths: &KeyspacePaths) -> Option<Vec<KnownMember>> {
@@ -26,7 +27,8 @@ pub(crate) fn recorded_members(paths: &KeyspacePaths) -> Option<Vec<KnownMember>
         }
         applied_index = meta.applied_index;
     }
-    let group = Segments::new(paths.wal()?.1).recover().ok()?.groups.remove(&paths.group());
+    // Unlike `inspect`, this keeps no entry that the member has discarded, to save memory.
+    let group = recover(&SegmentFiles::new(paths.wal()?.1)).ok()?.groups.remove(&paths.group());
     let entries = group.iter().flat_map(|group| &group.entries);
     for entry in entries.filter(|entry| applied_index < entry.index) {
         if let Ok((_, command)) = decode(&entry.data) {
