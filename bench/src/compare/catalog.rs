@@ -246,6 +246,8 @@ const LIST: Workload = Workload {
     data: Data::Large,
     connections: 1,
     pacing: closed(1),
+    larger_cluster: Extent::All,
+    binary: Extent::All,
     ..PUT
 };
 
@@ -267,6 +269,8 @@ pub(super) const WORKLOADS: [Workload; 22] = [
         name: "get-serializable",
         description: "Serializable get of {size}, 64 calls",
         operation: Operation::SerializableGet,
+        larger_cluster: Extent::All,
+        binary: Extent::All,
         ..GET
     },
     Workload {
@@ -312,6 +316,8 @@ pub(super) const WORKLOADS: [Workload; 22] = [
         operation: Operation::Mixed { get_percent: 80 },
         data: Data::Large,
         length: 2,
+        larger_cluster: Extent::All,
+        binary: Extent::All,
         ..GET
     },
     Workload {
@@ -329,6 +335,8 @@ pub(super) const WORKLOADS: [Workload; 22] = [
         data: Data::Empty("w", 256),
         pacing: Pacing::Open { per_s: 200 },
         length: 2,
+        larger_cluster: Extent::All,
+        binary: Extent::All,
         ..PUT
     },
     Workload { length: 2, larger_cluster: Extent::Quick, ..PUT },
@@ -365,6 +373,8 @@ pub(super) const WORKLOADS: [Workload; 22] = [
         operation: Operation::Swap,
         data: Data::Empty("c", 256),
         pacing: closed(64),
+        larger_cluster: Extent::All,
+        binary: Extent::All,
         ..PUT
     },
     Workload {
@@ -384,6 +394,8 @@ pub(super) const WORKLOADS: [Workload; 22] = [
         operation: Operation::Lease,
         data: Data::Empty("e", 256),
         pacing: closed(64),
+        larger_cluster: Extent::All,
+        binary: Extent::All,
         ..PUT
     },
     Workload {
@@ -392,6 +404,8 @@ pub(super) const WORKLOADS: [Workload; 22] = [
         operation: Operation::Lock { locks: 4 },
         data: Data::Empty("k", 256),
         pacing: closed(32),
+        larger_cluster: Extent::All,
+        binary: Extent::All,
         ..PUT
     },
     Workload {
@@ -402,6 +416,7 @@ pub(super) const WORKLOADS: [Workload; 22] = [
         pacing: closed(64),
         length: 2,
         binary: Extent::All,
+        larger_cluster: Extent::All,
         ..PUT
     },
     BACKUP,
