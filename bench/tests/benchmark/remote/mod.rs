@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bench::client::{BlockingClient, Endpoint};
 use bench::cluster::{Certificates, Kind, Program, raise_file_limit};
-use bench::results::{FlushVerdict, Results, ServerKind, Setup};
+use bench::results::{FlushVerdict, Protocol, Results, ServerKind, Setup};
 use tests::process::{LogCapture, Mount};
 
 use crate::clusters::namespace::Namespace;
@@ -171,7 +171,9 @@ fn check(results: &Results) {
         assert!(2 <= scenario.measurements.len(), "{}", scenario.name);
         for it in &scenario.measurements {
             assert!(0.0 < it.rate_per_s.median, "{it:?}");
-            assert!(it.cpu_per_operation_us.is_some() && it.memory_bytes.is_some(), "{it:?}");
+            assert!(it.cpu_per_operation_us.is_some(), "{it:?}");
+            // Writes over the binary protocol follow those over gRPC, so their memory is left out.
+            assert!(it.memory_bytes.is_some() || it.protocol == Protocol::Binary, "{it:?}");
         }
     }
     assert!(results.timelines.iter().all(|timeline| timeline.name != "leader-kill"));
