@@ -270,11 +270,8 @@ mod tests {
         assert_eq!(urls(&flags, None).unwrap(), ["http://b:1", "http://b:2"]);
         assert_eq!(urls(&["--discovery-srv=example.test"], None), None);
         let peer = KnownMember { id: 3, name: "c".into(), peer_urls: vec!["http://c:1".into()] };
-        let stored = StoredMember {
-            other_keyspaces: 0,
-            peers: vec![peer],
-            are_peers_initial: false,
-        };
+        let stored =
+            StoredMember { other_keyspaces: 0, peers: vec![peer], are_peers_initial: false };
         assert_eq!(urls(&flags, Some(&stored)).unwrap(), ["http://c:1"]);
         assert!(urls(&["--force-new-cluster"], Some(&stored)).unwrap().is_empty());
     }
