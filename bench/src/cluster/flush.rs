@@ -128,7 +128,8 @@ impl Observation {
                  server {floor_us:.0} µs."
             );
             if put_us < floor_us / 2.0 {
-                text += " Either the response preceded the flush, or the disk's speed changed.";
+                text += " Either the response preceded the flush, or the disk's speed changed. \
+                         Stop other work on this disk, and run again.";
                 return (Verdict::Unknown, text);
             }
         }
