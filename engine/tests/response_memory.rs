@@ -79,7 +79,7 @@ fn a_long_list_reuses_the_memory_of_the_one_before() {
     for _ in 0..2 {
         let list = replica.engine.range(&all()).unwrap().unwrap();
         assert!(list == expected);
-        assert_eq!(memory.spare_bytes(), 0);
+        assert_eq!(memory.spare_bytes(), 128 << 10, "only the list's trimmed last block is spare");
         drop(list);
         assert!(expected.kvs.size_bytes() / 4 * 3 < memory.spare_bytes());
         assert_eq!(memory.used_bytes(), 0, "spare blocks keep no response from being served");
