@@ -3,7 +3,7 @@
 //! Invariants:
 //! - The first signal only sets a flag. A later SIGINT or SIGTERM ends the process at once.
 //! - A process that ends without cleaning up, by such a signal or by a panic, first prints every
-//!   live [`Reminder`].
+//!   live `Reminder`.
 //! - Printing never panics, because the terminal is gone after SIGHUP.
 
 use std::io::Write;

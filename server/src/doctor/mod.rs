@@ -1,8 +1,8 @@
 //! `corestone doctor`: checks whether a host suits a member, and says what to change and why.
 //!
 //! It takes a member's flags, so that it checks the directories, cores and peers that the member
-//! would use. Each topic's module first gathers facts, from files below a [`host::Host`]'s root or
-//! from a [`probe`], and then judges them without any I/O.
+//! would use. Each topic's module first gathers facts, from files below a `Host`'s root or
+//! from a `probe`, and then judges them without any I/O.
 //!
 //! Invariants:
 //! - Nothing on the host changes, and no lock is taken, so a member may be running.

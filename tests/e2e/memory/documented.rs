@@ -118,7 +118,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("CHECKS_MAX", Count, "Writes that wait for a page check after a start"),
     ]),
     ("shard/src/replica/write/pending.rs", &[("PROPOSALS_PENDING_MAX", Count, "Writes in progress")]),
-    ("shard/src/replica/watch/mod.rs", &[
+    ("shard/src/replica/watch/streams.rs", &[
         ("COMPACTED_MAX", Count, "Compacted watches whose ids a stream keeps"),
     ]),
     ("shard/src/session/context.rs", &[("INPUT_BUDGET_BYTES", Bytes, "Unfinished requests per core")]),
