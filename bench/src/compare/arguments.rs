@@ -12,7 +12,7 @@ use crate::load::Distribution;
 
 const EXAMPLES: &str = "\
 Examples:
-  Compare both servers on this machine, in about ten minutes:
+  Compare both servers on this machine, in 10 to 15 minutes:
     corestone-bench compare --etcd /usr/local/bin/etcd --out results
 
   Measure two workloads for longer, on the disk that will hold the data:
@@ -37,7 +37,7 @@ pub struct Arguments {
     /// The directory for report.html, report.json and the Markdown summary
     #[arg(long, value_name = "DIR", required_unless_present = "list")]
     pub out: Option<PathBuf>,
-    /// Take about one minute instead of ten, with less data and rough results
+    /// Take about one minute, with less data and rough results
     #[arg(long)]
     pub quick: bool,
     /// Measure only these workloads, on every cluster size and protocol
