@@ -34,7 +34,7 @@ use crate::mvcc::version::Position;
 use crate::mvcc::write::range_tombstone::RangeTombstone;
 use crate::mvcc::{compaction, verify};
 use crate::page::checkpoint::CheckpointPlan;
-use crate::page::map::{Corruption, PAGE_SIZE_BYTES, PageMap};
+use crate::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
 use crate::page::meta::Meta;
 use crate::page::store::Store;
 use crate::tree::Tree;
@@ -250,7 +250,7 @@ impl<M: PageMap> Engine<M> {
 
     /// Checks the invariants of the whole store and panics if one is violated. This is slow and
     /// meant for simulations and tests. No entry may be in progress.
-    pub fn verify(&self) -> Result<(), Corruption> {
+    pub fn verify(&self) -> Result<(), PageError> {
         assert!(self.long_entry.is_none());
         assert!(self.compact_revision() <= self.revision);
         verify::verify(&self.trees)

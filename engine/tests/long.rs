@@ -14,7 +14,7 @@ use engine::command;
 use engine::engine::{Applied, Engine, EventsState, Outcome, Step};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::heap::HeapPages;
-use engine::page::map::{Checksum, Corruption, PageMap, PageNumber};
+use engine::page::map::{Checksum, PageError, PageMap, PageNumber};
 use engine::page::meta::choose_meta;
 
 /// A replica for many entries: checked by its test, not at each checkpoint.
@@ -264,7 +264,7 @@ struct CountedPages {
 }
 
 impl PageMap for CountedPages {
-    fn pages(&self, first: PageNumber, count: u32, sum: Checksum) -> Result<&[u8], Corruption> {
+    fn pages(&self, first: PageNumber, count: u32, sum: Checksum) -> Result<&[u8], PageError> {
         self.reads.set(self.reads.get() + 1);
         self.pages.pages(first, count, sum)
     }

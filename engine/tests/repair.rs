@@ -13,7 +13,7 @@ use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::SinkState;
 use engine::mvcc::version::Position;
 use engine::page::heap::HeapPages;
-use engine::page::map::{Corruption, PAGE_SIZE_BYTES};
+use engine::page::map::{PAGE_SIZE_BYTES, PageError};
 use engine::page::meta::{Meta, choose_meta};
 
 /// A checkpoint with small and large values, long keys, old versions and a pending compaction.
@@ -46,7 +46,7 @@ fn alter(pages: &mut HeapPages, page: usize) {
 }
 
 /// Whether a page belongs to the run that was reported as corrupt.
-fn is_in(page: usize, corruption: &Corruption) -> bool {
+fn is_in(page: usize, corruption: &PageError) -> bool {
     let first = corruption.page.0;
     (first..first + u64::from(corruption.count)).contains(&(page as u64))
 }
@@ -70,7 +70,7 @@ fn corrupt_stores() -> impl Iterator<Item = (usize, Engine<HeapPages>, Meta)> {
 fn run<T>(
     engine: &mut Engine<HeapPages>,
     page: usize,
-    mut slice: impl FnMut(&Engine<HeapPages>, &mut WorkBudget) -> Result<Step<T>, Corruption>,
+    mut slice: impl FnMut(&Engine<HeapPages>, &mut WorkBudget) -> Result<Step<T>, PageError>,
 ) -> (T, bool) {
     let mut has_met = false;
     loop {

@@ -15,7 +15,7 @@ use engine::engine::{Applied, Engine};
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::scrub::Scrub;
 use engine::page::heap::HeapPages;
-use engine::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber};
+use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
 use engine::page::meta::{Meta, choose_meta};
 
 const LEASE: i64 = 77;
@@ -28,7 +28,7 @@ struct KnownPages {
 }
 
 impl PageMap for KnownPages {
-    fn pages(&self, first: PageNumber, count: u32, sum: Checksum) -> Result<&[u8], Corruption> {
+    fn pages(&self, first: PageNumber, count: u32, sum: Checksum) -> Result<&[u8], PageError> {
         self.record(first, count);
         self.pages.pages(first, count, sum)
     }
@@ -77,7 +77,7 @@ fn store() -> (HeapPages, Meta) {
 }
 
 /// Scrubs to the end or to the first corrupt page.
-fn scrub<M: PageMap>(engine: &Engine<M>, scrub: &mut Scrub) -> Result<(), Corruption> {
+fn scrub<M: PageMap>(engine: &Engine<M>, scrub: &mut Scrub) -> Result<(), PageError> {
     for _ in 0..100_000 {
         if engine.scrub_step(scrub, 5)? {
             return Ok(());

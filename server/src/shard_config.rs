@@ -70,6 +70,9 @@ pub(crate) fn shard_config(
             response_memory_bytes: response_memory_bytes / usize::from(cores),
         },
         storage: StorageOptions {
+            memory_budget_bytes: u64::MAX,
+            resident_bytes_min: 0,
+            scrub_bytes_per_s: 0,
             quota_backend_bytes: settings.quota_backend_bytes,
             auto_compaction: settings.auto_compaction,
             has_initial_corrupt_check: settings.has_initial_corrupt_check,

@@ -161,6 +161,12 @@ pub struct ClientOptions {
 pub struct StorageOptions {
     /// The storage quota. 0 means 2 GiB, and a negative value disables it.
     pub quota_backend_bytes: i64,
+    /// This keyspace's share of the memory budget.
+    pub memory_budget_bytes: u64,
+    /// Resident pages get at least this much memory, even if that exceeds the budget.
+    pub resident_bytes_min: u64,
+    /// The rate of the continuous scrub, for all keyspaces together. 0 turns it off.
+    pub scrub_bytes_per_s: u64,
     /// Automatic compaction.
     pub auto_compaction: AutoCompaction,
     /// Compare the store with those of the reachable members before serving clients (the

@@ -38,6 +38,26 @@ pub enum SegmentOrigin {
     Recycled(SegmentId),
 }
 
+/// Identifies a `PageRead` in its completion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadId {
+    /// The part of the shard that wants the pages.
+    pub reader: PageReader,
+    /// A number of the reader's choice.
+    pub number: u64,
+}
+
+/// A part of the shard that reads pages once, and so bypasses the cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PageReader {
+    /// The scrub.
+    Scrub,
+    /// The sender of snapshots and of pages for a peer's repair.
+    Sender,
+    /// The receiver of a snapshot, which looks for pages that it already has.
+    Receiver,
+}
+
 /// A bcrypt operation, run off the core because it is slow. etcd uses the same hash.
 #[derive(Clone, PartialEq, Eq)]
 pub enum PasswordJob {
@@ -146,6 +166,26 @@ pub enum Effect {
     WalSegmentDelete {
         /// The segment.
         segment: SegmentId,
+    },
+    /// Read pages of the page file into the page cache, so that the map can be read without waiting
+    /// for the disk. Completed by `PageFetched`, in any order.
+    PageFetch {
+        /// The number of the first page.
+        first: u64,
+        /// The number of pages.
+        count: u32,
+        /// No request waits for the pages, so other fetches go first.
+        is_background: bool,
+    },
+    /// Read a copy of pages from the disk, bypassing the page cache, with the priority of a
+    /// background fetch. It is not ordered with writes. Completed by `PageRead`, in any order.
+    PageRead {
+        /// Identifies the read in its completion.
+        id: ReadId,
+        /// The number of the first page.
+        first: u64,
+        /// The number of pages.
+        count: u32,
     },
     /// Write pages to the page file through the page cache, growing the file as needed.
     PageWrite {

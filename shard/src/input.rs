@@ -11,10 +11,12 @@
 //! - If an I/O request (an `Effect`) is documented as "completed by" an input, it gets exactly one
 //!   such input.
 
+use engine::page::checkpoint::PageBytes;
 use engine::wal::buffer::WalBuffer;
 use engine::wal::position::{SegmentId, WalPosition};
 
 use crate::call::Message;
+use crate::effect::ReadId;
 
 /// Identifies a connection on this core. The driver assigns it and never reuses it within a
 /// process.
@@ -119,6 +121,9 @@ impl Input {
             self,
             Input::WalSynced { .. }
                 | Input::WalSegmentReady { .. }
+                | Input::PageFetched { .. }
+                | Input::PageRead { .. }
+                | Input::PagesFaulted { .. }
                 | Input::PagesSynced { .. }
                 | Input::MetaSynced { .. }
                 | Input::StagingSynced { .. }
@@ -209,6 +214,29 @@ pub enum Input {
     WalSegmentReady {
         /// The segment.
         segment: SegmentId,
+    },
+    /// A `PageFetch` has ended.
+    PageFetched {
+        /// The number of the first page.
+        first: u64,
+        /// The number of pages.
+        count: u32,
+        /// False if the disk reported an error, or the file ends before the last page.
+        is_read: bool,
+    },
+    /// A `PageRead` has ended.
+    PageRead {
+        /// The ID given in the effect.
+        id: ReadId,
+        /// All pages, not verified. `None` if the disk reported an error, or the file ends before
+        /// the last page.
+        bytes: Option<PageBytes>,
+    },
+    /// This core has waited for the disk in page faults, so the kernel may have dropped pages that
+    /// the shard takes for resident.
+    PagesFaulted {
+        /// The number of faults since the previous such input.
+        count: u64,
     },
     /// All page writes emitted before the `PageSync` of this interval are durable.
     PagesSynced {

@@ -256,6 +256,10 @@ impl<M: PageMap> Shard<M> {
                 local.wal.on_segment_ready(*segment);
                 false
             }
+            Input::PageFetched { .. } | Input::PageRead { .. } | Input::PagesFaulted { .. } => {
+                local.replica.on_read_input(input, now_us, metrics);
+                false
+            }
             Input::PagesSynced { .. }
             | Input::MetaSynced { .. }
             | Input::StagingSynced { .. }
@@ -387,6 +391,9 @@ impl<M: PageMap> Shard<M> {
             }
             Input::WalSynced { .. }
             | Input::WalSegmentReady { .. }
+            | Input::PageFetched { .. }
+            | Input::PageRead { .. }
+            | Input::PagesFaulted { .. }
             | Input::PagesSynced { .. }
             | Input::MetaSynced { .. }
             | Input::StagingSynced { .. }

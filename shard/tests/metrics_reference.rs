@@ -132,6 +132,7 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
         &["etcd_disk_", "corestone_wal_", "corestone_checkpoint", "corestone_apply_"],
         "",
     ),
+    ("Memory", &["corestone_memory_", "corestone_page_cache_"], ""),
     (
         "Corruption and recovery",
         &["corestone_pages_", "corestone_store_", "corestone_rollback_"],

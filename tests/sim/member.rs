@@ -144,6 +144,9 @@ pub fn config() -> Config {
             response_memory_bytes: 256 << 20,
         },
         storage: StorageOptions {
+            memory_budget_bytes: u64::MAX,
+            resident_bytes_min: 0,
+            scrub_bytes_per_s: 0,
             quota_backend_bytes: 0,
             auto_compaction: AutoCompaction::Off,
             has_initial_corrupt_check: true,
@@ -484,6 +487,15 @@ impl SimMember {
             Effect::PageWrite { first, bytes } => {
                 self.disk_ops.push(DiskOp::PageWrite);
                 self.write_pages(&PageWrite { first: PageNumber(first), bytes });
+            }
+            Effect::PageFetch { first, count, .. } => {
+                let is_read = self.storage.pages.read(PageNumber(first), count).is_some();
+                self.inputs.push(Input::PageFetched { first, count, is_read });
+            }
+            Effect::PageRead { id, first, count } => {
+                let bytes = self.storage.pages.read(PageNumber(first), count);
+                self.inputs
+                    .push(Input::PageRead { id, bytes: bytes.map(PageBytes::copy_from_slice) });
             }
             Effect::PageSync { interval } => {
                 self.disk_ops.push(DiskOp::PageSync);

@@ -13,7 +13,7 @@ use api::Access;
 use super::{Auth, KeyRange, ROOT, User};
 use crate::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
 
@@ -46,7 +46,7 @@ impl Edit {
         &self,
         store: &mut Store<M>,
         system: &mut Tree,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         let (key, value) = match self {
             Edit::State { is_enabled, enabled_since, revision } => {
                 (STATE_KEY.to_vec(), Some(state_value(*is_enabled, *enabled_since, *revision)))
@@ -158,7 +158,7 @@ fn text(bytes: &[u8]) -> String {
 
 impl Auth {
     /// Loads the authentication state from the system tree.
-    pub(crate) fn load<M: PageMap>(store: &Store<M>, system: &Tree) -> Result<Auth, Corruption> {
+    pub(crate) fn load<M: PageMap>(store: &Store<M>, system: &Tree) -> Result<Auth, PageError> {
         let mut auth = Auth::default();
         let Some(state) = system.get(store, STATE_KEY)? else { return Ok(auth) };
         let (is_enabled, mut rest) = state.split_first().expect("a state has 17 bytes");
@@ -197,7 +197,7 @@ fn for_each<M: PageMap>(
     system: &Tree,
     prefix: u8,
     visit: &mut dyn FnMut(&[u8], &[u8]),
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let mut cursor = system.cursor(store);
     let mut on_entry = cursor.seek_at_or_after(&[prefix])?;
     while on_entry {

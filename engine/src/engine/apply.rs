@@ -33,7 +33,7 @@ use crate::mvcc::write::preflight::{Preflight, PreflightContext};
 use crate::mvcc::write::run::{EventFeed, OpExecutor, WriteContext, put_at};
 use crate::mvcc::write::txn::{PathResolver, assemble, flatten, has_put};
 use crate::mvcc::{compaction, members, system};
-use crate::page::map::{Corruption, PAGE_SIZE_BYTES, PageMap};
+use crate::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
 use crate::tree::PREFETCH_KEYS_MAX;
 
 /// The state of a long entry between two slices.
@@ -95,7 +95,7 @@ impl<M: PageMap> Engine<M> {
 
     /// Reads every page that applying `entry` may read, so that a corrupt page is found before the
     /// entry is proposed. A malformed entry reads nothing.
-    pub fn preflight(&self, entry: &[u8]) -> Result<(), Corruption> {
+    pub fn preflight(&self, entry: &[u8]) -> Result<(), PageError> {
         let mut budget = WorkBudget::unlimited();
         let is_done = self.preflight_step(entry, &mut Preflight::default(), &mut budget)?;
         assert!(is_done, "an unlimited budget is never spent");
@@ -109,7 +109,7 @@ impl<M: PageMap> Engine<M> {
         entry: &[u8],
         preflight: &mut Preflight,
         budget: &mut WorkBudget,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         match command::decode(entry) {
             Ok((_, command)) => {
                 let (caller, command) = split_caller(&command);
@@ -371,7 +371,7 @@ impl<M: PageMap> Engine<M> {
         &self,
         caller: Option<&Caller<'_>>,
         command: &Command<'_>,
-    ) -> Result<Option<Reject>, Corruption> {
+    ) -> Result<Option<Reject>, PageError> {
         if !self.auth.is_enabled() {
             return Ok(None);
         }
@@ -381,7 +381,7 @@ impl<M: PageMap> Engine<M> {
 
     #[cold]
     #[inline(never)]
-    fn apply_auth(&mut self, change: &AuthChange<'_>) -> Result<Response, Corruption> {
+    fn apply_auth(&mut self, change: &AuthChange<'_>) -> Result<Response, PageError> {
         let edits = match self.auth.change(change) {
             Ok(edits) => edits,
             Err(reject) => return Ok(self.rejected(reject)),
@@ -439,7 +439,7 @@ impl<M: PageMap> Engine<M> {
     /// Applies a membership change. Its checks are repeated here, using only replicated state.
     #[cold]
     #[inline(never)]
-    fn apply_member(&mut self, command: &Command<'_>) -> Result<Response, Corruption> {
+    fn apply_member(&mut self, command: &Command<'_>) -> Result<Response, PageError> {
         let Trees { store, system, .. } = &mut self.trees;
         let outcome = match command {
             Command::MembersBootstrap { initial_members } => {
@@ -510,7 +510,7 @@ impl<M: PageMap> Engine<M> {
         outcome: &mut Outcome,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<Response, Corruption> {
+    ) -> Result<Response, PageError> {
         if let Some(reject) = self.check_put(put)? {
             return Ok(self.rejected(reject));
         }
@@ -527,7 +527,7 @@ impl<M: PageMap> Engine<M> {
 
     /// Checks a put against the state before the entry.
     #[inline]
-    fn check_put(&self, put: &PutRequest<'_>) -> Result<Option<Reject>, Corruption> {
+    fn check_put(&self, put: &PutRequest<'_>) -> Result<Option<Reject>, PageError> {
         if put.lease != 0 && !put.ignore_lease && self.lease(put.lease)?.is_none() {
             return Ok(Some(Reject::LeaseNotFound));
         }
@@ -535,7 +535,7 @@ impl<M: PageMap> Engine<M> {
         Ok((needs_key && self.trees.live(put.key)?.is_none()).then_some(Reject::KeyNotFound))
     }
 
-    fn check_op(&self, op: &RequestOp<'_>) -> Result<Option<Reject>, Corruption> {
+    fn check_op(&self, op: &RequestOp<'_>) -> Result<Option<Reject>, PageError> {
         match op {
             RequestOp::Put(put) => self.check_put(put),
             RequestOp::Range(range) => {
@@ -567,7 +567,7 @@ impl<M: PageMap> Engine<M> {
         mark_main: i64,
         mark_sub: i64,
         budget: &mut WorkBudget,
-    ) -> Result<Response, Corruption> {
+    ) -> Result<Response, PageError> {
         let pending = self.compact_pending();
         if pending.is_some_and(|mark| (mark.main, mark.sub) == (mark_main, mark_sub)) {
             let mark = compaction::step(&mut self.trees, self.compact_mark, budget)?;
@@ -582,7 +582,7 @@ impl<M: PageMap> Engine<M> {
         &mut self,
         lease: Lease,
         outcome: &mut Outcome,
-    ) -> Result<Response, Corruption> {
+    ) -> Result<Response, PageError> {
         if LEASE_TTL_S_MAX < lease.ttl_s {
             return Ok(self.rejected(Reject::LeaseTtlTooLarge));
         }
@@ -604,7 +604,7 @@ impl<M: PageMap> Engine<M> {
         &mut self,
         ids: &[i64],
         budget: &mut WorkBudget,
-    ) -> Result<Response, Corruption> {
+    ) -> Result<Response, PageError> {
         let Trees { store, system, .. } = &mut self.trees;
         for id in ids {
             lease::renew(store, system, *id, self.lease_clock_ms)?;
@@ -620,7 +620,7 @@ impl<M: PageMap> Engine<M> {
         action: AlarmAction,
         member_id: u64,
         alarm: AlarmType,
-    ) -> Result<Response, Corruption> {
+    ) -> Result<Response, PageError> {
         let Trees { store, system, .. } = &mut self.trees;
         let touched = match action {
             AlarmAction::Activate => {
@@ -642,7 +642,7 @@ impl<M: PageMap> Engine<M> {
         outcome: &mut Outcome,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         let context = self.context(outcome.proposal);
         if let Stage::Revoke { executor } = stage {
             let Command::LeaseRevoke { id, .. } = command else {
@@ -692,7 +692,7 @@ impl<M: PageMap> Engine<M> {
         outcome: &mut Outcome,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         let Command::Txn(txn) = command else { panic!("a transaction is in progress") };
         if let Stage::Path(resolver) = stage {
             if !resolver.step(&self.trees, txn, self.revision, budget)? {

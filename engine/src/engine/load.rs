@@ -18,7 +18,7 @@ use crate::lease::{self, Lease};
 use crate::mvcc::system::{self, GroupState};
 use crate::mvcc::trees::{Change, NullSink, Trees};
 use crate::mvcc::version::Position;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::tree::EntryFlags;
 
 impl<M: PageMap> Engine<M> {
@@ -31,7 +31,7 @@ impl<M: PageMap> Engine<M> {
         at: Position,
         kv: KeyValue<'_>,
         is_deletion: bool,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         assert!(self.genesis.is_some() && self.long_entry.is_none());
         assert!(self.revision <= at.main && self.compact_revision() < 0);
         let change = if is_deletion { Change::LoadedDeletion } else { Change::Loaded(kv) };
@@ -40,7 +40,7 @@ impl<M: PageMap> Engine<M> {
     }
 
     /// Raises the auth revision to that of a backup, and invalidates all tokens from before it.
-    pub fn load_auth_revision(&mut self, revision: u64) -> Result<(), Corruption> {
+    pub fn load_auth_revision(&mut self, revision: u64) -> Result<(), PageError> {
         let Trees { store, system, .. } = &mut self.trees;
         self.auth.restore_revision(revision).iter().try_for_each(|edit| edit.write(store, system))
     }
@@ -66,7 +66,7 @@ impl<M: PageMap> Engine<M> {
         records: &BTreeMap<Vec<u8>, Vec<u8>>,
         state: &GroupState,
         applied_index: u64,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         let Trees { store, system, .. } = &mut self.trees;
         for (key, value) in records {
             system.insert(store, key, value, EntryFlags::default())?;
@@ -81,7 +81,7 @@ impl<M: PageMap> Engine<M> {
     }
 
     /// Grants a lease unless it exists; true if it was missing.
-    pub(crate) fn load_missing_lease(&mut self, id: i64, ttl_s: i64) -> Result<bool, Corruption> {
+    pub(crate) fn load_missing_lease(&mut self, id: i64, ttl_s: i64) -> Result<bool, PageError> {
         if self.lease(id)?.is_some() {
             return Ok(false);
         }

@@ -28,7 +28,7 @@ use crate::mvcc::read::versions_read::VersionsRead;
 use crate::mvcc::scrub::Scrub;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 
 impl<M: PageMap> Engine<M> {
     /// Reads one key at `revision` (0 or less means the newest) without copying it. This is the hot
@@ -37,7 +37,7 @@ impl<M: PageMap> Engine<M> {
         &'s self,
         key: &'s [u8],
         revision: i64,
-    ) -> Result<Result<Option<KeyValue<'s>>, Reject>, Corruption> {
+    ) -> Result<Result<Option<KeyValue<'s>>, Reject>, PageError> {
         let at = match resolve_revision(revision, self.revision, self.compact_revision()) {
             Ok(at) => at,
             Err(reject) => return Ok(Err(reject)),
@@ -52,7 +52,7 @@ impl<M: PageMap> Engine<M> {
     pub fn range(
         &self,
         request: &RangeRequest<'_>,
-    ) -> Result<Result<RangeResponse, Reject>, Corruption> {
+    ) -> Result<Result<RangeResponse, Reject>, PageError> {
         match self.range_start(request) {
             Ok(mut read) => run_to_completion(|budget| self.range_step(&mut read, budget)),
             Err(reject) => Ok(Err(reject)),
@@ -74,15 +74,12 @@ impl<M: PageMap> Engine<M> {
         &self,
         read: &mut RangeRead,
         budget: &mut WorkBudget,
-    ) -> Result<Result<Step<RangeResponse>, Reject>, Corruption> {
+    ) -> Result<Result<Step<RangeResponse>, Reject>, PageError> {
         read.step(&self.trees, self.revision, budget)
     }
 
     /// Runs a read-only transaction in one call. Panics if it reaches a put or a delete.
-    pub fn txn_read(
-        &self,
-        txn: &TxnRequest<'_>,
-    ) -> Result<Result<TxnResponse, Reject>, Corruption> {
+    pub fn txn_read(&self, txn: &TxnRequest<'_>) -> Result<Result<TxnResponse, Reject>, PageError> {
         let mut read = self.txn_read_start();
         run_to_completion(|budget| self.txn_read_step(txn, &mut read, budget))
     }
@@ -98,7 +95,7 @@ impl<M: PageMap> Engine<M> {
         txn: &TxnRequest<'_>,
         read: &mut TxnRead,
         budget: &mut WorkBudget,
-    ) -> Result<Result<Step<TxnResponse>, Reject>, Corruption> {
+    ) -> Result<Result<Step<TxnResponse>, Reject>, PageError> {
         read.step(&self.trees, txn, self.revision, budget)
     }
 
@@ -108,7 +105,7 @@ impl<M: PageMap> Engine<M> {
         &self,
         txn: &mut OpenTxn,
         budget: &mut WorkBudget,
-    ) -> Result<Result<Step<TxnResponse>, Reject>, Corruption> {
+    ) -> Result<Result<Step<TxnResponse>, Reject>, PageError> {
         txn.step(&self.trees, budget)
     }
 
@@ -121,7 +118,7 @@ impl<M: PageMap> Engine<M> {
         to: i64,
         budget: &mut WorkBudget,
         sink: &mut dyn EventSink,
-    ) -> Result<Result<HistoryProgress, Reject>, Corruption> {
+    ) -> Result<Result<HistoryProgress, Reject>, PageError> {
         if from.main < self.compact_revision() {
             return Ok(Err(Reject::Compacted));
         }
@@ -144,7 +141,7 @@ impl<M: PageMap> Engine<M> {
         read: &mut VersionsRead,
         budget: &mut WorkBudget,
         sink: &mut dyn FnMut(Position, KeyValue<'_>) -> SinkState,
-    ) -> Result<Result<Step<()>, Reject>, Corruption> {
+    ) -> Result<Result<Step<()>, Reject>, PageError> {
         if read.revision() < self.compact_revision() {
             return Ok(Err(Reject::Compacted));
         }
@@ -163,12 +160,12 @@ impl<M: PageMap> Engine<M> {
         &self,
         read: &mut HashRead,
         budget: &mut WorkBudget,
-    ) -> Result<Result<Step<KvHash>, Reject>, Corruption> {
+    ) -> Result<Result<Step<KvHash>, Reject>, PageError> {
         read.step(&self.trees, self.revision, budget)
     }
 
     /// Computes HashKV in one call.
-    pub fn hash_kv(&self, revision: i64) -> Result<Result<KvHash, Reject>, Corruption> {
+    pub fn hash_kv(&self, revision: i64) -> Result<Result<KvHash, Reject>, PageError> {
         match self.hash_start(revision) {
             Ok(mut read) => run_to_completion(|budget| self.hash_step(&mut read, budget)),
             Err(reject) => Ok(Err(reject)),
@@ -177,30 +174,30 @@ impl<M: PageMap> Engine<M> {
 
     /// Scrubs about `pages_max` more pages. Returns true when every page has been verified. After a
     /// corrupt page is repaired, the scrub resumes where it stopped.
-    pub fn scrub_step(&self, scrub: &mut Scrub, pages_max: u32) -> Result<bool, Corruption> {
+    pub fn scrub_step(&self, scrub: &mut Scrub, pages_max: u32) -> Result<bool, PageError> {
         scrub.step(&self.trees, self.revision, pages_max)
     }
 
     // ---- leases, alarms, members ----
 
     /// A lease by id.
-    pub fn lease(&self, id: i64) -> Result<Option<Lease>, Corruption> {
+    pub fn lease(&self, id: i64) -> Result<Option<Lease>, PageError> {
         lease::lookup(&self.trees.store, &self.trees.system, id)
     }
 
     /// All leases by id.
-    pub fn leases(&self) -> Result<Vec<Lease>, Corruption> {
+    pub fn leases(&self) -> Result<Vec<Lease>, PageError> {
         lease::all(&self.trees.store, &self.trees.system)
     }
 
     /// All leases by id, each with a lower bound of the milliseconds since its last renewal. The bound is
     /// 0 in cluster version 1, which does not replicate renewals.
-    pub fn lease_ages(&self) -> Result<Vec<(Lease, u64)>, Corruption> {
+    pub fn lease_ages(&self) -> Result<Vec<(Lease, u64)>, PageError> {
         lease::ages(&self.trees.store, &self.trees.system, self.lease_clock_ms)
     }
 
     /// Passes the keys attached to a lease to `sink`, in key order.
-    pub fn lease_keys(&self, id: i64, sink: &mut dyn FnMut(&[u8])) -> Result<(), Corruption> {
+    pub fn lease_keys(&self, id: i64, sink: &mut dyn FnMut(&[u8])) -> Result<(), PageError> {
         let Trees { store, system, range_tombstones, .. } = &self.trees;
         if id == 0 {
             return Ok(());
@@ -230,7 +227,7 @@ impl<M: PageMap> Engine<M> {
         &self,
         id: i64,
         from: &[u8],
-    ) -> Result<Option<Vec<u8>>, Corruption> {
+    ) -> Result<Option<Vec<u8>>, PageError> {
         let Trees { store, system, range_tombstones, .. } = &self.trees;
         if id == 0 {
             return Ok(None);
@@ -255,7 +252,7 @@ impl<M: PageMap> Engine<M> {
         caller: Option<&Caller<'_>>,
         wanted: Access,
         id: i64,
-    ) -> Result<Result<(), Reject>, Corruption> {
+    ) -> Result<Result<(), Reject>, PageError> {
         let mut next_key = |lease, from: &[u8]| self.next_lease_key(lease, from);
         self.auth.check_lease(caller, wanted, id, &mut next_key)
     }
@@ -271,20 +268,20 @@ impl<M: PageMap> Engine<M> {
     }
 
     /// The members, ordered by ID. Empty before bootstrap.
-    pub fn members(&self) -> Result<Vec<Member>, Corruption> {
+    pub fn members(&self) -> Result<Vec<Member>, PageError> {
         members::members(&self.trees.store, &self.trees.system)
     }
 
     /// Ids of members that were removed, ascending.
-    pub fn removed_ids(&self) -> Result<Vec<u64>, Corruption> {
+    pub fn removed_ids(&self) -> Result<Vec<u64>, PageError> {
         members::removed_ids(&self.trees.store, &self.trees.system)
     }
 }
 
 /// Runs a sliced read with an unlimited budget.
 fn run_to_completion<T>(
-    mut step: impl FnMut(&mut WorkBudget) -> Result<Result<Step<T>, Reject>, Corruption>,
-) -> Result<Result<T, Reject>, Corruption> {
+    mut step: impl FnMut(&mut WorkBudget) -> Result<Result<Step<T>, Reject>, PageError>,
+) -> Result<Result<T, Reject>, PageError> {
     let mut budget = WorkBudget::unlimited();
     Ok(match step(&mut budget)? {
         Ok(Step::Done(response)) => Ok(response),

@@ -18,7 +18,7 @@
 
 use crate::limits::{LEASE_TICK_MS_MAX, PUT_KEY_SIZE_BYTES_MAX};
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
 
@@ -79,7 +79,7 @@ fn store_lease<M: PageMap>(
     system: &mut Tree,
     lease: Lease,
     clock_ms: Option<u64>,
-) -> Result<bool, Corruption> {
+) -> Result<bool, PageError> {
     let mut value = lease.ttl_s.to_le_bytes().to_vec();
     if let Some(clock_ms) = clock_ms {
         // The next tick also counts time that passed before this entry.
@@ -94,7 +94,7 @@ pub(crate) fn grant<M: PageMap>(
     system: &mut Tree,
     lease: Lease,
     clock_ms: Option<u64>,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let known = store_lease(store, system, lease, clock_ms)?;
     assert!(!known);
     Ok(())
@@ -106,7 +106,7 @@ pub(crate) fn renew<M: PageMap>(
     system: &mut Tree,
     id: i64,
     clock_ms: u64,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     if let Some(lease) = lookup(store, system, id)? {
         store_lease(store, system, lease, Some(clock_ms))?;
     }
@@ -118,7 +118,7 @@ pub(crate) fn remove<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
     id: i64,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     assert!(first_key(store, system, id)?.is_none());
     let known = system.remove(store, &lease_key(LEASE_PREFIX, id))?;
     assert!(known);
@@ -130,7 +130,7 @@ pub(crate) fn lookup<M: PageMap>(
     store: &Store<M>,
     system: &Tree,
     id: i64,
-) -> Result<Option<Lease>, Corruption> {
+) -> Result<Option<Lease>, PageError> {
     if id == 0 {
         return Ok(None);
     }
@@ -139,7 +139,7 @@ pub(crate) fn lookup<M: PageMap>(
 }
 
 /// All leases.
-pub(crate) fn all<M: PageMap>(store: &Store<M>, system: &Tree) -> Result<Vec<Lease>, Corruption> {
+pub(crate) fn all<M: PageMap>(store: &Store<M>, system: &Tree) -> Result<Vec<Lease>, PageError> {
     Ok(ages(store, system, 0)?.into_iter().map(|(lease, _)| lease).collect())
 }
 
@@ -148,7 +148,7 @@ pub(crate) fn ages<M: PageMap>(
     store: &Store<M>,
     system: &Tree,
     clock_ms: u64,
-) -> Result<Vec<(Lease, u64)>, Corruption> {
+) -> Result<Vec<(Lease, u64)>, PageError> {
     let mut leases = Vec::new();
     let mut cursor = system.cursor(store);
     let mut on_entry = cursor.seek_at_or_after(&[LEASE_PREFIX])?;
@@ -171,7 +171,7 @@ pub(crate) fn attach<M: PageMap>(
     system: &mut Tree,
     id: i64,
     key: &[u8],
-) -> Result<bool, Corruption> {
+) -> Result<bool, PageError> {
     system.insert(store, &attached_key(id, key), &[], EntryFlags::default())
 }
 
@@ -181,7 +181,7 @@ pub(crate) fn detach<M: PageMap>(
     system: &mut Tree,
     id: i64,
     key: &[u8],
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let known = system.remove(store, &attached_key(id, key))?;
     assert!(known);
     Ok(())
@@ -193,7 +193,7 @@ pub(crate) fn detach_if_attached<M: PageMap>(
     system: &mut Tree,
     id: i64,
     key: &[u8],
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     system.remove(store, &attached_key(id, key)).map(|_| ())
 }
 
@@ -203,7 +203,7 @@ pub(crate) fn preflight<M: PageMap>(
     system: &Tree,
     id: i64,
     key: &[u8],
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     system.preflight(store, &lease_key(LEASE_PREFIX, id))?;
     system.preflight(store, &attached_key(id, key))?;
     Ok(())
@@ -215,7 +215,7 @@ pub(crate) fn is_attached<M: PageMap>(
     system: &Tree,
     id: i64,
     key: &[u8],
-) -> Result<bool, Corruption> {
+) -> Result<bool, PageError> {
     Ok(system.get(store, &attached_key(id, key))?.is_some())
 }
 
@@ -224,7 +224,7 @@ pub(crate) fn first_key<'s, M: PageMap>(
     store: &'s Store<M>,
     system: &Tree,
     id: i64,
-) -> Result<Option<&'s [u8]>, Corruption> {
+) -> Result<Option<&'s [u8]>, PageError> {
     let prefix = lease_key(ATTACHED_PREFIX, id);
     let mut cursor = system.cursor(store);
     if !cursor.seek_at_or_after(&prefix)? {
@@ -239,7 +239,7 @@ pub(crate) fn key_at_or_after<'s, M: PageMap>(
     system: &Tree,
     id: i64,
     key: &[u8],
-) -> Result<Option<&'s [u8]>, Corruption> {
+) -> Result<Option<&'s [u8]>, PageError> {
     let prefix = lease_key(ATTACHED_PREFIX, id);
     let mut cursor = system.cursor(store);
     if !cursor.seek_at_or_after(&attached_key(id, key))? {
@@ -254,7 +254,7 @@ pub(crate) fn for_each_key<M: PageMap>(
     system: &Tree,
     id: i64,
     sink: &mut dyn FnMut(&[u8]),
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let prefix = lease_key(ATTACHED_PREFIX, id);
     let mut cursor = system.cursor(store);
     let mut on_entry = cursor.seek_at_or_after(&prefix)?;

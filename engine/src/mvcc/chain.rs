@@ -18,7 +18,7 @@ use api::VersionLayout;
 use super::trees::Trees;
 use super::version::{Chain, Link, Position, Version};
 use crate::limits::{CHAIN_DEPTH_MAX, CHAIN_JUMP_DEPTH_MIN, CHAIN_STRIDE};
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 
 impl<M: PageMap> Trees<M> {
     /// Walks back from `newest` to the last version at or before `last`. Returns `None` if the key
@@ -28,7 +28,7 @@ impl<M: PageMap> Trees<M> {
         &'s self,
         newest: Version<'s>,
         last: Position,
-    ) -> Result<Option<Version<'s>>, Corruption> {
+    ) -> Result<Option<Version<'s>>, PageError> {
         assert!(self.compact_revision <= last.main);
         let (mut version, mut jump) = (newest, None);
         while last < version.at {
@@ -45,7 +45,7 @@ impl<M: PageMap> Trees<M> {
 
     /// The chain fields of a new version that replaces `replaced`.
     #[inline]
-    pub(super) fn chain_after(&self, replaced: Option<&Version<'_>>) -> Result<Chain, Corruption> {
+    pub(super) fn chain_after(&self, replaced: Option<&Version<'_>>) -> Result<Chain, PageError> {
         let Some(replaced) = replaced.filter(|version| self.continues_chain(version)) else {
             return Ok(Chain::default());
         };
@@ -72,7 +72,7 @@ impl<M: PageMap> Trees<M> {
 
     /// Reads the history that the changes of a key up to its next anchor will read, since several
     /// may be in flight. Returns the work units spent.
-    pub(super) fn preflight_chain(&self, newest: &Version<'_>) -> Result<u32, Corruption> {
+    pub(super) fn preflight_chain(&self, newest: &Version<'_>) -> Result<u32, PageError> {
         if self.version_layout < VersionLayout::SparseJumps {
             let far = newest.chain.next_jump.filter(|far| self.compact_revision <= far.at.main);
             return far.map_or(Ok(0), |far| self.record(far.at).map(|_| 1));
@@ -90,7 +90,7 @@ impl<M: PageMap> Trees<M> {
     /// The jump target of the anchor after `anchor`: either `anchor` itself, or the start of the
     /// two spans before it. The search stops at a compacted event, since no read goes further.
     #[inline(never)]
-    fn jump_of_anchor_after(&self, anchor: Link) -> Result<Option<Link>, Corruption> {
+    fn jump_of_anchor_after(&self, anchor: Link) -> Result<Option<Link>, PageError> {
         assert!(is_anchor(anchor.depth));
         let depth = CHAIN_STRIDE * skew_binary_jump(anchor.depth / CHAIN_STRIDE + 1);
         let mut jump = (0 < depth).then_some(anchor);
@@ -106,7 +106,7 @@ impl<M: PageMap> Trees<M> {
 
     /// The chain fields in groups without sparse jumps. A version jumps to its predecessor or, if
     /// the two spans before the predecessor are equally long, over both.
-    fn dense_chain_after(&self, replaced: &Version<'_>) -> Result<Chain, Corruption> {
+    fn dense_chain_after(&self, replaced: &Version<'_>) -> Result<Chain, PageError> {
         assert!(self.version_layout < VersionLayout::SparseJumps);
         let before = replaced.chain;
         let depth = before.depth + 1;

@@ -17,7 +17,7 @@ struct CountingPages {
 }
 
 impl PageMap for CountingPages {
-    fn pages(&self, first: PageNumber, count: u32, sum: Checksum) -> Result<&[u8], Corruption> {
+    fn pages(&self, first: PageNumber, count: u32, sum: Checksum) -> Result<&[u8], PageError> {
         self.reads.set(self.reads.get() + 1);
         self.pages.pages(first, count, sum)
     }

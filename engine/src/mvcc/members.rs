@@ -14,7 +14,7 @@ use api::{BootstrapMember, Member, Reject};
 
 use crate::page::layout::{RUN_REF_BYTES, RunRef};
 use crate::page::limits::VALUE_INLINE_BYTES_MAX;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
 
@@ -28,7 +28,7 @@ pub(crate) fn bootstrap<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
     initial_members: &[BootstrapMember<'_>],
-) -> Result<Result<(), Reject>, Corruption> {
+) -> Result<Result<(), Reject>, PageError> {
     if !members(store, system)?.is_empty() {
         return Ok(Ok(()));
     }
@@ -51,7 +51,7 @@ pub(crate) fn reset<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
     initial: &BootstrapMember<'_>,
-) -> Result<Result<(), Reject>, Corruption> {
+) -> Result<Result<(), Reject>, PageError> {
     let (id, name) = (initial.member_id, initial.name.to_string());
     let member = Member { id, name, peer_urls: owned(&initial.peer_urls), ..Member::default() };
     if let Err(reject) = store_member(store, system, &member)? {
@@ -80,7 +80,7 @@ pub(crate) fn publish<M: PageMap>(
     system: &mut Tree,
     id: u64,
     attributes: &MemberAttributes<'_>,
-) -> Result<Result<(), Reject>, Corruption> {
+) -> Result<Result<(), Reject>, PageError> {
     let Some(mut member) = member(store, system, id)? else {
         return Ok(Err(Reject::MemberNotFound));
     };
@@ -97,7 +97,7 @@ pub(crate) fn add<M: PageMap>(
     id: u64,
     peer_urls: &[&str],
     is_learner: bool,
-) -> Result<Result<(), Reject>, Corruption> {
+) -> Result<Result<(), Reject>, PageError> {
     if is_removed(store, system, id)? {
         return Ok(Err(Reject::MemberRemoved));
     }
@@ -118,7 +118,7 @@ pub(crate) fn remove<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
     id: u64,
-) -> Result<Result<(), Reject>, Corruption> {
+) -> Result<Result<(), Reject>, PageError> {
     if is_removed(store, system, id)? {
         return Ok(Err(Reject::MemberRemoved));
     }
@@ -141,7 +141,7 @@ pub(crate) fn promote<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
     id: u64,
-) -> Result<Result<(), Reject>, Corruption> {
+) -> Result<Result<(), Reject>, PageError> {
     let Some(mut member) = member(store, system, id)? else {
         return Ok(Err(Reject::MemberNotFound));
     };
@@ -158,7 +158,7 @@ pub(crate) fn update<M: PageMap>(
     system: &mut Tree,
     id: u64,
     peer_urls: &[&str],
-) -> Result<Result<(), Reject>, Corruption> {
+) -> Result<Result<(), Reject>, PageError> {
     let others = members(store, system)?;
     let Some(member) = others.iter().find(|member| member.id == id) else {
         return Ok(Err(Reject::MemberNotFound));
@@ -174,7 +174,7 @@ pub(crate) fn update<M: PageMap>(
 pub(crate) fn members<M: PageMap>(
     store: &Store<M>,
     system: &Tree,
-) -> Result<Vec<Member>, Corruption> {
+) -> Result<Vec<Member>, PageError> {
     let mut members = Vec::new();
     let mut cursor = system.cursor(store);
     let mut on_entry = cursor.seek_at_or_after(&[MEMBER_PREFIX])?;
@@ -191,7 +191,7 @@ pub(crate) fn members<M: PageMap>(
 pub(crate) fn removed_ids<M: PageMap>(
     store: &Store<M>,
     system: &Tree,
-) -> Result<Vec<u64>, Corruption> {
+) -> Result<Vec<u64>, PageError> {
     let mut ids = Vec::new();
     let mut cursor = system.cursor(store);
     let mut on_entry = cursor.seek_at_or_after(&[REMOVED_PREFIX])?;
@@ -227,14 +227,14 @@ fn member<M: PageMap>(
     store: &Store<M>,
     system: &Tree,
     id: u64,
-) -> Result<Option<Member>, Corruption> {
+) -> Result<Option<Member>, PageError> {
     match system.get(store, &member_key(id))? {
         Some(value) => decode(store, id, value).map(Some),
         None => Ok(None),
     }
 }
 
-fn is_removed<M: PageMap>(store: &Store<M>, system: &Tree, id: u64) -> Result<bool, Corruption> {
+fn is_removed<M: PageMap>(store: &Store<M>, system: &Tree, id: u64) -> Result<bool, PageError> {
     Ok(system.get(store, &removed_key(id))?.is_some())
 }
 
@@ -249,7 +249,7 @@ fn store_member<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
     member: &Member,
-) -> Result<Result<(), Reject>, Corruption> {
+) -> Result<Result<(), Reject>, PageError> {
     let key = member_key(member.id);
     let old_run = system.get(store, &key)?.and_then(|value| owned_run(&key, value));
     let flags = if member.is_learner { LEARNER } else { 0 };
@@ -274,7 +274,7 @@ fn store_member<M: PageMap>(
     Ok(Ok(()))
 }
 
-fn decode<M: PageMap>(store: &Store<M>, id: u64, value: &[u8]) -> Result<Member, Corruption> {
+fn decode<M: PageMap>(store: &Store<M>, id: u64, value: &[u8]) -> Result<Member, PageError> {
     let [flags, texts @ ..] = value else {
         panic!("a member's record begins with its flags");
     };

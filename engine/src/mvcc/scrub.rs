@@ -15,7 +15,7 @@
 use super::trees::Trees;
 use super::verify::{HISTORY, KEYS, SYSTEM, owned_run};
 use super::version::Position;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::tree::scrub::{prefetch_scrub, scrub_batch};
 use crate::tree::{ScrubBatch, Tree};
 
@@ -57,7 +57,7 @@ impl Scrub {
         trees: &Trees<M>,
         revision: i64,
         pages_max: u32,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         let Some((tree, kind, next_phase)) = self.tree(trees, revision) else { return Ok(true) };
         let owned_run = |key: &[u8], value: &[u8]| owned_run(kind, key, value);
         let mut batch = ScrubBatch {

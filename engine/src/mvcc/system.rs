@@ -11,7 +11,7 @@
 use api::{AlarmType, ClusterVersion, VersionLayout};
 
 use super::version::Position;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
 
@@ -30,7 +30,7 @@ pub(crate) fn raise_alarm<M: PageMap>(
     system: &mut Tree,
     member_id: u64,
     alarm: AlarmType,
-) -> Result<bool, Corruption> {
+) -> Result<bool, PageError> {
     Ok(!system.insert(store, &alarm_key(member_id, alarm), &[], EntryFlags::default())?)
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn clear_alarm<M: PageMap>(
     system: &mut Tree,
     member_id: u64,
     alarm: AlarmType,
-) -> Result<bool, Corruption> {
+) -> Result<bool, PageError> {
     system.remove(store, &alarm_key(member_id, alarm))
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn clear_alarm<M: PageMap>(
 pub(crate) fn alarms<M: PageMap>(
     store: &Store<M>,
     system: &Tree,
-) -> Result<Vec<(u64, AlarmType)>, Corruption> {
+) -> Result<Vec<(u64, AlarmType)>, PageError> {
     let mut alarms = Vec::new();
     let mut cursor = system.cursor(store);
     let mut on_entry = cursor.seek_at_or_after(&[ALARM_PREFIX])?;

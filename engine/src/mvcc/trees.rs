@@ -27,7 +27,7 @@ use super::write::range_tombstone::RangeTombstone;
 use crate::lease;
 use crate::limits::{KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
 use crate::page::cells::CellList;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::page::store::Store;
 use crate::tree::{Edge, EntryFlags, Location, PathHint, Tree};
 
@@ -191,12 +191,12 @@ impl<M: PageMap> Trees<M> {
     // ---- reads ----
 
     /// The newest version of a key, which may be a tombstone.
-    pub(crate) fn newest(&self, key: &[u8]) -> Result<Option<Version<'_>>, Corruption> {
+    pub(crate) fn newest(&self, key: &[u8]) -> Result<Option<Version<'_>>, PageError> {
         Ok(self.keys.get(&self.store, key)?.map(Version::decode))
     }
 
     /// The newest version of a key if it is live.
-    pub(crate) fn live(&self, key: &[u8]) -> Result<Option<Version<'_>>, Corruption> {
+    pub(crate) fn live(&self, key: &[u8]) -> Result<Option<Version<'_>>, PageError> {
         Ok(self.newest(key)?.filter(|version| !version.is_tombstone()))
     }
 
@@ -206,7 +206,7 @@ impl<M: PageMap> Trees<M> {
         &'s self,
         newest: Version<'s>,
         revision: i64,
-    ) -> Result<Option<Version<'s>>, Corruption> {
+    ) -> Result<Option<Version<'s>>, PageError> {
         self.version_up_to(newest, Position::last_of(revision))
     }
 
@@ -215,7 +215,7 @@ impl<M: PageMap> Trees<M> {
         &self,
         key: &[u8],
         revision: i64,
-    ) -> Result<Option<Version<'_>>, Corruption> {
+    ) -> Result<Option<Version<'_>>, PageError> {
         self.get_up_to(key, Position::last_of(revision))
     }
 
@@ -224,7 +224,7 @@ impl<M: PageMap> Trees<M> {
         &self,
         key: &[u8],
         last: Position,
-    ) -> Result<Option<Version<'_>>, Corruption> {
+    ) -> Result<Option<Version<'_>>, PageError> {
         for tombstone in
             self.range_tombstones.iter().filter(|tombstone| last.main < tombstone.revision)
         {
@@ -240,21 +240,21 @@ impl<M: PageMap> Trees<M> {
 
     /// The content written by the put at `at`, which must not be compacted. A bare event does not
     /// store it, so it is looked up among the key's versions.
-    pub(crate) fn content_of(&self, key: &[u8], at: Position) -> Result<Content<'_>, Corruption> {
+    pub(crate) fn content_of(&self, key: &[u8], at: Position) -> Result<Content<'_>, PageError> {
         let version = self.get_up_to(key, at)?.filter(|version| version.at == at);
         let version = version.expect("what an event put is the newest version, or was replaced");
         Ok(version.content.expect("a put is no deletion"))
     }
 
     /// The event at a position that cannot have been compacted.
-    pub(crate) fn record(&self, at: Position) -> Result<Record<'_>, Corruption> {
+    pub(crate) fn record(&self, at: Position) -> Result<Record<'_>, PageError> {
         assert!(self.compact_revision <= at.main);
         let bytes = self.history.get(&self.store, &at.to_key())?;
         Ok(Record::decode(bytes.expect("an event from the compact revision on is in history")))
     }
 
     /// The bytes of a value.
-    pub(crate) fn value<'s>(&'s self, value: ValueRef<'s>) -> Result<&'s [u8], Corruption> {
+    pub(crate) fn value<'s>(&'s self, value: ValueRef<'s>) -> Result<&'s [u8], PageError> {
         match value {
             ValueRef::Inline(bytes) => Ok(bytes),
             ValueRef::Run(run) => self.store.read_run(&run),
@@ -262,7 +262,7 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// The bytes of an event's key.
-    pub(crate) fn event_key<'s>(&'s self, key: KeyRef<'s>) -> Result<&'s [u8], Corruption> {
+    pub(crate) fn event_key<'s>(&'s self, key: KeyRef<'s>) -> Result<&'s [u8], PageError> {
         match key {
             KeyRef::Inline(bytes) => Ok(bytes),
             KeyRef::Run(run) => self.store.read_run(&run),
@@ -274,7 +274,7 @@ impl<M: PageMap> Trees<M> {
         &'s self,
         key: &'s [u8],
         version: &Version<'s>,
-    ) -> Result<KeyValue<'s>, Corruption> {
+    ) -> Result<KeyValue<'s>, PageError> {
         let content = version.content.expect("a returned version is live");
         Ok(KeyValue {
             key,
@@ -294,7 +294,7 @@ impl<M: PageMap> Trees<M> {
         content: Option<&Content<'_>>,
         replaced: Option<Version<'s>>,
         main: i64,
-    ) -> Result<Option<Version<'s>>, Corruption> {
+    ) -> Result<Option<Version<'s>>, PageError> {
         if content.is_some_and(|content| content.create == main) {
             return Ok(None);
         }
@@ -307,7 +307,7 @@ impl<M: PageMap> Trees<M> {
 
     /// Reads the pages that a change of `key` and its lease may read, and caches the path to the
     /// key.
-    pub(crate) fn preflight_change(&self, key: &[u8], lease: i64) -> Result<(), Corruption> {
+    pub(crate) fn preflight_change(&self, key: &[u8], lease: i64) -> Result<(), PageError> {
         let Trees { store, keys, history, edge, system, .. } = self;
         let mut hint = PathHint::default();
         let newest = keys.preflight_with_hint(store, key, &mut hint)?.map(Version::decode);
@@ -330,7 +330,7 @@ impl<M: PageMap> Trees<M> {
         &self,
         key: &[u8],
         version: &Version<'_>,
-    ) -> Result<u32, Corruption> {
+    ) -> Result<u32, PageError> {
         let mut units = self.preflight_chain(version)?;
         let Some(content) = version.content else { return Ok(units) };
         let value = self.value(content.value)?;
@@ -352,7 +352,7 @@ impl<M: PageMap> Trees<M> {
         key: &[u8],
         change: Change<'_>,
         sink: &mut dyn ChangeSink,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         assert!(!key.is_empty() && self.compact_revision < at.main);
         let mut scratch = self.scratch.take().unwrap_or_default();
         let Scratch { location, replaced: replaced_bytes, .. } = &mut *scratch;
@@ -380,7 +380,7 @@ impl<M: PageMap> Trees<M> {
         change: Change<'_>,
         sink: &mut dyn ChangeSink,
         scratch: &mut Scratch,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         let Scratch { location, replaced: undo, version: version_bytes, record: event, .. } =
             scratch;
         // A `Version` is too large to copy cheaply, so it is borrowed from here on.
@@ -456,7 +456,7 @@ impl<M: PageMap> Trees<M> {
         content: Option<&Content<'_>>,
         replaced: Option<&Version<'_>>,
         sink: &mut dyn ChangeSink,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         let before = replaced.filter(|version| !version.is_tombstone());
         if let Some(version) = before.filter(|_| sink.wants_previous()) {
             sink.on_previous(self.key_value(key, version)?);
@@ -493,7 +493,7 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// The reference by which a history record names a key. The key must be in the keys tree.
-    fn borrowed_key<'k>(&self, key: &'k [u8]) -> Result<KeyRef<'k>, Corruption> {
+    fn borrowed_key<'k>(&self, key: &'k [u8]) -> Result<KeyRef<'k>, PageError> {
         if key.len() <= KEY_INLINE_BYTES_MAX {
             return Ok(KeyRef::Inline(key));
         }
@@ -510,7 +510,7 @@ impl<M: PageMap> Trees<M> {
         key: &[u8],
         old: i64,
         new: i64,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         if old == new {
             return Ok(());
         }

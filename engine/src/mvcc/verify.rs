@@ -20,7 +20,7 @@ use super::version::{
 use crate::lease;
 use crate::page::check::Malformed;
 use crate::page::layout::RunRef;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::tree::{Tree, verify};
 
 /// Runs by their first page.
@@ -33,7 +33,7 @@ pub(crate) const HISTORY: usize = 1;
 pub(crate) const SYSTEM: usize = 2;
 
 /// Panics if an invariant is violated.
-pub(crate) fn verify<M: PageMap>(trees: &Trees<M>) -> Result<(), Corruption> {
+pub(crate) fn verify<M: PageMap>(trees: &Trees<M>) -> Result<(), PageError> {
     let mut owned = Runs::new();
     let open = (HISTORY, trees.edge.uncounted_entries());
     verify::verify_open(&trees.store, &trees.roots(), open, &mut |entry, runs| {
@@ -100,7 +100,7 @@ fn verify_keys<M: PageMap>(
     deleted_at: Option<i64>,
     long_keys: &mut Runs,
     newest: &mut BTreeMap<Vec<u8>, Vec<Position>>,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let mut cursor = tree.cursor(&trees.store);
     let mut on_entry = cursor.seek_first()?;
     while on_entry {
@@ -136,7 +136,7 @@ fn verify_keys<M: PageMap>(
 
 /// Checks that live keys are attached to their leases, and that any other attachment is of a key
 /// under a range tombstone.
-fn verify_attachments<M: PageMap>(trees: &Trees<M>) -> Result<(), Corruption> {
+fn verify_attachments<M: PageMap>(trees: &Trees<M>) -> Result<(), PageError> {
     let mut cursor = trees.keys.cursor(&trees.store);
     let mut on_entry = cursor.seek_first()?;
     while on_entry {
@@ -173,7 +173,7 @@ fn verify_history<M: PageMap>(
     owned: &Runs,
     long_keys: &Runs,
     newest: &BTreeMap<Vec<u8>, Vec<Position>>,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let is_in = |runs: &Runs, run: RunRef| runs.get(&run.first().0) == Some(&run);
     let mut cursor = trees.history.cursor(&trees.store);
     let mut on_entry = cursor.seek_first()?;

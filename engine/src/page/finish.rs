@@ -22,7 +22,7 @@ use super::layout::{
 use super::limits::{
     BITMAP_PAGES, INDEX_BITMAPS, META_INDEXES_MAX, META_STATE_BYTES_MAX, TREE_HEIGHT_MAX,
 };
-use super::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber};
+use super::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
 use super::meta::{Meta, Tree};
 use super::node::{Node, set_child_checksum, zero_free_space};
 use super::store::Store;
@@ -278,7 +278,7 @@ fn write_page(
 }
 
 /// Reads the freelist of a checkpoint.
-pub(super) fn read_freelist<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, Corruption> {
+pub(super) fn read_freelist<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, PageError> {
     let mut freelist = Freelist { page_count: meta.page_count, ..Freelist::default() };
     let bitmaps = meta.page_count.div_ceil(BITMAP_PAGES) as usize;
     for reference in &meta.indexes[..bitmaps.div_ceil(INDEX_BITMAPS)] {
@@ -302,7 +302,7 @@ pub(super) fn read_freelist<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist
     Ok(freelist)
 }
 
-fn read_bitmap<M: PageMap>(map: &M, reference: PageRef) -> Result<Bitmap, Corruption> {
+fn read_bitmap<M: PageMap>(map: &M, reference: PageRef) -> Result<Bitmap, PageError> {
     let mut words = Box::new([0; BITMAP_WORDS]);
     if !reference.is_none() {
         let content = read_content(map, reference, PageKind::Bitmap)?;
@@ -319,7 +319,7 @@ fn read_pending<M: PageMap>(
     map: &M,
     first: PageRef,
     freelist: &mut Freelist,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let mut next = first;
     while !next.is_none() {
         let page = map.pages(next.page(), 1, next.checksum())?;
@@ -344,7 +344,7 @@ fn read_content<M: PageMap>(
     map: &M,
     reference: PageRef,
     kind: PageKind,
-) -> Result<&[u8], Corruption> {
+) -> Result<&[u8], PageError> {
     let page = map.pages(reference.page(), 1, reference.checksum())?;
     let header = header(page);
     assert!(header.page.get() == reference.page().0 && header.kind == kind as u8);

@@ -304,6 +304,13 @@ impl Freelist {
         std::mem::swap(&mut self.pending, &mut self.pending_before);
     }
 
+    /// Whether a page of the file can be allocated now.
+    pub fn is_free(&self, page: PageNumber) -> bool {
+        let (bitmap, bit) =
+            (&self.bitmaps[(page.0 / BITMAP_PAGES) as usize], page.0 % BITMAP_PAGES);
+        bitmap.words[(bit / 64) as usize] & (1 << (bit % 64)) != 0
+    }
+
     /// The number of pages that were freed but cannot be reused yet.
     pub fn pages_pending(&self) -> u64 {
         self.pending_pages

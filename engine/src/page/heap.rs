@@ -7,11 +7,11 @@
 //! - Every page returned has been verified since it last changed.
 //! - A read uses a cached verification only if it names the same run and expects the same checksum.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
 use super::checkpoint::{CheckpointPlan, PageWrite};
-use super::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
+use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum};
 
 /// Pages in one vector, as a file would hold them.
 #[derive(Clone, Debug, Default)]
@@ -19,6 +19,9 @@ pub struct HeapPages {
     bytes: Vec<u8>,
     /// Pages that cannot be read until they are written again.
     unreadable: BTreeSet<u64>,
+    /// Pages that a real page file would not have in memory.
+    evicted: RefCell<BTreeSet<u64>>,
+    faults: RefCell<Vec<PageNumber>>,
     /// The number of changes so far, which serves as a logical clock.
     changes: u64,
     /// The time of the last change that may have affected any page.
@@ -104,10 +107,50 @@ impl HeapPages {
             self.bytes[start..end].copy_from_slice(&write.bytes);
         }
         self.on_change(write.first.0 as usize, write.bytes.len() / PAGE_SIZE_BYTES);
+        self.load(write.first, (write.bytes.len() / PAGE_SIZE_BYTES) as u32);
         if !self.unreadable.is_empty() {
             let pages = write.first.0..(end / PAGE_SIZE_BYTES) as u64;
             self.unreadable.retain(|page| !pages.contains(page));
         }
+    }
+
+    /// The bytes of consecutive pages, not verified. `None` if one of them cannot be read.
+    pub fn read(&self, first: PageNumber, count: u32) -> Option<&[u8]> {
+        let start = (first.0 as usize).checked_mul(PAGE_SIZE_BYTES)?;
+        let end = start.checked_add(count as usize * PAGE_SIZE_BYTES)?;
+        let bytes = self.bytes.get(start..end)?;
+        self.unreadable.range(first.0..first.0 + u64::from(count)).next().is_none().then_some(bytes)
+    }
+
+    /// Drops a page from memory, as the kernel may. It stays readable.
+    pub fn evict(&self, page: PageNumber) {
+        self.evicted.borrow_mut().insert(page.0);
+    }
+
+    /// Brings consecutive pages into memory, as a fetch does. Returns false if one cannot be read.
+    pub fn fetch(&self, first: PageNumber, count: u32) -> bool {
+        let is_read = self.read(first, count).is_some();
+        if is_read {
+            self.load(first, count);
+        }
+        is_read
+    }
+
+    /// Returns whether any of the pages had been evicted.
+    fn load(&self, first: PageNumber, count: u32) -> bool {
+        let mut evicted = self.evicted.borrow_mut();
+        let before = evicted.len();
+        if 0 < before {
+            for page in first.0..first.0 + u64::from(count) {
+                evicted.remove(&page);
+            }
+        }
+        evicted.len() < before
+    }
+
+    /// The first pages of the reads that would have waited for a real disk, since the last call.
+    pub fn take_faults(&self) -> Vec<PageNumber> {
+        self.faults.take()
     }
 
     /// Makes reads of a page fail until it is written again.
@@ -138,42 +181,41 @@ impl HeapPages {
 }
 
 impl PageMap for HeapPages {
-    fn pages(
-        &self,
-        first: PageNumber,
-        count: u32,
-        expected: Checksum,
-    ) -> Result<&[u8], Corruption> {
-        let unreadable = Corruption { page: first, count, expected, found: None };
-        let start = (first.0 as usize).checked_mul(PAGE_SIZE_BYTES).ok_or(unreadable)?;
-        let end = start.checked_add(count as usize * PAGE_SIZE_BYTES).ok_or(unreadable)?;
-        let bytes = self.bytes.get(start..end).ok_or(unreadable)?;
-        let pages = first.0..first.0 + u64::from(count);
-        if self.unreadable.range(pages).next().is_some() {
-            return Err(unreadable);
+    fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError> {
+        let unreadable = PageError { page: first, count, expected, cause: Cause::Unreadable };
+        let bytes = self.read(first, count).ok_or(unreadable)?;
+        if self.load(first, count) {
+            self.faults.borrow_mut().push(first);
         }
         if self.is_verified(first.0 as usize, count as usize, expected) {
             return Ok(bytes);
         }
         let found = checksum(bytes);
         if found != expected {
-            return Err(Corruption { found: Some(found), ..unreadable });
+            return Err(PageError { cause: Cause::Mismatch(found), ..unreadable });
         }
         if let Some((_, verification)) = self.verifications.get(first.0 as usize) {
             verification.set(Some(Verification { expected, count, change: self.changes }));
         }
         Ok(bytes)
     }
+
+    fn probe(&self, first: PageNumber, cached: &mut [u8]) {
+        let evicted = self.evicted.borrow();
+        for (page, cached) in (first.0..).zip(cached) {
+            *cached =
+                u8::from(!evicted.contains(&page) && self.read(PageNumber(page), 1).is_some());
+        }
+    }
+
+    fn release(&self, first: PageNumber, count: u64) {
+        self.evicted.borrow_mut().extend(first.0..first.0 + count);
+    }
 }
 
 /// A read-only view of the file.
 impl PageMap for &HeapPages {
-    fn pages(
-        &self,
-        first: PageNumber,
-        count: u32,
-        expected: Checksum,
-    ) -> Result<&[u8], Corruption> {
+    fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError> {
         HeapPages::pages(self, first, count, expected)
     }
 }
@@ -229,9 +271,9 @@ mod tests {
                 pages.pages(PageNumber(0), 1, other).expect("as it was written");
             }
             alter(&mut pages);
-            let found = Some(sum(&pages, 1, 3));
+            let cause = Cause::Mismatch(sum(&pages, 1, 3));
             let corruption = pages.pages(PageNumber(1), 3, run).expect_err("the run has changed");
-            assert_eq!(corruption.found, found, "{how}");
+            assert_eq!(corruption.cause, cause, "{how}");
             pages.pages(PageNumber(0), 1, other).expect("the page is unchanged");
             pages.make_unreadable(PageNumber(0));
             assert!(pages.pages(PageNumber(0), 1, other).is_err(), "{how}");

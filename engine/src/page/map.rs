@@ -1,5 +1,5 @@
 //! [`PageMap`], the interface through which the engine reads durable pages, and the basic types for
-//! page numbers, checksums and corruption.
+//! page numbers, checksums and page errors.
 //!
 //! Invariants:
 //! - Every read verifies the pages against the checksum that the caller expects, because a page can
@@ -20,37 +20,64 @@ pub struct PageNumber(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checksum(pub u64);
 
-/// A page or run that does not match the checksum in its parent, or cannot be read.
+/// A page or run that a read could not use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Corruption {
-    /// The first page of the corrupt run.
+pub struct PageError {
+    /// The first page of the run.
     pub page: PageNumber,
     /// The number of pages in the run.
     pub count: u32,
     /// The checksum in the parent.
     pub expected: Checksum,
-    /// The actual checksum; `None` if the pages could not be read.
-    pub found: Option<Checksum>,
+    /// What is wrong.
+    pub cause: Cause,
 }
 
-impl fmt::Display for Corruption {
+/// Why a read could not use a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// The page is not in memory, and a fetch has been requested. Only a reader that has chosen not
+    /// to block gets this; see [`Pager::without_blocking`](super::pager::Pager::without_blocking).
+    NotResident,
+    /// The disk reports an error, or the file ends before the page.
+    Unreadable,
+    /// The page has this checksum instead of the expected one.
+    Mismatch(Checksum),
+}
+
+impl Cause {
+    /// The cause of a failed verification that found this checksum, or could not read the page.
+    pub fn of(found: Option<Checksum>) -> Cause {
+        found.map_or(Cause::Unreadable, Cause::Mismatch)
+    }
+}
+
+impl PageError {
+    /// Whether the page needs a repair. Otherwise it only has to be fetched.
+    pub fn is_corruption(&self) -> bool {
+        self.cause != Cause::NotResident
+    }
+}
+
+impl fmt::Display for PageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.found {
-            Some(found) => write!(
+        let page = self.page.0;
+        match self.cause {
+            Cause::NotResident => write!(f, "page {page} is not in memory yet"),
+            Cause::Unreadable => write!(
                 f,
-                "page {} is corrupt: its checksum is {:016x}, expected {:016x}",
-                self.page.0, found.0, self.expected.0
+                "page {page} cannot be read: the disk reports a read error, or the page file is truncated"
             ),
-            None => write!(
+            Cause::Mismatch(found) => write!(
                 f,
-                "page {} cannot be read: the disk reports a read error, or the page file is truncated",
-                self.page.0
+                "page {page} is corrupt: its checksum is {:016x}, expected {:016x}",
+                found.0, self.expected.0
             ),
         }
     }
 }
 
-impl std::error::Error for Corruption {}
+impl std::error::Error for PageError {}
 
 /// Checksum of a page or a run.
 pub fn checksum(bytes: &[u8]) -> Checksum {
@@ -61,8 +88,7 @@ pub fn checksum(bytes: &[u8]) -> Checksum {
 pub trait PageMap {
     /// The bytes of `count` pages from `first`, contiguous. Every call verifies them against
     /// `expected`.
-    fn pages(&self, first: PageNumber, count: u32, expected: Checksum)
-    -> Result<&[u8], Corruption>;
+    fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError>;
 
     /// A verified copy of `count` pages from `first`, for a reader that will not need them again,
     /// such as a snapshot or a scrub.
@@ -71,11 +97,17 @@ pub trait PageMap {
         first: PageNumber,
         count: u32,
         expected: Checksum,
-    ) -> Result<Vec<u8>, Corruption> {
+    ) -> Result<Vec<u8>, PageError> {
         self.pages(first, count, expected).map(<[u8]>::to_vec)
     }
 
-    /// A hint that no checkpoint uses the pages any more, so their memory may be released.
+    /// Sets each element of `cached` to 1 if its page, counting from `first`, can be read without
+    /// waiting for the disk, and to 0 otherwise. This never waits for the disk itself.
+    fn probe(&self, _first: PageNumber, cached: &mut [u8]) {
+        cached.fill(1);
+    }
+
+    /// Gives up the memory that holds the pages. Their next read goes to the disk.
     fn release(&self, _first: PageNumber, _count: u64) {}
 
     /// A hint that the pages will be read soon, so the map may start readahead.

@@ -1,16 +1,17 @@
 //! The page store: fixed-size copy-on-write pages, with their layout, checksums and allocation.
 //! [`crate::tree`] builds B+trees from these pages.
 //!
-//! A [`store::Store`] reads durable pages through a [`map::PageMap`], and keeps modified pages in
-//! memory until a *checkpoint* has made them durable. The period from one checkpoint to the next is
-//! an *interval*. Data too large for one page is stored in contiguous overflow pages, called a
-//! *run*.
+//! A [`store::Store`] keeps modified pages in memory until a *checkpoint* has made them durable. It
+//! reads durable pages through a [`pager::Pager`], which knows which pages of the [`map::PageMap`]
+//! are in memory. The period from one checkpoint to the next is an *interval*. Data too large for
+//! one page is stored in contiguous overflow pages, called a *run*.
 
 mod arena;
 pub(crate) mod cache;
 pub(crate) mod cells;
 pub mod check;
 pub mod checkpoint;
+pub mod fetches;
 mod finish;
 mod freelist;
 #[cfg(test)]
@@ -21,6 +22,9 @@ pub mod limits;
 pub mod map;
 pub mod meta;
 pub mod node;
+pub mod pager;
+mod residency;
 pub mod store;
+pub mod survey;
 mod table;
 mod verified;

@@ -4,8 +4,7 @@
 //! modified in place. To change any other page, the store first copies it to a new page number,
 //! which is called *touching* the page.
 //!
-//! Pages that are not durable yet are read from memory. Durable pages come from the [`PageMap`],
-//! which verifies them on every read, or from a cached copy that is already verified.
+//! Pages that are not durable yet are read from memory. Durable pages come from the [`Pager`].
 //!
 //! Invariants:
 //! - The parent of a dirty page is dirty.
@@ -23,19 +22,21 @@ use super::finish::ChecksumProgress;
 use super::freelist::Freelist;
 use super::layout::{PAGE_HEADER_BYTES, PageKind, RunRef, start_page};
 use super::limits::{PUNCH_PAGES_MIN, RUN_SIZE_BYTES_MAX};
-use super::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
+use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum};
 use super::meta::{Meta, Tree};
-use super::verified::VerifiedPages;
+use super::pager::Pager;
 
 /// The page file of one group, with the changes of the current interval in its arena.
 #[derive(Debug)]
 pub struct Store<M> {
-    map: M,
-    verified: VerifiedPages,
+    pager: Pager<M>,
     pub(super) group: u64,
     pub(super) interval: u64,
     /// The last interval whose checkpoint is durable. It is one or two before the current interval.
     pub(super) durable: u64,
+    /// The number of pages in that checkpoint, and in the one that is being written.
+    pub(super) durable_pages: u64,
+    planned_pages: u64,
     pub(super) arena: Arena,
     pub(super) freelist: Freelist,
     /// First pages allocated in this interval, in order; some were freed since.
@@ -75,11 +76,12 @@ impl<M: PageMap> Store<M> {
     /// An empty page file of `group`; its first interval is 1.
     pub fn create(map: M, group: u64) -> Store<M> {
         Store {
-            map,
-            verified: VerifiedPages::new(),
+            pager: Pager::new(map),
             group,
             interval: 1,
             durable: 0,
+            durable_pages: 0,
+            planned_pages: 0,
             arena: Arena::default(),
             freelist: Freelist::new(),
             dirty: Vec::new(),
@@ -94,12 +96,14 @@ impl<M: PageMap> Store<M> {
     }
 
     /// The page file as the checkpoint `meta` left it. Reads and verifies the freelist and roots.
-    pub fn open(map: M, meta: &Meta) -> Result<Store<M>, Corruption> {
+    pub fn open(map: M, meta: &Meta) -> Result<Store<M>, PageError> {
         let freelist = check_checkpoint(&map, meta)?;
         let mut store = Store::create(map, meta.group);
         store.freelist = freelist;
         store.interval = meta.interval + 1;
         store.durable = meta.interval;
+        store.durable_pages = meta.page_count;
+        store.pager.distrust();
         Ok(store)
     }
 
@@ -110,26 +114,31 @@ impl<M: PageMap> Store<M> {
 
     /// The map of durable pages.
     pub fn map(&self) -> &M {
-        &self.map
+        self.pager.map()
+    }
+
+    /// The reader of durable pages.
+    #[inline]
+    pub fn pager(&self) -> &Pager<M> {
+        &self.pager
+    }
+
+    /// The mutable reader of durable pages.
+    #[inline]
+    pub fn pager_mut(&mut self) -> &mut Pager<M> {
+        &mut self.pager
     }
 
     /// The mutable map, for writing a checkpoint plan into an in-memory file.
     pub fn map_mut(&mut self) -> &mut M {
-        self.verified.clear();
-        &mut self.map
+        self.pager.map_mut()
     }
 
     /// Sends every read of a durable page to the map, for tests that count reads there.
     #[cfg(test)]
     pub(crate) fn without_verified_copies(mut self) -> Store<M> {
-        self.verified.is_disabled = true;
+        self.pager.disable_verified_copies();
         self
-    }
-
-    /// Lets the cache of verified pages follow the load. Call it between steps; only speed depends on it.
-    #[inline]
-    pub fn evict_cold_pages(&mut self) {
-        self.verified.evict();
     }
 
     /// The current interval, from 1.
@@ -147,15 +156,15 @@ impl<M: PageMap> Store<M> {
     ///
     /// # Errors
     /// A root or a freelist page is corrupt. The store is then unchanged.
-    pub fn reopen(&mut self, meta: &Meta) -> Result<(), Corruption> {
+    pub fn reopen(&mut self, meta: &Meta) -> Result<(), PageError> {
         assert!(meta.group == self.group);
         assert!(self.durable <= meta.interval, "a durable checkpoint is never undone");
-        self.map.refresh();
-        self.verified.clear();
-        let freelist = check_checkpoint(&self.map, meta)?;
+        self.pager.refresh();
+        let freelist = check_checkpoint(self.map(), meta)?;
         self.freelist = freelist;
         self.interval = meta.interval + 1;
         self.durable = meta.interval;
+        self.durable_pages = meta.page_count;
         self.arena = Arena::default();
         self.dirty.clear();
         self.dirty_seen = 0;
@@ -169,10 +178,10 @@ impl<M: PageMap> Store<M> {
 
     /// The bytes of one page: its image in the arena, else its durable bytes, verified.
     #[inline]
-    pub fn page(&self, page: PageNumber, checksum: Checksum) -> Result<&[u8], Corruption> {
+    pub fn page(&self, page: PageNumber, checksum: Checksum) -> Result<&[u8], PageError> {
         match self.arena.image(page) {
             Some(image) => Ok(image),
-            None => self.verified.read(&self.map, page, checksum),
+            None => self.pager.page(page, checksum),
         }
     }
 
@@ -181,17 +190,17 @@ impl<M: PageMap> Store<M> {
         &self,
         page: PageNumber,
         checksum: Checksum,
-    ) -> Result<&[u8], Corruption> {
+    ) -> Result<&[u8], PageError> {
         match self.arena.image(page) {
             Some(image) => Ok(image),
-            None => self.map.pages(page, 1, checksum),
+            None => self.map().pages(page, 1, checksum),
         }
     }
 
     /// Verifies a run in the page file without mapping it into memory.
-    pub(crate) fn scrub_run(&self, run: &RunRef) -> Result<(), Corruption> {
+    pub(crate) fn scrub_run(&self, run: &RunRef) -> Result<(), PageError> {
         if self.arena.image(run.first()).is_none() {
-            self.map.read_copy(run.first(), run.pages(), run.checksum())?;
+            self.map().read_copy(run.first(), run.pages(), run.checksum())?;
         }
         Ok(())
     }
@@ -210,11 +219,7 @@ impl<M: PageMap> Store<M> {
 
     /// Makes a page writable and returns its number. A dirty page keeps its number; any other is
     /// copied, and the original is freed.
-    pub fn touch(
-        &mut self,
-        page: PageNumber,
-        checksum: Checksum,
-    ) -> Result<PageNumber, Corruption> {
+    pub fn touch(&mut self, page: PageNumber, checksum: Checksum) -> Result<PageNumber, PageError> {
         if self.is_dirty(page) {
             return Ok(page);
         }
@@ -230,7 +235,12 @@ impl<M: PageMap> Store<M> {
             // copied would pass for intact from then on.
             let found = super::map::checksum(&image);
             if found != checksum {
-                return Err(Corruption { page, count: 1, expected: checksum, found: Some(found) });
+                return Err(PageError {
+                    page,
+                    count: 1,
+                    expected: checksum,
+                    cause: Cause::Mismatch(found),
+                });
             }
         }
         let copy = self.freelist.take_one();
@@ -243,7 +253,7 @@ impl<M: PageMap> Store<M> {
         let (kind, level) = (before.kind, before.level);
         finish::renew_header(bytes, copy, self.interval);
         assert!((kind, level) == (super::layout::header(bytes).kind, level));
-        self.freelist.free_later(page, 1);
+        self.free_later(page, 1);
         Ok(copy)
     }
 
@@ -331,10 +341,14 @@ impl<M: PageMap> Store<M> {
         self.free_pages(page, 1);
     }
 
+    fn free_later(&mut self, first: PageNumber, pages: u32) {
+        self.freelist.free_later(first, pages);
+        self.pager.on_freed(first, pages);
+    }
+
     fn free_pages(&mut self, first: PageNumber, pages: u32) {
         if !self.is_dirty(first) {
-            self.freelist.free_later(first, pages);
-            return;
+            return self.free_later(first, pages);
         }
         let image = self.arena.image(first).expect("a dirty page has an image");
         assert!(image.len() == pages as usize * PAGE_SIZE_BYTES);
@@ -367,16 +381,21 @@ impl<M: PageMap> Store<M> {
     }
 
     /// The bytes of a run.
-    pub fn read_run(&self, run: &RunRef) -> Result<&[u8], Corruption> {
+    pub fn read_run(&self, run: &RunRef) -> Result<&[u8], PageError> {
         let pages = match self.arena.image(run.first()) {
             Some(image) => image,
-            None if run.pages() == 1 => {
-                self.verified.read(&self.map, run.first(), run.checksum())?
-            }
-            None => self.map.pages(run.first(), run.pages(), run.checksum())?,
+            None if run.pages() == 1 => self.pager.page(run.first(), run.checksum())?,
+            None => self.pager.run(run.first(), run.pages(), run.checksum())?,
         };
         assert!(pages.len() == run.pages() as usize * PAGE_SIZE_BYTES);
         Ok(&pages[..run.size_bytes()])
+    }
+
+    /// Requests a fetch of a page or run that a reader will need soon, unless it is in memory.
+    pub fn read_ahead(&self, first: PageNumber, pages: u32) {
+        if self.arena.image(first).is_none() {
+            self.pager.read_ahead(first, pages);
+        }
     }
 
     /// Frees a run without reading it, by the same rule as [`Store::free`].
@@ -415,6 +434,18 @@ impl<M: PageMap> Store<M> {
         self.release_images(usize::MAX);
         let plan = finish::end_interval(self, trees, applied_index, state);
         self.interval += 1;
+        self.planned_pages = plan.page_count;
+        for write in &plan.writes {
+            // Every descent needs the branches, and rewriting gives them new numbers. An overflow
+            // run may look like one, which costs only a little memory.
+            let is_branch = write.bytes.len() == PAGE_SIZE_BYTES
+                && super::layout::header(&write.bytes).kind == PageKind::Branch as u8;
+            self.pager.on_planned(
+                write.first,
+                (write.bytes.len() / PAGE_SIZE_BYTES) as u32,
+                is_branch,
+            );
+        }
         plan
     }
 
@@ -423,8 +454,8 @@ impl<M: PageMap> Store<M> {
     pub fn checkpoint_durable(&mut self, interval: u64) {
         assert!(interval + 1 == self.interval && self.durable + 1 == interval);
         self.durable = interval;
-        // Many of the copies are of pages that were replaced.
-        self.verified.clear();
+        self.durable_pages = self.planned_pages;
+        self.pager.on_written();
         assert!(self.to_release.is_empty(), "end_interval released all older images");
         std::mem::swap(&mut self.to_release, &mut self.in_flight);
         self.arena.keep_spare(self.to_release.len());
@@ -485,7 +516,7 @@ impl<M: PageMap> Store<M> {
             return None;
         }
         let (first, pages) = self.freelist.free_run(from, 1)?;
-        self.map.release(first, pages);
+        self.pager.release(first, pages);
         Some((first, pages))
     }
 
@@ -501,12 +532,12 @@ impl<M: PageMap> Store<M> {
 }
 
 /// Verifies the pages that [`Store::open`] reads.
-pub fn verify_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<(), Corruption> {
+pub fn verify_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<(), PageError> {
     check_checkpoint(map, meta).map(drop)
 }
 
 /// Reads the freelist of a checkpoint, and its roots.
-fn check_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, Corruption> {
+fn check_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, PageError> {
     let freelist = finish::read_freelist(map, meta)?;
     for tree in meta.roots() {
         if 0 < tree.height {
@@ -541,7 +572,7 @@ mod tests {
     struct ChangingPages(HeapPages);
 
     impl PageMap for ChangingPages {
-        fn pages(&self, first: PageNumber, count: u32, _: Checksum) -> Result<&[u8], Corruption> {
+        fn pages(&self, first: PageNumber, count: u32, _: Checksum) -> Result<&[u8], PageError> {
             let bytes = &self.0.bytes()[first.0 as usize * PAGE_SIZE_BYTES..];
             Ok(&bytes[..count as usize * PAGE_SIZE_BYTES])
         }

@@ -12,7 +12,7 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 
-use super::map::{Checksum, Corruption, PageMap, PageNumber, checksum};
+use super::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum};
 
 const SLOTS: usize = 4_096;
 /// Consecutive reads of a slot that must miss on the same page before that page is copied. Scans and
@@ -60,22 +60,35 @@ impl VerifiedPages {
         }
     }
 
-    /// The page's copy if there is one, otherwise the page as `map` verifies it now.
+    /// The page's copy, if there is one.
     #[inline]
-    pub fn read<'a, M: PageMap>(
-        &'a self,
+    pub fn get(&self, page: PageNumber, expected: Checksum) -> Option<&[u8]> {
+        let slot = &self.slots[page.0 as usize % SLOTS];
+        let copy = slot.copy.get().filter(|copy| (copy.page, copy.checksum) == (page, expected))?;
+        slot.candidate.take();
+        Some(&copy.bytes)
+    }
+
+    /// Whether there is a copy of some content of this page.
+    pub fn has(&self, page: PageNumber) -> bool {
+        self.slots[page.0 as usize % SLOTS].copy.get().is_some_and(|copy| copy.page == page)
+    }
+
+    /// Bytes of all copies, at most.
+    pub fn size_bytes(&self) -> u64 {
+        (self.filled.borrow().len() * PAGE_SIZE_BYTES) as u64
+    }
+
+    /// The page as `map` verifies it now. A page that is read often enough gets a copy.
+    #[inline]
+    pub fn read_mapped<'a, M: PageMap>(
+        &self,
         map: &'a M,
         page: PageNumber,
         expected: Checksum,
-    ) -> Result<&'a [u8], Corruption> {
+    ) -> Result<&'a [u8], PageError> {
         let number = page.0 as usize % SLOTS;
         let slot = &self.slots[number];
-        if let Some(copy) = slot.copy.get()
-            && (copy.page, copy.checksum) == (page, expected)
-        {
-            slot.candidate.take();
-            return Ok(&copy.bytes);
-        }
         let bytes = map.pages(page, 1, expected)?;
         let (candidate, misses) = slot.candidate.get();
         let misses = if candidate == page { misses.saturating_add(1) } else { 1 };
@@ -133,7 +146,17 @@ mod tests {
     use super::*;
     use crate::page::checkpoint::PageWrite;
     use crate::page::heap::HeapPages;
-    use crate::page::map::PAGE_SIZE_BYTES;
+
+    impl VerifiedPages {
+        fn read<'a>(
+            &'a self,
+            map: &'a HeapPages,
+            page: PageNumber,
+            sum: Checksum,
+        ) -> Result<&'a [u8], PageError> {
+            self.get(page, sum).map_or_else(|| self.read_mapped(map, page, sum), Ok)
+        }
+    }
 
     fn write(map: &mut HeapPages, page: PageNumber, fill: u8) -> Checksum {
         let bytes = vec![fill; PAGE_SIZE_BYTES];

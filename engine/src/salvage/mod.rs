@@ -24,7 +24,7 @@ use walk::{CellLocation, read_run, walk};
 use crate::engine::{Engine, OpenError};
 use crate::mvcc::system::GroupState;
 use crate::mvcc::version::{Position, ValueRef, Version};
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::page::meta::Meta;
 use crate::page::node::Node;
 
@@ -74,7 +74,7 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
     ///
     /// # Errors
     /// A page of `target` is corrupt.
-    pub fn step<M: PageMap>(&mut self, target: &mut Engine<M>) -> Result<bool, Corruption> {
+    pub fn step<M: PageMap>(&mut self, target: &mut Engine<M>) -> Result<bool, PageError> {
         let Some((at, key, location)) = self.keys.pop() else { return Ok(false) };
         let mut value = Vec::new();
         match read_version(self.source, &key, location, &mut value) {
@@ -91,7 +91,7 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
     ///
     /// # Errors
     /// A page of `target` is corrupt.
-    pub fn finish<M: PageMap>(self, target: &mut Engine<M>) -> Result<Losses, Corruption> {
+    pub fn finish<M: PageMap>(self, target: &mut Engine<M>) -> Result<Losses, PageError> {
         assert!(self.keys.is_empty());
         let [_, _, system_tree] = &self.meta.trees;
         let mut losses = Losses::of_keys(self.lost_keys);
@@ -125,7 +125,7 @@ fn read_version<'v, S: PageMap>(
     key: &'v [u8],
     location: CellLocation,
     value: &'v mut Vec<u8>,
-) -> Result<KeyValue<'v>, Corruption> {
+) -> Result<KeyValue<'v>, PageError> {
     let leaf = source.read_copy(location.page, 1, location.checksum)?;
     let version = Version::decode(Node::new(&leaf).leaf_cell(location.slot).value);
     let content = version.content.expect("only live keys are listed");

@@ -1,7 +1,7 @@
 //! Traverses a tree past its corrupt pages, and reports the key ranges that those pages held.
 
 use crate::page::layout::RunRef;
-use crate::page::map::{Checksum, Corruption, PageMap, PageNumber};
+use crate::page::map::{Checksum, PageError, PageMap, PageNumber};
 use crate::page::meta::Tree;
 use crate::page::node::{Node, StoredKey, Summary};
 
@@ -15,11 +15,11 @@ pub struct Gap {
     /// How many are lost.
     pub count: u64,
     /// The page that could not be used.
-    pub cause: Corruption,
+    pub cause: PageError,
 }
 
 impl Gap {
-    pub(super) fn of_key(key: &[u8], cause: Corruption) -> Gap {
+    pub(super) fn of_key(key: &[u8], cause: PageError) -> Gap {
         Gap { start: key.to_vec(), end: Some([key, &[0]].concat()), count: 1, cause }
     }
 
@@ -63,7 +63,7 @@ pub(super) fn walk<S: PageMap>(
 }
 
 /// The bytes of an overflow run.
-pub(super) fn read_run<S: PageMap>(source: &S, run: &RunRef) -> Result<Vec<u8>, Corruption> {
+pub(super) fn read_run<S: PageMap>(source: &S, run: &RunRef) -> Result<Vec<u8>, PageError> {
     let mut bytes = source.read_copy(run.first(), run.pages(), run.checksum())?;
     bytes.truncate(run.size_bytes());
     Ok(bytes)
@@ -115,11 +115,11 @@ impl<S: PageMap> Walk<'_, '_, S> {
         }
     }
 
-    fn full_key(&self, key: StoredKey<'_>) -> Result<Vec<u8>, Corruption> {
+    fn full_key(&self, key: StoredKey<'_>) -> Result<Vec<u8>, PageError> {
         key.run.map_or_else(|| Ok(key.inline.to_vec()), |run| read_run(self.source, &run))
     }
 
-    fn lose(&mut self, start: &[u8], end: Option<&[u8]>, sums: Summary, cause: Corruption) {
+    fn lose(&mut self, start: &[u8], end: Option<&[u8]>, sums: Summary, cause: PageError) {
         let count = (self.count)(sums);
         if 0 < count {
             let (start, end) = (start.to_vec(), end.map(<[u8]>::to_vec));

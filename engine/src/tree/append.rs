@@ -17,7 +17,7 @@ use super::search::{Path, compare_bytes, descend_right};
 use super::{EntryFlags, Summary, Tree};
 use crate::page::layout::PageKind;
 use crate::page::limits::{KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX};
-use crate::page::map::{Checksum, Corruption, PageMap};
+use crate::page::map::{Checksum, PageError, PageMap};
 use crate::page::node::{
     BranchCell, LeafCell, Node, StoredKey, common_prefix, maybe_insert_joined,
 };
@@ -62,7 +62,7 @@ impl Edge {
         key: &[u8],
         [value, more]: [&[u8]; 2],
         flags: EntryFlags,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         let value_size = value.len() + more.len();
         assert!(key.len() <= KEY_INLINE_BYTES_MAX && value_size <= VALUE_INLINE_BYTES_MAX);
         if !self.is_open() {
@@ -116,11 +116,7 @@ impl Edge {
 
     /// Descends to the last leaf and makes the pages on the path dirty.
     #[inline(never)]
-    fn open<M: PageMap>(
-        &mut self,
-        tree: &mut Tree,
-        store: &mut Store<M>,
-    ) -> Result<(), Corruption> {
+    fn open<M: PageMap>(&mut self, tree: &mut Tree, store: &mut Store<M>) -> Result<(), PageError> {
         let Edge { path, .. } = &mut *self;
         let opened = descend_right(tree, store, path).and_then(|()| tree.touch_path(store, path));
         if opened.is_err() {
@@ -137,7 +133,7 @@ impl Edge {
         store: &mut Store<M>,
         cell: &LeafCell<'_>,
         more: &[u8],
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         self.count_appended(tree, store);
         let Edge { mut path, .. } = std::mem::take(self);
         let leaf = path.leaf().page;
@@ -174,7 +170,7 @@ pub fn append<M: PageMap>(
     key: &[u8],
     value: &[u8],
     flags: EntryFlags,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let mut edge = Edge::default();
     edge.append(tree, store, key, [value, &[]], flags)?;
     edge.close(tree, store);

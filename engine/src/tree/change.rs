@@ -19,7 +19,7 @@ use crate::page::limits::{
     KEY_INLINE_BYTES_MAX, KEY_SIZE_BYTES_MAX, LONG_KEY_PREFIX_BYTES, MERGE_BELOW_BYTES,
     VALUE_INLINE_BYTES_MAX,
 };
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::page::node::{
     LeafCell, Node, StoredKey, adjust_summary, maybe_insert_leaf, overwrite_entry, remove_cell,
     replace_child, replace_summary,
@@ -93,7 +93,7 @@ impl Tree {
         key: &[u8],
         value: &[u8],
         flags: EntryFlags,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         let mut location = Location::default();
         self.locate(store, key, &mut location)?;
         self.insert_at(store, &mut location, key, value, flags)
@@ -108,7 +108,7 @@ impl Tree {
         key: &[u8],
         value: &[u8],
         flags: EntryFlags,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         assert!(key.len() <= KEY_SIZE_BYTES_MAX && value.len() <= VALUE_INLINE_BYTES_MAX);
         let path = &mut location.path;
         assert!(path.height == self.height as usize);
@@ -151,7 +151,7 @@ impl Tree {
         path: &mut Path,
         value: &[u8],
         flags: EntryFlags,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         self.touch_path(store, path)?;
         let leaf = path.leaf();
         let image = store.image_mut(leaf.page);
@@ -180,7 +180,7 @@ impl Tree {
         location: &mut Location,
         cells: &CellList,
         weight_change: i64,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         let path = &mut location.path;
         assert!(path.found && path.height == self.height as usize && !cells.is_empty());
         self.touch_path(store, path)?;
@@ -197,7 +197,7 @@ impl Tree {
         &mut self,
         store: &mut Store<M>,
         key: &[u8],
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         if self.height == 0 {
             return Ok(false);
         }
@@ -232,7 +232,7 @@ impl Tree {
         store: &mut Store<M>,
         path: &mut Path,
         delta: Delta,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         let mut given = std::mem::take(&mut store.scratch[0]);
         given.clear();
         let edit = Edit { depth: leaf_depth(path), at: 0, drop: 0 };
@@ -245,7 +245,7 @@ impl Tree {
         &mut self,
         store: &mut Store<M>,
         path: &mut Path,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         // The ancestors of a dirty page are dirty too.
         if store.is_dirty(path.leaf().page) {
             return Ok(());
@@ -259,7 +259,7 @@ impl Tree {
         &mut self,
         store: &mut Store<M>,
         path: &mut Path,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         for depth in 0..path.height {
             let page = path.steps[depth].page;
             if store.is_dirty(page) {

@@ -12,7 +12,7 @@ use super::search::{compare, full_key, search_branch, search_leaf};
 use super::{EntryFlags, Tree};
 use crate::page::layout::RunRef;
 use crate::page::limits::TREE_HEIGHT_MAX;
-use crate::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber};
+use crate::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
 use crate::page::node::{LeafCell, Node};
 use crate::page::store::Store;
 
@@ -50,16 +50,16 @@ impl<'s, M: PageMap> Cursor<'s, M> {
     }
 
     /// Goes to the first entry; false if there is none.
-    pub fn seek_first(&mut self) -> Result<bool, Corruption> {
+    pub fn seek_first(&mut self) -> Result<bool, PageError> {
         self.seek_edge(Direction::Left)
     }
 
     /// Goes to the last entry; false if there is none.
-    pub fn seek_last(&mut self) -> Result<bool, Corruption> {
+    pub fn seek_last(&mut self) -> Result<bool, PageError> {
         self.seek_edge(Direction::Right)
     }
 
-    fn seek_edge(&mut self, direction: Direction) -> Result<bool, Corruption> {
+    fn seek_edge(&mut self, direction: Direction) -> Result<bool, PageError> {
         self.on_entry = false;
         if 0 < self.height() {
             self.go_down(0, self.tree.root, self.tree.checksum, direction)?;
@@ -75,7 +75,7 @@ impl<'s, M: PageMap> Cursor<'s, M> {
         mut page: PageNumber,
         mut checksum: Checksum,
         direction: Direction,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         for depth in depth..self.height() {
             let bytes = self.store.page(page, checksum)?;
             let node = Node::new(bytes);
@@ -90,7 +90,7 @@ impl<'s, M: PageMap> Cursor<'s, M> {
     }
 
     /// Goes down to where `key` is or belongs; the leaf's slot may be one past its end.
-    fn go_to(&mut self, key: &[u8]) -> Result<bool, Corruption> {
+    fn go_to(&mut self, key: &[u8]) -> Result<bool, PageError> {
         let (mut page, mut checksum) = (self.tree.root, self.tree.checksum);
         for depth in 0..self.height() {
             let bytes = self.store.page(page, checksum)?;
@@ -108,7 +108,7 @@ impl<'s, M: PageMap> Cursor<'s, M> {
     }
 
     /// Goes to the first entry at or after `key`; false if there is none.
-    pub fn seek_at_or_after(&mut self, key: &[u8]) -> Result<bool, Corruption> {
+    pub fn seek_at_or_after(&mut self, key: &[u8]) -> Result<bool, PageError> {
         self.on_entry = false;
         if self.height() == 0 {
             return Ok(false);
@@ -125,7 +125,7 @@ impl<'s, M: PageMap> Cursor<'s, M> {
     }
 
     /// Goes to the last entry at or before `key`; false if there is none.
-    pub fn seek_at_or_before(&mut self, key: &[u8]) -> Result<bool, Corruption> {
+    pub fn seek_at_or_before(&mut self, key: &[u8]) -> Result<bool, PageError> {
         self.on_entry = false;
         if self.height() == 0 {
             return Ok(false);
@@ -137,7 +137,7 @@ impl<'s, M: PageMap> Cursor<'s, M> {
 
     /// Goes to the weighted entry that has a total weight of `before` in front of it; false if
     /// there is none.
-    pub fn seek_weight(&mut self, before: u64) -> Result<bool, Corruption> {
+    pub fn seek_weight(&mut self, before: u64) -> Result<bool, PageError> {
         self.on_entry = false;
         if self.tree.weight <= before {
             return Ok(false);
@@ -170,16 +170,16 @@ impl<'s, M: PageMap> Cursor<'s, M> {
 
     /// Goes to the next entry; false (and off the tree) after the last.
     #[allow(clippy::should_implement_trait)]
-    pub fn next(&mut self) -> Result<bool, Corruption> {
+    pub fn next(&mut self) -> Result<bool, PageError> {
         self.step(Direction::Right)
     }
 
     /// Goes to the entry before; false (and off the tree) before the first.
-    pub fn prev(&mut self) -> Result<bool, Corruption> {
+    pub fn prev(&mut self) -> Result<bool, PageError> {
         self.step(Direction::Left)
     }
 
-    fn step(&mut self, direction: Direction) -> Result<bool, Corruption> {
+    fn step(&mut self, direction: Direction) -> Result<bool, PageError> {
         assert!(self.on_entry, "a cursor off the tree must seek");
         let height = self.height();
         // If a read fails, the cursor must be off the tree and not half moved.
@@ -223,12 +223,12 @@ impl<'s, M: PageMap> Cursor<'s, M> {
     }
 
     /// The entry's full key. Panics off the tree.
-    pub fn key(&self) -> Result<&'s [u8], Corruption> {
+    pub fn key(&self) -> Result<&'s [u8], PageError> {
         full_key(self.store, self.entry().key)
     }
 
     /// How the entry's key compares with `key`: a long key's run is read only when prefixes tie.
-    pub fn compare_key(&self, key: &[u8]) -> Result<Ordering, Corruption> {
+    pub fn compare_key(&self, key: &[u8]) -> Result<Ordering, PageError> {
         compare(self.store, self.entry().key, key)
     }
 

@@ -17,7 +17,7 @@ use super::{Summary, Tree, trim};
 use crate::page::cells::CellList;
 use crate::page::layout::{PAGE_CONTENT_BYTES, PageKind};
 use crate::page::limits::{CUT_HEIGHT_MAX, KEY_INLINE_BYTES_MAX, LONG_KEY_PREFIX_BYTES};
-use crate::page::map::{Checksum, Corruption, PageMap, PageNumber};
+use crate::page::map::{Checksum, PageError, PageMap, PageNumber};
 use crate::page::node::{
     BranchCell, Node, StoredKey, common_prefix, fill_cells, maybe_insert_bytes, remove_cell,
     replace_summary,
@@ -31,7 +31,7 @@ pub fn cut_range<M: PageMap>(
     store: &mut Store<M>,
     start: &[u8],
     end: Option<&[u8]>,
-) -> Result<Tree, Corruption> {
+) -> Result<Tree, PageError> {
     assert!(end.is_none_or(|end| start < end));
     let before = tree.summary();
     let mut taken = split_off(tree, store, start)?;
@@ -54,7 +54,7 @@ pub fn preflight_cut<M: PageMap>(
     store: &Store<M>,
     start: &[u8],
     end: Option<&[u8]>,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     for key in [Some(start), end].into_iter().flatten() {
         tree.preflight(store, key)?;
         // The entries next to the range become the edges of the remaining parts.
@@ -74,7 +74,7 @@ fn split_off<M: PageMap>(
     tree: &mut Tree,
     store: &mut Store<M>,
     key: &[u8],
-) -> Result<Tree, Corruption> {
+) -> Result<Tree, PageError> {
     if tree.height == 0 {
         return Ok(Tree::EMPTY);
     }
@@ -116,7 +116,7 @@ fn join<M: PageMap>(
     store: &mut Store<M>,
     right: Tree,
     separator: &[u8],
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     if right.height == 0 {
         return Ok(());
     }
@@ -166,7 +166,7 @@ fn join_equal<M: PageMap>(
     right: &Tree,
     separator: StoredKey<'_>,
     given: &mut CellList,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let is_merged = MERGED_HEIGHT_MIN <= tree.height
         && maybe_merge_roots(tree, store, right, separator, given)?;
     if !is_merged {
@@ -189,7 +189,7 @@ fn maybe_merge_roots<M: PageMap>(
     right: &Tree,
     separator: StoredKey<'_>,
     given: &mut CellList,
-) -> Result<bool, Corruption> {
+) -> Result<bool, PageError> {
     assert!(1 < tree.height && tree.height == right.height);
     let node = Node::new(store.page(right.root, right.checksum)?);
     given.clear();

@@ -9,7 +9,7 @@
 //!   hold such entries, and can free other leaves without reading them.
 //!
 //! A [`Tree`] is a small value, and every operation takes the [`Store`] that holds its pages. If a
-//! modifying operation returns `Corruption`, the tree and the store may be partly modified and must
+//! modifying operation returns `PageError`, the tree and the store may be partly modified and must
 //! be reopened from their checkpoint. A caller can find the corruption before modifying anything
 //! with [`Tree::preflight`], which reads every page that a change may need.
 //!

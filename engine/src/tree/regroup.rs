@@ -26,7 +26,7 @@ use crate::page::limits::{
     KEY_INLINE_BYTES_MAX, LONG_KEY_PREFIX_BYTES, MERGE_BELOW_BYTES, SPREAD_FREE_BYTES_MIN,
     TREE_HEIGHT_MAX,
 };
-use crate::page::map::{Checksum, Corruption, PageMap, PageNumber};
+use crate::page::map::{Checksum, PageError, PageMap, PageNumber};
 use crate::page::node::{
     BranchCell, LeafCell, Node, StoredKey, clear_cells, common_prefix, fill_cells,
     insert_first_child, maybe_insert_bytes, remove_cell,
@@ -81,7 +81,7 @@ pub(super) fn apply_edit<M: PageMap>(
     edit: Edit,
     mut given: CellList,
     delta: Delta,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let mut gathered = std::mem::take(&mut store.scratch[1]);
     let result = apply_upwards(tree, store, path, edit, &mut given, &mut gathered, delta);
     store.scratch = [given, gathered];
@@ -96,7 +96,7 @@ fn apply_upwards<M: PageMap>(
     given: &mut CellList,
     gathered: &mut CellList,
     delta: Delta,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     loop {
         let page = path.steps[edit.depth].page;
         let fits = maybe_edit_page(store, page, edit, given);
@@ -147,7 +147,7 @@ fn regroup_full<M: PageMap>(
     edit: Edit,
     given: &mut CellList,
     gathered: &mut CellList,
-) -> Result<Group, Corruption> {
+) -> Result<Group, PageError> {
     assert!(!given.is_empty(), "a removal always fits");
     if let Some(group) = choose_spread(store, path, edit, given)? {
         gather(store, path, edit.depth, group, Some(edit), given, gathered)?;
@@ -180,7 +180,7 @@ fn write_back<M: PageMap>(
     cuts: Cuts,
     parents: &mut CellList,
     gathered: &CellList,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     parents.clear();
     let level = (path.height - 1 - depth) as u8;
     let kind = if level == 0 { PageKind::Leaf } else { PageKind::Branch };
@@ -333,7 +333,7 @@ fn neighbours<M: PageMap>(
     store: &Store<M>,
     path: &Path,
     depth: usize,
-) -> Result<[Option<(usize, usize)>; 2], Corruption> {
+) -> Result<[Option<(usize, usize)>; 2], PageError> {
     let parent_step = path.steps[depth - 1];
     let parent = Node::new(store.page(parent_step.page, Checksum(0))?);
     let mut found = [None; 2];
@@ -356,7 +356,7 @@ fn choose_spread<M: PageMap>(
     path: &Path,
     edit: Edit,
     given: &CellList,
-) -> Result<Option<Group>, Corruption> {
+) -> Result<Option<Group>, PageError> {
     let node = Node::new(store.page(path.steps[edit.depth].page, Checksum(0))?);
     let appends = path.right_edge && edit.at + edit.drop == node.count();
     if edit.depth == 0 || appends {
@@ -381,7 +381,7 @@ fn choose_join<M: PageMap>(
     store: &mut Store<M>,
     path: &Path,
     depth: usize,
-) -> Result<Option<Group>, Corruption> {
+) -> Result<Option<Group>, PageError> {
     let edited = path.steps[depth - 1].slot;
     let used = Node::new(store.image_mut(path.steps[depth].page)).used_bytes();
     let found = neighbours(store, path, depth)?;
@@ -413,7 +413,7 @@ fn gather<M: PageMap>(
     edit: Option<Edit>,
     given: &CellList,
     gathered: &mut CellList,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     gathered.clear();
     for member in 0..group.count {
         let edited = member == group.edited;
@@ -450,7 +450,7 @@ fn member_page<M: PageMap>(
     depth: usize,
     group: Group,
     member: usize,
-) -> Result<(PageNumber, Checksum), Corruption> {
+) -> Result<(PageNumber, Checksum), PageError> {
     if member == group.edited {
         return Ok((path.steps[depth].page, Checksum(0)));
     }
@@ -465,7 +465,7 @@ fn touch_member<M: PageMap>(
     depth: usize,
     group: Group,
     member: usize,
-) -> Result<PageNumber, Corruption> {
+) -> Result<PageNumber, PageError> {
     let (page, checksum) = member_page(store, path, depth, group, member)?;
     store.touch(page, checksum)
 }
@@ -521,7 +521,7 @@ fn push_first_parent<M: PageMap>(
     group: Group,
     cell: &BranchCell<'_>,
     parents: &mut CellList,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     if depth == 0 {
         parents.push_branch(cell);
         return Ok(());
@@ -539,7 +539,7 @@ fn push_separated<M: PageMap>(
     above: StoredKey<'_>,
     cell: &BranchCell<'_>,
     parents: &mut CellList,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let common = common_prefix(below.inline, above.inline);
     let below_ends = common == below.inline.len();
     if common < above.inline.len() && (!below_ends || below.run.is_none()) {

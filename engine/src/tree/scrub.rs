@@ -11,7 +11,7 @@
 use super::Tree;
 use super::search::{full_key, search_branch, search_leaf};
 use crate::page::layout::RunRef;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::page::node::Node;
 use crate::page::store::Store;
 
@@ -37,7 +37,7 @@ pub(crate) fn scrub_batch<M: PageMap>(
     store: &Store<M>,
     from: &[u8],
     batch: &mut ScrubBatch<'_>,
-) -> Result<Option<Vec<u8>>, Corruption> {
+) -> Result<Option<Vec<u8>>, PageError> {
     if tree.height == 0 {
         return Ok(None);
     }
@@ -84,7 +84,7 @@ pub(crate) fn prefetch_scrub<M: PageMap>(
 }
 
 /// Reads the long separators of a branch.
-fn scrub_separators<M: PageMap>(store: &Store<M>, branch: Node<'_>) -> Result<(), Corruption> {
+fn scrub_separators<M: PageMap>(store: &Store<M>, branch: Node<'_>) -> Result<(), PageError> {
     for slot in 1..branch.count() {
         if let Some(run) = branch.branch_key(slot).run {
             store.scrub_run(&run)?;
@@ -101,7 +101,7 @@ fn scrub_leaves<M: PageMap>(
     slot: usize,
     from: &[u8],
     batch: &mut ScrubBatch<'_>,
-) -> Result<Option<Vec<u8>>, Corruption> {
+) -> Result<Option<Vec<u8>>, PageError> {
     let first = slot;
     for slot in slot..branch.count() {
         if batch.pages_max <= batch.pages {
@@ -126,7 +126,7 @@ fn scrub_leaf<M: PageMap>(
     leaf: Node<'_>,
     from: &[u8],
     batch: &mut ScrubBatch<'_>,
-) -> Result<Option<Vec<u8>>, Corruption> {
+) -> Result<Option<Vec<u8>>, PageError> {
     assert!(leaf.level() == 0);
     let (first, _) = search_leaf(store, leaf, from)?;
     batch.pages += 1;

@@ -15,7 +15,7 @@ use std::hint::select_unpredictable;
 use super::{PathHint, Summary, Tree};
 use crate::page::layout::SLOT_BYTES;
 use crate::page::limits::{LONG_KEY_PREFIX_BYTES, TREE_HEIGHT_MAX};
-use crate::page::map::{Corruption, PageMap, PageNumber};
+use crate::page::map::{PageError, PageMap, PageNumber};
 use crate::page::node::{Node, StoredKey, word_of};
 use crate::page::store::Store;
 
@@ -64,7 +64,7 @@ pub(super) fn compare<M: PageMap>(
     store: &Store<M>,
     stored: StoredKey<'_>,
     key: &[u8],
-) -> Result<Ordering, Corruption> {
+) -> Result<Ordering, PageError> {
     let Some(run) = stored.run else { return Ok(compare_bytes(stored.inline, key)) };
     let prefix_size = stored.inline.len();
     assert!(prefix_size < run.size_bytes());
@@ -106,7 +106,7 @@ pub(super) fn compare_bytes(mut one: &[u8], mut other: &[u8]) -> Ordering {
 pub(super) fn full_key<'s, M: PageMap>(
     store: &'s Store<M>,
     stored: StoredKey<'s>,
-) -> Result<&'s [u8], Corruption> {
+) -> Result<&'s [u8], PageError> {
     match stored.run {
         None => Ok(stored.inline),
         Some(run) => store.read_run(&run),
@@ -154,7 +154,7 @@ fn search<const IS_LEAF: bool, M: PageMap>(
     first: usize,
     key: &[u8],
     heads: Heads,
-) -> Result<(usize, bool), Corruption> {
+) -> Result<(usize, bool), PageError> {
     let count = node.count();
     if count <= first {
         return Ok((first, false));
@@ -220,7 +220,7 @@ fn compare_cell<M: PageMap>(
     slot: usize,
     is_leaf: bool,
     key: &[u8],
-) -> Result<Ordering, Corruption> {
+) -> Result<Ordering, PageError> {
     let (short, is_long) = node.inline_key(slot, is_leaf);
     if is_long {
         return compare(store, node.key(slot), key);
@@ -235,7 +235,7 @@ pub(super) fn search_leaf<M: PageMap>(
     store: &Store<M>,
     leaf: Node<'_>,
     key: &[u8],
-) -> Result<(usize, bool), Corruption> {
+) -> Result<(usize, bool), PageError> {
     search_leaf_by(store, leaf, key, Heads::of(leaf, 0, key))
 }
 
@@ -246,7 +246,7 @@ pub(super) fn search_leaf_by<M: PageMap>(
     leaf: Node<'_>,
     key: &[u8],
     heads: Heads,
-) -> Result<(usize, bool), Corruption> {
+) -> Result<(usize, bool), PageError> {
     search::<true, M>(store, leaf, 0, key, heads)
 }
 
@@ -256,7 +256,7 @@ pub(super) fn search_branch<M: PageMap>(
     store: &Store<M>,
     branch: Node<'_>,
     key: &[u8],
-) -> Result<usize, Corruption> {
+) -> Result<usize, PageError> {
     assert!(0 < branch.count(), "a branch has a child");
     search_branch_by(store, branch, key, Heads::of(branch, 1, key))
 }
@@ -268,7 +268,7 @@ pub(super) fn search_branch_by<M: PageMap>(
     branch: Node<'_>,
     key: &[u8],
     heads: Heads,
-) -> Result<usize, Corruption> {
+) -> Result<usize, PageError> {
     let (slot, found) = search::<false, M>(store, branch, 1, key, heads)?;
     Ok(if found { slot } else { slot - 1 })
 }
@@ -278,7 +278,7 @@ pub(super) fn descend_right<M: PageMap>(
     tree: &Tree,
     store: &Store<M>,
     path: &mut Path,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let height = tree.height as usize;
     assert!(0 < height && height <= TREE_HEIGHT_MAX);
     (path.height, path.found, path.right_edge) = (height, false, true);
@@ -305,7 +305,7 @@ pub(super) fn descend<'s, M: PageMap>(
     store: &'s Store<M>,
     key: &[u8],
     path: &mut Path,
-) -> Result<Node<'s>, Corruption> {
+) -> Result<Node<'s>, PageError> {
     let height = tree.height as usize;
     assert!(0 < height, "an empty tree has no pages");
     assert!(height <= TREE_HEIGHT_MAX);
@@ -334,7 +334,7 @@ impl Tree {
         store: &'s Store<M>,
         key: &[u8],
         location: &mut Location,
-    ) -> Result<Option<&'s [u8]>, Corruption> {
+    ) -> Result<Option<&'s [u8]>, PageError> {
         let path = &mut location.path;
         if self.height == 0 {
             (path.height, path.found, path.right_edge) = (0, false, true);
@@ -350,7 +350,7 @@ impl Tree {
         store: &'s Store<M>,
         key: &[u8],
         location: &mut Location,
-    ) -> Result<&'s [u8], Corruption> {
+    ) -> Result<&'s [u8], PageError> {
         let leaf = descend(self, store, key, &mut location.path)?;
         assert!(location.path.found);
         Ok(leaf.bytes())
@@ -361,7 +361,7 @@ impl Tree {
         &self,
         store: &'s Store<M>,
         stored: StoredKey<'s>,
-    ) -> Result<&'s [u8], Corruption> {
+    ) -> Result<&'s [u8], PageError> {
         full_key(store, stored)
     }
 
@@ -370,7 +370,7 @@ impl Tree {
         &self,
         store: &'s Store<M>,
         key: &[u8],
-    ) -> Result<Option<&'s [u8]>, Corruption> {
+    ) -> Result<Option<&'s [u8]>, PageError> {
         let (mut page, mut checksum) = (self.root, self.checksum);
         for level in (0..self.height).rev() {
             let node = Node::new(store.page(page, checksum)?);
@@ -389,7 +389,7 @@ impl Tree {
         &self,
         store: &Store<M>,
         key: &[u8],
-    ) -> Result<Summary, Corruption> {
+    ) -> Result<Summary, PageError> {
         let mut sum = Summary::default();
         let (mut page, mut checksum) = (self.root, self.checksum);
         for level in (0..self.height).rev() {
@@ -414,7 +414,7 @@ impl Tree {
         store: &Store<M>,
         start: &[u8],
         end: Option<&[u8]>,
-    ) -> Result<Summary, Corruption> {
+    ) -> Result<Summary, PageError> {
         if end.is_some_and(|end| end <= start) {
             return Ok(Summary::default());
         }
@@ -441,7 +441,7 @@ impl Tree {
         store: &Store<M>,
         start: &[u8],
         end: Option<&[u8]>,
-    ) -> Result<u64, Corruption> {
+    ) -> Result<u64, PageError> {
         Ok(self.range_summary(store, start, end)?.entries)
     }
 
@@ -451,7 +451,7 @@ impl Tree {
         store: &Store<M>,
         start: &[u8],
         end: Option<&[u8]>,
-    ) -> Result<u64, Corruption> {
+    ) -> Result<u64, PageError> {
         Ok(self.range_summary(store, start, end)?.weight)
     }
 
@@ -461,7 +461,7 @@ impl Tree {
         &self,
         store: &'s Store<M>,
         key: &[u8],
-    ) -> Result<Option<&'s [u8]>, Corruption> {
+    ) -> Result<Option<&'s [u8]>, PageError> {
         self.preflight_with_hint(store, key, &mut PathHint::default())
     }
 
@@ -471,7 +471,7 @@ impl Tree {
         store: &'s Store<M>,
         key: &[u8],
         hint: &mut PathHint,
-    ) -> Result<Option<&'s [u8]>, Corruption> {
+    ) -> Result<Option<&'s [u8]>, PageError> {
         if self.height == 0 {
             return Ok(None);
         }
@@ -514,7 +514,7 @@ impl Tree {
     }
 
     /// Reads every page that an append may read.
-    pub fn preflight_append<M: PageMap>(&self, store: &Store<M>) -> Result<(), Corruption> {
+    pub fn preflight_append<M: PageMap>(&self, store: &Store<M>) -> Result<(), PageError> {
         if 0 < self.height {
             descend_right(self, store, &mut Path::default())?;
         }
@@ -524,7 +524,7 @@ impl Tree {
 
 /// Reads the runs of a branch's long separators: once a change has moved its cells, a search may
 /// compare with any.
-fn preflight_separators<M: PageMap>(store: &Store<M>, branch: Node<'_>) -> Result<(), Corruption> {
+fn preflight_separators<M: PageMap>(store: &Store<M>, branch: Node<'_>) -> Result<(), PageError> {
     for slot in 1..branch.count() {
         full_key(store, branch.branch_key(slot))?;
     }
@@ -532,7 +532,7 @@ fn preflight_separators<M: PageMap>(store: &Store<M>, branch: Node<'_>) -> Resul
 }
 
 /// Reads the runs of a leaf's long keys, from which a new separator may have to be computed.
-fn preflight_long_keys<M: PageMap>(store: &Store<M>, leaf: Node<'_>) -> Result<(), Corruption> {
+fn preflight_long_keys<M: PageMap>(store: &Store<M>, leaf: Node<'_>) -> Result<(), PageError> {
     for slot in 0..leaf.count() {
         full_key(store, leaf.leaf_key(slot))?;
     }

@@ -19,7 +19,7 @@ use super::{Summary, Tree};
 use crate::page::cells::CellList;
 use crate::page::layout::RunRef;
 use crate::page::limits::TREE_HEIGHT_MAX;
-use crate::page::map::{Checksum, Corruption, PageMap, PageNumber};
+use crate::page::map::{Checksum, PageError, PageMap, PageNumber};
 use crate::page::node::{Node, remove_cell};
 use crate::page::store::Store;
 
@@ -43,7 +43,7 @@ pub fn trim_before<M: PageMap>(
     key: &[u8],
     pages_max: usize,
     on_flagged: &mut dyn FnMut(&[u8], &[u8]),
-) -> Result<Trimmed, Corruption> {
+) -> Result<Trimmed, PageError> {
     assert!(0 < pages_max);
     let mut pages_left = pages_max;
     while 0 < tree.height {
@@ -71,7 +71,7 @@ pub fn preflight_trim_before<M: PageMap>(
     key: &[u8],
     pages_max: usize,
     on_flagged: &mut dyn FnMut(&[u8], &[u8]),
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     if 0 < tree.height {
         let mut preflight = TrimPreflight { store, key, leaves_left: pages_max, on_flagged };
         preflight.visit(tree.root, tree.checksum, tree.height - 1)?;
@@ -87,7 +87,7 @@ pub fn take_leaves<M: PageMap>(
     store: &mut Store<M>,
     leaves_max: usize,
     on_entry: &mut dyn FnMut(&[u8], &[u8]),
-) -> Result<u64, Corruption> {
+) -> Result<u64, PageError> {
     assert!(0 < leaves_max);
     let (before, mut leaves_left) = (tree.entries, leaves_max);
     while 0 < tree.height && 0 < leaves_left {
@@ -114,7 +114,7 @@ pub fn preflight_take_leaves<M: PageMap>(
     store: &Store<M>,
     leaves_max: usize,
     on_entry: &mut dyn FnMut(&[u8], &[u8]),
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let mut leaves_left = leaves_max;
     match tree.height {
         0 => Ok(()),
@@ -129,7 +129,7 @@ pub fn preflight_take_leaves<M: PageMap>(
 }
 
 /// The path to the first leaf. The leaf itself is not read.
-pub(super) fn left_edge<M: PageMap>(tree: &Tree, store: &Store<M>) -> Result<Path, Corruption> {
+pub(super) fn left_edge<M: PageMap>(tree: &Tree, store: &Store<M>) -> Result<Path, PageError> {
     let height = tree.height as usize;
     let mut path =
         Path { steps: [Step::default(); TREE_HEIGHT_MAX], height, found: false, right_edge: false };
@@ -149,7 +149,7 @@ fn leaves_below<M: PageMap>(
     store: &Store<M>,
     path: &Path,
     key: &[u8],
-) -> Result<usize, Corruption> {
+) -> Result<usize, PageError> {
     if path.height < 2 {
         return Ok(0);
     }
@@ -175,7 +175,7 @@ fn edge_node<'s, M: PageMap>(
     store: &'s Store<M>,
     path: &Path,
     depth: usize,
-) -> Result<Node<'s>, Corruption> {
+) -> Result<Node<'s>, PageError> {
     let (mut page, mut checksum) = (tree.root, tree.checksum);
     for _ in 0..depth {
         (page, checksum) = Node::new(store.page(page, checksum)?).child(0);
@@ -195,7 +195,7 @@ fn trim_leaves<M: PageMap>(
     leaves: usize,
     visited: Visited,
     on_entry: &mut dyn FnMut(&[u8], &[u8]),
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let depth = path.height - 2;
     let mut key_runs = Vec::new();
     let branch = edge_node(tree, store, path, depth)?;
@@ -233,7 +233,7 @@ fn trim_leaf<M: PageMap>(
     path: &mut Path,
     key: &[u8],
     on_flagged: &mut dyn FnMut(&[u8], &[u8]),
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let leaf = edge_node(tree, store, path, path.height - 1)?;
     let (count, _) = search_leaf(store, leaf, key)?;
     if count == 0 {
@@ -269,7 +269,7 @@ impl<M: PageMap> TrimPreflight<'_, M> {
         page: PageNumber,
         checksum: Checksum,
         level: u8,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         let store = self.store;
         let node = Node::new(store.page(page, checksum)?);
         if level == 0 {
@@ -306,7 +306,7 @@ fn preflight_edge<M: PageMap>(
     level: u8,
     leaves_left: &mut usize,
     on_entry: &mut dyn FnMut(&[u8], &[u8]),
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let node = Node::new(store.page(page, checksum)?);
     if level == 0 {
         *leaves_left -= 1;
@@ -339,7 +339,7 @@ fn visit_entries<M: PageMap>(
     visited: Visited,
     key_runs: &mut Vec<RunRef>,
     on_entry: &mut dyn FnMut(&[u8], &[u8]),
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     for slot in 0..count {
         let cell = leaf.leaf_cell(slot);
         if cell.flags.visit || visited == Visited::All {

@@ -6,7 +6,7 @@
 use super::search::full_key;
 use super::{EntryFlags, Summary, Tree};
 use crate::page::layout::{PAGE_HEADER_BYTES, PageKind, RunRef, SLOT_BYTES, header};
-use crate::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber};
+use crate::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
 use crate::page::node::{Node, StoredKey, head_of};
 use crate::page::store::Store;
 
@@ -55,7 +55,7 @@ pub fn verify<M: PageMap>(
     store: &Store<M>,
     trees: &[Tree],
     runs: &mut dyn FnMut(VerifiedEntry<'_>, &mut Vec<RunRef>),
-) -> Result<u64, Corruption> {
+) -> Result<u64, PageError> {
     verify_open(store, trees, (0, 0), runs)
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn verify_open<M: PageMap>(
     trees: &[Tree],
     (open_tree, uncounted_entries): (usize, u64),
     runs: &mut dyn FnMut(VerifiedEntry<'_>, &mut Vec<RunRef>),
-) -> Result<u64, Corruption> {
+) -> Result<u64, PageError> {
     let mut walk = Walk {
         store,
         reached: Reached::new(store.counters().pages),
@@ -119,7 +119,7 @@ impl<'s, M: PageMap> Walk<'s, '_, M> {
         level: u8,
         low: StoredKey<'s>,
         high: Option<StoredKey<'s>>,
-    ) -> Result<Summary, Corruption> {
+    ) -> Result<Summary, PageError> {
         self.reached.mark(page, 1);
         self.dirty_tree_pages += self.store.is_dirty(page) as u64;
         let bytes = self.store.page(page, checksum)?;
@@ -160,7 +160,7 @@ impl<'s, M: PageMap> Walk<'s, '_, M> {
         leaf: Node<'s>,
         low: StoredKey<'s>,
         high: Option<StoredKey<'s>>,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         let low = full_key(self.store, low)?;
         let high = high.map(|high| full_key(self.store, high)).transpose()?;
         for slot in 0..leaf.count() {
@@ -185,7 +185,7 @@ impl<'s, M: PageMap> Walk<'s, '_, M> {
         Ok(())
     }
 
-    fn run(&mut self, run: &RunRef) -> Result<(), Corruption> {
+    fn run(&mut self, run: &RunRef) -> Result<(), PageError> {
         self.store.read_run(run)?;
         self.reached.mark(run.first(), run.pages() as u64);
         Ok(())

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use engine::page::checkpoint::CheckpointPlan;
 use engine::page::heap::HeapPages;
-use engine::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber};
+use engine::page::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
 
 /// A page map that records reads. While `refuses` is set, reading a new page fails.
 #[derive(Debug, Default)]
@@ -20,15 +20,10 @@ pub struct WatchedPages {
 }
 
 impl PageMap for WatchedPages {
-    fn pages(
-        &self,
-        first: PageNumber,
-        count: u32,
-        expected: Checksum,
-    ) -> Result<&[u8], Corruption> {
+    fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError> {
         let is_new = self.read.borrow_mut().insert(first.0);
         if is_new && self.refuses.get() {
-            return Err(Corruption { page: first, count, expected, found: None });
+            return Err(PageError { page: first, count, expected, cause: Cause::Unreadable });
         }
         self.inner.pages(first, count, expected)
     }

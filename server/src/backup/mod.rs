@@ -36,7 +36,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use contents::{Contents, REVISION_MAX};
 use destination::Destination;
 use engine::engine::ApplyError;
-use engine::page::map::Corruption;
+use engine::page::map::PageError;
 use file::BackupFile;
 pub(crate) use part_file::PartFile;
 
@@ -137,8 +137,8 @@ impl From<Fault> for SnapshotError {
     }
 }
 
-impl From<Corruption> for SnapshotError {
-    fn from(corruption: Corruption) -> SnapshotError {
+impl From<PageError> for SnapshotError {
+    fn from(corruption: PageError) -> SnapshotError {
         SnapshotError::Store(corruption.into())
     }
 }

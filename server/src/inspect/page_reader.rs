@@ -13,7 +13,9 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use engine::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
+use engine::page::map::{
+    Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum,
+};
 use engine::page::meta::{Meta, check_meta};
 
 use super::{InspectError, READ_ATTEMPTS_MAX};
@@ -101,7 +103,7 @@ impl PageReader {
         first: PageNumber,
         count: u32,
         expected: Checksum,
-    ) -> Result<Box<[u8]>, Corruption> {
+    ) -> Result<Box<[u8]>, PageError> {
         let offset = first.0.checked_mul(PAGE_SIZE_BYTES as u64);
         let mut bytes = vec![0; count as usize * PAGE_SIZE_BYTES].into_boxed_slice();
         let mut found = None;
@@ -112,7 +114,7 @@ impl PageReader {
                 return Ok(bytes);
             }
         }
-        Err(Corruption { page: first, count, expected, found })
+        Err(PageError { page: first, count, expected, cause: Cause::of(found) })
     }
 }
 
@@ -142,15 +144,10 @@ impl<'a> CopiedPages<'a> {
 }
 
 impl PageMap for CopiedPages<'_> {
-    fn pages(
-        &self,
-        first: PageNumber,
-        count: u32,
-        expected: Checksum,
-    ) -> Result<&[u8], Corruption> {
+    fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError> {
         let slot = usize::try_from(first.0).ok().and_then(|first| self.copies.get(first));
         let Some(slot) = slot else {
-            return Err(Corruption { page: first, count, expected, found: None });
+            return Err(PageError { page: first, count, expected, cause: Cause::Unreadable });
         };
         if slot.get().is_none() {
             let bytes = self.reader.pages(first, count, expected)?;
@@ -160,7 +157,7 @@ impl PageMap for CopiedPages<'_> {
         }
         let (found, bytes) = slot.get().expect("set above");
         if *found != expected || bytes.len() != count as usize * PAGE_SIZE_BYTES {
-            return Err(Corruption { page: first, count, expected, found: Some(*found) });
+            return Err(PageError { page: first, count, expected, cause: Cause::Mismatch(*found) });
         }
         Ok(bytes)
     }
@@ -170,7 +167,7 @@ impl PageMap for CopiedPages<'_> {
         first: PageNumber,
         count: u32,
         expected: Checksum,
-    ) -> Result<Vec<u8>, Corruption> {
+    ) -> Result<Vec<u8>, PageError> {
         self.reader.pages(first, count, expected).map(Vec::from)
     }
 }

@@ -13,7 +13,7 @@ use engine::mvcc::version::{Record, Version, check_record, check_version};
 use engine::page::check::check_node;
 use engine::page::layout::{PAGE_HEADER_BYTES, PageKind, PageRef, RunRef, header};
 use engine::page::limits::{BITMAP_PAGES, INDEX_BITMAPS, TREES};
-use engine::page::map::{Checksum, Corruption, PageNumber};
+use engine::page::map::{Checksum, PageError, PageNumber};
 use engine::page::meta::Meta;
 use engine::page::node::{Node, Summary};
 use indicatif::ProgressBar;
@@ -26,7 +26,7 @@ use crate::ctl::progress;
 pub(super) enum Fault {
     /// The page cannot be read, or its checksum differs from the one in its parent.
     #[error("{0}")]
-    Corrupt(Corruption),
+    Corrupt(PageError),
     /// The checksum matches, but the header has the wrong page number, kind or level.
     #[error("page {} has the wrong number, kind or level", .0.0)]
     Misplaced(PageNumber),

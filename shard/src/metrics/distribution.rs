@@ -53,6 +53,8 @@ histograms! {
     Checkpoint, "corestone_checkpoint_duration_seconds", Seconds, 10_000, 14,
         "The time from the start of a checkpoint until it is durable. Its writes are deliberately \
          spread out, so seconds are normal.";
+    PageFetch, "corestone_page_cache_fetch_duration_seconds", Seconds, 32, 18,
+        "The time from starting the fetch of a page until the core learned of its end.";
     Defragment, "etcd_disk_backend_defrag_duration_seconds", Seconds, 100_000, 13,
         "The time from a defragmentation request until all free pages were handed to the file \
          system.";

@@ -188,6 +188,19 @@ scalars! {
     Checkpoints, Counter, "corestone_checkpoints_total", "Checkpoints completed.";
     ApplyWaits, Counter, "corestone_apply_waits_total",
         "Steps in which committed entries could not be applied until a checkpoint finished.";
+    PageHits, Counter, "corestone_page_cache_hits_total",
+        "Reads of a durable page, or of a long value, that found it in memory.";
+    PageMisses, Counter, "corestone_page_cache_misses_total",
+        "Reads that did not find their page in memory, and were parked while it was fetched.";
+    PageStalls, Counter, "corestone_page_cache_stalls_total",
+        "Reads of a page that was known not to be in memory, for which the core waited.";
+    PageFaults, Counter, "corestone_page_cache_major_faults_total",
+        "Page faults in which the core waited for the disk. They rise if the kernel drops resident \
+         pages, which means that the memory budget is too large for the host.";
+    PagesFetched, Counter, "corestone_page_cache_fetched_pages_total",
+        "Pages fetched from the disk into memory, including read-ahead.";
+    PagesEvicted, Counter, "corestone_page_cache_evicted_pages_total",
+        "Pages evicted to stay within the memory budget.";
     PagesCorrupt, Counter, "corestone_pages_broken_total",
         "Corrupt pages detected in the page file.";
     PagesRepaired, Counter, "corestone_pages_repaired_total",

@@ -191,7 +191,7 @@ impl Compaction {
             let mut entry = Vec::new();
             command::encode(&step, ProposalId::default(), &mut entry);
             if let Err(corruption) = cx.engine.preflight(&entry) {
-                let is_repairing = cx.on_corrupt_page(&corruption, Need::Read);
+                let is_repairing = cx.await_page(&corruption, Need::Read);
                 let wait_us = if is_repairing { REMOVAL_RETRY_US } else { REMOVAL_CORRUPT_US };
                 self.next_removal_us = cx.now_us + wait_us;
                 if !is_repairing {

@@ -12,7 +12,7 @@
 //! Source: docs/design/repair.md.
 
 use engine::engine::OpenError;
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 use raft::{ReadyNumber, Snapshot};
 use serde_json::json;
 
@@ -102,9 +102,9 @@ impl<M: PageMap> Replica<M> {
     }
 
     fn resume_waiting_for(&mut self, pages: Vec<u64>) {
+        self.cx.engine.store_mut().pager_mut().forget_failures();
         for page in pages {
-            self.reads.resume(page);
-            self.writes.resume(page);
+            self.resume(page..page + 1);
         }
     }
 
@@ -126,7 +126,7 @@ impl<M: PageMap> Replica<M> {
     /// Applying the entry after `last_applied` hit a corrupt page.
     #[cold]
     #[inline(never)]
-    pub(super) fn begin_replay(&mut self, last_applied: u64, corruption: &Corruption) {
+    pub(super) fn begin_replay(&mut self, last_applied: u64, corruption: &PageError) {
         if !replay::begin(&mut self.cx, last_applied, corruption) {
             self.abandon_corrupt_store(corruption);
         }
@@ -149,7 +149,7 @@ impl<M: PageMap> Replica<M> {
     /// The store needs a corrupt page, and cannot wait for its repair.
     #[cold]
     #[inline(never)]
-    fn abandon_corrupt_store(&mut self, corruption: &Corruption) {
+    fn abandon_corrupt_store(&mut self, corruption: &PageError) {
         if self.cx.has_peers() {
             return self.begin_outage(Cause::Unreplayable(*corruption));
         }
@@ -263,6 +263,7 @@ impl<M: PageMap> Replica<M> {
     fn forget_old_store(&mut self, fx: &mut Effects) {
         let cx = &mut self.cx;
         self.auth.forget_tokens();
+        self.paging.on_store_replaced();
         self.writes.proposals.on_store_replaced();
         fx.push(Effect::StagingDiscard);
         self.receiver.on_staging_discarded();
@@ -283,7 +284,7 @@ impl<M: PageMap> Replica<M> {
     fn continue_start(
         &mut self,
         installed: &Installed,
-        corruption: Option<Corruption>,
+        corruption: Option<PageError>,
         wal: &mut ShardWal,
         fx: &mut Effects,
     ) {

@@ -33,6 +33,7 @@ mod lease;
 mod lifecycle;
 mod membership;
 mod messages;
+mod paging;
 mod read;
 mod repair;
 mod snapshot;
@@ -41,6 +42,8 @@ mod store_state;
 mod watch;
 mod write;
 
+use std::ops::Range;
+
 use api::{ClusterVersion, MemoryBudget};
 use auth::Authenticator;
 use checkpoint::Checkpoints;
@@ -48,12 +51,14 @@ use checkpoint::comparison::Comparison;
 use checkpoint::schedule::Schedule;
 use compaction::Compaction;
 use context::{Context, Outbox, Stage};
-use engine::page::map::PageMap;
+use engine::page::fetches::Fetch;
+use engine::page::map::{PageMap, PageNumber};
 use event_log::EventLog;
 use lease::Leases;
 use membership::bootstrap::{self, Progress};
 use membership::{Membership, force};
 use messages::Messages;
+use paging::Paging;
 use raft::{Ready, ReadyNumber};
 use read::execute::Executor;
 use read::queue::ReadQueue;
@@ -72,6 +77,7 @@ pub(crate) use write::forward::leader_response_of;
 use crate::call::LeaderState;
 use crate::config::Config;
 use crate::effect::{Effect, Effects};
+use crate::input::Input;
 use crate::io_policy::{Overlap, Thrifty};
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::Peers;
@@ -97,6 +103,7 @@ pub(crate) struct Replica<M> {
     checkpoints: Checkpoints,
     schedule: Schedule,
     comparison: Comparison,
+    paging: Paging,
     sender: Sender,
     receiver: Receiver,
     event_log: EventLog,
@@ -154,6 +161,7 @@ impl<M: PageMap> Replica<M> {
             checkpoints: Checkpoints::default(),
             schedule: Schedule::default(),
             comparison: Comparison::new(now_us),
+            paging: Paging::default(),
             sender: Sender::default(),
             receiver: Receiver::default(),
             event_log: EventLog::new(&cx, recovered),
@@ -177,13 +185,35 @@ impl<M: PageMap> Replica<M> {
         }
     }
 
+    /// A read of the page file has ended, or the core has waited for one.
+    #[inline(never)]
+    pub fn on_read_input(&mut self, input: &mut Input, now_us: u64, metrics: &mut Metrics) {
+        match *input {
+            Input::PageFetched { first, count, is_read } => {
+                let fetch = Fetch { first: PageNumber(first), count };
+                self.paging.on_fetched(&mut self.cx, fetch, is_read, now_us, metrics);
+                self.resume(fetch.pages());
+            }
+            Input::PagesFaulted { count } => {
+                metrics.add(Scalar::PageFaults, count);
+                self.cx.engine.store_mut().pager_mut().distrust();
+            }
+            _ => unreachable!("the shard passes on the ends of reads only"),
+        }
+    }
+
+    /// Resumes the work that waits for one of `pages`, which were fetched or repaired.
+    fn resume(&mut self, pages: Range<u64>) {
+        self.reads.resume(pages.clone());
+        self.writes.resume(pages);
+    }
+
     /// Begins a step. Peer messages and calls are dispatched between this and [`Replica::step`].
     pub fn begin_step(&mut self, now_us: u64) {
         assert!(self.cx.now_us <= now_us);
         self.cx.now_us = now_us;
         self.writes.proposals.begin_step();
         self.overlap.begin_step();
-        self.cx.engine.store_mut().evict_cold_pages();
     }
 
     /// Does a step's work, within its budget.
@@ -216,6 +246,7 @@ impl<M: PageMap> Replica<M> {
         }
         self.run_checkpoints(wal, peers, fx);
         self.report(metrics, fx);
+        self.paging.run(&mut self.cx, fx);
         fx.wake_at(self.next_wake_us());
     }
 
@@ -464,6 +495,7 @@ impl<M: PageMap> Replica<M> {
         if cx.next_gauges_us <= cx.now_us {
             let (pending, rollback) = (self.writes.proposals.len(), &self.consensus.rollback);
             gauges::publish(cx, &self.checkpoints, pending, rollback.is_recovering(), metrics);
+            self.paging.review(cx, metrics);
             metrics.set(Scalar::OpenReads, self.reads.open_count() as u64);
         }
     }
@@ -481,6 +513,7 @@ impl<M: PageMap> Replica<M> {
         or_at(self.membership.mirror.next_wake_us(cx));
         or_at(self.compaction.next_wake_us());
         or_at(self.watches.next_wake_us());
+        or_at(self.paging.next_wake_us());
         or_at(self.sender.next_wake_us());
         or_at(self.receiver.next_wake_us());
         or_at(self.auth.next_wake_us());

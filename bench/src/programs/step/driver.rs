@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use engine::page::checkpoint::{PageBytes, PageWrite};
 use engine::page::heap::HeapPages;
-use engine::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber};
+use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
 use engine::wal::position::SegmentId;
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::{SegmentFile, SegmentSizes};
@@ -160,6 +160,9 @@ fn config() -> Config {
             response_memory_bytes: 64 << 20,
         },
         storage: StorageOptions {
+            memory_budget_bytes: u64::MAX,
+            resident_bytes_min: 0,
+            scrub_bytes_per_s: 0,
             quota_backend_bytes: -1,
             auto_compaction: AutoCompaction::Off,
             has_initial_corrupt_check: false,
@@ -180,12 +183,7 @@ struct Pages {
 }
 
 impl PageMap for Pages {
-    fn pages(
-        &self,
-        first: PageNumber,
-        count: u32,
-        expected: Checksum,
-    ) -> Result<&[u8], Corruption> {
+    fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError> {
         let start = first.0 as usize * PAGE_SIZE_BYTES;
         let bytes = &self.heap.bytes()[start..start + count as usize * PAGE_SIZE_BYTES];
         assert!(engine::page::map::checksum(bytes) == expected);

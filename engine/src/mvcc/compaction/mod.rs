@@ -23,7 +23,7 @@ use super::trees::Trees;
 use super::version::{KeyRef, Position, Record};
 use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX};
 use crate::page::layout::RunRef;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::tree::{Trimmed, trim};
 
 /// Work that remains after an event is removed.
@@ -73,7 +73,7 @@ pub(crate) fn step<M: PageMap>(
     trees: &mut Trees<M>,
     mark: Position,
     budget: &mut WorkBudget,
-) -> Result<Position, Corruption> {
+) -> Result<Position, PageError> {
     assert!(mark < end(trees));
     match Phase::of(trees, mark) {
         Phase::History(bound) => trim_history(trees, mark, bound, budget),
@@ -97,7 +97,7 @@ fn trim_history<M: PageMap>(
     mark: Position,
     bound: Position,
     budget: &mut WorkBudget,
-) -> Result<Position, Corruption> {
+) -> Result<Position, PageError> {
     assert!(mark < bound);
     let mut cleanups = Vec::new();
     let mut on_flagged = |key: &[u8], value: &[u8]| {
@@ -151,7 +151,7 @@ fn trim_history<M: PageMap>(
 }
 
 /// Removes a key whose newest version is the tombstone at `at`.
-fn drop_key<M: PageMap>(trees: &mut Trees<M>, at: Position, key: &[u8]) -> Result<(), Corruption> {
+fn drop_key<M: PageMap>(trees: &mut Trees<M>, at: Position, key: &[u8]) -> Result<(), PageError> {
     let Some(newest) = trees.newest(key)? else {
         // A range tombstone took the key's entry, which is removed with that tree.
         let last = trees.range_tombstones.last().map(|last| last.revision);

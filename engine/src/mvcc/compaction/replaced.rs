@@ -17,7 +17,7 @@ use crate::limits::REPLACED_PER_STEP_MAX;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Content, Position, Record, ValueRef, Version};
 use crate::page::layout::RunRef;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::tree::EntryFlags;
 
 /// A tree entry to rewrite without its replaced version.
@@ -45,7 +45,7 @@ struct StepPlan {
 pub(crate) fn step<M: PageMap>(
     trees: &mut Trees<M>,
     mark: Position,
-) -> Result<Position, Corruption> {
+) -> Result<Position, PageError> {
     assert!(mark.main == trees.compact_revision);
     trees.close_history();
     let is_range_tombstone = is_range_tombstone_revision(trees, mark.main);
@@ -76,7 +76,7 @@ pub(crate) fn step<M: PageMap>(
 pub(crate) fn preflight_step<M: PageMap>(
     trees: &Trees<M>,
     mark: Position,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let is_range_tombstone = is_range_tombstone_revision(trees, mark.main);
     let plan = if is_range_tombstone {
         plan_range_tombstone(trees, mark)?
@@ -108,7 +108,7 @@ fn is_range_tombstone_revision<M: PageMap>(trees: &Trees<M>, revision: i64) -> b
 fn plan_range_tombstone<M: PageMap>(
     trees: &Trees<M>,
     mark: Position,
-) -> Result<StepPlan, Corruption> {
+) -> Result<StepPlan, PageError> {
     let mut plan = StepPlan::default();
     let mut cursor = trees.range_tombstones[0].keys.cursor(&trees.store);
     let mut on_entry = cursor.seek_weight(mark.sub.into())?;
@@ -136,7 +136,7 @@ fn plan_range_tombstone<M: PageMap>(
 ///
 /// A previous version stays if it was itself written at the compact revision, because the event
 /// that wrote it may have no other copy of the value.
-fn plan_events<M: PageMap>(trees: &Trees<M>, mark: Position) -> Result<StepPlan, Corruption> {
+fn plan_events<M: PageMap>(trees: &Trees<M>, mark: Position) -> Result<StepPlan, PageError> {
     let mut plan = StepPlan::default();
     let mut cursor = trees.history.cursor(&trees.store);
     let mut on_entry = cursor.seek_at_or_after(&mark.to_key())?;

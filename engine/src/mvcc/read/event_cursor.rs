@@ -8,7 +8,7 @@
 
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Content, Position, Record, Version};
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::tree::cursor::Cursor;
 
 /// A position in the sequence of events.
@@ -41,7 +41,7 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
     }
 
     /// Goes to the first event at or after a position; false if there is none.
-    pub(crate) fn seek(&mut self, from: Position) -> Result<bool, Corruption> {
+    pub(crate) fn seek(&mut self, from: Position) -> Result<bool, PageError> {
         self.history.seek_at_or_after(&from.to_key())?;
         let tombstones = &self.trees.range_tombstones;
         self.next_tombstone =
@@ -57,7 +57,7 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
     }
 
     /// Goes to the next event; false after the last.
-    pub(crate) fn next(&mut self) -> Result<bool, Corruption> {
+    pub(crate) fn next(&mut self) -> Result<bool, PageError> {
         match self.tombstone.take() {
             None => {
                 self.history.next()?;
@@ -75,7 +75,7 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
     }
 
     /// Enters the next range tombstone if its revision precedes the next history event.
-    fn settle(&mut self) -> Result<bool, Corruption> {
+    fn settle(&mut self) -> Result<bool, PageError> {
         if self.tombstone.is_some() {
             return Ok(true);
         }
@@ -91,7 +91,7 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
     }
 
     /// Moves to event `sub` of the next range tombstone, if it has that many.
-    fn enter(&mut self, sub: u32) -> Result<(), Corruption> {
+    fn enter(&mut self, sub: u32) -> Result<(), PageError> {
         let next = self.trees.range_tombstones[self.next_tombstone];
         self.next_tombstone += 1;
         let mut cursor = next.keys.cursor(&self.trees.store);
@@ -100,12 +100,12 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
         Ok(())
     }
 
-    fn history_position(&self) -> Result<Position, Corruption> {
+    fn history_position(&self) -> Result<Position, PageError> {
         self.history.key().map(Position::from_key)
     }
 
     /// The position of the current event.
-    pub(crate) fn position(&self) -> Result<Position, Corruption> {
+    pub(crate) fn position(&self) -> Result<Position, PageError> {
         match &self.tombstone {
             Some((_, at)) => Ok(*at),
             None => self.history_position(),
@@ -113,7 +113,7 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
     }
 
     /// The key that changed.
-    pub(crate) fn key(&self) -> Result<&'s [u8], Corruption> {
+    pub(crate) fn key(&self) -> Result<&'s [u8], PageError> {
         match &self.tombstone {
             Some((cursor, _)) => cursor.key(),
             None => self.trees.event_key(Record::decode(self.history.value()).key),
@@ -121,7 +121,7 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
     }
 
     /// The event.
-    pub(crate) fn event(&self) -> Result<StoredEvent<'s>, Corruption> {
+    pub(crate) fn event(&self) -> Result<StoredEvent<'s>, PageError> {
         if let Some((cursor, at)) = &self.tombstone {
             let replaced = Some(Version::decode(cursor.value()));
             return Ok(StoredEvent { at: *at, key: cursor.key()?, content: None, replaced });

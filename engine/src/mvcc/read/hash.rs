@@ -17,7 +17,7 @@ use crate::limits::{HASH_WINDOW_KEYS_SIZE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 
 /// The result of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +90,7 @@ impl HashRead {
         trees: &Trees<M>,
         current: i64,
         budget: &mut WorkBudget,
-    ) -> Result<Result<Step<KvHash>, Reject>, Corruption> {
+    ) -> Result<Result<Step<KvHash>, Reject>, PageError> {
         if self.compact_revision < trees.compact_revision {
             let compacted = trees.compact_revision;
             match super::range::resolve_revision(self.requested, current, compacted) {
@@ -128,7 +128,7 @@ impl HashRead {
         &mut self,
         trees: &Trees<M>,
         budget: &mut WorkBudget,
-    ) -> Result<(Phase, bool), Corruption> {
+    ) -> Result<(Phase, bool), PageError> {
         let start = Phase::Events(Position::default());
         let compacted = self.compact_revision;
         Ok(match std::mem::replace(&mut self.phase, start) {
@@ -155,7 +155,7 @@ impl HashRead {
         trees: &Trees<M>,
         next: Position,
         budget: &mut WorkBudget,
-    ) -> Result<(Phase, bool), Corruption> {
+    ) -> Result<(Phase, bool), PageError> {
         let mut cursor = EventCursor::new(trees);
         let mut on_event = cursor.seek(next)?;
         let mut next = next;

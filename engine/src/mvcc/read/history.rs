@@ -7,7 +7,7 @@ use crate::limits::WORK_UNIT_SIZE_BYTES;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 
 /// The progress of a history scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub(crate) fn scan<M: PageMap>(
     to: i64,
     budget: &mut WorkBudget,
     sink: &mut dyn EventSink,
-) -> Result<HistoryProgress, Corruption> {
+) -> Result<HistoryProgress, PageError> {
     assert!(trees.compact_revision <= from.main);
     let mut cursor = EventCursor::new(trees);
     let mut on_event = cursor.seek(from)?;
@@ -111,7 +111,7 @@ fn event_type(event: &StoredEvent<'_>) -> EventType {
 fn kv<'s, M: PageMap>(
     trees: &'s Trees<M>,
     event: &StoredEvent<'s>,
-) -> Result<KeyValue<'s>, Corruption> {
+) -> Result<KeyValue<'s>, PageError> {
     let (key, at) = (event.key, event.at);
     Ok(match event.content {
         None => KeyValue { key, mod_revision: at.main, ..KeyValue::default() },

@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Version;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::tree::cursor::Cursor;
 
 /// A position among the keys of a revision. It allocates nothing unless newer range tombstones
@@ -38,7 +38,7 @@ impl<'s, M: PageMap> KeysAt<'s, M> {
     }
 
     /// Goes to the first key at or after `key`; false if there is none.
-    pub(crate) fn seek_at_or_after(&mut self, key: &[u8]) -> Result<bool, Corruption> {
+    pub(crate) fn seek_at_or_after(&mut self, key: &[u8]) -> Result<bool, PageError> {
         let on_current = self.current.seek_at_or_after(key)?;
         if self.tombstones.is_empty() {
             return Ok(on_current);
@@ -50,7 +50,7 @@ impl<'s, M: PageMap> KeysAt<'s, M> {
     }
 
     /// Goes to the next key; false after the last.
-    pub(crate) fn next(&mut self) -> Result<bool, Corruption> {
+    pub(crate) fn next(&mut self) -> Result<bool, PageError> {
         if self.tombstones.is_empty() {
             return self.current.next();
         }
@@ -64,7 +64,7 @@ impl<'s, M: PageMap> KeysAt<'s, M> {
     }
 
     /// The current key.
-    pub(crate) fn key(&self) -> Result<&'s [u8], Corruption> {
+    pub(crate) fn key(&self) -> Result<&'s [u8], PageError> {
         self.cursor().key()
     }
 
@@ -82,7 +82,7 @@ impl<'s, M: PageMap> KeysAt<'s, M> {
     /// A key that was deleted and written again can be in several trees. The oldest tombstone holds
     /// the key as it was before the first of those deletions, so its version is the closest to the
     /// cursor's revision.
-    fn choose(&mut self) -> Result<bool, Corruption> {
+    fn choose(&mut self) -> Result<bool, PageError> {
         let mut least = if self.current.is_on_entry() { Some(self.current.key()?) } else { None };
         self.selected = None;
         for (slot, cursor) in self.tombstones.iter().enumerate().rev() {

@@ -14,7 +14,7 @@ use api::{RangeResponse, Reject, ResponseOp, ResponseSize, TxnResponse};
 use super::range::RangeRead;
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 
 /// An applied transaction whose response still lacks some ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl OpenTxn {
         &mut self,
         trees: &Trees<M>,
         budget: &mut WorkBudget,
-    ) -> Result<Result<Step<TxnResponse>, Reject>, Corruption> {
+    ) -> Result<Result<Step<TxnResponse>, Reject>, PageError> {
         while let Some((index, range)) = self.ranges.front_mut() {
             let at = range.revision();
             match range.step(trees, at, budget)? {

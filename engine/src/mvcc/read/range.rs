@@ -20,7 +20,7 @@ use super::sort::{Order, Sorter};
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Record, Version};
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 
 /// A range read in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -225,7 +225,7 @@ impl RangeRead {
         trees: &Trees<M>,
         current: i64,
         budget: &mut WorkBudget,
-    ) -> Result<Result<Step<RangeResponse>, Reject>, Corruption> {
+    ) -> Result<Result<Step<RangeResponse>, Reject>, PageError> {
         assert!(self.phase != Phase::Finished);
         if self.at < trees.compact_revision {
             if self.pinned {
@@ -250,7 +250,7 @@ impl RangeRead {
         &mut self,
         trees: &Trees<M>,
         budget: &mut WorkBudget,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         loop {
             match self.phase {
                 Phase::Gather => match &mut self.sorter {
@@ -277,7 +277,7 @@ impl RangeRead {
         &mut self,
         trees: &Trees<M>,
         budget: &mut WorkBudget,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         if self.request.range_end.is_empty() {
             return self.gather_single(trees, budget);
         }
@@ -319,7 +319,7 @@ impl RangeRead {
         &mut self,
         trees: &Trees<M>,
         budget: &mut WorkBudget,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         budget.spend(1);
         let key = std::mem::take(&mut self.request.key);
         let gathered = self.gather_key(trees, &key, budget);
@@ -334,7 +334,7 @@ impl RangeRead {
         trees: &Trees<M>,
         key: &[u8],
         budget: &mut WorkBudget,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         if let Some(version) = trees.get_at(key, self.at)? {
             let kept = self.keep(trees, key, &version, budget)?;
             assert!(kept);
@@ -355,7 +355,7 @@ impl RangeRead {
         key: &[u8],
         version: &Version<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         let content = version.content.expect("a returned version is live");
         let request = &self.request;
         let passes = passes(version.at.main, request.mod_revisions)
@@ -405,7 +405,7 @@ impl RangeRead {
 
     /// Chooses the cheaper method of counting the rest of the range: by the events since the
     /// revision, or key by key.
-    fn choose_count<M: PageMap>(&mut self, trees: &Trees<M>) -> Result<(), Corruption> {
+    fn choose_count<M: PageMap>(&mut self, trees: &Trees<M>) -> Result<(), PageError> {
         let end = upper_bound(&self.request.key, &self.request.range_end);
         if is_empty_range(&self.next_key, end.as_deref()) {
             self.phase = self.phase_after_scan();
@@ -429,7 +429,7 @@ impl RangeRead {
         &mut self,
         trees: &Trees<M>,
         budget: &mut WorkBudget,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         let mut cursor = trees.history.cursor(&trees.store);
         let mut on_entry = cursor.seek_at_or_after(&self.next_event.to_key())?;
         budget.spend(1);
@@ -474,7 +474,7 @@ impl RangeRead {
         &mut self,
         trees: &Trees<M>,
         budget: &mut WorkBudget,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         let mut cursor = KeysAt::new(trees, self.at);
         let mut on_entry = cursor.seek_at_or_after(&self.next_key)?;
         budget.spend(1);

@@ -10,7 +10,7 @@ use super::range::{RangeRead, check_in_txn};
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::write::txn::{PathResolver, assemble, flatten};
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 
 /// A read-only transaction in progress.
 #[derive(Clone, Debug)]
@@ -59,7 +59,7 @@ impl TxnRead {
         txn: &TxnRequest<'_>,
         current: i64,
         budget: &mut WorkBudget,
-    ) -> Result<Result<Step<TxnResponse>, Reject>, Corruption> {
+    ) -> Result<Result<Step<TxnResponse>, Reject>, PageError> {
         if self.revision < trees.compact_revision {
             *self = TxnRead::new(current);
         }

@@ -20,7 +20,7 @@ use crate::limits::WORK_UNIT_SIZE_BYTES;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 
 /// A versions read in progress.
 #[derive(Clone, Debug)]
@@ -88,7 +88,7 @@ impl VersionsRead {
         trees: &Trees<M>,
         budget: &mut WorkBudget,
         sink: &mut dyn FnMut(Position, KeyValue<'_>) -> SinkState,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         assert!(trees.compact_revision <= self.at);
         loop {
             if self.is_gathering {
@@ -112,7 +112,7 @@ impl VersionsRead {
         &mut self,
         trees: &Trees<M>,
         budget: &mut WorkBudget,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         let mut cursor = KeysAt::new(trees, self.at);
         let mut on_entry = cursor.seek_at_or_after(&self.next_key)?;
         budget.spend(1);
@@ -177,7 +177,7 @@ impl VersionsRead {
         trees: &Trees<M>,
         budget: &mut WorkBudget,
         sink: &mut dyn FnMut(Position, KeyValue<'_>) -> SinkState,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         while let Some(first) = self.window.first_entry() {
             let (at, key) = (*first.key(), first.get());
             let version = trees.get_at(key, self.at)?.expect("it was live there before");

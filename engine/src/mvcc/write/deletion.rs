@@ -9,7 +9,7 @@
 
 use crate::mvcc::trees::{ChangeSink, Scratch, Trees};
 use crate::mvcc::version::{KeyRef, Position, Record, Version};
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::page::node::{LeafCell, Node};
 use crate::tree::{EntryFlags, Location};
 
@@ -32,7 +32,7 @@ pub(crate) fn delete_leaf<M: PageMap>(
     end: Option<&[u8]>,
     sink: &mut dyn ChangeSink,
     last_key: &mut Vec<u8>,
-) -> Result<LeafDeletion, Corruption> {
+) -> Result<LeafDeletion, PageError> {
     assert!(trees.compact_revision < from.main && end.is_none_or(|end| key < end));
     let mut scratch = trees.scratch.take().unwrap_or_default();
     let mut location = Location::default();
@@ -52,7 +52,7 @@ fn delete_leaf_with<M: PageMap>(
     sink: &mut dyn ChangeSink,
     last_key: &mut Vec<u8>,
     scratch: &mut Scratch,
-) -> Result<LeafDeletion, Corruption> {
+) -> Result<LeafDeletion, PageError> {
     let Scratch { version, record, leaf, cells, .. } = scratch;
     let leaf = Node::new(leaf);
     let mut deleted = 0;
@@ -92,7 +92,7 @@ fn record_deletion<M: PageMap>(
     cell: &LeafCell<'_>,
     replaced: &Version<'_>,
     [version_bytes, record_bytes]: [&mut Vec<u8>; 2],
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     assert!(replaced.at < at);
     let chain = trees.chain_after(Some(replaced))?;
     Version { at, chain, content: None }.encode(version_bytes);

@@ -23,7 +23,7 @@ use crate::mvcc::read::range::{RangeRead, resolve_revision, upper_bound};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{KeyRef, Position, Record, Version};
 use crate::page::limits::LONG_KEY_PREFIX_BYTES;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::tree::{cut, trim};
 
 /// The progress of one command's preflight.
@@ -53,7 +53,7 @@ impl Preflight {
         command: &Command<'_>,
         context: PreflightContext,
         budget: &mut WorkBudget,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         let PreflightContext { revision, range_tombstone_keys_min } = context;
         let mut walk = Walk { trees, progress: self, revision, budget, part: 0 };
         match command {
@@ -117,7 +117,7 @@ impl<M: PageMap> Walk<'_, M> {
         true
     }
 
-    fn txn(&mut self, txn: &TxnRequest<'_>) -> Result<bool, Corruption> {
+    fn txn(&mut self, txn: &TxnRequest<'_>) -> Result<bool, PageError> {
         for compare in &txn.compare {
             if !self.deletion(compare.key, compare.range_end)? {
                 return Ok(false);
@@ -137,7 +137,7 @@ impl<M: PageMap> Walk<'_, M> {
         Ok(true)
     }
 
-    fn change(&mut self, key: &[u8], lease: i64) -> Result<bool, Corruption> {
+    fn change(&mut self, key: &[u8], lease: i64) -> Result<bool, PageError> {
         if !self.begin_part() {
             return Ok(true);
         }
@@ -147,7 +147,7 @@ impl<M: PageMap> Walk<'_, M> {
     }
 
     /// Reads every entry of a range, and what deleting it would read.
-    fn deletion(&mut self, key: &[u8], range_end: &[u8]) -> Result<bool, Corruption> {
+    fn deletion(&mut self, key: &[u8], range_end: &[u8]) -> Result<bool, PageError> {
         if range_end.is_empty() {
             return self.change(key, 0);
         }
@@ -192,7 +192,7 @@ impl<M: PageMap> Walk<'_, M> {
     }
 
     /// Runs a range of a write transaction, at the revision that it would read.
-    fn range(&mut self, range: &RangeRequest<'_>) -> Result<bool, Corruption> {
+    fn range(&mut self, range: &RangeRequest<'_>) -> Result<bool, PageError> {
         if !self.begin_part() {
             return Ok(true);
         }
@@ -213,7 +213,7 @@ impl<M: PageMap> Walk<'_, M> {
     }
 
     /// Reads what one compaction step would read.
-    fn compaction(&mut self, mark: Position) -> Result<bool, Corruption> {
+    fn compaction(&mut self, mark: Position) -> Result<bool, PageError> {
         if !self.begin_part() {
             return Ok(true);
         }
@@ -259,7 +259,7 @@ impl<M: PageMap> Walk<'_, M> {
     }
 
     /// Reads a lease and every key attached to it.
-    fn lease(&mut self, id: i64) -> Result<bool, Corruption> {
+    fn lease(&mut self, id: i64) -> Result<bool, PageError> {
         if !self.begin_part() {
             return Ok(true);
         }

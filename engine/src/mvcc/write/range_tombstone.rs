@@ -23,7 +23,7 @@ use crate::mvcc::read::range::upper_bound;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
 use crate::page::limits::{CUT_HEIGHT_MAX, RANGE_TOMBSTONES_MAX};
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 use crate::tree::{Tree, cut, trim};
 
 /// The keys that one large deletion removed.
@@ -46,7 +46,7 @@ impl<M: PageMap> Trees<M> {
         &self,
         delete: &DeleteRangeRequest<'_>,
         keys_min: u32,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         // A cut can add a level to the tree, whereas deleting leaf by leaf merges pages.
         let is_full = self.range_tombstones.len() == RANGE_TOMBSTONES_MAX
             || CUT_HEIGHT_MAX <= self.keys.height.into();
@@ -65,7 +65,7 @@ impl<M: PageMap> Trees<M> {
         revision: i64,
         key: &[u8],
         end: Option<&[u8]>,
-    ) -> Result<u32, Corruption> {
+    ) -> Result<u32, PageError> {
         assert!(self.compact_revision < revision);
         assert!(self.range_tombstones.last().is_none_or(|last| last.revision < revision));
         let keys = cut::cut_range(&mut self.keys, &mut self.store, key, end)?;
@@ -87,7 +87,7 @@ impl<M: PageMap> Trees<M> {
     pub(crate) fn compact_range_tombstone(
         &mut self,
         mark: Position,
-    ) -> Result<Position, Corruption> {
+    ) -> Result<Position, PageError> {
         let RangeTombstone { revision, keys: mut tree } =
             self.compactable_range_tombstone().expect("a range tombstone is due for compaction");
         assert!(mark.main == revision);
@@ -116,7 +116,7 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// Reads what the next `dismantle` may read.
-    pub(crate) fn preflight_compact_range_tombstone(&self) -> Result<(), Corruption> {
+    pub(crate) fn preflight_compact_range_tombstone(&self) -> Result<(), PageError> {
         let oldest =
             self.compactable_range_tombstone().expect("a range tombstone is due for compaction");
         let mut leased = Vec::<LeasedKey>::new();
@@ -139,7 +139,7 @@ impl<M: PageMap> Trees<M> {
     ///
     /// A key that a range tombstone deleted stays on its lease's list of keys until compaction, so
     /// a listed key counts as attached only if it passes this check.
-    pub(crate) fn is_leased_by(&self, lease: i64, key: &[u8]) -> Result<bool, Corruption> {
+    pub(crate) fn is_leased_by(&self, lease: i64, key: &[u8]) -> Result<bool, PageError> {
         let content = self.live(key)?.and_then(|version| version.content);
         Ok(content.is_some_and(|content| content.lease == lease))
     }

@@ -24,7 +24,7 @@ use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::read::range::{RangeRead, upper_bound};
 use crate::mvcc::trees::{Change, ChangeSink, Trees};
 use crate::mvcc::version::{Position, Version};
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 
 /// Collects the events of an entry, up to a size limit.
 #[derive(Debug)]
@@ -151,7 +151,7 @@ impl OpExecutor {
         context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         let was_over_budget = self.meter.is_over_budget();
         let is_done = self.run_ops(trees, ops, context, feed, budget)?;
         if self.meter.is_over_budget() && !was_over_budget {
@@ -183,7 +183,7 @@ impl OpExecutor {
         context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         let is_range = |op: &&RequestOp<'_>| matches!(op, RequestOp::Range(_));
         let last_change = ops.iter().rposition(|op| !is_range(op));
         while let Some(op) = ops.get(self.slot) {
@@ -237,7 +237,7 @@ impl OpExecutor {
         context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<PutResponse, Corruption> {
+    ) -> Result<PutResponse, PageError> {
         let at = self.next_position(context);
         let response = put_at(at, trees, put, context, feed, &mut self.meter, budget)?;
         self.changes += 1;
@@ -251,7 +251,7 @@ impl OpExecutor {
         context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<Step<DeleteRangeResponse>, Corruption> {
+    ) -> Result<Step<DeleteRangeResponse>, PageError> {
         if self.next_key.is_empty() {
             self.next_key.extend_from_slice(delete.key);
         }
@@ -314,7 +314,7 @@ impl OpExecutor {
         range: &RangeRequest<'_>,
         context: WriteContext,
         budget: &mut WorkBudget,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         let current = self.revision(context);
         if !context.wants_response {
             self.responses.push(ResponseOp::Range(Default::default()));
@@ -360,7 +360,7 @@ impl OpExecutor {
         context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<DeleteRangeResponse, Corruption> {
+    ) -> Result<DeleteRangeResponse, PageError> {
         assert!(self.changes == 0 && !delete.prev_kv);
         let end = upper_bound(delete.key, delete.range_end);
         let revision = self.next_position(context).main;
@@ -382,7 +382,7 @@ impl OpExecutor {
         context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         while let Some(key) = lease::first_key(&trees.store, &trees.system, id)? {
             let key = key.to_vec();
             if trees.is_leased_by(id, &key)? {
@@ -420,7 +420,7 @@ pub(crate) fn put_at<M: PageMap>(
     feed: &mut EventFeed<'_>,
     meter: &mut ResponseMeter,
     budget: &mut WorkBudget,
-) -> Result<PutResponse, Corruption> {
+) -> Result<PutResponse, PageError> {
     let change = Change::Put {
         value: (!put.ignore_value).then_some(put.value),
         lease: (!put.ignore_lease).then_some(put.lease),
@@ -450,7 +450,7 @@ fn next_live_key<M: PageMap>(
     start: &[u8],
     end: Option<&[u8]>,
     budget: &mut WorkBudget,
-) -> Result<Found, Corruption> {
+) -> Result<Found, PageError> {
     let mut cursor = trees.keys.cursor(&trees.store);
     let mut on_entry = cursor.seek_at_or_after(start)?;
     let mut steps = 0_u32;

@@ -20,7 +20,7 @@ use api::{
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Version;
-use crate::page::map::{Corruption, PageMap};
+use crate::page::map::{PageError, PageMap};
 
 /// Evaluates the guards along a transaction's path, in slices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl PathResolver {
         txn: &TxnRequest<'_>,
         at: i64,
         budget: &mut WorkBudget,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         self.resolve(trees, txn, at, &mut 0, budget)
     }
 
@@ -54,7 +54,7 @@ impl PathResolver {
         at: i64,
         met: &mut usize,
         budget: &mut WorkBudget,
-    ) -> Result<bool, Corruption> {
+    ) -> Result<bool, PageError> {
         if *met == self.path.len() {
             let Some(succeeded) = self.all_hold(trees, txn, at, budget)? else {
                 return Ok(false);
@@ -81,7 +81,7 @@ impl PathResolver {
         txn: &TxnRequest<'_>,
         at: i64,
         budget: &mut WorkBudget,
-    ) -> Result<Option<bool>, Corruption> {
+    ) -> Result<Option<bool>, PageError> {
         while let Some(compare) = txn.compare.get(self.slot) {
             let Some(holds) = self.holds(trees, compare, at, budget)? else {
                 return Ok(None);
@@ -105,7 +105,7 @@ impl PathResolver {
         compare: &Compare<'_>,
         at: i64,
         budget: &mut WorkBudget,
-    ) -> Result<Option<bool>, Corruption> {
+    ) -> Result<Option<bool>, PageError> {
         budget.spend(1);
         if compare.range_end.is_empty() {
             return Ok(Some(match trees.get_at(compare.key, at)? {
@@ -213,7 +213,7 @@ fn holds_for<M: PageMap>(
     trees: &Trees<M>,
     compare: &Compare<'_>,
     version: &Version<'_>,
-) -> Result<bool, Corruption> {
+) -> Result<bool, PageError> {
     let content = version.content.expect("a guard looks at live versions");
     let value = match compare.target {
         CompareTarget::Value => trees.value(content.value)?,

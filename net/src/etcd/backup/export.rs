@@ -19,7 +19,7 @@ use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::{EventSink, HistoryProgress, SinkState};
 use engine::mvcc::read::versions_read::VersionsRead;
 use engine::mvcc::version::Position;
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 
 use super::record::{self, RevisionKey};
 use super::{CHECKSUM_SIZE_BYTES, Checksum, Plan, Writer, users};
@@ -84,7 +84,7 @@ impl Export {
     ///
     /// # Errors
     /// A page with leases is corrupt.
-    pub fn new<M: PageMap>(engine: &Engine<M>) -> Result<Export, Corruption> {
+    pub fn new<M: PageMap>(engine: &Engine<M>) -> Result<Export, PageError> {
         let metadata = Metadata {
             leases: engine.leases()?,
             auth: engine.auth().clone(),
@@ -114,7 +114,7 @@ impl Export {
         &mut self,
         engine: &Engine<M>,
         budget: &mut WorkBudget,
-    ) -> Result<Result<Option<Piece>, Reject>, Corruption> {
+    ) -> Result<Result<Option<Piece>, Reject>, PageError> {
         loop {
             let is_pass_over = match self.write_keys(engine, budget)? {
                 Ok(is_done) => is_done,
@@ -144,7 +144,7 @@ impl Export {
         &mut self,
         engine: &Engine<M>,
         budget: &mut WorkBudget,
-    ) -> Result<Result<bool, Reject>, Corruption> {
+    ) -> Result<Result<bool, Reject>, PageError> {
         let revision = self.versions.revision();
         let output = self.output.as_mut().expect("a finished export is not stepped");
         let Some(events) = &mut self.events else {

@@ -22,7 +22,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use engine::engine::{Engine, OpenError};
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 use engine::page::meta::Meta;
 use engine::salvage::{Losses, Rebuild};
 use log::Log;
@@ -60,13 +60,13 @@ pub(super) struct SalvageArguments {
 #[derive(Debug)]
 enum Failure {
     /// The attempt needs a corrupt page. Another starting point may work.
-    Corrupt(Corruption),
+    Corrupt(PageError),
     /// No attempt can succeed.
     Fatal(SnapshotError),
 }
 
-impl From<Corruption> for Failure {
-    fn from(corruption: Corruption) -> Failure {
+impl From<PageError> for Failure {
+    fn from(corruption: PageError) -> Failure {
         Failure::Corrupt(corruption)
     }
 }

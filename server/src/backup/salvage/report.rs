@@ -6,7 +6,7 @@ use std::fmt;
 use std::path::Path;
 
 use engine::engine::Engine;
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 use engine::page::meta::Meta;
 use engine::salvage::{Gap, Losses, LostRecords, REGRANTED_TTL_S, RecordKind};
 
@@ -36,7 +36,7 @@ impl Report {
         self.losses.push(loss);
     }
 
-    pub(super) fn note_corrupt_checkpoint(&mut self, meta: &Meta, cause: &Corruption) {
+    pub(super) fn note_corrupt_checkpoint(&mut self, meta: &Meta, cause: &PageError) {
         let (index, cause) = (meta.applied_index, cause_of(cause));
         self.note(format!("the checkpoint at log entry {index} is corrupt: {cause}"));
     }
@@ -89,7 +89,7 @@ impl Report {
         &mut self,
         engine: &Engine<M>,
         path: &Path,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         // A backup has no member list, so ignore a corrupt page in it.
         if engine.members().is_ok_and(|members| 1 < members.len()) {
             self.note(
@@ -157,8 +157,12 @@ fn lease_id(prefix: &[u8]) -> String {
     prefix.iter().chain(&[0; 8]).take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn cause_of(corruption: &Corruption) -> String {
-    let state = if corruption.found.is_some() { "is corrupt" } else { "cannot be read" };
+fn cause_of(corruption: &PageError) -> String {
+    let state = if corruption.cause == engine::page::map::Cause::Unreadable {
+        "cannot be read"
+    } else {
+        "is corrupt"
+    };
     match (corruption.page.0, u64::from(corruption.count)) {
         (page, 1) => format!("page {page} {state}"),
         (page, count) => format!("one of the pages {page} to {} {state}", page + count - 1),

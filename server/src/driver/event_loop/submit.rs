@@ -100,6 +100,9 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 self.wal.detach(segment);
                 self.workers.submit_segment_job(SegmentJob::Delete { segment });
             }
+            Effect::PageFetch { .. } | Effect::PageRead { .. } => {
+                unreachable!("the map reports every page as cached")
+            }
             Effect::PageWrite { first, bytes } => {
                 self.workers.write_pages(first, bytes);
             }

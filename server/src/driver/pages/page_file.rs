@@ -36,7 +36,9 @@ use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
 use engine::page::checkpoint::PageBytes;
-use engine::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
+use engine::page::map::{
+    Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum,
+};
 use engine::page::meta::choose_meta;
 use engine::wal::record::Install;
 use memmap2::UncheckedAdvice;
@@ -149,27 +151,22 @@ impl PageFileMap {
         first: PageNumber,
         bytes: &mut [u8],
         expected: Checksum,
-    ) -> Result<(), Corruption> {
+    ) -> Result<(), PageError> {
         let read = self.mapped.file.read_exact_at(bytes, first.0 * PAGE_SIZE_BYTES as u64);
         let found = read.ok().map(|()| checksum(bytes));
         if found == Some(expected) {
             return Ok(());
         }
         let count = (bytes.len() / PAGE_SIZE_BYTES) as u32;
-        Err(Corruption { page: first, count, expected, found })
+        Err(PageError { page: first, count, expected, cause: Cause::of(found) })
     }
 }
 
 impl PageMap for PageFileMap {
-    fn pages(
-        &self,
-        first: PageNumber,
-        count: u32,
-        expected: Checksum,
-    ) -> Result<&[u8], Corruption> {
+    fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError> {
         assert!(1 <= count);
         if !self.is_within(first.0, count) {
-            return Err(Corruption { page: first, count, expected, found: None });
+            return Err(PageError { page: first, count, expected, cause: Cause::Unreadable });
         }
         let offset = usize::try_from(first.0).expect("within the map") * PAGE_SIZE_BYTES;
         let size_bytes = count as usize * PAGE_SIZE_BYTES;
@@ -183,7 +180,7 @@ impl PageMap for PageFileMap {
         // that owns the store uses.
         match unsafe { checksum_mapped(bytes, &self.mapped.file, offset) } {
             found if found == Some(expected) => Ok(bytes),
-            found => Err(Corruption { page: first, count, expected, found }),
+            found => Err(PageError { page: first, count, expected, cause: Cause::of(found) }),
         }
     }
 
@@ -192,9 +189,9 @@ impl PageMap for PageFileMap {
         first: PageNumber,
         count: u32,
         expected: Checksum,
-    ) -> Result<Vec<u8>, Corruption> {
+    ) -> Result<Vec<u8>, PageError> {
         if !self.is_within(first.0, count) {
-            return Err(Corruption { page: first, count, expected, found: None });
+            return Err(PageError { page: first, count, expected, cause: Cause::Unreadable });
         }
         let mut bytes = vec![0; count as usize * PAGE_SIZE_BYTES];
         self.read(first, &mut bytes, expected)?;

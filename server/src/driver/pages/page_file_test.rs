@@ -34,7 +34,7 @@ fn written_pages_are_verified_and_read_through_the_map() {
     let read = file.map.pages(PageNumber(10), 3, checksum(&bytes)).unwrap();
     assert_eq!(read, &bytes[..]);
     let corrupt = file.map.pages(PageNumber(10), 3, Checksum(1)).unwrap_err();
-    assert_eq!(corrupt.found, Some(checksum(&bytes)));
+    assert_eq!(corrupt.cause, Cause::Mismatch(checksum(&bytes)));
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn a_page_altered_on_disk_is_an_error_before_its_first_use() {
     raw.write_all_at(&[9], 2 * PAGE_SIZE_BYTES as u64 + 100).unwrap();
     let error = file.map.pages(PageNumber(2), 1, checksum(&bytes)).unwrap_err();
     assert_eq!(error.page, PageNumber(2));
-    assert!(error.found.is_some());
+    assert!(matches!(error.cause, Cause::Mismatch(_)));
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn a_page_or_run_that_changes_after_it_was_read_is_an_error() {
         file.map.pages(PageNumber(first), count, checksum(&bytes)).unwrap();
         raw.write_all_at(&[9], (first + u64::from(count)) * PAGE_SIZE_BYTES as u64 - 1).unwrap();
         let error = file.map.pages(PageNumber(first), count, checksum(&bytes)).unwrap_err();
-        assert!(error.found.is_some());
+        assert!(matches!(error.cause, Cause::Mismatch(_)));
     }
 }
 
@@ -75,7 +75,7 @@ fn a_mapped_page_that_cannot_be_read_is_an_error_until_it_is_repaired() {
         // Truncation raises the same signal as a read error of the disk.
         raw.set_len((32 + readable_pages) * PAGE_SIZE_BYTES as u64).unwrap();
         let error = file.map.pages(PageNumber(32), 40, checksum(&bytes)).unwrap_err();
-        assert_eq!(error.found, None);
+        assert_eq!(error.cause, Cause::Unreadable);
     }
 }
 
@@ -88,7 +88,7 @@ fn copying_pages_for_a_peer_does_not_mark_them_verified() {
     let copied = file.map.read_copy(PageNumber(2), 2, checksum(&old)).unwrap();
     assert_eq!(copied, &old[..]);
     let error = file.map.pages(PageNumber(2), 2, checksum(&new)).unwrap_err();
-    assert_eq!(error.found, Some(checksum(&old)));
+    assert_eq!(error.cause, Cause::Mismatch(checksum(&old)));
     // A page verified for the local tree must still match the checksum that a peer requests.
     file.map.pages(PageNumber(2), 2, checksum(&old)).unwrap();
     file.map.read_copy(PageNumber(2), 2, checksum(&new)).unwrap_err();
@@ -101,7 +101,7 @@ fn reading_beyond_the_file_is_an_error_not_a_signal() {
     file.worker.work(PageJob::Write { pages: vec![(2, page(1, 1))] }).unwrap();
     for (first, count) in [(3, 1), (2, 2), (u64::MAX, 1), (1 << 40, 1)] {
         let error = file.map.pages(PageNumber(first), count, Checksum(0)).unwrap_err();
-        assert_eq!(error.found, None);
+        assert_eq!(error.cause, Cause::Unreadable);
     }
 }
 
@@ -161,7 +161,7 @@ fn installed_pages_are_visible_and_verified_again() {
     let job = PageJob::Install { runs: vec![(2, 4), (20, 4)], snapshot_pages: Some(50) };
     assert_eq!(file.worker.work(job).unwrap(), Some(PageReport::Installed));
     let error = file.map.pages(PageNumber(2), 4, checksum(&old)).unwrap_err();
-    assert_eq!(error.found, Some(checksum(&new)));
+    assert_eq!(error.cause, Cause::Mismatch(checksum(&new)));
     for first in [2, 20] {
         let read = file.map.pages(PageNumber(first), 4, checksum(&new)).unwrap();
         assert_eq!(read, &new[..]);

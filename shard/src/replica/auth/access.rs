@@ -14,7 +14,7 @@ use api::{Access, Caller, Command, Reject, TxnRequest};
 use bytes::{Bytes, BytesMut};
 use engine::auth::Auth;
 use engine::command;
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 
 use crate::call::{AuthCall, Call, Credentials};
 use crate::replica::context::Context;
@@ -61,7 +61,7 @@ pub(crate) fn authorize<M: PageMap>(
     cx: &Context<M>,
     identity: &Identity,
     call: &Call,
-) -> Result<Result<(), Reject>, Corruption> {
+) -> Result<Result<(), Reject>, PageError> {
     let (auth, engine) = (cx.rules(), &cx.engine);
     if !auth.is_enabled()
         || *identity == Identity::Member

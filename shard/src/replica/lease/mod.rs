@@ -14,7 +14,7 @@ mod renewals;
 
 use api::{AlarmType, ClusterVersion, Command, RevokeCause};
 use clock::LeaseClock;
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 use renewals::LeaseLog;
 
 use super::auth::access::authorize;
@@ -64,7 +64,7 @@ impl Leases {
 
     /// Loads all deadlines from the lease records. Fails if a page is corrupt and there is no member
     /// to repair it from.
-    pub fn restart<M: PageMap>(&mut self, cx: &mut Context<M>) -> Result<(), Corruption> {
+    pub fn restart<M: PageMap>(&mut self, cx: &mut Context<M>) -> Result<(), PageError> {
         let leases = cx.engine.lease_ages();
         self.is_stale = leases.is_err();
         match leases {
@@ -75,7 +75,7 @@ impl Leases {
                 self.clock.restart(ages, cx.now_us, grace_us);
             }
             Err(corruption) if cx.has_peers() => {
-                cx.on_corrupt_page(&corruption, Need::Read);
+                cx.await_page(&corruption, Need::Read);
                 // The old deadlines belong to another store, and their IDs may be granted again.
                 self.clock.clear();
             }
@@ -116,7 +116,7 @@ impl Leases {
         cx: &Context<M>,
         id: i64,
         lists_keys: bool,
-    ) -> Result<LeaseTimeToLive, Corruption> {
+    ) -> Result<LeaseTimeToLive, PageError> {
         let revision = cx.engine.revision();
         let Some((ttl_s, granted_ttl_s)) = self.clock.remaining_s(id, cx.now_us) else {
             return Ok(LeaseTimeToLive { revision, id, ttl_s: -1, ..LeaseTimeToLive::default() });

@@ -7,7 +7,7 @@
 use api::Reject;
 use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 use net::etcd::backup::{Export, Piece};
 
 use crate::call::BackupPiece;
@@ -21,7 +21,7 @@ pub(crate) struct Backup(Export);
 
 impl Backup {
     /// Starts a backup of the applied state.
-    pub(crate) fn new<M: PageMap>(engine: &Engine<M>) -> Result<Backup, Corruption> {
+    pub(crate) fn new<M: PageMap>(engine: &Engine<M>) -> Result<Backup, PageError> {
         Export::new(engine).map(Backup)
     }
 
@@ -35,7 +35,7 @@ impl Backup {
         &mut self,
         engine: &Engine<M>,
         budget: &mut WorkBudget,
-    ) -> Result<Result<Option<BackupPiece>, Reject>, Corruption> {
+    ) -> Result<Result<Option<BackupPiece>, Reject>, PageError> {
         let message = |Piece { bytes, remaining_bytes, checksum }| BackupPiece {
             bytes,
             remaining_bytes,

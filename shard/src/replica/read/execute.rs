@@ -14,7 +14,7 @@
 use api::{Charge, OverBudget, Response, ResponseSize};
 use engine::engine::Step;
 use engine::mvcc::budget::WorkBudget;
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 
 use super::backup::{BACKUPS_MAX, Backup};
 use super::maintenance;
@@ -295,7 +295,7 @@ impl<M: PageMap> Executor<'_, M> {
         }
         let outcome = match known.and_then(|_| self.work(&mut running.work, &mut allowance.work)) {
             Ok(outcome) => outcome,
-            Err(corruption) if self.cx.on_corrupt_page(&corruption, Need::Read) => {
+            Err(corruption) if self.cx.await_page(&corruption, Need::Read) => {
                 return self.queue.waiting.push((corruption.page.0, running));
             }
             Err(corruption) => {
@@ -332,7 +332,7 @@ impl<M: PageMap> Executor<'_, M> {
 
     /// The size of a response that is made in one slice, and so is charged before it is made.
     #[inline]
-    fn size_in_advance(&self, work: &Work) -> Result<Option<ResponseSize>, Corruption> {
+    fn size_in_advance(&self, work: &Work) -> Result<Option<ResponseSize>, PageError> {
         let Work::LeaseTimeToLive { id, keys: true } = work else { return Ok(None) };
         let mut size = ResponseSize::default();
         self.cx.engine.lease_keys(*id, &mut |key| size = size + LeaseTimeToLive::key_size(key))?;
@@ -340,11 +340,7 @@ impl<M: PageMap> Executor<'_, M> {
     }
 
     /// Does the work of one slice. Returns `None` if the read needs another.
-    fn work(
-        &self,
-        work: &mut Work,
-        budget: &mut WorkBudget,
-    ) -> Result<Option<Outcome>, Corruption> {
+    fn work(&self, work: &mut Work, budget: &mut WorkBudget) -> Result<Option<Outcome>, PageError> {
         let engine = &self.cx.engine;
         let outcome = match work {
             Work::Range { read } => match engine.range_step(read, budget)? {

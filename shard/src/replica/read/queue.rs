@@ -336,10 +336,10 @@ impl ReadQueue {
         all.any(|running| matches!(running.work, Work::OpenTxn { .. }))
     }
 
-    /// Resumes the reads that waited for the repair of `page`.
-    pub fn resume(&mut self, page: u64) {
-        let resumed = self.take_waiting(page);
-        self.running.extend(resumed);
+    /// Resumes the reads that wait for one of `pages`.
+    pub fn resume(&mut self, pages: std::ops::Range<u64>) {
+        let resumed = self.waiting.extract_if(.., |(page, _)| pages.contains(page));
+        self.running.extend(resumed.map(|(_, running)| running));
     }
 
     pub fn take_waiting(&mut self, page: u64) -> Vec<Running> {

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use api::AlarmType;
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 use serde_json::json;
 
 use super::pages::Need;
@@ -33,16 +33,16 @@ const PAGES_MAX: usize = 1_024;
 pub(crate) struct CorruptPages {
     pages: BTreeSet<u64>,
     /// Found by a member without peers, and not logged or counted yet.
-    unreported: Vec<Corruption>,
+    unreported: Vec<PageError>,
     /// Found by the start, which rebuilds it from the older checkpoint; not logged or counted yet.
-    rebuilt: Option<Corruption>,
+    rebuilt: Option<PageError>,
     /// The running scrub may have passed one of the pages before it went bad.
     needs_another_scrub: bool,
 }
 
 impl CorruptPages {
     /// At a start, with the page that made it fall back to the older checkpoint, if there is one.
-    pub fn at_start(rebuilt: Option<Corruption>) -> CorruptPages {
+    pub fn at_start(rebuilt: Option<PageError>) -> CorruptPages {
         CorruptPages { rebuilt, ..CorruptPages::default() }
     }
 
@@ -96,8 +96,12 @@ impl CorruptPages {
 }
 
 impl<M: PageMap> Context<M> {
-    /// Reports a corrupt page. Returns true if it is being repaired, and the caller may wait for it.
-    pub fn on_corrupt_page(&mut self, corruption: &Corruption, need: Need) -> bool {
+    /// Reports a page that a read could not use. Returns true if the page is being fetched or
+    /// repaired, and the caller may wait for it.
+    pub fn await_page(&mut self, corruption: &PageError, need: Need) -> bool {
+        if !corruption.is_corruption() {
+            return true;
+        }
         if self.store.is_installing() {
             return false;
         }
@@ -112,9 +116,12 @@ impl<M: PageMap> Context<M> {
 
     /// Reports a corrupt page that the caller cannot wait for, and returns the client's error. It is
     /// `Corrupt` only if the page is known to be lost, and otherwise one that invites a retry.
-    pub fn refusal_of(&mut self, corruption: &Corruption) -> Unavailable {
+    pub fn refusal_of(&mut self, corruption: &PageError) -> Unavailable {
+        if !corruption.is_corruption() {
+            return Unavailable::TimedOut;
+        }
         if self.store.is_open() {
-            self.on_corrupt_page(corruption, Need::Read);
+            self.await_page(corruption, Need::Read);
         }
         match self.page_repair.refusal(corruption.page.0) {
             Some(why) => why,
@@ -132,7 +139,7 @@ impl<M: PageMap> Context<M> {
     }
 
     /// A member without peers found a corrupt page.
-    pub fn on_page_lost_alone(&mut self, corruption: &Corruption) {
+    pub fn on_page_lost_alone(&mut self, corruption: &PageError) {
         if self.on_page_lost(corruption.page.0) {
             self.corrupt_pages.unreported.push(*corruption);
         }

@@ -9,7 +9,7 @@
 //! Invariant: no other component reads the store before it is open.
 
 use engine::engine::{Engine, OpenError};
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 use engine::page::meta::Meta;
 use raft::Index;
 use serde_json::json;
@@ -39,7 +39,7 @@ pub(crate) struct Opening {
 /// What a start waits for.
 pub(crate) enum Missing {
     /// The last corrupt page that was found in this checkpoint.
-    Page { meta: Box<Meta>, page: Corruption },
+    Page { meta: Box<Meta>, page: PageError },
     /// An entire store, for this reason.
     Store(String),
 }
@@ -90,7 +90,7 @@ pub(crate) fn open_store<M: PageMap>(
     group: u64,
     map: M,
     meta: Option<&Meta>,
-) -> Result<(Engine<M>, Option<Corruption>), StartError> {
+) -> Result<(Engine<M>, Option<PageError>), StartError> {
     let mut engine = Engine::create(map, group);
     let Some(meta) = meta else { return Ok((engine, None)) };
     if meta.group != group {
@@ -156,7 +156,7 @@ fn try_open<M: PageMap>(cx: &mut Context<M>, fx: &mut Effects) -> Result<bool, S
         Err(OpenError::Corruption(corruption)) => {
             *page = corruption;
             cx.store = StoreState::Opening(opening);
-            let is_repairing = cx.on_corrupt_page(&corruption, Need::Apply);
+            let is_repairing = cx.await_page(&corruption, Need::Apply);
             assert!(is_repairing, "a page that the start needs is always accepted for repair");
             return Ok(false);
         }

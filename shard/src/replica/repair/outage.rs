@@ -10,7 +10,7 @@
 //!   and it gives up its leadership.
 
 use api::Command;
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 use raft::ReplicaId;
 use serde_json::json;
 
@@ -39,9 +39,9 @@ pub(crate) struct Outage {
 #[derive(Debug)]
 pub(crate) enum Cause {
     /// The log cannot be applied without a corrupt page, and there is no other member.
-    Halted(Corruption),
+    Halted(PageError),
     /// The same, with other members, but without the entries to replay from the checkpoint.
-    Unreplayable(Corruption),
+    Unreplayable(PageError),
     /// The store differs from that of these members, which include a majority of the voters.
     Diverged(Vec<u64>),
 }

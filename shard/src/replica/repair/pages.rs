@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use engine::page::checkpoint::PageBytes;
-use engine::page::map::{Checksum, Corruption, PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
+use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum};
 use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use serde_json::json;
 
@@ -132,8 +132,8 @@ impl PageRepair {
     }
 
     /// Starts the repair of a page. Returns false if too many repairs are running.
-    pub fn add(&mut self, corruption: &Corruption, need: Need, now_us: u64) -> bool {
-        let Corruption { page, count, expected, .. } = *corruption;
+    pub fn add(&mut self, corruption: &PageError, need: Need, now_us: u64) -> bool {
+        let PageError { page, count, expected, .. } = *corruption;
         if let Some(known) = self.corrupt.get_mut(&page.0) {
             if need == Need::Apply {
                 known.need = need;
@@ -413,7 +413,8 @@ mod tests {
         let bytes = Bytes::from(vec![3; PAGE_SIZE_BYTES]);
         let expected = checksum(&bytes);
         let mut repair = PageRepair::default();
-        let corruption = Corruption { page: PageNumber(PAGE), count: 1, expected, found: None };
+        let cause = engine::page::map::Cause::Unreadable;
+        let corruption = PageError { page: PageNumber(PAGE), count: 1, expected, cause };
         assert!(repair.add(&corruption, Need::Read, 0));
         let request = PageRequest { member: 2, sequence: 1, at_us: RETRY_US };
         repair.corrupt.get_mut(&PAGE).unwrap().request = Some(request);

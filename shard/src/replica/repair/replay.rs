@@ -12,7 +12,7 @@
 
 use engine::engine::{ApplyError, OpenError};
 use engine::mvcc::budget::WorkBudget;
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 use raft::{Entry, EntryKind, Index, RaftNode, Snapshot};
 use serde_json::json;
 
@@ -91,13 +91,13 @@ fn current(store: &mut StoreState) -> &mut Replay {
 }
 
 /// Begins a replay up to `target`, because the next entry failed. Returns false if none is possible.
-pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, target: u64, corruption: &Corruption) -> bool {
+pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, target: u64, corruption: &PageError) -> bool {
     let next = cx.durable.last().index + 1;
     assert!(cx.store.is_open() && next <= target + 1);
     cx.keep_rules();
     cx.store = StoreState::Replaying(Replay::new(target, cx.engine.revision(), true));
     let has_entries = cx.durable.newest().is_some() && cx.durable.log_dropped_to() < next;
-    has_entries && cx.on_corrupt_page(corruption, Need::Apply)
+    has_entries && cx.await_page(corruption, Need::Apply)
 }
 
 /// An installed snapshot that ends at `index` has corrupt pages. It is opened when they are repaired.
@@ -134,7 +134,7 @@ pub(crate) fn run<M: PageMap>(
     cx: &mut Context<M>,
     checkpoints: &mut Checkpoints,
     fx: &mut Effects,
-) -> Result<Replayed, Corruption> {
+) -> Result<Replayed, PageError> {
     if let StoreState::Replaying(_) | StoreState::Outage(..) = cx.store {
         // A leader gives up its leadership if this takes long.
         cx.disk.observe_apply(true, cx.now_us);
@@ -146,11 +146,7 @@ pub(crate) fn run<M: PageMap>(
         let replay = current(&mut cx.store);
         replay.is_reopened = false;
         replay.entries.clear();
-        if cx.on_corrupt_page(&corruption, Need::Apply) {
-            Ok(Replayed::NotYet)
-        } else {
-            Err(corruption)
-        }
+        if cx.await_page(&corruption, Need::Apply) { Ok(Replayed::NotYet) } else { Err(corruption) }
     })
 }
 
@@ -158,7 +154,7 @@ fn advance<M: PageMap>(
     cx: &mut Context<M>,
     checkpoints: &mut Checkpoints,
     fx: &mut Effects,
-) -> Result<Replayed, Corruption> {
+) -> Result<Replayed, PageError> {
     if !current(&mut cx.store).is_reopened {
         if checkpoints.await_flight() {
             return Ok(Replayed::NotYet);
@@ -203,7 +199,7 @@ fn reopen_checkpoint<M: PageMap>(
     cx: &mut Context<M>,
     checkpoints: &mut Checkpoints,
     fx: &mut Effects,
-) -> Result<(), Corruption> {
+) -> Result<(), PageError> {
     let meta = cx.durable.newest_meta().expect("a replay begins only with a checkpoint");
     match reopen(&mut cx.engine, &meta) {
         // Pages are in use again that this process may never have verified.

@@ -11,7 +11,7 @@
 //!
 //! Source: Raft thesis, section 3.5; docs/design/repair.md.
 
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 use engine::snapshot::manifest::Manifest;
 use raft::{Entry, EntryId, HardState, Index, Term};
 
@@ -150,7 +150,7 @@ pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, receiver: &mut Receiver, wa
 pub(crate) fn finish<M: PageMap>(
     cx: &mut Context<M>,
     manifest: &Manifest,
-    corruption: Option<Corruption>,
+    corruption: Option<PageError>,
     wal: &mut ShardWal,
     fx: &mut Effects,
 ) -> Option<usize> {

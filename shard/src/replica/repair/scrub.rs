@@ -81,7 +81,7 @@ fn advance<M: PageMap>(cx: &mut Context<M>, fx: &mut Effects) {
             let is_stuck = |(page, until_us)| page == corruption.page && now_us < until_us;
             if scrub.stuck.is_some_and(is_stuck) {
                 RECHECK_US
-            } else if cx.on_corrupt_page(&corruption, Need::Read) {
+            } else if cx.await_page(&corruption, Need::Read) {
                 RETRY_US
             } else {
                 let stuck = (corruption.page, now_us + REPAIR_AGAIN_US);

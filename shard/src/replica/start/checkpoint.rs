@@ -6,7 +6,7 @@
 //! Invariant: a checkpoint is used only if there is no gap between its last entry and the start of
 //! the log, so that all later entries can be replayed.
 
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 use engine::page::meta::{Meta, MetaCorrupt, SlotState, check_meta, choose_meta};
 use engine::page::store::verify_checkpoint;
 use engine::wal::record::Install;
@@ -35,7 +35,7 @@ impl CheckpointChoice {
         &mut self,
         map: &M,
         group: &RecoveredGroup,
-    ) -> Option<Corruption> {
+    ) -> Option<PageError> {
         let CheckpointChoice::Newest(newest, Some(older)) = self else { return None };
         let corruption = verify_checkpoint(map, newest).err()?;
         let has_log = group.older_index <= older.applied_index

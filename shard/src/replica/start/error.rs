@@ -1,7 +1,7 @@
 //! The reasons why a replica refuses to start from its files, each with the operator's remedy.
 
 use engine::engine::OpenError;
-use engine::page::map::Corruption;
+use engine::page::map::PageError;
 use engine::page::meta::MetaCorrupt;
 use engine::wal::position::WalPosition;
 use engine::wal::recovered::RecoverError;
@@ -81,7 +81,7 @@ pub enum StartError {
     Pages(OpenError),
     /// A page that holds the member list is corrupt.
     #[error("the page file is corrupt: {0}")]
-    Members(Corruption),
+    Members(PageError),
     /// A received snapshot is neither in the page file nor in the staging file.
     #[error(
         "the snapshot at entry {index} was not yet copied into the page file, and its staging \

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use api::{Charge, EventList, KeyRange, MemoryBudget};
 use batches::Batches;
 use engine::mvcc::budget::WorkBudget;
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 use engine::watch::catch_up::{CatchUp, CatchUpState, CompactedWatcher};
 use engine::watch::registry::{Registry, WatchReject};
 use engine::watch::watcher::{
@@ -411,10 +411,10 @@ impl Watches {
     fn on_corrupt_history<M: PageMap>(
         &mut self,
         cx: &mut Context<M>,
-        corruption: &Corruption,
+        corruption: &PageError,
         fx: &mut Effects,
     ) {
-        let is_repairing = cx.on_corrupt_page(corruption, Need::Read);
+        let is_repairing = cx.await_page(corruption, Need::Read);
         self.catch_up.abort(&mut self.registry);
         let wait_us = if is_repairing { CATCH_UP_RETRY_US } else { CATCH_UP_CORRUPT_US };
         self.catch_up_at_us = cx.now_us + wait_us;

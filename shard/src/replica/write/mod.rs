@@ -98,9 +98,9 @@ impl Writes {
         }
     }
 
-    /// Resumes the commands that waited for a page, which has been repaired or replaced.
-    pub fn resume(&mut self, page: u64) {
-        self.preflights.resume(page);
+    /// Resumes the commands that wait for one of `pages`.
+    pub fn resume(&mut self, pages: std::ops::Range<u64>) {
+        self.preflights.resume(pages);
     }
 
     /// Fails the commands that wait for a page that could not be repaired.

@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use bytes::BytesMut;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::write::preflight::Preflight;
-use engine::page::map::{Corruption, PageMap};
+use engine::page::map::{PageError, PageMap};
 
 use super::pending::Waiter;
 use super::propose::Proposals;
@@ -89,7 +89,7 @@ impl Preflights {
         &mut self,
         cx: &mut Context<M>,
         check: Check,
-        hit: Option<Corruption>,
+        hit: Option<PageError>,
     ) -> Result<(), Unavailable> {
         let size_bytes = check.command.len();
         match hit {
@@ -97,7 +97,7 @@ impl Preflights {
                 self.running.push_back(check);
                 cx.needs_step = true;
             }
-            Some(corruption) if cx.on_corrupt_page(&corruption, Need::Read) => {
+            Some(corruption) if cx.await_page(&corruption, Need::Read) => {
                 self.waiting.push((corruption.page.0, check));
             }
             Some(corruption) => return Err(cx.refusal_of(&corruption)),
@@ -143,9 +143,9 @@ impl Preflights {
         cx.needs_step |= !self.running.is_empty();
     }
 
-    /// Resumes the checks that wait for `page`.
-    pub fn resume(&mut self, page: u64) {
-        let resumed = self.waiting.extract_if(.., |(awaited, _)| *awaited == page);
+    /// Resumes the checks that wait for one of `pages`.
+    pub fn resume(&mut self, pages: std::ops::Range<u64>) {
+        let resumed = self.waiting.extract_if(.., |(awaited, _)| pages.contains(awaited));
         self.running.extend(resumed.map(|(_, check)| check));
     }
 

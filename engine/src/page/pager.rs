@@ -1,0 +1,462 @@
+//! Reads durable pages from the memory map of the page file, and knows which of them are in memory
+//! (*resident*).
+//!
+//! Touching a mapped page that is not resident blocks the thread until the disk has read it. A
+//! reader avoids that with [`Pager::without_blocking`]. It then gets [`Cause::NotResident`] instead,
+//! a *fetch* of the page is queued, and the reader tries again when the fetch is complete. The owner
+//! of the store carries out the fetches, and calls [`Pager::evict`] between reads.
+//!
+//! Invariants:
+//! - Residency affects only when a read succeeds, never what it returns.
+//! - While the pager is *complete*, every durable page in use is resident, unless the kernel has
+//!   dropped it unnoticed.
+//! - A pinned page is not evicted.
+//!
+//! Source: `docs/design/memory.md`.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+
+use super::fetches::{Fetch, Fetches, Priority};
+use super::limits::PAGES_MAX;
+use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
+use super::residency::Residency;
+use super::verified::VerifiedPages;
+
+/// The most pages that one call evicts. Each may cost two system calls.
+const EVICTED_PER_CALL_MAX: usize = 192;
+/// The most queue entries that one call examines.
+const EXAMINED_PER_CALL_MAX: usize = 16 << 10;
+/// Pages that are probed with one call of the map.
+const PROBED_AT_ONCE: usize = 256;
+
+/// What a read does about a page that is not resident.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum OnMiss {
+    /// It waits for the disk. This suits tools, and a change that cannot be interrupted.
+    #[default]
+    Block,
+    /// It queues a fetch and fails.
+    Fetch(Priority),
+    /// As `Fetch`, for the entry that is next to be applied. Every page that the read uses or misses
+    /// stays resident until [`Pager::unpin_all`], so that repeated attempts must succeed.
+    FetchAndPin,
+}
+
+/// Counts of events since they were last taken.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PagerCounters {
+    /// Reads of a durable page or run that found it in memory.
+    pub hits: u64,
+    /// Reads that did not, and queued a fetch or joined one.
+    pub misses: u64,
+    /// Reads that waited for the disk.
+    pub stalls: u64,
+    /// Evicted pages.
+    pub evictions: u64,
+}
+
+/// The durable pages of one store.
+#[derive(Debug)]
+pub struct Pager<M> {
+    map: M,
+    verified: VerifiedPages,
+    residency: RefCell<Residency>,
+    fetches: RefCell<Fetches>,
+    on_miss: Cell<OnMiss>,
+    pinned: RefCell<BTreeSet<PageNumber>>,
+    /// Runs whose last fetch failed. Reading them through the map would wait for the same failure.
+    unreadable: BTreeSet<Fetch>,
+    /// The runs of the checkpoint that is being written, and whether each is hot.
+    planned: Vec<(Fetch, bool)>,
+    capacity: u64,
+    /// Counts the events after which a page in use may not be resident.
+    losses: Cell<u64>,
+    /// The value of `losses` when all pages in use were last known to be resident.
+    complete_at: u64,
+    hits: Cell<u64>,
+    counters: Cell<PagerCounters>,
+}
+
+impl<M: PageMap> Pager<M> {
+    /// The pager of an empty store, which is complete. Its capacity is unlimited.
+    pub(super) fn new(map: M) -> Pager<M> {
+        Pager {
+            map,
+            verified: VerifiedPages::new(),
+            residency: RefCell::default(),
+            fetches: RefCell::default(),
+            on_miss: Cell::default(),
+            pinned: RefCell::default(),
+            unreadable: BTreeSet::new(),
+            planned: Vec::new(),
+            capacity: u64::MAX,
+            losses: Cell::new(0),
+            complete_at: 0,
+            hits: Cell::new(0),
+            counters: Cell::default(),
+        }
+    }
+
+    pub(super) fn map(&self) -> &M {
+        &self.map
+    }
+
+    pub(super) fn map_mut(&mut self) -> &mut M {
+        self.verified.clear();
+        &mut self.map
+    }
+
+    #[cfg(test)]
+    pub(super) fn disable_verified_copies(&mut self) {
+        self.verified.is_disabled = true;
+    }
+
+    // ---- reads ----
+
+    /// Runs `read`, in which a page that is not resident gives [`Cause::NotResident`].
+    #[inline]
+    pub fn without_blocking<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.with(OnMiss::Fetch(Priority::Request), read)
+    }
+
+    /// Runs `read` with the given treatment of pages that are not resident.
+    #[inline]
+    pub fn with<T>(&self, on_miss: OnMiss, read: impl FnOnce() -> T) -> T {
+        let before = self.replace_on_miss(on_miss);
+        let result = read();
+        self.on_miss.set(before);
+        result
+    }
+
+    /// Sets the treatment of pages that are not resident, for a caller that cannot use
+    /// [`Pager::with`]. Returns the previous one, which the caller restores.
+    #[inline]
+    pub fn replace_on_miss(&self, on_miss: OnMiss) -> OnMiss {
+        self.on_miss.replace(on_miss)
+    }
+
+    /// One page, from its verified copy or from the map.
+    #[inline]
+    pub(super) fn page(&self, page: PageNumber, expected: Checksum) -> Result<&[u8], PageError> {
+        if let Some(copy) = self.verified.get(page, expected) {
+            self.hits.update(|hits| hits + 1);
+            return Ok(copy);
+        }
+        self.mapped_page(page, expected)
+    }
+
+    #[inline(never)]
+    fn mapped_page(&self, page: PageNumber, expected: Checksum) -> Result<&[u8], PageError> {
+        self.require(Fetch { first: page, count: 1 }, expected)?;
+        self.verified.read_mapped(&self.map, page, expected)
+    }
+
+    /// A run of several pages.
+    pub(super) fn run(
+        &self,
+        first: PageNumber,
+        count: u32,
+        expected: Checksum,
+    ) -> Result<&[u8], PageError> {
+        self.require(Fetch { first, count }, expected)?;
+        self.map.pages(first, count, expected)
+    }
+
+    /// The content of a run if memory has it intact. This queues no fetch and counts as no use.
+    pub fn resident(&self, run: Fetch, expected: Checksum) -> Option<&[u8]> {
+        let copy = self.verified.get(run.first, expected).filter(|_| run.count == 1);
+        let is_cached = || is_valid(run) && self.probe(run);
+        copy.or_else(|| is_cached().then(|| self.map.pages(run.first, run.count, expected).ok())?)
+    }
+
+    /// Succeeds if the run may be read from the map.
+    #[inline(always)]
+    fn require(&self, run: Fetch, expected: Checksum) -> Result<(), PageError> {
+        if self.on_miss.get() == OnMiss::FetchAndPin {
+            self.pin(run);
+        }
+        let mut residency = self.residency.borrow_mut();
+        let is_confirmed = match run.count {
+            1 => true,
+            _ => is_valid(run) && run.pages().all(|page| residency.is_confirmed(PageNumber(page))),
+        };
+        if is_confirmed
+            && (0..run.count).all(|at| residency.try_use(PageNumber(run.first.0 + u64::from(at))))
+        {
+            self.hits.update(|hits| hits + 1);
+            return Ok(());
+        }
+        drop(residency);
+        let error = |cause| PageError { page: run.first, count: run.count, expected, cause };
+        self.require_unconfirmed(run).map_err(error)
+    }
+
+    #[inline(never)]
+    fn require_unconfirmed(&self, run: Fetch) -> Result<(), Cause> {
+        if !is_valid(run) || self.unreadable.contains(&run) {
+            return Err(Cause::Unreadable);
+        }
+        let priority = match self.on_miss.get() {
+            OnMiss::Block => None,
+            OnMiss::Fetch(priority) => Some(priority),
+            OnMiss::FetchAndPin => Some(Priority::Apply),
+        };
+        let is_awaited = priority.is_some() && self.fetches.borrow().has(run);
+        if !is_awaited && self.probe(run) {
+            self.hits.update(|hits| hits + 1);
+        } else if let Some(priority) = priority {
+            self.count(|counters| counters.misses += 1);
+            self.fetches.borrow_mut().request(run, priority);
+            return Err(Cause::NotResident);
+        } else {
+            self.count(|counters| counters.stalls += 1);
+        }
+        let mut residency = self.residency.borrow_mut();
+        for page in run.pages().map(PageNumber) {
+            residency.admit(page, true);
+            residency.try_use(page);
+        }
+        Ok(())
+    }
+
+    /// Asks the map whether all pages of a run are in memory.
+    fn probe(&self, run: Fetch) -> bool {
+        let mut is_cached = true;
+        self.probe_each(run, |_, is_page_cached| is_cached &= is_page_cached);
+        is_cached
+    }
+
+    /// Asks the map about each page of a run, and records what the kernel has added or dropped.
+    pub(super) fn probe_each(&self, run: Fetch, mut visit: impl FnMut(PageNumber, bool)) {
+        let mut residency = self.residency.borrow_mut();
+        let mut cached = [0; PROBED_AT_ONCE];
+        for first in run.pages().step_by(PROBED_AT_ONCE) {
+            let cached = &mut cached[..PROBED_AT_ONCE.min((run.pages().end - first) as usize)];
+            self.map.probe(PageNumber(first), cached);
+            for (page, cached) in (first..).map(PageNumber).zip(cached) {
+                if *cached != 0 {
+                    residency.admit(page, false);
+                } else if residency.is_resident(page) {
+                    residency.forget(page);
+                    self.on_loss();
+                }
+                visit(page, *cached != 0);
+            }
+        }
+    }
+
+    /// Queues a fetch of a run that a reader will need soon, unless the run is resident.
+    pub(super) fn read_ahead(&self, first: PageNumber, count: u32) {
+        let (run, residency) = (Fetch { first, count }, self.residency.borrow());
+        if is_valid(run) && !run.pages().all(|page| residency.is_resident(PageNumber(page))) {
+            self.request(run, Priority::ReadAhead);
+        }
+    }
+
+    pub(super) fn request(&self, run: Fetch, priority: Priority) {
+        self.fetches.borrow_mut().request(run, priority);
+    }
+
+    #[cold]
+    fn pin(&self, run: Fetch) {
+        if is_valid(run) {
+            self.pinned.borrow_mut().extend(run.pages().map(PageNumber));
+        }
+    }
+
+    /// Lets the pages that [`OnMiss::FetchAndPin`] has pinned be evicted again.
+    #[inline]
+    pub fn unpin_all(&self) {
+        let mut pinned = self.pinned.borrow_mut();
+        if !pinned.is_empty() {
+            pinned.clear();
+        }
+    }
+
+    // ---- fetches ----
+
+    /// Whether a fetch is waiting to be started.
+    #[inline]
+    pub fn has_queued_fetches(&self) -> bool {
+        self.fetches.borrow().has_queued()
+    }
+
+    pub(super) fn has_background_fetches(&self) -> bool {
+        self.fetches.borrow().has_background()
+    }
+
+    /// The next fetch to carry out, unless enough are in flight. Report its end to
+    /// [`Pager::on_fetched`].
+    pub fn start_fetch(&mut self, now_us: u64) -> Option<(Fetch, Priority)> {
+        self.fetches.get_mut().start_next(now_us)
+    }
+
+    /// Records the end of a fetch, and returns when it began. Its readers may try again.
+    pub fn on_fetched(&mut self, run: Fetch, is_read: bool) -> u64 {
+        let started = self.fetches.get_mut().finish(run);
+        if started.is_obsolete {
+            // Its readers will queue another.
+        } else if is_read {
+            // No probe checks this: a file system with a cache of its own would never pass one.
+            run.pages().for_each(|page| self.residency.get_mut().admit(PageNumber(page), true));
+        } else {
+            self.unreadable.insert(run);
+            self.on_loss();
+        }
+        started.at_us
+    }
+
+    /// When the oldest fetch in flight began.
+    pub fn oldest_fetch_us(&self) -> Option<u64> {
+        self.fetches.borrow().oldest_start_us()
+    }
+
+    /// Lets runs whose fetch failed be fetched again. Call this regularly, and after a repair.
+    pub fn forget_failures(&mut self) {
+        self.unreadable.clear();
+    }
+
+    // ---- the store's changes ----
+
+    #[inline]
+    pub(super) fn on_freed(&mut self, first: PageNumber, count: u32) {
+        let residency = self.residency.get_mut();
+        Fetch { first, count }.pages().for_each(|page| residency.on_freed(PageNumber(page)));
+    }
+
+    /// Records a run that the next checkpoint will write.
+    pub(super) fn on_planned(&mut self, first: PageNumber, count: u32, is_hot: bool) {
+        let (run, residency) = (Fetch { first, count }, self.residency.get_mut());
+        run.pages().for_each(|page| residency.on_reused(PageNumber(page)));
+        self.planned.push((run, is_hot));
+    }
+
+    /// The planned runs are durable. They went through the kernel's cache, so they are resident.
+    pub(super) fn on_written(&mut self) {
+        // Many of the copies are of pages that were replaced.
+        self.verified.clear();
+        self.unreadable.clear();
+        let residency = self.residency.get_mut();
+        for (run, is_hot) in std::mem::take(&mut self.planned) {
+            run.pages().for_each(|page| residency.on_written(PageNumber(page), is_hot));
+        }
+    }
+
+    /// Gives up the memory of free pages.
+    pub(super) fn release(&self, first: PageNumber, count: u64) {
+        let mut residency = self.residency.borrow_mut();
+        (first.0..first.0 + count).for_each(|page| residency.forget(PageNumber(page)));
+        self.map.release(first, count);
+    }
+
+    /// Prepares for another checkpoint, which may be in another file.
+    pub(super) fn refresh(&mut self) {
+        self.map.refresh();
+        self.verified.clear();
+        self.unreadable.clear();
+        self.planned.clear();
+        self.unpin_all();
+        self.fetches.get_mut().make_obsolete();
+        self.distrust();
+    }
+
+    // ---- memory ----
+
+    /// Probes every page before its next use. Call this if the kernel has dropped resident pages.
+    pub fn distrust(&mut self) {
+        self.residency.get_mut().distrust();
+        self.on_loss();
+    }
+
+    fn on_loss(&self) {
+        self.losses.update(|losses| losses + 1);
+    }
+
+    pub(super) fn losses(&self) -> u64 {
+        self.losses.get()
+    }
+
+    /// Records that all pages in use were resident when [`Pager::losses`] had this value.
+    pub(super) fn set_complete_at(&mut self, losses: u64) {
+        self.complete_at = losses;
+    }
+
+    /// Whether all durable pages in use are resident, so that a change needs no check beforehand.
+    #[inline]
+    pub fn is_complete(&self) -> bool {
+        self.complete_at == self.losses.get()
+    }
+
+    /// The number of pages that may be resident.
+    pub fn capacity(&self) -> u64 {
+        self.capacity
+    }
+
+    /// Sets the number of pages that may be resident.
+    pub fn set_capacity(&mut self, pages: u64) {
+        self.capacity = pages;
+    }
+
+    /// Evicts some pages if there are too many. Returns true if another call would evict more.
+    #[inline]
+    pub fn evict(&mut self) -> bool {
+        self.verified.evict();
+        self.capacity < self.residency.get_mut().resident_count() && self.evict_some()
+    }
+
+    #[inline(never)]
+    fn evict_some(&mut self) -> bool {
+        let (residency, pinned) = (self.residency.get_mut(), self.pinned.get_mut());
+        // A page with a copy is in frequent use, but those uses are not counted.
+        let is_kept = |page| self.verified.has(page) || pinned.contains(&page);
+        let (mut victims, mut is_any_in_use) = (Vec::new(), false);
+        for _ in 0..EXAMINED_PER_CALL_MAX.min(4 * residency.resident_count() as usize + 64) {
+            if residency.resident_count() <= self.capacity || EVICTED_PER_CALL_MAX <= victims.len()
+            {
+                break;
+            }
+            if let Some(victim) = residency.evict_next(self.capacity, is_kept) {
+                victims.push(victim.page.0);
+                is_any_in_use |= victim.is_in_use;
+            }
+        }
+        let has_more = self.capacity < residency.resident_count() && !victims.is_empty();
+        victims.sort_unstable();
+        for run in victims.chunk_by(|page, next| page + 1 == *next) {
+            self.map.release(PageNumber(run[0]), run.len() as u64);
+        }
+        if is_any_in_use {
+            self.on_loss();
+        }
+        self.count(|counters| counters.evictions += victims.len() as u64);
+        has_more
+    }
+
+    /// Bytes of resident pages.
+    pub fn resident_bytes(&self) -> u64 {
+        self.residency.borrow().resident_count() * PAGE_SIZE_BYTES as u64
+    }
+
+    /// Bytes of verified copies, and of the table of resident pages.
+    pub fn overhead_bytes(&self) -> u64 {
+        self.verified.size_bytes() + self.residency.borrow().size_bytes()
+    }
+
+    fn count(&self, change: impl FnOnce(&mut PagerCounters)) {
+        let mut counters = self.counters.get();
+        change(&mut counters);
+        self.counters.set(counters);
+    }
+
+    /// Returns the counters and resets them.
+    pub fn take_counters(&mut self) -> PagerCounters {
+        PagerCounters { hits: self.hits.take(), ..self.counters.take() }
+    }
+}
+
+/// Whether a page file can hold the run. A malformed branch may name any pages.
+#[inline]
+fn is_valid(run: Fetch) -> bool {
+    run.first.0 < PAGES_MAX && run.pages().end <= PAGES_MAX
+}

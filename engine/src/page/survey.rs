@@ -1,0 +1,78 @@
+//! The *survey*: one pass over the page file, in file order, that learns which pages the kernel has
+//! in memory. If the store fits in memory, the survey also fetches the pages in use that are missing.
+//!
+//! After a restart, the kernel may still hold any part of the file. The survey brings those pages
+//! under the memory budget. It is also the only way for a pager to become *complete* again, which
+//! lets entries be applied without checking their pages first.
+//!
+//! Invariant: a survey makes the pager complete only if no page in use was missing, evicted or
+//! unreadable since the survey began.
+
+use super::fetches::{Fetch, Priority};
+use super::map::{PageMap, PageNumber};
+use super::store::Store;
+
+/// The pages that one step probes.
+const PAGES_PER_STEP: u64 = 2_048;
+/// The most pages in one fetch: 256 KiB.
+const FETCH_PAGES_MAX: u32 = 64;
+
+/// A survey in progress.
+#[derive(Debug)]
+pub struct Survey {
+    next: u64,
+    /// Later pages are written after the survey began, which makes them resident.
+    end: u64,
+    /// The pager's count of losses at the start.
+    losses: u64,
+    has_gaps: bool,
+}
+
+impl Survey {
+    /// Begins a survey of the store's newest durable checkpoint.
+    pub fn new<M: PageMap>(store: &Store<M>) -> Survey {
+        let losses = store.pager().losses();
+        Survey { next: 2, end: store.durable_pages, losses, has_gaps: false }
+    }
+
+    /// Whether all pages in use fit in memory, with a tenth to spare.
+    pub fn fits<M: PageMap>(store: &Store<M>) -> bool {
+        store.pages_in_use() + store.pages_in_use() / 10 <= store.pager().capacity()
+    }
+
+    /// Probes the next pages, and returns how many of them it has queued fetches for. Returns
+    /// `None` when the survey has ended.
+    pub fn step<M: PageMap>(&mut self, store: &mut Store<M>) -> Option<u64> {
+        if store.pager().has_background_fetches() {
+            return Some(0);
+        }
+        // The store may have gone back to a smaller checkpoint.
+        let end = self.end.min(store.durable_pages).min(self.next + PAGES_PER_STEP);
+        if end <= self.next {
+            if !self.has_gaps {
+                store.pager_mut().set_complete_at(self.losses);
+            }
+            return None;
+        }
+        let window = Fetch { first: PageNumber(self.next), count: (end - self.next) as u32 };
+        self.next = end;
+        let mut missing: Vec<Fetch> = Vec::new();
+        store.pager().probe_each(window, |page, is_cached| {
+            if is_cached || store.freelist.is_free(page) {
+                return;
+            }
+            match missing.last_mut() {
+                Some(run) if run.pages().end == page.0 && run.count < FETCH_PAGES_MAX => {
+                    run.count += 1
+                }
+                _ => missing.push(Fetch { first: page, count: 1 }),
+            }
+        });
+        if !Survey::fits(store) {
+            self.has_gaps |= !missing.is_empty();
+            return Some(0);
+        }
+        missing.iter().for_each(|run| store.pager().request(*run, Priority::Background));
+        Some(missing.iter().map(|run| u64::from(run.count)).sum())
+    }
+}

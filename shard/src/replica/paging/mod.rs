@@ -1,0 +1,126 @@
+//! Moves a replica's pages between the disk and memory, without blocking the event loop.
+//!
+//! Work that needs a page which is not in memory, or which is corrupt, calls
+//! [`Context::await_page`] and is *parked* (`parked.rs`). When the fetch or the repair has ended,
+//! the replica resumes everything that waits for that page. `budget.rs` decides how many pages may
+//! stay in memory.
+//!
+//! Invariants:
+//! - The fetches that a step's work has queued start in that step, as far as their limit allows.
+//! - Pages are evicted at the end of a step, so a fetched page is still there for its readers.
+//!
+//! Source: docs/design/memory.md.
+
+mod budget;
+pub(super) mod parked;
+
+use engine::page::fetches::{Fetch, Priority};
+use engine::page::map::PageMap;
+use engine::page::survey::Survey;
+
+use super::context::Context;
+use crate::effect::{Effect, Effects};
+use crate::metrics::{Histogram, Metrics, Scalar};
+
+/// The time between two steps of a survey.
+const SURVEY_STEP_US: u64 = 1_000;
+/// The pages that a survey fetches per step's time: 128 MB/s.
+const SURVEY_PAGES_PER_STEP: u64 = 32;
+/// The pause after a survey begins at the first value and doubles up to the second. If the kernel
+/// keeps dropping pages, loading them again at once would only add to its shortage.
+const SURVEY_PAUSE_US_MIN: u64 = 1_000_000;
+const SURVEY_PAUSE_US_MAX: u64 = 600_000_000;
+/// A page whose fetch failed counts as unreadable for up to this long.
+const FAILURE_US: u64 = 1_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Paging {
+    survey: Option<Survey>,
+    /// When the survey continues, or the next one may begin.
+    next_survey_us: u64,
+    /// 0 until the first survey of this page file has ended.
+    survey_pause_us: u64,
+    forget_failures_us: u64,
+}
+
+impl Paging {
+    /// Records the end of a fetch.
+    pub fn on_fetched<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        fetch: Fetch,
+        is_read: bool,
+        now_us: u64,
+        metrics: &mut Metrics,
+    ) {
+        let started_us = cx.engine.store_mut().pager_mut().on_fetched(fetch, is_read);
+        metrics.add(Scalar::PagesFetched, fetch.count.into());
+        metrics.observe(Histogram::PageFetch, now_us - started_us);
+    }
+
+    /// A snapshot has replaced the store, so the kernel may hold pages that the pager does not know.
+    pub fn on_store_replaced(&mut self) {
+        *self = Paging::default();
+    }
+
+    /// Starts fetches and evicts pages. Call this after all other work of a step.
+    #[inline]
+    pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
+        if self.next_wake_us().is_some_and(|at_us| at_us <= cx.now_us) {
+            self.continue_survey(cx);
+        }
+        let pager = cx.engine.store_mut().pager_mut();
+        if pager.has_queued_fetches() {
+            while let Some((Fetch { first, count }, priority)) = pager.start_fetch(cx.now_us) {
+                let is_background = priority == Priority::Background;
+                fx.push(Effect::PageFetch { first: first.0, count, is_background });
+            }
+        }
+        cx.needs_step |= pager.evict();
+    }
+
+    #[inline]
+    pub fn next_wake_us(&self) -> Option<u64> {
+        self.survey.as_ref().map(|_| self.next_survey_us)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn continue_survey<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        let Some(mut survey) = self.survey.take().filter(|_| cx.store.is_open()) else { return };
+        let wait_us = match survey.step(cx.engine.store_mut()) {
+            Some(pages) => {
+                self.survey = Some(survey);
+                SURVEY_STEP_US * (1 + pages / SURVEY_PAGES_PER_STEP)
+            }
+            None => {
+                let pause_us = 2 * self.survey_pause_us;
+                self.survey_pause_us = pause_us.clamp(SURVEY_PAUSE_US_MIN, SURVEY_PAUSE_US_MAX);
+                self.survey_pause_us
+            }
+        };
+        self.next_survey_us = cx.now_us + wait_us;
+    }
+
+    /// Adapts to the memory that the rest of the replica uses, and publishes the metrics.
+    #[inline(never)]
+    pub fn review<M: PageMap>(&mut self, cx: &mut Context<M>, metrics: &mut Metrics) {
+        budget::update(cx);
+        let (is_open, store) = (cx.store.is_open(), cx.engine.store_mut());
+        let is_useful = self.survey_pause_us == 0 || Survey::fits(store);
+        let is_due = self.survey.is_none() && self.next_survey_us <= cx.now_us;
+        if is_open && is_due && is_useful && !store.pager().is_complete() {
+            self.survey = Some(Survey::new(store));
+        }
+        let pager = store.pager_mut();
+        if self.forget_failures_us <= cx.now_us {
+            self.forget_failures_us = cx.now_us + FAILURE_US;
+            pager.forget_failures();
+        }
+        let counters = pager.take_counters();
+        metrics.add(Scalar::PageHits, counters.hits);
+        metrics.add(Scalar::PageMisses, counters.misses);
+        metrics.add(Scalar::PageStalls, counters.stalls);
+        metrics.add(Scalar::PagesEvicted, counters.evictions);
+    }
+}
