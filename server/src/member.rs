@@ -411,6 +411,8 @@ fn log_start(
         ("cores", json!(cores)),
         ("cpu-mask", json!(cpus.mask.len())),
         ("cpu-quota", json!(cpus.quota)),
+        ("memory-limit-bytes", json!(settings.memory.limit_bytes)),
+        ("memory-budget-bytes", json!(settings.memory.budget_bytes())),
         ("pinned", json!(settings.is_pinned)),
         ("files-max", json!(files)),
     ];

@@ -12,7 +12,6 @@ use shard::limits::LOG_TAIL_ENTRIES;
 use crate::config::Settings;
 use crate::data_directory::{DataDirectory, random_u64};
 use crate::error::{StartError, system};
-use crate::machine;
 use crate::member::ETCD_VERSION;
 
 /// Builds the shard configuration of core 0.
@@ -25,9 +24,9 @@ pub(crate) fn shard_config(
     let identity = &directory.identity;
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let random = random_u64().map_err(system("read /dev/urandom"))?;
-    let response_memory_bytes = settings
-        .response_memory_bytes
-        .unwrap_or_else(|| machine::memory_limit_bytes() / RESPONSE_BUDGET_SHARE);
+    let response_memory_bytes = settings.memory.response_bytes() as usize;
+    let (memory_budget_bytes, resident_bytes_min) =
+        settings.memory.keyspace_share(1 + identity.keyspaces.len());
     let default = Keyspace::default_of(identity.cluster_id);
     let named = identity.keyspaces.iter().map(|name| Keyspace::named(name, identity.cluster_id));
     Ok(Config {
@@ -70,9 +69,9 @@ pub(crate) fn shard_config(
             response_memory_bytes: response_memory_bytes / usize::from(cores),
         },
         storage: StorageOptions {
-            memory_budget_bytes: u64::MAX,
-            resident_bytes_min: 0,
-            scrub_bytes_per_s: 0,
+            memory_budget_bytes,
+            resident_bytes_min,
+            scrub_bytes_per_s: settings.scrub_bytes_per_s,
             quota_backend_bytes: settings.quota_backend_bytes,
             auto_compaction: settings.auto_compaction,
             has_initial_corrupt_check: settings.has_initial_corrupt_check,
@@ -86,8 +85,6 @@ pub(crate) fn shard_config(
     })
 }
 
-/// Range responses in flight may use one eighth of the memory.
-const RESPONSE_BUDGET_SHARE: usize = 8;
 /// A checkpoint interval ends after this many bytes of log.
 const INTERVAL_BYTES_MAX: u64 = 64 << 20;
 /// A deletion of at least this many keys writes a range tombstone. Smaller ones write a tombstone

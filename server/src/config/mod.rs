@@ -24,6 +24,7 @@ pub mod initial_cluster;
 pub mod keyspaces;
 mod log_rotation;
 mod logging;
+pub mod memory;
 mod number;
 mod report;
 pub mod secrets;
@@ -45,6 +46,7 @@ pub use error::ConfigError;
 pub use identity::{cluster_id, member_id};
 use initial_cluster::InitialCluster;
 use keyspaces::KeyspaceSettings;
+use memory::MemorySettings;
 use net::http2::Limits;
 pub use report::report;
 use shard::config::AutoCompaction;
@@ -55,6 +57,7 @@ use values::{Values, parse_switch};
 
 use crate::driver::wal::faults::WalFaults;
 use crate::log_file::Rotation;
+use crate::machine::memory_limit_bytes;
 use crate::tls::TlsFiles;
 
 /// The I/O driver that runs the shards.
@@ -142,8 +145,10 @@ pub struct Settings {
     pub is_log_retained: bool,
     /// Disk space to reserve for when the disk fills. `None` selects the default; 0 disables it.
     pub space_reserve_bytes: Option<u64>,
-    /// Memory for responses and watch events; `None` is an eighth of the process's memory limit.
-    pub response_memory_bytes: Option<usize>,
+    /// The memory limit and the budgets within it.
+    pub memory: MemorySettings,
+    /// The rate of the continuous scrub; 0 turns it off.
+    pub scrub_bytes_per_s: u64,
     /// The store's size quota. As in etcd, 0 selects the default and a negative value disables it.
     pub quota_backend_bytes: i64,
     /// The most guards or operations in one list of a transaction.
@@ -277,6 +282,9 @@ impl Settings {
                 values.text("listen-binary-urls")
             ));
         }
+        let limit_bytes = memory_limit_bytes() as u64;
+        let memory =
+            MemorySettings::check(&values, limit_bytes, 1 + keyspaces.len(), &mut warnings)?;
         Ok(Settings {
             tls,
             peer_tls,
@@ -310,10 +318,8 @@ impl Settings {
             has_initial_corrupt_check,
             is_force_new_cluster: switch("force-new-cluster")?,
             is_log_retained: check_one_of(&values, "log-retention", &["bounded", "all"])? == "all",
-            response_memory_bytes: match values.text("response-memory-bytes") {
-                "" => None,
-                _ => Some(number(&values, "response-memory-bytes", 1 << 20, 1 << 50)? as usize),
-            },
+            memory,
+            scrub_bytes_per_s: number(&values, "scrub-bytes-per-second", 0, 1 << 40)? as u64,
             space_reserve_bytes: match values.text("space-reserve-bytes") {
                 "" => None,
                 _ => Some(number(&values, "space-reserve-bytes", 0, 1 << 50)? as u64),

@@ -6,6 +6,7 @@
 use super::finding::{Check, Finding};
 use super::host::{Host, text_of};
 use super::units::{count, size};
+use crate::config::memory::MemorySettings;
 use crate::machine::cgroup::Cgroup;
 use crate::machine::cpu_quota::{self, CpuQuota};
 use crate::machine::memory_limit::{lowest_limit, value_of};
@@ -17,6 +18,8 @@ pub(super) struct Cgroups {
     /// Of the periods since the quota's cgroup was created, the share in which it was throttled.
     throttled_percent: f64,
     memory_bytes: Option<Option<u64>>,
+    /// The machine's memory, if it is known.
+    machine_bytes: Option<u64>,
     io: Option<Vec<IoLimit>>,
 }
 
@@ -36,10 +39,12 @@ impl Cgroups {
         let periods = |name| value_of(name, stat.as_deref().unwrap_or("")).unwrap_or(0) as f64;
         // Version 1 writes "no limit" as a number near the largest.
         let memory_of = |all: Vec<Cgroup>| lowest_limit(&all).filter(|bytes| *bytes < 1 << 62);
+        let meminfo = text_of(&host.path("/proc/meminfo")).unwrap_or_default();
         Cgroups {
             throttled_percent: 100.0 * periods("nr_throttled") / periods("nr_periods").max(1.0),
             quota: (quota.is_some() || visible("cpu").is_some()).then_some(quota),
             memory_bytes: visible("memory").map(memory_of),
+            machine_bytes: value_of("MemTotal:", &meminfo).map(|kib| kib * 1024),
             io: visible("blkio").map(|all| all.iter().flat_map(io_limits).collect()),
         }
     }
@@ -72,30 +77,32 @@ impl Cgroups {
         finding.value("quota_cpus", quota.cpus()).value("throttled_percent", self.throttled_percent)
     }
 
-    /// `response_bytes` is the value of `--response-memory-bytes`.
-    pub(super) fn judge_memory(&self, response_bytes: Option<usize>) -> Finding {
+    /// Judges the memory budget of a member with `keyspaces` keyspaces against its limit.
+    pub(super) fn judge_memory(&self, memory: MemorySettings, keyspaces: usize) -> Finding {
         let check = Check::CgroupMemory;
-        let bytes = match self.memory_bytes {
-            None => return check.unknown(NOT_VISIBLE),
-            Some(None) => return check.pass("no memory limit"),
-            Some(Some(bytes)) => bytes,
+        let Some(cgroup_bytes) = self.memory_bytes else { return check.unknown(NOT_VISIBLE) };
+        // The limit in the settings is this process's, and the member may be in another cgroup.
+        let limit_bytes = cgroup_bytes.into_iter().chain(self.machine_bytes).min();
+        let memory =
+            MemorySettings { limit_bytes: limit_bytes.unwrap_or(memory.limit_bytes), ..memory };
+        let budget = size(memory.budget_bytes());
+        let finding = match (memory.problem(keyspaces), cgroup_bytes) {
+            (Some(problem), _) => {
+                let change = format!(
+                    "{} The limit is MemoryMax= and MemoryHigh=, --memory, or a pod's memory limit.",
+                    sentence(&problem.remedy)
+                );
+                check.warning(problem.found, sentence(problem.effect), change)
+            }
+            (None, None) => check.pass(format!("no memory limit, and a budget of {budget}")),
+            (None, Some(bytes)) => check
+                .pass(format!("memory is limited to {}, with a budget of {budget}", size(bytes))),
         };
-        let found = format!("memory is limited to {}", size(bytes));
-        let wanted_bytes = MEMORY_BYTES_MIN + response_bytes.unwrap_or(0) as u64;
-        let finding = match bytes < wanted_bytes {
-            true => check.warning(
-                found,
-                "Under load, modified pages, pending log entries and responses can take more, and \
-                 the kernel then stalls or kills the member.",
-                format!(
-                    "Raise the limit (MemoryMax= and MemoryHigh=, --memory, or a pod's memory \
-                     limit) to {} plus the size of the store.",
-                    size(wanted_bytes)
-                ),
-            ),
-            false => check.pass(found),
-        };
-        finding.value("limit_bytes", bytes)
+        let finding = finding.value("budget_bytes", memory.budget_bytes());
+        match cgroup_bytes {
+            Some(bytes) => finding.value("limit_bytes", bytes),
+            None => finding,
+        }
     }
 
     /// `devices` are the numbers of the member's block devices, or empty if they are not known.
@@ -118,6 +125,11 @@ impl Cgroups {
             ),
         }
     }
+}
+
+/// Makes a sentence of a clause that begins with an ASCII letter.
+fn sentence(clause: &str) -> String {
+    format!("{}{}.", clause[..1].to_ascii_uppercase(), &clause[1..])
 }
 
 fn io_limits(cgroup: &Cgroup) -> Vec<IoLimit> {
@@ -145,15 +157,19 @@ fn io_limits(cgroup: &Cgroup) -> Vec<IoLimit> {
 
 const NOT_VISIBLE: &str = "the process's cgroup is not visible";
 const THROTTLED_PERCENT_MAX: f64 = 1.0;
-/// Two checkpoint intervals of modified pages, the WAL's pending bytes, the log's tail, and the
-/// default memory for responses.
-const MEMORY_BYTES_MIN: u64 = 512 << 20;
 
 #[cfg(test)]
 mod tests {
     use super::super::finding::Status::*;
     use super::super::host::FakeHost;
     use super::*;
+
+    const DEFAULTS: MemorySettings = MemorySettings {
+        limit_bytes: 8 << 30,
+        explicit_budget_bytes: None,
+        explicit_response_bytes: None,
+        test_resident_bytes: None,
+    };
 
     fn read(mountinfo: &str, names: &str, files: &[(&str, &str)]) -> Cgroups {
         let fake =
@@ -171,7 +187,7 @@ mod tests {
         let free = v2(&[("pod/one/cpu.max", "max 100000"), ("pod/one/memory.max", "max")]);
         for (cgroups, status) in [(free, Pass), (read("", "", &[]), Unknown)] {
             cgroups.judge_cpu(4).assert(status, "");
-            cgroups.judge_memory(None).assert(status, "");
+            cgroups.judge_memory(DEFAULTS, 1).assert(status, "");
             cgroups.judge_io(&[]).assert(status, "");
         }
     }
@@ -185,8 +201,12 @@ mod tests {
         ]);
         cgroups.judge_cpu(1).assert(Pass, "1.50 CPUs for 1 core");
         cgroups.judge_cpu(2).assert(Warning, "raise it to 2 CPUs");
-        cgroups.judge_memory(None).assert(Pass, "1 GiB");
-        cgroups.judge_memory(Some(1 << 30)).assert(Warning, "1.5 GiB plus");
+        cgroups.judge_memory(DEFAULTS, 1).assert(Pass, "1 GiB, with a budget of 768 MiB");
+        cgroups.judge_memory(DEFAULTS, 3).assert(Warning, "Raise the memory limit to 1536 MiB");
+        let responses = MemorySettings { explicit_response_bytes: Some(1 << 30), ..DEFAULTS };
+        cgroups.judge_memory(responses, 1).assert(Warning, "below the 1408 MiB");
+        let budget = MemorySettings { explicit_budget_bytes: Some(2 << 30), ..DEFAULTS };
+        cgroups.judge_memory(budget, 1).assert(Warning, "Lower --memory-budget-bytes");
         cgroups.judge_io(&["8:0".into()]).assert(Warning, "limited to wiops=120 on device 8:0");
         cgroups.judge_io(&["8:16".into()]).assert(Pass, "no I/O limit");
         cgroups.judge_io(&[]).assert(Unknown, "wiops=120");
@@ -207,7 +227,7 @@ mod tests {
         ];
         let cgroups = read(mounts, names, &files);
         cgroups.judge_cpu(2).assert(Warning, "12.5 %");
-        cgroups.judge_memory(None).assert(Pass, "no memory limit");
+        cgroups.judge_memory(DEFAULTS, 1).assert(Pass, "no memory limit");
         cgroups.judge_io(&["8:0".into()]).assert(Warning, "wbps=1048576");
     }
 }

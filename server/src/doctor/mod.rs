@@ -166,7 +166,7 @@ fn examine(settings: &Settings, skipped: &[Check]) -> Result<Report, ConfigError
     findings.push(cpu::judge_governors(&cpu::read_governors(&host, &placement)));
     let cgroups = cgroup::Cgroups::read(&host);
     findings.push(cgroups.judge_cpu(placement.cores));
-    findings.push(cgroups.judge_memory(settings.response_memory_bytes));
+    findings.push(cgroups.judge_memory(settings.memory, 1 + keyspaces));
     findings.push(cgroups.judge_io(&storage.device_numbers()));
     let devices = interrupts::read(&host, &storage.disks());
     findings.extend(interrupts::judge(&devices, &placement, settings.is_pinned));

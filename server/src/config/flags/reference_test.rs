@@ -60,10 +60,10 @@ fn explanation(support: Support) -> (&'static str, &'static str) {
             "why it is refused",
         ),
         Support::TestOnly => (
-            "These flags simulate a faulty disk, with either I/O driver. `--help` omits them, and \
-             a member that has one\nlogs a warning. The data is still written and synced at once; \
-             only the completion is delayed. So a member\nthat is killed meanwhile may find more \
-             in its WAL than it acknowledged, but never less.\n\n",
+            "These flags simulate a faulty disk or a lack of memory, with either I/O driver. \
+             `--help` omits them, and a member\nthat has one logs a warning. A delayed WAL write \
+             is still written and synced at once; only its completion is late. So a\nmember that \
+             is killed meanwhile may find more in its WAL than it acknowledged, but never less.\n\n",
             "meaning",
         ),
     }

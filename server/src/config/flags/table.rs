@@ -158,6 +158,13 @@ const STORAGE: &[Flag] = &[
         "Disk space to set aside, so that the member keeps running when the disk fills. 0 \
          disables the reserve.")
         .defaults_to("1/32 of the disk, between 96 and 320 MiB, but at most 1/8 of the disk"),
+    integer("memory-budget-bytes", "",
+        "The memory for the store's pages, the log, responses and buffers, shared by all \
+         keyspaces. The store may be larger. 0 means the default.")
+        .defaults_to("3/4 of the machine's memory or of the cgroup's limit, whichever is lower"),
+    integer("scrub-bytes-per-second", "4194304",
+        "The rate at which the member keeps reading its store from disk, to find and repair \
+         corrupt pages before they are needed. 0 turns the continuous scrub off."),
     text("auto-compaction-mode", "periodic",
         "How `--auto-compaction-retention` is measured: `periodic` for time, or `revision` for \
          revisions."),
@@ -176,8 +183,8 @@ const REQUESTS: &[Flag] = &[
     integer("max-txn-ops", "128",
         "The most comparisons, or the most operations of one branch, in a transaction."),
     integer("response-memory-bytes", "",
-        "The memory budget for responses and watch events, at least 1 MiB.")
-        .defaults_to("1/8 of the machine's memory or of the cgroup's limit, whichever is lower"),
+        "The part of the memory budget that responses and watch events may use, at least 1 MiB.")
+        .defaults_to("1/6 of `--memory-budget-bytes`, but at most 1/8 of the memory limit"),
     duration("watch-progress-notify-interval", "0",
         "Time between progress notifications on idle watches that request them. Values below 100ms \
          are raised to that, and 0 means 10m."),
@@ -399,6 +406,9 @@ const TESTING: &[Flag] = &[
         "Report no WAL write as durable while this file exists, as if the disk hung. The member \
          checks the file every 5 ms while a write is held back. If it is stopped meanwhile, it \
          exits after its 5 s shutdown limit."),
+    integer("test-resident-bytes", "",
+        "Keep this much of each keyspace's store in memory, as if everything else had used up the \
+         memory budget."),
 ];
 
 const DEFAULT_CLIENT: &str = "http://localhost:2379";
