@@ -13,6 +13,7 @@
 use std::collections::BTreeSet;
 
 use engine::page::map::PageMap;
+use engine::page::store::Store;
 use engine::wal::position::GroupId;
 use engine::wal::record::Install;
 use engine::wal::recovery::recover;
@@ -225,6 +226,11 @@ impl<M: PageMap> Shard<M> {
     /// The core's metrics.
     pub fn metrics(&self) -> &Metrics {
         &self.sessions.context.metrics
+    }
+
+    /// The store, for a simulator that checks which pages are resident.
+    pub fn store(&self) -> Option<&Store<M>> {
+        self.local.as_ref().map(|local| local.replica.store())
     }
 
     /// The page map, for a simulator that keeps the pages on the heap.

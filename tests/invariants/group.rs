@@ -86,7 +86,13 @@ impl Group {
 
     /// A group whose members are all started and serving.
     pub fn serving(count: usize) -> Group {
+        Group::serving_with(count, |_| {})
+    }
+
+    /// Like `serving`, but `configure` changes each member's configuration first.
+    pub fn serving_with(count: usize, configure: impl Fn(&mut Config)) -> Group {
         let mut group = Group::new(count);
+        group.configs.iter_mut().for_each(configure);
         for slot in 0..count {
             group.start(slot);
         }
@@ -114,6 +120,14 @@ impl Group {
         let member = self.members[slot].take().expect("it runs");
         self.storages[slot] = member.kill();
         self.pump();
+    }
+
+    /// Kills a member and starts it again with an empty page cache.
+    #[allow(dead_code)]
+    pub fn restart_cold(&mut self, slot: usize) {
+        self.kill(slot);
+        self.storages[slot].drop_cache();
+        self.start(slot);
     }
 
     /// Cuts a member's power, which loses everything that was not synced.

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engine::page::checkpoint::{PageBytes, PageWrite};
 use engine::page::heap::HeapPages;
-use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
+use engine::page::map::{Cause, PAGE_SIZE_BYTES, PageNumber, checksum};
+use engine::page::store::Store;
 use engine::snapshot::manifest::Manifest;
 use engine::wal::writer::{SegmentSizes, WalWrite};
 use net::http2::Limits;
@@ -25,6 +26,7 @@ use shard::keyspace::Keyspace;
 use shard::metrics::Scalar;
 use shard::{DEFAULT_GROUP, Shard, StartError};
 
+use super::page_reads::{IssuedFetch, IssuedRead, PageReads};
 use super::world::disk::WalDisk;
 
 /// A member's files, which survive a crash.
@@ -61,6 +63,8 @@ pub struct SimMember {
     is_staging_full: bool,
     /// Connections whose socket accepts no more bytes.
     stalled: BTreeSet<ConnectionId>,
+    /// The fetches and direct reads of the page file.
+    pub reads: PageReads,
     /// Dials that the test has not completed yet.
     pub dials: Vec<(DialId, String)>,
     /// Messages for the member's other cores.
@@ -160,7 +164,18 @@ pub fn config() -> Config {
     }
 }
 
+/// Lets only `pages` pages stay resident, besides the hot ones that have a verified copy.
+pub fn keep_resident(config: &mut Config, pages: u64) {
+    config.storage.memory_budget_bytes = 0;
+    config.storage.resident_bytes_min = pages * PAGE_SIZE_BYTES as u64;
+}
+
 impl Storage {
+    /// Empties the page cache, so that the next start is cold.
+    pub fn drop_cache(&mut self) {
+        self.pages.evict_all();
+    }
+
     /// Repeats a snapshot install that a crash interrupted, as the server does first at start-up.
     fn finish_install(&mut self) {
         let install = shard::pending_install(&self.wal, DEFAULT_GROUP);
@@ -219,6 +234,8 @@ impl SimMember {
         let slots = storage.pages.meta_slots().map(Some);
         let map = storage.pages.clone();
         let shard = Shard::open(config, &storage.wal, map, &slots, now_us)?;
+        // Opening the store may wait for the disk.
+        shard.store().map(|store| store.map().take_faults());
         let mut member = SimMember {
             shard,
             storage,
@@ -235,6 +252,7 @@ impl SimMember {
             are_installs_stuck: false,
             is_staging_full: false,
             stalled: BTreeSet::new(),
+            reads: PageReads::default(),
             dials: Vec::new(),
             forwarded: Vec::new(),
             handed_over: Vec::new(),
@@ -326,7 +344,7 @@ impl SimMember {
 
     /// Whether inputs are waiting for the next step.
     pub fn has_inputs(&self) -> bool {
-        !self.inputs.is_empty()
+        !self.inputs.is_empty() || self.reads.has_released()
     }
 
     /// The status of the member's Raft node.
@@ -348,8 +366,55 @@ impl SimMember {
     pub fn alter_page(&mut self, page: u64) {
         let at = page as usize * PAGE_SIZE_BYTES + 2_000;
         self.storage.pages.bytes_mut()[at] ^= 1;
-        let map = self.shard.page_map_mut().expect("the member has a group");
-        map.bytes_mut()[at] ^= 1;
+        self.page_map_mut().bytes_mut()[at] ^= 1;
+    }
+
+    /// Flips one bit of a page on the disk. Its cached copy stays intact until it is evicted.
+    pub fn decay_page(&mut self, page: u64) {
+        let bytes = self.storage.pages.page_mut(PageNumber(page));
+        bytes[2_000] ^= 1;
+        let cause = Cause::Mismatch(checksum(bytes));
+        self.page_map_mut().decay(PageNumber(page), cause);
+    }
+
+    /// Makes the disk fail to read a page until it is written again. Its cached copy stays intact
+    /// until it is evicted.
+    pub fn break_page(&mut self, page: u64) {
+        self.storage.pages.make_unreadable(PageNumber(page));
+        self.page_map_mut().decay(PageNumber(page), Cause::Unreadable);
+    }
+
+    /// The member's store.
+    pub fn store(&self) -> &Store<HeapPages> {
+        self.shard.store().expect("the member has a group")
+    }
+
+    /// This also drops the store's verified copies.
+    fn page_map_mut(&mut self) -> &mut HeapPages {
+        self.shard.page_map_mut().expect("the member has a group")
+    }
+
+    /// Empties the page cache and the verified copies, and makes the member notice.
+    pub fn drop_cache(&mut self) {
+        self.page_map_mut().evict_all();
+        self.inputs.push(Input::PagesFaulted { count: 0 });
+        self.settle();
+    }
+
+    /// Drops a page from the page cache, as the kernel may, without notifying the member.
+    pub fn evict_unnoticed(&mut self, page: u64) {
+        self.store().map().evict(PageNumber(page));
+    }
+
+    /// Whether a page is in the page cache.
+    pub fn is_cached(&self, page: u64) -> bool {
+        self.store().map().is_cached(PageNumber(page))
+    }
+
+    /// The first pages of the reads that would have blocked the core, since the last call or since
+    /// the store was opened.
+    pub fn take_faults(&mut self) -> Vec<u64> {
+        self.store().map().take_faults().iter().map(|page| page.0).collect()
     }
 
     /// Makes the next `count` snapshot installs report success without writing anything.
@@ -393,14 +458,21 @@ impl SimMember {
         self.now_us
     }
 
-    /// Kills the process. Everything written stays readable.
+    /// Kills the process. Everything written stays readable, and the page cache survives.
     pub fn kill(self) -> Storage {
+        if let Some(store) = self.shard.store() {
+            for page in (0..self.storage.pages.page_count()).map(PageNumber) {
+                self.storage.pages.fetch(page, 1);
+            }
+            self.storage.pages.evict_like(store.map());
+        }
         self.storage
     }
 
     /// Cuts the power. Each unsynced WAL sector survives if `keeps` returns true.
     pub fn lose_power(mut self, keeps: impl FnMut() -> bool) -> Storage {
         self.storage.wal.lose_power(keeps);
+        self.storage.drop_cache();
         self.storage
     }
 
@@ -408,7 +480,7 @@ impl SimMember {
     pub fn settle(&mut self) {
         for _ in 0..STEPS_MAX {
             self.step();
-            if self.has_failed || self.inputs.is_empty() && !self.effects.hint.steps_again() {
+            if self.has_failed || !self.has_inputs() && !self.effects.hint.steps_again() {
                 return;
             }
         }
@@ -427,6 +499,9 @@ impl SimMember {
 
     /// Steps the shard once and performs its effects.
     pub fn step(&mut self) {
+        if let Some(store) = self.shard.store() {
+            self.reads.complete(&self.storage.pages, store.map(), &mut self.inputs);
+        }
         if self.has_failed {
             return self.inputs.clear();
         }
@@ -488,14 +563,11 @@ impl SimMember {
                 self.disk_ops.push(DiskOp::PageWrite);
                 self.write_pages(&PageWrite { first: PageNumber(first), bytes });
             }
-            Effect::PageFetch { first, count, .. } => {
-                let is_read = self.storage.pages.read(PageNumber(first), count).is_some();
-                self.inputs.push(Input::PageFetched { first, count, is_read });
+            Effect::PageFetch { first, count, is_background } => {
+                self.reads.on_fetch(IssuedFetch { first, count, is_background });
             }
             Effect::PageRead { id, first, count } => {
-                let bytes = self.storage.pages.read(PageNumber(first), count);
-                self.inputs
-                    .push(Input::PageRead { id, bytes: bytes.map(PageBytes::copy_from_slice) });
+                self.reads.on_direct_read(IssuedRead { id, first, count }, &self.storage.pages);
             }
             Effect::PageSync { interval } => {
                 self.disk_ops.push(DiskOp::PageSync);
@@ -574,8 +646,7 @@ impl SimMember {
 
     fn write_pages(&mut self, write: &PageWrite) {
         self.storage.pages.write(write);
-        let map = self.shard.page_map_mut().expect("the member has a group");
-        map.write(write);
+        self.page_map_mut().write(write);
     }
 }
 

@@ -10,6 +10,7 @@ pub mod coverage;
 mod faults;
 pub mod focus;
 pub mod member;
+pub mod page_reads;
 pub mod plan;
 pub mod random;
 pub mod run;

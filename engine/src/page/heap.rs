@@ -3,12 +3,16 @@
 //! A read names a run of consecutive pages and the checksum that it expects. The checksum is
 //! verified, as on a real page file. Successful verifications are cached to keep tests fast.
 //!
+//! The file also models the kernel's page cache: which pages are in memory, which reads would have
+//! waited for the disk, and pages that are intact in memory but corrupt on the disk.
+//!
 //! Invariants:
 //! - Every page returned has been verified since it last changed.
 //! - A read uses a cached verification only if it names the same run and expects the same checksum.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::checkpoint::{CheckpointPlan, PageWrite};
 use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum};
@@ -19,9 +23,13 @@ pub struct HeapPages {
     bytes: Vec<u8>,
     /// Pages that cannot be read until they are written again.
     unreadable: BTreeSet<u64>,
-    /// Pages that a real page file would not have in memory.
-    evicted: RefCell<BTreeSet<u64>>,
+    /// Where a real page file would have each page. Pages beyond the end of this list are cached.
+    places: RefCell<Vec<Place>>,
+    /// Pages that are corrupt on the disk only, and whether the intact copy has left memory.
+    decayed: BTreeMap<u64, (Cause, Cell<bool>)>,
     faults: RefCell<Vec<PageNumber>>,
+    unforeseeable_faults: Cell<u64>,
+    panics_on_fault: Cell<bool>,
     /// The number of changes so far, which serves as a logical clock.
     changes: u64,
     /// The time of the last change that may have affected any page.
@@ -29,6 +37,15 @@ pub struct HeapPages {
     /// For each page, the time of its last change and the last verification of the run that starts
     /// there. Pages beyond the end of this list have no cached verification.
     verifications: Vec<(u64, Cell<Option<Verification>>)>,
+}
+
+/// Where a page is. A read of several pages counts as a read of the greatest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Cache,
+    /// Not in memory, though the reader has had no chance to learn that.
+    DiskUnnoticed,
+    Disk,
 }
 
 /// A successful verification of a run.
@@ -108,9 +125,10 @@ impl HeapPages {
         }
         self.on_change(write.first.0 as usize, write.bytes.len() / PAGE_SIZE_BYTES);
         self.load(write.first, (write.bytes.len() / PAGE_SIZE_BYTES) as u32);
-        if !self.unreadable.is_empty() {
+        if !self.unreadable.is_empty() || !self.decayed.is_empty() {
             let pages = write.first.0..(end / PAGE_SIZE_BYTES) as u64;
             self.unreadable.retain(|page| !pages.contains(page));
+            self.decayed.retain(|page, _| !pages.contains(page));
         }
     }
 
@@ -122,35 +140,112 @@ impl HeapPages {
         self.unreadable.range(first.0..first.0 + u64::from(count)).next().is_none().then_some(bytes)
     }
 
+    /// The number of pages.
+    pub fn page_count(&self) -> u64 {
+        (self.bytes.len() / PAGE_SIZE_BYTES) as u64
+    }
+
     /// Drops a page from memory, as the kernel may. It stays readable.
     pub fn evict(&self, page: PageNumber) {
-        self.evicted.borrow_mut().insert(page.0);
+        self.move_out(page.0..page.0 + 1, Place::Disk);
+    }
+
+    /// Drops all pages from memory.
+    pub fn evict_all(&self) {
+        self.move_out(0..self.page_count(), Place::Disk);
+    }
+
+    /// Like [`HeapPages::evict`], but until a probe has found the page missing, a read of it counts
+    /// in [`HeapPages::take_unforeseeable_faults`] instead of [`HeapPages::take_faults`].
+    pub fn evict_unnoticed(&self, page: PageNumber) {
+        self.move_out(page.0..page.0 + 1, Place::DiskUnnoticed);
+    }
+
+    /// Drops the pages from memory that `other` does not have there.
+    pub fn evict_like(&self, other: &HeapPages) {
+        let pages = (0..other.page_count()).map(PageNumber);
+        pages.filter(|page| !other.is_cached(*page)).for_each(|page| self.evict(page));
+    }
+
+    fn move_out(&self, pages: Range<u64>, to: Place) {
+        let (mut places, end) = (self.places.borrow_mut(), pages.end.min(self.page_count()));
+        if places.len() < end as usize {
+            places.resize(end as usize, Place::Cache);
+        }
+        let moved = places.iter_mut().take(end as usize).skip(pages.start as usize);
+        moved.for_each(|place| *place = to.max(*place));
+        self.decayed.range(pages).for_each(|(_, (_, is_lost))| is_lost.set(true));
+    }
+
+    /// Whether a page is in memory.
+    pub fn is_cached(&self, page: PageNumber) -> bool {
+        page.0 < self.page_count() && self.place_of(page, 1) == Place::Cache
     }
 
     /// Brings consecutive pages into memory, as a fetch does. Returns false if one cannot be read.
     pub fn fetch(&self, first: PageNumber, count: u32) -> bool {
-        let is_read = self.read(first, count).is_some();
+        let is_read = self.read(first, count).is_some()
+            && self.decay_of(first, count) != Some(Cause::Unreadable);
         if is_read {
             self.load(first, count);
         }
         is_read
     }
 
-    /// Returns whether any of the pages had been evicted.
-    fn load(&self, first: PageNumber, count: u32) -> bool {
-        let mut evicted = self.evicted.borrow_mut();
-        let before = evicted.len();
-        if 0 < before {
-            for page in first.0..first.0 + u64::from(count) {
-                evicted.remove(&page);
+    fn place_of(&self, first: PageNumber, count: u32) -> Place {
+        let places = self.places.borrow();
+        let run = places.iter().skip(first.0 as usize).take(count as usize);
+        run.copied().max().unwrap_or(Place::Cache)
+    }
+
+    /// Brings pages into memory, and returns where they were.
+    fn load(&self, first: PageNumber, count: u32) -> Place {
+        let mut places = self.places.borrow_mut();
+        let run = places.iter_mut().skip(first.0 as usize).take(count as usize);
+        run.map(|place| std::mem::replace(place, Place::Cache)).max().unwrap_or(Place::Cache)
+    }
+
+    fn on_read(&self, first: PageNumber, from: Place) {
+        match from {
+            Place::Cache => {}
+            Place::DiskUnnoticed => self.unforeseeable_faults.update(|faults| faults + 1),
+            Place::Disk => {
+                assert!(!self.panics_on_fault.get(), "page {} is not in memory", first.0);
+                self.faults.borrow_mut().push(first);
             }
         }
-        evicted.len() < before
     }
 
     /// The first pages of the reads that would have waited for a real disk, since the last call.
     pub fn take_faults(&self) -> Vec<PageNumber> {
         self.faults.take()
+    }
+
+    /// The number of reads that met a page of [`HeapPages::evict_unnoticed`], since the last call.
+    pub fn take_unforeseeable_faults(&self) -> u64 {
+        self.unforeseeable_faults.take()
+    }
+
+    /// Makes a read panic instead of being listed in [`HeapPages::take_faults`], so that a
+    /// backtrace shows the reader.
+    pub fn panic_on_fault(&self) {
+        self.panics_on_fault.set(true);
+    }
+
+    /// Corrupts a page on the disk only. Once the page has left memory, its reads fail with `cause`
+    /// until it is written again.
+    pub fn decay(&mut self, page: PageNumber, cause: Cause) {
+        self.decayed.insert(page.0, (cause, Cell::new(!self.is_cached(page))));
+    }
+
+    /// Why a read of a run fails, if it has a decayed page whose intact copy is gone.
+    fn decay_of(&self, first: PageNumber, count: u32) -> Option<Cause> {
+        if self.decayed.is_empty() {
+            return None;
+        }
+        let run = self.decayed.range(first.0..first.0 + u64::from(count));
+        let causes = run.filter(|(_, (_, is_lost))| is_lost.get()).map(|(_, (cause, _))| *cause);
+        causes.max_by_key(|cause| *cause == Cause::Unreadable)
     }
 
     /// Makes reads of a page fail until it is written again.
@@ -184,8 +279,14 @@ impl PageMap for HeapPages {
     fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError> {
         let unreadable = PageError { page: first, count, expected, cause: Cause::Unreadable };
         let bytes = self.read(first, count).ok_or(unreadable)?;
-        if self.load(first, count) {
-            self.faults.borrow_mut().push(first);
+        let decay = self.decay_of(first, count);
+        if decay == Some(Cause::Unreadable) {
+            self.on_read(first, self.place_of(first, count));
+            return Err(unreadable);
+        }
+        self.on_read(first, self.load(first, count));
+        if let Some(cause) = decay {
+            return Err(PageError { cause, ..unreadable });
         }
         if self.is_verified(first.0 as usize, count as usize, expected) {
             return Ok(bytes);
@@ -201,15 +302,20 @@ impl PageMap for HeapPages {
     }
 
     fn probe(&self, first: PageNumber, cached: &mut [u8]) {
-        let evicted = self.evicted.borrow();
+        let mut places = self.places.borrow_mut();
         for (page, cached) in (first.0..).zip(cached) {
-            *cached =
-                u8::from(!evicted.contains(&page) && self.read(PageNumber(page), 1).is_some());
+            *cached = match places.get_mut(page as usize) {
+                None | Some(Place::Cache) => u8::from(self.read(PageNumber(page), 1).is_some()),
+                Some(place) => {
+                    *place = Place::Disk;
+                    0
+                }
+            };
         }
     }
 
     fn release(&self, first: PageNumber, count: u64) {
-        self.evicted.borrow_mut().extend(first.0..first.0 + count);
+        self.move_out(first.0..first.0 + count, Place::Disk);
     }
 }
 
@@ -245,6 +351,36 @@ mod tests {
             assert!(pages.pages(PageNumber(2), 1, Checksum(right.0 ^ 1)).is_err());
             assert!(pages.pages(PageNumber(2), 2, right).is_err(), "a run, not its first page");
             assert!(pages.pages(PageNumber(1 << 40), 1, right).is_err(), "outside");
+        }
+    }
+
+    #[test]
+    fn a_read_of_a_page_that_left_memory_is_a_fault() {
+        let pages = pages(4);
+        let read = |page: u64| pages.pages(PageNumber(page), 1, sum(&pages, page as usize, 1));
+        pages.release(PageNumber(0), 2);
+        (2..4).for_each(|page| pages.evict_unnoticed(PageNumber(page)));
+        assert!(pages.fetch(PageNumber(0), 1));
+        let mut cached = [1];
+        pages.probe(PageNumber(3), &mut cached);
+        assert_eq!(cached, [0]);
+        assert!((0..4).chain(0..4).all(|page| read(page).is_ok()));
+        assert_eq!(pages.take_faults(), [PageNumber(1), PageNumber(3)]);
+        assert_eq!(pages.take_unforeseeable_faults(), 1, "no probe has reported page 2");
+    }
+
+    #[test]
+    fn a_decayed_page_is_intact_until_it_leaves_memory() {
+        for cause in [Cause::Unreadable, Cause::Mismatch(Checksum(1))] {
+            let (mut pages, page) = (pages(4), PageNumber(2));
+            let (expected, bytes) = (sum(&pages, 2, 1), pages.read(page, 1).map(<[u8]>::to_vec));
+            pages.decay(page, cause);
+            assert!(pages.pages(page, 1, expected).is_ok());
+            pages.evict(page);
+            assert_eq!(pages.fetch(page, 1), cause != Cause::Unreadable);
+            assert_eq!(pages.pages(page, 1, expected).map_err(|error| error.cause), Err(cause));
+            pages.write(&PageWrite { first: page, bytes: bytes.expect("it was read").into() });
+            assert!(pages.pages(page, 1, expected).is_ok());
         }
     }
 

@@ -53,6 +53,7 @@ use compaction::Compaction;
 use context::{Context, Outbox, Stage};
 use engine::page::fetches::Fetch;
 use engine::page::map::{PageMap, PageNumber};
+use engine::page::store::Store;
 use event_log::EventLog;
 use lease::Leases;
 use membership::bootstrap::{self, Progress};
@@ -617,6 +618,11 @@ impl<M: PageMap> Replica<M> {
 
     pub fn outbox(&mut self) -> &mut Outbox {
         &mut self.cx.outbox
+    }
+
+    /// The store, for the simulator.
+    pub fn store(&self) -> &Store<M> {
+        self.cx.engine.store()
     }
 
     /// The durable pages, for the simulator, which keeps them on the heap.
