@@ -167,6 +167,8 @@ pub struct StorageOptions {
     pub resident_bytes_min: u64,
     /// The rate of the continuous scrub, for all keyspaces together. 0 turns it off.
     pub scrub_bytes_per_s: u64,
+    /// The shortest time between the beginnings of two passes of the continuous scrub.
+    pub scrub_interval_us: u64,
     /// Automatic compaction.
     pub auto_compaction: AutoCompaction,
     /// Compare the store with those of the reachable members before serving clients (the

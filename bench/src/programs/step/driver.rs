@@ -163,6 +163,7 @@ fn config() -> Config {
             memory_budget_bytes: u64::MAX,
             resident_bytes_min: 0,
             scrub_bytes_per_s: 0,
+            scrub_interval_us: 600_000_000,
             quota_backend_bytes: -1,
             auto_compaction: AutoCompaction::Off,
             has_initial_corrupt_check: false,
