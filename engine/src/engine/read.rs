@@ -19,6 +19,7 @@ use crate::lease::{self, Lease};
 use crate::limits::STALE_ATTACHMENTS_SKIPPED_MAX;
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::members;
+use crate::mvcc::read::ahead::EventsAhead;
 use crate::mvcc::read::hash::{HashRead, KvHash};
 use crate::mvcc::read::history::{self, EventSink, HistoryProgress, SinkState};
 use crate::mvcc::read::open_txn::OpenTxn;
@@ -124,6 +125,18 @@ impl<M: PageMap> Engine<M> {
         }
         let from = from.max(Position::first_of(0));
         history::scan(&self.trees, from, to.min(self.revision), budget, sink).map(Ok)
+    }
+
+    /// Requests the pages that an unfinished [`Engine::history`] will need next. It will read the
+    /// values of the keys that it `wants`.
+    pub fn read_events_ahead(
+        &self,
+        ahead: &mut EventsAhead,
+        from: Position,
+        to: i64,
+        wants: &dyn Fn(&[u8]) -> bool,
+    ) {
+        ahead.run(&self.trees, from, to.min(self.revision), wants);
     }
 
     /// Begins reading all key-values of the newest revision in the order in which they were

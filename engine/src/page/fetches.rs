@@ -70,7 +70,13 @@ pub(super) struct Started {
 
 impl Fetches {
     pub fn has(&self, fetch: Fetch) -> bool {
-        self.in_flight.contains_key(&fetch) || self.queued.contains_key(&fetch)
+        self.is_in_flight(fetch) || self.queued.contains_key(&fetch)
+    }
+
+    /// Whether the run is being fetched, perhaps as part of a longer one that a scan requested.
+    fn is_in_flight(&self, fetch: Fetch) -> bool {
+        let nearest = self.in_flight.range(..=Fetch { count: u32::MAX, ..fetch }).next_back();
+        nearest.is_some_and(|(nearest, _)| fetch.pages().end <= nearest.pages().end)
     }
 
     #[inline]
@@ -85,8 +91,9 @@ impl Fetches {
 
     /// Queues a fetch, or raises its priority.
     pub fn request(&mut self, fetch: Fetch, priority: Priority) {
+        let is_in_flight = self.is_in_flight(fetch);
         let queue = &mut self.queues[priority as usize];
-        if self.in_flight.contains_key(&fetch) || QUEUED_MAX[priority as usize] <= queue.len() {
+        if is_in_flight || QUEUED_MAX[priority as usize] <= queue.len() {
             return;
         }
         match self.queued.entry(fetch) {

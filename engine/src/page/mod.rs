@@ -17,6 +17,7 @@ mod freelist;
 #[cfg(test)]
 mod freelist_test;
 pub mod heap;
+pub mod holds;
 pub mod layout;
 pub mod limits;
 pub mod map;

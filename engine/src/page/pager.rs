@@ -10,7 +10,7 @@
 //! - Residency affects only when a read succeeds, never what it returns.
 //! - While the pager is *complete*, every durable page in use is resident, unless the kernel has
 //!   dropped it unnoticed.
-//! - A pinned page is not evicted.
+//! - A pinned or held page is not evicted.
 //!
 //! Source: `docs/design/memory.md`.
 
@@ -18,6 +18,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
 use super::fetches::{Fetch, Fetches, Priority};
+use super::holds::{Hold, Holds};
+use super::layout::{PageKind, header};
 use super::limits::PAGES_MAX;
 use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
 use super::residency::Residency;
@@ -64,7 +66,9 @@ pub struct Pager<M> {
     residency: RefCell<Residency>,
     fetches: RefCell<Fetches>,
     on_miss: Cell<OnMiss>,
+    is_scanning: Cell<bool>,
     pinned: RefCell<BTreeSet<PageNumber>>,
+    holds: RefCell<Holds>,
     /// Runs whose last fetch failed. Reading them through the map would wait for the same failure.
     unreadable: BTreeSet<Fetch>,
     /// The runs of the checkpoint that is being written, and whether each is hot.
@@ -87,7 +91,9 @@ impl<M: PageMap> Pager<M> {
             residency: RefCell::default(),
             fetches: RefCell::default(),
             on_miss: Cell::default(),
+            is_scanning: Cell::new(false),
             pinned: RefCell::default(),
+            holds: RefCell::default(),
             unreadable: BTreeSet::new(),
             planned: Vec::new(),
             capacity: u64::MAX,
@@ -136,6 +142,30 @@ impl<M: PageMap> Pager<M> {
         self.on_miss.replace(on_miss)
     }
 
+    /// Runs `read`, whose reads count as no use of a leaf or an overflow run. A scan comes back to
+    /// its pages whenever it resumes, which must not make them hot.
+    pub fn scanning<T>(&self, read: impl FnOnce() -> T) -> T {
+        let before = self.is_scanning.replace(true);
+        let result = read();
+        self.is_scanning.set(before);
+        result
+    }
+
+    /// Runs `read` only to request the page that it misses. Its hits and misses are not counted.
+    pub fn looking_ahead<T>(&self, read: impl FnOnce() -> T) -> T {
+        let (hits, counters) = (self.hits.get(), self.counters.get());
+        let result = self.with(OnMiss::Fetch(Priority::ReadAhead), || self.scanning(read));
+        self.hits.set(hits);
+        self.counters.set(counters);
+        result
+    }
+
+    /// Whether a reader gains from reading ahead: pages may be missing, and it does not block.
+    #[inline]
+    pub fn may_miss(&self) -> bool {
+        !self.is_complete() && self.on_miss.get() != OnMiss::Block
+    }
+
     /// One page, from its verified copy or from the map.
     #[inline]
     pub(super) fn page(&self, page: PageNumber, expected: Checksum) -> Result<&[u8], PageError> {
@@ -149,6 +179,13 @@ impl<M: PageMap> Pager<M> {
     #[inline(never)]
     fn mapped_page(&self, page: PageNumber, expected: Checksum) -> Result<&[u8], PageError> {
         self.require(Fetch { first: page, count: 1 }, expected)?;
+        if self.is_scanning.get() {
+            let bytes = self.map.pages(page, 1, expected)?;
+            if header(bytes).kind != PageKind::Branch as u8 {
+                return Ok(bytes);
+            }
+            self.residency.borrow_mut().try_use(page);
+        }
         self.verified.read_mapped(&self.map, page, expected)
     }
 
@@ -177,12 +214,13 @@ impl<M: PageMap> Pager<M> {
             self.pin(run);
         }
         let mut residency = self.residency.borrow_mut();
+        let is_scanning = self.is_scanning.get();
         let is_confirmed = match run.count {
-            1 => true,
+            1 if !is_scanning => true,
             _ => is_valid(run) && run.pages().all(|page| residency.is_confirmed(PageNumber(page))),
         };
         if is_confirmed
-            && (0..run.count).all(|at| residency.try_use(PageNumber(run.first.0 + u64::from(at))))
+            && (is_scanning || run.pages().all(|page| residency.try_use(PageNumber(page))))
         {
             self.hits.update(|hits| hits + 1);
             return Ok(());
@@ -215,7 +253,9 @@ impl<M: PageMap> Pager<M> {
         let mut residency = self.residency.borrow_mut();
         for page in run.pages().map(PageNumber) {
             residency.admit(page, true);
-            residency.try_use(page);
+            if !self.is_scanning.get() {
+                residency.try_use(page);
+            }
         }
         Ok(())
     }
@@ -251,6 +291,19 @@ impl<M: PageMap> Pager<M> {
         let (run, residency) = (Fetch { first, count }, self.residency.borrow());
         if is_valid(run) && !run.pages().all(|page| residency.is_resident(PageNumber(page))) {
             self.request(run, Priority::ReadAhead);
+        }
+    }
+
+    /// Whether a page is neither resident nor requested.
+    pub(super) fn needs_fetch(&self, page: PageNumber) -> bool {
+        !self.residency.borrow().is_resident(page)
+            && !self.fetches.borrow().has(Fetch { first: page, count: 1 })
+    }
+
+    /// Keeps a run from being evicted, once it is resident, until `hold` is dropped.
+    pub fn hold(&self, run: Fetch, hold: &mut Hold) {
+        if is_valid(run) {
+            self.holds.borrow_mut().add(run, hold);
         }
     }
 
@@ -409,7 +462,8 @@ impl<M: PageMap> Pager<M> {
     fn evict_some(&mut self) -> bool {
         let (residency, pinned) = (self.residency.get_mut(), self.pinned.get_mut());
         // A page with a copy is in frequent use, but those uses are not counted.
-        let is_kept = |page| self.verified.has(page) || pinned.contains(&page);
+        let holds = self.holds.get_mut();
+        let is_kept = |page| self.verified.has(page) || pinned.contains(&page) || holds.has(page);
         let (mut victims, mut is_any_in_use) = (Vec::new(), false);
         for _ in 0..EXAMINED_PER_CALL_MAX.min(4 * residency.resident_count() as usize + 64) {
             if residency.resident_count() <= self.capacity || EVICTED_PER_CALL_MAX <= victims.len()

@@ -398,6 +398,11 @@ impl<M: PageMap> Store<M> {
         }
     }
 
+    /// Whether a page is neither in memory nor requested.
+    pub(crate) fn needs_fetch(&self, page: PageNumber) -> bool {
+        self.arena.image(page).is_none() && self.pager.needs_fetch(page)
+    }
+
     /// Frees a run without reading it, by the same rule as [`Store::free`].
     pub fn free_run(&mut self, run: &RunRef) {
         if self.is_dirty(run.first()) {

@@ -21,6 +21,7 @@ mod change;
 pub mod cursor;
 pub mod cut;
 pub(crate) mod prefetch;
+pub mod read_ahead;
 mod regroup;
 pub(crate) mod scrub;
 mod search;

@@ -5,6 +5,7 @@
 //! Between slices the read keeps only its revision and the key or position that it has reached, so
 //! log entries can be applied meanwhile.
 
+pub mod ahead;
 pub(crate) mod event_cursor;
 pub mod hash;
 pub mod history;

@@ -1,0 +1,113 @@
+//! Reads ahead of scans over keys and over events: their leaves, the history that old versions are
+//! in, and the overflow pages of the values that the scan will return.
+//!
+//! A scan calls these at the end of each slice that leaves it unfinished.
+//!
+//! Invariant: reading ahead affects only when pages arrive, never what a scan returns.
+
+use crate::mvcc::trees::Trees;
+use crate::mvcc::version::{Position, Record, ValueRef, Version};
+use crate::page::map::{PageError, PageMap};
+use crate::tree::read_ahead::{ReadAhead, Scan};
+
+/// The read-ahead of a scan with a [`KeysAt`](super::keys_at::KeysAt) cursor.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct KeysAhead {
+    /// For the keys tree, and then for each range tombstone that the scan reads.
+    trees: Vec<ReadAhead>,
+}
+
+impl KeysAhead {
+    /// Reads ahead of a scan at `revision`, which must not be compacted.
+    pub(crate) fn run<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        revision: i64,
+        scan: Scan<'_>,
+        needs_values: bool,
+    ) {
+        self.run_filtered(trees, revision, scan, &|_| needs_values);
+    }
+
+    /// As [`KeysAhead::run`], for a scan that needs the values of some versions only.
+    pub(crate) fn run_filtered<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        revision: i64,
+        scan: Scan<'_>,
+        needs_value: &dyn Fn(&Version<'_>) -> bool,
+    ) {
+        if trees.store.pager().is_complete() {
+            return;
+        }
+        let mut visit = |_: &[u8], entry: &[u8]| {
+            let newest = Version::decode(entry);
+            let version = trees.version_at(newest, revision)?.filter(needs_value);
+            let content = version.and_then(|version| version.content);
+            let value_pages = content.map_or(0, |content| trees.read_value_ahead(content.value));
+            Ok(u32::from(revision < newest.at.main) + value_pages)
+        };
+        let tombstones = trees.range_tombstones.iter().filter(|it| revision < it.revision);
+        self.trees.resize_with(1 + tombstones.clone().count(), ReadAhead::default);
+        let scanned = [&trees.keys].into_iter().chain(tombstones.map(|it| &it.keys));
+        for (tree, ahead) in scanned.zip(&mut self.trees) {
+            ahead.entries(&trees.store, tree, scan, &mut visit);
+        }
+    }
+}
+
+/// The read-ahead of a scan over events.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EventsAhead {
+    history: ReadAhead,
+    tombstone: ReadAhead,
+}
+
+impl EventsAhead {
+    /// Reads ahead of a scan from `from` through main revision `to`. The scan needs the values of the
+    /// keys that it `wants`.
+    pub(crate) fn run<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        from: Position,
+        to: i64,
+        wants: &dyn Fn(&[u8]) -> bool,
+    ) {
+        let store = &trees.store;
+        if store.pager().is_complete() || from.main < trees.compact_revision.max(0) {
+            return;
+        }
+        if let Some(tombstone) = trees.range_tombstones.iter().find(|it| it.revision == from.main) {
+            let _: Result<(), PageError> = store.pager().looking_ahead(|| {
+                let mut cursor = tombstone.keys.cursor(store);
+                if cursor.seek_weight(from.sub.into())? {
+                    let scan = Scan { from: cursor.key()?, end: None, entries_max: u64::MAX };
+                    self.tombstone.leaves(store, &tombstone.keys, scan);
+                }
+                Ok(())
+            });
+        }
+        let (from, end) = (from.to_key(), Position::first_of(to.saturating_add(1)).to_key());
+        let scan = Scan { from: &from, end: Some(&end), entries_max: u64::MAX };
+        self.history.entries(store, &trees.history, scan, &mut |at, entry| {
+            let (at, record) = (Position::from_key(at), Record::decode(entry));
+            let key = trees.event_key(record.key)?;
+            if record.is_deletion || at.main < trees.compact_revision || !wants(key) {
+                return Ok(0);
+            }
+            Ok(match record.content {
+                Some(content) => trees.read_value_ahead(content.value),
+                None => 1 + trees.read_value_ahead(trees.content_of(key, at)?.value),
+            })
+        });
+    }
+}
+
+impl<M: PageMap> Trees<M> {
+    /// Requests the overflow pages of a value, and returns their number.
+    pub(crate) fn read_value_ahead(&self, value: ValueRef<'_>) -> u32 {
+        let ValueRef::Run(run) = value else { return 0 };
+        self.store.read_ahead(run.first(), run.pages());
+        run.pages()
+    }
+}
