@@ -55,7 +55,18 @@ fn lease_key(prefix: u8, id: i64) -> [u8; LEASE_KEY_SIZE_BYTES] {
     key
 }
 
-fn attached_key(id: i64, key: &[u8]) -> Vec<u8> {
+/// The system tree's key for a lease's record.
+pub(crate) fn record_key(id: i64) -> [u8; LEASE_KEY_SIZE_BYTES] {
+    lease_key(LEASE_PREFIX, id)
+}
+
+/// The prefix of the system tree's keys for a lease's attachments.
+pub(crate) fn attachments_prefix(id: i64) -> [u8; LEASE_KEY_SIZE_BYTES] {
+    lease_key(ATTACHED_PREFIX, id)
+}
+
+/// The system tree's key for the attachment of `key` to a lease.
+pub(crate) fn attached_key(id: i64, key: &[u8]) -> Vec<u8> {
     assert!(!key.is_empty());
     [&lease_key(ATTACHED_PREFIX, id)[..], key].concat()
 }

@@ -52,6 +52,12 @@ impl LeaseClock {
         self.leases.is_empty()
     }
 
+    /// An estimate of the memory that the deadlines take.
+    pub fn size_bytes(&self) -> u64 {
+        // The nodes of a B-tree are about half full.
+        (2 * self.leases.len() * (size_of::<(i64, Lease)>() + size_of::<(u64, i64)>())) as u64
+    }
+
     /// The number of leases whose revocation was proposed.
     pub fn revoking_count(&self) -> usize {
         self.leases.len() - self.deadlines.len()
