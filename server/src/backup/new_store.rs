@@ -12,7 +12,8 @@ use shard::DEFAULT_GROUP;
 use super::SnapshotError;
 use super::destination::system;
 use crate::driver::pages::page_file;
-use crate::driver::pages::page_file::{PageFileMap, PageJob, PageWorker};
+use crate::driver::pages::page_file::PageFileMap;
+use crate::driver::pages::page_worker::{PageJob, PageWorker};
 use crate::driver::workers::thread::Worker;
 
 /// The Raft term of everything restored from a backup. Every elected leader has a higher term.
@@ -29,6 +30,7 @@ impl NewStore {
     pub(super) fn create(path: &Path) -> Result<NewStore, SnapshotError> {
         let (map, worker, _) =
             page_file::open(path, None).map_err(system("create the page file"))?;
+        map.allow_read_ahead();
         Ok(NewStore { engine: Engine::create(map, DEFAULT_GROUP), worker })
     }
 

@@ -5,8 +5,8 @@
 //! that the shard requests.
 //!
 //! `portable` and `uring` are the two entry points. They share `event_loop` and differ only in how
-//! they write the WAL. `net`, `wal` and `pages` do the socket and file I/O, `workers` runs blocking
-//! jobs on other threads, and `mesh` connects the cores.
+//! they write the WAL and read pages. `net`, `wal` and `pages` do the socket and file I/O, `workers`
+//! runs blocking jobs on other threads, and `mesh` connects the cores.
 //!
 //! The driver decides nothing about replication or data. It only schedules I/O: for example, how
 //! much to read per pass of the loop, and whether network sends or disk writes go first.
@@ -32,7 +32,7 @@ use std::time::Duration;
 use clock::Clock;
 use mesh::Mesh;
 use net::listener::Acceptor;
-use pages::page_file::PageWorker;
+use pages::page_worker::PageWorker;
 use pages::space_reserve::SpaceReserve;
 use rustls::ClientConfig;
 use shard::effect::Effects;

@@ -1,5 +1,5 @@
-//! The portable I/O driver: runs an event loop on epoll and writes the WAL on a worker thread. It
-//! works on any Linux kernel and does not need io_uring.
+//! The portable I/O driver: runs an event loop on epoll, and uses threads to write the WAL and to
+//! read pages. It works on any Linux kernel and does not need io_uring.
 
 use super::event_loop::run_until_stopped;
 use super::wal::writer::ThreadWalWriter;
@@ -13,5 +13,5 @@ pub fn run<P: Program>(program: P, parts: CoreParts, cpu: Option<usize>) -> Resu
     }
     let waker = parts.mesh.waker(parts.core).clone();
     let wal = ThreadWalWriter::start(waker).map_err(Fault::EventLoop)?;
-    run_until_stopped(program, wal, parts)
+    run_until_stopped(program, wal, None, parts)
 }

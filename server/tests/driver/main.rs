@@ -23,6 +23,7 @@ macro_rules! on_both_drivers {
 mod dials;
 mod messages;
 mod overload;
+mod page_reads;
 mod pages;
 mod running;
 mod sockets;

@@ -37,6 +37,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         if self.waker.take_work() || self.workers.has_backlog() {
             self.gather_from_threads()?;
         }
+        self.reads.collect(&mut self.inputs).map_err(Fault::EventLoop)?;
         self.inputs.extend(self.workers.take_reserve_change());
         self.inputs.append(&mut self.metrics_responses);
         self.connections.take_inputs(&mut self.inputs);
@@ -44,6 +45,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             self.gather_ready();
         }
         let now_us = self.context.clock.now_us();
+        self.major_faults.report(now_us, &mut self.inputs);
         for (check, claim) in self.connections.take_address_checks() {
             if let Some(verdict) = self.address_checks.begin(check, claim, now_us) {
                 self.on_address_checked(verdict, now_us);

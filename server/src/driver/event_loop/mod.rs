@@ -33,6 +33,10 @@ use super::net::dialer::Dialer;
 use super::net::fair_polling::FairPolling;
 use super::net::listener::Acceptor;
 use super::net::rejections::RejectionLog;
+use super::pages::major_faults::MajorFaults;
+use super::pages::page_worker::PageWorker;
+use super::pages::reads::PageReads;
+use super::uring::read_ring::ReadRing;
 use super::waker::Waker;
 use super::wal::faults::FaultyWalWriter;
 use super::wal::writer::WalWriter;
@@ -51,17 +55,18 @@ enum Next {
     Stopped,
 }
 
-/// Runs a core's event loop until its program stops.
+/// Runs a core's event loop until its program stops. Without a ring, threads read the pages.
 pub(super) fn run_until_stopped<P: Program, W: WalWriter>(
     program: P,
     wal: W,
+    read_ring: Option<ReadRing>,
     mut parts: CoreParts,
 ) -> Result<(), Fault> {
     if let Some(faults) = parts.wal_faults.take() {
         let wal = FaultyWalWriter::new(wal, faults, parts.clock);
-        return turn_until_stopped(Core::new(program, wal, parts));
+        return turn_until_stopped(Core::new(program, wal, read_ring, parts));
     }
-    turn_until_stopped(Core::new(program, wal, parts))
+    turn_until_stopped(Core::new(program, wal, read_ring, parts))
 }
 
 fn turn_until_stopped<P: Program, W: WalWriter>(core: io::Result<Core<P, W>>) -> Result<(), Fault> {
@@ -96,6 +101,8 @@ struct Core<P, W> {
     address_checks: AddressChecks,
     dialer: Dialer,
     workers: Workers,
+    reads: PageReads,
+    major_faults: MajorFaults,
     inputs: Vec<Input>,
     effects: Effects,
     /// The step's last WAL write, until it is started.
@@ -123,7 +130,12 @@ struct Context {
 
 impl<P: Program, W: WalWriter> Core<P, W> {
     /// Sets up epoll, starts listening for peers and starts the worker threads.
-    fn new(program: P, wal: W, mut parts: CoreParts) -> io::Result<Core<P, W>> {
+    fn new(
+        program: P,
+        wal: W,
+        read_ring: Option<ReadRing>,
+        mut parts: CoreParts,
+    ) -> io::Result<Core<P, W>> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let waker = parts.mesh.waker(parts.core).clone();
         epoll::add(&epoll, &waker, EventData::new_u64(KEY_WAKER), EventFlags::IN)?;
@@ -135,6 +147,9 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         }
         parts.mesh.publish_counters(parts.core, program.counters().clone());
         let dialer = Dialer::new(waker.clone(), parts.peer_tls.clone());
+        let page_file = parts.pages.as_ref().map(PageWorker::shared);
+        let major_faults = MajorFaults::new(page_file.is_some());
+        let reads = PageReads::new(page_file, read_ring, &waker)?;
         let workers = Workers::start(&mut parts, &waker)?;
         Ok(Core {
             program,
@@ -148,6 +163,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             rejections: RejectionLog::default(),
             dialer,
             workers,
+            reads,
+            major_faults,
             inputs: Vec::new(),
             unforwarded: VecDeque::new(),
             effects: Effects::default(),

@@ -11,7 +11,8 @@ use shard::io_policy::IoHint;
 
 use super::Core;
 use crate::driver::Program;
-use crate::driver::pages::page_file::PageJob;
+use crate::driver::pages::page_worker::PageJob;
+use crate::driver::pages::reads::read::Purpose;
 use crate::driver::wal::files::SegmentJob;
 use crate::driver::wal::writer::WalWriter;
 use crate::error::Fault;
@@ -41,7 +42,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         for _ in 0..self.connections.take_closed_placed_count() {
             self.context.mesh.record_departure(self.context.core);
         }
-        self.begin_wal_write()
+        self.begin_wal_write()?;
+        self.reads.start_queued().map_err(Fault::EventLoop)
     }
 
     /// Starts the step's WAL write, unless it has been started.
@@ -100,8 +102,11 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 self.wal.detach(segment);
                 self.workers.submit_segment_job(SegmentJob::Delete { segment });
             }
-            Effect::PageFetch { .. } | Effect::PageRead { .. } => {
-                unreachable!("the map reports every page as cached")
+            Effect::PageFetch { first, count, is_background } => {
+                self.reads.queue(Purpose::Fetch { is_background }, first, count);
+            }
+            Effect::PageRead { id, first, count } => {
+                self.reads.queue(Purpose::Copy(id), first, count);
             }
             Effect::PageWrite { first, bytes } => {
                 self.workers.write_pages(first, bytes);
@@ -149,6 +154,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                     acceptor.open_to_clients(&self.epoll).map_err(Fault::EventLoop)?;
                 }
                 (self.context.on_serve)();
+                self.major_faults.begin(now_us);
             }
             Effect::EndProcess => self.context.mesh.request_shutdown(),
             Effect::Fail { reason } => return Err(Fault::Shard(reason)),

@@ -91,7 +91,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
     /// Announces that the core is about to sleep. Returns false if there is work instead.
     fn prepare_sleep(&mut self) -> bool {
         self.waker.prepare_sleep();
-        let is_quiet = !self.waker.has_work() && self.wal.is_quiet();
+        let is_quiet = !self.waker.has_work() && self.wal.is_quiet() && self.reads.is_quiet();
         if !is_quiet {
             self.waker.mark_awake();
         }

@@ -13,7 +13,7 @@ use shard::effect::{PasswordJob, TokenJob};
 use shard::input::Input;
 use shard::metrics::Histogram;
 
-use crate::driver::pages::page_file::{PageJob, PageReport, PageWorker};
+use crate::driver::pages::page_worker::{PageJob, PageReport, PageWorker};
 use crate::driver::pages::space_reserve::ReserveMonitor;
 use crate::driver::waker::Waker;
 use crate::driver::wal::files::{SegmentJob, SegmentWorker};

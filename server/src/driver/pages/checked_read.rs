@@ -66,6 +66,8 @@ pub unsafe fn checksum_mapped(bytes: &[u8], file: &File, offset_bytes: usize) ->
             )
         };
         assert!(mapped != libc::MAP_FAILED, "the page file cannot be mapped again");
+        // SAFETY: the advice changes no memory. It is the one that the rest of the map has.
+        unsafe { libc::madvise(mapped, lead_bytes + bytes.len(), libc::MADV_RANDOM) };
         None
     })
 }

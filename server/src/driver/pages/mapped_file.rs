@@ -1,54 +1,90 @@
 //! Maps the page file, which holds the store's B+trees, into memory.
 //!
 //! Installing a Raft snapshot can replace the whole file by a rename. A worker thread then passes
-//! the new file to the event-loop thread through a shared slot, `Exchange`. The old file goes back
-//! through the same slot, and the worker closes it.
+//! the new file to the event-loop thread through [`SharedFile`]. The old file goes back the same
+//! way, because unmapping and closing a large file is slow and may wait for the disk.
 //!
 //! Invariants:
 //! - Each file is mapped once. The mapping is far larger than the file, so the file can grow
 //!   without remapping.
-//! - Only the event-loop thread takes a new file from the slot, and only the worker takes an old
-//!   one.
+//! - Only the event-loop thread switches to a new file, and it never closes an old one.
+//! - No file is closed, and no other I/O is done, under the lock that the threads share.
 //!
 //! The `page_file` module explains why reading the mapped memory is sound.
 
 use std::fs::File;
 use std::io;
-use std::sync::Mutex;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use engine::page::map::PAGE_SIZE_BYTES;
 use memmap2::{MmapOptions, MmapRaw};
+use rustix::fs::{Advice, fadvise};
 
-/// The state that the page worker shares with the map for installing snapshots.
-#[derive(Debug, Default)]
-pub struct Installs {
-    /// The file that is being handed over.
-    pub exchange: Mutex<Exchange>,
+use crate::driver::wal::files::refuses_direct_io;
+
+/// The state that a page file's worker shares with its readers.
+#[derive(Debug)]
+pub struct SharedFile {
+    /// The file's length in whole pages. The worker raises it after each write.
+    pub(super) length_pages: AtomicU64,
+    /// The worker is writing, so the page cache may hold pages whose write-back has not begun.
+    pub(super) may_be_dirty: AtomicBool,
+    files: Mutex<Files>,
 }
 
-/// A page file that is being handed between the worker and the map.
-#[derive(Debug, Default)]
-pub enum Exchange {
-    /// No file is being handed over.
-    #[default]
-    None,
-    /// The new page file, for the map to take.
-    Incoming(MappedFile),
-    /// The old page file, for the worker to drop. Unmapping and closing a large file is too slow
-    /// for the core.
-    Retired(MappedFile),
+#[derive(Debug)]
+struct Files {
+    /// The file that the engine's map shows.
+    current: Arc<MappedFile>,
+    /// Its replacement, for the map to take.
+    incoming: Option<MappedFile>,
+    /// Its predecessor, for the worker to drop.
+    retired: Option<Arc<MappedFile>>,
 }
 
-impl Exchange {
-    /// Takes the old page file, if one is waiting.
-    pub fn take_retired(&mut self) -> Option<MappedFile> {
-        match std::mem::take(self) {
-            Exchange::Retired(mapped) => Some(mapped),
-            other => {
-                *self = other;
-                None
-            }
+impl SharedFile {
+    pub(super) fn new(current: Arc<MappedFile>) -> SharedFile {
+        SharedFile {
+            length_pages: AtomicU64::new(current.length_pages),
+            may_be_dirty: AtomicBool::new(false),
+            files: Mutex::new(Files { current, incoming: None, retired: None }),
         }
+    }
+
+    /// The file that the engine's map shows.
+    pub(super) fn current(&self) -> Arc<MappedFile> {
+        Arc::clone(&self.files().current)
+    }
+
+    /// Leaves a replacement for the map to take. For the worker.
+    pub(super) fn offer(&self, new: MappedFile) {
+        let mut files = self.files();
+        let unused = (files.incoming.replace(new), files.retired.take());
+        drop(files);
+        drop(unused);
+    }
+
+    /// If a replacement is waiting, shows it to `before`, and then puts it in `mapped`.
+    pub(super) fn switch(&self, mapped: &mut Arc<MappedFile>, before: impl FnOnce(&MappedFile)) {
+        let mut files = self.files();
+        let Some(new) = files.incoming.take() else { return };
+        before(&new);
+        self.length_pages.store(new.length_pages, Ordering::Release);
+        *mapped = Arc::new(new);
+        files.retired = Some(std::mem::replace(&mut files.current, Arc::clone(mapped)));
+    }
+
+    /// Lets go of the replaced file. For the worker.
+    pub(super) fn drop_retired(&self) {
+        let retired = self.files().retired.take();
+        drop(retired);
+    }
+
+    fn files(&self) -> MutexGuard<'_, Files> {
+        self.files.lock().expect("a panic ends the process")
     }
 }
 
@@ -59,16 +95,18 @@ pub struct MappedFile {
     pub map: MmapRaw,
     /// The file.
     pub file: File,
+    /// The file opened for direct I/O, unless the file system refuses that.
+    pub direct: Option<File>,
     /// The file's length in pages when it was mapped.
     pub length_pages: u64,
 }
 
 impl MappedFile {
-    /// Maps a file.
+    /// Maps the file that is at `path`, and turns off the kernel's read-ahead for it.
     ///
     /// # Errors
-    /// Too little address space is available.
-    pub fn new(file: File) -> io::Result<MappedFile> {
+    /// Too little address space is available, or the file cannot be opened a second time.
+    pub fn new(file: File, path: &Path) -> io::Result<MappedFile> {
         let mut reserved_bytes = RESERVED_BYTES;
         let map = loop {
             match map(&file, reserved_bytes) {
@@ -79,7 +117,14 @@ impl MappedFile {
             }
         };
         let length_pages = file.metadata()?.len() / PAGE_SIZE_BYTES as u64;
-        Ok(MappedFile { map, file, length_pages })
+        // A failure only makes reads larger than necessary.
+        let _ = map.advise(memmap2::Advice::Random);
+        let _ = fadvise(&file, 0, None, Advice::Random);
+        let direct = match File::options().read(true).custom_flags(libc::O_DIRECT).open(path) {
+            Err(error) if refuses_direct_io(&error) => None,
+            opened => Some(opened?),
+        };
+        Ok(MappedFile { map, file, direct, length_pages })
     }
 }
 

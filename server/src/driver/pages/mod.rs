@@ -1,5 +1,6 @@
 //! File I/O for the page file, which holds a store's B+tree pages. The event-loop thread reads
-//! pages through a memory map, and a worker thread writes and syncs them.
+//! pages through a memory map, `reads` loads them from the disk, and a worker thread writes and
+//! syncs them.
 //!
 //! This module also manages two related files:
 //! - The *staging file* collects pages received from peers.
@@ -7,8 +8,12 @@
 
 pub(crate) mod checked_read;
 pub(crate) mod fault_signal;
+pub(crate) mod major_faults;
 pub mod mapped_file;
+pub(crate) mod page_cache;
 pub mod page_file;
+pub mod page_worker;
+pub mod reads;
 pub mod space_reserve;
 pub mod staging_file;
 pub mod write_back;

@@ -1,5 +1,5 @@
-//! Reads and writes the page file, which holds a store's B+trees. The event-loop thread reads it
-//! through a read-only memory map, and a worker thread writes it through the kernel's page cache.
+//! Opens the page file, which holds a store's B+trees, and lets the event-loop thread read it
+//! through a read-only memory map. `page_worker` writes the file, and `reads` loads its pages.
 //!
 //! A *step* is one call of the state machine that reads the pages.
 //!
@@ -27,30 +27,26 @@
 //! Source: mmap(2), open(2).
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, IoSlice};
+use std::io;
 use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use engine::page::checkpoint::PageBytes;
 use engine::page::map::{
     Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum,
 };
 use engine::page::meta::choose_meta;
 use engine::wal::record::Install;
-use memmap2::UncheckedAdvice;
 use rustix::fs::{Advice, fadvise};
 
 use super::checked_read::checksum_mapped;
-use super::fault_signal;
-use super::mapped_file::{Exchange, Installs, MappedFile};
+use super::mapped_file::{MappedFile, SharedFile};
+use super::page_worker::PageWorker;
 use super::space_reserve::{SpaceReserve, retry_if_full};
-use super::staging_file::{InstallOutcome, StagedPages, StagingFile};
-use super::write_back::WriteBack;
-use crate::driver::workers::thread::Worker;
+use super::staging_file::StagingFile;
+use super::{fault_signal, page_cache};
 use crate::error::Fault;
 
 /// A page file's map, its worker, and its two meta pages. A meta page is empty if it lies beyond
@@ -84,8 +80,6 @@ pub fn open(path: &Path, reserve: Option<Arc<SpaceReserve>>) -> io::Result<Opene
     if let Some(parent) = path.parent() {
         crate::data_directory::sync_directory(parent)?;
     }
-    let pages = file.metadata()?.len() / PAGE_SIZE_BYTES as u64;
-    let length_pages = Arc::new(AtomicU64::new(pages));
     let meta = [0, 1].map(|slot: u64| {
         let mut bytes = vec![0; PAGE_SIZE_BYTES];
         match file.read_exact_at(&mut bytes, slot * PAGE_SIZE_BYTES as u64) {
@@ -103,46 +97,36 @@ pub fn open(path: &Path, reserve: Option<Arc<SpaceReserve>>) -> io::Result<Opene
         retry_if_full(reserve.as_ref(), || file.write_all_at(bytes, offset))?;
     }
     file.sync_data()?;
-    let installs = Arc::new(Installs::default());
-    let worker = PageWorker {
-        file: file.try_clone()?,
-        length_pages: Arc::clone(&length_pages),
-        installs: Arc::clone(&installs),
-        staging: StagingFile::for_page_file(path).with_reserve(reserve.clone()),
-        reserve,
-        is_punch_failure_reported: false,
-        write_back: WriteBack::default(),
-        sync_took: Duration::ZERO,
-    };
-    Ok((PageFileMap::new(file, length_pages, installs)?, worker, meta))
+    let mapped = Arc::new(MappedFile::new(file.try_clone()?, path)?);
+    let shared = Arc::new(SharedFile::new(Arc::clone(&mapped)));
+    let worker = PageWorker::new(file, path, Arc::clone(&shared), reserve);
+    fault_signal::register_map(mapped.map.as_ptr(), mapped.map.len());
+    Ok((PageFileMap { mapped, shared }, worker, meta))
 }
 
 /// The engine's read access to the page file.
 #[derive(Debug)]
 pub struct PageFileMap {
-    mapped: MappedFile,
-    /// The file's length in whole pages. The worker raises it after each write.
-    length_pages: Arc<AtomicU64>,
-    /// Where the worker leaves a replacement file.
-    installs: Arc<Installs>,
+    mapped: Arc<MappedFile>,
+    shared: Arc<SharedFile>,
 }
 
 impl PageFileMap {
-    fn new(
-        file: File,
-        length_pages: Arc<AtomicU64>,
-        installs: Arc<Installs>,
-    ) -> io::Result<PageFileMap> {
-        let mapped = MappedFile::new(file)?;
-        fault_signal::register_map(mapped.map.as_ptr(), mapped.map.len());
-        Ok(PageFileMap { mapped, length_pages, installs })
+    /// Lets the kernel read ahead, for a command that scans the file and may wait for the disk.
+    pub fn allow_read_ahead(&self) {
+        // A failure only costs time.
+        let _ = self.mapped.map.advise(memmap2::Advice::Normal);
+        let _ = fadvise(&self.mapped.file, 0, None, Advice::Normal);
     }
 
-    /// Whether the pages lie within the file and the map.
-    fn is_within(&self, first: u64, count: u32) -> bool {
-        let Some(end) = first.checked_add(u64::from(count)) else { return false };
+    /// The number of pages that lie within both the file and the map.
+    fn length_pages(&self) -> u64 {
         let reserved_pages = (self.mapped.map.len() / PAGE_SIZE_BYTES) as u64;
-        end <= self.length_pages.load(Ordering::Acquire) && end <= reserved_pages
+        self.shared.length_pages.load(Ordering::Acquire).min(reserved_pages)
+    }
+
+    fn is_within(&self, first: u64, count: u32) -> bool {
+        first.checked_add(u64::from(count)).is_some_and(|end| end <= self.length_pages())
     }
 
     /// Reads whole pages with pread and verifies their checksum.
@@ -198,22 +182,21 @@ impl PageMap for PageFileMap {
         Ok(bytes)
     }
 
+    fn probe(&self, first: PageNumber, cached: &mut [u8]) {
+        let within = self.length_pages().saturating_sub(first.0).min(cached.len() as u64);
+        let (within, beyond) = cached.split_at_mut(within as usize);
+        page_cache::probe(&self.mapped, first.0, within);
+        beyond.fill(0);
+    }
+
     fn release(&self, first: PageNumber, count: u64) {
-        let offset = usize::try_from(first.0).expect("within the map") * PAGE_SIZE_BYTES;
-        let size_bytes = usize::try_from(count).expect("within the map") * PAGE_SIZE_BYTES;
-        assert!(offset + size_bytes <= self.mapped.map.len());
-        // SAFETY: the map is shared and read-only, so dropped pages are read from the file again.
-        // The engine releases only free pages, to which no reference exists (point 2).
-        let advised = unsafe {
-            self.mapped.map.unchecked_advise_range(UncheckedAdvice::DontNeed, offset, size_bytes)
-        };
-        // A failure only costs memory.
-        drop(advised);
+        let pages = first.0..first.0.saturating_add(count).min(self.length_pages());
+        page_cache::evict(&self.mapped, pages, self.shared.may_be_dirty.load(Ordering::SeqCst));
     }
 
     fn will_need(&self, first: PageNumber, count: u64) {
         let Some(end) = first.0.checked_add(count) else { return };
-        if end <= self.length_pages.load(Ordering::Acquire) {
+        if end <= self.length_pages() {
             let (offset, length) =
                 (first.0 * PAGE_SIZE_BYTES as u64, count * PAGE_SIZE_BYTES as u64);
             // If read-ahead fails, the pages are read on first use.
@@ -222,17 +205,12 @@ impl PageMap for PageFileMap {
     }
 
     fn refresh(&mut self) {
-        let mut exchange = self.installs.exchange.lock().expect("a panic ends the process");
-        *exchange = match std::mem::take(&mut *exchange) {
-            Exchange::Incoming(mapped) => {
-                self.length_pages.store(mapped.length_pages, Ordering::Release);
-                fault_signal::unregister_map(self.mapped.map.as_ptr());
-                fault_signal::register_map(mapped.map.as_ptr(), mapped.map.len());
-                // No reference into the old map exists, because `self` is borrowed exclusively.
-                Exchange::Retired(std::mem::replace(&mut self.mapped, mapped))
-            }
-            other => other,
-        };
+        // No reference into the old map exists, because `self` is borrowed exclusively.
+        let old = self.mapped.map.as_ptr();
+        self.shared.switch(&mut self.mapped, |new| {
+            fault_signal::unregister_map(old);
+            fault_signal::register_map(new.map.as_ptr(), new.map.len());
+        });
     }
 }
 
@@ -241,322 +219,6 @@ impl Drop for PageFileMap {
         fault_signal::unregister_map(self.mapped.map.as_ptr());
     }
 }
-
-/// A job for the page thread. Jobs run in order, so a sync covers the writes submitted before it.
-#[derive(Debug)]
-pub enum PageJob {
-    /// Write pages to the page file.
-    Write {
-        /// The first page number and the contents of each run, written in this order.
-        pages: Vec<(u64, PageBytes)>,
-    },
-    /// Sync the page file.
-    Sync {
-        /// The checkpoint's interval.
-        interval: u64,
-    },
-    /// Restore the space reserve, if the disk has enough space.
-    RestoreReserve,
-    /// Write a meta page and sync.
-    Meta {
-        /// The checkpoint's interval.
-        interval: u64,
-        /// The meta page's slot, 0 or 1.
-        slot: u64,
-        /// The meta page's contents.
-        bytes: PageBytes,
-    },
-    /// Release the disk space of free pages by punching holes.
-    Punch {
-        /// First page and count of each run.
-        runs: Vec<(u64, u64)>,
-    },
-    /// Write received pages to the staging file.
-    StagingWrite {
-        /// The first page number.
-        first: u64,
-        /// The contents, a whole number of pages.
-        bytes: PageBytes,
-        /// The write may use the space reserve.
-        is_urgent: bool,
-    },
-    /// Sync the staging file.
-    StagingSync {
-        /// Identifies the sync in its report.
-        number: u64,
-    },
-    /// Check that the disk has space for the corresponding `Install`. The next `StagingSync`
-    /// reports the result.
-    CheckSpace {
-        /// The first page and page count of each run, in ascending order.
-        runs: Vec<(u64, u64)>,
-        /// As in `Install`.
-        snapshot_pages: Option<u64>,
-    },
-    /// Durably install runs of pages from the staging file.
-    Install {
-        /// The first page and page count of each run, in ascending order.
-        runs: Vec<(u64, u64)>,
-        /// The snapshot's total page count, if the staging file holds its meta page and directory.
-        snapshot_pages: Option<u64>,
-    },
-    /// Delete the staging file.
-    StagingDiscard,
-}
-
-/// A report from the page thread.
-#[derive(Debug, PartialEq, Eq)]
-pub enum PageReport {
-    /// All writes before the sync are durable.
-    Synced {
-        /// The checkpoint's interval.
-        interval: u64,
-    },
-    /// The meta page is durable.
-    MetaSynced {
-        /// The checkpoint's interval.
-        interval: u64,
-        /// How long the disk took to sync the checkpoint's pages, and to write and sync the meta
-        /// page. Write-back leaves the sync few pages, so this does not grow with the checkpoint.
-        commit_took: Duration,
-    },
-    /// All earlier writes to the staging file are durable.
-    StagingSynced {
-        /// The number in the `StagingSync` job.
-        number: u64,
-        /// How long the sync took.
-        took: Duration,
-    },
-    /// The staging file cannot be installed, because the disk lacks space.
-    StagingOutOfSpace {
-        /// The number in the `StagingSync` job.
-        number: u64,
-    },
-    /// The received pages are durable in the page file.
-    Installed,
-    /// Punching a hole failed. Only the first failure is reported.
-    PunchFailed {
-        /// The operating system's error.
-        error: String,
-    },
-}
-
-/// Performs all writes to the page file and its staging file, on the page thread.
-#[derive(Debug)]
-pub struct PageWorker {
-    file: File,
-    length_pages: Arc<AtomicU64>,
-    installs: Arc<Installs>,
-    staging: StagingFile,
-    reserve: Option<Arc<SpaceReserve>>,
-    /// A failed hole punch has already been reported.
-    is_punch_failure_reported: bool,
-    write_back: WriteBack,
-    /// How long the pages of the checkpoint in progress took to sync.
-    sync_took: Duration,
-}
-
-impl PageWorker {
-    fn write(&self, first: u64, bytes: &[u8]) -> Result<(), Fault> {
-        assert!(bytes.len().is_multiple_of(PAGE_SIZE_BYTES));
-        let offset = first * PAGE_SIZE_BYTES as u64;
-        retry_if_full(self.reserve.as_ref(), || self.file.write_all_at(bytes, offset))
-            .map_err(|error| Fault::Pages { what: "write", first, error })?;
-        let end = first + (bytes.len() / PAGE_SIZE_BYTES) as u64;
-        self.length_pages.fetch_max(end, Ordering::Release);
-        Ok(())
-    }
-
-    /// Writes runs of pages, combining adjacent runs into one system call.
-    fn write_runs(&mut self, pages: &[(u64, PageBytes)]) -> Result<(), Fault> {
-        let pages_of = |bytes: &PageBytes| (bytes.len() / PAGE_SIZE_BYTES) as u64;
-        let mut rest = pages;
-        while let Some(((first, bytes), _)) = rest.split_first() {
-            assert!(2 <= *first, "pages 0 and 1 are the meta pages");
-            let mut end = first + pages_of(bytes);
-            let mut count = 1;
-            while let Some((next, bytes)) = rest.get(count)
-                && *next == end
-                && count < BUFFERS_PER_WRITE_MAX
-            {
-                end += pages_of(bytes);
-                count += 1;
-            }
-            let (group, behind) = rest.split_at(count);
-            self.write_group(*first, group)?;
-            rest = behind;
-        }
-        let begun = self.write_back.start_remainder(&self.file);
-        begun.map_err(|error| Fault::Pages { what: "start write-back", first: 2, error })
-    }
-
-    fn write_group(&mut self, first: u64, group: &[(u64, PageBytes)]) -> Result<(), Fault> {
-        let slices: Vec<_> = group.iter().map(|(_, bytes)| IoSlice::new(bytes)).collect();
-        let size_bytes: usize = slices.iter().map(|slice| slice.len()).sum();
-        let offset = first * PAGE_SIZE_BYTES as u64;
-        let written = loop {
-            match rustix::io::pwritev(&self.file, &slices, offset) {
-                Err(rustix::io::Errno::INTR) => {}
-                // The fallback below retries with the space reserve.
-                Err(rustix::io::Errno::NOSPC | rustix::io::Errno::DQUOT) => break 0,
-                Err(error) => {
-                    return Err(Fault::Pages { what: "write", first, error: error.into() });
-                }
-                Ok(written) => break written,
-            }
-        };
-        if written < size_bytes {
-            // After a short write or a full disk, write run by run, so that an error names the
-            // right page.
-            for (first, bytes) in group {
-                self.write(*first, bytes)?;
-            }
-        }
-        let end = first + (size_bytes / PAGE_SIZE_BYTES) as u64;
-        self.length_pages.fetch_max(end, Ordering::Release);
-        let begun = self.write_back.wrote(&self.file, size_bytes);
-        begun.map(drop).map_err(|error| Fault::Pages { what: "start write-back", first, error })
-    }
-
-    fn sync(&self, first: u64) -> Result<(), Fault> {
-        self.file.sync_data().map_err(|error| Fault::Pages { what: "sync", first, error })
-    }
-
-    fn install(&mut self, staged: StagedPages<'_>) -> Result<(), Fault> {
-        match self.staging.install(&self.file, staged)? {
-            InstallOutcome::Copied { end } if staged.runs.is_empty() => assert!(end == 2),
-            InstallOutcome::Copied { end } => {
-                self.length_pages.fetch_max(end, Ordering::Release);
-            }
-            InstallOutcome::Renamed(file) => {
-                let mapped = file.try_clone().and_then(MappedFile::new);
-                let mapped = mapped.map_err(|error| {
-                    let what = "map the installed snapshot";
-                    Fault::Pages { what, first: 2, error }
-                })?;
-                self.file = file;
-                // The map switches to the new file when the store is reopened.
-                *self.exchange() = Exchange::Incoming(mapped);
-            }
-        }
-        Ok(())
-    }
-
-    fn exchange(&self) -> MutexGuard<'_, Exchange> {
-        self.installs.exchange.lock().expect("a panic ends the process")
-    }
-
-    /// Unmaps and closes the replaced page file on this thread.
-    fn drop_retired_file(&self) {
-        let old = self.exchange().take_retired();
-        drop(old);
-    }
-
-    /// Punches holes for free pages. A failure only costs disk space, and is not fatal: a full file
-    /// system may lack the space even to record a hole.
-    fn punch(&mut self, runs: &[(u64, u64)]) -> Option<PageReport> {
-        use rustix::fs::{FallocateFlags, fallocate};
-        use rustix::io::Errno;
-        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        let page_size = PAGE_SIZE_BYTES as u64;
-        let mut failure = None;
-        for (first, pages) in runs {
-            let punched = fallocate(&self.file, flags, first * page_size, pages * page_size);
-            // A file system without hole punching is not worth a warning.
-            failure = failure.or(punched
-                .err()
-                .filter(|error| ![Errno::OPNOTSUPP, Errno::NOSYS].contains(error)));
-        }
-        let error = failure.filter(|_| !self.is_punch_failure_reported)?.to_string();
-        self.is_punch_failure_reported = true;
-        Some(PageReport::PunchFailed { error })
-    }
-}
-
-impl Worker for PageWorker {
-    type Job = PageJob;
-    type Report = PageReport;
-    const NAME: &'static str = "pages";
-
-    /// Merges hole punches. Their number is unbounded, and the shard can request them faster than
-    /// the disk completes them.
-    fn merge(waiting: &mut PageJob, next: PageJob) -> Option<PageJob> {
-        match (waiting, next) {
-            (PageJob::Punch { runs }, PageJob::Punch { runs: more }) => {
-                runs.extend(more);
-                None
-            }
-            (_, next) => Some(next),
-        }
-    }
-
-    /// Returns free heap memory to the operating system. The page arena is freed after a
-    /// checkpoint, and an idle store will not need it soon.
-    fn on_idle(&mut self) {
-        #[cfg(target_env = "gnu")]
-        // SAFETY: the call has no precondition and touches free memory only.
-        unsafe {
-            libc::malloc_trim(0);
-        }
-    }
-
-    fn work(&mut self, job: PageJob) -> Result<Option<PageReport>, Fault> {
-        let started = Instant::now();
-        Ok(match job {
-            PageJob::Write { pages } => {
-                self.write_runs(&pages)?;
-                None
-            }
-            PageJob::Sync { interval } => {
-                self.sync(2)?;
-                self.sync_took = started.elapsed();
-                Some(PageReport::Synced { interval })
-            }
-            PageJob::Meta { interval, slot, bytes } => {
-                assert!(slot < 2);
-                assert!(bytes.len() == PAGE_SIZE_BYTES);
-                self.write(slot, &bytes)?;
-                self.sync(slot)?;
-                let commit_took = std::mem::take(&mut self.sync_took) + started.elapsed();
-                Some(PageReport::MetaSynced { interval, commit_took })
-            }
-            PageJob::Punch { runs } => self.punch(&runs),
-            PageJob::RestoreReserve => {
-                if let Some(reserve) = &self.reserve {
-                    let fault =
-                        |error| Fault::Pages { what: "restore the space reserve", first: 0, error };
-                    reserve.restore().map_err(fault)?;
-                }
-                None
-            }
-            PageJob::StagingWrite { first, bytes, is_urgent } => {
-                self.staging.write(first, &bytes, is_urgent)?;
-                None
-            }
-            PageJob::StagingSync { number } => Some(match self.staging.sync()? {
-                true => PageReport::StagingSynced { number, took: started.elapsed() },
-                false => PageReport::StagingOutOfSpace { number },
-            }),
-            PageJob::CheckSpace { runs, snapshot_pages } => {
-                self.staging
-                    .check_space(&self.file, StagedPages { runs: &runs, snapshot_pages })?;
-                None
-            }
-            PageJob::Install { runs, snapshot_pages } => {
-                self.install(StagedPages { runs: &runs, snapshot_pages })?;
-                Some(PageReport::Installed)
-            }
-            PageJob::StagingDiscard => {
-                self.staging.discard()?;
-                self.drop_retired_file();
-                None
-            }
-        })
-    }
-}
-
-/// The most buffers in one vectored write, well below the kernel's `IOV_MAX`.
-const BUFFERS_PER_WRITE_MAX: usize = 256;
 
 #[cfg(test)]
 #[path = "page_file_test.rs"]

@@ -1,7 +1,11 @@
 //! Tests I/O on the page file, which holds a store's B+trees: writing, checksum-verified reads
 //! through the memory map, hole punching, and installing pages received from a peer.
 
+use engine::page::checkpoint::PageBytes;
+
 use super::*;
+use crate::driver::pages::page_worker::{PageJob, PageReport};
+use crate::driver::workers::thread::Worker;
 
 struct Opened {
     map: PageFileMap,
@@ -206,11 +210,13 @@ fn a_snapshot_installed_by_rename_is_visible_after_refresh() {
     // Discarding must not drop the new mapping before the map has taken it.
     assert_eq!(file.worker.work(PageJob::StagingDiscard).unwrap(), None);
     assert!(file.map.is_within(2, 30), "the old file is still mapped");
+    let old_file = Arc::downgrade(&file.map.mapped);
     file.map.refresh();
+    assert!(old_file.upgrade().is_some(), "the core must not close the old file");
     assert_eq!(file.map.pages(PageNumber(2), 20, checksum(&new)).unwrap(), &new[..]);
     assert!(!file.map.is_within(2, 30));
     assert_eq!(file.worker.work(PageJob::StagingDiscard).unwrap(), None);
-    assert!(matches!(*file.worker.exchange(), Exchange::None), "the old file was dropped");
+    assert!(old_file.upgrade().is_none(), "the old file was dropped");
     // The new file grows like any page file, and is found after a restart.
     file.worker.work(PageJob::Write { pages: vec![(22, old.clone())] }).unwrap();
     assert_eq!(file.map.pages(PageNumber(22), 30, checksum(&old)).unwrap(), &old[..]);

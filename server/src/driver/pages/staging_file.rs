@@ -13,6 +13,7 @@
 //!   when no install needs it.
 //! - If the disk fills up during a snapshot download, the download fails and the process keeps
 //!   running.
+//! - Downloads and installs drop their pages from the page cache as they go.
 //!
 //! Source: docs/format/staging-file.md.
 
@@ -26,11 +27,12 @@ use std::sync::Arc;
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::snapshot::manifest::Manifest;
 use engine::wal::record::Install;
-use rustix::fs::{FallocateFlags, SeekFrom, fallocate, fstatvfs, seek};
+use rustix::fs::{Advice, FallocateFlags, SeekFrom, fadvise, fallocate, fstatvfs, seek};
 use rustix::io::Errno;
 
+use super::page_cache::drop_cached;
 use super::space_reserve::{SpaceReserve, retry_if_full};
-use super::write_back::WriteBack;
+use super::write_back::DropBehind;
 use crate::data_directory::sync_directory;
 use crate::error::{Fault, is_disk_full};
 
@@ -40,7 +42,7 @@ pub struct StagingFile {
     pages_path: PathBuf,
     path: PathBuf,
     file: Option<File>,
-    write_back: WriteBack,
+    write_back: DropBehind,
     /// The file's directory entry has been synced.
     is_name_synced: bool,
     /// A reusable buffer for copying.
@@ -81,7 +83,7 @@ impl StagingFile {
             pages_path: pages_path.to_path_buf(),
             path: path.into(),
             file: None,
-            write_back: WriteBack::default(),
+            write_back: DropBehind::default(),
             is_name_synced: false,
             chunk: Vec::new(),
             reserve: None,
@@ -103,7 +105,10 @@ impl StagingFile {
         if self.file.is_none() {
             let mut options = OpenOptions::new();
             options.read(true).write(true).create(may_create).truncate(false).mode(0o600);
-            self.file = Some(options.open(&self.path)?);
+            let file = options.open(&self.path)?;
+            // Read-ahead would load pages that no copy drops again. A failure only costs memory.
+            let _ = fadvise(&file, 0, None, Advice::Random);
+            self.file = Some(file);
         }
         Ok(self.file.as_ref().expect("opened above"))
     }
@@ -123,7 +128,7 @@ impl StagingFile {
             let reserve = staging.reserve.clone().filter(|_| is_urgent);
             retry_if_full(reserve.as_ref(), || staging.open(true)?.write_all_at(bytes, offset))?;
             let file = staging.file.as_ref().expect("just written");
-            staging.write_back.wrote(file, bytes.len()).map(|_| ())
+            staging.write_back.wrote(file, first, bytes.len())
         };
         match write(self) {
             Err(error) if is_disk_full(&error) && !is_urgent => self.is_out_of_space = true,
@@ -143,6 +148,7 @@ impl StagingFile {
         }
         let sync = |staging: &mut StagingFile| {
             staging.open(true)?.sync_data()?;
+            staging.write_back.synced(staging.file.as_ref().expect("just synced"));
             if !staging.is_name_synced {
                 sync_directory(staging.path.parent().expect("the file is in the data directory"))?;
                 staging.is_name_synced = true;
@@ -182,17 +188,15 @@ impl StagingFile {
         let staging = self.open(false)?;
         let disk = fstatvfs(staging)?;
         let free_pages = disk.f_bavail * disk.f_frsize / PAGE_SIZE_BYTES as u64;
-        let runs = runs.iter().map(|(first, count)| *first..first + count);
-        let copied: u64 = runs.clone().map(|run| holes_in(pages, run)).sum();
+        let runs: Vec<_> = runs.iter().map(|(first, count)| *first..first + count).collect();
+        let copied = holes_in(pages, &runs);
         let length = pages.metadata()?.len() / PAGE_SIZE_BYTES as u64;
         let Some(snapshot_pages) = snapshot_pages else {
             return Ok(InstallPlan { is_rename: false, fits: copied <= free_pages });
         };
         let kept = gaps_of(staged.runs, length.min(snapshot_pages));
-        let old = kept.iter().flat_map(|gap| data_in(pages, gap.clone()));
-        let added: u64 = old.map(|data| holes_in(staging, data)).sum();
-        let count = |pages: Range<u64>| pages.end - pages.start;
-        let is_less = kept.into_iter().map(count).sum::<u64>() <= runs.map(count).sum();
+        let added = holes_in(staging, &data_in(pages, &kept));
+        let is_less = page_count(&kept) <= page_count(&runs);
         let fits = if is_less { added } else { copied } <= free_pages;
         let is_rename = if fits { is_less } else { added <= copied };
         Ok(InstallPlan { is_rename, fits: added.min(copied) <= free_pages })
@@ -213,16 +217,25 @@ impl StagingFile {
         {
             return Ok(InstallOutcome::Renamed(file));
         }
-        let end = self.copy_to(pages, runs)?;
+        let mut write_back = DropBehind::default();
+        let end = self.copy_to(pages, runs, &mut write_back)?;
         let synced = pages.sync_data();
         synced.map_err(|error| Fault::Pages { what: "sync", first: 2, error })?;
+        // Repaired pages stay in memory, because their readers are waiting.
+        if snapshot_pages.is_some() {
+            write_back.synced(pages);
+        }
         Ok(InstallOutcome::Copied { end })
     }
 
     /// Copies runs of pages into `pages`. Returns the page number after the last run.
-    fn copy_to(&mut self, pages: &File, runs: &[(u64, u64)]) -> Result<u64, Fault> {
+    fn copy_to(
+        &mut self,
+        pages: &File,
+        runs: &[(u64, u64)],
+        write_back: &mut DropBehind,
+    ) -> Result<u64, Fault> {
         let mut end = 2;
-        let mut write_back = WriteBack::default();
         let reserve = self.reserve.clone();
         let reserve = reserve.as_ref();
         for (first, count) in runs.iter().copied() {
@@ -231,7 +244,7 @@ impl StagingFile {
             let mut chunk = std::mem::take(&mut self.chunk);
             let copied = match self.open(false) {
                 Ok(staging) => {
-                    copy_pages(staging, pages, first..end, &mut chunk, &mut write_back, reserve)
+                    copy_pages(staging, pages, first..end, &mut chunk, write_back, reserve)
                 }
                 Err(error) => Err(CopyError::Read(error)),
             };
@@ -274,10 +287,23 @@ impl StagingFile {
         let mut chunk = std::mem::take(&mut self.chunk);
         let reserve = self.reserve.clone();
         let staging = self.open(false).map_err(fault("open the staging file"))?;
-        let mut write_back = WriteBack::default();
-        for gap in gaps_of(runs, length.min(snapshot_pages)) {
+        let mut write_back = DropBehind::default();
+        let gaps = gaps_of(runs, length.min(snapshot_pages));
+        let data = data_in(pages, &gaps);
+        let mut data = &data[..];
+        for gap in gaps {
             let first = gap.start;
-            match copy_sparse(pages, staging, gap, &mut chunk, &mut write_back, reserve.as_ref()) {
+            let (within, rest) = data.split_at(data.partition_point(|data| data.end <= gap.end));
+            data = rest;
+            match copy_sparse(
+                pages,
+                staging,
+                gap,
+                within,
+                &mut chunk,
+                &mut write_back,
+                reserve.as_ref(),
+            ) {
                 Ok(()) => {}
                 // The unreadable page may be unused. Fall back to copying, which does not read it.
                 Err(CopyError::Read(_)) => return Ok(None),
@@ -287,6 +313,7 @@ impl StagingFile {
             }
         }
         staging.sync_data().map_err(fault("sync the staging file"))?;
+        write_back.synced(staging);
         retry_if_full(reserve.as_ref(), || std::fs::rename(&self.path, &self.pages_path))
             .map_err(fault("rename the staging file"))?;
         let parent = self.path.parent().expect("the file is in the data directory");
@@ -356,7 +383,7 @@ impl StagingFile {
 
     fn reset(&mut self) {
         self.file = None;
-        self.write_back = WriteBack::default();
+        self.write_back = DropBehind::default();
         self.is_name_synced = false;
         self.chunk = Vec::new();
         self.is_out_of_space = false;
@@ -401,7 +428,7 @@ fn copy_pages(
     to: &File,
     pages: Range<u64>,
     chunk: &mut Vec<u8>,
-    write_back: &mut WriteBack,
+    write_back: &mut DropBehind,
     reserve: Option<&Arc<SpaceReserve>>,
 ) -> Result<(), CopyError> {
     chunk.resize(COPY_CHUNK_PAGES * PAGE_SIZE_BYTES, 0);
@@ -412,25 +439,29 @@ fn copy_pages(
         let offset = page * PAGE_SIZE_BYTES as u64;
         from.read_exact_at(bytes, offset).map_err(CopyError::Read)?;
         retry_if_full(reserve, || to.write_all_at(bytes, offset)).map_err(CopyError::Write)?;
-        write_back.wrote(to, bytes.len()).map_err(CopyError::Write)?;
-        page += (bytes.len() / PAGE_SIZE_BYTES) as u64;
+        write_back.wrote(to, page, bytes.len()).map_err(CopyError::Write)?;
+        let end = page + (bytes.len() / PAGE_SIZE_BYTES) as u64;
+        drop_cached(from, page..end);
+        page = end;
     }
     Ok(())
 }
 
 /// Like [`copy_pages`], but preserves holes, which are free pages whose disk space was released.
+/// `data` lists the parts of `pages` that are not holes.
 fn copy_sparse(
     from: &File,
     to: &File,
     pages: Range<u64>,
+    data: &[Range<u64>],
     chunk: &mut Vec<u8>,
-    write_back: &mut WriteBack,
+    write_back: &mut DropBehind,
     reserve: Option<&Arc<SpaceReserve>>,
 ) -> Result<(), CopyError> {
     let size = PAGE_SIZE_BYTES as u64;
     let mut page = pages.start;
     let end = pages.end;
-    for data in data_in(from, pages).into_iter().chain(std::iter::once(end..end)) {
+    for data in data.iter().cloned().chain(std::iter::once(end..end)) {
         if page < data.start {
             // The destination may hold pages of an earlier snapshot here.
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
@@ -444,8 +475,11 @@ fn copy_sparse(
     Ok(())
 }
 
-/// The parts of a page range that occupy disk space, in ascending order.
-fn data_in(file: &File, pages: Range<u64>) -> Vec<Range<u64>> {
+/// The parts of ascending page ranges that occupy disk space. This scans the file once, because a
+/// single search for a hole may visit all its extents.
+fn data_in(file: &File, ranges: &[Range<u64>]) -> Vec<Range<u64>> {
+    let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Vec::new() };
+    let pages = first.start..last.end;
     let size = PAGE_SIZE_BYTES as u64;
     let mut found = Vec::new();
     let mut page = pages.start;
@@ -466,18 +500,37 @@ fn data_in(file: &File, pages: Range<u64>) -> Vec<Range<u64>> {
         };
         found.push(data..page);
     }
-    found
+    intersection(&found, ranges)
 }
 
-/// The number of pages in a range that occupy no disk space.
-fn holes_in(file: &File, pages: Range<u64>) -> u64 {
-    let data: u64 = data_in(file, pages.clone()).iter().map(|data| data.end - data.start).sum();
-    pages.end - pages.start - data
+/// The pages that are in both lists of ascending ranges.
+fn intersection(mut left: &[Range<u64>], mut right: &[Range<u64>]) -> Vec<Range<u64>> {
+    let mut common = Vec::new();
+    while let (Some(one), Some(other)) = (left.first(), right.first()) {
+        let both = one.start.max(other.start)..one.end.min(other.end);
+        common.extend((!both.is_empty()).then_some(both));
+        if one.end <= other.end {
+            left = &left[1..];
+        } else {
+            right = &right[1..];
+        }
+    }
+    common
+}
+
+/// The number of pages in ascending ranges that occupy no disk space.
+fn holes_in(file: &File, ranges: &[Range<u64>]) -> u64 {
+    page_count(ranges) - page_count(&data_in(file, ranges))
+}
+
+fn page_count(ranges: &[Range<u64>]) -> u64 {
+    ranges.iter().map(|range| range.end - range.start).sum()
 }
 
 /// Appended to the page file's name to name the staging file.
 const STAGING_SUFFIX: &str = ".side";
-const COPY_CHUNK_PAGES: usize = 16;
+/// The kernel does not read ahead in either file, so each read of a copy waits for the disk.
+const COPY_CHUNK_PAGES: usize = 64;
 
 #[cfg(test)]
 #[path = "staging_file_test.rs"]

@@ -41,7 +41,7 @@ fn only_the_runs_named_are_copied_and_again_after_a_crash() {
     assert!(staging.sync().unwrap());
     for _ in 0..2 {
         let runs = [(10, 3), (14, 200), (500, 2)];
-        assert_eq!(staging.copy_to(&pages, &runs).unwrap(), 502);
+        assert_eq!(staging.copy_to(&pages, &runs, &mut DropBehind::default()).unwrap(), 502);
         let fills: Vec<_> =
             [9, 10, 12, 13, 14, 213, 214, 500, 501].map(|n| fill_of(&pages, n)).into();
         assert_eq!(fills, [1, 2, 2, 1, 2, 2, 1, 3, 3].map(Some));
@@ -57,13 +57,13 @@ fn only_the_runs_named_are_copied_and_again_after_a_crash() {
 #[test]
 fn copying_an_unwritten_page_is_a_fault() {
     let (mut staging, pages, _directory) = opened();
-    let fault = staging.copy_to(&pages, &[(2, 1)]).unwrap_err();
+    let fault = staging.copy_to(&pages, &[(2, 1)], &mut DropBehind::default()).unwrap_err();
     assert!(fault.to_string().contains("staging file from page 2"), "{fault}");
     staging.write(2, &page(1, 1), false).unwrap();
-    assert!(staging.copy_to(&pages, &[(2, 2)]).is_err());
+    assert!(staging.copy_to(&pages, &[(2, 2)], &mut DropBehind::default()).is_err());
     // An empty copy does not need the file.
     staging.discard().unwrap();
-    assert_eq!(staging.copy_to(&pages, &[]).unwrap(), 2);
+    assert_eq!(staging.copy_to(&pages, &[], &mut DropBehind::default()).unwrap(), 2);
 }
 
 /// The directory of a 40-page snapshot of which `runs` were received.
@@ -132,7 +132,7 @@ fn an_install_that_a_crash_interrupted_is_finished_by_the_next_start() {
     receive(&mut staging, &directory);
     // Simulates a crash after 0, 1 or 2 runs were copied.
     for copied in [0, 1, 2] {
-        staging.copy_to(&pages, &directory.runs[..copied]).unwrap();
+        staging.copy_to(&pages, &directory.runs[..copied], &mut DropBehind::default()).unwrap();
         let mut next = StagingFile::for_page_file(&path);
         let kept = std::fs::read(&staging_path).unwrap();
         assert!(next.resume_install(&pages, Some(directory.install())).unwrap());
@@ -235,9 +235,12 @@ fn a_discarded_staging_file_leaves_nothing_for_the_next_snapshot() {
     next.discard().unwrap();
     next.write(3, &page(7, 1), false).unwrap();
     assert!(next.sync().unwrap());
-    next.copy_to(&pages, &[(3, 1)]).unwrap();
+    next.copy_to(&pages, &[(3, 1)], &mut DropBehind::default()).unwrap();
     assert_eq!(fill_of(&pages, 3), Some(7));
-    assert!(next.copy_to(&pages, &[(4, 1)]).is_err(), "the old pages were discarded");
+    assert!(
+        next.copy_to(&pages, &[(4, 1)], &mut DropBehind::default()).is_err(),
+        "the old pages were discarded"
+    );
 }
 
 #[test]
@@ -259,4 +262,12 @@ fn sync_reports_lack_of_space_until_the_file_is_discarded() {
     staging.discard().unwrap();
     staging.write(9, &page(3, 1), false).unwrap();
     assert!(check_space(&mut staging, &[(9, 1)], None));
+}
+
+#[test]
+fn sorted_ranges_are_intersected() {
+    let (first, second) = ([2..5, 8..20, 30..31], [0..3, 4..9, 10..12, 20..30, 30..40]);
+    assert_eq!(intersection(&first, &second), [2..3, 4..5, 8..9, 10..12, 30..31]);
+    assert_eq!(intersection(&second, &first), intersection(&first, &second));
+    assert!(intersection(&first, &[]).is_empty());
 }

@@ -13,7 +13,12 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
+
+use engine::page::map::PAGE_SIZE_BYTES;
+
+use super::page_cache::drop_cached;
 
 /// Counts the bytes written to a file whose write-back has not started. Use one per writer and
 /// file.
@@ -43,6 +48,41 @@ impl WriteBack {
     pub fn start_remainder(&mut self, file: &File) -> io::Result<()> {
         let is_empty = std::mem::take(&mut self.dirty_bytes) == 0;
         if is_empty { Ok(()) } else { start_write_back(file) }
+    }
+}
+
+/// Like [`WriteBack`], but also drops each batch from the page cache once it is on the disk.
+#[derive(Debug, Default)]
+pub struct DropBehind {
+    write_back: WriteBack,
+    /// The pages of the batch that is being filled.
+    filling: Vec<Range<u64>>,
+    /// The pages of the batch that is being written to disk.
+    writing: Vec<Range<u64>>,
+}
+
+impl DropBehind {
+    /// Records a write of whole pages.
+    ///
+    /// # Errors
+    /// Writing back earlier data failed.
+    pub fn wrote(&mut self, file: &File, first: u64, size_bytes: usize) -> io::Result<()> {
+        let end = first + (size_bytes / PAGE_SIZE_BYTES) as u64;
+        match self.filling.last_mut() {
+            Some(last) if last.end == first => last.end = end,
+            _ => self.filling.push(first..end),
+        }
+        if self.write_back.wrote(file, size_bytes)? {
+            self.writing.drain(..).for_each(|pages| drop_cached(file, pages));
+            std::mem::swap(&mut self.filling, &mut self.writing);
+        }
+        Ok(())
+    }
+
+    /// Drops the last two batches. Call this after a sync.
+    pub fn synced(&mut self, file: &File) {
+        let DropBehind { filling, writing, .. } = std::mem::take(self);
+        writing.into_iter().chain(filling).for_each(|pages| drop_cached(file, pages));
     }
 }
 

@@ -20,6 +20,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Resource, getrlimit};
 
 use super::executor;
+use super::read_ring::ReadRing;
 use super::ring::RingWalWriter;
 use crate::driver::pages::space_reserve::{SpaceReserve, retry_if_full};
 use crate::driver::wal::open_segments::OpenSegment;
@@ -97,6 +98,7 @@ fn probe_here(open: OpenSegment) -> Result<(), ProbeError> {
     executor.run(async {
         let mut writer =
             RingWalWriter::new().map_err(failed("cannot create an io_uring for the WAL"))?;
+        ReadRing::new().map_err(failed("cannot create an io_uring for page reads"))?;
         let segment = SegmentId(1);
         writer.attach(segment, open);
         write_once(&mut writer, segment).map_err(failed("cannot write and sync through io_uring"))

@@ -1,0 +1,140 @@
+//! Asks the kernel which pages of a mapped file are in its page cache, and takes pages out of it.
+//!
+//! The kernel caches a file in *folios*, each of one or more system pages. A large write can make a
+//! large folio, which the kernel drops only as a whole unless it is first made to split it.
+//!
+//! Invariants:
+//! - [`probe`] and [`evict`] start no disk I/O, so an event loop may call them.
+//! - Only the given pages leave the cache. If system pages are larger than the store's, a page
+//!   therefore leaves only together with all the others of its system page.
+//!
+//! Source: mincore(2), madvise(2), posix_fadvise(2).
+
+use std::fs::File;
+use std::num::NonZeroU64;
+use std::ops::Range;
+
+use engine::page::map::PAGE_SIZE_BYTES;
+use rustix::fs::{Advice, fadvise};
+
+use super::mapped_file::MappedFile;
+
+/// The most pages in one call of mincore.
+const PROBED_AT_ONCE: usize = 256;
+
+/// Sets each element of `cached` to 1 if its page, counting from `first`, is in the page cache, and
+/// to 0 otherwise. If the kernel refuses the question, all pages count as cached.
+pub fn probe(mapped: &MappedFile, first: u64, cached: &mut [u8]) {
+    let ratio = pages_per_system_page();
+    for (first, cached) in (first..).step_by(PROBED_AT_ONCE).zip(cached.chunks_mut(PROBED_AT_ONCE))
+    {
+        let lead = first % ratio;
+        let (address, size_bytes) = locate(mapped, first - lead..first + cached.len() as u64);
+        let mut states = [0; PROBED_AT_ONCE];
+        // SAFETY: the kernel writes one byte per system page, and the range has no more system
+        // pages than `cached` has elements.
+        if unsafe { libc::mincore(address, size_bytes, states.as_mut_ptr()) } != 0 {
+            states.fill(1);
+        }
+        spread(&states, lead, ratio, cached);
+    }
+}
+
+/// Gives each page the state of its system page. `lead` pages precede the first in its system page.
+fn spread(states: &[u8], lead: u64, ratio: u64, cached: &mut [u8]) {
+    for (page, cached) in (lead..).zip(cached) {
+        *cached = states[(page >> ratio.ilog2()) as usize] & 1;
+    }
+}
+
+/// Unmaps pages and drops them from the page cache. A failure only costs memory.
+///
+/// `FADV_DONTNEED` is the cheapest way, but it would start the write-back of a dirty folio, which
+/// can wait for the disk. `MADV_PAGEOUT` skips dirty folios and splits large ones, but sees only
+/// pages that are mapped.
+pub fn evict(mapped: &MappedFile, pages: Range<u64>, may_be_dirty: bool) {
+    let pages = whole_system_pages(pages, pages_per_system_page());
+    if pages.is_empty() {
+        return;
+    }
+    if may_be_dirty {
+        advise(mapped, pages.clone(), libc::MADV_PAGEOUT);
+    } else {
+        advise(mapped, pages.clone(), libc::MADV_DONTNEED);
+        drop_cached(&mapped.file, pages.clone());
+    }
+    // Splitting a folio unmaps it, so it takes a second round to drop its pages.
+    for _ in 0..2 {
+        let left = runs_where(mapped, pages.clone(), true);
+        if left.is_empty() {
+            return;
+        }
+        for run in left {
+            advise(mapped, run.clone(), libc::MADV_POPULATE_READ);
+            advise(mapped, run, libc::MADV_PAGEOUT);
+        }
+    }
+    advise(mapped, pages, libc::MADV_DONTNEED);
+}
+
+/// The runs among `pages` that are in the page cache, or those that are not.
+pub fn runs_where(mapped: &MappedFile, pages: Range<u64>, is_cached: bool) -> Vec<Range<u64>> {
+    let mut runs: Vec<Range<u64>> = Vec::new();
+    let mut states = [0; PROBED_AT_ONCE];
+    for first in pages.clone().step_by(PROBED_AT_ONCE) {
+        let states = &mut states[..(pages.end - first).min(PROBED_AT_ONCE as u64) as usize];
+        probe(mapped, first, states);
+        for (page, _) in (first..).zip(states).filter(|(_, state)| (**state == 1) == is_cached) {
+            match runs.last_mut() {
+                Some(run) if run.end == page => run.end += 1,
+                _ => runs.push(page..page + 1),
+            }
+        }
+    }
+    runs
+}
+
+/// Drops the clean, unmapped folios within `pages` from the page cache, and starts the write-back
+/// of dirty ones. A failure only costs memory.
+pub fn drop_cached(file: &File, pages: Range<u64>) {
+    let size = PAGE_SIZE_BYTES as u64;
+    if let Some(size_bytes) = NonZeroU64::new((pages.end - pages.start) * size) {
+        let _ = fadvise(file, pages.start * size, Some(size_bytes), Advice::DontNeed);
+    }
+}
+
+fn advise(mapped: &MappedFile, pages: Range<u64>, advice: libc::c_int) {
+    let (address, size_bytes) = locate(mapped, pages);
+    // SAFETY: the range lies in a shared, read-only map of a file. This module's advice only maps
+    // or unmaps its pages, which are read from the file again on their next use.
+    unsafe { libc::madvise(address, size_bytes, advice) };
+}
+
+/// The address and size of pages in the map.
+fn locate(mapped: &MappedFile, pages: Range<u64>) -> (*mut libc::c_void, usize) {
+    assert!(pages.end <= (mapped.map.len() / PAGE_SIZE_BYTES) as u64);
+    let [start, end] = [pages.start, pages.end].map(|page| page as usize * PAGE_SIZE_BYTES);
+    (mapped.map.as_mut_ptr().wrapping_add(start).cast(), end - start)
+}
+
+fn pages_per_system_page() -> u64 {
+    (rustix::param::page_size() / PAGE_SIZE_BYTES) as u64
+}
+
+fn whole_system_pages(pages: Range<u64>, ratio: u64) -> Range<u64> {
+    pages.start.next_multiple_of(ratio)..pages.end - pages.end % ratio
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_share_the_state_of_a_64_kib_system_page() {
+        let mut cached = [9; 20];
+        spread(&[1, 0, 0xff], 14, 16, &mut cached);
+        assert_eq!(cached[..], [&[1; 2][..], &[0; 16], &[1; 2]].concat());
+        assert_eq!(whole_system_pages(14..50, 16), 16..48);
+        assert!(whole_system_pages(17..31, 16).is_empty());
+    }
+}

@@ -1,0 +1,167 @@
+//! Reads pages of the page file from the disk without blocking the event loop: *fetches* into the
+//! page cache, and copies that bypass it.
+//!
+//! With io_uring, a ring makes the first attempt at each read. A thread pool does whatever the ring
+//! cannot finish in one operation, and all reads of the portable driver.
+//!
+//! Invariants:
+//! - Each read is reported exactly once, unless the event loop stops first.
+//! - A client's fetch starts in the step that asks for it, ahead of background reads. A few of
+//!   those may always be in flight, so they do not starve.
+//! - A read uses the file that the engine's map shows when the read starts.
+//!
+//! Source: docs/design/runtime.md.
+
+mod pool;
+pub mod read;
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+
+use pool::ReadPool;
+use read::{Finished, Purpose, Read, Request};
+use shard::input::Input;
+
+use super::mapped_file::SharedFile;
+use crate::driver::uring::read_ring::ReadRing;
+use crate::driver::waker::Waker;
+
+/// The most background reads in flight.
+const BACKGROUND_IN_FLIGHT_MAX: usize = 16;
+/// The same limit while a client waits for a fetch.
+const BACKGROUND_BESIDE_CLIENTS_MAX: usize = 4;
+/// The most reads that are queued or in flight. The shard's own limits are far lower.
+const UNFINISHED_MAX: usize = 1 << 16;
+
+/// The page reads of one core.
+pub struct PageReads {
+    /// Present if the core has a page file.
+    file: Option<Arc<SharedFile>>,
+    ring: Option<ReadRing>,
+    pool: ReadPool,
+    queued_for_clients: Vec<Request>,
+    queued_background: VecDeque<Request>,
+    clients_in_flight: usize,
+    background_in_flight: usize,
+    /// The reads that are queued or in flight.
+    unfinished: usize,
+}
+
+impl PageReads {
+    /// Prepares to read `file`. Finished reads wake the core through `waker`.
+    ///
+    /// # Errors
+    /// The kernel refuses to connect the ring to the waker.
+    pub fn new(
+        file: Option<Arc<SharedFile>>,
+        ring: Option<ReadRing>,
+        waker: &Waker,
+    ) -> io::Result<PageReads> {
+        let ring = ring.filter(|_| file.is_some());
+        ring.as_ref().map_or(Ok(()), |ring| ring.wake_through(waker))?;
+        Ok(PageReads {
+            file,
+            ring,
+            pool: ReadPool::new(waker.clone()),
+            queued_for_clients: Vec::new(),
+            queued_background: VecDeque::new(),
+            clients_in_flight: 0,
+            background_in_flight: 0,
+            unfinished: 0,
+        })
+    }
+
+    /// Queues a read of `count` pages.
+    pub fn queue(&mut self, purpose: Purpose, first: u64, count: u32) {
+        assert!(self.unfinished < UNFINISHED_MAX);
+        self.unfinished += 1;
+        let request = Request { purpose, first, count };
+        if purpose.is_background() {
+            self.queued_background.push_back(request);
+        } else {
+            self.queued_for_clients.push(request);
+        }
+    }
+
+    /// Starts the queued reads that the limits allow. Call this once after each step.
+    ///
+    /// # Errors
+    /// The ring has failed, or the pool cannot start its first thread.
+    #[inline]
+    pub fn start_queued(&mut self) -> io::Result<()> {
+        if self.unfinished == 0 { Ok(()) } else { self.start_some() }
+    }
+
+    #[inline(never)]
+    fn start_some(&mut self) -> io::Result<()> {
+        self.clients_in_flight += self.queued_for_clients.len();
+        let limit = match self.clients_in_flight {
+            0 => BACKGROUND_IN_FLIGHT_MAX,
+            _ => BACKGROUND_BESIDE_CLIENTS_MAX,
+        };
+        let background =
+            limit.saturating_sub(self.background_in_flight).min(self.queued_background.len());
+        self.background_in_flight += background;
+        if self.queued_for_clients.is_empty() && background == 0 {
+            return Ok(());
+        }
+        let file = self.file.as_ref().expect("only a program with a page file reads").current();
+        let background = self.queued_background.drain(..background);
+        for request in self.queued_for_clients.drain(..).chain(background) {
+            let read = Read::new(request, Arc::clone(&file));
+            let refused = match &mut self.ring {
+                Some(ring) => ring.push(read),
+                None => Some(read),
+            };
+            refused.map_or(Ok(()), |read| self.pool.start(read))?;
+        }
+        self.ring.as_mut().map_or(Ok(()), ReadRing::submit)
+    }
+
+    /// Appends an input for each finished read.
+    ///
+    /// # Errors
+    /// As for [`PageReads::start_queued`].
+    #[inline]
+    pub fn collect(&mut self, inputs: &mut Vec<Input>) -> io::Result<()> {
+        if self.unfinished == 0 { Ok(()) } else { self.collect_some(inputs) }
+    }
+
+    #[inline(never)]
+    fn collect_some(&mut self, inputs: &mut Vec<Input>) -> io::Result<()> {
+        if let Some(ring) = &mut self.ring {
+            ring.post_completions()?;
+        }
+        while let Some((read, is_whole)) = self.ring.as_mut().and_then(ReadRing::pop) {
+            // The last read of a replaced file closes it, which must not happen on the core.
+            let is_current = self.file.as_ref().is_some_and(|file| read.is_of(&file.current()));
+            if is_whole && is_current {
+                self.report(read.finish(true), inputs);
+            } else {
+                self.pool.start(read)?;
+            }
+        }
+        while let Some(finished) = self.pool.pop() {
+            self.report(finished, inputs);
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, finished: Finished, inputs: &mut Vec<Input>) {
+        self.unfinished -= 1;
+        if finished.is_background {
+            self.background_in_flight -= 1;
+        } else {
+            self.clients_in_flight -= 1;
+        }
+        inputs.push(finished.input);
+    }
+
+    /// Whether the ring has no completion waiting, so that the core may sleep. The pool sets the
+    /// waker's work flag instead.
+    #[inline]
+    pub fn is_quiet(&mut self) -> bool {
+        self.unfinished == 0 || self.ring.as_mut().is_none_or(ReadRing::is_quiet)
+    }
+}

@@ -1,0 +1,181 @@
+//! One read of consecutive pages from the page file: its buffer, and how a thread carries it out.
+//!
+//! Invariants:
+//! - A read succeeds only if every page was read. Nothing here verifies checksums.
+//! - A fetch leaves its pages in the page cache. A copy leaves the cache as it was.
+//!
+//! Source: open(2), O_DIRECT.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+use engine::page::checkpoint::PageBytes;
+use engine::page::map::PAGE_SIZE_BYTES;
+use shard::effect::ReadId;
+use shard::input::Input;
+
+use crate::driver::pages::mapped_file::MappedFile;
+use crate::driver::pages::page_cache::{drop_cached, runs_where};
+use crate::driver::wal::files::refuses_direct_io;
+
+/// A longer fetch goes through a buffer of this size piece by piece.
+const SCRATCH_BYTES_MAX: usize = 1 << 20;
+
+/// What a read is for.
+#[derive(Clone, Copy, Debug)]
+pub enum Purpose {
+    /// To bring the pages into the page cache.
+    Fetch {
+        /// No request waits for the pages.
+        is_background: bool,
+    },
+    /// To get a copy of what is on the disk.
+    Copy(ReadId),
+}
+
+impl Purpose {
+    pub(super) fn is_background(self) -> bool {
+        !matches!(self, Purpose::Fetch { is_background: false })
+    }
+}
+
+/// A read that has not started, and so holds no buffer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Request {
+    pub purpose: Purpose,
+    pub first: u64,
+    pub count: u32,
+}
+
+/// A read that has started.
+#[derive(Debug)]
+pub struct Read {
+    request: Request,
+    file: Arc<MappedFile>,
+    buffer: Vec<u8>,
+    /// The bytes at the start of `buffer` that are skipped, to align the rest for direct I/O.
+    padding: usize,
+}
+
+/// The result of a read.
+#[derive(Debug)]
+pub(super) struct Finished {
+    pub is_background: bool,
+    pub input: Input,
+}
+
+impl Read {
+    pub(super) fn new(request: Request, file: Arc<MappedFile>) -> Read {
+        let size_bytes = request.count as usize * PAGE_SIZE_BYTES;
+        let (buffer, padding) = match request.purpose {
+            Purpose::Fetch { .. } => (vec![0; size_bytes.min(SCRATCH_BYTES_MAX)], 0),
+            Purpose::Copy(_) => {
+                let mut buffer = vec![0; size_bytes + PAGE_SIZE_BYTES];
+                let padding = buffer.as_ptr().addr().wrapping_neg() % PAGE_SIZE_BYTES;
+                buffer.truncate(padding + size_bytes);
+                (buffer, padding)
+            }
+        };
+        Read { request, file, buffer, padding }
+    }
+
+    pub(super) fn is_of(&self, file: &Arc<MappedFile>) -> bool {
+        Arc::ptr_eq(&self.file, file)
+    }
+
+    /// The size of all pages.
+    pub fn size_bytes(&self) -> usize {
+        self.request.count as usize * PAGE_SIZE_BYTES
+    }
+
+    /// The offset of the first page, unless the pages lie beyond the map.
+    fn offset(&self) -> Option<u64> {
+        let end = self.request.first.checked_add(self.request.count.into())?;
+        let is_mapped = end <= (self.file.map.len() / PAGE_SIZE_BYTES) as u64;
+        is_mapped.then(|| self.request.first * PAGE_SIZE_BYTES as u64)
+    }
+
+    /// The file, offset and buffer of a single system call that does the whole read, if one can.
+    pub fn as_one_call(&mut self) -> Option<(&File, u64, &mut [u8])> {
+        let (offset, size_bytes) = (self.offset()?, self.size_bytes());
+        let file = match self.request.purpose {
+            Purpose::Fetch { .. } => &self.file.file,
+            Purpose::Copy(_) => self.file.direct.as_ref()?,
+        };
+        Some((file, offset, self.buffer[self.padding..].get_mut(..size_bytes)?))
+    }
+
+    /// Carries out the read, waiting for the disk.
+    pub(super) fn perform(mut self) -> Finished {
+        let is_read = self.offset().is_some_and(|offset| match self.request.purpose {
+            Purpose::Fetch { .. } => self.fetch(offset).is_ok(),
+            Purpose::Copy(_) => self.copy(offset).is_ok(),
+        });
+        self.finish(is_read)
+    }
+
+    fn fetch(&mut self, offset: u64) -> io::Result<()> {
+        let size_bytes = self.size_bytes();
+        (0..size_bytes).step_by(SCRATCH_BYTES_MAX).try_for_each(|done| {
+            let piece = &mut self.buffer[..SCRATCH_BYTES_MAX.min(size_bytes - done)];
+            self.file.file.read_exact_at(piece, offset + done as u64)
+        })
+    }
+
+    fn copy(&mut self, offset: u64) -> io::Result<()> {
+        let bytes = &mut self.buffer[self.padding..];
+        // A file system may accept the flag and still refuse the read, for its alignment.
+        match self.file.direct.as_ref().map(|direct| direct.read_exact_at(bytes, offset)) {
+            Some(Err(error)) if refuses_direct_io(&error) => {}
+            Some(outcome) => return outcome,
+            None => {}
+        }
+        let Request { first, count, .. } = self.request;
+        let absent = runs_where(&self.file, first..first + u64::from(count), false);
+        let outcome = self.file.file.read_exact_at(bytes, offset);
+        absent.into_iter().for_each(|pages| drop_cached(&self.file.file, pages));
+        outcome
+    }
+
+    pub(super) fn finish(self, is_read: bool) -> Finished {
+        let Request { purpose, first, count } = self.request;
+        let input = match purpose {
+            Purpose::Fetch { .. } => Input::PageFetched { first, count, is_read },
+            Purpose::Copy(id) => {
+                let bytes = is_read.then(|| PageBytes::from(self.buffer).slice(self.padding..));
+                Input::PageRead { id, bytes }
+            }
+        };
+        Finished { is_background: purpose.is_background(), input }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shard::effect::PageReader;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_without_direct_io_leaves_the_cache_as_it_was() {
+        let named = tempfile::NamedTempFile::new().unwrap();
+        let written: Vec<u8> = (0..64 * PAGE_SIZE_BYTES).map(|at| (at / 1000) as u8).collect();
+        named.as_file().write_all_at(&written, 0).unwrap();
+        named.as_file().sync_all().unwrap();
+        let mapped = MappedFile::new(named.reopen().unwrap(), named.path()).unwrap();
+        let file = Arc::new(MappedFile { direct: None, ..mapped });
+        drop_cached(&file.file, 0..64);
+        let fetch =
+            Request { purpose: Purpose::Fetch { is_background: false }, first: 16, count: 16 };
+        Read::new(fetch, Arc::clone(&file)).perform();
+        let before = runs_where(&file, 0..64, true);
+        let purpose = Purpose::Copy(ReadId { reader: PageReader::Scrub, number: 1 });
+        let copy = Read::new(Request { purpose, first: 0, count: 64 }, Arc::clone(&file)).perform();
+        assert!(
+            matches!(copy.input, Input::PageRead { bytes: Some(bytes), .. } if bytes == written)
+        );
+        assert_eq!(runs_where(&file, 0..64, true), before);
+    }
+}

@@ -1,0 +1,132 @@
+//! Reads pages of the page file through a dedicated io_uring, with one system call for all the
+//! reads that an event loop starts at a time.
+//!
+//! Like the WAL's ring, this one belongs to one thread, and posts completions only when that thread
+//! enters it.
+//!
+//! Invariants:
+//! - Submitting never waits for the disk. Every read has `IOSQE_ASYNC`, so a kernel thread issues
+//!   it: the file system may have to read its own metadata first, or wait for the disk's queue.
+//! - No buffer is freed while the kernel may still write to it.
+//!
+//! Source: io_uring_setup(2), io_uring_enter(2), io_uring_register(2).
+
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+
+use io_uring::{IoUring, Probe, opcode, squeue, types};
+use rustix::io::Errno;
+
+use crate::driver::pages::reads::read::Read;
+use crate::driver::waker::Waker;
+
+/// The most reads in flight, which is more than the shard asks for.
+const READS_MAX: u32 = 256;
+/// The most kernel threads. The WAL's ring shares them, and must never wait behind reads.
+const KERNEL_THREADS_MAX: u32 = READS_MAX + 32;
+
+/// The io_uring driver's ring for page reads.
+pub struct ReadRing {
+    ring: IoUring,
+    /// The reads in flight, each at the index that is its operation's user data.
+    slots: Vec<Option<Read>>,
+    free_slots: Vec<usize>,
+}
+
+impl ReadRing {
+    /// Creates the ring. Call this on the thread that will use it.
+    ///
+    /// # Errors
+    /// The kernel refuses the ring, or lacks an operation.
+    pub fn new() -> io::Result<ReadRing> {
+        let ring = IoUring::builder()
+            .setup_single_issuer()
+            .setup_defer_taskrun()
+            .setup_taskrun_flag()
+            .setup_submit_all()
+            .build(READS_MAX)?;
+        let mut probe = Probe::new();
+        ring.submitter().register_probe(&mut probe)?;
+        if !probe.is_supported(opcode::Read::CODE) {
+            return Err(Errno::OPNOTSUPP.into());
+        }
+        // The default is four for each CPU. The second limit, for sockets, stays as it is.
+        ring.submitter().register_iowq_max_workers(&mut [KERNEL_THREADS_MAX, 0])?;
+        let slots = (0..READS_MAX).map(|_| None).collect();
+        Ok(ReadRing { ring, slots, free_slots: (0..READS_MAX as usize).collect() })
+    }
+
+    /// Makes completions signal the eventfd of `waker`. They do not set its work flag, so check
+    /// [`ReadRing::is_quiet`] before sleeping.
+    pub(crate) fn wake_through(&self, waker: &Waker) -> io::Result<()> {
+        self.ring.submitter().register_eventfd(waker.as_fd().as_raw_fd())
+    }
+
+    /// Adds a read to the next submission. Returns the read if the ring is full, or if it needs more
+    /// than one operation.
+    pub(crate) fn push(&mut self, mut read: Read) -> Option<Read> {
+        let Some((file, offset, bytes)) = read.as_one_call() else { return Some(read) };
+        let Ok(size) = u32::try_from(bytes.len()) else { return Some(read) };
+        let Some(slot) = self.free_slots.pop() else { return Some(read) };
+        let entry = opcode::Read::new(types::Fd(file.as_raw_fd()), bytes.as_mut_ptr(), size)
+            .offset(offset)
+            .build()
+            .flags(squeue::Flags::ASYNC)
+            .user_data(slot as u64);
+        self.slots[slot] = Some(read);
+        // SAFETY: the read owns the buffer and keeps the file open. It stays untouched in its slot
+        // until its completion is taken, and `drop` leaks it otherwise. Moving the read does not
+        // move the heap buffer.
+        let pushed = unsafe { self.ring.submission().push(&entry) };
+        assert!(pushed.is_ok(), "the ring has an entry for each slot");
+        None
+    }
+
+    /// Starts the reads that were pushed.
+    pub(crate) fn submit(&mut self) -> io::Result<()> {
+        if self.ring.submission().is_empty() { Ok(()) } else { self.enter() }
+    }
+
+    /// Lets the kernel post the completions that it has deferred.
+    pub(crate) fn post_completions(&mut self) -> io::Result<()> {
+        if self.needs_entering() { self.enter() } else { Ok(()) }
+    }
+
+    fn needs_entering(&mut self) -> bool {
+        let submission = self.ring.submission();
+        submission.taskrun() || !submission.is_empty()
+    }
+
+    fn enter(&self) -> io::Result<()> {
+        match self.ring.submit() {
+            // After a signal or a shortage of memory, the entries stay queued for the next call.
+            Err(error) if !matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN)) => {
+                Err(error)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Takes a completed read, and says whether it has read all its bytes.
+    pub(crate) fn pop(&mut self) -> Option<(Read, bool)> {
+        let completion = self.ring.completion().next()?;
+        let slot = completion.user_data() as usize;
+        let read = self.slots[slot].take().expect("a read completes once");
+        self.free_slots.push(slot);
+        let is_whole = usize::try_from(completion.result()) == Ok(read.size_bytes());
+        Some((read, is_whole))
+    }
+
+    /// Whether the ring needs no attention, so that the thread may sleep.
+    pub(crate) fn is_quiet(&mut self) -> bool {
+        !self.needs_entering() && self.ring.completion().is_empty()
+    }
+}
+
+impl Drop for ReadRing {
+    fn drop(&mut self) {
+        // The kernel may still write to these buffers. Waiting for it could take for ever, and the
+        // process is about to end.
+        self.slots.drain(..).flatten().for_each(std::mem::forget);
+    }
+}
