@@ -268,6 +268,11 @@ impl<M: PageMap> Engine<M> {
             || u64::from(genesis.interval_pages_max) <= self.trees.store.dirty_pages()
     }
 
+    /// The bytes of the entries in the current checkpoint interval.
+    pub fn interval_bytes(&self) -> u64 {
+        self.interval_bytes
+    }
+
     /// How full the checkpoint interval is, in thousandths.
     pub fn interval_used_permille(&self) -> u64 {
         let Some(genesis) = self.genesis else { return 0 };

@@ -85,6 +85,10 @@ impl RaftLog {
         self.size_bytes
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.size_bytes + self.entries.capacity() * size_of::<Entry>()
+    }
+
     /// Whether committed entries are waiting to be applied and the unapplied entries exceed
     /// `size_bytes_max`. Uncommitted entries alone never trigger this, because further appends may
     /// be needed to commit them.

@@ -18,6 +18,7 @@ use serde_json::json;
 use shard::config::Config;
 use shard::effect::LogLevel;
 use shard::input::CoreId;
+use shard::shared_budget::SharedBudget;
 use shard::{Shard, pending_install};
 
 use crate::config::IoDriver;
@@ -58,6 +59,8 @@ pub struct Plan {
     pub clock: Clock,
     /// The queues between the cores.
     pub mesh: Arc<Mesh>,
+    /// The memory that the keyspaces lend each other.
+    pub budget: SharedBudget,
     /// The space reserve on the data directory's file system.
     pub space_reserve: Arc<SpaceReserve>,
     /// With `Auto`, each core uses io_uring unless the kernel refuses it.
@@ -135,7 +138,9 @@ pub fn run_core(
     };
     let shard = match own {
         Some(keyspace) => {
-            let shard = open_owner(plan, keyspace, config, &mut parts).map_err(CoreError::Start)?;
+            let mut shard =
+                open_owner(plan, keyspace, config, &mut parts).map_err(CoreError::Start)?;
+            shard.share_budget(plan.budget.clone());
             change_identity(plan, is_default).map_err(CoreError::Start)?;
             shard
         }

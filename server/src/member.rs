@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use shard::config::MemberOrigin;
 use shard::input::CoreId;
+use shard::shared_budget::SharedBudget;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -154,6 +155,7 @@ impl Member {
         };
         let plan = Arc::new(Plan {
             config: shard_config(settings, &directory, origin, cores)?,
+            budget: SharedBudget::new(keyspaces.len()),
             keyspaces,
             rendezvous,
             clock: Clock::start(),

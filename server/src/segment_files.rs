@@ -9,12 +9,14 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
+use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use engine::wal::position::SegmentId;
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::SegmentFile;
+use rustix::fs::{Advice, fadvise};
 
 /// Read access to the segment files in one directory.
 #[derive(Clone, Debug)]
@@ -58,7 +60,11 @@ impl SegmentSource for SegmentFiles {
         bytes: &mut [u8],
     ) -> Result<(), ReadFailed> {
         let file = File::open(self.path_of(segment)).map_err(|_| ReadFailed)?;
-        file.read_exact_at(bytes, offset_bytes).map_err(|_| ReadFailed)
+        file.read_exact_at(bytes, offset_bytes).map_err(|_| ReadFailed)?;
+        // The WAL is read once, and its cached pages would take memory outside the budget. This is
+        // only advice, so a failure does not matter.
+        let _ = fadvise(&file, offset_bytes, NonZeroU64::new(bytes.len() as u64), Advice::DontNeed);
+        Ok(())
     }
 }
 

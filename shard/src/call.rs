@@ -707,6 +707,30 @@ pub struct HealthReport {
     pub is_learner: bool,
     /// Why the test read failed, if it did.
     pub read_failure: Option<Unavailable>,
+    /// What this member is waiting for, if its disk has stalled.
+    pub disk_stall: Option<DiskStall>,
+}
+
+/// The disk operation that is far overdue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskStall {
+    /// A write of the WAL.
+    WalWrite,
+    /// A read of a page of the store.
+    PageFetch,
+    /// A checkpoint that committed entries are waiting for.
+    Checkpoint,
+}
+
+impl DiskStall {
+    /// The operation, as health checks and log lines name it.
+    pub fn operation(self) -> &'static str {
+        match self {
+            DiskStall::WalWrite => "WAL write",
+            DiskStall::PageFetch => "page fetch",
+            DiskStall::Checkpoint => "checkpoint",
+        }
+    }
 }
 
 /// Events for the watches on one core. Each event is sent once, with a list of the watches that

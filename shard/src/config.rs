@@ -161,7 +161,7 @@ pub struct ClientOptions {
 pub struct StorageOptions {
     /// The storage quota. 0 means 2 GiB, and a negative value disables it.
     pub quota_backend_bytes: i64,
-    /// This keyspace's share of the memory budget.
+    /// This keyspace's share of the memory budget, without what it borrows from other keyspaces.
     pub memory_budget_bytes: u64,
     /// Resident pages get at least this much memory, even if that exceeds the budget.
     pub resident_bytes_min: u64,
@@ -189,6 +189,51 @@ pub struct StorageOptions {
     pub log_tail_entries: u64,
     /// The sizes of WAL segments. The member refuses to start on files of another size.
     pub wal_segment_sizes: SegmentSizes,
+}
+
+/// Bounds on the uses of memory that grow with the load. Each is a fraction of the keyspace's share
+/// of the budget, but large enough to work with.
+impl StorageOptions {
+    /// Beyond this size, the log is kept only from the newest checkpoint on.
+    pub fn retained_log_bytes_max(&self) -> usize {
+        self.fraction(6, 16 << 20, 128 << 20) as usize
+    }
+
+    /// Up to this size, the log is kept for a follower that is fetching a snapshot.
+    pub fn snapshot_log_bytes_max(&self) -> usize {
+        self.fraction(5, 24 << 20, 256 << 20) as usize * 2
+    }
+
+    /// The most bytes of entries that a leader has not committed yet.
+    pub fn uncommitted_bytes_max(&self) -> usize {
+        self.fraction(9, 16 << 20, 64 << 20) as usize
+    }
+
+    /// The most bytes of entries that wait to be applied.
+    pub fn unapplied_bytes_max(&self) -> usize {
+        self.fraction(6, 32 << 20, 256 << 20) as usize
+    }
+
+    /// The most bytes of page buffers that are kept for reuse.
+    pub fn spare_bytes_max(&self) -> u64 {
+        self.fraction(6, 4 << 20, 128 << 20)
+    }
+
+    /// A leader proposes a checkpoint at this many bytes of dirty pages, unless the interval has
+    /// ended before.
+    pub fn checkpoint_dirty_bytes(&self) -> u64 {
+        self.fraction(6, 16 << 20, u64::MAX)
+    }
+
+    /// It also proposes one at this many bytes of entries.
+    pub fn checkpoint_log_bytes(&self) -> u64 {
+        self.fraction(9, 12 << 20, u64::MAX)
+    }
+
+    #[inline]
+    fn fraction(&self, divisor: u64, min_bytes: u64, max_bytes: u64) -> u64 {
+        (self.memory_budget_bytes / divisor).clamp(min_bytes, max_bytes)
+    }
 }
 
 impl Config {

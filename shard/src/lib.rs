@@ -27,6 +27,7 @@ pub mod placement;
 mod replica;
 mod session;
 mod shard;
+pub mod shared_budget;
 mod wal;
 
 pub use keyspace::DEFAULT_GROUP;

@@ -38,6 +38,7 @@ use crate::replica::{
     CheckpointChoice, Replica, StartError, WalFiles, choose_checkpoint, leader_response_of,
 };
 use crate::session::{Context, SessionLayer};
+use crate::shared_budget::SharedBudget;
 use crate::wal::ShardWal;
 
 /// A shutdown ends after this long, even if work remains.
@@ -139,6 +140,13 @@ impl<M: PageMap> Shard<M> {
             forwarding_cores,
             stopping: None,
             is_stopped: false,
+        }
+    }
+
+    /// Lets this core's keyspace lend and borrow memory. Without this, it has just its own share.
+    pub fn share_budget(&mut self, shared: SharedBudget) {
+        if let Some(local) = &mut self.local {
+            local.replica.share_budget(shared);
         }
     }
 

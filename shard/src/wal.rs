@@ -299,6 +299,11 @@ impl ShardWal {
         self.size_bytes
     }
 
+    /// The memory of the buffers, apart from the write in flight.
+    pub fn memory_bytes(&self) -> u64 {
+        self.writer.memory_bytes() as u64
+    }
+
     /// Age of the oldest record that is not durable yet, microseconds.
     pub fn sync_age_us(&self, now_us: u64) -> u64 {
         let in_flight_us = self.in_flight.as_ref().map(|write| write.since_us);

@@ -52,6 +52,30 @@ groups:
         annotations:
           summary: "Writes on {{ $labels.instance }} wait for checkpoints. Its disk is too slow for the write rate."
 
+      - alert: CorestoneDiskStalled
+        expr: corestone_disk_stalled > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} does not respond. Check the disk, its load and its I/O limits."
+
+      - alert: CorestoneMemoryBudgetExceeded
+        expr: sum without (kind) (corestone_memory_used_bytes) > 1.1 * corestone_memory_budget_bytes
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} needs more memory than its budget. Raise its memory limit and its budget."
+
+      - alert: CorestoneKernelDropsPages
+        expr: rate(corestone_page_cache_major_faults_total[5m]) > 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The kernel drops pages that {{ $labels.instance }} counts on. Lower its memory budget, or free memory on its host."
+
       # More than one step in 20 s takes longer than 131 ms, which exceeds the default heartbeat interval.
       - alert: CorestoneEventLoopStalls
         expr: >-
@@ -62,7 +86,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "An event loop of {{ $labels.instance }} stalls. Check for CPU throttling, swapping and a lack of page cache."
+          summary: "An event loop of {{ $labels.instance }} stalls. Check for CPU throttling, swapping and major page faults."
 
       - alert: CorestoneOverloaded
         expr: >-

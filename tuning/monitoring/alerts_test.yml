@@ -104,7 +104,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: c, instance: a }
             exp_annotations:
-              summary: "An event loop of a stalls. Check for CPU throttling, swapping and a lack of page cache."
+              summary: "An event loop of a stalls. Check for CPU throttling, swapping and major page faults."
 
   - interval: 1m
     input_series:
@@ -171,3 +171,46 @@ tests:
           - exp_labels: { severity: info, job: c }
             exp_annotations:
               summary: "All members of c support a higher cluster version. Run `corestone ctl cluster upgrade`."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_disk_stalled{job="c",instance="a"}', values: 0 0 1x5 }
+      - { series: 'corestone_disk_stalled{job="c",instance="b"}', values: 0 0 1 0x4 }
+    alert_rule_test:
+      - { alertname: CorestoneDiskStalled, eval_time: 2m, exp_alerts: [] }
+      - alertname: CorestoneDiskStalled
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: c, instance: a }
+            exp_annotations:
+              summary: "The disk of a does not respond. Check the disk, its load and its I/O limits."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_memory_budget_bytes{job="c",instance="a"}', values: 1000x15 }
+      - { series: 'corestone_memory_used_bytes{job="c",instance="a",kind="log"}', values: 700x15 }
+      - { series: 'corestone_memory_used_bytes{job="c",instance="a",kind="dirty_pages"}', values: 500x15 }
+      - { series: 'corestone_memory_budget_bytes{job="c",instance="b"}', values: 1000x15 }
+      - { series: 'corestone_memory_used_bytes{job="c",instance="b",kind="log"}', values: 100x15 }
+      - { series: 'corestone_memory_used_bytes{job="c",instance="b",kind="resident_pages"}', values: 900x15 }
+    alert_rule_test:
+      - { alertname: CorestoneMemoryBudgetExceeded, eval_time: 5m, exp_alerts: [] }
+      - alertname: CorestoneMemoryBudgetExceeded
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a }
+            exp_annotations:
+              summary: "a needs more memory than its budget. Raise its memory limit and its budget."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_page_cache_major_faults_total{job="c",instance="a"}', values: 0+600x30 }
+      - { series: 'corestone_page_cache_major_faults_total{job="c",instance="b"}', values: 0+6x30 }
+    alert_rule_test:
+      - { alertname: CorestoneKernelDropsPages, eval_time: 10m, exp_alerts: [] }
+      - alertname: CorestoneKernelDropsPages
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a }
+            exp_annotations:
+              summary: "The kernel drops pages that a counts on. Lower its memory budget, or free memory on its host."

@@ -32,6 +32,8 @@ pub(super) struct Arena {
     /// Buffers of released pages, kept for reuse. Only as many are kept as the last interval
     /// needed, so an idle store keeps almost none.
     spare: Vec<Memory>,
+    /// The most spare buffers, if the memory budget has set a bound.
+    spare_pages_max: Option<usize>,
     /// The number of new pages for which the allocator already has memory.
     reserved_pages: usize,
 }
@@ -172,7 +174,8 @@ impl Arena {
         };
         let size_bytes = memory.bytes().len();
         self.bytes -= size_bytes as u64;
-        if size_bytes == PAGE_SIZE_BYTES && self.spare.len() < SPARE_PAGES_MAX {
+        let spare_pages_max = self.spare_pages_max.unwrap_or(SPARE_PAGES_MAX);
+        if size_bytes == PAGE_SIZE_BYTES && self.spare.len() < spare_pages_max {
             self.spare.push(memory);
         }
     }
@@ -220,6 +223,17 @@ impl Arena {
         self.spare.shrink_to(pages_max);
     }
 
+    /// Adds no spare buffer beyond `pages_max` from now on.
+    pub fn limit_spare(&mut self, pages_max: usize) {
+        self.spare_pages_max = Some(pages_max);
+    }
+
+    /// The memory of the images, the spare buffers and the tables.
+    pub fn memory_bytes(&self) -> u64 {
+        let tables_bytes = self.open.size_bytes() + self.checksummed.size_bytes();
+        self.bytes + (self.spare.len() * PAGE_SIZE_BYTES + tables_bytes) as u64
+    }
+
     /// Bytes of all images.
     pub fn bytes(&self) -> u64 {
         self.bytes
@@ -240,5 +254,5 @@ const CHECKSUMMED_CHUNK_PAGES: usize = 32;
 /// The size of a typical cell.
 const FIRST_CELL_BYTES: usize = 384;
 
-/// The most spare page buffers: a little more than one interval needs, 128 MiB.
+/// The default bound on spare page buffers: a little more than one interval needs, 128 MiB.
 const SPARE_PAGES_MAX: usize = 32 << 10;

@@ -460,6 +460,8 @@ impl<M: PageMap> Pager<M> {
 
     #[inline(never)]
     fn evict_some(&mut self) -> bool {
+        // A complete pager stays so for as long as there are freed pages to evict instead.
+        let mut has_freed = self.is_complete();
         let (residency, pinned) = (self.residency.get_mut(), self.pinned.get_mut());
         // A page with a copy is in frequent use, but those uses are not counted.
         let holds = self.holds.get_mut();
@@ -470,7 +472,11 @@ impl<M: PageMap> Pager<M> {
             {
                 break;
             }
-            if let Some(victim) = residency.evict_next(self.capacity, is_kept) {
+            if has_freed {
+                let freed = residency.evict_freed();
+                has_freed = freed.is_some();
+                victims.extend(freed.map(|page| page.0));
+            } else if let Some(victim) = residency.evict_next(self.capacity, is_kept) {
                 victims.push(victim.page.0);
                 is_any_in_use |= victim.is_in_use;
             }

@@ -41,6 +41,8 @@ pub(super) struct Residency {
     hot: VecDeque<u32>,
     resident_count: u64,
     hot_count: u64,
+    /// Where the search for a freed page continues.
+    sweep: usize,
 }
 
 /// An evicted page.
@@ -178,6 +180,18 @@ impl Residency {
         Some(Victim { page, is_in_use })
     }
 
+    /// Evicts the next page after the last such one that no tree refers to, wherever it is in its
+    /// queue. Returning `None` takes a look at every page.
+    pub fn evict_freed(&mut self) -> Option<PageNumber> {
+        let is_freed = |state: &u8| state & (RESIDENT | FREED) == RESIDENT | FREED;
+        let (before, after) = self.states.split_at(self.sweep);
+        let next = after.iter().position(is_freed).map(|offset| self.sweep + offset);
+        self.sweep = next.or_else(|| before.iter().position(is_freed))?;
+        let page = PageNumber(self.sweep as u64);
+        self.forget(page);
+        Some(page)
+    }
+
     fn make_hot(&mut self, number: u32) {
         let state = &mut self.states[number as usize];
         self.hot_count += u64::from(*state & HOT == 0);
@@ -239,6 +253,17 @@ mod tests {
         residency.on_freed(PageNumber(0));
         let victim = residency.evict_next(3, |_| false);
         assert_eq!(victim, Some(Victim { page: PageNumber(0), is_in_use: false }));
+    }
+
+    #[test]
+    fn freed_pages_are_found_anywhere_in_the_queues() {
+        let mut residency = Residency::default();
+        (0..6).for_each(|page| read(&mut residency, page));
+        for page in [4, 2] {
+            residency.on_freed(PageNumber(page));
+            assert_eq!(residency.evict_freed(), Some(PageNumber(page)));
+        }
+        assert_eq!((residency.evict_freed(), residency.resident_count()), (None, 4));
     }
 
     proptest! {

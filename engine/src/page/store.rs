@@ -487,6 +487,23 @@ impl<M: PageMap> Store<M> {
         }
     }
 
+    /// The memory of the pages that are not durable yet, and of the buffers kept for more.
+    pub fn arena_memory_bytes(&self) -> u64 {
+        self.arena.memory_bytes()
+    }
+
+    /// Bounds the page buffers that are kept for reuse, until the store is reopened.
+    pub fn limit_spare_bytes(&mut self, size_bytes_max: u64) {
+        self.arena.limit_spare(size_bytes_max as usize / PAGE_SIZE_BYTES);
+    }
+
+    /// The memory of the freelist.
+    pub fn freelist_bytes(&self) -> u64 {
+        let Freelist { bitmaps, pending, pending_before, .. } = &self.freelist;
+        let pending_bytes = size_of_val(&pending[..]) + size_of_val(&pending_before[..]);
+        (bitmaps.len() * PAGE_SIZE_BYTES + pending_bytes) as u64
+    }
+
     /// Pages of the file, meta pages and free ones included.
     pub fn pages(&self) -> u64 {
         self.freelist.page_count

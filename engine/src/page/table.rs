@@ -11,6 +11,8 @@ use super::map::PageNumber;
 #[derive(Debug)]
 pub(super) struct PageTable<T, const PAGES: usize> {
     chunks: Vec<Option<Box<Chunk<T, PAGES>>>>,
+    /// The number of chunks that are allocated.
+    allocated: usize,
 }
 
 #[derive(Debug)]
@@ -21,7 +23,7 @@ struct Chunk<T, const PAGES: usize> {
 
 impl<T, const PAGES: usize> Default for PageTable<T, PAGES> {
     fn default() -> Self {
-        PageTable { chunks: Vec::new() }
+        PageTable { chunks: Vec::new(), allocated: 0 }
     }
 }
 
@@ -55,8 +57,10 @@ impl<T, const PAGES: usize> PageTable<T, PAGES> {
         if self.chunks.len() <= number {
             self.chunks.resize_with(number + 1, || None);
         }
-        let empty = || Box::new(Chunk { entries: [const { None }; PAGES], count: 0 });
-        let chunk = self.chunks[number].get_or_insert_with(empty);
+        let chunk = self.chunks[number].get_or_insert_with(|| {
+            self.allocated += 1;
+            Box::new(Chunk { entries: [const { None }; PAGES], count: 0 })
+        });
         chunk.count += 1;
         let before = chunk.entries[slot].replace(entry);
         assert!(before.is_none(), "a page has one entry");
@@ -72,8 +76,14 @@ impl<T, const PAGES: usize> PageTable<T, PAGES> {
         chunk.count -= 1;
         if chunk.count == 0 {
             *chunk_slot = None;
+            self.allocated -= 1;
         }
         Some(entry)
+    }
+
+    /// The memory of the table, without what its entries point to.
+    pub fn size_bytes(&self) -> usize {
+        size_of_val(&self.chunks[..]) + self.allocated * size_of::<Chunk<T, PAGES>>()
     }
 
     /// The chunk number of a page, and its index in that chunk.
@@ -102,6 +112,7 @@ mod tests {
                 table.insert(page, round);
                 model.insert(page, round);
             }
+            assert_eq!(table.allocated, table.chunks.iter().flatten().count());
             for (number, chunk) in (0..).zip(&table.chunks) {
                 assert_eq!(chunk.is_some(), model.keys().any(|page| page.0 / 4 == number));
             }

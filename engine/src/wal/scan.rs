@@ -156,7 +156,10 @@ impl<'a, S: SegmentSource> Scanner<'a, S> {
             .into_iter()
             .map(|start| bytes.slice(start..start + size))
             .find(|copy| header.check_directory(copy).is_some());
-        let payload = header.check_payload(&bytes).map(|range| bytes.slice(range));
+        // Recovered entries refer to the payload. A slice would keep the whole window in memory, of
+        // which a log of small writes uses a few percent.
+        let payload =
+            header.check_payload(&bytes).map(|range| Bytes::copy_from_slice(&bytes[range]));
         Frame { header, directory, payload }
     }
 

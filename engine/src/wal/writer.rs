@@ -308,6 +308,11 @@ impl Writer {
         self.queue_bytes + self.filling.payload_size_bytes()
     }
 
+    /// The memory of the pending records and the spare buffers.
+    pub fn memory_bytes(&self) -> usize {
+        self.pending_bytes() + self.spare.iter().map(WalBuffer::capacity_bytes).sum::<usize>()
+    }
+
     /// The number of the frame that holds the last record: records before it may be durable earlier.
     pub fn last_frame(&self) -> u64 {
         let filling = u64::from(!self.filling.is_empty());

@@ -352,6 +352,11 @@ impl RaftNode {
         self.log.size_bytes()
     }
 
+    /// The memory that the log takes: the size of its entries, and the array that holds them.
+    pub fn log_memory_bytes(&self) -> usize {
+        self.log.memory_bytes()
+    }
+
     /// Adds entries to `out`, starting at `from`: at least one, and then as many as fit in
     /// `size_bytes_max`.
     ///

@@ -56,6 +56,8 @@ macro_rules! scalars {
     };
 }
 
+const MEMORY_USED: &str = "The memory that counts against the budget, by use. Resident pages get \
+    what the other uses leave.";
 const IO_STEPS: &str = "Steps, by what the core did next: wait for input, wait for a larger \
     batch of writes, continue at once, start a WAL write before applying, or stop reading from \
     clients.";
@@ -188,6 +190,27 @@ scalars! {
     Checkpoints, Counter, "corestone_checkpoints_total", "Checkpoints completed.";
     ApplyWaits, Counter, "corestone_apply_waits_total",
         "Steps in which committed entries could not be applied until a checkpoint finished.";
+    DiskStalled, OwnerGauge, "corestone_disk_stalled",
+        "1 while a WAL write, a page fetch or a checkpoint is so overdue that /health and /readyz \
+         fail, otherwise 0.";
+    MemoryBudget, OwnerGauge, "corestone_memory_budget_bytes",
+        "This keyspace's share of the memory budget, including what it borrows from the others.";
+    MemoryResidentPages, OwnerGauge, "corestone_memory_used_bytes{kind=\"resident_pages\"}",
+        MEMORY_USED;
+    MemoryDirtyPages, OwnerGauge, "corestone_memory_used_bytes{kind=\"dirty_pages\"}",
+        MEMORY_USED;
+    MemoryCheckpoint, OwnerGauge, "corestone_memory_used_bytes{kind=\"checkpoint\"}",
+        MEMORY_USED;
+    MemoryLog, OwnerGauge, "corestone_memory_used_bytes{kind=\"log\"}", MEMORY_USED;
+    MemoryRequests, Gauge, "corestone_memory_used_bytes{kind=\"requests\"}", MEMORY_USED;
+    MemoryResponses, OwnerGauge, "corestone_memory_used_bytes{kind=\"responses\"}", MEMORY_USED;
+    MemoryBuffers, OwnerGauge, "corestone_memory_used_bytes{kind=\"buffers\"}", MEMORY_USED;
+    MemoryClients, OwnerGauge, "corestone_memory_used_bytes{kind=\"clients\"}", MEMORY_USED;
+    MemoryPageTables, OwnerGauge, "corestone_memory_used_bytes{kind=\"page_tables\"}",
+        MEMORY_USED;
+    MemoryKernel, OwnerGauge, "corestone_memory_used_bytes{kind=\"kernel\"}", MEMORY_USED;
+    MemoryFreed, OwnerGauge, "corestone_memory_used_bytes{kind=\"freed\"}", MEMORY_USED;
+    MemoryBase, OwnerGauge, "corestone_memory_used_bytes{kind=\"base\"}", MEMORY_USED;
     PageHits, Counter, "corestone_page_cache_hits_total",
         "Reads of a durable page, or of a long value, that found it in memory.";
     PageMisses, Counter, "corestone_page_cache_misses_total",

@@ -348,6 +348,12 @@ impl Peers {
         }
     }
 
+    /// The bytes that wait to be sent, here and in the driver.
+    pub fn unsent_bytes(&self) -> u64 {
+        let unsent = |link: &Link| (link.peer.unsent_size_bytes() + link.unsent_bytes) as u64;
+        self.links.values().map(unsent).sum()
+    }
+
     /// Adds this step's traffic to the metrics.
     pub fn publish(&mut self, metrics: &mut Metrics) {
         if std::mem::take(&mut self.have_members_changed) {

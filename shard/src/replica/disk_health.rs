@@ -1,5 +1,5 @@
-//! Measures the health of this member's disk and reports it to Raft, which decides whether a leader
-//! should give up its leadership.
+//! Measures the health of this member's disk. Raft uses it to decide whether a leader should give up
+//! its leadership, and health checks report it.
 //!
 //! A disk is *slow* if its median sync time is high. A leader with a slow disk can still commit,
 //! because its followers form a quorum without it.
@@ -7,18 +7,25 @@
 //! A disk is *stuck* in any of these cases:
 //! - A WAL write has been unsynced for far longer than usual.
 //! - The WAL has a large backlog.
+//! - A fetch of a page has been outstanding for as long.
 //! - An unfinished checkpoint of the store has blocked the applying of committed entries for too
 //!   long.
 //!
-//! Invariant: a member whose disk is stuck does not campaign, is not the target of a leader
-//! transfer, and accepts no proposals.
+//! A disk has *stalled* if a WAL write, a fetch or a checkpoint is still overdue a second later. The
+//! stall ends when none has been for a second. Unlike being stuck, this applies to a single member.
+//!
+//! Invariants:
+//! - A member whose disk is stuck does not campaign, is not the target of a leader transfer, and
+//!   accepts no proposals.
+//! - One measurement neither begins nor ends a stall, so a suspension of the process causes none.
 
 use raft::{DiskHealth, LocalHealth, RaftNode};
 use serde_json::json;
 
+use crate::call::DiskStall;
 use crate::config::Config;
 use crate::effect::Effects;
-use crate::log_fields::hex_id;
+use crate::log_fields::{duration, hex_id};
 use crate::wal::ShardWal;
 
 /// The disk is stuck if an unsynced write is older than both the election timeout and this many
@@ -26,10 +33,24 @@ use crate::wal::ShardWal;
 const STUCK_SYNC_MEDIANS: u64 = 8;
 /// It is also stuck if applying has waited this long for a checkpoint.
 const STUCK_APPLY_US: u64 = 1_000_000;
+/// No fetch is overdue sooner than this, and no WAL write leads to a stall.
+const OVERDUE_US_MIN: u64 = 1_000_000;
+/// While other fetches complete, the disk is only busy, and a fetch may take this many times as long.
+const LONE_FETCH_FACTOR: u64 = 4;
+/// A stall begins and ends this long after its cause does.
+const STALL_DELAY_US: u64 = 1_000_000;
 /// Above this median sync time, a leader commits without waiting for its own disk.
 const SLOW_SYNC_US: u64 = 5_000;
 /// A tick that is this late follows a suspension of the process.
 const PAUSE_US_MIN: u64 = 25_000;
+
+/// The work on the page file that is outstanding.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PageWork {
+    /// When the oldest fetch in flight began.
+    pub oldest_fetch_us: Option<u64>,
+    pub has_checkpoint: bool,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct DiskMonitor {
@@ -39,6 +60,12 @@ pub(crate) struct DiskMonitor {
     disk: DiskHealth,
     is_disk_slow: bool,
     was_paused: bool,
+    /// When a fetch last ended.
+    fetch_ended_us: u64,
+    /// The current stall, and when it began.
+    stall: Option<(DiskStall, u64)>,
+    /// Since when the measurements have contradicted `stall`.
+    disputed_since_us: Option<u64>,
 }
 
 impl DiskMonitor {
@@ -59,23 +86,80 @@ impl DiskMonitor {
         };
     }
 
-    /// Measures the disk. Called once per tick.
-    pub fn measure(&mut self, config: &Config, raft: &RaftNode, wal: &ShardWal, now_us: u64) {
+    pub fn on_fetch_ended(&mut self, now_us: u64) {
+        self.fetch_ended_us = now_us;
+    }
+
+    /// Measures the disk, and logs the start and the end of a stall. Called once per tick.
+    pub fn measure(
+        &mut self,
+        config: &Config,
+        raft: &RaftNode,
+        wal: &ShardWal,
+        pages: PageWork,
+        now_us: u64,
+        fx: &mut Effects,
+    ) {
+        let age_us = wal.sync_age_us(now_us);
+        let bound_us =
+            config.raft.election_timeout_us.max(STUCK_SYNC_MEDIANS * wal.sync_median_us());
+        let apply_waits =
+            self.apply_waits_since_us.is_some_and(|since_us| since_us + STUCK_APPLY_US <= now_us);
+        let overdue_us = bound_us.max(OVERDUE_US_MIN);
+        let is_fetch_overdue = pages.oldest_fetch_us.is_some_and(|since_us| {
+            since_us.max(self.fetch_ended_us) + overdue_us < now_us
+                || since_us + LONE_FETCH_FACTOR * overdue_us < now_us
+        });
+        let overdue = [
+            (DiskStall::WalWrite, overdue_us < age_us),
+            (DiskStall::PageFetch, is_fetch_overdue),
+            // Applying also waits for repairs, which are not this disk's fault.
+            (DiskStall::Checkpoint, apply_waits && pages.has_checkpoint),
+        ];
+        let overdue = overdue.into_iter().find_map(|(stall, is_so)| is_so.then_some(stall));
+        self.follow_stall(overdue, now_us, fx);
         if raft.configuration().members_count() <= 1 {
             // A single member has no successor. Were its disk to stay marked as stuck from the time
             // when it had peers, it would hold proposals forever.
             self.disk = DiskHealth::default();
             return;
         }
-        let age_us = wal.sync_age_us(now_us);
-        let bound_us =
-            config.raft.election_timeout_us.max(STUCK_SYNC_MEDIANS * wal.sync_median_us());
-        let apply_waits =
-            self.apply_waits_since_us.is_some_and(|since_us| since_us + STUCK_APPLY_US <= now_us);
-        let is_stuck = bound_us < age_us || wal.is_half_full() || apply_waits;
+        let is_stuck = bound_us < age_us || wal.is_half_full() || apply_waits || is_fetch_overdue;
         let sync_age_us = u32::try_from(age_us).unwrap_or(u32::MAX);
         self.disk = DiskHealth { sync_age_us, is_stuck };
         self.is_disk_slow = SLOW_SYNC_US < wal.sync_median_us();
+    }
+
+    /// Begins or ends a stall once the measurements have called for that for long enough.
+    fn follow_stall(&mut self, overdue: Option<DiskStall>, now_us: u64, fx: &mut Effects) {
+        if overdue.is_some() == self.stall.is_some() {
+            self.disputed_since_us = None;
+            return;
+        }
+        if now_us < *self.disputed_since_us.get_or_insert(now_us) + STALL_DELAY_US {
+            return;
+        }
+        self.disputed_since_us = None;
+        if let Some((_, since_us)) = self.stall {
+            let fields = vec![("stalled-for", duration(now_us - since_us))];
+            fx.info("the disk responds again; health checks no longer report a stall", fields);
+        }
+        if let Some(stall) = overdue {
+            let message = "the disk has stalled; /health and /readyz fail until it responds. Check \
+                           the disk, its load and its I/O limits";
+            fx.warn(message, vec![("overdue", json!(stall.operation()))]);
+        }
+        self.stall = overdue.map(|stall| (stall, now_us));
+    }
+
+    /// The operation with which the current stall began, if there is one.
+    pub fn stall(&self) -> Option<DiskStall> {
+        self.stall.map(|(stall, _)| stall)
+    }
+
+    /// Whether the tick at `now_us` began a stall.
+    pub fn has_just_stalled(&self, now_us: u64) -> bool {
+        self.stall.is_some_and(|(_, since_us)| since_us == now_us)
     }
 
     /// Gives Raft the last measurement, and whether the store is fit to lead with.

@@ -32,6 +32,7 @@ pub(super) fn publish<M: PageMap>(
     metrics.set(Scalar::InitialCorruptCheck, cx.config.storage.has_initial_corrupt_check.into());
     metrics.set(Scalar::RollbackRecovery, is_recovering.into());
     metrics.set(Scalar::SnapshotApplying, cx.store.is_installing().into());
+    metrics.set(Scalar::DiskStalled, cx.disk.stall().is_some().into());
     metrics.set(Scalar::StoreCorrupt, cx.is_store_corrupt().into());
     metrics.set(Scalar::ProposalsCommitted, cx.raft.commit().0);
     metrics.set(Scalar::ProposalsApplied, engine.applied_index());

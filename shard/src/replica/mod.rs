@@ -51,6 +51,7 @@ use checkpoint::comparison::Comparison;
 use checkpoint::schedule::Schedule;
 use compaction::Compaction;
 use context::{Context, Outbox, Stage};
+use disk_health::PageWork;
 use engine::page::fetches::Fetch;
 use engine::page::map::{PageMap, PageNumber};
 use engine::page::store::Store;
@@ -60,6 +61,7 @@ use membership::bootstrap::{self, Progress};
 use membership::{Membership, force};
 use messages::Messages;
 use paging::Paging;
+use paging::budget::{Budget, ComponentBytes};
 use raft::{Ready, ReadyNumber};
 use read::execute::Executor;
 use read::queue::ReadQueue;
@@ -82,6 +84,7 @@ use crate::input::Input;
 use crate::io_policy::{Overlap, Thrifty};
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::Peers;
+use crate::shared_budget::SharedBudget;
 use crate::wal::ShardWal;
 
 /// Units of engine work in a step. A unit is about one tree descent, and a step about a millisecond.
@@ -105,6 +108,7 @@ pub(crate) struct Replica<M> {
     schedule: Schedule,
     comparison: Comparison,
     paging: Paging,
+    budget: Budget,
     sender: Sender,
     receiver: Receiver,
     event_log: EventLog,
@@ -163,6 +167,7 @@ impl<M: PageMap> Replica<M> {
             schedule: Schedule::default(),
             comparison: Comparison::new(now_us),
             paging: Paging::default(),
+            budget: Budget::new(config),
             sender: Sender::default(),
             receiver: Receiver::default(),
             event_log: EventLog::new(&cx, recovered),
@@ -175,6 +180,12 @@ impl<M: PageMap> Replica<M> {
         self.cx.engine.limit_responses(memory.clone());
         self.watches.limit_events(memory.clone(), self.cx.config.clients.max_request_bytes);
         self.reads.limit_responses(memory.clone());
+        self.budget.count_responses(memory.clone());
+    }
+
+    /// Lends memory to the member's other keyspaces, and borrows from them.
+    pub fn share_budget(&mut self, shared: SharedBudget) {
+        self.budget.share(shared);
     }
 
     /// The WAL is durable up to the Ready with this number.
@@ -246,7 +257,7 @@ impl<M: PageMap> Replica<M> {
             self.serve_from_store(metrics, fx);
         }
         self.run_checkpoints(wal, peers, fx);
-        self.report(metrics, fx);
+        self.report(wal, peers, metrics, fx);
         self.paging.run(&mut self.cx, fx);
         fx.wake_at(self.next_wake_us());
     }
@@ -306,7 +317,11 @@ impl<M: PageMap> Replica<M> {
             cx.raft.clock_jumped();
         }
         if !cx.disk.is_first_after_pause(consensus.next_tick_us, cx.now_us) {
-            cx.disk.measure(&cx.config, &cx.raft, wal, cx.now_us);
+            let pages = PageWork {
+                oldest_fetch_us: cx.engine.store().pager().oldest_fetch_us(),
+                has_checkpoint: self.checkpoints.is_under_way(),
+            };
+            cx.disk.measure(&cx.config, &cx.raft, wal, pages, cx.now_us, fx);
             cx.disk.report(&mut cx.raft, !cx.store.is_open());
         }
         consensus.next_tick_us = cx.now_us + consensus.tick_us;
@@ -488,7 +503,7 @@ impl<M: PageMap> Replica<M> {
         }
     }
 
-    fn report(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
+    fn report(&mut self, wal: &ShardWal, peers: &Peers, metrics: &mut Metrics, fx: &mut Effects) {
         let cx = &mut self.cx;
         cx.corrupt_pages.report(metrics, fx);
         self.event_log.report(cx, fx);
@@ -496,6 +511,12 @@ impl<M: PageMap> Replica<M> {
         if cx.next_gauges_us <= cx.now_us {
             let (pending, rollback) = (self.writes.proposals.len(), &self.consensus.rollback);
             gauges::publish(cx, &self.checkpoints, pending, rollback.is_recovering(), metrics);
+            let components = ComponentBytes {
+                checkpoint: self.checkpoints.written_bytes(),
+                buffers: wal.memory_bytes() + peers.unsent_bytes(),
+                leases: self.leases.clock.size_bytes(),
+            };
+            self.budget.update(cx, components, metrics);
             self.paging.review(cx, metrics);
             metrics.set(Scalar::OpenReads, self.reads.open_count() as u64);
         }

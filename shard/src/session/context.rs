@@ -196,6 +196,11 @@ impl Context {
         }
     }
 
+    /// The memory that is reserved for incomplete requests.
+    pub fn input_reserved_bytes(&self) -> usize {
+        self.input_reserved_bytes
+    }
+
     /// Reserves memory from the input budget. Returns false if too little is left.
     pub fn reserve_input(&mut self, size_bytes: usize) -> bool {
         if INPUT_BUDGET_BYTES - self.input_reserved_bytes < size_bytes {

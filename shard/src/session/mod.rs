@@ -367,6 +367,8 @@ impl SessionLayer {
     fn tick_sessions(&mut self) {
         let now_us = self.context.now_us;
         self.next_tick_us = now_us + SESSION_TICK_US;
+        let reserved_bytes = self.context.input_reserved_bytes() as u64;
+        self.context.metrics.set(Scalar::MemoryRequests, reserved_bytes);
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("the key was listed above");
             match &mut session.codec {

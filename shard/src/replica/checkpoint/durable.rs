@@ -12,11 +12,6 @@ use raft::{Configuration, Index, RaftNode};
 
 use crate::config::Config;
 
-/// Beyond this many bytes, the log is kept only from the newest checkpoint on.
-const LOG_RETAINED_BYTES_MAX: usize = 128 << 20;
-/// Up to this many bytes, the log is kept for a follower that is fetching a snapshot.
-const SNAPSHOT_LOG_BYTES_MAX: usize = 512 << 20;
-
 #[derive(Debug, Default)]
 pub(crate) struct Durable {
     /// The last entry of the newest durable checkpoint.
@@ -100,9 +95,9 @@ impl Durable {
         if 1 < raft.configuration().members_count() || self.is_log_kept {
             let size_bytes = raft.log_size_bytes();
             let tail = applied.saturating_sub(config.storage.log_tail_entries);
-            let is_large = LOG_RETAINED_BYTES_MAX < size_bytes;
+            let is_large = config.storage.retained_log_bytes_max() < size_bytes;
             up_to = up_to.min(if is_large { self.last.index } else { self.older_index.min(tail) });
-            if size_bytes <= SNAPSHOT_LOG_BYTES_MAX
+            if size_bytes <= config.storage.snapshot_log_bytes_max()
                 && let Some(needed) = raft.first_index_needed_after_snapshot()
             {
                 up_to = up_to.min(needed.previous().0);

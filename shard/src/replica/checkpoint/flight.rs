@@ -26,6 +26,8 @@ pub(super) const PAGES_PER_MS_AWAITED: u64 = 16;
 pub(super) struct Flight {
     pub plan: CheckpointPlan,
     pub writes_done: usize,
+    /// The pages in those writes.
+    pub pages_done: u64,
     pub stage: FlightStage,
     pub applied_term: u64,
     /// The Raft configuration at the checkpoint's last entry.
@@ -86,6 +88,7 @@ impl Flight {
         }
         if 0 < pages {
             self.piece_us = now_us;
+            self.pages_done += pages;
         }
         // A long run is a single write. The next batch is delayed by the pages that exceeded the
         // pace.
@@ -132,6 +135,7 @@ mod tests {
         Flight {
             plan,
             writes_done: 0,
+            pages_done: 0,
             stage: FlightStage::WritingPages,
             applied_term: 1,
             configuration: Configuration::default(),

@@ -72,6 +72,11 @@ impl Checkpoints {
         self.flight.as_ref().map_or(&[], |flight| &flight.plan.writes)
     }
 
+    /// The bytes of the checkpoint in progress that have been written, into the kernel's cache.
+    pub fn written_bytes(&self) -> u64 {
+        self.flight.as_ref().map_or(0, |flight| flight.pages_done * PAGE_SIZE_BYTES as u64)
+    }
+
     pub fn changed_pages_per_ms(&self) -> u64 {
         self.changed_pages_per_ms
     }
@@ -147,6 +152,7 @@ impl Checkpoints {
         self.flight = Some(Box::new(Flight {
             plan,
             writes_done: 0,
+            pages_done: 0,
             stage: FlightStage::WritingPages,
             applied_term: cx.engine.applied_term(),
             configuration: cx.raft.configuration().clone(),
@@ -177,7 +183,7 @@ impl Checkpoints {
             FlightStage::WritingPages => {
                 // A full interval and a replay both wait for this checkpoint, so it is due at once.
                 let is_due = cx.engine.interval_is_full() || cx.store.replay().is_some();
-                let used_permille = if is_due { 1_000 } else { cx.engine.interval_used_permille() };
+                let used_permille = if is_due { 1_000 } else { schedule::used_permille(cx) };
                 let pace =
                     if self.is_awaited || is_idle { PAGES_PER_MS_AWAITED } else { PAGES_PER_MS };
                 if flight.write_pages(cx.now_us, pace, used_permille, &mut self.space.holes, fx) {
@@ -218,6 +224,8 @@ impl Checkpoints {
         assert!(flight.stage == FlightStage::SyncingMeta);
         let newest = EntryId { index: flight.plan.applied_index, term: flight.applied_term };
         cx.engine.checkpoint_durable(interval);
+        // The written pages are resident now. The budget must not count them twice in this step.
+        cx.next_gauges_us = cx.now_us;
         let older =
             cx.durable.advance(newest, flight.configuration.clone(), flight.plan.meta.clone());
         wal.on_checkpoint(older);

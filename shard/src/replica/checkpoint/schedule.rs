@@ -1,15 +1,17 @@
 //! Decides when the leader proposes an early checkpoint. A checkpoint writes the store's changed
 //! pages to disk, and normally waits until enough changes have accumulated.
 //!
-//! The leader proposes a checkpoint sooner in two cases:
+//! The leader proposes a checkpoint sooner in three cases:
 //! - The store is idle. A checkpoint then lets the changed pages leave memory, leaves a restart
 //!   nothing to replay, and allows free space to be released.
 //! - The WAL has grown long. Each small write takes a whole WAL block, so the WAL can grow large
 //!   while few pages change.
+//! - The leader's memory budget is too small for a whole interval. The size of an interval is the
+//!   same on all members, so only a log entry can end one early.
 
 use api::{AlarmType, Command};
 use engine::command;
-use engine::page::map::PageMap;
+use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use engine::wal::limits::SEGMENTS_MAX;
 
 use super::Checkpoints;
@@ -72,11 +74,29 @@ impl Schedule {
             if is_full { SEGMENTS_PER_INTERVAL_MAX_FULL } else { SEGMENTS_PER_INTERVAL_MAX };
         let wal_bytes_max = segments_max * cx.config.storage.wal_segment_sizes.other_bytes;
         let is_wal_long = wal_bytes_max <= wal.size_bytes() - checkpoints.wal_size_bytes;
-        let is_due = (is_idle || is_wal_long)
+        let is_memory_short = memory_uses(cx).iter().any(|(used, max)| max <= used);
+        let is_due = (is_idle || is_wal_long || is_memory_short)
             && !proposals.is_task_pending()
             && !cx.engine.interval_is_full();
-        if is_due && !checkpoints.is_busy() {
+        // A lack of memory ends the interval even if applying then waits for the last checkpoint.
+        if is_due && (is_memory_short || !checkpoints.is_busy()) {
             proposals.propose_task(cx, &Command::Checkpoint);
         }
     }
+}
+
+/// How near the next checkpoint is, in thousandths, if the leader's memory budget is like this one.
+pub(super) fn used_permille<M: PageMap>(cx: &Context<M>) -> u64 {
+    let of_memory = memory_uses(cx).map(|(used, max)| (used * 1_000 / max).min(1_000));
+    of_memory.into_iter().fold(cx.engine.interval_used_permille(), u64::max)
+}
+
+/// The bytes of the interval's dirty pages and of its entries, each with what the budget allows.
+#[inline]
+fn memory_uses<M: PageMap>(cx: &Context<M>) -> [(u64, u64); 2] {
+    let dirty_bytes = cx.engine.store().dirty_pages() * PAGE_SIZE_BYTES as u64;
+    [
+        (dirty_bytes, cx.config.storage.checkpoint_dirty_bytes()),
+        (cx.engine.interval_bytes(), cx.config.storage.checkpoint_log_bytes()),
+    ]
 }

@@ -1,16 +1,159 @@
-//! Divides a keyspace's memory budget. Resident pages get what the other uses leave.
+//! Divides a keyspace's memory budget. It adds up the large uses of memory, and lets the resident
+//! pages of the store have the rest.
+//!
+//! The uses are sampled on a timer, so counting costs a request nothing. Those that grow with the
+//! load have their own bounds, which `StorageOptions` derives from the budget.
+//!
+//! Invariant: resident pages get at least `resident_bytes_min`, whatever the other uses take.
+//!
+//! Source: docs/memory.md.
 
+use api::MemoryBudget;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 
+use crate::config::Config;
+use crate::metrics::{Metrics, Scalar};
 use crate::replica::context::Context;
+use crate::shared_budget::SharedBudget;
 
-/// Sets the number of pages that may be resident.
-pub(super) fn update<M: PageMap>(cx: &mut Context<M>) {
-    let (options, store) = (&cx.config.storage, cx.engine.store_mut());
-    let used_bytes = store.counters().arena_bytes
-        + store.pager().overhead_bytes()
-        + cx.raft.log_size_bytes() as u64;
-    let left_bytes = options.memory_budget_bytes.saturating_sub(used_bytes);
-    let pages = left_bytes.max(options.resident_bytes_min) / PAGE_SIZE_BYTES as u64;
-    store.pager_mut().set_capacity(pages);
+/// The program, its threads and its libraries. The default keyspace pays for them.
+const PROCESS_BYTES: u64 = 16 << 20;
+/// The rings, receive buffers and metrics of one core.
+const CORE_BYTES: u64 = 4 << 20;
+/// The protocol state and input buffer of a client connection. Its output counts as responses.
+const CONNECTION_BYTES: u64 = 16 << 10;
+/// A watch in the registry and in its stream.
+const WATCH_BYTES: u64 = 512;
+/// The kernel's page table has an entry for each page of the mapped file, and keeps it when the
+/// page is evicted.
+const PAGE_TABLE_ENTRY_BYTES: u64 = 8;
+/// The kernel indexes a file's cached pages in nodes of this size, each for a range of 64 pages.
+const CACHE_NODE_BYTES: u64 = 576;
+const CACHE_NODE_PAGES: u64 = 64;
+/// The allocator returns freed memory only when the store has been idle for a while. The heap's
+/// peak therefore counts for one or two periods of this length.
+const PEAK_PERIOD_US: u64 = 5_000_000;
+/// A store that is wholly resident stays so through an excess of up to this fraction of the budget
+/// and this duration. Losing a single page would make every write check its pages first.
+const EXCESS_SHARE: u64 = 16;
+const EXCESS_US_MAX: u64 = 3 * PEAK_PERIOD_US;
+
+/// The memory of the replica's components that are not in its [`Context`].
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) struct ComponentBytes {
+    /// What the kernel has cached of the checkpoint that is being written.
+    pub checkpoint: u64,
+    /// The buffers of the WAL, of peer connections and of snapshots.
+    pub buffers: u64,
+    pub leases: u64,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::replica) struct Budget {
+    responses: MemoryBudget,
+    shared: Option<SharedBudget>,
+    /// The cores that serve this keyspace.
+    cores: u64,
+    /// The largest size of the heap in the current period, and in the one before.
+    heap_peak_bytes: [u64; 2],
+    period_ends_us: u64,
+    /// Since when the resident pages have exceeded what the other uses leave.
+    excess_since_us: Option<u64>,
+}
+
+impl Budget {
+    pub fn new(config: &Config) -> Budget {
+        Budget { cores: config.serving_cores().len() as u64, ..Budget::default() }
+    }
+
+    pub fn count_responses(&mut self, responses: MemoryBudget) {
+        self.responses = responses;
+    }
+
+    pub fn share(&mut self, shared: SharedBudget) {
+        self.shared = Some(shared);
+    }
+
+    /// Sets the number of pages that may be resident, and publishes the uses as metrics.
+    #[inline(never)]
+    pub fn update<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        components: ComponentBytes,
+        metrics: &mut Metrics,
+    ) {
+        let used_bytes = self.count_uses(cx, components, metrics);
+        let (options, store) = (&cx.config.storage, cx.engine.store_mut());
+        let resident_bytes = store.pager().resident_bytes();
+        let budget_bytes = self.shared.as_ref().map_or(options.memory_budget_bytes, |shared| {
+            // A store is loaded as a whole only if there is room to spare.
+            let store_bytes = store.pages_in_use() * PAGE_SIZE_BYTES as u64 / 4 * 5;
+            let wanted_bytes = used_bytes + store_bytes.max(resident_bytes);
+            shared.claim(cx.config.core, options.memory_budget_bytes, wanted_bytes)
+        });
+        let left_bytes = budget_bytes.saturating_sub(used_bytes).max(options.resident_bytes_min);
+        self.excess_since_us =
+            (left_bytes < resident_bytes).then(|| self.excess_since_us.unwrap_or(cx.now_us));
+        let is_brief = self.excess_since_us.is_none_or(|since| cx.now_us < since + EXCESS_US_MAX);
+        let is_tolerant = store.pager().is_complete() && is_brief;
+        let excess_bytes = if is_tolerant { budget_bytes / EXCESS_SHARE } else { 0 };
+        let capacity_bytes = left_bytes.saturating_add(excess_bytes);
+        store.pager_mut().set_capacity(capacity_bytes / PAGE_SIZE_BYTES as u64);
+        store.limit_spare_bytes(options.spare_bytes_max());
+        metrics.set(Scalar::MemoryBudget, budget_bytes);
+        metrics.set(Scalar::MemoryResidentPages, resident_bytes);
+    }
+
+    /// Publishes each use other than resident pages, and returns their sum.
+    fn count_uses<M: PageMap>(
+        &mut self,
+        cx: &Context<M>,
+        components: ComponentBytes,
+        metrics: &mut Metrics,
+    ) -> u64 {
+        let (store, pager) = (cx.engine.store(), cx.engine.store().pager());
+        // Connections are spread evenly over the cores, and only this core's are known here. Each
+        // core publishes the memory of its own unfinished requests.
+        let connections = metrics.value(Scalar::Connections) * self.cores;
+        let clients_bytes =
+            connections * CONNECTION_BYTES + metrics.value(Scalar::Watchers) * WATCH_BYTES;
+        let requests_bytes = metrics.value(Scalar::MemoryRequests) * self.cores;
+        let responses_bytes = self.responses.used_bytes() + self.responses.spare_bytes();
+        let cache_nodes =
+            (store.pages() / CACHE_NODE_PAGES).min(pager.resident_bytes() / PAGE_SIZE_BYTES as u64);
+        let kernel_bytes = store.pages() * PAGE_TABLE_ENTRY_BYTES + cache_nodes * CACHE_NODE_BYTES;
+        let process_bytes = if cx.config.follows_default() { 0 } else { PROCESS_BYTES };
+        let mut publish = |uses: &[(Scalar, u64)]| {
+            uses.iter().for_each(|(scalar, bytes)| metrics.set(*scalar, *bytes));
+            uses.iter().map(|(_, bytes)| bytes).sum::<u64>()
+        };
+        let heap_bytes = requests_bytes
+            + publish(&[
+                (Scalar::MemoryDirtyPages, store.arena_memory_bytes()),
+                // Committed entries share their data with the log.
+                (Scalar::MemoryLog, cx.raft.log_memory_bytes() as u64),
+                (Scalar::MemoryResponses, responses_bytes as u64),
+                (Scalar::MemoryBuffers, components.buffers),
+                (Scalar::MemoryClients, clients_bytes + components.leases),
+                (Scalar::MemoryPageTables, pager.overhead_bytes() + store.freelist_bytes()),
+            ]);
+        heap_bytes
+            + publish(&[
+                (Scalar::MemoryFreed, self.heap_peak_bytes(heap_bytes, cx.now_us) - heap_bytes),
+                (Scalar::MemoryCheckpoint, components.checkpoint),
+                (Scalar::MemoryKernel, kernel_bytes),
+                (Scalar::MemoryBase, process_bytes + self.cores * CORE_BYTES),
+            ])
+    }
+
+    /// Records the size of the heap, and returns its recent peak.
+    fn heap_peak_bytes(&mut self, heap_bytes: u64, now_us: u64) -> u64 {
+        let [mut current, mut previous] = self.heap_peak_bytes;
+        if self.period_ends_us <= now_us {
+            self.period_ends_us = now_us + PEAK_PERIOD_US;
+            (current, previous) = (0, current);
+        }
+        self.heap_peak_bytes = [current.max(heap_bytes), previous];
+        current.max(heap_bytes).max(previous)
+    }
 }

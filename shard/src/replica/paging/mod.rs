@@ -11,7 +11,7 @@
 //!
 //! Source: docs/design/memory.md.
 
-mod budget;
+pub(super) mod budget;
 pub(super) mod parked;
 
 use engine::page::fetches::{Fetch, Priority};
@@ -54,6 +54,7 @@ impl Paging {
         metrics: &mut Metrics,
     ) {
         let started_us = cx.engine.store_mut().pager_mut().on_fetched(fetch, is_read);
+        cx.disk.on_fetch_ended(now_us);
         metrics.add(Scalar::PagesFetched, fetch.count.into());
         metrics.observe(Histogram::PageFetch, now_us - started_us);
     }
@@ -102,10 +103,9 @@ impl Paging {
         self.next_survey_us = cx.now_us + wait_us;
     }
 
-    /// Adapts to the memory that the rest of the replica uses, and publishes the metrics.
+    /// Begins a survey if one is due, and publishes the metrics.
     #[inline(never)]
     pub fn review<M: PageMap>(&mut self, cx: &mut Context<M>, metrics: &mut Metrics) {
-        budget::update(cx);
         let (is_open, store) = (cx.store.is_open(), cx.engine.store_mut());
         let is_useful = self.survey_pause_us == 0 || Survey::fits(store);
         let is_due = self.survey.is_none() && self.next_survey_us <= cx.now_us;

@@ -5,7 +5,7 @@
 use api::AlarmType;
 use engine::page::map::PageMap;
 
-use crate::call::{HealthReport, Outcome, Status, Unavailable};
+use crate::call::{Call, HealthReport, Outcome, Status, Unavailable};
 use crate::limits::QUOTA_DEFAULT_BYTES;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::context::Context;
@@ -43,7 +43,20 @@ pub(super) fn health<M: PageMap>(cx: &Context<M>, read_failure: Option<Unavailab
     let mut alarms: Vec<_> = cx.alarms().iter().map(|(_, alarm)| *alarm).collect();
     alarms.sort_unstable();
     let (has_leader, is_learner) = (cx.leader().is_some(), cx.members.is_learner());
-    Outcome::Health(HealthReport { alarms, has_leader, is_learner, read_failure })
+    let disk_stall = cx.disk.stall();
+    Outcome::Health(HealthReport { alarms, has_leader, is_learner, read_failure, disk_stall })
+}
+
+/// Whether `call` is a health check whose result no read could change: the disk has stalled, an
+/// alarm that counts is up, or a needed leader is missing.
+#[inline]
+pub(super) fn is_health_known<M: PageMap>(cx: &Context<M>, call: &Call) -> bool {
+    let Call::Health { serializable, skip_read_on } = call else { return false };
+    let is_unhealthy = |alarms: &Vec<AlarmType>| {
+        let is_up = cx.alarms().iter().any(|(_, alarm)| alarms.contains(alarm));
+        is_up || (!serializable && cx.leader().is_none())
+    };
+    cx.disk.stall().is_some() || skip_read_on.as_ref().is_some_and(is_unhealthy)
 }
 
 /// Whether a health check fails without a read: one of `alarms` is up, or a needed leader is missing.

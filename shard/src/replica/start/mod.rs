@@ -309,6 +309,8 @@ fn raft_config(config: &Config, incarnation: u64) -> raft::Config {
         // Reads never rely on a leader lease, so a restarted member may vote at once.
         restart_quiet_ticks: 0,
         seed: config.seed ^ incarnation ^ config.member_id.rotate_left(17),
+        uncommitted_size_bytes_max: config.storage.uncommitted_bytes_max(),
+        unapplied_size_bytes_max: config.storage.unapplied_bytes_max(),
         ..raft::Config::new(ReplicaId(config.member_id))
     }
 }

@@ -4,6 +4,8 @@
 //!
 //! Invariants:
 //! - A health verdict depends only on the member's [`HealthReport`] and the request's parameters.
+//! - A stalled disk fails only the checks that need a linearizable read. Liveness probes use the
+//!   others, and restarting the member would not help its disk.
 
 use api::{AlarmType, Member};
 
@@ -318,6 +320,8 @@ fn health_response(exclude: &[String], needs_leader: bool, report: &HealthReport
     });
     let reason = if let Some(alarm) = alarm {
         format!("ALARM {}", alarm_name(*alarm))
+    } else if let Some(stall) = report.disk_stall.filter(|_| needs_leader) {
+        format!("DISK STALLED:a {} is overdue", stall.operation())
     } else if needs_leader && !report.has_leader {
         "RAFT NO LEADER".to_string()
     } else if let Some(failure) = report.read_failure {
@@ -362,9 +366,10 @@ fn check_failure(name: &str, report: &HealthReport) -> Option<String> {
         "data_corruption" if report.alarms.contains(&AlarmType::Corrupt) => {
             Some("alarm activated: CORRUPT".to_string())
         }
-        "linearizable_read" => {
-            report.read_failure.map(|failure| status_of(failure).message.to_string())
-        }
+        "linearizable_read" => match report.disk_stall {
+            Some(stall) => Some(format!("disk stalled: a {} is overdue", stall.operation())),
+            None => report.read_failure.map(|failure| status_of(failure).message.to_string()),
+        },
         _ => None,
     }
 }

@@ -1,0 +1,52 @@
+//! Lets the keyspaces of a member lend each other memory. Each keyspace is entitled to an equal
+//! share of the member's memory budget. What one does not need goes, in equal parts, to those whose
+//! stores do not fit in their shares.
+//!
+//! Invariant: a keyspace gets at least its own share, as soon as it asks. A borrower gives the
+//! memory back when it next asks.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::input::CoreId;
+
+/// The memory that each keyspace could use, indexed by its core. Clones share the values.
+#[derive(Clone, Debug)]
+pub struct SharedBudget(Arc<[AtomicU64]>);
+
+impl SharedBudget {
+    /// Creates the budget of `keyspaces` keyspaces. None lends anything before it has asked once.
+    pub fn new(keyspaces: usize) -> SharedBudget {
+        SharedBudget((0..keyspaces).map(|_| AtomicU64::new(u64::MAX)).collect())
+    }
+
+    /// Records that the keyspace of `core` could use `wanted_bytes`, and returns its budget.
+    pub(crate) fn claim(&self, core: CoreId, share_bytes: u64, wanted_bytes: u64) -> u64 {
+        self.0[usize::from(core.0)].store(wanted_bytes, Relaxed);
+        if wanted_bytes <= share_bytes {
+            return share_bytes;
+        }
+        let (mut unused_bytes, mut borrowers) = (0, 0);
+        for wanted_bytes in self.0.iter().map(|wanted| wanted.load(Relaxed)) {
+            unused_bytes += share_bytes.saturating_sub(wanted_bytes);
+            borrowers += u64::from(share_bytes < wanted_bytes);
+        }
+        share_bytes + unused_bytes / borrowers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unused_memory_is_lent_until_its_owner_needs_it() {
+        let shared = SharedBudget::new(3);
+        let claim = |core, wanted_bytes| shared.claim(CoreId(core), 100, wanted_bytes);
+        assert_eq!(claim(0, 900), 100, "the others have not started");
+        assert_eq!([claim(1, 20), claim(2, 40), claim(0, 900)], [100, 100, 240]);
+        assert_eq!([claim(2, 500), claim(0, 900)], [140, 140]);
+        assert_eq!([claim(1, 100), claim(2, 500), claim(0, 900)], [100; 3]);
+    }
+}
