@@ -53,6 +53,8 @@ pub struct SimMember {
     /// WAL writes that are not synced yet.
     unsynced: Vec<WalWrite>,
     is_disk_held: bool,
+    /// The completions of page syncs that are held back. `None` while they are not held.
+    held_page_syncs: Option<Vec<Input>>,
     /// The number of upcoming snapshot installs that report success without writing anything.
     installs_lost: usize,
     /// The first page of the next install is also written over this page.
@@ -248,6 +250,7 @@ impl SimMember {
             closed: BTreeSet::new(),
             unsynced: Vec::new(),
             is_disk_held,
+            held_page_syncs: None,
             installs_lost: 0,
             install_target: None,
             are_installs_stuck: false,
@@ -306,6 +309,14 @@ impl SimMember {
         self.is_disk_held = is_held;
         if !is_held {
             self.complete_wal();
+        }
+    }
+
+    /// Holds back the completion of page syncs, and so of checkpoints, or releases them.
+    pub fn hold_page_syncs(&mut self, is_held: bool) {
+        match is_held {
+            true => _ = self.held_page_syncs.get_or_insert_default(),
+            false => self.inputs.extend(self.held_page_syncs.take().unwrap_or_default()),
         }
     }
 
@@ -572,7 +583,8 @@ impl SimMember {
             }
             Effect::PageSync { interval } => {
                 self.disk_ops.push(DiskOp::PageSync);
-                self.inputs.push(Input::PagesSynced { interval });
+                let inputs = self.held_page_syncs.as_mut().unwrap_or(&mut self.inputs);
+                inputs.push(Input::PagesSynced { interval });
             }
             Effect::MetaWrite { interval, slot, bytes } => {
                 self.disk_ops.push(DiskOp::MetaWrite { slot });
