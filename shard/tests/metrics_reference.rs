@@ -129,7 +129,13 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
     ),
     (
         "WAL and checkpoints",
-        &["etcd_disk_", "corestone_wal_", "corestone_checkpoint", "corestone_apply_"],
+        &[
+            "etcd_disk_",
+            "corestone_wal_",
+            "corestone_checkpoint",
+            "corestone_apply_",
+            "corestone_disk_",
+        ],
         "",
     ),
     ("Memory", &["corestone_memory_", "corestone_page_cache_"], ""),
