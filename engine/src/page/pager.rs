@@ -467,7 +467,7 @@ impl<M: PageMap> Pager<M> {
         let holds = self.holds.get_mut();
         let is_kept = |page| self.verified.has(page) || pinned.contains(&page) || holds.has(page);
         let (mut victims, mut is_any_in_use) = (Vec::new(), false);
-        for _ in 0..EXAMINED_PER_CALL_MAX.min(4 * residency.resident_count() as usize + 64) {
+        for _ in 0..EXAMINED_PER_CALL_MAX.min(8 * residency.resident_count() as usize + 64) {
             if residency.resident_count() <= self.capacity || EVICTED_PER_CALL_MAX <= victims.len()
             {
                 break;

@@ -41,6 +41,9 @@ pub(super) struct Residency {
     hot: VecDeque<u32>,
     resident_count: u64,
     hot_count: u64,
+    /// The last hot page was kept. Kept pages may fill the hot share, and must not stop the eviction
+    /// of the others.
+    is_probation_due: bool,
     /// Where the search for a freed page continues.
     sweep: usize,
 }
@@ -159,7 +162,9 @@ impl Residency {
         capacity: u64,
         is_kept: impl Fn(PageNumber) -> bool,
     ) -> Option<Victim> {
-        let is_hot_turn = capacity - capacity / 4 < self.hot_count || self.probation.is_empty();
+        let is_over_share = capacity - capacity / 4 < self.hot_count;
+        let is_probation_due = std::mem::take(&mut self.is_probation_due);
+        let is_hot_turn = (is_over_share && !is_probation_due) || self.probation.is_empty();
         let (number, queue) = match is_hot_turn {
             true => (self.hot.pop_front()?, IN_HOT_QUEUE),
             false => (self.probation.pop_front()?, IN_PROBATION_QUEUE),
@@ -171,7 +176,9 @@ impl Residency {
         }
         let (uses, is_in_use) = (*state & USES, *state & FREED == 0);
         let uses_needed = if is_hot_turn { 1 } else { HOT_USES };
-        if uses_needed <= uses || is_kept(page) {
+        let is_kept = is_kept(page);
+        self.is_probation_due = is_hot_turn && is_kept;
+        if uses_needed <= uses || is_kept {
             *state -= uses.min(uses_needed);
             self.make_hot(number);
             return None;
@@ -243,6 +250,16 @@ mod tests {
             }
         }
         assert!((1_000..1_070).all(|page| residency.is_resident(PageNumber(page))));
+    }
+
+    #[test]
+    fn kept_pages_do_not_stop_the_eviction_of_others() {
+        let mut residency = Residency::default();
+        (0..100).for_each(|page| read(&mut residency, page));
+        for _ in 0..1_000 {
+            residency.evict_next(10, |page| page.0 < 20);
+        }
+        assert_eq!(residency.resident_count(), 20);
     }
 
     #[test]
