@@ -127,8 +127,8 @@ fn write_initial_wal(path: &Path, last: EntryId) -> Result<(), SnapshotError> {
         let write =
             if writer.is_empty() { writer.finish_empty_frame() } else { writer.finish_frame() };
         let write = write.expect("a new segment has free space");
-        let written = ready.file.write_all_at(write.buffer.as_bytes(), write.offset_bytes);
-        written.and_then(|()| ready.file.sync_all()).map_err(fault)?;
+        let written = ready.open.file.write_all_at(write.buffer.as_bytes(), write.offset_bytes);
+        written.and_then(|()| ready.open.file.sync_all()).map_err(fault)?;
         writer.synced(write.end);
         writer.recycle(write.buffer);
     }

@@ -5,6 +5,7 @@
 //! module processes in order. Outgoing data is queued until all the effects have been processed, so
 //! that each connection needs one system call per step.
 
+use engine::wal::position::SegmentId;
 use shard::effect::{Effect, SegmentOrigin};
 use shard::input::Input;
 use shard::io_policy::IoHint;
@@ -51,6 +52,12 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         self.wal_write.take().map_or(Ok(()), |write| self.wal.write(write))
     }
 
+    fn close_segment(&mut self, segment: SegmentId) {
+        if let Some(open) = self.wal.detach(segment) {
+            self.workers.submit_segment_job(SegmentJob::Close(open));
+        }
+    }
+
     fn submit_one(&mut self, effect: Effect, now_us: u64) -> Result<(), Fault> {
         match effect {
             Effect::Transmit { connection, bytes } => {
@@ -90,7 +97,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             }
             Effect::WalSegmentPrepare { segment, size_bytes, origin } => {
                 if let SegmentOrigin::Recycled(old) = origin {
-                    self.wal.detach(old);
+                    self.close_segment(old);
                 }
                 self.workers.submit_segment_job(SegmentJob::Prepare {
                     segment,
@@ -99,7 +106,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 });
             }
             Effect::WalSegmentDelete { segment } => {
-                self.wal.detach(segment);
+                self.close_segment(segment);
                 self.workers.submit_segment_job(SegmentJob::Delete { segment });
             }
             Effect::PageFetch { first, count, is_background } => {

@@ -17,7 +17,6 @@ use crate::driver::pages::page_worker::{PageJob, PageReport, PageWorker};
 use crate::driver::pages::space_reserve::ReserveMonitor;
 use crate::driver::waker::Waker;
 use crate::driver::wal::files::{SegmentJob, SegmentWorker};
-use crate::driver::wal::open_segments::OpenSegment;
 use crate::driver::wal::writer::WalWriter;
 use crate::driver::workers::password::PasswordWorker;
 use crate::driver::workers::thread::WorkerThread;
@@ -93,7 +92,7 @@ impl Workers {
     ) -> Result<(), Fault> {
         if let Some(segments) = &mut self.segments {
             while let Some(ready) = segments.report()? {
-                wal.attach(ready.segment, OpenSegment::new(ready.file, ready.reserve));
+                wal.attach(ready.segment, ready.open);
                 inputs.push(Input::WalSegmentReady { segment: ready.segment });
             }
         }

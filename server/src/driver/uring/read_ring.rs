@@ -52,6 +52,7 @@ impl ReadRing {
         }
         // The default is four for each CPU. The second limit, for sockets, stays as it is.
         ring.submitter().register_iowq_max_workers(&mut [KERNEL_THREADS_MAX, 0])?;
+        confine_kernel_threads(&ring);
         let slots = (0..READS_MAX).map(|_| None).collect();
         Ok(ReadRing { ring, slots, free_slots: (0..READS_MAX as usize).collect() })
     }
@@ -120,6 +121,20 @@ impl ReadRing {
     /// Whether the ring needs no attention, so that the thread may sleep.
     pub(crate) fn is_quiet(&mut self) -> bool {
         !self.needs_entering() && self.ring.completion().is_empty()
+    }
+}
+
+/// Keeps the kernel threads of all the calling thread's rings on the CPUs of the main thread, which
+/// is never pinned. By default they ignore the affinity mask, and a refusal leaves it at that.
+fn confine_kernel_threads(ring: &IoUring) {
+    // SAFETY: all zeros are a valid `cpu_set_t`, and the kernel writes at most the given size.
+    let mask = unsafe {
+        let mut mask: libc::cpu_set_t = std::mem::zeroed();
+        let is_known = libc::sched_getaffinity(libc::getpid(), size_of_val(&mask), &mut mask) == 0;
+        is_known.then_some(mask)
+    };
+    if let Some(mask) = mask {
+        let _ = ring.submitter().register_iowq_aff(&mask);
     }
 }
 

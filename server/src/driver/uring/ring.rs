@@ -12,6 +12,8 @@
 //!   their writes.
 //! - The results of all operations in a chain are checked, because a short write cancels a linked
 //!   sync.
+//! - The thread never waits for the disk. A kernel thread issues each write (`IOSQE_ASYNC`), because
+//!   even a direct write may wait for the file system's journal, to update the modification time.
 //! - The thread never sleeps while a completion is waiting to be handled.
 //! - No buffer is freed while the kernel may still read it.
 //!
@@ -23,12 +25,14 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crossbeam::channel::{Receiver, bounded};
 use engine::wal::position::SegmentId;
 use engine::wal::writer::WalWrite;
 use io_uring::{IoUring, opcode, squeue, types};
 use rustix::event::{EventfdFlags, eventfd};
 use shard::input::Input;
 
+use crate::driver::affinity::spawn_worker;
 use crate::driver::wal::open_segments::{OpenSegment, OpenSegments, SyncMode};
 use crate::driver::wal::writer::WalWriter;
 use crate::error::Fault;
@@ -37,7 +41,7 @@ use crate::error::Fault;
 pub struct RingWalWriter {
     ring: IoUring,
     /// The eventfd, which becomes readable when the ring has work.
-    event: OwnedFd,
+    event: Arc<OwnedFd>,
     segments: OpenSegments,
     /// The chains in flight, in submission order.
     chains: VecDeque<Chain>,
@@ -45,6 +49,8 @@ pub struct RingWalWriter {
     first_number: u64,
     /// Writes that are waiting for capacity in the ring.
     backlog: VecDeque<(Arc<OpenSegment>, WalWrite)>,
+    /// The outcome of a failed write that a thread is repeating. It precedes all of `chains`.
+    repeated: Option<Receiver<Result<WalWrite, Fault>>>,
     /// The eventfd was readable, so the ring must be entered and the eventfd reset.
     has_event: bool,
     write_duration: Option<Duration>,
@@ -72,11 +78,12 @@ impl RingWalWriter {
         ring.submitter().register_eventfd(event.as_raw_fd())?;
         Ok(RingWalWriter {
             ring,
-            event,
+            event: Arc::new(event),
             segments: OpenSegments::default(),
             chains: VecDeque::new(),
             first_number: 0,
             backlog: VecDeque::new(),
+            repeated: None,
             has_event: false,
             write_duration: None,
         })
@@ -104,7 +111,7 @@ impl RingWalWriter {
                 (first.build().flags(squeue::Flags::IO_LINK), Some(second), None)
             }
         };
-        let first = first.user_data(number << 1);
+        let first = first.flags(squeue::Flags::ASYNC).user_data(number << 1);
         // SAFETY: the chain owns the buffer and the file. It is kept, and the buffer is not
         // modified, until both completions have been taken. Moving the chain does not move the heap
         // buffer, and `drop` waits for the chains in flight.
@@ -148,7 +155,27 @@ impl RingWalWriter {
     /// ring's `TASKRUN` flag or is in the completion queue, and this checks both before the thread
     /// sleeps.
     fn has_work(&mut self) -> bool {
-        self.has_event || self.ring.submission().taskrun() || !self.ring.completion().is_empty()
+        self.has_event
+            || self.ring.submission().taskrun()
+            || !self.ring.completion().is_empty()
+            || self.repeated.as_ref().is_some_and(|outcome| !outcome.is_empty())
+    }
+
+    /// Leaves a failed or short write to a thread, which repeats it if the disk was full.
+    #[cold]
+    fn repeat(&mut self, chain: Chain, written: io::Result<usize>) -> io::Result<()> {
+        let (done, outcome) = bounded(1);
+        let event = Arc::clone(&self.event);
+        spawn_worker("wal-repeat", move || {
+            let finished = chain.open.finish(&chain.write, written, || Ok(()));
+            drop(chain.open);
+            // The writer may be gone, and a full counter wakes the core anyway.
+            let _ = done.send(finished.map(|()| chain.write));
+            #[expect(clippy::host_endian_bytes, reason = "an eventfd counts in the host's order")]
+            let _ = rustix::io::write(event, &1_u64.to_ne_bytes());
+        })?;
+        self.repeated = Some(outcome);
+        Ok(())
     }
 
     fn reap(&mut self) {
@@ -173,8 +200,8 @@ impl WalWriter for RingWalWriter {
         self.segments.attach(segment, open);
     }
 
-    fn detach(&mut self, segment: SegmentId) {
-        self.segments.detach(segment);
+    fn detach(&mut self, segment: SegmentId) -> Option<Arc<OpenSegment>> {
+        self.segments.detach(segment)
     }
 
     fn write(&mut self, write: WalWrite) -> Result<(), Fault> {
@@ -208,12 +235,22 @@ impl WalWriter for RingWalWriter {
         // An error means that the counter was already zero.
         let _ = rustix::io::read(&self.event, &mut count);
         self.reap();
-        while let Some(Chain { written: Some(written), synced: Some(synced), .. }) =
-            self.chains.front()
+        if let Some(Ok(outcome)) = self.repeated.as_ref().map(Receiver::try_recv) {
+            self.repeated = None;
+            let write = outcome?;
+            inputs.push(Input::WalSynced { end: write.end, buffer: write.buffer });
+        }
+        while self.repeated.is_none()
+            && let Some(Chain { written: Some(written), synced: Some(synced), .. }) =
+                self.chains.front()
         {
             let (written, synced) = (to_io_result(*written), to_io_result(*synced));
             let chain = self.chains.pop_front().expect("checked above");
             self.first_number += 1;
+            if !written.as_ref().is_ok_and(|count| *count == chain.write.buffer.size_bytes()) {
+                self.repeat(chain, written).map_err(Fault::EventLoop)?;
+                break;
+            }
             chain.open.finish(&chain.write, written, || synced.map(drop))?;
             inputs.push(Input::WalSynced { end: chain.write.end, buffer: chain.write.buffer });
         }
@@ -225,11 +262,11 @@ impl WalWriter for RingWalWriter {
     }
 
     fn is_quiet(&mut self) -> bool {
-        self.chains.is_empty() || !self.has_work()
+        self.is_idle() || !self.has_work()
     }
 
     fn is_idle(&self) -> bool {
-        self.chains.is_empty() && self.backlog.is_empty()
+        self.chains.is_empty() && self.backlog.is_empty() && self.repeated.is_none()
     }
 }
 
@@ -309,5 +346,29 @@ mod tests {
                 assert_eq!(bytes, [slot as u8 + 1; BLOCK_SIZE_BYTES]);
             }
         }
+    }
+
+    #[test]
+    fn the_thread_that_takes_over_a_failed_write_wakes_the_writer() {
+        let Ok(mut writer) = RingWalWriter::new() else {
+            return println!("skipped: io_uring is unavailable");
+        };
+        let (segment, read_only) = (SegmentId(1), std::fs::File::open("/dev/null").unwrap());
+        writer.attach(segment, OpenSegment::new(read_only, None));
+        let (buffer, end) = (WalBuffer::zeroed(BLOCK_SIZE_BYTES), WalPosition::new(segment, 4096));
+        writer.write(WalWrite { segment, offset_bytes: 0, buffer, end }).unwrap();
+        let mut inputs = Vec::new();
+        let fault = loop {
+            assert!(!writer.is_idle() && inputs.is_empty());
+            if writer.is_quiet() {
+                let mut files = [PollFd::from_borrowed_fd(writer.event_file(), PollFlags::IN)];
+                poll(&mut files, None).unwrap();
+                writer.on_event();
+            }
+            if let Err(fault) = writer.completed(&mut inputs) {
+                break fault;
+            }
+        };
+        assert!(matches!(fault, Fault::WalWrite { segment: 1, .. }), "{fault:?}");
     }
 }

@@ -11,6 +11,7 @@
 use std::collections::VecDeque;
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use engine::wal::position::SegmentId;
@@ -72,8 +73,8 @@ impl<W: WalWriter> WalWriter for FaultyWalWriter<W> {
         self.writer.attach(segment, open);
     }
 
-    fn detach(&mut self, segment: SegmentId) {
-        self.writer.detach(segment);
+    fn detach(&mut self, segment: SegmentId) -> Option<Arc<OpenSegment>> {
+        self.writer.detach(segment)
     }
 
     fn write(&mut self, write: WalWrite) -> Result<(), Fault> {

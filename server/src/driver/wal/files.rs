@@ -7,6 +7,7 @@
 //!   synced. The directory is synced before the segment is used.
 //! - All segments are synced before recovery reads them. Otherwise recovery could rely on data that
 //!   a killed process left only in the page cache.
+//! - Only the frames written since the last segment was prepared can be in the page cache.
 //!
 //! Source: docs/format/wal.md.
 
@@ -21,10 +22,11 @@ use engine::wal::buffer::WalBuffer;
 use engine::wal::position::SegmentId;
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::SegmentFile;
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::{Errno, retry_on_intr};
 use shard::effect::SegmentOrigin;
 
+use super::open_segments::OpenSegment;
 use crate::data_directory::sync_directory;
 use crate::driver::pages::space_reserve::{SpaceReserve, retry_if_full};
 use crate::driver::workers::thread::Worker;
@@ -89,6 +91,16 @@ impl WalDirectory {
             }
         }
         Ok(())
+    }
+
+    /// Drops the segments from the page cache, where recovery and buffered writes leave them. A
+    /// failure only costs memory.
+    fn drop_cached(&self) {
+        for segment in self.segments() {
+            if let Ok(file) = File::open(self.files.path_of(segment.id)) {
+                let _ = fadvise(file, 0, None, Advice::DontNeed);
+            }
+        }
     }
 
     fn open_for_writing(&self, path: &Path, is_new: bool) -> io::Result<File> {
@@ -160,6 +172,8 @@ pub enum SegmentJob {
         /// Whether to create a new file or recycle an old one.
         origin: SegmentOrigin,
     },
+    /// Close the file of a released segment. Some file systems wait for the disk to do that.
+    Close(Arc<OpenSegment>),
     /// Delete the file of a released segment.
     Delete {
         /// The segment to delete.
@@ -173,9 +187,7 @@ pub struct SegmentReady {
     /// The segment's ID.
     pub segment: SegmentId,
     /// Its file, open for writing.
-    pub file: File,
-    /// The space reserve, if it is on the same file system.
-    pub reserve: Option<Arc<SpaceReserve>>,
+    pub open: OpenSegment,
 }
 
 /// Creates, recycles and deletes segment files.
@@ -201,10 +213,16 @@ impl Worker for SegmentWorker {
             SegmentJob::Prepare { segment, size_bytes, origin } => {
                 match self.prepare(segment, size_bytes, origin) {
                     Ok(file) => {
-                        Ok(Some(SegmentReady { segment, file, reserve: self.reserve.clone() }))
+                        self.directory.drop_cached();
+                        let open = OpenSegment::new(file, self.reserve.clone());
+                        Ok(Some(SegmentReady { segment, open }))
                     }
                     Err(error) => Err(Fault::WalSegment { segment: segment.0, error }),
                 }
+            }
+            SegmentJob::Close(open) => {
+                drop(open);
+                Ok(None)
             }
             SegmentJob::Delete { segment } => {
                 match std::fs::remove_file(self.directory.files.path_of(segment)) {
@@ -353,7 +371,7 @@ mod tests {
         let first = prepare(&directory, 1, 8192, SegmentOrigin::Fresh).unwrap();
         let mut block = WalBuffer::new();
         block.extend_from_slice(&[7; 4096]);
-        first.file.write_all_at(block.as_bytes(), 4096).unwrap();
+        first.open.file.write_all_at(block.as_bytes(), 4096).unwrap();
         prepare(&directory, 9, 16384, SegmentOrigin::Recycled(SegmentId(1))).unwrap();
         assert_eq!(names(base.path()), ["0000000000000009.wal"]);
         let mut bytes = vec![0; 16384];
@@ -395,7 +413,7 @@ mod tests {
             let directory = WalDirectory::open(base.path(), None).unwrap();
             // tmpfs supports direct I/O since Linux 6.6, so either mode may be chosen.
             let ready = prepare(&directory, 1, 8192, SegmentOrigin::Fresh).unwrap();
-            assert_eq!(ready.file.metadata().unwrap().len(), 8192);
+            assert_eq!(ready.open.file.metadata().unwrap().len(), 8192);
         }
     }
 }

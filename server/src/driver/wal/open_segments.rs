@@ -175,9 +175,9 @@ impl OpenSegments {
     }
 
     /// Removes a segment that will not be written again. Segments from an earlier run were never
-    /// attached, and are ignored.
-    pub fn detach(&mut self, segment: SegmentId) {
-        self.files.remove(&segment);
+    /// attached, and give `None`.
+    pub fn detach(&mut self, segment: SegmentId) -> Option<Arc<OpenSegment>> {
+        self.files.remove(&segment)
     }
 
     /// Returns an attached segment. Panics if it is not attached.

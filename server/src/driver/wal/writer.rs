@@ -27,8 +27,8 @@ use crate::error::Fault;
 pub trait WalWriter {
     /// Makes a prepared segment available for writes.
     fn attach(&mut self, segment: SegmentId, open: OpenSegment);
-    /// Forgets a segment that will not be written again.
-    fn detach(&mut self, segment: SegmentId);
+    /// Returns a segment that will not be written again, for another thread to close.
+    fn detach(&mut self, segment: SegmentId) -> Option<Arc<OpenSegment>>;
     /// Starts a write and its sync.
     fn write(&mut self, write: WalWrite) -> Result<(), Fault>;
     /// A descriptor that becomes readable when the writer has work. `None` if the writer uses the
@@ -98,8 +98,8 @@ impl WalWriter for ThreadWalWriter {
         self.segments.attach(segment, open);
     }
 
-    fn detach(&mut self, segment: SegmentId) {
-        self.segments.detach(segment);
+    fn detach(&mut self, segment: SegmentId) -> Option<Arc<OpenSegment>> {
+        self.segments.detach(segment)
     }
 
     fn write(&mut self, write: WalWrite) -> Result<(), Fault> {
