@@ -9,14 +9,15 @@ use api::Command;
 use common::naive::Naive;
 use common::random::Pool;
 use common::{Random, Replica};
-use engine::engine::Engine;
+use engine::engine::{Engine, OpenError};
 use engine::page::checkpoint::{PageBytes, PageWrite};
 use engine::page::heap::HeapPages;
-use engine::page::map::{PAGE_SIZE_BYTES, PageNumber, checksum};
+use engine::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
 use engine::page::meta::{Meta, choose_meta};
+use engine::snapshot::RunRequest;
 use engine::snapshot::manifest::Manifest;
 use engine::snapshot::sink::{Sink, SinkError};
-use engine::snapshot::{RunRequest, source};
+use engine::snapshot::source::{Location, locate};
 use engine::wal::record::EntryId;
 
 const GROUP: u64 = 7;
@@ -61,6 +62,27 @@ fn install(manifest: &Manifest, staging: &StagingFile, map: &mut HeapPages) {
     map.write(&PageWrite { first: slot, bytes: manifest.meta_page.clone().into() });
 }
 
+fn read<'m>(map: &'m HeapPages, run: &RunRequest) -> Option<&'m [u8]> {
+    map.pages(run.first, run.count, run.checksum).ok()
+}
+
+/// Walks and performs the lookups until only requests are left. Returns the number of lookups.
+fn walk(sink: &mut Sink, local: &HeapPages, random: &mut Random) -> usize {
+    let mut count = 0;
+    loop {
+        sink.walk(1 + random.below(40) as usize).unwrap();
+        let lookups = sink.take_lookups(1 + random.below(30) as u32);
+        if lookups.is_empty() && !sink.can_walk() {
+            return count;
+        }
+        count += lookups.len();
+        for run in lookups.iter().rev() {
+            assert!(!sink.is_complete());
+            sink.on_lookup(*run, read(local, run)).unwrap();
+        }
+    }
+}
+
 /// Requests everything that the sink lacks, and switches to the newest checkpoint if a page is
 /// gone. Returns the number of pages sent.
 fn send_snapshot(
@@ -79,18 +101,17 @@ fn send_snapshot(
     retarget(sink, sender);
     let mut sent = 0;
     while !sink.is_complete() {
-        while sink.walk(local_map, 1 + random.below(40) as usize).unwrap() {}
-        let mut wanted = Vec::new();
-        sink.take_requests(1 + random.below(30) as u32, 8, &mut wanted);
+        walk(sink, local_map, random);
+        let wanted = sink.take_requests(1 + random.below(30) as u32);
         between(sender, random);
         let mut is_gone = false;
         for run in &wanted {
-            match source::read(sender.engine.store().map(), run, &[]) {
+            match read(sender.engine.store().map(), run) {
                 Some(bytes) => {
                     assert!(sink.is_requested(run.first));
-                    try_corrupt(sink, run, &bytes, random);
-                    sink.receive(run.first, &bytes).unwrap();
-                    staging.write(run.first.0, &bytes);
+                    try_corrupt(sink, run, bytes, random);
+                    sink.receive(run.first, bytes).unwrap();
+                    staging.write(run.first.0, bytes);
                     sent += bytes.len() / PAGE_SIZE_BYTES;
                 }
                 None => is_gone = true,
@@ -118,10 +139,10 @@ fn try_corrupt(sink: &mut Sink, run: &RunRequest, bytes: &[u8], random: &mut Ran
     }
 }
 
-fn manifest_of(sink: &mut Sink) -> Manifest {
+fn manifest_of(sink: &Sink) -> Manifest {
     let meta_page = sink.meta_page().unwrap().to_vec();
     let last = EntryId { index: sink.meta().unwrap().applied_index, term: 1 };
-    Manifest { last, meta_page, runs: sink.runs().unwrap() }
+    Manifest { last, meta_page, runs: sink.runs() }
 }
 
 /// Installs the received pages in a replica and replays the rest of the sender's log.
@@ -171,7 +192,7 @@ fn a_snapshot_is_sent_while_the_store_changes() {
             }
         };
         send_snapshot(&mut sink, &mut staging, &mut sender, &receiver, random, &mut between);
-        let manifest = manifest_of(&mut sink);
+        let manifest = manifest_of(&sink);
         let log = sender.log.clone();
         take_over(&mut receiver, &manifest, &staging, &log);
         assert_eq!(receiver.engine.applied_index(), sender.engine.applied_index(), "seed {seed}");
@@ -236,7 +257,7 @@ fn received_pages_are_not_requested_again_by_the_next_attempt() {
         send_snapshot(&mut sink, &mut staging, &mut sender, &receiver, random, &mut |_, _| {});
     assert!(0 < more && more < all / 5, "{more} of {all} pages");
     // What is installed is the newer one, and nothing that only the older one reached.
-    let manifest = manifest_of(&mut sink);
+    let manifest = manifest_of(&sink);
     let mut receiver = receiver;
     let log = sender.log.clone();
     take_over(&mut receiver, &manifest, &staging, &log);
@@ -254,8 +275,12 @@ fn only_an_intact_manifest_is_decoded() {
     let (mut sink, mut staging) = (Sink::default(), StagingFile::default());
     let receiver = Replica::empty(10_000);
     send_snapshot(&mut sink, &mut staging, &mut sender, &receiver, random, &mut |_, _| {});
-    let manifest = manifest_of(&mut sink);
+    let manifest = manifest_of(&sink);
     let named = manifest.install();
+    let list = manifest.runs.iter().flat_map(|(first, count)| [*first, *count]);
+    let words = [manifest.last.index, manifest.last.term].into_iter().chain(list);
+    let content = [manifest.meta_page.clone(), words.flat_map(u64::to_le_bytes).collect()].concat();
+    assert_eq!(named.checksum, checksum(&content).0, "as the format specifies");
     assert_eq!(Manifest::decode(named, &mut |first, bytes| staging.read(first, bytes)), None);
     for (first, bytes) in manifest.encode() {
         staging.write(first, &bytes);
@@ -309,12 +334,20 @@ fn an_invalid_checkpoint_is_refused() {
     meta.trees[0].checksum = history.checksum;
     meta.trees[0].height = keys.height + 1;
     sink.set_target(&meta.encode(), GROUP, 0).unwrap();
-    while sink.walk(map, 1).unwrap() {}
-    let mut wanted = Vec::new();
-    sink.take_requests(1000, 1000, &mut wanted);
+    sink.walk(1000).unwrap();
+    let wanted = sink.take_requests(1000);
     let root = wanted.iter().find(|run| run.first == history.root).unwrap();
-    let bytes = source::read(map, root, &[]).unwrap();
-    assert_eq!(sink.receive(root.first, &bytes), Err(SinkError::InvalidPage(root.first)));
+    let bytes = read(map, root).unwrap();
+    assert_eq!(sink.receive(root.first, bytes), Err(SinkError::InvalidPage(root.first)));
+    // One page with two parents.
+    meta.trees[0] = keys;
+    meta.range_tombstones.push(keys);
+    sink.set_target(&meta.encode(), GROUP, 0).unwrap();
+    sink.walk(1000).unwrap();
+    let root = sink.take_requests(1000).into_iter().find(|run| run.first == keys.root).unwrap();
+    sink.receive(root.first, read(map, &root).unwrap()).unwrap();
+    sink.set_target(&meta.encode(), GROUP, 0).unwrap();
+    assert_eq!(sink.walk(1000), Err(SinkError::InvalidPage(root.first)));
     // Beyond the file.
     meta.trees[0].root = PageNumber(meta.page_count);
     assert_eq!(sink.set_target(&meta.encode(), GROUP, 0), Err(SinkError::Meta));
@@ -323,6 +356,8 @@ fn an_invalid_checkpoint_is_refused() {
 #[test]
 fn pages_that_are_being_written_are_not_read() {
     let mut sender = Replica::new(10_000);
+    // Verifying would leave copies of the pages in memory.
+    sender.verifies = false;
     put(&mut sender, b"a", b"b");
     sender.apply(&Command::Checkpoint);
     let map = sender.engine.store().map();
@@ -332,27 +367,111 @@ fn pages_that_are_being_written_are_not_read() {
         let bytes = vec![0; pages * PAGE_SIZE_BYTES].into();
         PageWrite { first: PageNumber(first), bytes }
     };
-    let page = root.root.0;
-    assert!(source::read(map, &wanted, &[]).is_some());
-    assert!(source::read(map, &wanted, &[flight(page + 1, 3)]).is_some());
-    assert!(source::read(map, &wanted, &[flight(page - 1, 1), flight(page + 1, 1)]).is_some());
-    assert!(source::read(map, &wanted, &[flight(page, 1)]).is_none());
-    assert!(source::read(map, &wanted, &[flight(page - 1, 2), flight(page + 1, 1)]).is_none());
+    let (page, pager) = (root.root.0, sender.engine.store().pager());
+    let held = PageBytes::copy_from_slice(read(map, &wanted).unwrap());
+    let found = Location::Memory(held.clone());
+    assert_eq!(locate(pager, &wanted, &[]), found);
+    assert_eq!(locate(pager, &wanted, &[flight(page + 1, 3)]), found);
+    assert_eq!(locate(pager, &wanted, &[flight(page - 1, 1), flight(page + 1, 1)]), found);
+    assert_eq!(locate(pager, &wanted, &[flight(page, 1)]), Location::Gone);
+    assert_eq!(locate(pager, &wanted, &[flight(page - 1, 2), flight(page + 1, 1)]), Location::Gone);
+    map.evict(root.root);
+    assert_eq!(locate(pager, &wanted, &[]), Location::Disk);
     // The requested run may itself be in flight.
-    let held = source::read(map, &wanted, &[]).unwrap();
-    let in_flight = PageWrite { first: root.root, bytes: held.clone().into() };
-    assert_eq!(source::read(map, &wanted, std::slice::from_ref(&in_flight)), Some(held));
+    let in_flight = [PageWrite { first: root.root, bytes: held }];
+    assert_eq!(locate(pager, &wanted, &in_flight), found);
     let elsewhere = RunRequest { first: PageNumber(page + 1), ..wanted };
-    assert!(source::read(map, &elsewhere, &[in_flight]).is_none());
-    // Invalid requests return nothing.
-    let page_count = map.bytes().len() / PAGE_SIZE_BYTES;
-    for (first, count) in
-        [(0, 1), (1, 1), (2, 0), (page_count as u64, 1), (2, u32::MAX), (u64::MAX, 2)]
-    {
-        let checksum = checksum(&[]);
-        let wanted = RunRequest { first: PageNumber(first), count, checksum };
-        assert!(source::read(map, &wanted, &[]).is_none());
+    assert_eq!(locate(pager, &elsewhere, &in_flight), Location::Disk);
+    for (first, count) in [(0, 1), (1, 1), (2, 0), (2, u32::MAX), (u64::MAX, 2)] {
+        let invalid = RunRequest { first: PageNumber(first), count, checksum: checksum(&[]) };
+        assert_eq!(locate(pager, &invalid, &[]), Location::Gone);
     }
+    assert_eq!(map.take_faults(), []);
+}
+
+/// A store with `keys` values of 1 KiB.
+fn filled(keys: u64) -> Replica {
+    let mut replica = Replica::new(10_000);
+    replica.verifies = false;
+    (0..keys).for_each(|n| put(&mut replica, &n.to_be_bytes(), &[6; 1024]));
+    replica.apply(&Command::Checkpoint);
+    replica
+}
+
+#[test]
+fn the_sink_takes_under_25_bytes_for_each_page_of_the_file() {
+    let mut sender = filled(21_000);
+    let (mut sink, mut staging) = (Sink::default(), StagingFile::default());
+    let (receiver, random) = (Replica::empty(10_000), &mut Random::new(1));
+    send_snapshot(&mut sink, &mut staging, &mut sender, &receiver, random, &mut |_, _| {});
+    // The table grows by 4,096 pages at a time.
+    let (size_bytes, pages) = (sink.size_bytes(), sender.engine.store().pages());
+    assert!(20 * pages < size_bytes, "{size_bytes} bytes for {pages} pages");
+    assert!(
+        size_bytes < 25 * pages.next_multiple_of(4_096),
+        "{size_bytes} bytes for {pages} pages"
+    );
+    sink.clear();
+    while sink.free_some() {}
+    assert_eq!(sink.size_bytes(), 0);
+}
+
+#[test]
+fn a_new_target_repeats_no_lookup_that_found_its_page() {
+    let (mut sender, random) = (filled(1_500), &mut Random::new(2));
+    let receiver = sender.restarted(10_000);
+    (0..10_u64).for_each(|n| put(&mut sender, &(150 * n).to_be_bytes(), b"changed"));
+    sender.apply(&Command::Checkpoint);
+    let (mut sink, mut staging) = (Sink::default(), StagingFile::default());
+    send_snapshot(&mut sink, &mut staging, &mut sender, &receiver, random, &mut |_, _| {});
+    let (runs, local) = (sink.runs(), receiver.engine.store());
+    let mut count_lookups = |sink: &mut Sink| {
+        let page = meta_page(sender.engine.store().map());
+        sink.set_target(&page, GROUP, local.durable_interval()).unwrap();
+        let count = walk(sink, local.map(), random);
+        assert_eq!(sink.runs(), runs);
+        count
+    };
+    assert_eq!(count_lookups(&mut sink), 0);
+    sink.forget_local();
+    assert!(300 < count_lookups(&mut sink));
+}
+
+#[test]
+fn a_preloaded_checkpoint_opens_without_waiting_for_the_disk() {
+    let mut replica = Replica::new(10_000);
+    replica.verifies = false;
+    for id in 1..=3_000 {
+        replica.apply(&Command::LeaseGrant { id, ttl_s: 60 });
+    }
+    for n in 0..3_000 {
+        let key = format!("{n:0100}");
+        let request = api::PutRequest { key: key.as_bytes(), lease: 1, ..Default::default() };
+        replica.apply(&Command::Put(request));
+    }
+    replica.apply(&Command::Checkpoint);
+    let engine = &mut replica.engine;
+    let meta = newest_meta(engine.store().map()).unwrap();
+    engine.store().map().release(PageNumber(0), meta.page_count);
+    engine.store().map().take_faults();
+    engine.store_mut().pager_mut().refresh();
+    engine.store_mut().pager_mut().set_capacity(1);
+    let (mut rounds, mut fetched) = (0, 0);
+    while let Err(error) = engine.preload(&meta) {
+        assert!(matches!(error, OpenError::Corruption(error) if !error.is_corruption()));
+        rounds += 1;
+        assert!(rounds <= 6, "pages are fetched together, and stay");
+        while let Some((fetch, _)) = engine.store_mut().pager_mut().start_fetch(0) {
+            let is_read = engine.store().map().fetch(fetch.first, fetch.count);
+            engine.store_mut().pager_mut().on_fetched(fetch, is_read);
+            fetched += 1;
+        }
+        while engine.store_mut().pager_mut().evict() {}
+    }
+    assert!((20..70).contains(&fetched), "{fetched} pages: the leases, without their attachments");
+    engine.rewind(&meta).unwrap();
+    assert_eq!(engine.leases().unwrap().len(), 3_000);
+    assert_eq!(engine.store().map().take_faults(), []);
 }
 
 fn put(replica: &mut Replica, key: &[u8], value: &[u8]) {

@@ -106,6 +106,25 @@ fn a_snapshot_pauses_appends() {
 }
 
 #[test]
+fn a_renewed_snapshot_releases_the_log_before_the_newest_checkpoint() {
+    let mut cluster = compacted();
+    cluster.are_snapshots_held = true;
+    cluster.heal();
+    cluster.tick(3);
+    cluster.propose(1, "later");
+    cluster.tick(1);
+    let status = cluster.status(1);
+    let last = entry_id(status.applied.0, status.term.0);
+    let node = cluster.node(1);
+    node.checkpointed(Snapshot { last, configuration: status.configuration });
+    assert_eq!(node.first_index_needed_after_snapshot(), Some(Index(12)));
+    node.report_snapshot_renewed(id(2));
+    assert_eq!(state(node, 2), ProgressState::Replicate);
+    node.report_snapshot_renewed(id(3));
+    assert_eq!(node.first_index_needed_after_snapshot(), Some(Index(13)));
+}
+
+#[test]
 fn no_snapshot_is_sent_to_an_inactive_follower() {
     let mut cluster = compacted();
     cluster.tick(15);

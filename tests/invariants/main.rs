@@ -33,6 +33,7 @@ mod reconfiguration;
 mod reseed;
 mod runtime;
 mod scripted;
+mod snapshot_paging;
 mod snapshots;
 mod storage;
 mod timing;

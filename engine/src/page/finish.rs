@@ -277,6 +277,30 @@ fn write_page(
     sum
 }
 
+/// Calls `read` for each page of a checkpoint's freelist, except those that are known only from a
+/// page for which it has returned `None`.
+pub(crate) fn request_freelist<'m>(
+    meta: &Meta,
+    read: &mut impl FnMut(PageNumber, Checksum) -> Option<&'m [u8]>,
+) {
+    let mut references_in = |reference: PageRef| {
+        let page = (!reference.is_none()).then(|| read(reference.page(), reference.checksum()));
+        let content = page.flatten().map_or(&[][..], |page| &page[PAGE_HEADER_BYTES..]);
+        let decode = |bytes| PageRef::read_from_bytes(bytes).expect("16 bytes are a reference");
+        content.chunks_exact(16).map(decode)
+    };
+    let mut next = Some(meta.pending);
+    while let Some(reference) = next {
+        next = references_in(reference).next();
+    }
+    let bitmaps = meta.page_count.div_ceil(BITMAP_PAGES) as usize;
+    for (index, first) in meta.indexes.iter().zip((0..bitmaps).step_by(INDEX_BITMAPS)) {
+        for bitmap in references_in(*index).take(bitmaps - first) {
+            let _ = references_in(bitmap);
+        }
+    }
+}
+
 /// Reads the freelist of a checkpoint.
 pub(super) fn read_freelist<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, PageError> {
     let mut freelist = Freelist { page_count: meta.page_count, ..Freelist::default() };

@@ -29,3 +29,5 @@ pub mod store;
 pub mod survey;
 mod table;
 mod verified;
+
+pub(crate) use finish::request_freelist;

@@ -404,7 +404,7 @@ impl<M: PageMap> Pager<M> {
     }
 
     /// Prepares for another checkpoint, which may be in another file.
-    pub(super) fn refresh(&mut self) {
+    pub fn refresh(&mut self) {
         self.map.refresh();
         self.verified.clear();
         self.unreadable.clear();
@@ -512,6 +512,13 @@ impl<M: PageMap> Pager<M> {
     /// Returns the counters and resets them.
     pub fn take_counters(&mut self) -> PagerCounters {
         PagerCounters { hits: self.hits.take(), ..self.counters.take() }
+    }
+}
+
+/// Lets a temporary store read through this pager, bypassing the verified copies.
+impl<M: PageMap> PageMap for &Pager<M> {
+    fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError> {
+        self.run(first, count, expected)
     }
 }
 

@@ -12,13 +12,15 @@
 //!
 //! Source: `docs/format/page.md` and `docs/format/versions.md`.
 
+use std::ops::Range;
+
 use zerocopy::FromBytes;
 
 use crate::mvcc::verify::check_owned_run;
 use crate::page::check::{Malformed, check_node};
 use crate::page::layout::{PAGE_HEADER_BYTES, PageKind, PageRef, RunRef, header};
 use crate::page::limits::{BITMAP_PAGES, INDEX_BITMAPS, RUN_PAGES_MAX, TREE_HEIGHT_MAX};
-use crate::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
+use crate::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber, checksum};
 use crate::page::meta::Meta;
 use crate::page::node::{Node, StoredKey};
 
@@ -31,6 +33,18 @@ pub struct RunRequest {
     pub count: u32,
     /// xxh3 of all its bytes.
     pub checksum: Checksum,
+}
+
+impl RunRequest {
+    /// The numbers of its pages.
+    pub fn pages(&self) -> Range<u64> {
+        self.first.0..self.first.0 + u64::from(self.count)
+    }
+
+    /// Whether `bytes` are the requested content.
+    pub fn matches(&self, bytes: &[u8]) -> bool {
+        bytes.len() == self.count as usize * PAGE_SIZE_BYTES && checksum(bytes) == self.checksum
+    }
 }
 
 /// The role that a parent expects a page to have.
@@ -71,7 +85,7 @@ impl Link {
     }
 
     /// Whether the target lies within a file of `page_count` pages.
-    fn is_within(&self, page_count: u64) -> bool {
+    pub fn is_within(&self, page_count: u64) -> bool {
         let RunRequest { first, count, .. } = self.request;
         2 <= first.0
             && 1 <= count

@@ -13,6 +13,7 @@
 //!
 //! Source: `docs/format/staging-file.md`.
 
+use xxhash_rust::xxh3::Xxh3;
 use zerocopy::little_endian::U64;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
@@ -58,7 +59,8 @@ impl Manifest {
         slots[slot..slot + PAGE_SIZE_BYTES].copy_from_slice(&self.meta_page);
         let mut tail = header.as_bytes().to_vec();
         tail.resize(PAGE_SIZE_BYTES, 0);
-        tail.extend(self.list_bytes());
+        tail.reserve_exact((self.runs.len() * RUN_SIZE_BYTES).next_multiple_of(PAGE_SIZE_BYTES));
+        self.encode_list(|piece| tail.extend_from_slice(piece));
         tail.resize(tail.len().next_multiple_of(PAGE_SIZE_BYTES), 0);
         vec![(0, slots.into()), (meta.page_count, tail.into())]
     }
@@ -117,17 +119,23 @@ impl Manifest {
         (manifest.checksum() == install.checksum).then_some(manifest)
     }
 
-    fn list_bytes(&self) -> Vec<u8> {
-        let words = self.runs.iter().flat_map(|(first, count)| [*first, *count]);
-        words.flat_map(u64::to_le_bytes).collect()
+    /// Passes the encoded list of runs to `sink` in pieces, because it may take many megabytes.
+    fn encode_list(&self, mut sink: impl FnMut(&[u8])) {
+        let mut piece = Vec::new();
+        for runs in self.runs.chunks(PAGE_SIZE_BYTES / RUN_SIZE_BYTES) {
+            piece.clear();
+            piece.extend(runs.iter().map(|(first, count)| [U64::new(*first), U64::new(*count)]));
+            sink(piece.as_bytes());
+        }
     }
 
     fn checksum(&self) -> u64 {
-        let mut content = self.meta_page.clone();
-        content.extend_from_slice(&self.last.index.to_le_bytes());
-        content.extend_from_slice(&self.last.term.to_le_bytes());
-        content.extend(self.list_bytes());
-        checksum(&content).0
+        let mut hasher = Xxh3::new();
+        hasher.update(&self.meta_page);
+        hasher.update(&self.last.index.to_le_bytes());
+        hasher.update(&self.last.term.to_le_bytes());
+        self.encode_list(|piece| hasher.update(piece));
+        hasher.digest()
     }
 }
 

@@ -12,6 +12,7 @@
 //!
 //! Source: `docs/design/replication.md`.
 
+mod inventory;
 mod link;
 pub mod manifest;
 pub mod sink;

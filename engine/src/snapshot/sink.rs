@@ -3,21 +3,22 @@
 //!
 //! The walk skips subtrees that the target shares with a complete checkpoint on the receiver's
 //! disk. Comparing a subtree's root is enough, because written pages never change and replicas have
-//! identical pages.
+//! identical pages. The sink does no I/O: its caller performs the *lookups* in the local page file,
+//! and the requests to the sender.
 //!
 //! Invariants:
 //! - A page is accepted only if it matches the checksum in its *link*, the reference to it from its
 //!   parent page.
 //! - The walk is complete only when the receiver has every page of the target.
 //! - If a newer checkpoint becomes the target, the pages received so far are kept and are not
-//!   fetched again.
+//!   fetched again. Pages that were found locally are not looked up again either.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::RunRequest;
+use super::inventory::Inventory;
 use super::link::{Link, PageRole, roots};
-use crate::page::limits::RUN_PAGES_MAX;
-use crate::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber, checksum};
+use crate::page::map::PageNumber;
 use crate::page::meta::{Meta, check_meta};
 
 /// Why received snapshot data was rejected.
@@ -34,31 +35,48 @@ pub enum SinkError {
     InvalidPage(PageNumber),
 }
 
-/// A run in the staging file.
-#[derive(Debug)]
-struct StagedRun {
-    request: RunRequest,
-    children: Box<[Link]>,
-}
-
 /// Tracks which pages of a target checkpoint the receiver has, and which it lacks.
 #[derive(Debug, Default)]
 pub struct Sink {
     target: Option<Target>,
-    /// The runs in the staging file, by first page.
-    staged: BTreeMap<u64, StagedRun>,
+    inventory: Inventory,
     /// Links still to examine, the next one last. Children are pushed in reverse, so that adjacent
     /// pages are requested, read and written in file order.
     ///
     /// The walk is depth-first, so the stack is bounded by a multiple of the trees' height.
     stack: Vec<Link>,
-    /// Missing runs that have not been requested yet.
-    missing: VecDeque<Link>,
-    /// Requested runs, by first page.
-    requested: BTreeMap<u64, Link>,
-    /// The staged runs that the target refers to, as first page and count.
-    reached: Vec<(u64, u64)>,
-    reached_pages: u64,
+    /// Runs that the local page file may have.
+    lookups: Wanted,
+    /// Runs that the sender must supply.
+    requests: Wanted,
+}
+
+/// Links whose pages the caller is to get.
+#[derive(Debug, Default)]
+struct Wanted {
+    queued: VecDeque<Link>,
+    /// Those that the caller has taken, by first page.
+    taken: BTreeMap<u64, Link>,
+}
+
+impl Wanted {
+    fn is_empty(&self) -> bool {
+        self.queued.is_empty() && self.taken.is_empty()
+    }
+
+    fn take(&mut self, pages_max: u32) -> Vec<RunRequest> {
+        let (mut runs, mut pages) = (Vec::new(), 0);
+        while let Some(&link) = self.queued.front() {
+            pages += link.request.count;
+            if !runs.is_empty() && pages_max < pages {
+                break;
+            }
+            self.queued.pop_front();
+            runs.push(link.request);
+            self.taken.insert(link.request.first.0, link);
+        }
+        runs
+    }
 }
 
 #[derive(Debug)]
@@ -73,7 +91,7 @@ struct Target {
 impl Sink {
     /// Begins the walk of the checkpoint with meta page `page`. The receiver's page file must be
     /// complete up to `local_interval` (0 ignores the file), and must not change until the walk is
-    /// complete.
+    /// complete. If it has changed since an earlier walk, call [`Sink::forget_local`].
     ///
     /// # Errors
     /// [`SinkError::Meta`]. The previous target is kept.
@@ -87,10 +105,8 @@ impl Sink {
         let meta = meta.filter(|meta| meta.group == group).ok_or(SinkError::Meta)?;
         let stack = roots(&meta).map_err(|_| SinkError::Meta)?;
         self.stack = stack;
-        self.missing.clear();
-        self.requested.clear();
-        self.reached.clear();
-        self.reached_pages = 0;
+        (self.lookups, self.requests) = Default::default();
+        self.inventory.forget_reached();
         self.target = Some(Target { meta, page: page.to_vec(), local_interval });
         Ok(())
     }
@@ -105,63 +121,81 @@ impl Sink {
         self.target.as_ref().map(|target| target.page.as_slice())
     }
 
-    /// Examines up to `pages_max` links. Returns false if there is nothing more to examine for now,
-    /// because no links are left or enough runs are waiting to be requested.
+    /// Examines up to `links_max` links.
     ///
     /// # Errors
-    /// A local page does not fit its role, or the target refers to a page more than once.
-    pub fn walk<M: PageMap>(&mut self, local: &M, pages_max: usize) -> Result<bool, SinkError> {
-        let Some(target) = &self.target else { return Ok(false) };
-        for _ in 0..pages_max {
-            if MISSING_MAX <= self.missing.len() {
-                return Ok(false);
-            }
-            let Some(link) = self.stack.pop() else { return Ok(false) };
-            let request = link.request;
-            let staged =
-                self.staged.get(&request.first.0).filter(|staged| staged.request == request);
-            if let Some(staged) = staged {
-                self.stack.extend(staged.children.iter().rev());
-                self.reached.push((request.first.0, u64::from(request.count)));
-                self.reached_pages += u64::from(request.count);
-                if target.meta.page_count < self.reached_pages {
-                    return Err(SinkError::InvalidPage(request.first));
-                }
-                continue;
-            }
-            match local_children(local, &link, target)? {
-                Some(children) => self.stack.extend(children.into_iter().rev()),
-                None => self.missing.push_back(link),
-            }
-        }
-        Ok(!self.stack.is_empty() && self.missing.len() < MISSING_MAX)
-    }
-
-    /// Appends missing runs to `out`, up to `pages_max` pages and `runs_max` runs, and returns the
-    /// number of pages. The first run may exceed `pages_max`. Each run is returned once.
-    pub fn take_requests(
-        &mut self,
-        pages_max: u32,
-        runs_max: usize,
-        out: &mut Vec<RunRequest>,
-    ) -> u32 {
-        let mut pages = 0;
-        while let Some(link) = self.missing.front() {
-            let count = link.request.count;
-            if runs_max <= out.len() || (0 < pages && pages_max < pages + count) {
+    /// The target refers to a page more than once, or to one beyond its end.
+    pub fn walk(&mut self, links_max: usize) -> Result<(), SinkError> {
+        let Some(target) = &self.target else { return Ok(()) };
+        for _ in 0..links_max {
+            if !self.can_walk() {
                 break;
             }
-            let link = self.missing.pop_front().expect("just looked at");
-            pages += count;
-            out.push(link.request);
-            self.requested.insert(link.request.first.0, link);
+            let link = self.stack.pop().expect("checked above");
+            let request = link.request;
+            if self.inventory.is_staged(request) {
+                if !link.is_within(target.meta.page_count) || !self.inventory.reach(request) {
+                    return Err(SinkError::InvalidPage(request.first));
+                }
+                self.stack.extend(self.inventory.children(request.first).rev());
+            } else if target.local_interval == 0 {
+                self.requests.queued.push_back(link);
+            } else if !self.inventory.is_local(request) {
+                self.lookups.queued.push_back(link);
+            }
         }
-        pages
+        Ok(())
+    }
+
+    /// Whether links are left to examine, and not too many runs are waiting to be taken.
+    pub fn can_walk(&self) -> bool {
+        !self.stack.is_empty()
+            && self.lookups.queued.len() + self.requests.queued.len() < QUEUED_MAX
+    }
+
+    /// Takes runs to look for in the local page file, up to `pages_max` pages. The first run may
+    /// exceed that. Each run is returned once.
+    pub fn take_lookups(&mut self, pages_max: u32) -> Vec<RunRequest> {
+        self.lookups.take(pages_max)
+    }
+
+    /// Records the result of a lookup: the run's content, which the caller has verified, or `None`
+    /// if the local page file lacks it.
+    ///
+    /// # Errors
+    /// The local page does not fit its role, or the target refers to it more than once.
+    pub fn on_lookup(&mut self, run: RunRequest, bytes: Option<&[u8]>) -> Result<(), SinkError> {
+        let invalid = SinkError::InvalidPage(run.first);
+        let link = self.lookups.taken.remove(&run.first.0).filter(|link| link.request == run);
+        let (Some(target), Some(link)) = (&self.target, link) else { return Err(invalid) };
+        let Some(bytes) = bytes else {
+            self.requests.queued.push_back(link);
+            return Ok(());
+        };
+        let is_old = |birth: u64| birth <= target.local_interval;
+        if link.role == PageRole::Run || link.birth(bytes).is_some_and(is_old) {
+            self.inventory.add_local(run);
+            return Ok(());
+        }
+        // The page is from a checkpoint that was never completed here, so its children may be missing.
+        let children = link.children(bytes, target.meta.page_count).map_err(|_| invalid)?;
+        self.stack.extend(children.into_iter().rev());
+        Ok(())
+    }
+
+    /// Forgets the results of all lookups, because the local page file may have changed.
+    pub fn forget_local(&mut self) {
+        self.inventory.forget_local();
+    }
+
+    /// As [`Sink::take_lookups`], for the runs to request from the sender.
+    pub fn take_requests(&mut self, pages_max: u32) -> Vec<RunRequest> {
+        self.requests.take(pages_max)
     }
 
     /// Whether the run at `first` was requested and has not arrived.
     pub fn is_requested(&self, first: PageNumber) -> bool {
-        self.requested.contains_key(&first.0)
+        self.requests.taken.contains_key(&first.0)
     }
 
     /// Accepts a requested run. The caller must write it to the staging file.
@@ -170,95 +204,55 @@ impl Sink {
     /// The bytes are not the requested run. Nothing changes, and the run is not requested again
     /// automatically.
     pub fn receive(&mut self, first: PageNumber, bytes: &[u8]) -> Result<(), SinkError> {
-        let (Some(target), Some(link)) = (&self.target, self.requested.get(&first.0).copied())
-        else {
+        let (Some(target), Some(&link)) = (&self.target, self.requests.taken.get(&first.0)) else {
             return Err(SinkError::InvalidPage(first));
         };
-        let size_bytes = link.request.count as usize * PAGE_SIZE_BYTES;
-        if bytes.len() != size_bytes || checksum(bytes) != link.request.checksum {
+        if !link.request.matches(bytes) {
             return Err(SinkError::ChecksumMismatch(first));
         }
         let children = link
             .children(bytes, target.meta.page_count)
             .map_err(|_| SinkError::InvalidPage(first))?;
-        self.requested.remove(&first.0);
-        self.displace(link.request);
-        self.staged.insert(first.0, StagedRun { request: link.request, children: children.into() });
+        self.requests.taken.remove(&first.0);
+        self.inventory.add_staged(link.request, &children);
         // The walk revisits the link, finds it staged and follows its children.
         self.stack.push(link);
         Ok(())
     }
 
-    /// Forgets the staged runs that a new run overwrites.
-    fn displace(&mut self, request: RunRequest) {
-        let (first, end) = (request.first.0, request.first.0 + u64::from(request.count));
-        let from = first.saturating_sub(u64::from(RUN_PAGES_MAX));
-        let overlaps =
-            |staged: &StagedRun| first < staged.request.first.0 + u64::from(staged.request.count);
-        let gone: Vec<u64> = self
-            .staged
-            .range(from..end)
-            .filter(|(_, staged)| overlaps(staged))
-            .map(|(page, _)| *page)
-            .collect();
-        for page in gone {
-            self.staged.remove(&page);
-        }
-    }
-
     /// Whether the receiver has every page of the target.
     pub fn is_complete(&self) -> bool {
-        let waits =
-            !self.stack.is_empty() || !self.missing.is_empty() || !self.requested.is_empty();
+        let waits = !self.stack.is_empty() || !self.lookups.is_empty() || !self.requests.is_empty();
         self.target.is_some() && !waits
     }
 
     /// The staged runs that belong to the target, ascending, with adjacent ones merged.
-    ///
-    /// # Errors
-    /// Two parents refer to the same page, so the checkpoint is invalid.
-    pub fn runs(&mut self) -> Result<Vec<(u64, u64)>, SinkError> {
+    pub fn runs(&self) -> Vec<(u64, u64)> {
         assert!(self.is_complete());
-        self.reached.sort_unstable();
-        let mut runs: Vec<(u64, u64)> = Vec::new();
-        for (first, count) in self.reached.iter().copied() {
-            match runs.last_mut() {
-                Some((last, pages)) if first < *last + *pages => {
-                    return Err(SinkError::InvalidPage(PageNumber(first)));
-                }
-                Some((last, pages)) if first == *last + *pages => *pages += count,
-                _ => runs.push((first, count)),
-            }
+        self.inventory.reached_runs()
+    }
+
+    /// Forgets the target and all pages. [`Sink::free_some`] returns the memory.
+    pub fn clear(&mut self) {
+        let mut inventory = std::mem::take(&mut self.inventory);
+        inventory.clear();
+        *self = Sink { inventory, ..Sink::default() };
+    }
+
+    /// Frees some of the memory that [`Sink::clear`] has left. Returns true if there is more.
+    #[inline]
+    pub fn free_some(&mut self) -> bool {
+        self.inventory.has_retired() && {
+            self.inventory.free_some();
+            self.inventory.has_retired()
         }
-        Ok(runs)
     }
 
-    /// The number of runs in the staging file, including those of earlier targets.
-    pub fn staged_count(&self) -> usize {
-        self.staged.len()
+    /// The memory that grows with the store.
+    pub fn size_bytes(&self) -> u64 {
+        (self.inventory.size_bytes() + self.stack.capacity() * size_of::<Link>()) as u64
     }
 }
 
-/// Looks for a page in the local page file. Returns `None` if it is missing, and otherwise the
-/// links that still need examining, which are none if its whole subtree is present.
-fn local_children<M: PageMap>(
-    local: &M,
-    link: &Link,
-    target: &Target,
-) -> Result<Option<Vec<Link>>, SinkError> {
-    let RunRequest { first, count, checksum: expected } = link.request;
-    if target.local_interval == 0 {
-        return Ok(None);
-    }
-    let Ok(bytes) = local.read_copy(first, count, expected) else { return Ok(None) };
-    let is_old = |birth: u64| birth <= target.local_interval;
-    if link.role == PageRole::Run || link.birth(&bytes).is_some_and(is_old) {
-        return Ok(Some(Vec::new()));
-    }
-    // The page is from a checkpoint that was never completed here, so its children may be missing.
-    let children = link.children(&bytes, target.meta.page_count);
-    children.map(Some).map_err(|_| SinkError::InvalidPage(first))
-}
-
-/// The walk pauses when this many runs are waiting to be requested.
-const MISSING_MAX: usize = 1024;
+/// The walk pauses when this many runs are waiting to be looked up or requested.
+const QUEUED_MAX: usize = 1024;

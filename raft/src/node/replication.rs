@@ -457,6 +457,18 @@ impl RaftNode {
         progress.is_probe_sent = true;
     }
 
+    /// Reports that the snapshot for `peer` has moved on to the newest checkpoint, so that a long
+    /// transfer does not hold back the log.
+    pub fn report_snapshot_renewed(&mut self, peer: ReplicaId) {
+        let last = self.checkpoint.last.index;
+        if let Some(progress) = self.peers.get_mut(&peer).filter(|_| self.role == Role::Leader)
+            && matches!(progress.state, ProgressState::Snapshot { pending } if pending < last)
+            && progress.matched < last
+        {
+            progress.become_snapshot(last);
+        }
+    }
+
     /// The lowest index that a follower will need after the snapshot that it is being sent. The
     /// caller should keep the log from there on, as far as its memory limit allows.
     pub fn first_index_needed_after_snapshot(&self) -> Option<Index> {

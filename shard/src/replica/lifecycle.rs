@@ -48,8 +48,9 @@ impl<M: PageMap> Replica<M> {
             (Input::PagesSynced { interval }, _) => {
                 self.checkpoints.on_pages_synced(*interval, wal, fx)
             }
-            (Input::MetaSynced { interval }, StoreState::Installing(..)) => {
-                self.on_install_durable(*interval, wal, fx);
+            (Input::MetaSynced { interval }, StoreState::Installing(install, _)) => {
+                install.on_meta_synced(*interval);
+                cx.engine.store_mut().pager_mut().refresh();
             }
             (Input::MetaSynced { interval }, _) => {
                 self.checkpoints.on_meta_synced(cx, *interval, wal, metrics);
@@ -172,9 +173,13 @@ impl<M: PageMap> Replica<M> {
 
     /// Advances the snapshot that this member is fetching, and installs it when it is staged.
     pub(super) fn run_receiver(&mut self, wal: &mut ShardWal, peers: &mut Peers, fx: &mut Effects) {
+        if self.cx.store.is_installing() {
+            self.open_installed(wal, fx);
+        }
         if !self.receiver.is_idle() {
             self.receive_snapshot(wal, peers, fx);
         }
+        self.cx.needs_step |= self.receiver.free_some();
     }
 
     #[cold]
@@ -218,14 +223,22 @@ impl<M: PageMap> Replica<M> {
         if let StoreState::Installing(install, _) = &mut self.cx.store {
             install.run(wal, fx);
         }
-        self.sender.run(&mut self.cx, &self.checkpoints, peers, fx);
+        self.sender.run(&mut self.cx, &self.checkpoints, &self.schedule, peers, fx);
     }
 
-    /// The snapshot's meta page is durable, so the store continues from the snapshot.
-    fn on_install_durable(&mut self, interval: u64, wal: &mut ShardWal, fx: &mut Effects) {
+    /// Continues from the snapshot once it is durable, and the pages that opening needs are in memory.
+    #[cold]
+    #[inline(never)]
+    fn open_installed(&mut self, wal: &mut ShardWal, fx: &mut Effects) {
         let cx = &mut self.cx;
+        let StoreState::Installing(install, _) = &cx.store else { return };
+        let Some(meta) = install.durable_meta() else { return };
+        let opened = reopen(&mut cx.engine, &meta);
+        if matches!(opened, Err(OpenError::Corruption(error)) if !error.is_corruption()) {
+            return;
+        }
         let mut install = cx.store.take_install();
-        let corruption = match reopen(&mut cx.engine, &install.durable_meta(interval)) {
+        let corruption = match opened {
             Ok(()) => None,
             // Copying again does not restore a page that was kept rather than received.
             Err(OpenError::Corruption(page)) if !install.may_copy_again() => Some(page),

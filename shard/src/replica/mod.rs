@@ -79,7 +79,7 @@ pub(crate) use write::forward::leader_response_of;
 
 use crate::call::LeaderState;
 use crate::config::Config;
-use crate::effect::{Effect, Effects};
+use crate::effect::{Effect, Effects, PageReader, ReadId};
 use crate::input::Input;
 use crate::io_policy::{Overlap, Thrifty};
 use crate::metrics::{Metrics, Scalar};
@@ -205,6 +205,18 @@ impl<M: PageMap> Replica<M> {
                 let fetch = Fetch { first: PageNumber(first), count };
                 self.paging.on_fetched(&mut self.cx, fetch, is_read, now_us, metrics);
                 self.resume(fetch.pages());
+            }
+            Input::PageRead {
+                id: ReadId { reader: PageReader::Sender, number },
+                ref mut bytes,
+            } => {
+                self.sender.on_read(number, bytes.take());
+            }
+            Input::PageRead {
+                id: ReadId { reader: PageReader::Receiver, number },
+                ref mut bytes,
+            } => {
+                self.receiver.on_read(number, bytes.take());
             }
             Input::PagesFaulted { count } => {
                 metrics.add(Scalar::PageFaults, count);
@@ -513,7 +525,10 @@ impl<M: PageMap> Replica<M> {
             gauges::publish(cx, &self.checkpoints, pending, rollback.is_recovering(), metrics);
             let components = ComponentBytes {
                 checkpoint: self.checkpoints.written_bytes(),
-                buffers: wal.memory_bytes() + peers.unsent_bytes(),
+                buffers: wal.memory_bytes()
+                    + peers.unsent_bytes()
+                    + self.sender.size_bytes()
+                    + self.receiver.size_bytes(),
                 leases: self.leases.clock.size_bytes(),
             };
             self.budget.update(cx, components, metrics);

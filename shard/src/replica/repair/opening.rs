@@ -96,15 +96,22 @@ pub(crate) fn open_store<M: PageMap>(
     if meta.group != group {
         return Err(StartError::Pages(OpenError::State));
     }
-    match reopen(&mut engine, meta) {
+    match open_blocking(&mut engine, meta) {
         Ok(()) => Ok((engine, None)),
         Err(OpenError::Corruption(corruption)) => Ok((engine, Some(corruption))),
         Err(error) => Err(StartError::Pages(error)),
     }
 }
 
-/// Opens the store and reads the records that every start needs.
+/// Opens the store of a running member. While pages are being fetched, this changes nothing and
+/// returns an error that is no corruption, and the caller tries again in its next step.
 pub(crate) fn reopen<M: PageMap>(engine: &mut Engine<M>, meta: &Meta) -> Result<(), OpenError> {
+    engine.preload(meta)?;
+    open_blocking(engine, meta)
+}
+
+/// Opens the store and reads the records that every start needs.
+fn open_blocking<M: PageMap>(engine: &mut Engine<M>, meta: &Meta) -> Result<(), OpenError> {
     if engine.store().durable_interval() == meta.interval {
         // An earlier attempt opened the checkpoint and then failed to read it.
         engine.rewind(meta)?;
@@ -143,7 +150,7 @@ pub(crate) fn run<M: PageMap>(
     })
 }
 
-/// Opens the store, or starts the repair of the next corrupt page that this needs.
+/// Opens the store, or starts the fetch or the repair of the next page that this needs.
 fn try_open<M: PageMap>(cx: &mut Context<M>, fx: &mut Effects) -> Result<bool, StartError> {
     let StoreState::Opening(mut opening) = std::mem::take(&mut cx.store) else {
         unreachable!("the caller checked")
@@ -153,11 +160,13 @@ fn try_open<M: PageMap>(cx: &mut Context<M>, fx: &mut Effects) -> Result<bool, S
     };
     match reopen(&mut cx.engine, meta) {
         Ok(()) => {}
-        Err(OpenError::Corruption(corruption)) => {
-            *page = corruption;
+        Err(OpenError::Corruption(error)) => {
+            if error.is_corruption() {
+                *page = error;
+            }
             cx.store = StoreState::Opening(opening);
-            let is_repairing = cx.await_page(&corruption, Need::Apply);
-            assert!(is_repairing, "a page that the start needs is always accepted for repair");
+            let is_awaited = cx.await_page(&error, Need::Apply);
+            assert!(is_awaited, "a page that the start needs is always accepted for repair");
             return Ok(false);
         }
         Err(error) => return Err(StartError::Pages(error)),

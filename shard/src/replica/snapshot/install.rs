@@ -52,6 +52,8 @@ enum Stage {
     Recorded,
     Copying,
     WritingMeta,
+    /// Everything is durable, and the pages that opening the store reads are being fetched.
+    Opening,
 }
 
 impl Install {
@@ -86,12 +88,17 @@ impl Install {
         fx.push(Effect::MetaWrite { interval: meta.interval, slot: meta.slot(), bytes });
     }
 
-    /// Returns the meta page, whose write for `interval` has completed.
-    pub fn durable_meta(&self, interval: u64) -> Meta {
+    /// The meta page of `interval` is durable.
+    pub fn on_meta_synced(&mut self, interval: u64) {
         let meta = self.target.manifest.meta();
         assert!(self.stage == Stage::WritingMeta && meta.interval == interval);
         assert!(meta.applied_index == self.target.manifest.last.index);
-        meta
+        self.stage = Stage::Opening;
+    }
+
+    /// The meta page, once it is durable.
+    pub fn durable_meta(&self) -> Option<Meta> {
+        (self.stage == Stage::Opening).then(|| self.target.manifest.meta())
     }
 
     pub fn may_copy_again(&self) -> bool {

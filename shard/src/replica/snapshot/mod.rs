@@ -3,13 +3,15 @@
 //!
 //! The same log produces the same pages on every member, so the receiver fetches only the pages
 //! that it does not already have. `send.rs` serves pages, `receive.rs` fetches them into a
-//! temporary file (`staging.rs`), and `install.rs` copies them over the store.
+//! temporary file (`staging.rs`), and `install.rs` copies them over the store. Both sides read the
+//! local store through `reader.rs`.
 //!
 //! Invariant: the local store is unchanged until everything that was received is durable.
 //!
-//! Source: docs/design/storage.md.
+//! Source: docs/design/replication.md.
 
 pub(super) mod install;
+mod reader;
 pub(super) mod receive;
 pub(super) mod send;
 mod staging;

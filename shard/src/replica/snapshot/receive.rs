@@ -9,6 +9,7 @@
 //! - During an attempt the local store keeps serving, but begins no checkpoint of its own. A local
 //!   page that was found equal to the sender's is therefore not overwritten.
 //! - The number of pages that have been requested but are not yet durable is bounded.
+//! - An attempt times out if the sender is slow, but not if the local disk is.
 //! - The next attempt reuses the pages that a failed attempt fetched, unless the process has
 //!   restarted.
 //! - Raft learns of the snapshot only when all its pages, and the manifest that lists them, are
@@ -25,8 +26,9 @@ use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use raft::{Body, Configuration, Index, Message, ReplicaId, Role, Snapshot, Term};
 use serde_json::json;
 
+use super::reader::RunReader;
 use super::staging::Staging;
-use crate::effect::{Effect, Effects};
+use crate::effect::{Effect, Effects, PageReader};
 use crate::input::ConnectionId;
 use crate::log_fields::hex_id;
 use crate::peers::Peers;
@@ -35,17 +37,15 @@ use crate::replica::context::Context;
 use crate::replica::repair::opening::Opening;
 use crate::replica::repair::reseed;
 
-/// The most pages in one request. The sender serves a request in a single step.
-const REQUEST_PAGES_MAX: u32 = 16;
-/// The most runs in one request.
-const REQUEST_RUNS_MAX: usize = 16;
+/// The most pages in one request, or in one batch of lookups in the local store.
+const REQUEST_PAGES_MAX: u32 = 32;
 /// The most outstanding requests.
 const REQUESTS_MAX: usize = 16;
 /// No further request is sent while this many pages are outstanding. With the largest run on top they
 /// still fit the sender's bulk lane.
 const OUTSTANDING_PAGES_MAX: u32 = 1_024;
-/// The most pages that one step walks. Each may be read and checksummed.
-const WALK_PAGES_MAX: usize = 512;
+/// The most links that one step of the walk examines.
+const WALK_LINKS_MAX: usize = 4_096;
 /// An attempt without progress for this long is given up.
 const SILENCE_US: u64 = 5_000_000;
 /// The delay after an attempt that filled the disk. The next one fetches everything again.
@@ -65,6 +65,8 @@ pub(crate) struct Receiver {
     lacking: Option<u64>,
     attempt: Option<Box<Attempt>>,
     sink: Sink,
+    /// Looks for the sender's pages in the local store.
+    lookups: RunReader<()>,
     staging: Staging,
     last_request: u64,
     is_out_of_space: bool,
@@ -117,6 +119,15 @@ impl Attempt {
         self.connection.is_none() && matches!(self.phase, Phase::Connecting)
     }
 
+    /// Whether only the walk or the local disk keeps the attempt from going on.
+    fn waits_for_itself(&self) -> bool {
+        match self.phase {
+            Phase::Fetching => self.requests.is_empty(),
+            Phase::Syncing { .. } => true,
+            Phase::Connecting | Phase::Staged { .. } => false,
+        }
+    }
+
     fn snapshot(&self) -> Snapshot {
         let last = raft::EntryId { index: Index(self.last.index), term: Term(self.last.term) };
         Snapshot { last, configuration: self.configuration.clone() }
@@ -133,6 +144,17 @@ impl Receiver {
     #[inline]
     pub fn holds_pages(&self) -> bool {
         self.attempt.is_some()
+    }
+
+    /// The memory of the table of received pages, and of the pages being read or written.
+    pub fn size_bytes(&self) -> u64 {
+        self.sink.size_bytes() + self.lookups.size_bytes() + self.staging.size_bytes()
+    }
+
+    /// Frees some of the memory of an earlier snapshot. Returns true if there is more.
+    #[inline]
+    pub fn free_some(&mut self) -> bool {
+        self.sink.free_some()
     }
 
     pub fn next_wake_us(&self) -> Option<u64> {
@@ -190,10 +212,13 @@ impl Receiver {
             self.end_out_of_space(cx, peers, fx);
             return None;
         }
-        let Some(attempt) = &self.attempt else {
+        let Some(attempt) = &mut self.attempt else {
             self.begin_attempt(cx, checkpoints, peers, fx);
             return None;
         };
+        if attempt.waits_for_itself() {
+            attempt.progress_us = cx.now_us;
+        }
         let Attempt { last, replaces_store, .. } = **attempt;
         let is_obsolete = match replaces_store {
             true => !is_store_needed(cx),
@@ -232,6 +257,7 @@ impl Receiver {
             return;
         }
         checkpoints.space.stop();
+        self.sink.forget_local();
         cx.counters.on_receive_begun(from, cx.now_us);
         self.attempt = Some(Box::new(Attempt {
             from,
@@ -353,6 +379,7 @@ impl Receiver {
         attempt.configuration = configuration;
         attempt.requests.clear();
         attempt.phase = Phase::Fetching;
+        self.lookups.drop_if(|()| true);
     }
 
     /// Requested pages have arrived.
@@ -374,18 +401,19 @@ impl Receiver {
         };
         attempt.requests.swap_remove(slot);
         attempt.progress_us = cx.now_us;
-        for run in pages {
-            let Some(bytes) = &run.bytes else { continue };
-            if let Err(error) = self.sink.receive(run.first, bytes) {
-                return self.fail(
-                    cx,
-                    &format!("the received pages are invalid: {error}"),
-                    peers,
-                    fx,
-                );
+        let (mut accepted, mut verdict) = (Vec::new(), Ok(()));
+        for (first, bytes) in pages.iter().filter_map(|run| Some((run.first, run.bytes.as_ref()?)))
+        {
+            verdict = self.sink.receive(first, bytes);
+            if verdict.is_err() {
+                break;
             }
             attempt.pages_received += (bytes.len() / PAGE_SIZE_BYTES) as u64;
-            self.staging.write(run.first.0, PageBytes::copy_from_slice(bytes), fx);
+            accepted.push((first.0, &bytes[..]));
+        }
+        self.staging.write_runs(accepted, fx);
+        if let Err(error) = verdict {
+            return self.fail(cx, &format!("the received pages are invalid: {error}"), peers, fx);
         }
         if pages.iter().any(|run| run.bytes.is_none()) {
             // The sender has reused those pages, so the attempt moves on to its newest checkpoint.
@@ -395,6 +423,11 @@ impl Receiver {
                 self.fail(cx, CONNECTION_FULL, peers, fx);
             }
         }
+    }
+
+    /// A read of the local store has ended.
+    pub fn on_read(&mut self, number: u64, bytes: Option<PageBytes>) {
+        self.lookups.on_read(number, bytes);
     }
 
     /// A sync of the staging file has completed.
@@ -440,9 +473,8 @@ impl Receiver {
 
     /// Walks further, and requests the missing pages.
     fn fetch<M: PageMap>(&mut self, cx: &mut Context<M>, peers: &mut Peers, fx: &mut Effects) {
-        match self.sink.walk(cx.engine.store().map(), WALK_PAGES_MAX) {
-            Ok(has_more) => cx.needs_step |= has_more,
-            Err(error) => return self.fail_invalid(cx, error, peers, fx),
+        if let Err(error) = self.sink.walk(WALK_LINKS_MAX).and_then(|()| self.look_up(cx, fx)) {
+            return self.fail_invalid(cx, error, peers, fx);
         }
         self.staging.sync_if_due(fx);
         let attempt = self.attempt.as_mut().expect("the caller checked");
@@ -451,8 +483,7 @@ impl Receiver {
             && attempt.requests.iter().map(|(_, pages)| pages).sum::<u32>() < OUTSTANDING_PAGES_MAX
             && self.staging.has_capacity()
         {
-            let mut runs = Vec::new();
-            let count = self.sink.take_requests(REQUEST_PAGES_MAX, REQUEST_RUNS_MAX, &mut runs);
+            let runs = self.sink.take_requests(REQUEST_PAGES_MAX);
             if runs.is_empty() {
                 break;
             }
@@ -466,11 +497,36 @@ impl Receiver {
             if peers.send_on(connection, &PeerMessage::PageRequest { sequence, pages }).is_err() {
                 return self.fail(cx, CONNECTION_FULL, peers, fx);
             }
-            attempt.requests.push((sequence, count));
+            attempt.requests.push((sequence, runs.iter().map(|run| run.count).sum()));
         }
+        cx.needs_step |= self.sink.can_walk();
         if self.sink.is_complete() {
             self.finish_staging(cx, peers, fx);
         }
+    }
+
+    /// Begins the lookups that the walk has asked for, and reports those that have ended.
+    fn look_up<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        fx: &mut Effects,
+    ) -> Result<(), SinkError> {
+        let store = cx.engine.store();
+        while self.lookups.has_capacity() {
+            let runs = self.sink.take_lookups(REQUEST_PAGES_MAX);
+            if runs.is_empty() {
+                break;
+            }
+            self.lookups.submit((), runs.into_iter(), store, &[]);
+        }
+        self.lookups.run(PageReader::Receiver, store, &[], fx);
+        while let Some(((), runs)) = self.lookups.take_complete() {
+            cx.needs_step = true;
+            for (run, bytes) in runs {
+                self.sink.on_lookup(run, bytes.as_deref())?;
+            }
+        }
+        Ok(())
     }
 
     /// All pages have arrived. Writes the manifest after them, and syncs the file.
@@ -480,10 +536,7 @@ impl Receiver {
         peers: &mut Peers,
         fx: &mut Effects,
     ) {
-        let runs = match self.sink.runs() {
-            Ok(runs) => runs,
-            Err(error) => return self.fail_invalid(cx, error, peers, fx),
-        };
+        let runs = self.sink.runs();
         let attempt = self.attempt.as_mut().expect("the caller checked");
         let meta_page = self.sink.meta_page().expect("a complete walk has a target").to_vec();
         let manifest = Box::new(Manifest { last: attempt.last, meta_page, runs });
@@ -522,7 +575,7 @@ impl Receiver {
             // It contradicts this member's log. A later checkpoint may not.
             cx.counters.on_receive_failed();
             self.attempt = None;
-            self.sink = Sink::default();
+            self.sink.clear();
         }
     }
 
@@ -554,7 +607,7 @@ impl Receiver {
     /// Ends the attempt, and returns its snapshot for the install.
     pub fn take_staged(&mut self) -> (Box<Manifest>, Snapshot) {
         let attempt = self.attempt.take().expect("a snapshot is staged");
-        self.sink = Sink::default();
+        self.sink.clear();
         let snapshot = attempt.snapshot();
         let Phase::Staged { manifest } = attempt.phase else {
             unreachable!("a snapshot is staged")
@@ -566,13 +619,13 @@ impl Receiver {
     pub fn discard_staging(&mut self, fx: &mut Effects) {
         assert!(self.attempt.is_none());
         if self.staging.discard(fx) {
-            self.sink = Sink::default();
+            self.sink.clear();
         }
     }
 
     pub fn on_staging_discarded(&mut self) {
         self.staging.on_discarded();
-        self.sink = Sink::default();
+        self.sink.clear();
     }
 
     /// Ends an attempt whose snapshot is no longer needed.
@@ -584,7 +637,7 @@ impl Receiver {
     ) {
         cx.counters.on_receive_dropped();
         self.close(peers, fx);
-        self.sink = Sink::default();
+        self.sink.clear();
         self.staging.discard(fx);
     }
 
@@ -597,7 +650,7 @@ impl Receiver {
         fx: &mut Effects,
     ) {
         self.fail(cx, &format!("the received pages are invalid: {error}"), peers, fx);
-        self.sink = Sink::default();
+        self.sink.clear();
     }
 
     /// Ends a failed attempt. The leader notices, and offers a snapshot again.
@@ -620,6 +673,7 @@ impl Receiver {
     }
 
     fn close(&mut self, peers: &mut Peers, fx: &mut Effects) {
+        self.lookups.drop_if(|()| true);
         if let Some(connection) = self.attempt.take().and_then(|attempt| attempt.connection) {
             peers.close(connection, fx);
         }

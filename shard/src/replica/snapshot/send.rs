@@ -5,21 +5,25 @@
 //! - A request names each page together with its expected checksum. If the local page has a
 //!   different checksum, the response says that the page is gone.
 //! - Pages are sent at a bounded rate, so that replication and client requests continue.
-//! - Page requests wait in a bounded queue, and are dropped when the queue is full.
+//! - Page requests wait in a bounded queue, and are dropped when the queue is full. The others get
+//!   their responses in order.
 //! - If a follower stops fetching its snapshot, the snapshot is reported to Raft as failed.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use engine::page::map::{PageMap, PageNumber};
-use engine::snapshot::{RunRequest, source};
+use engine::page::checkpoint::PageBytes;
+use engine::page::map::PageMap;
+use engine::snapshot::RunRequest;
 use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use raft::{EntryId, Index, Message, ReplicaId, SnapshotOutcome, Term};
 
-use crate::effect::Effects;
+use super::reader::RunReader;
+use crate::effect::{Effects, PageReader};
 use crate::input::ConnectionId;
 use crate::peers::Peers;
 use crate::replica::checkpoint::Checkpoints;
+use crate::replica::checkpoint::schedule::Schedule;
 use crate::replica::context::Context;
 
 /// A snapshot has failed if its receiver is silent for this long.
@@ -32,9 +36,9 @@ const PAGES_PER_MS: u64 = 16;
 /// The rate rises to this while clients change pages quickly. A snapshot of a store that changes as
 /// fast as it is sent would never complete.
 const PAGES_PER_MS_MAX: u64 = 32;
-/// The most pages that one step sends, however long ago the last step was.
-const PAGES_PER_STEP_MAX: u64 = 32;
-/// The most requests that wait, from all members together.
+/// The rate while no client writes: 256 MB/s. Clients' reads go before these at the disk.
+const PAGES_PER_MS_IDLE: u64 = 64;
+/// The most requests that have no response yet, from all members together.
 const REQUESTS_MAX: usize = 64;
 /// The most pages in one request.
 const REQUEST_PAGES_MAX: u64 = engine::page::limits::RUN_PAGES_MAX as u64;
@@ -43,7 +47,10 @@ const REQUEST_PAGES_MAX: u64 = engine::page::limits::RUN_PAGES_MAX as u64;
 pub(crate) struct Sender {
     /// The members whose snapshots Raft waits for, each with its deadline.
     awaited: BTreeMap<u64, u64>,
-    requests: VecDeque<Request>,
+    /// The requests that wait for their turn, each with its member.
+    requests: VecDeque<(u64, Request)>,
+    /// The requests whose pages are being read.
+    reader: RunReader<(u64, Request)>,
     /// The time up to which the rate is used up.
     paced_us: u64,
 }
@@ -64,7 +71,12 @@ impl Request {
 impl Sender {
     #[inline]
     fn is_idle(&self) -> bool {
-        self.awaited.is_empty() && self.requests.is_empty()
+        self.awaited.is_empty() && self.requests.is_empty() && self.reader.len() == 0
+    }
+
+    /// The memory of the pages that are being read.
+    pub fn size_bytes(&self) -> u64 {
+        self.reader.size_bytes()
     }
 
     #[inline]
@@ -75,7 +87,8 @@ impl Sender {
     #[cold]
     #[inline(never)]
     fn due_us(&self) -> Option<u64> {
-        let pages_us = (!self.requests.is_empty()).then_some(self.paced_us + 1_000);
+        let can_begin = !self.requests.is_empty() && self.reader.has_capacity();
+        let pages_us = can_begin.then_some(self.paced_us + 1_000);
         self.awaited.values().copied().chain(pages_us).min()
     }
 
@@ -103,7 +116,7 @@ impl Sender {
     #[inline(never)]
     pub fn on_meta_request<M: PageMap>(
         &mut self,
-        cx: &Context<M>,
+        cx: &mut Context<M>,
         member: u64,
         connection: ConnectionId,
         peers: &mut Peers,
@@ -119,6 +132,7 @@ impl Sender {
         if peers.send_on(connection, &PeerMessage::Meta { last, configuration, meta }).is_err() {
             peers.close(connection, fx);
         }
+        cx.raft.report_snapshot_renewed(ReplicaId(member));
     }
 
     /// Queues a request for pages.
@@ -136,7 +150,7 @@ impl Sender {
         fx: &mut Effects,
     ) {
         self.on_activity(member, cx.now_us);
-        let is_full = REQUESTS_MAX <= self.requests.len();
+        let is_full = REQUESTS_MAX <= self.requests.len() + self.reader.len();
         if is_full && !peers.is_snapshot_link(request.connection) {
             // Raft uses this connection too. A member that repairs a page will repeat its request.
             return;
@@ -145,15 +159,20 @@ impl Sender {
             return peers.close(request.connection, fx);
         }
         cx.counters.on_pages_requested(member, cx.durable.last().index, cx.now_us);
-        read_ahead(cx.engine.store().map(), &request.pages);
-        self.requests.push_back(request);
+        self.requests.push_back((member, request));
+    }
+
+    /// A read of requested pages has ended.
+    pub fn on_read(&mut self, number: u64, bytes: Option<PageBytes>) {
+        self.reader.on_read(number, bytes);
     }
 
     /// A snapshot connection that the other member had dialed has closed.
     #[cold]
     #[inline(never)]
     pub fn on_closed(&mut self, member: u64, connection: Option<ConnectionId>, now_us: u64) {
-        self.requests.retain(|request| Some(request.connection) != connection);
+        self.requests.retain(|(_, request)| Some(request.connection) != connection);
+        self.reader.drop_if(|(_, request)| Some(request.connection) == connection);
         if let Some(until_us) = self.awaited.get_mut(&member) {
             *until_us = (now_us + CLOSED_US).min(*until_us);
         }
@@ -165,13 +184,14 @@ impl Sender {
         &mut self,
         cx: &mut Context<M>,
         checkpoints: &Checkpoints,
+        schedule: &Schedule,
         peers: &mut Peers,
         fx: &mut Effects,
     ) {
         if self.is_idle() {
             self.paced_us = cx.now_us;
         } else {
-            self.serve(cx, checkpoints, peers, fx);
+            self.serve(cx, checkpoints, schedule, peers, fx);
         }
     }
 
@@ -181,6 +201,7 @@ impl Sender {
         &mut self,
         cx: &mut Context<M>,
         checkpoints: &Checkpoints,
+        schedule: &Schedule,
         peers: &mut Peers,
         fx: &mut Effects,
     ) {
@@ -191,50 +212,57 @@ impl Sender {
             }
             now_us < *until_us
         });
-        if self.requests.is_empty() || cx.store.is_installing() {
+        if cx.store.is_installing() {
             self.paced_us = now_us;
             return;
         }
-        let elapsed_ms = now_us.saturating_sub(self.paced_us) / 1_000;
-        if elapsed_ms == 0 {
-            return;
-        }
-        let pages_per_ms =
-            (2 * checkpoints.changed_pages_per_ms()).clamp(PAGES_PER_MS, PAGES_PER_MS_MAX);
-        let pages_allowed = (elapsed_ms * pages_per_ms).min(PAGES_PER_STEP_MAX);
-        let mut pages_sent = 0;
-        while pages_sent < pages_allowed
-            && let Some(request) = self.requests.pop_front()
-        {
-            pages_sent += request.page_count().max(1);
-            let read = |run: &PageRunRequest| {
-                let wanted =
-                    RunRequest { first: run.first, count: run.count, checksum: run.checksum };
-                let bytes =
-                    source::read(cx.engine.store().map(), &wanted, checkpoints.pages_in_flight());
-                PageRun { first: run.first, bytes: bytes.map(Bytes::from) }
-            };
-            let (sequence, pages) = (request.sequence, request.pages.iter().map(read).collect());
+        let pages_per_ms = match schedule.is_idle(now_us) {
+            true => PAGES_PER_MS_IDLE,
+            false => (2 * checkpoints.changed_pages_per_ms()).clamp(PAGES_PER_MS, PAGES_PER_MS_MAX),
+        };
+        self.begin_requests(cx, checkpoints, pages_per_ms);
+        self.reader.run(PageReader::Sender, cx.engine.store(), checkpoints.pages_in_flight(), fx);
+        while let Some(((member, request), runs)) = self.reader.take_complete() {
+            // The receiver was silent because it was waiting for this disk.
+            self.on_activity(member, now_us);
+            let to_message = |(run, bytes): (RunRequest, _)| PageRun { first: run.first, bytes };
+            let (sequence, pages) = (request.sequence, runs.into_iter().map(to_message).collect());
             if peers.send_on(request.connection, &PeerMessage::Pages { sequence, pages }).is_err() {
                 // The receiver is not reading. It starts again when it is.
                 peers.close(request.connection, fx);
             }
         }
-        // A request is served in full, and the excess is made up by a longer pause.
-        let pages_owed = pages_sent.saturating_sub(pages_allowed);
-        self.paced_us = now_us + pages_owed * 1_000 / pages_per_ms;
     }
-}
 
-/// Starts reading queued pages from the disk, because a page fault would block the whole core.
-fn read_ahead(map: &impl PageMap, pages: &[PageRunRequest]) {
-    let mut runs = pages.iter().map(|run| (run.first.0, u64::from(run.count))).peekable();
-    while let Some((first, mut count)) = runs.next() {
-        while let Some((_, more)) =
-            runs.next_if(|(next, _)| Some(*next) == first.checked_add(count))
-        {
-            count = count.saturating_add(more);
+    /// Hands the reader as many requests as the rate allows.
+    fn begin_requests<M: PageMap>(
+        &mut self,
+        cx: &Context<M>,
+        checkpoints: &Checkpoints,
+        pages_per_ms: u64,
+    ) {
+        let elapsed_ms = cx.now_us.saturating_sub(self.paced_us) / 1_000;
+        if elapsed_ms == 0 || !self.reader.has_capacity() {
+            return;
         }
-        map.will_need(PageNumber(first), count);
+        // A step stays short, however long ago the last one was.
+        let pages_allowed = (elapsed_ms * pages_per_ms).min(pages_per_ms.max(PAGES_PER_MS_MAX));
+        let mut pages_begun = 0;
+        while pages_begun < pages_allowed
+            && self.reader.has_capacity()
+            && let Some((member, mut request)) = self.requests.pop_front()
+        {
+            pages_begun += request.page_count().max(1);
+            let runs = std::mem::take(&mut request.pages).into_iter().map(|run| RunRequest {
+                first: run.first,
+                count: run.count,
+                checksum: run.checksum,
+            });
+            let (store, writes) = (cx.engine.store(), checkpoints.pages_in_flight());
+            self.reader.submit((member, request), runs, store, writes);
+        }
+        // A request is served in full, and the excess is made up by a longer pause.
+        let pages_owed = pages_begun.saturating_sub(pages_allowed);
+        self.paced_us = cx.now_us + pages_owed * 1_000 / pages_per_ms;
     }
 }

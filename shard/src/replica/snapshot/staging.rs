@@ -5,6 +5,7 @@
 //! limit, `UNSYNCED_SIZE_BYTES_MAX`.
 
 use engine::page::checkpoint::PageBytes;
+use engine::page::map::PAGE_SIZE_BYTES;
 
 use crate::effect::{Effect, Effects};
 
@@ -27,6 +28,21 @@ pub(super) struct Staging {
 impl Staging {
     pub fn has_capacity(&self) -> bool {
         self.unsynced_size_bytes < UNSYNCED_SIZE_BYTES_MAX
+    }
+
+    /// The most memory that the driver may hold for writes.
+    pub fn size_bytes(&self) -> u64 {
+        self.unsynced_size_bytes as u64
+    }
+
+    /// Writes runs, given with their first pages. Adjacent ones share a write.
+    pub fn write_runs(&mut self, mut runs: Vec<(u64, &[u8])>, fx: &mut Effects) {
+        runs.sort_unstable_by_key(|(first, _)| *first);
+        let end = |(first, bytes): &(u64, &[u8])| first + (bytes.len() / PAGE_SIZE_BYTES) as u64;
+        for adjacent in runs.chunk_by(|run, (next, _)| end(run) == *next) {
+            let parts: Vec<&[u8]> = adjacent.iter().map(|(_, bytes)| *bytes).collect();
+            self.write(adjacent[0].0, parts.concat().into(), fx);
+        }
     }
 
     pub fn write(&mut self, first: u64, bytes: PageBytes, fx: &mut Effects) {
