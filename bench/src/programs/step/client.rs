@@ -1,8 +1,8 @@
 //! The simulated client of the `step` benchmark: one connection, held in memory. It encodes puts
-//! for gRPC or the binary protocol, and counts the responses.
+//! and gets for gRPC or the binary protocol, and counts the responses.
 
-use api::PutRequest;
 use api::wire::{ClientHello, ClientSession, Message, Request};
+use api::{PutRequest, RangeRequest};
 use net::http2::hpack::encode;
 
 /// The client side of one connection.
@@ -18,11 +18,13 @@ enum Protocol {
     Grpc(Http2),
 }
 
-/// The minimum of HTTP/2 that puts need, framed as tonic does.
+/// The minimum of HTTP/2 that puts and gets need, framed as tonic does.
 #[derive(Default)]
 struct Http2 {
     calls: u32,
     received: Vec<u8>,
+    /// The bytes of DATA frames since the last window update.
+    window_used: u32,
 }
 
 impl Client {
@@ -56,18 +58,37 @@ impl Client {
                 let put = PutRequest { key, value, ..PutRequest::default() };
                 session.request(&Request::Put(put)).expect("a small request fits");
             }
-            Protocol::Grpc(http) => http.put(key, value, &mut self.output),
+            Protocol::Grpc(http) => {
+                let sizes = [VALUE_FIELD, value.len() as u8 | 0x80, (value.len() >> 7) as u8];
+                let put = [&[KEY_FIELD, key.len() as u8], key, &sizes, value].concat();
+                http.call(b"/etcdserverpb.KV/Put", &put, &mut self.output);
+            }
         }
     }
 
-    /// Consumes received bytes and returns the number of puts that they complete.
+    /// Queues one linearizable get.
+    pub fn get(&mut self, key: &[u8]) {
+        self.outstanding += 1;
+        match &mut self.protocol {
+            Protocol::Binary(session) => {
+                let range = RangeRequest { key, ..RangeRequest::default() };
+                session.request(&Request::Range(range)).expect("a small request fits");
+            }
+            Protocol::Grpc(http) => {
+                let range = [&[KEY_FIELD, key.len() as u8], key].concat();
+                http.call(b"/etcdserverpb.KV/Range", &range, &mut self.output);
+            }
+        }
+    }
+
+    /// Consumes received bytes and returns the number of calls that they complete.
     pub fn take_responses(&mut self, bytes: &[u8]) -> u64 {
         let mut responses = 0;
         match &mut self.protocol {
             Protocol::Binary(session) => {
                 let fed = session.feed(bytes, &mut |message| match message {
                     Message::Response { .. } => responses += 1,
-                    Message::Error { message, .. } => panic!("a put was refused: {message}"),
+                    Message::Error { message, .. } => panic!("a call was refused: {message}"),
                     _ => {}
                 });
                 fed.expect("the shard speaks the protocol");
@@ -80,10 +101,10 @@ impl Client {
 }
 
 impl Http2 {
-    fn put(&mut self, key: &[u8], value: &[u8], output: &mut Vec<u8>) {
+    fn call(&mut self, path: &[u8], request: &[u8], output: &mut Vec<u8>) {
         let stream = 2 * self.calls + 1;
         let mut block = vec![0x83, 0x86];
-        encode::literal(4, b"/etcdserverpb.KV/Put", &mut block);
+        encode::literal(4, path, &mut block);
         if self.calls == 0 {
             encode::literal_indexed(1, b"127.0.0.1:2379", &mut block);
             encode::literal_indexed_new(b"te", b"trailers", &mut block);
@@ -94,13 +115,9 @@ impl Http2 {
         }
         self.calls += 1;
         push_frame(output, HEADERS, END_HEADERS, stream, &block);
-        let mut put = vec![KEY_FIELD, key.len() as u8];
-        put.extend_from_slice(key);
-        put.extend_from_slice(&[VALUE_FIELD, value.len() as u8 | 0x80, (value.len() >> 7) as u8]);
-        put.extend_from_slice(value);
         let mut message = vec![0];
-        message.extend_from_slice(&(put.len() as u32).to_be_bytes());
-        message.extend_from_slice(&put);
+        message.extend_from_slice(&(request.len() as u32).to_be_bytes());
+        message.extend_from_slice(request);
         push_frame(output, DATA, 0, stream, &message);
         push_frame(output, DATA, END_STREAM, stream, &[]);
     }
@@ -112,6 +129,7 @@ impl Http2 {
             let size = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
             let Some(payload) = rest.get(..size) else { break };
             match (header[3], header[4]) {
+                (DATA, _) => self.window_used += size as u32,
                 (HEADERS, flags) => responses += u64::from(flags & END_STREAM != 0),
                 (SETTINGS | PING, 0) => push_frame(
                     output,
@@ -123,12 +141,16 @@ impl Http2 {
                         _ => &[],
                     },
                 ),
-                (RESET | GO_AWAY, _) => panic!("a put was refused"),
+                (RESET | GO_AWAY, _) => panic!("a call was refused"),
                 _ => {}
             }
             at += header.len() + size;
         }
         self.received.drain(..at);
+        if u32::from_be_bytes(WINDOW_STEP) / 2 < self.window_used {
+            let used = std::mem::take(&mut self.window_used);
+            push_frame(output, WINDOW_UPDATE, 0, 0, &used.to_be_bytes());
+        }
         responses
     }
 }
@@ -154,6 +176,6 @@ const END_HEADERS: u8 = 4;
 /// A window increment so large that flow control never delays a response.
 const WINDOW_STEP: [u8; 4] = [0x7f, 0, 0, 0];
 
-/// The protobuf tags of a put's key and value.
+/// The protobuf tags of a request's key and of a put's value.
 const KEY_FIELD: u8 = 0x0a;
 const VALUE_FIELD: u8 = 0x12;

@@ -33,6 +33,8 @@ pub struct Driver {
     pub steps: u64,
     /// The number of WAL writes in the measured steps.
     pub wal_writes: u64,
+    /// The number of checkpoints that the measured steps completed.
+    pub checkpoints: u64,
     /// The time spent in the measured steps.
     pub spent: Duration,
     serves: bool,
@@ -51,6 +53,7 @@ impl Driver {
             is_measured: false,
             steps: 0,
             wal_writes: 0,
+            checkpoints: 0,
             spent: Duration::ZERO,
             serves: false,
         };
@@ -59,6 +62,14 @@ impl Driver {
             driver.step();
         }
         driver
+    }
+
+    /// Lets time pass without requests, until the shard has written its changes to durable pages.
+    pub fn idle(&mut self) {
+        for _ in 0..IDLE_US / IDLE_STEP_US {
+            self.now_us += IDLE_STEP_US;
+            self.step();
+        }
     }
 
     /// Runs one step and carries out its effects.
@@ -104,6 +115,7 @@ impl Driver {
             Effect::PageSync { interval } => self.inputs.push(Input::PagesSynced { interval }),
             Effect::MetaWrite { interval, slot, bytes } => {
                 self.write(slot, bytes);
+                self.checkpoints += u64::from(self.is_measured);
                 self.inputs.push(Input::MetaSynced { interval });
             }
             Effect::Serve => self.serves = true,
@@ -208,3 +220,6 @@ impl SegmentSource for NoSegments {
 /// The simulated time between two steps, under load and during start-up.
 const STEP_US: u64 = 20;
 const START_UP_STEP_US: u64 = 50_000;
+/// An idle shard begins a checkpoint after a second, and paces its writes.
+const IDLE_US: u64 = 20_000_000;
+const IDLE_STEP_US: u64 = 1_000;

@@ -1,10 +1,10 @@
-//! `step`: measures the CPU cost of a put in the server's deterministic state machine, `Shard`. It
-//! calls `Shard::step` directly, on heap pages and without I/O, so the disk and the network do not
-//! affect the result.
+//! `step`: measures the CPU cost of a put or a get in the server's deterministic state machine,
+//! `Shard`. It calls `Shard::step` directly, on heap pages and without I/O, so the disk and the
+//! network do not affect the result.
 //!
-//! `step [binary|grpc] [KEYS] [PUTS] [CONNECTIONS] [CALLS]` prints nanoseconds per put. It times
-//! only `Shard::step`, not the client or the initial fill. To count instructions, which a busy
-//! machine does not affect, run:
+//! `step [binary|grpc] [KEYS] [PUTS] [CONNECTIONS] [CALLS]` prints nanoseconds per put, or with
+//! `--gets` per get. It times only `Shard::step`, not the client or the initial fill. To count
+//! instructions, which a busy machine does not affect, run:
 //!
 //! ```text
 //! valgrind --tool=callgrind --collect-atstart=no --toggle-collect='*measured_step*' step grpc
@@ -27,7 +27,7 @@ const CALLS: usize = 256;
 const KEY_SIZE_BYTES: usize = 16;
 const VALUE_SIZE_BYTES: usize = 256;
 
-/// Measures the CPU time of a put in the server's state machine, without disk or network.
+/// Measures the CPU time of a put or a get in the server's state machine, without disk or network.
 #[derive(Debug, Parser)]
 pub struct Arguments {
     /// The protocol of the simulated clients.
@@ -36,7 +36,7 @@ pub struct Arguments {
     /// Number of keys, all written before the measurement.
     #[arg(default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
-    /// Number of measured puts.
+    /// Number of measured puts, or gets.
     #[arg(default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..))]
     puts: u64,
     /// Number of connections.
@@ -45,6 +45,9 @@ pub struct Arguments {
     /// Number of requests in flight, over all connections.
     #[arg(default_value_t = CALLS)]
     calls: usize,
+    /// Measure linearizable gets of durable pages instead of puts.
+    #[arg(long)]
+    gets: bool,
 }
 
 /// Runs the measurement and prints its result.
@@ -52,20 +55,28 @@ pub struct Arguments {
 /// # Errors
 /// If there are no connections, or more connections than calls.
 pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
-    let Arguments { protocol, keys, puts, connections, calls } = *arguments;
+    let Arguments { protocol, keys, puts, connections, calls, gets } = *arguments;
     if !(1..=calls).contains(&connections) {
         return Err(BenchError::Usage("CONNECTIONS must be between 1 and CALLS".to_owned()));
     }
     let mut load = Load::opened(protocol == Protocol::Grpc, keys, connections);
     load.calls_each = (CALLS / connections).max(1);
     load.run(keys)?;
+    if gets {
+        load.driver.idle();
+        load.is_reading = true;
+    }
     load.calls_each = calls / connections;
     load.data = load.data.ordered(Distribution::Uniform);
     load.driver.is_measured = true;
     load.run(puts)?;
-    let Driver { steps, wal_writes, spent, .. } = load.driver;
+    let Driver { steps, wal_writes, checkpoints, spent, .. } = load.driver;
     let nanoseconds = spent.as_nanos() as f64 / puts as f64;
-    println!("{puts} puts: {nanoseconds:.0} ns a put, {steps} steps, {wal_writes} WAL writes");
+    let call = if gets { "get" } else { "put" };
+    println!(
+        "{puts} {call}s: {nanoseconds:.0} ns a {call}, {steps} steps, {wal_writes} WAL writes"
+    );
+    eprintln!("checkpoints during the measurement: {checkpoints}");
     Ok(())
 }
 
@@ -77,6 +88,8 @@ struct Load {
     key: Vec<u8>,
     /// The number of requests in flight per connection.
     calls_each: usize,
+    /// Whether the calls are gets.
+    is_reading: bool,
 }
 
 impl Load {
@@ -91,18 +104,21 @@ impl Load {
         }
         let sizes = [KEY_SIZE_BYTES, VALUE_SIZE_BYTES];
         let data = DataSet::new("step/", keys, sizes, Distribution::Shuffled);
-        Load { driver, clients, data, key: Vec::new(), calls_each: 1 }
+        Load { driver, clients, data, key: Vec::new(), calls_each: 1, is_reading: false }
     }
 
-    /// Runs `puts` puts to completion, keeping every connection's pipeline full.
-    fn run(&mut self, puts: u64) -> Result<(), BenchError> {
-        let (mut made, mut completed) = (0, 0);
-        while completed < puts {
+    /// Runs `count` calls to completion, keeping every connection's pipeline full.
+    fn run(&mut self, count: u64) -> Result<(), BenchError> {
+        let (mut made, mut completed, mut received_bytes) = (0, 0, 0);
+        while completed < count {
             interrupt::check()?;
             for (number, client) in self.clients.iter_mut().enumerate() {
-                while client.outstanding < self.calls_each && made < puts {
+                while client.outstanding < self.calls_each && made < count {
                     let value = self.data.next_put(&mut self.key);
-                    client.put(&self.key, &value);
+                    match self.is_reading {
+                        true => client.get(&self.key),
+                        false => client.put(&self.key, &value),
+                    }
                     made += 1;
                 }
                 let bytes = client.take_output();
@@ -114,7 +130,11 @@ impl Load {
             self.driver.step();
             for (connection, bytes) in self.driver.sent.drain(..) {
                 completed += self.clients[connection.0 as usize].take_responses(&bytes);
+                received_bytes += bytes.len() as u64;
             }
+        }
+        if self.is_reading && received_bytes < count * VALUE_SIZE_BYTES as u64 {
+            return Err(BenchError::Call("the gets did not return their values".to_owned()));
         }
         Ok(())
     }
