@@ -112,6 +112,15 @@ impl Driver {
                 self.inputs.push(Input::WalSegmentReady { segment });
             }
             Effect::PageWrite { first, bytes } => self.write(first, bytes),
+            Effect::PageFetch { first, count, .. } => {
+                let is_read = self.heap().fetch(PageNumber(first), count);
+                self.inputs.push(Input::PageFetched { first, count, is_read });
+            }
+            Effect::PageRead { id, first, count } => {
+                let bytes = self.heap().read(PageNumber(first), count);
+                let bytes = bytes.map(PageBytes::copy_from_slice);
+                self.inputs.push(Input::PageRead { id, bytes });
+            }
             Effect::PageSync { interval } => self.inputs.push(Input::PagesSynced { interval }),
             Effect::MetaWrite { interval, slot, bytes } => {
                 self.write(slot, bytes);
@@ -125,8 +134,11 @@ impl Driver {
     }
 
     fn write(&mut self, first: u64, bytes: PageBytes) {
-        let pages = self.shard.page_map_mut().expect("the only core has the pages");
-        pages.heap.write(&PageWrite { first: PageNumber(first), bytes });
+        self.heap().write(&PageWrite { first: PageNumber(first), bytes });
+    }
+
+    fn heap(&mut self) -> &mut HeapPages {
+        &mut self.shard.page_map_mut().expect("the only core has the pages").heap
     }
 }
 
@@ -172,9 +184,10 @@ fn config() -> Config {
             response_memory_bytes: 64 << 20,
         },
         storage: StorageOptions {
-            memory_budget_bytes: u64::MAX,
-            resident_bytes_min: 0,
-            scrub_bytes_per_s: 0,
+            // The defaults of a member with 8 GiB of memory, which holds the whole store.
+            memory_budget_bytes: 6 << 30,
+            resident_bytes_min: 16 << 20,
+            scrub_bytes_per_s: 4 << 20,
             scrub_interval_us: 600_000_000,
             quota_backend_bytes: -1,
             auto_compaction: AutoCompaction::Off,
