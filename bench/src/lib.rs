@@ -15,6 +15,7 @@ pub mod error;
 pub mod floor;
 pub mod host;
 pub mod interrupt;
+pub mod limited;
 pub mod load;
 pub mod programs;
 pub mod report;

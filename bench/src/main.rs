@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use bench::error::{BenchError, io_error};
-use bench::{compare, interrupt, programs};
+use bench::{compare, interrupt, limited, programs};
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use clap_mangen::Man;
@@ -22,6 +22,7 @@ Examples:
   corestone-bench compare --etcd /usr/local/bin/etcd --out results
   corestone-bench compare --etcd /usr/local/bin/etcd --out results --quick
   corestone-bench compare --target staging=http://10.0.0.1:2379 --out results
+  corestone-bench memory --etcd /usr/local/bin/etcd --directory /mnt/nvme
   corestone-bench load --operation put --clients 256
 
 `corestone-bench COMMAND --help` describes a command.";
@@ -36,6 +37,8 @@ enum Command {
         /// The directory that `compare --out` wrote
         directory: PathBuf,
     },
+    Memory(Box<limited::memory::Arguments>),
+    Large(Box<limited::large::Arguments>),
     Load(Box<programs::load::Arguments>),
     Scale(programs::scale::Arguments),
     Stream(programs::stream::Arguments),
@@ -72,6 +75,8 @@ fn run(command: Command) -> Result<(), BenchError> {
     match command {
         Command::Compare(arguments) => compare::run(&arguments),
         Command::Report { directory } => compare::redraw(&directory),
+        Command::Memory(arguments) => limited::memory::run(&arguments),
+        Command::Large(arguments) => limited::large::run(&arguments),
         Command::Load(arguments) => programs::load::run(&arguments),
         Command::Scale(arguments) => programs::scale::run(&arguments),
         Command::Stream(arguments) => programs::stream::run(&arguments),

@@ -214,7 +214,12 @@ impl Connection {
 
     /// Downloads a backup, discards it, and returns its size in bytes. Needs gRPC.
     pub async fn snapshot(&self) -> Result<u64, CallError> {
-        call!(self, Request::Snapshot, Number).map(i64::cast_unsigned)
+        call!(self, Request::Snapshot { is_verified: false }, Number).map(i64::cast_unsigned)
+    }
+
+    /// Like [`Connection::snapshot`], but fails unless the backup ends in its SHA-256 checksum.
+    pub async fn verified_snapshot(&self) -> Result<u64, CallError> {
+        call!(self, Request::Snapshot { is_verified: true }, Number).map(i64::cast_unsigned)
     }
 
     /// Returns the member's status.

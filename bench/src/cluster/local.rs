@@ -184,7 +184,7 @@ fn enable_auth(client: &mut BlockingClient, tls: &Security) -> Result<[Security;
 }
 
 /// Notes on the variables that etcd inherits and that change its speed.
-fn go_settings() -> Vec<String> {
+pub(crate) fn go_settings() -> Vec<String> {
     let note = |name: &&str| {
         let value = printable(&std::env::var(name).ok()?);
         Some(format!("etcd inherited {name}={value} from the environment."))

@@ -1,7 +1,8 @@
 //! Runs one member of corestone or etcd as a child process that is pinned to some CPUs.
 //!
 //! Invariants:
-//! - The process and its data directory end with the [`Member`], or with this process.
+//! - The process and its data directory end with the [`Member`], or with this process. Only a
+//!   directory that a [`Placement`] names is kept.
 //! - A process that exits by itself is reaped only when the member is stopped or dropped, so its
 //!   ID is never that of another process.
 
@@ -13,6 +14,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
+use super::cgroup::Cgroup;
+use super::files::{allocated_size_bytes, copy_files, drop_from_cache};
 use super::log::Log;
 use super::metrics::fetch_number;
 pub use super::program::Program;
@@ -38,6 +41,28 @@ pub struct MemberOptions {
     pub flags: Vec<String>,
 }
 
+/// Where a member runs and keeps its data.
+#[derive(Clone, Debug, Default)]
+pub struct Placement {
+    /// The directory of the cgroup that its process joins.
+    pub cgroup: Option<PathBuf>,
+    /// A directory that outlasts the member, and may hold the data of an earlier one.
+    pub kept: Option<PathBuf>,
+    /// Environment variables for its process.
+    pub variables: Vec<(String, String)>,
+}
+
+impl Placement {
+    /// In `cgroup`, with a temporary directory.
+    pub fn within(cgroup: &Cgroup) -> Placement {
+        Placement { cgroup: Some(cgroup.directory().to_owned()), ..Placement::default() }
+    }
+
+    fn directory<'a>(&'a self, scratch: &'a Scratch) -> &'a Path {
+        self.kept.as_deref().unwrap_or(scratch.path())
+    }
+}
+
 /// How members and their clients connect.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Transport {
@@ -52,6 +77,8 @@ pub(super) struct Transport {
 pub struct Member {
     options: MemberOptions,
     identity: Identity,
+    /// A change applies to the next process.
+    pub placement: Placement,
     process: Process,
     scratch: Scratch,
     /// What the member's earlier processes used.
@@ -99,8 +126,10 @@ impl Identity {
             format!("--listen-peer-urls={peer}"),
             format!("--initial-advertise-peer-urls={peer}"),
             format!("--initial-cluster={}", self.initial_cluster),
-            format!("--quota-backend-bytes={QUOTA_BYTES}"),
         ];
+        if !options.flags.iter().any(|flag| flag.starts_with("--quota-backend-bytes")) {
+            flags.push(format!("--quota-backend-bytes={QUOTA_BYTES}"));
+        }
         if let Program::Corestone(_) = options.program {
             flags.push(format!("--listen-binary-urls={third}"));
         } else if self.transport.separate_http {
@@ -124,10 +153,12 @@ impl Process {
     fn spawn(
         options: &MemberOptions,
         identity: &Identity,
+        placement: &Placement,
         scratch: &Scratch,
     ) -> Result<Process, BenchError> {
-        let mut command = options.program.command();
-        command.args(identity.flags(options, scratch.path())).stderr(Stdio::piped());
+        let mut command = options.program.command_in(placement.cgroup.as_deref());
+        command.args(identity.flags(options, placement.directory(scratch))).stderr(Stdio::piped());
+        command.envs(placement.variables.iter().cloned());
         scratch.adopt(&mut command)?;
         let spawned = Instant::now();
         let mut child = run_on(Cores::allowed()?.of_member(options.cores), || {
@@ -143,7 +174,7 @@ impl Process {
         let status = waitid(WaitId::Pid(Pid::from_child(&self.child)), options).ok()??;
         self.log.drain();
         Some(match status.terminating_signal() {
-            Some(9) => "was killed, perhaps because the host is out of memory".to_owned(),
+            Some(9) => "was killed, perhaps for lack of memory".to_owned(),
             Some(signal) => format!("was ended by signal {signal}"),
             None => format!("exited with status {}", status.exit_status().unwrap_or_default()),
         })
@@ -190,7 +221,47 @@ impl Member {
     /// # Errors
     /// If the directory or the process cannot be created.
     pub fn launch(options: &MemberOptions) -> Result<Member, BenchError> {
-        Ok(Member::launch_cluster(options, 1, &Transport::default())?.remove(0))
+        Member::launch_at(options, Placement::default())
+    }
+
+    /// Like [`Member::launch`], with a cgroup or a kept directory.
+    ///
+    /// # Errors
+    /// As for [`Member::launch`].
+    pub fn launch_at(options: &MemberOptions, placement: Placement) -> Result<Member, BenchError> {
+        let identity = Identity::of_cluster(1, &Transport::default())?.remove(0);
+        Member::launch_as(options, identity, placement)
+    }
+
+    /// Starts a second member for this member's cluster, without waiting for it. `add` gets the new
+    /// member's peer URL, and must add it to the cluster.
+    ///
+    /// # Errors
+    /// If `add` fails, or the directory or the process cannot be created.
+    pub fn launch_second(
+        &self,
+        placement: Placement,
+        add: impl FnOnce(String) -> Result<(), BenchError>,
+    ) -> Result<Member, BenchError> {
+        let ports = free_ports(1)?[0];
+        let mut identity = Identity { name: "m1".to_owned(), ports, ..self.identity.clone() };
+        let [_, peer_url, _] = identity.urls();
+        identity.initial_cluster += &format!(",{}={peer_url}", identity.name);
+        add(peer_url)?;
+        let mut options = self.options.clone();
+        options.flags.push("--initial-cluster-state=existing".to_owned());
+        Member::launch_as(&options, identity, placement)
+    }
+
+    fn launch_as(
+        options: &MemberOptions,
+        identity: Identity,
+        placement: Placement,
+    ) -> Result<Member, BenchError> {
+        let scratch = Scratch::create(&options.directory)?;
+        let process = Process::spawn(options, &identity, &placement, &scratch)?;
+        let (options, earlier, ready_after) = (options.clone(), Usage::ZERO, Duration::ZERO);
+        Ok(Member { options, identity, placement, process, scratch, earlier, ready_after })
     }
 
     /// Starts all members of a cluster on the same cores, and waits until each is ready.
@@ -208,12 +279,7 @@ impl Member {
         size: usize,
         transport: &Transport,
     ) -> Result<Vec<Member>, BenchError> {
-        let launch = |identity: Identity| {
-            let scratch = Scratch::create(&options.directory)?;
-            let process = Process::spawn(options, &identity, &scratch)?;
-            let (options, earlier, ready_after) = (options.clone(), Usage::ZERO, Duration::ZERO);
-            Ok(Member { options, identity, process, scratch, earlier, ready_after })
-        };
+        let launch = |identity| Member::launch_as(options, identity, Placement::default());
         Identity::of_cluster(size, transport)?.into_iter().map(launch).collect()
     }
 
@@ -243,7 +309,8 @@ impl Member {
     /// If the process cannot be spawned.
     pub fn relaunch(&mut self) -> Result<(), BenchError> {
         self.kill()?;
-        self.process = Process::spawn(&self.options, &self.identity, &self.scratch)?;
+        self.process =
+            Process::spawn(&self.options, &self.identity, &self.placement, &self.scratch)?;
         Ok(())
     }
 
@@ -288,10 +355,27 @@ impl Member {
     /// If the data cannot be copied.
     pub fn move_data(&mut self, directory: &Path) -> Result<(), BenchError> {
         let to = Scratch::create(directory)?;
-        copy_files(&self.scratch.path().join("data"), &to.path().join("data"))
+        copy_files(&self.directory().join("data"), &to.path().join("data"))
             .map_err(io_error("moving the data directory"))?;
-        self.scratch = to;
+        (self.scratch, self.placement.kept) = (to, None);
         Ok(())
+    }
+
+    /// When the member's latest process was spawned.
+    pub fn spawned(&self) -> Instant {
+        self.process.spawned
+    }
+
+    /// Drops a stopped member's files from the page cache.
+    ///
+    /// # Errors
+    /// If a file cannot be opened or synced.
+    pub fn drop_cached_files(&self) -> Result<(), BenchError> {
+        drop_from_cache(self.directory())
+    }
+
+    fn directory(&self) -> &Path {
+        self.placement.directory(&self.scratch)
     }
 
     /// The `host:port` of the etcd API.
@@ -313,12 +397,12 @@ impl Member {
     }
 
     /// The client URL, the peer URL, and the URL of corestone's binary protocol or etcd's HTTP.
-    pub(super) fn urls(&self) -> [String; 3] {
+    pub(crate) fn urls(&self) -> [String; 3] {
         self.identity.urls()
     }
 
     /// The member's flags, with `DIR` in place of its temporary directory.
-    pub(super) fn flags(&self) -> Vec<String> {
+    pub(crate) fn flags(&self) -> Vec<String> {
         self.identity.flags(&self.options, Path::new("DIR"))
     }
 
@@ -328,7 +412,7 @@ impl Member {
     }
 
     /// Whether the member was stopped or killed on purpose.
-    pub(super) fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.process.is_reaped
     }
 
@@ -349,7 +433,7 @@ impl Member {
     }
 
     /// Fails if the member has run out of disk space or has exited by itself.
-    pub(super) fn check(&self) -> Result<(), BenchError> {
+    pub(crate) fn check(&self) -> Result<(), BenchError> {
         let ending = if self.is_stopped() { None } else { self.process.ending() };
         if self.process.log.mentions_full_disk() {
             return Err(full_disk(&self.options.directory));
@@ -379,7 +463,7 @@ impl Member {
     /// # Errors
     /// When it cannot be read.
     pub fn disk_size_bytes(&self) -> Result<u64, BenchError> {
-        allocated_size_bytes(self.scratch.path()).map_err(io_error("reading the data directory"))
+        allocated_size_bytes(self.directory()).map_err(io_error("reading the data directory"))
     }
 
     /// The fatal error in the member's log, or else its last lines, as one line.
@@ -392,7 +476,15 @@ impl Member {
     /// # Errors
     /// If the process exits or is not ready within [`TIMEOUT`].
     pub fn wait_until_ready(&mut self) -> Result<(), BenchError> {
-        wait_for_cluster(std::slice::from_mut(self))
+        self.wait_until_ready_within(TIMEOUT)
+    }
+
+    /// Like [`Member::wait_until_ready`], for a member that may need longer.
+    ///
+    /// # Errors
+    /// If the process exits or is not ready within `timeout`.
+    pub fn wait_until_ready_within(&mut self, timeout: Duration) -> Result<(), BenchError> {
+        wait_within(std::slice::from_mut(self), timeout)
     }
 
     fn read_linearizably(&self) -> Result<(), BenchError> {
@@ -419,9 +511,13 @@ impl Member {
 /// Waits until each member serves a linearizable read. Fails as soon as any of them exits, because
 /// the others may then have no quorum.
 pub(super) fn wait_for_cluster(members: &mut [Member]) -> Result<(), BenchError> {
+    wait_within(members, TIMEOUT)
+}
+
+fn wait_within(members: &mut [Member], timeout: Duration) -> Result<(), BenchError> {
     for number in 0..members.len() {
         let mut last_error = String::new();
-        let ready = poll(TIMEOUT, || {
+        let ready = poll(timeout, || {
             members.iter().try_for_each(Member::check)?;
             let read = members[number].read_linearizably();
             Ok(read.map_err(|error| last_error = error.to_string()).ok())
@@ -456,34 +552,6 @@ pub fn leader_of(members: &[Member]) -> Result<usize, BenchError> {
     // Treat an unreachable member as a follower.
     poll(TIMEOUT, || Ok(members.iter().position(|member| member.is_leader().unwrap_or(false))))?
         .ok_or_else(|| BenchError::Member("no leader was elected in time".to_owned()))
-}
-
-fn allocated_size_bytes(directory: &Path) -> std::io::Result<u64> {
-    use std::os::unix::fs::MetadataExt;
-    let mut size_bytes = 0;
-    for entry in std::fs::read_dir(directory)? {
-        let entry = entry?;
-        let metadata = entry.metadata()?;
-        size_bytes += if metadata.is_dir() {
-            allocated_size_bytes(&entry.path())?
-        } else {
-            metadata.blocks() * 512
-        };
-    }
-    Ok(size_bytes)
-}
-
-fn copy_files(from: &Path, to: &Path) -> std::io::Result<()> {
-    std::fs::create_dir_all(to)?;
-    for entry in std::fs::read_dir(from)? {
-        let entry = entry?;
-        let target = to.join(entry.file_name());
-        match entry.metadata()?.is_dir() {
-            true => copy_files(&entry.path(), &target)?,
-            false => std::fs::copy(entry.path(), target).map(drop)?,
-        }
-    }
-    Ok(())
 }
 
 /// Picks three free ports for each of `count` members.

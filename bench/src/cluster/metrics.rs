@@ -7,11 +7,11 @@ use crate::error::BenchError;
 
 /// One scrape.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Metrics(String);
+pub(crate) struct Metrics(String);
 
 impl Metrics {
     /// Scrapes a member. The result is empty if the member serves no metrics there.
-    pub(super) fn scrape(endpoint: &Endpoint, security: &Security) -> Metrics {
+    pub(crate) fn scrape(endpoint: &Endpoint, security: &Security) -> Metrics {
         Metrics(http_get(endpoint, security, "/metrics", HTTP_TIMEOUT).unwrap_or_default())
     }
 
@@ -23,7 +23,7 @@ impl Metrics {
     }
 
     /// The same as a whole number. Go prints large ones with an exponent.
-    pub(super) fn count(&self, name: &str) -> Option<u64> {
+    pub(crate) fn count(&self, name: &str) -> Option<u64> {
         self.number(name).map(|value| value as u64)
     }
 

@@ -9,6 +9,8 @@
 
 mod access;
 mod certificates;
+pub mod cgroup;
+mod files;
 mod flush;
 mod local;
 mod log;
@@ -29,9 +31,11 @@ use serde::{Deserialize, Serialize};
 use self::access::Access;
 pub use self::access::RoundTrip;
 pub use self::certificates::Certificates;
+pub(crate) use self::files::{allocated_size_bytes, drop_from_cache};
 use self::flush::Observation;
 pub use self::flush::{FlushEvidence, Verdict};
 use self::local::Local;
+pub(crate) use self::local::go_settings;
 pub use self::local::{LocalOptions, Protection};
 use self::member::Member;
 pub use self::program::{Kind, Program};
@@ -380,7 +384,7 @@ impl Drop for Cluster {
 
 /// Repeats `attempt` until it returns a value or `timeout` has passed. Each pause is a twentieth of
 /// the time so far, so that the length of a short wait is measured closely.
-fn poll<T>(
+pub(crate) fn poll<T>(
     timeout: Duration,
     mut attempt: impl FnMut() -> Result<Option<T>, BenchError>,
 ) -> Result<Option<T>, BenchError> {

@@ -59,6 +59,13 @@ impl Program {
         Err(BenchError::Usage(text))
     }
 
+    /// The corestone at `path`, or else the one beside the running program, or else that in `PATH`.
+    pub fn corestone(path: Option<PathBuf>) -> Program {
+        let beside = std::env::current_exe().map(|path| path.with_file_name("corestone"));
+        let beside = beside.ok().filter(|path| path.is_file());
+        Program::Corestone(path.or(beside).unwrap_or("corestone".into()))
+    }
+
     /// Which product it is meant to be.
     pub fn kind(&self) -> Kind {
         match self {
@@ -97,7 +104,17 @@ impl Program {
     }
 
     pub(super) fn command(&self) -> Command {
-        let mut command = Command::new(self.path());
+        self.command_in(None)
+    }
+
+    /// The command that runs the program. If `cgroup` is given, the process joins that cgroup before
+    /// it becomes the program, so all of the program's memory is charged there.
+    pub(super) fn command_in(&self, cgroup: Option<&Path>) -> Command {
+        let mut command = Command::new(cgroup.map_or(self.path(), |_| Path::new("/bin/sh")));
+        if let Some(cgroup) = cgroup {
+            command.args(["-c", r#"echo $$ > "$0/cgroup.procs" && exec "$@""#]);
+            command.args([cgroup, self.path()]);
+        }
         for (name, _) in std::env::vars_os() {
             let bytes = name.as_encoded_bytes();
             if bytes.starts_with(b"ETCD_") || bytes.starts_with(b"CORESTONE_") {

@@ -64,7 +64,8 @@ impl Drop for Scratch {
     }
 }
 
-fn shell(script: &str) -> Command {
+/// A shell that runs `script` in a process group of its own.
+pub(super) fn shell(script: &str) -> Command {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", script, "corestone-bench-cleanup"]).process_group(0);
     command.stdout(Stdio::null()).stderr(Stdio::null());

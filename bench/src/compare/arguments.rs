@@ -157,7 +157,7 @@ impl Arguments {
     }
 }
 
-fn count(min: u64, max: u64) -> RangedU64ValueParser<usize> {
+pub(crate) fn count(min: u64, max: u64) -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(min..=max)
 }
 
@@ -165,7 +165,7 @@ fn members(text: &str) -> Result<usize, &'static str> {
     text.parse().ok().filter(|size| [1, 3].contains(size)).ok_or("expected 1 or 3")
 }
 
-fn seconds(text: &str) -> Result<Duration, &'static str> {
+pub(crate) fn seconds(text: &str) -> Result<Duration, &'static str> {
     let seconds = text.parse().ok().filter(|seconds| (0.05..=3600.0).contains(seconds));
     seconds.map(Duration::from_secs_f64).ok_or("expected a number from 0.05 to 3600")
 }

@@ -17,7 +17,7 @@ pub(super) fn kind(kind: Kind) -> ServerKind {
     }
 }
 
-pub(super) fn host() -> Host {
+pub(crate) fn host() -> Host {
     let host = host::Host::describe();
     Host {
         cpu_model: host.cpu_model.unwrap_or_else(|| host.architecture.clone()),

@@ -92,17 +92,14 @@ impl<'a> Fleet<'a> {
                 format!("--server-cores is {wanted}, but only {count} CPUs are available");
             return Err(BenchError::Usage(message));
         }
-        let beside = std::env::current_exe().map(|path| path.with_file_name("corestone"));
-        let beside = beside.ok().filter(|path| path.is_file());
-        let corestone = arguments.corestone.clone().or(beside).unwrap_or("corestone".into());
         let etcd = arguments.etcd.clone().unwrap_or("etcd".into());
-        let programs = [Program::Corestone(corestone.clone()), Program::Etcd(etcd.clone())];
-        for (program, path) in programs.iter().zip([corestone, etcd]) {
+        let programs = [Program::corestone(arguments.corestone.clone()), Program::Etcd(etcd)];
+        for program in &programs {
             results.servers.push(Server {
                 name: program.name().to_owned(),
                 kind: facts::kind(program.kind()),
                 version: program.version()?,
-                program: Some(path.display().to_string()),
+                program: Some(program.path().display().to_string()),
                 clusters: Vec::new(),
             });
         }

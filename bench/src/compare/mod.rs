@@ -29,6 +29,9 @@ use std::path::Path;
 use std::time::Instant;
 
 pub use arguments::Arguments;
+pub(crate) use arguments::{count, seconds};
+pub(crate) use facts::host;
+pub(crate) use window::latency;
 
 use self::catalog::{Method, WORKLOADS};
 use self::fleet::Fleet;
@@ -192,6 +195,6 @@ fn write_report(results: &Results, out: &Path) -> Result<(), BenchError> {
 }
 
 /// Prints to standard output. A closed pipe must not cost a finished run its report.
-fn print(text: &str) {
+pub(crate) fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }

@@ -169,7 +169,7 @@ fn generator_limit(tally: &Tally, is_server_the_limit: bool) -> Option<Generator
     }
 }
 
-pub(super) fn latency(tally: &Tally) -> Latency {
+pub(crate) fn latency(tally: &Tally) -> Latency {
     let histogram = tally.latencies_ns();
     if histogram.is_empty() {
         return Latency::default();

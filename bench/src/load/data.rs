@@ -35,6 +35,8 @@ pub struct DataSet {
     value_sizes_bytes: RangeInclusive<usize>,
     distribution: Distribution,
     zipf: Zipf<f64>,
+    /// Determines the random keys.
+    key_seed: u64,
     /// Every value is a slice of these random bytes.
     noise: Bytes,
     /// The index of the call that `next_put` or `next_key` generates next.
@@ -57,6 +59,7 @@ impl DataSet {
             value_sizes_bytes: value_size_bytes..=value_size_bytes,
             distribution,
             zipf: Zipf::new(keys.max(1) as f64, ZIPF_EXPONENT).expect("both are in range"),
+            key_seed: KEY_SEED,
             noise: noise_for(value_size_bytes),
             taken: 0,
         }
@@ -72,6 +75,13 @@ impl DataSet {
     #[must_use]
     pub fn ordered(&self, distribution: Distribution) -> DataSet {
         DataSet { distribution, taken: 0, ..self.clone() }
+    }
+
+    /// Returns a copy that chooses other random keys for each `sequence`, so that a load does not
+    /// find the keys of an earlier one in a cache.
+    #[must_use]
+    pub fn reseeded(&self, sequence: u16) -> DataSet {
+        DataSet { key_seed: KEY_SEED ^ (u64::from(sequence) << 48), ..self.clone() }
     }
 
     /// The prefix of every key.
@@ -139,9 +149,9 @@ impl DataSet {
     /// The number of the key that call `index` uses.
     pub(super) fn slot(&self, index: u64) -> u64 {
         match self.distribution {
-            Distribution::Uniform => Random::new(index ^ KEY_SEED).below(self.keys),
+            Distribution::Uniform => Random::new(index ^ self.key_seed).below(self.keys),
             Distribution::Zipf => {
-                let rank = self.zipf.sample(&mut SmallRng::seed_from_u64(index ^ KEY_SEED));
+                let rank = self.zipf.sample(&mut SmallRng::seed_from_u64(index ^ self.key_seed));
                 shuffled((rank as u64).clamp(1, self.keys) - 1, self.keys)
             }
             Distribution::Ascending => index % self.keys,
@@ -294,6 +304,14 @@ mod tests {
     fn the_uniform_distribution_favours_no_key() {
         let calls = calls_by_slot(Distribution::Uniform);
         assert!(calls.iter().all(|calls| (55..150).contains(calls)), "{calls:?}");
+    }
+
+    #[test]
+    fn another_sequence_has_other_keys() {
+        let data = DataSet::new("p/", 1 << 40, [16, 0], Distribution::Uniform);
+        let slots = |sequence| (0..1000).map(move |index| (sequence, index));
+        let slots = (0..3).flat_map(slots).map(|(it, index)| data.reseeded(it).slot(index));
+        assert_eq!(slots.collect::<std::collections::BTreeSet<_>>().len(), 3000);
     }
 
     #[test]

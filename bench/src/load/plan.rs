@@ -121,6 +121,16 @@ impl Plan {
         Running::start(fill::plan_for(self), Job::Fill)?.join().map(drop)
     }
 
+    /// Like [`Plan::fill`], but on one connection, so that the keys arrive in order and leave full
+    /// pages.
+    ///
+    /// # Errors
+    /// As for [`Plan::fill`].
+    pub fn fill_in_order(&self) -> Result<(), BenchError> {
+        self.check()?;
+        Running::start(Plan { connections: 1, ..fill::plan_for(self) }, Job::Fill)?.join().map(drop)
+    }
+
     /// Starts the load, and returns once its connections and watches are set up.
     ///
     /// # Errors

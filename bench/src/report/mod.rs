@@ -27,7 +27,7 @@ mod summary;
 mod sweeps;
 mod terminal;
 mod timelines;
-mod units;
+pub(crate) mod units;
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -35,6 +35,7 @@ use std::{fs, io};
 
 pub use console::{line, machine, median, mib, ms, us};
 use document::Document;
+pub(crate) use terminal::align;
 pub use terminal::terminal_summary;
 
 use crate::results::Results;

@@ -76,7 +76,8 @@ fn scenario_row(results: &Results, scenario: &Scenario) -> (String, Vec<(String,
     (format!("{}: {name}", scenario.name), cells.collect())
 }
 
-fn align(grid: &[Vec<String>]) -> Vec<String> {
+/// Pads the cells of each column to one width, and returns the lines.
+pub(crate) fn align(grid: &[Vec<String>]) -> Vec<String> {
     let width = |column: usize| grid.iter().map(|row| row[column].chars().count()).max();
     let pad = |(column, text): (usize, &String)| {
         let padding = width(column).unwrap_or(0) + 2 - text.chars().count();

@@ -12,13 +12,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use tests::process::corestone_binary;
 
 /// The program with `words`, in `directory`.
-fn bench(directory: &Path, words: &str) -> Command {
+pub fn bench(directory: &Path, words: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corestone-bench"));
     command.current_dir(directory).args(words.split_whitespace());
     command
 }
 
-fn errors(output: &Output) -> String {
+pub fn errors(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -120,7 +120,9 @@ fn an_interrupted_run_cleans_up_and_keeps_what_it_measured() {
 fn every_visible_command_has_a_man_page() {
     let directory = tempfile::tempdir().unwrap();
     assert!(bench(directory.path(), "generate man .").status().unwrap().success());
-    for command in ["", "-compare", "-report", "-load", "-scale", "-stream", "-step"] {
+    for command in
+        ["", "-compare", "-report", "-memory", "-large", "-load", "-scale", "-stream", "-step"]
+    {
         assert!(
             directory.path().join(format!("corestone-bench{command}.1")).is_file(),
             "{command}"

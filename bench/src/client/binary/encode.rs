@@ -46,7 +46,7 @@ pub(super) fn request(request: &Request<'_>, wire: &mut ClientSession) -> Result
         Request::Lock { .. } | Request::Unlock { .. } => {
             return Err(CallError::Unsupported("locks"));
         }
-        Request::Snapshot => return Err(CallError::Unsupported("backups")),
+        Request::Snapshot { .. } => return Err(CallError::Unsupported("backups")),
         Request::Encoded { .. } => return Err(CallError::Unsupported("protobuf calls")),
     };
     Ok(wire.request(&translated)?)

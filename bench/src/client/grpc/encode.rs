@@ -26,7 +26,7 @@ pub(super) fn path<'a>(request: &Request<'a>) -> &'a str {
         Request::Lock { .. } => "/v3lockpb.Lock/Lock",
         Request::Unlock { .. } => "/v3lockpb.Lock/Unlock",
         Request::Compact { .. } => "/etcdserverpb.KV/Compact",
-        Request::Snapshot => "/etcdserverpb.Maintenance/Snapshot",
+        Request::Snapshot { .. } => "/etcdserverpb.Maintenance/Snapshot",
         Request::Status => "/etcdserverpb.Maintenance/Status",
         Request::Members => "/etcdserverpb.Cluster/MemberList",
         Request::Authenticate { .. } => AUTHENTICATE,
@@ -78,7 +78,7 @@ pub(super) fn request(request: &Request<'_>, out: &mut Vec<u8>) {
             int64(out, 1, revision);
             boolean(out, 2, physical);
         }
-        Request::Snapshot | Request::Status | Request::Members => {}
+        Request::Snapshot { .. } | Request::Status | Request::Members => {}
         Request::Authenticate { name, password } => {
             bytes(out, 1, name.as_bytes());
             bytes(out, 2, password.as_bytes());

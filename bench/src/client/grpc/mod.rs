@@ -6,6 +6,7 @@
 //!   token changes.
 //! - A watch stream closes with its last watch.
 
+mod backup;
 mod decode;
 mod encode;
 mod headers;
@@ -57,7 +58,7 @@ enum Purpose {
     },
     Snapshot {
         call: CallId,
-        size_bytes: i64,
+        download: Box<backup::Download>,
     },
     /// The lease IDs whose renewal has no response yet, oldest first.
     Renewals(VecDeque<(i64, CallId)>),
@@ -121,7 +122,9 @@ impl Session for GrpcSession {
                 return Ok(NO_STREAM);
             }
             Request::List(_) => Purpose::List { call, scanner: Box::default() },
-            Request::Snapshot => Purpose::Snapshot { call, size_bytes: 0 },
+            Request::Snapshot { is_verified } => {
+                Purpose::Snapshot { call, download: Box::new(backup::Download::new(is_verified)) }
+            }
             _ => Purpose::Unary { call, wanted: request.wanted(), reply: None },
         };
         let stream = self.open(encode::path(request), purpose);
@@ -222,9 +225,7 @@ impl Delivery<'_> {
     fn on_message(&mut self, purpose: &mut Purpose, message: &[u8]) -> Result<(), CallError> {
         match purpose {
             Purpose::Unary { wanted, reply, .. } => *reply = Some(decode::reply(*wanted, message)?),
-            Purpose::Snapshot { size_bytes, .. } => {
-                *size_bytes += decode::bytes(message, 3)?.len() as i64;
-            }
+            Purpose::Snapshot { download, .. } => download.add(decode::bytes(message, 3)?),
             Purpose::Renewals(waiting) => {
                 let (id, ttl_s) = (decode::number(message, 2)?, decode::number(message, 3)?);
                 let slot = waiting.iter().position(|(wanted, _)| *wanted == id);
@@ -256,8 +257,8 @@ impl Stream {
             Purpose::List { call, scanner } => {
                 calls.finish(call, outcome.and_then(|()| scanner.finish()));
             }
-            Purpose::Snapshot { call, size_bytes } => {
-                calls.finish(call, outcome.map(|()| Reply::Number(size_bytes)));
+            Purpose::Snapshot { call, download } => {
+                calls.finish(call, outcome.and_then(|()| download.finish()).map(Reply::Number));
             }
             Purpose::Renewals(waiting) => {
                 let error = ended(outcome);
