@@ -1,5 +1,5 @@
 //! Tests the *scrub*, the background pass that verifies a store's pages. When a scrub finishes,
-//! every page in use has been verified, even if the store changed meanwhile.
+//! every page in use has been verified, even if the store changed while its reads were in flight.
 
 #![allow(clippy::unwrap_used)]
 
@@ -13,31 +13,33 @@ use common::{Random, Replica, genesis_with_range_tombstones};
 use engine::command;
 use engine::engine::{Applied, Engine};
 use engine::mvcc::budget::WorkBudget;
-use engine::mvcc::scrub::Scrub;
+use engine::mvcc::scrub::{Scrub, ScrubStep};
+use engine::page::checkpoint::PageWrite;
+use engine::page::fetches::Fetch;
 use engine::page::heap::HeapPages;
-use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
+use engine::page::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
 use engine::page::meta::{Meta, choose_meta};
 
 const LEASE: i64 = 77;
 const KEYS: u64 = 1_500;
 
-/// An in-memory page map that records which pages were read, or written by this process.
-struct KnownPages {
+/// An in-memory page map that records which pages were read, and which were written.
+#[derive(Default)]
+struct RecordedPages {
     pages: HeapPages,
-    known: RefCell<BTreeSet<u64>>,
+    read: RefCell<BTreeSet<u64>>,
+    written: BTreeSet<u64>,
 }
 
-impl PageMap for KnownPages {
+impl PageMap for RecordedPages {
     fn pages(&self, first: PageNumber, count: u32, sum: Checksum) -> Result<&[u8], PageError> {
-        self.record(first, count);
+        self.read.borrow_mut().extend(Fetch { first, count }.pages());
         self.pages.pages(first, count, sum)
     }
 }
 
-impl KnownPages {
-    fn record(&self, first: PageNumber, count: u32) {
-        self.known.borrow_mut().extend(first.0..first.0 + u64::from(count));
-    }
+fn recorded(pages: &HeapPages, meta: &Meta) -> Engine<RecordedPages> {
+    Engine::open(RecordedPages { pages: pages.clone(), ..Default::default() }, meta).unwrap()
 }
 
 fn key_of(number: u64) -> Vec<u8> {
@@ -70,48 +72,145 @@ fn store() -> (HeapPages, Meta) {
         }
     }
     replica.apply(&Command::Checkpoint);
+    checkpoint_of(&replica)
+}
+
+fn checkpoint_of(replica: &Replica) -> (HeapPages, Meta) {
     let pages = replica.engine.store().map().clone();
     let [slot_0, slot_1] = pages.meta_slots();
     let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
     (pages, meta)
 }
 
-/// Scrubs to the end or to the first corrupt page.
-fn scrub<M: PageMap>(engine: &Engine<M>, scrub: &mut Scrub) -> Result<(), PageError> {
+/// The most pages that a step asks for, before its last run.
+const BATCH_PAGES: u32 = 20;
+
+/// Scrubs `disk` to the end or to the first corrupt pages. Returns the reads.
+fn scrub(
+    engine: &Engine<HeapPages>,
+    (disk, meta): (&HeapPages, &Meta),
+    scrub: &mut Scrub,
+) -> Result<Vec<Fetch>, Vec<PageError>> {
+    let mut all = Vec::new();
     for _ in 0..100_000 {
-        if engine.scrub_step(scrub, 5)? {
-            return Ok(());
+        match engine.scrub_step(scrub, Some(meta), BATCH_PAGES) {
+            ScrubStep::Done => return Ok(all),
+            ScrubStep::Corrupt(corrupt) => return Err(corrupt),
+            ScrubStep::Read(reads) => {
+                assert!(reads.iter().map(|read| read.count).sum::<u32>() < BATCH_PAGES + 8);
+                reads.iter().for_each(|it| scrub.on_read(*it, disk.read(it.first, it.count)));
+                all.extend(reads);
+            }
         }
     }
     panic!("a scrub comes to an end");
 }
 
-#[test]
-fn a_scrub_finds_every_corrupt_page_that_is_in_use() {
-    let (pages, meta) = store();
-    let (mut corrupt, mut free) = (0, 0);
-    for page in (2..pages.bytes().len() / PAGE_SIZE_BYTES).step_by(17) {
-        let mut altered = pages.clone();
-        altered.bytes_mut()[page * PAGE_SIZE_BYTES + 2_000] ^= 1;
-        let Ok(mut engine) = Engine::open(altered, &meta) else { continue };
-        let mut run = Scrub::default();
-        let found = scrub(&engine, &mut run);
-        assert_eq!(found.is_ok(), engine.verify().is_ok(), "page {page}");
-        let Err(corruption) = found else {
-            free += 1;
-            continue;
-        };
-        let run_pages = corruption.page.0..corruption.page.0 + u64::from(corruption.count);
-        assert!(run_pages.contains(&(page as u64)));
-        corrupt += 1;
-        // The scrub resumes once the page is repaired.
-        engine.store_mut().map_mut().bytes_mut()[page * PAGE_SIZE_BYTES + 2_000] ^= 1;
-        scrub(&engine, &mut run).unwrap();
-    }
-    assert!(20 < corrupt && 0 < free, "{corrupt} in use, {free} free");
+/// The pages that opening the checkpoint and verifying its trees read.
+fn pages_in_use(pages: &HeapPages, meta: &Meta) -> BTreeSet<u64> {
+    let engine = recorded(pages, meta);
+    engine.verify().unwrap();
+    engine.store().map().read.take()
 }
 
-fn apply(engine: &mut Engine<KnownPages>, command: &Command<'_>) {
+fn pages_of(reads: &[Fetch]) -> Vec<u64> {
+    reads.iter().flat_map(|read| read.pages()).collect()
+}
+
+#[test]
+fn a_scrub_reads_the_pages_in_use_about_once_and_leaves_the_cache_alone() {
+    let (disk, meta) = store();
+    let mut engine = Engine::open(disk.clone(), &meta).unwrap();
+    engine.store().map().release(PageNumber(0), meta.page_count);
+    engine.store_mut().pager_mut().take_counters();
+    let reads = scrub(&engine, (&disk, &meta), &mut Scrub::default()).unwrap();
+    let (read, in_use) = (pages_of(&reads), pages_in_use(&disk, &meta));
+    assert!(BTreeSet::from_iter(read.iter().copied()) == in_use);
+    assert!(read.len() < in_use.len() * 11 / 10, "{} reads of {}", read.len(), in_use.len());
+    assert!(reads.iter().any(|read| 8 < read.count), "no run is as long, so some were joined");
+    assert_eq!(engine.store().map().take_faults(), []);
+    let pager = engine.store_mut().pager_mut();
+    assert!(!pager.has_queued_fetches() && pager.take_counters() == Default::default());
+}
+
+#[test]
+fn a_scrub_finds_every_corrupt_page_that_is_in_use() {
+    let (intact, meta) = store();
+    let engine = Engine::open(intact.clone(), &meta).unwrap();
+    let in_use = pages_in_use(&intact, &meta);
+    for is_unreadable in [false, true] {
+        let mut disk = intact.clone();
+        let mut corrupt = BTreeSet::from_iter((2..meta.page_count).step_by(17));
+        for page in corrupt.iter().map(|page| PageNumber(*page)) {
+            match is_unreadable {
+                true => disk.make_unreadable(page),
+                false => disk.page_mut(page)[2_000] ^= 1,
+            }
+        }
+        assert!(20 < corrupt.intersection(&in_use).count() && !corrupt.is_subset(&in_use));
+        let mut run = Scrub::default();
+        while let Err(found) = scrub(&engine, (&disk, &meta), &mut run) {
+            for PageError { page: first, count, cause, .. } in found {
+                assert_eq!(cause == Cause::Unreadable, is_unreadable);
+                let mut pages = Fetch { first, count }.pages();
+                assert!(pages.any(|page| in_use.contains(&page) && corrupt.remove(&page)));
+                let bytes = intact.read(first, count).unwrap().to_vec().into();
+                disk.write(&PageWrite { first, bytes });
+            }
+            run.on_repaired();
+        }
+        assert!(corrupt.is_disjoint(&in_use));
+    }
+}
+
+#[test]
+fn a_scrub_goes_on_past_pages_that_cannot_be_repaired() {
+    let (intact, meta) = store();
+    let engine = Engine::open(intact.clone(), &meta).unwrap();
+    let in_use = pages_in_use(&intact, &meta);
+    // These include the runs of long keys, by which the scrub finds its position.
+    let is_long_key =
+        |page: &&u64| intact.read(PageNumber(**page), 1).unwrap()[5..900] == [b'k'; 895];
+    let lost = BTreeSet::from_iter(in_use.iter().filter(is_long_key).copied());
+    assert!(100 < lost.len());
+    let mut disk = intact.clone();
+    lost.iter().for_each(|page| disk.page_mut(PageNumber(*page))[2_000] ^= 1);
+    let (mut run, mut read, mut skipped) = (Scrub::default(), BTreeSet::new(), BTreeSet::new());
+    for step in 0.. {
+        assert!(step < 20_000, "a scrub comes to an end");
+        match engine.scrub_step(&mut run, Some(&meta), BATCH_PAGES) {
+            ScrubStep::Done => break,
+            ScrubStep::Corrupt(corrupt) => corrupt.iter().for_each(|error| {
+                skipped.insert(error.page.0);
+                run.skip(error.page);
+            }),
+            ScrubStep::Read(reads) => {
+                reads.iter().for_each(|it| run.on_read(*it, disk.read(it.first, it.count)));
+                read.extend(pages_of(&reads));
+            }
+        }
+    }
+    assert!(skipped == lost && read == in_use);
+}
+
+#[test]
+fn a_scrub_ends_although_all_keys_share_a_long_prefix() {
+    let mut replica = Replica::new(512);
+    replica.verifies = false;
+    for number in 0..1_000 {
+        let key = format!("{number:k>900}").into_bytes();
+        replica.apply(&Command::Put(PutRequest { key: &key, ..Default::default() }));
+    }
+    replica.apply(&Command::Checkpoint);
+    let (disk, meta) = checkpoint_of(&replica);
+    let engine = Engine::open(disk.clone(), &meta).unwrap();
+    let read = pages_of(&scrub(&engine, (&disk, &meta), &mut Scrub::default()).unwrap());
+    let in_use = pages_in_use(&disk, &meta);
+    assert!(read.len() < 2 * in_use.len(), "{} reads of {}", read.len(), in_use.len());
+    assert!(BTreeSet::from_iter(read) == in_use);
+}
+
+fn apply(engine: &mut Engine<RecordedPages>, command: &Command<'_>) {
     let mut entry = Vec::new();
     command::encode(command, ProposalId::default(), &mut entry);
     let index = engine.applied_index() + 1;
@@ -124,14 +223,15 @@ fn apply(engine: &mut Engine<KnownPages>, command: &Command<'_>) {
         let map = engine.store_mut().map_mut();
         map.pages.write_plan(&plan);
         for write in &plan.writes {
-            map.record(write.first, (write.bytes.len() / PAGE_SIZE_BYTES) as u32);
+            let count = (write.bytes.len() / PAGE_SIZE_BYTES) as u32;
+            map.written.extend(Fetch { first: write.first, count }.pages());
         }
         engine.checkpoint_durable(plan.interval);
     }
 }
 
 /// Applies one random change, which may move pages between trees without reading them.
-fn change(engine: &mut Engine<KnownPages>, random: &mut Random) {
+fn change(engine: &mut Engine<RecordedPages>, random: &mut Random) {
     let first = key_of(random.below(KEYS));
     match random.below(100) {
         0..70 => {
@@ -164,21 +264,31 @@ fn change(engine: &mut Engine<KnownPages>, random: &mut Random) {
 #[test]
 fn nothing_slips_past_a_scrub_while_the_store_changes() {
     let (pages, meta) = store();
-    for seed in 0..20 {
-        let known = RefCell::default();
-        let mut engine = Engine::open(KnownPages { pages: pages.clone(), known }, &meta).unwrap();
+    for seed in 0..12 {
+        let mut engine = recorded(&pages, &meta);
         let mut random = Random::new(seed);
         let mut run = Scrub::default();
         let changes_max = *random.pick(&[1, 2, 8]);
-        let mut steps = 0;
-        while !engine.scrub_step(&mut run, 20).unwrap() {
-            (0..random.below(changes_max + 1)).for_each(|_| change(&mut engine, &mut random));
-            steps += 1;
-            assert!(steps < 20_000, "a scrub comes to an end");
+        let mut known = BTreeSet::new();
+        for step in 0.. {
+            assert!(step < 20_000, "a scrub comes to an end");
+            let reads = match engine.scrub_step(&mut run, None, BATCH_PAGES) {
+                ScrubStep::Done => break,
+                ScrubStep::Read(reads) => reads,
+                ScrubStep::Corrupt(corrupt) => panic!("seed {seed}: {corrupt:?} are intact"),
+            };
+            // Some reads are in flight for so long that their pages are reused.
+            let changes = if random.chance(2) { 100 } else { random.below(changes_max + 1) };
+            (0..changes).for_each(|_| change(&mut engine, &mut random));
+            let disk = &engine.store().map().pages;
+            reads.iter().for_each(|it| run.on_read(*it, disk.read(it.first, it.count)));
+            known.extend(pages_of(&reads));
         }
-        let known = engine.store().map().known.take();
+        known.extend(&engine.store().map().written);
+        // Borrowing the map mutably also drops the verified copies, which would hide reads.
+        engine.store_mut().map_mut().read.take();
         engine.verify().unwrap();
-        let in_use = engine.store().map().known.take();
+        let in_use = engine.store().map().read.take();
         let missed: Vec<_> = in_use.difference(&known).collect();
         assert!(missed.is_empty(), "seed {seed}: {missed:?} of {}", in_use.len());
     }

@@ -15,7 +15,7 @@ use api::{
 
 use super::Engine;
 use crate::auth::Auth;
-use crate::lease::{self, Lease};
+use crate::lease::{self, Lease, LeaseScan};
 use crate::limits::STALE_ATTACHMENTS_SKIPPED_MAX;
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::members;
@@ -26,10 +26,11 @@ use crate::mvcc::read::open_txn::OpenTxn;
 use crate::mvcc::read::range::{RangeRead, resolve_revision};
 use crate::mvcc::read::txn_read::TxnRead;
 use crate::mvcc::read::versions_read::VersionsRead;
-use crate::mvcc::scrub::Scrub;
+use crate::mvcc::scrub::{Scrub, ScrubStep};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
 use crate::page::map::{PageError, PageMap};
+use crate::page::meta::Meta;
 
 impl<M: PageMap> Engine<M> {
     /// Reads one key at `revision` (0 or less means the newest) without copying it. This is the hot
@@ -185,10 +186,15 @@ impl<M: PageMap> Engine<M> {
         }
     }
 
-    /// Scrubs about `pages_max` more pages. Returns true when every page has been verified. After a
-    /// corrupt page is repaired, the scrub resumes where it stopped.
-    pub fn scrub_step(&self, scrub: &mut Scrub, pages_max: u32) -> Result<bool, PageError> {
-        scrub.step(&self.trees, self.revision, pages_max)
+    /// Continues a scrub, which asks for about `pages_max` more pages. `checkpoint` is the newest
+    /// durable one.
+    pub fn scrub_step(
+        &self,
+        scrub: &mut Scrub,
+        checkpoint: Option<&Meta>,
+        pages_max: u32,
+    ) -> ScrubStep {
+        scrub.step(&self.trees, self.revision, checkpoint, pages_max)
     }
 
     // ---- leases, alarms, members ----
@@ -207,6 +213,17 @@ impl<M: PageMap> Engine<M> {
     /// 0 in cluster version 1, which does not replicate renewals.
     pub fn lease_ages(&self) -> Result<Vec<(Lease, u64)>, PageError> {
         lease::ages(&self.trees.store, &self.trees.system, self.lease_clock_ms)
+    }
+
+    /// Passes up to `count_max` more of [`Engine::lease_ages`] to `sink`. Returns true after the
+    /// last. After an error, the scan continues with the first lease that it has not passed.
+    pub fn lease_ages_step(
+        &self,
+        scan: &mut LeaseScan,
+        count_max: usize,
+        sink: &mut dyn FnMut(Lease, u64),
+    ) -> Result<bool, PageError> {
+        scan.step(&self.trees.store, &self.trees.system, self.lease_clock_ms, count_max, sink)
     }
 
     /// Passes the keys attached to a lease to `sink`, in key order.

@@ -17,9 +17,12 @@
 //! Source: `docs/format/versions.md`.
 
 use crate::limits::{LEASE_TICK_MS_MAX, PUT_KEY_SIZE_BYTES_MAX};
+use crate::page::fetches::Fetch;
+use crate::page::holds::Hold;
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
 use crate::page::map::{PageError, PageMap};
 use crate::page::store::Store;
+use crate::tree::read_ahead::{ReadAhead, Scan};
 use crate::tree::{EntryFlags, Tree};
 
 /// The replicated record of a lease.
@@ -161,18 +164,76 @@ pub(crate) fn ages<M: PageMap>(
     clock_ms: u64,
 ) -> Result<Vec<(Lease, u64)>, PageError> {
     let mut leases = Vec::new();
-    let mut cursor = system.cursor(store);
-    let mut on_entry = cursor.seek_at_or_after(&[LEASE_PREFIX])?;
-    while on_entry {
-        let key = cursor.key()?;
-        if key[0] != LEASE_PREFIX {
-            break;
-        }
-        let age_ms = clock_ms.saturating_sub(decode_renewed_ms(cursor.value()));
-        leases.push((decode_lease(key, cursor.value()), age_ms));
-        on_entry = cursor.next()?;
-    }
+    let mut sink = |lease, age_ms| leases.push((lease, age_ms));
+    LeaseScan::default().step(store, system, clock_ms, usize::MAX, &mut sink)?;
     Ok(leases)
+}
+
+/// A read of all lease records that spans several calls. Leases may come and go in between.
+#[derive(Debug)]
+pub struct LeaseScan {
+    /// The key at or after which the scan continues.
+    from: Vec<u8>,
+    ahead: ReadAhead,
+    /// The pages that were fetched to reach `from`.
+    hold: Hold,
+}
+
+impl Default for LeaseScan {
+    fn default() -> LeaseScan {
+        LeaseScan { from: vec![LEASE_PREFIX], ahead: ReadAhead::default(), hold: Hold::default() }
+    }
+}
+
+impl LeaseScan {
+    /// Passes up to `count_max` leases and their ages to `sink`. Returns true after the last.
+    pub(crate) fn step<M: PageMap>(
+        &mut self,
+        store: &Store<M>,
+        system: &Tree,
+        clock_ms: u64,
+        count_max: usize,
+        sink: &mut dyn FnMut(Lease, u64),
+    ) -> Result<bool, PageError> {
+        let result = self.read(store, system, clock_ms, count_max, sink);
+        let pager = store.pager();
+        if result != Ok(true) && pager.may_miss() {
+            if let Err(error) = result {
+                pager.hold(Fetch { first: error.page, count: error.count }, &mut self.hold);
+            }
+            let end = Some([LEASE_PREFIX + 1].as_slice());
+            self.ahead.leaves(store, system, Scan { from: &self.from, end, entries_max: u64::MAX });
+        }
+        result
+    }
+
+    fn read<M: PageMap>(
+        &mut self,
+        store: &Store<M>,
+        system: &Tree,
+        clock_ms: u64,
+        count_max: usize,
+        sink: &mut dyn FnMut(Lease, u64),
+    ) -> Result<bool, PageError> {
+        let mut cursor = system.cursor(store);
+        let mut on_entry = cursor.seek_at_or_after(&self.from)?;
+        self.hold = Hold::default();
+        for _ in 0..count_max {
+            if !on_entry {
+                return Ok(true);
+            }
+            let key = cursor.key()?;
+            if key[0] != LEASE_PREFIX {
+                return Ok(true);
+            }
+            let age_ms = clock_ms.saturating_sub(decode_renewed_ms(cursor.value()));
+            sink(decode_lease(key, cursor.value()), age_ms);
+            key.clone_into(&mut self.from);
+            self.from.push(0);
+            on_entry = cursor.next()?;
+        }
+        Ok(false)
+    }
 }
 
 /// Attaches a key to an existing lease. Returns whether it was already attached, which happens if a

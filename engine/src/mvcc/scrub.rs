@@ -1,12 +1,13 @@
-//! Scrubbing: verifies every page of a store once, in the background, so that corruption is found
-//! before a request needs the page.
+//! Scrubbing: verifies the disk's copy of every page of a store once, in the background, so that
+//! corruption is found before a request needs the page.
 //!
-//! A scrub walks the store's B+trees one after another. It is spread over many calls, and the trees
-//! may change in any way between two calls.
+//! A scrub walks the store's B+trees one after another, and then its freelist. It reads nothing
+//! itself: each step names a batch of pages, which the caller reads from the disk and passes to
+//! [`Scrub::on_read`] before the next step. The trees may change in any way meanwhile.
 //!
 //! Invariants:
 //! - When a scrub finishes, every page that was in use both at its start and at its end has been
-//!   verified.
+//!   verified, unless it was still in the checkpoint writer's memory, or at or below a skipped page.
 //! - The tree of current keys is scrubbed first. Writes move data from it to the other trees and
 //!   never back, so data that moves during a scrub is not missed.
 //!
@@ -15,22 +16,35 @@
 use super::trees::Trees;
 use super::verify::{HISTORY, KEYS, SYSTEM, owned_run};
 use super::version::Position;
-use crate::page::map::{PageError, PageMap};
-use crate::tree::scrub::{prefetch_scrub, scrub_batch};
-use crate::tree::{ScrubBatch, Tree};
+use crate::page::fetches::Fetch;
+use crate::page::map::{PageError, PageMap, PageNumber};
+use crate::page::meta::Meta;
+use crate::page::scrub::{DiskCopies, FreelistWalk};
+use crate::tree::Tree;
+use crate::tree::scrub::walk;
 
-/// A scrub in progress.
+/// A scrub in progress. It does not survive a reopening of its store.
 #[derive(Clone, Debug, Default)]
 pub struct Scrub {
     phase: Phase,
     /// The key at which to continue.
     from: Vec<u8>,
-    /// Whether readahead was requested for the overflow runs of the entries at `from`.
-    are_runs_prefetched: bool,
-    pages: u64,
+    copies: DiskCopies,
 }
 
-/// The tree being scrubbed, in the order of scrubbing. Data moves from the keys tree to the history
+/// What a scrub needs next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ScrubStep {
+    /// The results of these reads. There may be none.
+    Read(Vec<Fetch>),
+    /// These pages are in use, and corrupt on the disk. The scrub reports each of them again until
+    /// [`Scrub::on_repaired`] or [`Scrub::skip`] is called.
+    Corrupt(Vec<PageError>),
+    /// Nothing: it is complete.
+    Done,
+}
+
+/// What is being scrubbed, in the order of scrubbing. Data moves from the keys tree to the history
 /// tree or to a range tombstone (a subtree cut out by a large deletion), so those come later.
 #[derive(Clone, Copy, Debug, Default)]
 enum Phase {
@@ -42,60 +56,65 @@ enum Phase {
     System,
     /// The oldest range tombstone at or after this revision.
     RangeTombstone(i64),
+    Freelist(FreelistWalk),
 }
 
 impl Scrub {
-    /// Pages read so far, including those of overflow runs and excluding branches.
+    /// The pages that were read and found intact so far.
     pub fn pages(&self) -> u64 {
-        self.pages
+        self.copies.verified_pages()
     }
 
-    /// Reads about `pages_max` pages and requests readahead for the next ones. Returns true when
-    /// the scrub is complete. After a corrupt page, the next call retries the same position.
+    /// Verifies the result of a read that the last step named. `None` is a read error.
+    pub fn on_read(&mut self, read: Fetch, bytes: Option<&[u8]>) {
+        self.copies.on_read(read, bytes);
+    }
+
+    /// Pages have been written again, so those that were found corrupt are read once more.
+    pub fn on_repaired(&mut self) {
+        self.copies.forget_failures();
+    }
+
+    /// Goes on without a corrupt page, and without the pages that only it refers to.
+    pub fn skip(&mut self, page: PageNumber) {
+        self.copies.skip(page);
+    }
+
+    /// Advances over the pages that have been read, and asks for about `pages_max` more.
     pub(crate) fn step<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
         revision: i64,
+        checkpoint: Option<&Meta>,
         pages_max: u32,
-    ) -> Result<bool, PageError> {
-        let Some((tree, kind, next_phase)) = self.tree(trees, revision) else { return Ok(true) };
-        let owned_run = |key: &[u8], value: &[u8]| owned_run(kind, key, value);
-        let mut batch = ScrubBatch {
-            owned_run: &owned_run,
-            pages_max: pages_max.into(),
-            pages: 0,
-            are_runs_prefetched: self.are_runs_prefetched,
-        };
-        let from = scrub_batch(&tree, &trees.store, &self.from, &mut batch)?;
-        self.pages += batch.pages;
-        let has_prefetched = batch.are_runs_prefetched && !self.are_runs_prefetched;
-        self.are_runs_prefetched = batch.are_runs_prefetched;
-        match from.filter(|from| !self.is_past_history_end(from)) {
-            Some(from) => {
-                assert!(
-                    self.from < from || (has_prefetched && self.from == from),
-                    "a scrub step makes progress"
-                );
-                self.from = from;
-            }
-            None => {
-                (self.phase, self.are_runs_prefetched) = (next_phase, false);
+    ) -> ScrubStep {
+        self.copies.begin_walk(trees.store.interval(), pages_max);
+        if let Some((tree, kind, next_phase)) = self.tree(trees, revision) {
+            let owned_run = |key: &[u8], value: &[u8]| owned_run(kind, key, value);
+            let is_done = walk(&tree, &trees.store, &owned_run, &mut self.from, &mut self.copies);
+            if is_done || self.is_past_history_end() {
+                self.phase = next_phase;
                 self.from.clear();
             }
+        } else if let Phase::Freelist(freelist) = &mut self.phase
+            && checkpoint.is_none_or(|meta| freelist.advance(meta, &mut self.copies))
+        {
+            return ScrubStep::Done;
         }
-        if let Some((tree, ..)) = self.tree(trees, revision) {
-            prefetch_scrub(&tree, &trees.store, &self.from, pages_max as usize);
+        match self.copies.end_walk() {
+            corrupt if corrupt.is_empty() => ScrubStep::Read(self.copies.reads()),
+            corrupt => ScrubStep::Corrupt(corrupt),
         }
-        Ok(false)
     }
 
-    /// Whether `from` is past all events that may own unverified runs.
-    fn is_past_history_end(&self, from: &[u8]) -> bool {
-        matches!(self.phase, Phase::History(end) if Position::last_of(end).to_key().as_slice() < from)
+    /// Whether the scrub is past all events that may own unverified runs.
+    fn is_past_history_end(&self) -> bool {
+        let Phase::History(end) = self.phase else { return false };
+        Position::last_of(end).to_key().as_slice() < self.from.as_slice()
     }
 
     /// The tree to scrub, its kind (which decides how its values own runs) and the next phase.
-    /// `None` at the end.
+    /// `None` after the last tree.
     fn tree<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -107,18 +126,19 @@ impl Scrub {
             Phase::History(_) => (trees.history, HISTORY, Phase::System),
             Phase::System => (trees.system, SYSTEM, Phase::RangeTombstone(0)),
             Phase::RangeTombstone(revision) => {
-                let tombstone = trees
-                    .range_tombstones
-                    .iter()
-                    .find(|tombstone| revision <= tombstone.revision)?;
+                let mut tombstones = trees.range_tombstones.iter();
+                let Some(tombstone) = tombstones.find(|it| revision <= it.revision) else {
+                    self.phase = Phase::Freelist(FreelistWalk::default());
+                    return None;
+                };
                 if revision < tombstone.revision {
                     // Compaction has removed the range tombstone that was being scrubbed.
                     self.phase = Phase::RangeTombstone(tombstone.revision);
                     self.from.clear();
-                    self.are_runs_prefetched = false;
                 }
                 (tombstone.keys, KEYS, Phase::RangeTombstone(tombstone.revision + 1))
             }
+            Phase::Freelist(_) => return None,
         })
     }
 }

@@ -91,7 +91,7 @@ pub trait PageMap {
     fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError>;
 
     /// A verified copy of `count` pages from `first`, for a reader that will not need them again,
-    /// such as a snapshot or a scrub.
+    /// such as a snapshot.
     fn read_copy(
         &self,
         first: PageNumber,
@@ -109,9 +109,6 @@ pub trait PageMap {
 
     /// Gives up the memory that holds the pages. Their next read goes to the disk.
     fn release(&self, _first: PageNumber, _count: u64) {}
-
-    /// A hint that the pages will be read soon, so the map may start readahead.
-    fn will_need(&self, _first: PageNumber, _count: u64) {}
 
     /// Called before a checkpoint is reopened. Installing a snapshot may have replaced the file
     /// behind the map.

@@ -25,6 +25,7 @@ pub mod meta;
 pub mod node;
 pub mod pager;
 mod residency;
+pub(crate) mod scrub;
 pub mod store;
 pub mod survey;
 mod table;

@@ -185,24 +185,9 @@ impl<M: PageMap> Store<M> {
         }
     }
 
-    /// As [`Store::page`], but verifies the page file even if a verified copy exists.
-    pub(crate) fn scrub_page(
-        &self,
-        page: PageNumber,
-        checksum: Checksum,
-    ) -> Result<&[u8], PageError> {
-        match self.arena.image(page) {
-            Some(image) => Ok(image),
-            None => self.map().pages(page, 1, checksum),
-        }
-    }
-
-    /// Verifies a run in the page file without mapping it into memory.
-    pub(crate) fn scrub_run(&self, run: &RunRef) -> Result<(), PageError> {
-        if self.arena.image(run.first()).is_none() {
-            self.map().read_copy(run.first(), run.pages(), run.checksum())?;
-        }
-        Ok(())
+    /// The image of a page or run that the arena holds. The disk may not have it yet.
+    pub(crate) fn image(&self, first: PageNumber) -> Option<&[u8]> {
+        self.arena.image(first)
     }
 
     /// Prefetches the arena slot in which [`Store::page`] will look up this page.

@@ -32,7 +32,6 @@ pub(crate) use append::Edge;
 use cursor::Cursor;
 pub use prefetch::PREFETCH_KEYS_MAX;
 pub(crate) use prefetch::PathHint;
-pub(crate) use scrub::ScrubBatch;
 pub use search::Location;
 pub use trim::Trimmed;
 

@@ -1,168 +1,171 @@
-//! Verifies the pages of one B+tree in key order, a batch at a time, including the overflow pages
-//! of long keys and values.
+//! Walks one B+tree in key order for a *scrub*, the background pass that verifies a store. The walk
+//! covers branches, leaves, and the overflow runs of long keys and values.
 //!
-//! Each batch resumes at the key where the previous batch stopped, so the tree may change in
-//! between. A change writes new pages. The pages that remain keep their keys, so the scan cannot
-//! skip them.
+//! A walk reads modified pages from memory and all others from the scrub's copies of the disk. It
+//! begins at the key that the previous walk reached, so the tree may change in between. A change
+//! writes new pages. The pages that remain keep their keys, so the walks cannot pass over them.
 //!
 //! Invariants:
-//! - A complete scan verifies every page that stayed in the tree throughout the scan.
+//! - A walk reaches a key only if everything before that key is verified or skipped.
+//! - Together, the walks cover every page that stayed in the tree throughout, except those below a
+//!   skipped page.
+
+use std::cmp::Ordering;
 
 use super::Tree;
-use super::search::{full_key, search_branch, search_leaf};
 use crate::page::layout::RunRef;
-use crate::page::map::{PageError, PageMap};
-use crate::page::node::Node;
+use crate::page::map::{Checksum, PageMap, PageNumber};
+use crate::page::node::{Node, StoredKey};
+use crate::page::scrub::{DiskCopies, Found, Target};
 use crate::page::store::Store;
+
+/// The branches and leaves that one walk visits, unless it needs more to make progress.
+const NODES_MAX: u32 = 256;
 
 /// Returns the overflow run that a value owns, given the entry's key and value.
 pub(crate) type OwnedRun<'f> = &'f dyn Fn(&[u8], &[u8]) -> Option<RunRef>;
 
-/// The limits and progress of one batch.
-pub(crate) struct ScrubBatch<'f> {
-    pub owned_run: OwnedRun<'f>,
-    /// The batch ends after this many pages. It may exceed that by one run.
-    pub pages_max: u64,
-    /// Leaves and pages of runs that were read.
-    pub pages: u64,
-    /// Whether readahead was requested for the next runs. Runs are read only after that.
-    pub are_runs_prefetched: bool,
-}
-
-/// Verifies pages from the entry at or after `from`, staying below one parent of leaves.
-/// Returns the key to continue from, or `None` at the end. It returns `from` again if it only
-/// requested readahead.
-pub(crate) fn scrub_batch<M: PageMap>(
+/// Walks `tree` from the key `position` on, and advances `position`. Returns true if the rest of the
+/// tree is verified.
+pub(crate) fn walk<M: PageMap>(
     tree: &Tree,
     store: &Store<M>,
-    from: &[u8],
-    batch: &mut ScrubBatch<'_>,
-) -> Result<Option<Vec<u8>>, PageError> {
-    if tree.height == 0 {
-        return Ok(None);
-    }
-    // The upper bound of the current subtree.
-    let mut end = None;
-    let (mut page, mut checksum) = (tree.root, tree.checksum);
-    for level in (1..tree.height).rev() {
-        let branch = Node::new(store.scrub_page(page, checksum)?);
-        assert!(branch.level() == level);
-        scrub_separators(store, branch)?;
-        let slot = search_branch(store, branch, from)?;
-        if level == 1 {
-            return match scrub_leaves(store, branch, slot, from, batch)? {
-                None => Ok(end),
-                next => Ok(next),
-            };
-        }
-        if slot + 1 < branch.count() {
-            end = Some(full_key(store, branch.branch_key(slot + 1))?.to_vec());
-        }
-        (page, checksum) = branch.child(slot);
-    }
-    scrub_leaf(store, Node::new(store.scrub_page(page, checksum)?), from, batch)
+    owned_run: OwnedRun<'_>,
+    position: &mut Vec<u8>,
+    copies: &mut DiskCopies,
+) -> bool {
+    let from = position.clone();
+    let mut walk =
+        Walk { store, owned_run, copies, from: &from, position, has_gap: false, nodes: 0 };
+    tree.height == 0
+        || walk.node(tree.root, tree.checksum, tree.height - 1, true).is_some() && !walk.has_gap
 }
 
-/// Requests readahead for the leaves that [`scrub_batch`] will read next, so that it does
-/// not wait for the disk. Corrupt pages are left for the scrub to report.
-pub(crate) fn prefetch_scrub<M: PageMap>(
-    tree: &Tree,
-    store: &Store<M>,
-    from: &[u8],
-    leaves: usize,
-) {
-    let (mut page, mut checksum) = (tree.root, tree.checksum);
-    for level in (1..tree.height).rev() {
-        let Ok(branch) = store.page(page, checksum).map(Node::new) else { return };
-        let Ok(slot) = search_branch(store, branch, from) else { return };
-        if level == 1 {
-            let children = (slot..branch.count()).take(leaves).map(|slot| branch.child(slot).0);
-            children.for_each(|leaf| store.map().will_need(leaf, 1));
-        }
-        (page, checksum) = branch.child(slot);
-    }
+/// The state of one walk. Its methods return `None` to end it.
+struct Walk<'w, M> {
+    store: &'w Store<M>,
+    owned_run: OwnedRun<'w>,
+    copies: &'w mut DiskCopies,
+    from: &'w [u8],
+    position: &'w mut Vec<u8>,
+    /// A page was pending. The walk goes on only to ask for more pages.
+    has_gap: bool,
+    nodes: u32,
 }
 
-/// Reads the long separators of a branch.
-fn scrub_separators<M: PageMap>(store: &Store<M>, branch: Node<'_>) -> Result<(), PageError> {
-    for slot in 1..branch.count() {
-        if let Some(run) = branch.branch_key(slot).run {
-            store.scrub_run(&run)?;
+impl<M: PageMap> Walk<'_, M> {
+    /// Passes the content of a target to `visit`. Returns `Err` with what was found otherwise.
+    fn with<T>(
+        &mut self,
+        target: Target,
+        visit: impl FnOnce(&mut Self, &[u8]) -> T,
+    ) -> Result<T, Found> {
+        let store = self.store;
+        if let Some(image) = store.image(target.run.first) {
+            return Ok(visit(self, image));
         }
-    }
-    Ok(())
-}
-
-/// Verifies the leaves of a branch from `slot` on. Returns the key at which it stopped, or `None`
-/// after the last leaf.
-fn scrub_leaves<M: PageMap>(
-    store: &Store<M>,
-    branch: Node<'_>,
-    slot: usize,
-    from: &[u8],
-    batch: &mut ScrubBatch<'_>,
-) -> Result<Option<Vec<u8>>, PageError> {
-    let first = slot;
-    for slot in slot..branch.count() {
-        if batch.pages_max <= batch.pages {
-            batch.are_runs_prefetched = false;
-            return Ok(Some(full_key(store, branch.branch_key(slot))?.to_vec()));
-        }
-        let (page, checksum) = branch.child(slot);
-        let leaf = Node::new(store.scrub_page(page, checksum)?);
-        batch.are_runs_prefetched &= slot == first;
-        if let Some(next) = scrub_leaf(store, leaf, from, batch)? {
-            return Ok(Some(next));
-        }
-    }
-    batch.are_runs_prefetched = false;
-    Ok(None)
-}
-
-/// Verifies the runs of a leaf's entries from `from` on. Returns the key at which it stopped, or
-/// `None` after the last entry.
-fn scrub_leaf<M: PageMap>(
-    store: &Store<M>,
-    leaf: Node<'_>,
-    from: &[u8],
-    batch: &mut ScrubBatch<'_>,
-) -> Result<Option<Vec<u8>>, PageError> {
-    assert!(leaf.level() == 0);
-    let (first, _) = search_leaf(store, leaf, from)?;
-    batch.pages += 1;
-    for slot in first..leaf.count() {
-        for run in runs_of(leaf, slot, batch.owned_run) {
-            if !batch.are_runs_prefetched || (first < slot && batch.pages_max <= batch.pages) {
-                prefetch_runs(store, leaf, slot, batch);
-                return Ok(Some(full_key(store, leaf.leaf_key(slot))?.to_vec()));
+        match self.copies.find(target) {
+            Found::Intact(bytes) => Ok(visit(self, &bytes)),
+            found => {
+                self.has_gap |= matches!(found, Found::Pending);
+                Err(found)
             }
-            store.scrub_run(&run)?;
-            batch.pages += u64::from(run.pages());
         }
     }
-    Ok(None)
-}
 
-/// The runs that an entry owns, of its key and of its value.
-fn runs_of(leaf: Node<'_>, slot: usize, owned_run: OwnedRun<'_>) -> impl Iterator<Item = RunRef> {
-    let cell = leaf.leaf_cell(slot);
-    [cell.key.run, owned_run(cell.key.inline, cell.value)].into_iter().flatten()
-}
-
-/// Requests readahead for the next runs, so that the scrub does not wait for the disk.
-fn prefetch_runs<M: PageMap>(
-    store: &Store<M>,
-    leaf: Node<'_>,
-    slot: usize,
-    batch: &mut ScrubBatch<'_>,
-) {
-    let mut pages = 0;
-    for run in (slot..leaf.count()).flat_map(|slot| runs_of(leaf, slot, batch.owned_run)) {
-        if batch.pages_max <= pages {
-            break;
+    /// Visits a subtree. If `is_seeking`, it may have keys before `from`.
+    fn node(&mut self, page: PageNumber, sum: Checksum, level: u8, is_seeking: bool) -> Option<()> {
+        self.nodes += 1;
+        if NODES_MAX < self.nodes && (self.has_gap || self.from != self.position.as_slice()) {
+            return None;
         }
-        store.map().will_need(run.first(), run.pages().into());
-        pages += u64::from(run.pages());
+        let was_full = self.copies.is_full();
+        let visited = self.with(Target::page(page, sum), |walk, bytes| {
+            let node = Node::new(bytes);
+            assert!(node.level() == level);
+            if level == 0 { walk.leaf(node, is_seeking) } else { walk.branch(node, is_seeking) }
+        });
+        match visited {
+            Ok(visited) => visited,
+            Err(Found::Skipped) => Some(()),
+            // The children of a pending branch will fill the next batch.
+            Err(_) => (level == 0 && !was_full).then_some(()),
+        }
     }
-    batch.are_runs_prefetched = true;
+
+    fn branch(&mut self, branch: Node<'_>, mut is_seeking: bool) -> Option<()> {
+        let first = if is_seeking { self.seek(branch, 1)? } else { 0 };
+        for slot in first..branch.count() {
+            // If a separator is skipped, `from` may be on either side of it.
+            if first < slot && self.reach(branch.branch_key(slot)) {
+                is_seeking = false;
+            }
+            let (child, checksum) = branch.child(slot);
+            self.node(child, checksum, branch.level() - 1, is_seeking)?;
+        }
+        Some(())
+    }
+
+    fn leaf(&mut self, leaf: Node<'_>, is_seeking: bool) -> Option<()> {
+        let first = if is_seeking { self.seek(leaf, 0)? } else { 0 };
+        for slot in first..leaf.count() {
+            if self.has_gap && self.copies.is_full() {
+                break;
+            }
+            let cell = leaf.leaf_cell(slot);
+            let value_run = (self.owned_run)(cell.key.inline, cell.value);
+            if cell.key.run.is_some() || value_run.is_some() {
+                self.reach(cell.key);
+            }
+            if let Some(run) = value_run {
+                // A pending run leaves a gap, and nothing needs the content.
+                let _ = self.with(Target::run(&run, false), |_, _| ());
+            }
+        }
+        Some(())
+    }
+
+    /// Verifies a key and, unless there is a gap before it, makes it the position. Returns false if
+    /// the key is skipped.
+    fn reach(&mut self, key: StoredKey<'_>) -> bool {
+        let advance = |walk: &mut Self, key: &[u8]| {
+            if !walk.has_gap && walk.position.as_slice() < key {
+                key.clone_into(walk.position);
+            }
+        };
+        let Some(run) = key.run else {
+            advance(self, key.inline);
+            return true;
+        };
+        let visit = |walk: &mut Self, bytes: &[u8]| advance(walk, &bytes[..run.size_bytes()]);
+        !matches!(self.with(Target::run(&run, true), visit), Err(Found::Skipped))
+    }
+
+    /// The last slot from `first` on whose key is at or before `from`, or else 0. Skipped keys are
+    /// left out.
+    fn seek(&mut self, node: Node<'_>, first: usize) -> Option<usize> {
+        let is_known = |slot: &usize| {
+            !node.key(*slot).run.is_some_and(|run| self.copies.is_skipped(Target::run(&run, true)))
+        };
+        let slots: Vec<usize> = (first..node.count()).filter(is_known).collect();
+        let (mut low, mut high) = (0, slots.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.compare(node.key(slots[middle]))? {
+                Ordering::Greater => high = middle,
+                Ordering::Less | Ordering::Equal => low = middle + 1,
+            }
+        }
+        Some(slots[..low].last().copied().unwrap_or(0))
+    }
+
+    /// Compares a key with `from`. A long key is read only if its prefix does not decide.
+    fn compare(&mut self, key: StoredKey<'_>) -> Option<Ordering> {
+        let from = self.from;
+        let Some(run) = key.run.filter(|_| from.starts_with(key.inline)) else {
+            return Some(key.inline.cmp(from));
+        };
+        let compare = |_: &mut Self, bytes: &[u8]| bytes[..run.size_bytes()].cmp(from);
+        self.with(Target::run(&run, true), compare).inspect_err(|_| self.copies.keep_intact()).ok()
+    }
 }

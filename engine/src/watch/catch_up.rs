@@ -3,12 +3,13 @@
 //!
 //! The caller drives the scan and decides how much to scan at a time:
 //! 1. Call `begin` to select watchers.
-//! 2. Scan history from `position()` towards the store's revision, passing the events to the
-//!    [`CatchUp`]. Report the progress to `on_scanned`, and repeat while it returns `Scanning`.
+//! 2. Call `scan`, which reads history from `position()` towards the store's revision. Report the
+//!    progress to `on_scanned`, and repeat while it returns `Scanning`.
 //! 3. Call `deliver`.
 //!
 //! A scan may span several passes of the event loop while new revisions are applied. `abort` ends
-//! it at any time without losing events.
+//! it at any time without losing events. A scan that has to wait for a page is set aside with
+//! `suspend`, so that other scans can run meanwhile.
 //!
 //! Invariants:
 //! - Only whole revisions are delivered.
@@ -19,13 +20,19 @@
 //!
 //! Source: etcd's `server/storage/mvcc/watchable_store.go`.
 
-use api::{Event, EventList, EventListMark, EventType};
+use api::{Event, EventList, EventListMark, EventType, Reject};
 
 use super::index::Index;
 use super::registry::{Registry, passes};
 use super::watcher::*;
+use crate::engine::Engine;
+use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::read::ahead::EventsAhead;
 use crate::mvcc::read::history::{EventSink, HistoryProgress, SinkState};
 use crate::mvcc::version::Position;
+use crate::page::fetches::Fetch;
+use crate::page::holds::Hold;
+use crate::page::map::{PageError, PageMap};
 
 /// A watcher that takes part in a scan.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +45,7 @@ struct Selected {
 }
 
 /// One scan of history for some watchers; reused for the next one.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct CatchUp {
     selected: Vec<Selected>,
     index: Index,
@@ -74,6 +81,21 @@ pub struct CatchUp {
     has_overflowed: bool,
     /// How often the number of watchers per scan was halved because of such revisions.
     halvings: u32,
+    /// Kept for the next scan, which usually begins where this one ends.
+    ahead: EventsAhead,
+    /// The pages that were fetched for the event at `position`.
+    hold: Hold,
+}
+
+/// A scan that is set aside. Its watchers are not served until it is resumed or aborted.
+#[derive(Debug)]
+pub struct SuspendedScan(Box<CatchUp>);
+
+impl SuspendedScan {
+    /// Memory that the scan holds.
+    pub fn size_bytes(&self) -> usize {
+        self.0.size_bytes()
+    }
 }
 
 /// A watcher that the registry removed because the history it needs is unavailable.
@@ -167,7 +189,6 @@ impl CatchUp {
         }
         self.index.clear();
         self.prev_kv_index.clear();
-        self.events.clear();
         self.filters = WatchFilters { drops_puts: true, drops_deletes: true };
         let mut anchor = None;
         // The watchers already examined without result are at the end of the queue.
@@ -208,6 +229,16 @@ impl CatchUp {
         };
         self.examined_without_result = 0;
         self.first = first;
+        self.rewind();
+        true
+    }
+
+    /// Goes back to the start of the scan, and drops its events.
+    pub fn rewind(&mut self) {
+        assert!(self.is_active());
+        let first = self.first;
+        self.events = EventList::default();
+        self.index.drop_matches_from(0);
         self.position = Position::first_of(first);
         self.last = 0;
         self.last_mark = self.events.mark();
@@ -216,12 +247,67 @@ impl CatchUp {
         self.stopped_at = None;
         self.has_overflowed = false;
         self.complete = first - 1;
-        true
+    }
+
+    /// Sets the scan aside, so that another can begin.
+    pub fn suspend(&mut self) -> SuspendedScan {
+        assert!(self.is_active());
+        let mut scan = Box::default();
+        self.exchange_scan(&mut scan);
+        SuspendedScan(scan)
+    }
+
+    /// Continues a scan that was set aside. No other may be active.
+    pub fn resume(&mut self, SuspendedScan(mut scan): SuspendedScan) {
+        assert!(!self.is_active());
+        self.exchange_scan(&mut scan);
+    }
+
+    /// Exchanges everything with `other`, except for what outlasts a scan.
+    fn exchange_scan(&mut self, other: &mut CatchUp) {
+        std::mem::swap(self, other);
+        self.revision_size_bytes_max = other.revision_size_bytes_max;
+        (self.halvings, self.queue_version) = (other.halvings, other.queue_version);
+        // The scan's watchers will return to the queue.
+        self.examined_without_result = 0;
     }
 
     /// The position at which the scan continues.
     pub fn position(&self) -> Position {
         self.position
+    }
+
+    /// Reads one slice of history, up to revision `to`, and requests the pages that come next. This
+    /// never blocks. After a page that is not resident, call it again when that has been fetched.
+    /// After a corrupt page, the scan starts over.
+    pub fn scan<M: PageMap>(
+        &mut self,
+        engine: &Engine<M>,
+        to: i64,
+        budget: &mut WorkBudget,
+    ) -> Result<Result<HistoryProgress, Reject>, PageError> {
+        let (pager, from) = (engine.store().pager(), self.position);
+        let mut read = || pager.without_blocking(|| engine.history(from, to, budget, self));
+        // If pages compete for memory, those of old events must not displace hot ones.
+        let result = if pager.is_complete() { read() } else { pager.scanning(read) };
+        let next = match result {
+            Err(miss) if !miss.is_corruption() => {
+                pager.hold(Fetch { first: miss.page, count: miss.count }, &mut self.hold);
+                Some(from)
+            }
+            Err(_) => {
+                self.rewind();
+                None
+            }
+            Ok(progress) => {
+                self.hold = Hold::default();
+                if let Ok(HistoryProgress::More { next }) = progress { Some(next) } else { None }
+            }
+        };
+        if let Some(next) = next {
+            engine.read_events_ahead(&mut self.ahead, next, to, &|key| self.index.wants(key));
+        }
+        result
     }
 
     /// Adds an event that a selected watcher wants. Events arrive in history order.
@@ -360,7 +446,7 @@ impl CatchUp {
     /// Ends the scan as if it had not begun.
     pub fn abort(&mut self, registry: &mut Registry) {
         self.examined_without_result = 0;
-        self.events = EventList::default();
+        (self.events, self.hold) = Default::default();
         self.index.clear();
         for selected in self.selected.drain(..) {
             registry.push_unsynced(selected.id);

@@ -227,7 +227,14 @@ scalars! {
     PagesCorrupt, Counter, "corestone_pages_broken_total",
         "Corrupt pages detected in the page file.";
     PagesRepaired, Counter, "corestone_pages_repaired_total",
-        "Corrupt pages repaired with a copy from another member.";
+        "Corrupt pages repaired with a copy from memory or from another member.";
+    PagesScrubbed, Counter, "corestone_pages_scrubbed_total",
+        "Pages that the scrub has read from the disk and found intact.";
+    ScrubPasses, Counter, "corestone_store_scrubs_total",
+        "Passes of the scrub that left every page in use intact.";
+    LastScrub, Time, "corestone_store_last_scrub_timestamp_seconds",
+        "When the scrub last completed a pass, in seconds since the Unix epoch, or 0 if none \
+         has since this member started.";
     StoreCorrupt, Gauge, "corestone_store_corrupt",
         "1 if this member's store for the keyspace is corrupt, otherwise 0.";
     Reseeds, Counter, "corestone_store_reseeds_total",

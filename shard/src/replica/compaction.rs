@@ -187,7 +187,7 @@ impl Compaction {
             return fx.wake_at(self.lone_removal_us);
         }
         let step = Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub };
-        if cx.scrub.is_some() {
+        if cx.scrub.is_verifying() {
             let mut entry = Vec::new();
             command::encode(&step, ProposalId::default(), &mut entry);
             if let Err(corruption) = cx.engine.preflight(&entry) {

@@ -54,8 +54,7 @@ pub(crate) struct Context<M> {
     pub log_repair: Option<Box<LogRepair>>,
     pub page_repair: PageRepair,
     pub corrupt_pages: CorruptPages,
-    /// Set while some pages have not been verified by this process.
-    pub scrub: Option<Box<PageScrub>>,
+    pub scrub: PageScrub,
     pub disk: DiskMonitor,
     /// The users and roles as last applied, while the store is back at an earlier checkpoint.
     pub kept_rules: Option<Box<Auth>>,

@@ -150,7 +150,7 @@ impl<M: PageMap> Replica<M> {
     /// The store needs a corrupt page, and cannot wait for its repair.
     #[cold]
     #[inline(never)]
-    fn abandon_corrupt_store(&mut self, corruption: &PageError) {
+    pub(super) fn abandon_corrupt_store(&mut self, corruption: &PageError) {
         if self.cx.has_peers() {
             return self.begin_outage(Cause::Unreplayable(*corruption));
         }
@@ -283,7 +283,7 @@ impl<M: PageMap> Replica<M> {
         self.comparison.on_store_replaced(cx.config.member_id);
         self.checkpoints = Checkpoints::default();
         cx.counters.on_receive_installed(cx.now_us);
-        cx.scrub = Some(Box::default());
+        cx.scrub.verify_again();
         cx.corrupt_pages = CorruptPages::default();
         cx.store = match std::mem::take(&mut cx.store) {
             StoreState::Outage(_, replay) => StoreState::Replaying(replay),

@@ -218,6 +218,9 @@ impl<M: PageMap> Replica<M> {
             } => {
                 self.receiver.on_read(number, bytes.take());
             }
+            Input::PageRead { id: ReadId { reader: PageReader::Scrub, number }, ref bytes } => {
+                self.cx.scrub.on_read(number, bytes.as_deref(), metrics);
+            }
             Input::PagesFaulted { count } => {
                 metrics.add(Scalar::PageFaults, count);
                 self.cx.engine.store_mut().pager_mut().distrust();
@@ -229,6 +232,8 @@ impl<M: PageMap> Replica<M> {
     /// Resumes the work that waits for one of `pages`, which were fetched or repaired.
     fn resume(&mut self, pages: Range<u64>) {
         self.reads.resume(pages.clone());
+        self.leases.resume(pages.clone());
+        self.watches.resume(pages.clone());
         self.writes.resume(pages);
     }
 
@@ -258,7 +263,7 @@ impl<M: PageMap> Replica<M> {
         self.tick(wal, peers, fx);
         self.run_repairs(peers, metrics, fx);
         if self.cx.store.is_open() {
-            self.run_background(wal, fx);
+            self.run_background(wal, metrics, fx);
         }
         self.run_receiver(wal, peers, fx);
         self.run_raft(wal, peers, metrics, fx);
@@ -354,7 +359,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// The work that no client requested: bootstrap, alarms, compaction, checkpoints and the scrub.
-    fn run_background(&mut self, wal: &ShardWal, fx: &mut Effects) {
+    fn run_background(&mut self, wal: &ShardWal, metrics: &mut Metrics, fx: &mut Effects) {
         self.writes.run_preflight(&mut self.cx);
         self.settle_lost_proposals();
         let (cx, proposals) = (&mut self.cx, &mut self.writes.proposals);
@@ -369,7 +374,7 @@ impl<M: PageMap> Replica<M> {
                 self.schedule.run(cx, &mut self.checkpoints, proposals, is_disk_full, wal);
             }
         }
-        repair::scrub::run(&mut self.cx, fx);
+        repair::scrub::run(&mut self.cx, metrics, fx);
     }
 
     /// Takes the start one entry further, and opens the client ports when it is complete.
@@ -468,7 +473,6 @@ impl<M: PageMap> Replica<M> {
     fn run_leadership(&mut self, peers: &mut Peers, fx: &mut Effects) {
         if self.leases.is_takeover_due(&self.cx) {
             self.restart_leases();
-            self.leases.finish_takeover(&mut self.cx);
         }
         let (cx, proposals) = (&mut self.cx, &mut self.writes.proposals);
         if cx.members.is_forcing {
@@ -488,11 +492,13 @@ impl<M: PageMap> Replica<M> {
 
     /// Serves reads, leases and watches from the open store.
     fn serve_from_store(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
-        if self.leases.is_stale() && !self.cx.page_repair.holds_pages() {
-            self.restart_leases();
+        if self.leases.is_loading()
+            && let Err(corruption) = self.leases.continue_load(&mut self.cx)
+        {
+            return self.abandon_corrupt_store(&corruption);
         }
         let (cx, writes) = (&mut self.cx, &mut self.writes);
-        if !self.leases.is_stale() && !self.reads.has_nothing_to_execute() {
+        if !self.reads.has_nothing_to_execute() {
             let (queue, leases, auth) = (&mut self.reads, &mut self.leases, &mut self.auth);
             Executor { cx, queue, leases, auth, proposals: &mut writes.proposals }.run(metrics);
         }
@@ -563,12 +569,10 @@ impl<M: PageMap> Replica<M> {
     pub fn needs_step_again(&self) -> bool {
         let cx = &self.cx;
         let has_raft_work = || cx.raft.has_ready() || self.consensus.messages.has_released();
-        // Reads are not served while the leases are unknown, so they are no reason to step then.
-        let readable_index = || (!self.leases.is_stale()).then(|| cx.engine.applied_index());
         cx.needs_step
             || (!cx.is_out_of_raft() && has_raft_work())
             || (cx.store.is_open()
-                && self.reads.has_arrived(cx.leader().is_some(), readable_index()))
+                && self.reads.has_arrived(cx.leader().is_some(), Some(cx.engine.applied_index())))
             || !cx.outbox.is_empty()
     }
 

@@ -14,10 +14,10 @@ use crate::page::map::{PageError, PageMap};
 pub enum HistoryProgress {
     /// All events up to the upper bound were passed to the sink.
     Done,
-    /// The budget is spent or the sink is full. The scan may have stopped inside a revision: a
-    /// revision's events are complete only if `next` is in a later one.
+    /// The budget is spent, the sink is full, or the next page is not in memory. The scan may have
+    /// stopped inside a revision: a revision's events are complete only if `next` is in a later one.
     More {
-        /// The position of the next event.
+        /// The position at or after which the next event is.
         next: Position,
     },
 }
@@ -52,7 +52,8 @@ impl<F: FnMut(Event<'_>) -> SinkState> EventSink for F {
     }
 }
 
-/// Passes the events from `from` through main revision `to` to `sink`.
+/// Passes the events from `from` through main revision `to` to `sink`. A page that is not resident is
+/// an error only if the scan has not advanced, so it can always continue without a gap or a repeat.
 pub(crate) fn scan<M: PageMap>(
     trees: &Trees<M>,
     from: Position,
@@ -60,9 +61,24 @@ pub(crate) fn scan<M: PageMap>(
     budget: &mut WorkBudget,
     sink: &mut dyn EventSink,
 ) -> Result<HistoryProgress, PageError> {
-    assert!(trees.compact_revision <= from.main);
+    let mut next = from;
+    match scan_from(trees, &mut next, to, budget, sink) {
+        Err(error) if !error.is_corruption() && next != from => Ok(HistoryProgress::More { next }),
+        result => result,
+    }
+}
+
+/// Keeps `next` past the events that are done, and at or before the others.
+fn scan_from<M: PageMap>(
+    trees: &Trees<M>,
+    next: &mut Position,
+    to: i64,
+    budget: &mut WorkBudget,
+    sink: &mut dyn EventSink,
+) -> Result<HistoryProgress, PageError> {
+    assert!(trees.compact_revision <= next.main);
     let mut cursor = EventCursor::new(trees);
-    let mut on_event = cursor.seek(from)?;
+    let mut on_event = cursor.seek(*next)?;
     budget.spend(1);
     let mut state = SinkState::Ready;
     let mut is_first = true;
@@ -75,8 +91,11 @@ pub(crate) fn scan<M: PageMap>(
             return Ok(HistoryProgress::More { next: at });
         }
         is_first = false;
+        *next = at;
+        let after = Position { sub: at.sub + 1, ..at };
         if !sink.wants(cursor.key()?) {
             budget.spend(1);
+            *next = after;
             on_event = cursor.next()?;
             continue;
         }
@@ -96,6 +115,7 @@ pub(crate) fn scan<M: PageMap>(
         let size_bytes = event.kv.value.len() + prev_kv.map_or(0, |kv| kv.value.len());
         budget.spend(EVENT_UNITS + (size_bytes / WORK_UNIT_SIZE_BYTES) as u32);
         state = sink.on_event(event);
+        *next = after;
         on_event = cursor.next()?;
     }
     Ok(HistoryProgress::Done)

@@ -28,7 +28,6 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -192,16 +191,6 @@ impl PageMap for PageFileMap {
     fn release(&self, first: PageNumber, count: u64) {
         let pages = first.0..first.0.saturating_add(count).min(self.length_pages());
         page_cache::evict(&self.mapped, pages, self.shared.may_be_dirty.load(Ordering::SeqCst));
-    }
-
-    fn will_need(&self, first: PageNumber, count: u64) {
-        let Some(end) = first.0.checked_add(count) else { return };
-        if end <= self.length_pages() {
-            let (offset, length) =
-                (first.0 * PAGE_SIZE_BYTES as u64, count * PAGE_SIZE_BYTES as u64);
-            // If read-ahead fails, the pages are read on first use.
-            let _ = fadvise(&self.mapped.file, offset, NonZeroU64::new(length), Advice::WillNeed);
-        }
     }
 
     fn refresh(&mut self) {

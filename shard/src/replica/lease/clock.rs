@@ -26,25 +26,40 @@ pub struct LeaseClock {
     leases: BTreeMap<i64, Lease>,
     /// (deadline, id) of every lease that is not being revoked.
     deadlines: BTreeSet<(u64, i64)>,
+    /// When the last load ended. Deadlines count from then.
+    origin_us: u64,
+    is_stopped: bool,
 }
 
 impl LeaseClock {
-    /// Starts over, as a new leader does. `leases` gives each id, its TTL and the microseconds since its
-    /// last renewal. A lease with less than `grace_us` left gets that much, so that its client can
-    /// reconnect, but no lease outlives its TTL by more: further leader changes do not add to it.
-    pub fn restart(
-        &mut self,
-        leases: impl Iterator<Item = (i64, i64, u64)>,
-        now_us: u64,
-        grace_us: u64,
-    ) {
-        self.clear();
-        for (id, ttl_s, age_us) in leases {
-            let ttl_us = deadline_us(0, ttl_s);
-            let grace_us = grace_us.min(ttl_us.saturating_add(grace_us).saturating_sub(age_us));
-            let remaining_us = ttl_us.saturating_sub(age_us).max(grace_us);
-            self.insert(id, ttl_s, now_us.saturating_add(remaining_us));
+    /// Forgets all leases, and stops the clock while they are loaded again. Their clients cannot
+    /// renew them meanwhile, so that time must not count.
+    pub fn begin_load(&mut self) {
+        *self = LeaseClock { is_stopped: true, ..LeaseClock::default() };
+    }
+
+    /// Adds a stored lease, given its id, its TTL and the microseconds since its last renewal, unless
+    /// it was granted during the load. A lease with less than `grace_us` left gets that much, so that
+    /// its client can reconnect, but no lease outlives its TTL by more: further leader changes do not
+    /// add to it.
+    pub fn load(&mut self, (id, ttl_s, age_us): (i64, i64, u64), grace_us: u64) {
+        assert!(self.is_stopped);
+        let ttl_us = deadline_us(0, ttl_s);
+        let grace_us = grace_us.min(ttl_us.saturating_add(grace_us).saturating_sub(age_us));
+        let remaining_us = ttl_us.saturating_sub(age_us).max(grace_us);
+        if !self.leases.contains_key(&id) {
+            self.insert(id, ttl_s, remaining_us);
         }
+    }
+
+    /// All leases are loaded, so their time begins to pass.
+    pub fn finish_load(&mut self, now_us: u64) {
+        (self.is_stopped, self.origin_us) = (false, now_us);
+    }
+
+    /// The time on this clock, to which the deadlines refer.
+    fn time_us(&self, now_us: u64) -> u64 {
+        if self.is_stopped { 0 } else { now_us - self.origin_us }
     }
 
     /// Whether there are no leases.
@@ -63,15 +78,9 @@ impl LeaseClock {
         self.leases.len() - self.deadlines.len()
     }
 
-    /// Forgets all leases. Used while the lease records cannot be read.
-    pub fn clear(&mut self) {
-        self.leases.clear();
-        self.deadlines.clear();
-    }
-
     /// A lease was granted.
     pub fn start(&mut self, id: i64, ttl_s: i64, now_us: u64) {
-        self.insert(id, ttl_s, deadline_us(now_us, ttl_s));
+        self.insert(id, ttl_s, deadline_us(self.time_us(now_us), ttl_s));
     }
 
     fn insert(&mut self, id: i64, ttl_s: i64, deadline_us: u64) {
@@ -90,6 +99,7 @@ impl LeaseClock {
 
     /// Renews a lease and returns its TTL, or `None` if the lease is unknown or has expired.
     pub fn renew(&mut self, id: i64, now_us: u64) -> Option<i64> {
+        let now_us = self.time_us(now_us);
         let lease = self.leases.get_mut(&id)?;
         if lease.is_revoking || lease.deadline_us <= now_us {
             return None;
@@ -104,13 +114,13 @@ impl LeaseClock {
     /// Whether a lease has expired but is not yet revoked.
     pub fn is_ending(&self, id: i64, now_us: u64) -> bool {
         let lease = self.leases.get(&id);
-        lease.is_some_and(|lease| lease.is_revoking || lease.deadline_us <= now_us)
+        lease.is_some_and(|lease| lease.is_revoking || lease.deadline_us <= self.time_us(now_us))
     }
 
     /// (remaining whole seconds, granted TTL); 0 remaining while a revocation is under way.
     pub fn remaining_s(&self, id: i64, now_us: u64) -> Option<(i64, i64)> {
         let lease = self.leases.get(&id)?;
-        let remaining_us = lease.deadline_us.saturating_sub(now_us);
+        let remaining_us = lease.deadline_us.saturating_sub(self.time_us(now_us));
         Some(((remaining_us / 1_000_000) as i64, lease.ttl_s))
     }
 
@@ -127,6 +137,7 @@ impl LeaseClock {
 
     /// Takes at most `count_max` expired leases. The caller proposes their revocation.
     pub fn take_expired(&mut self, now_us: u64, count_max: usize) -> Vec<i64> {
+        let now_us = self.time_us(now_us);
         let mut expired = Vec::new();
         while expired.len() < count_max {
             let Some(&(deadline_us, id)) = self.deadlines.first() else { break };
@@ -192,7 +203,9 @@ mod tests {
         let mut clock = LeaseClock::default();
         let ages_s = [0, 4, 9, 11, 13, 500];
         let leases = ages_s.map(|age_s| (age_s as i64 + 1, 10, age_s * SECOND_US));
-        clock.restart(leases.into_iter(), 100 * SECOND_US, 3 * SECOND_US);
+        clock.begin_load();
+        leases.into_iter().for_each(|lease| clock.load(lease, 3 * SECOND_US));
+        clock.finish_load(100 * SECOND_US);
         let remaining_s = leases.map(|(id, ..)| clock.remaining_s(id, 100 * SECOND_US).unwrap().0);
         assert_eq!(remaining_s, [10, 6, 3, 2, 0, 0]);
         assert_eq!(clock.take_expired(102 * SECOND_US - 1, 10), [14, 501]);
@@ -215,17 +228,21 @@ mod tests {
     }
 
     #[test]
-    fn a_cleared_clock_has_no_leases_until_it_restarts() {
+    fn a_load_starts_over_and_keeps_the_leases_granted_meanwhile() {
         let mut clock = LeaseClock::default();
         clock.start(7, 5, 0);
         assert_eq!(clock.take_expired(5 * SECOND_US, 10), [7]);
-        clock.clear();
+        clock.begin_load();
         // A late report of a lost proposal must not affect the restarted clock.
         clock.put_back(7);
         assert!(clock.take_expired(9 * SECOND_US, 10).is_empty());
         // An installed snapshot revoked lease 7, and it is now granted again.
         clock.start(7, 5, 6 * SECOND_US);
-        clock.restart([(1, 5, 0), (7, 5, 0)].into_iter(), 7 * SECOND_US, 0);
+        clock.load((1, 5, SECOND_US), 0);
+        clock.load((7, 5, 2 * SECOND_US), 0);
+        clock.finish_load(60 * SECOND_US);
         assert_eq!(clock.ids_by_deadline(), [1, 7]);
+        assert_eq!(clock.remaining_s(1, 61 * SECOND_US), Some((3, 5)), "the load took no time");
+        assert_eq!(clock.remaining_s(7, 61 * SECOND_US), Some((4, 5)));
     }
 }

@@ -4,6 +4,7 @@
 //! Invariants:
 //! - A new leader expires nothing until it has applied the first entry of its term and loaded the
 //!   deadlines.
+//! - While the deadlines are being loaded, only calls about leases wait.
 //! - An expiry is a log entry. Only the leader that decided on it may append it, and only in the
 //!   same term.
 //!
@@ -12,8 +13,11 @@
 mod clock;
 mod renewals;
 
+use std::ops::Range;
+
 use api::{AlarmType, ClusterVersion, Command, RevokeCause};
 use clock::LeaseClock;
+use engine::lease::{Lease, LeaseScan};
 use engine::page::map::{PageError, PageMap};
 use renewals::LeaseLog;
 
@@ -28,60 +32,105 @@ use crate::call::{Call, LeaseTimeToLive, Outcome};
 use crate::limits::{EXPIRIES_IN_FLIGHT_MAX, EXPIRY_SCAN_US, LEASE_GRACE_TIMEOUTS};
 use crate::metrics::{Metrics, Scalar};
 
+/// The deadlines that one step loads, which takes about a millisecond.
+const LOADED_PER_STEP: usize = 4_096;
+/// A load that waits for a page tries again after this long, in case its fetch was dropped.
+const LOAD_RETRY_US: u64 = 250_000;
+
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     pub clock: LeaseClock,
     log: LeaseLog,
-    /// A corrupt page prevented loading the deadlines. No read is served until they are loaded.
-    is_stale: bool,
+    load: Option<Box<Load>>,
     next_scan_us: u64,
     /// The last scan left expired leases behind, because too many expiries were in flight.
     has_backlog: bool,
 }
 
+/// A load of the deadlines from the lease records. It runs in slices, and entries are applied and
+/// reads served in between.
+#[derive(Debug)]
+struct Load {
+    scan: LeaseScan,
+    /// The term for which this member takes the leases over, or 0.
+    term: u64,
+    /// The page that it waits for, and when it tries again at the latest.
+    waiting: Option<(PageError, u64)>,
+}
+
 impl Leases {
-    pub fn is_stale(&self) -> bool {
-        self.is_stale
+    /// Whether some leases are still missing from the clock.
+    #[inline]
+    pub fn is_loading(&self) -> bool {
+        self.load.is_some()
     }
 
-    /// Whether this member has become the leader and can load the deadlines now.
+    /// Whether this member has become the leader and can begin to load the deadlines now.
     #[inline]
     pub fn is_takeover_due<M: PageMap>(&self, cx: &Context<M>) -> bool {
         cx.is_leader()
             && !cx.keeps_leases()
             && cx.has_applied_own_term()
             && cx.store.is_open()
-            && !(self.is_stale && cx.page_repair.holds_pages())
+            && self.load.as_ref().is_none_or(|load| load.term != cx.term())
     }
 
-    /// Makes this leader responsible for the leases, if [`Leases::restart`] could load them.
-    pub fn finish_takeover<M: PageMap>(&self, cx: &mut Context<M>) {
-        if !self.is_stale {
-            cx.lease_term = cx.term();
-            cx.needs_step = true;
-        }
-    }
-
-    /// Loads all deadlines from the lease records. Fails if a page is corrupt and there is no member
-    /// to repair it from.
+    /// Begins to load all deadlines. A leader that has applied an entry of its term is responsible
+    /// for the leases once that is done. Fails as [`Leases::continue_load`] does.
     pub fn restart<M: PageMap>(&mut self, cx: &mut Context<M>) -> Result<(), PageError> {
-        let leases = cx.engine.lease_ages();
-        self.is_stale = leases.is_err();
-        match leases {
-            Ok(leases) => {
-                let ages =
-                    leases.iter().map(|(lease, age_ms)| (lease.id, lease.ttl_s, age_ms * 1_000));
-                let grace_us = LEASE_GRACE_TIMEOUTS * cx.config.raft.election_timeout_us;
-                self.clock.restart(ages, cx.now_us, grace_us);
+        let term = if cx.is_leader() && cx.has_applied_own_term() { cx.term() } else { 0 };
+        cx.lease_term = 0;
+        self.clock.begin_load();
+        self.load = Some(Box::new(Load { scan: LeaseScan::default(), term, waiting: None }));
+        self.continue_load(cx)
+    }
+
+    /// Loads some more deadlines. Fails if a page is corrupt and there is no member to repair it from.
+    #[cold]
+    #[inline(never)]
+    pub fn continue_load<M: PageMap>(&mut self, cx: &mut Context<M>) -> Result<(), PageError> {
+        let load = self.load.as_mut().expect("the caller checked");
+        if load.waiting.is_some_and(|(_, retry_us)| cx.now_us < retry_us) {
+            return Ok(());
+        }
+        load.waiting = None;
+        let grace_us = LEASE_GRACE_TIMEOUTS * cx.config.raft.election_timeout_us;
+        let mut sink = |lease: Lease, age_ms: u64| {
+            self.clock.load((lease.id, lease.ttl_s, age_ms * 1_000), grace_us);
+        };
+        let step = || cx.engine.lease_ages_step(&mut load.scan, LOADED_PER_STEP, &mut sink);
+        match cx.engine.store().pager().without_blocking(step) {
+            Ok(false) => cx.needs_step = true,
+            Ok(true) => {
+                cx.lease_term = load.term;
+                self.load = None;
+                self.clock.finish_load(cx.now_us);
+                // The scan for expired leases also releases the calls that waited for the load.
+                self.next_scan_us = 0;
+                cx.needs_step = true;
             }
-            Err(corruption) if cx.has_peers() => {
-                cx.await_page(&corruption, Need::Read);
-                // The old deadlines belong to another store, and their IDs may be granted again.
-                self.clock.clear();
+            Err(error) if cx.await_page(&error, Need::Read) || cx.has_peers() => {
+                load.waiting = Some((error, cx.now_us + LOAD_RETRY_US));
             }
             Err(corruption) => return Err(corruption),
         }
         Ok(())
+    }
+
+    /// Lets a load continue if it waits for one of `pages`.
+    pub fn resume(&mut self, pages: Range<u64>) {
+        if let Some(load) = &mut self.load {
+            load.waiting.take_if(|(error, _)| pages.contains(&error.page.0));
+        }
+    }
+
+    /// The IDs of all leases, earliest deadline first. During a load, this is `None` or the page that
+    /// the load waits for.
+    pub fn ids(&self) -> Result<Option<Vec<i64>>, PageError> {
+        match &self.load {
+            None => Ok(Some(self.clock.ids_by_deadline())),
+            Some(load) => load.waiting.map_or(Ok(None), |(error, _)| Err(error)),
+        }
     }
 
     /// Extends the leases that a confirmed round renews. They count from now, however long their
@@ -90,9 +139,11 @@ impl Leases {
         if !cx.keeps_leases() || !cx.store.is_open() {
             return;
         }
+        let pager = cx.engine.store().pager();
         for read in reads {
             if let Call::LeaseKeepAlive { id } = read.call
-                && matches!(authorize(cx, &read.identity, &read.call), Ok(Ok(())))
+                && let Ok(Ok(())) =
+                    pager.without_blocking(|| authorize(cx, &read.identity, &read.call))
             {
                 self.clock.renew(id, cx.now_us);
             }
@@ -118,7 +169,12 @@ impl Leases {
         lists_keys: bool,
     ) -> Result<LeaseTimeToLive, PageError> {
         let revision = cx.engine.revision();
-        let Some((ttl_s, granted_ttl_s)) = self.clock.remaining_s(id, cx.now_us) else {
+        let remaining_s = match self.clock.remaining_s(id, cx.now_us) {
+            // A load has begun since the call was admitted. No lease has more than its TTL left.
+            None if self.is_loading() => cx.engine.lease(id)?.map(|it| (it.ttl_s, it.ttl_s)),
+            known => known,
+        };
+        let Some((ttl_s, granted_ttl_s)) = remaining_s else {
             return Ok(LeaseTimeToLive { revision, id, ttl_s: -1, ..LeaseTimeToLive::default() });
         };
         let mut keys = Vec::new();

@@ -1,5 +1,4 @@
-//! Handles reports of corrupt pages: starts a repair where one is possible, and otherwise raises a
-//! CORRUPT alarm for this member alone.
+//! Raises a CORRUPT alarm for this member alone while it has corrupt pages that cannot be repaired.
 //!
 //! The alarm is kept only in memory and needs no log entry, so it works even when the log cannot be
 //! applied. While it is raised, a write still succeeds if the pages that it needs are intact. A
@@ -15,8 +14,6 @@ use api::AlarmType;
 use engine::page::map::{PageError, PageMap};
 use serde_json::json;
 
-use super::pages::Need;
-use crate::call::Unavailable;
 use crate::effect::Effects;
 use crate::metrics::{Metrics, Scalar};
 use crate::replica::context::Context;
@@ -27,6 +24,8 @@ pub(crate) const SALVAGE_REMEDY: &str = "with the member stopped, run `corestone
     NEW_DIR`";
 /// Corrupt pages that are logged and counted while the alarm is up.
 const PAGES_MAX: usize = 1_024;
+/// At most one page that cannot be repaired now is logged in this time.
+const REFUSAL_INTERVAL_US: u64 = 10_000_000;
 
 /// Corrupt pages that cannot be repaired.
 #[derive(Debug, Default)]
@@ -36,6 +35,9 @@ pub(crate) struct CorruptPages {
     unreported: Vec<PageError>,
     /// Found by the start, which rebuilds it from the older checkpoint; not logged or counted yet.
     rebuilt: Option<PageError>,
+    /// Refused to a reader without a repair or an alarm that would name it; not logged yet.
+    refused: Option<PageError>,
+    next_refusal_us: u64,
     /// The running scrub may have passed one of the pages before it went bad.
     needs_another_scrub: bool,
 }
@@ -53,14 +55,23 @@ impl CorruptPages {
         is_new
     }
 
+    /// Records a corrupt page whose repair cannot start now.
+    pub(super) fn on_repair_refused(&mut self, corruption: &PageError, now_us: u64) {
+        if self.next_refusal_us <= now_us {
+            (self.refused, self.next_refusal_us) =
+                (Some(*corruption), now_us + REFUSAL_INTERVAL_US);
+        }
+    }
+
     /// Whether the alarm is up.
     pub fn any(&self) -> bool {
         !self.pages.is_empty()
     }
 
-    /// A scrub reached its end. Returns true if another one has to follow before the alarm clears.
-    pub fn on_scrub_done(&mut self) -> bool {
-        let is_repeated = std::mem::take(&mut self.needs_another_scrub);
+    /// A pass of the scrub reached its end. Returns true if another one has to follow before the
+    /// alarm clears.
+    pub fn on_scrub_done(&mut self, has_skipped: bool) -> bool {
+        let is_repeated = std::mem::take(&mut self.needs_another_scrub) || has_skipped;
         if !is_repeated {
             self.pages.clear();
         }
@@ -70,7 +81,7 @@ impl CorruptPages {
     /// Logs and counts the pages that were found in this step.
     #[inline]
     pub fn report(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
-        if self.rebuilt.is_some() || !self.unreported.is_empty() {
+        if self.rebuilt.is_some() || self.refused.is_some() || !self.unreported.is_empty() {
             self.report_new(metrics, fx);
         }
     }
@@ -81,6 +92,11 @@ impl CorruptPages {
         if let Some(corruption) = self.rebuilt.take() {
             metrics.add(Scalar::PagesCorrupt, 1);
             let message = "the newest checkpoint has a corrupt page: rebuilding it from the WAL; check the disk";
+            fx.warn(message, vec![("error", json!(corruption.to_string()))]);
+        }
+        if let Some(corruption) = self.refused.take() {
+            let message = "a corrupt page has to wait for other repairs: requests that need it are \
+                           refused meanwhile; check the disk";
             fx.warn(message, vec![("error", json!(corruption.to_string()))]);
         }
         while let Some(corruption) = self.unreported.pop() {
@@ -96,44 +112,10 @@ impl CorruptPages {
 }
 
 impl<M: PageMap> Context<M> {
-    /// Reports a page that a read could not use. Returns true if the page is being fetched or
-    /// repaired, and the caller may wait for it.
-    pub fn await_page(&mut self, corruption: &PageError, need: Need) -> bool {
-        if !corruption.is_corruption() {
-            return true;
-        }
-        if self.store.is_installing() {
-            return false;
-        }
-        if !self.has_peers() {
-            self.on_page_lost_alone(corruption);
-            return false;
-        }
-        let is_repairing = self.page_repair.add(corruption, need, self.now_us);
-        self.needs_step |= is_repairing;
-        is_repairing
-    }
-
-    /// Reports a corrupt page that the caller cannot wait for, and returns the client's error. It is
-    /// `Corrupt` only if the page is known to be lost, and otherwise one that invites a retry.
-    pub fn refusal_of(&mut self, corruption: &PageError) -> Unavailable {
-        if !corruption.is_corruption() {
-            return Unavailable::TimedOut;
-        }
-        if self.store.is_open() {
-            self.await_page(corruption, Need::Read);
-        }
-        match self.page_repair.refusal(corruption.page.0) {
-            Some(why) => why,
-            None if self.has_peers() => Unavailable::TimedOut,
-            None => Unavailable::Corrupt,
-        }
-    }
-
     /// A page is corrupt and no other member has it. Returns true the first time.
     pub(super) fn on_page_lost(&mut self, page: u64) -> bool {
-        // While a scrub runs, commands are preflighted before they enter the log.
-        self.scrub.get_or_insert_default();
+        // While the scrub is verifying, commands are preflighted before they enter the log.
+        self.scrub.on_page_lost();
         self.next_gauges_us = 0;
         self.corrupt_pages.add(page)
     }

@@ -3,8 +3,9 @@
 //! | problem | module |
 //! |---|---|
 //! | the WAL lacks entries at startup | `log` fetches them; `entry_server` serves them on the peer |
-//! | a page is corrupt | `pages` fetches it from a member that has the same page |
-//! | a corrupt page has not been read yet | `scrub` finds it by reading all pages after startup |
+//! | work cannot use a page | `page_error` lets it wait, or refuses it |
+//! | a page is corrupt | `pages` rewrites it from memory, or from a member that has the same page |
+//! | a corrupt page has not been read yet | `scrub` finds it by reading all pages, after startup and then continuously |
 //! | applying a log entry hits a corrupt page | `replay` resets the store to its last durable state and applies the entries again |
 //! | a page needed at startup is corrupt | `opening` delays startup until it is repaired |
 //! | no member has the lost entries or pages any more | `reseed` replaces this member's store with a peer's snapshot |
@@ -21,6 +22,7 @@ pub(super) mod entry_server;
 pub(super) mod log;
 pub(super) mod opening;
 pub(super) mod outage;
+mod page_error;
 pub(super) mod pages;
 pub(super) mod replay;
 pub(super) mod reseed;

@@ -1,5 +1,5 @@
 //! Repairs corrupt pages by fetching them from other members, whose stores are identical page by
-//! page.
+//! page. A page that is corrupt only on the disk is rewritten from memory instead.
 //!
 //! Invariants:
 //! - A page is written only if it has the checksum that its parent in the B+tree records, so it
@@ -19,7 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use engine::page::checkpoint::PageBytes;
-use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum};
+use engine::page::map::{
+    Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum,
+};
 use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use serde_json::json;
 
@@ -72,20 +74,29 @@ pub(crate) struct PageRepair {
     /// Corrupt pages found since the metrics were last updated.
     found_count: u64,
     next_sequence: u64,
+    writes_count: u64,
+}
+
+/// Where the correct bytes of a page came from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    Member(u64),
+    Memory,
 }
 
 #[derive(Debug)]
 struct CorruptRun {
     count: u32,
     expected: Checksum,
+    cause: Cause,
     need: Need,
     /// Peers to skip in this round, because they lack the page or are unreachable.
     without: BTreeSet<u64>,
     /// Peers that responded that they lack the page.
     denied: BTreeSet<u64>,
     request: Option<PageRequest>,
-    /// The sender and the verified bytes of the page.
-    found: Option<(u64, Bytes)>,
+    /// The verified bytes of the page.
+    found: Option<(Source, Bytes)>,
     /// When the next round over all peers begins.
     again_us: u64,
     next_warning_us: u64,
@@ -131,9 +142,37 @@ impl PageRepair {
         self.corrupt.values().any(|run| run.need == Need::Apply)
     }
 
+    /// Whether the run that begins at `page` is being repaired.
+    pub fn has(&self, page: u64) -> bool {
+        self.corrupt.contains_key(&page)
+    }
+
+    /// Whether no further repair may start, except for apply.
+    pub fn is_full(&self) -> bool {
+        REPAIRS_MAX <= self.corrupt.len()
+    }
+
+    /// How many writes of repaired pages have completed.
+    pub fn writes_count(&self) -> u64 {
+        self.writes_count
+    }
+
+    /// Starts to rewrite a page from its `bytes` in memory. Returns false if that is not possible.
+    pub fn add_from_memory(&mut self, corruption: &PageError, bytes: &[u8], now_us: u64) -> bool {
+        // The kernel may reload a mapped page at any time, so the copy is what must be verified.
+        let bytes = Bytes::copy_from_slice(bytes);
+        if checksum(&bytes) != corruption.expected || !self.add(corruption, Need::Read, now_us) {
+            return false;
+        }
+        let run = self.corrupt.get_mut(&corruption.page.0).expect("it was just added");
+        run.found.get_or_insert((Source::Memory, bytes));
+        true
+    }
+
     /// Starts the repair of a page. Returns false if too many repairs are running.
     pub fn add(&mut self, corruption: &PageError, need: Need, now_us: u64) -> bool {
-        let PageError { page, count, expected, .. } = *corruption;
+        assert!(corruption.is_corruption());
+        let PageError { page, count, expected, cause } = *corruption;
         if let Some(known) = self.corrupt.get_mut(&page.0) {
             if need == Need::Apply {
                 known.need = need;
@@ -141,7 +180,7 @@ impl PageRepair {
             return known.expected == expected;
         }
         let is_given_up = self.given_up.get(&page.0).is_some_and(|known| now_us < known.until_us);
-        if need == Need::Read && (is_given_up || REPAIRS_MAX <= self.corrupt.len()) {
+        if need == Need::Read && (is_given_up || self.is_full()) {
             // The limit applies only to reads: apply waits for one page at a time.
             return false;
         }
@@ -151,6 +190,7 @@ impl PageRepair {
         let run = CorruptRun {
             count,
             expected,
+            cause,
             need,
             without: BTreeSet::new(),
             denied: BTreeSet::new(),
@@ -188,7 +228,7 @@ impl PageRepair {
             let Some(run) = self.corrupt.get_mut(&received.first.0) else { continue };
             let bytes = received.bytes.as_ref().filter(|bytes| run.matches(bytes));
             if let (Some(bytes), None) = (bytes, &run.found) {
-                run.found = Some((member, bytes.clone()));
+                run.found = Some((Source::Member(member), bytes.clone()));
             }
         }
         let is_response_to = |run: &CorruptRun| {
@@ -266,19 +306,32 @@ impl PageRepair {
         self.given_up.get(&page).map(|known| known.why)
     }
 
-    /// The fetched pages are durable in the page file. Returns their numbers.
+    /// The repaired pages are durable in the page file. Returns their numbers.
     pub fn on_written(&mut self, metrics: &mut Metrics, fx: &mut Effects) -> Vec<u64> {
         let written = std::mem::take(&mut self.writing);
         assert!(!written.is_empty(), "a write of repaired pages was in progress");
         fx.push(Effect::StagingDiscard);
+        self.writes_count += 1;
         for first in &written {
             let run =
                 self.corrupt.remove(first).expect("a page that is being written is not given up");
-            let (member, _) = run.found.expect("it was written");
+            let (source, _) = run.found.expect("it was written");
             metrics.add(Scalar::PagesRepaired, u64::from(run.count));
-            let fields =
-                vec![("page", json!(first)), ("pages", json!(run.count)), ("from", hex_id(member))];
-            fx.warn("repaired a corrupt page from another member; check this disk", fields);
+            let cause = match run.cause {
+                Cause::Unreadable => "read error",
+                _ => "wrong checksum",
+            };
+            let mut fields =
+                vec![("page", json!(first)), ("pages", json!(run.count)), ("cause", json!(cause))];
+            match source {
+                Source::Member(member) => {
+                    fields.push(("from", hex_id(member)));
+                    fx.warn("repaired a corrupt page from another member; check this disk", fields);
+                }
+                Source::Memory => {
+                    fx.warn("repaired a corrupt page from memory; check this disk", fields);
+                }
+            }
         }
         written
     }
@@ -308,7 +361,8 @@ impl PageRepair {
                     "no other member supplied a corrupt page; requests that need it are refused",
                     fields,
                 );
-                let is_lost = others.iter().all(|member| run.denied.contains(member));
+                let is_lost =
+                    run.found.is_none() && others.iter().all(|member| run.denied.contains(member));
                 let why = if is_lost { Unavailable::Corrupt } else { Unavailable::TimedOut };
                 overdue.given_up.push((*first, why));
             }
@@ -413,7 +467,7 @@ mod tests {
         let bytes = Bytes::from(vec![3; PAGE_SIZE_BYTES]);
         let expected = checksum(&bytes);
         let mut repair = PageRepair::default();
-        let cause = engine::page::map::Cause::Unreadable;
+        let cause = Cause::Unreadable;
         let corruption = PageError { page: PageNumber(PAGE), count: 1, expected, cause };
         assert!(repair.add(&corruption, Need::Read, 0));
         let request = PageRequest { member: 2, sequence: 1, at_us: RETRY_US };
@@ -431,7 +485,7 @@ mod tests {
         let run = &repair.corrupt[&PAGE];
         assert!(run.found.is_none() && run.without.is_empty() && run.request.is_some());
         repair.on_response(1, 0, &[page_run(Some(bytes.clone()))]);
-        assert_eq!(repair.corrupt[&PAGE].found, Some((1, bytes)));
+        assert_eq!(repair.corrupt[&PAGE].found, Some((Source::Member(1), bytes)));
         repair.on_response(2, 1, &[page_run(None)]);
         assert!(repair.corrupt[&PAGE].without.is_empty(), "a found page needs no further round");
         assert_eq!(repair.take_found().len(), 1);

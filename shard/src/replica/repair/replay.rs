@@ -203,7 +203,7 @@ fn reopen_checkpoint<M: PageMap>(
     let meta = cx.durable.newest_meta().expect("a replay begins only with a checkpoint");
     match reopen(&mut cx.engine, &meta) {
         // Pages are in use again that this process may never have verified.
-        Ok(()) => cx.scrub = Some(Box::default()),
+        Ok(()) => cx.scrub.verify_again(),
         Err(OpenError::Corruption(corruption)) => return Err(corruption),
         Err(error @ OpenError::State) => {
             panic!("this member's own checkpoint cannot be opened: {error}")

@@ -1,94 +1,279 @@
-//! The scrub: a background pass that verifies the checksum of every page of the store, to find
-//! corrupt pages before a client needs them. It runs at startup, after a snapshot is installed, and
-//! after a page could not be repaired.
+//! The scrub: background passes that verify the disk's copy of every page of the store, so that a
+//! corrupt page is repaired before a client needs it. The scrub reads past the page cache.
 //!
-//! Until the scrub ends, the store is not known to be intact. A separate check
-//! (`write/preflight.rs`) protects writes in the meantime: it verifies the pages that a write needs
-//! before the write is proposed. That check costs one extra tree search per write.
+//! | pass | begins | rate |
+//! |---|---|---|
+//! | *verifying* | after a start, a snapshot or a lost page; again while a page stays corrupt | 64 MB/s |
+//! | *continuous* | otherwise, at most once per `scrub_interval_us` | `scrub_bytes_per_s` |
+//!
+//! Until a verifying pass has found every page intact, a separate check (`write/preflight.rs`)
+//! protects writes: it reads the pages that a write needs before the write is proposed.
 //!
 //! Invariants:
-//! - A scrub ends only when every page in use has been verified.
-//! - A scrub reads at a bounded rate, so that it does not hold up client requests.
+//! - One batch of reads is in flight at a time, and batches begin at a bounded rate.
+//! - A repaired page counts as intact only after it has been read back from the disk.
+//! - A pass goes on past a page that cannot be repaired, but then does not count as complete.
 
-use engine::mvcc::scrub::Scrub;
-use engine::page::map::{PageMap, PageNumber};
+use std::collections::{BTreeMap, BTreeSet};
+
+use engine::mvcc::scrub::{Scrub, ScrubStep};
+use engine::page::fetches::Fetch;
+use engine::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
 use serde_json::json;
 
 use super::pages::Need;
-use crate::effect::Effects;
+use crate::config::Config;
+use crate::effect::{Effect, Effects, PageReader, ReadId};
+use crate::metrics::{Metrics, Scalar};
 use crate::replica::context::{Context, Stage};
 
-/// The pages per step, and the time for each step: 64 MB/s, for all keyspaces together.
-const PAGES_PER_STEP: u32 = 16;
-const STEP_INTERVAL_US: u64 = 1_000;
-/// The delay after a corrupt page, while it is being repaired.
+/// The rate of a verifying pass, for all keyspaces together.
+const VERIFYING_BYTES_PER_S: u64 = 64_000_000;
+/// The pages in one batch of reads: 256 KiB.
+const BATCH_PAGES: u32 = 64;
+/// The delay before the scrub looks again at a page that is being repaired.
 const RETRY_US: u64 = 50_000;
-/// A page that cannot be repaired is read again this often, since it may recover or be replaced.
-const RECHECK_US: u64 = 1_000_000;
-/// Its repair is retried only this often, because no interval ends during a repair.
+/// While a page stays corrupt, passes are repeated, since it may recover or be replaced. The pause
+/// between two is this many times the length of a pass, within the two limits.
+const PAUSE_FACTOR: u64 = 15;
+const PAUSE_US_MIN: u64 = 1_000_000;
+const PAUSE_US_MAX: u64 = 600_000_000;
+/// A repair that failed is tried again only this often, because no interval ends during a repair.
 const REPAIR_AGAIN_US: u64 = 600_000_000;
+/// A page that is still corrupt after this many repairs in one pass is given up.
+const REPAIRS_PER_PAGE_MAX: u8 = 3;
+/// The most pages whose repairs, or failed repairs, are remembered.
+const REMEMBERED_MAX: usize = 1_024;
+
+#[derive(Debug)]
+pub(crate) struct PageScrub {
+    pass: Option<Box<Pass>>,
+    is_verifying: bool,
+    /// When the pass continues, or the next one begins. `u64::MAX` is never.
+    next_us: u64,
+    /// The reads in flight, by number. They may be of a pass that was abandoned.
+    reads: BTreeMap<u64, Fetch>,
+    next_read: u64,
+    /// The pages that could not be repaired, which are not tried again before `repair_again_us`.
+    unrepaired: BTreeSet<u64>,
+    repair_again_us: u64,
+}
 
 #[derive(Debug, Default)]
-pub(crate) struct PageScrub {
+struct Pass {
     progress: Scrub,
-    next_us: u64,
-    /// The page that could not be repaired, and when to try again.
-    stuck: Option<(PageNumber, u64)>,
+    started_us: u64,
+    /// The pages that it has asked for.
+    pages_read: u64,
+    has_skipped: bool,
+    /// How often it has had each page repaired.
+    repairs: BTreeMap<u64, u8>,
+    /// `PageRepair::writes_count` at its last step.
+    repair_writes: u64,
+}
+
+/// What becomes of a corrupt page.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Remedy {
+    Wait,
+    Skip,
+}
+
+impl PageScrub {
+    /// The scrub of a store that was just opened. A new store has nothing to verify.
+    pub fn new(config: &Config, is_new_store: bool, now_us: u64) -> PageScrub {
+        PageScrub {
+            pass: None,
+            is_verifying: !is_new_store,
+            next_us: if is_new_store { next_continuous_us(config, now_us) } else { 0 },
+            reads: BTreeMap::new(),
+            next_read: 0,
+            unrepaired: BTreeSet::new(),
+            repair_again_us: 0,
+        }
+    }
+
+    /// Whether the store is not known to be intact.
+    #[inline]
+    pub fn is_verifying(&self) -> bool {
+        self.is_verifying
+    }
+
+    /// Starts over, because the store has been reopened at pages that may never have been verified.
+    pub fn verify_again(&mut self) {
+        (self.pass, self.is_verifying, self.next_us) = (None, true, 0);
+        self.unrepaired.clear();
+    }
+
+    /// A page is corrupt and no other member has it.
+    pub(super) fn on_page_lost(&mut self) {
+        if !self.is_verifying {
+            (self.is_verifying, self.next_us) = (true, 0);
+        }
+    }
+
+    /// One of the scrub's reads has ended. `None` is a read error.
+    pub fn on_read(&mut self, number: u64, bytes: Option<&[u8]>, metrics: &mut Metrics) {
+        let read = self.reads.remove(&number).expect("a read completes once");
+        // No pass begins before the reads of the last one have ended.
+        if let Some(pass) = &mut self.pass {
+            let pages = pass.progress.pages();
+            pass.progress.on_read(read, bytes);
+            metrics.add(Scalar::PagesScrubbed, pass.progress.pages() - pages);
+        }
+    }
+
+    /// The time that reading this many pages may take.
+    fn duration_us(&self, config: &Config, pages: u64) -> u64 {
+        let bytes_per_s = match self.is_verifying {
+            true => VERIFYING_BYTES_PER_S,
+            false => config.storage.scrub_bytes_per_s,
+        };
+        let size_bytes = pages * PAGE_SIZE_BYTES as u64 * config.keyspaces.len() as u64;
+        size_bytes.saturating_mul(1_000_000).div_ceil(bytes_per_s)
+    }
+
+    /// Remembers a page that could not be repaired.
+    fn give_up(&mut self, page: u64, now_us: u64) -> Remedy {
+        if self.unrepaired.is_empty() {
+            self.repair_again_us = now_us + REPAIR_AGAIN_US;
+        }
+        self.unrepaired.insert(page);
+        Remedy::Skip
+    }
+}
+
+/// When a continuous pass may follow a pass that began at `started_us`.
+fn next_continuous_us(config: &Config, started_us: u64) -> u64 {
+    match config.storage.scrub_bytes_per_s {
+        0 => u64::MAX,
+        _ => started_us.saturating_add(config.storage.scrub_interval_us),
+    }
 }
 
 #[inline]
 pub(crate) fn next_wake_us<M>(cx: &Context<M>) -> Option<u64> {
-    let scrub = cx.scrub.as_ref()?;
-    (cx.stage == Stage::Serving && cx.store.is_open()).then_some(scrub.next_us)
+    let may_run = cx.stage == Stage::Serving && cx.store.is_open() && cx.scrub.reads.is_empty();
+    may_run.then_some(cx.scrub.next_us)
 }
 
-/// Verifies a few more pages, if that is due.
+/// Reads the next batch of pages, if that is due.
 #[inline]
-pub(crate) fn run<M: PageMap>(cx: &mut Context<M>, fx: &mut Effects) {
-    if cx.stage == Stage::Serving
-        && cx.scrub.as_ref().is_some_and(|scrub| scrub.next_us <= cx.now_us)
-    {
-        advance(cx, fx);
+pub(crate) fn run<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effects) {
+    if cx.scrub.next_us <= cx.now_us && next_wake_us(cx).is_some() {
+        advance(cx, metrics, fx);
     }
 }
 
 #[cold]
 #[inline(never)]
-fn advance<M: PageMap>(cx: &mut Context<M>, fx: &mut Effects) {
-    let now_us = cx.now_us;
-    let scrub = cx.scrub.as_mut().expect("the caller checked");
-    if cx.engine.interval_is_full() {
+fn advance<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effects) {
+    let new_pass = || Box::new(Pass { started_us: cx.now_us, ..Pass::default() });
+    let mut pass = cx.scrub.pass.take().unwrap_or_else(new_pass);
+    let repair_writes = cx.page_repair.writes_count();
+    if std::mem::replace(&mut pass.repair_writes, repair_writes) != repair_writes {
+        pass.progress.on_repaired();
+    }
+    let checkpoint = cx.durable.newest_meta();
+    let wait_us = match cx.engine.scrub_step(&mut pass.progress, checkpoint.as_ref(), BATCH_PAGES) {
+        ScrubStep::Read(reads) => {
+            let (scrub, mut pages) = (&mut cx.scrub, 0);
+            for read in reads {
+                let id = ReadId { reader: PageReader::Scrub, number: scrub.next_read };
+                scrub.next_read += 1;
+                scrub.reads.insert(id.number, read);
+                fx.push(Effect::PageRead { id, first: read.first.0, count: read.count });
+                pages += u64::from(read.count);
+            }
+            pass.pages_read += pages;
+            // A step over modified pages reads nothing, but takes time too.
+            scrub.duration_us(&cx.config, pages.max(1))
+        }
         // The interval ends first, because a repair would hold it up.
-        scrub.next_us = now_us + STEP_INTERVAL_US;
+        ScrubStep::Corrupt(_) if cx.engine.interval_is_full() => RETRY_US,
+        ScrubStep::Corrupt(corrupt) => {
+            let mut wait_us = 0;
+            for corruption in corrupt {
+                match repair(cx, &mut pass, &corruption, fx) {
+                    Remedy::Wait => wait_us = RETRY_US,
+                    Remedy::Skip => {
+                        pass.progress.skip(corruption.page);
+                        (pass.has_skipped, cx.scrub.is_verifying) = (true, true);
+                    }
+                }
+            }
+            wait_us
+        }
+        ScrubStep::Done => return end_pass(cx, &pass, metrics, fx),
+    };
+    (cx.scrub.pass, cx.scrub.next_us) = (Some(pass), cx.now_us + wait_us);
+}
+
+/// Has a page rewritten from memory if it is intact there, and otherwise from a peer.
+fn repair<M: PageMap>(
+    cx: &mut Context<M>,
+    pass: &mut Pass,
+    corruption: &PageError,
+    fx: &mut Effects,
+) -> Remedy {
+    let (page, now_us) = (corruption.page.0, cx.now_us);
+    if cx.page_repair.has(page) {
+        return Remedy::Wait;
+    }
+    if cx.scrub.repair_again_us <= now_us {
+        cx.scrub.unrepaired.clear();
+    }
+    if cx.scrub.unrepaired.contains(&page) || REMEMBERED_MAX <= cx.scrub.unrepaired.len() {
+        return Remedy::Skip;
+    }
+    if cx.page_repair.is_full() {
+        return Remedy::Wait;
+    }
+    if REMEMBERED_MAX <= pass.repairs.len() {
+        pass.repairs.clear();
+    }
+    let repairs = pass.repairs.entry(page).or_default();
+    if REPAIRS_PER_PAGE_MAX <= *repairs {
+        if cx.on_page_lost(page) {
+            let message = "a corrupt page could not be repaired: the disk does not keep what is \
+                           written to it; replace the disk";
+            fx.error(message, vec![("error", json!(corruption.to_string()))]);
+        }
+        return cx.scrub.give_up(page, now_us);
+    }
+    *repairs += 1;
+    let run = Fetch { first: corruption.page, count: corruption.count };
+    let in_memory = cx.engine.store().pager().resident(run, corruption.expected);
+    if in_memory.is_some_and(|bytes| cx.page_repair.add_from_memory(corruption, bytes, now_us)) {
+        cx.needs_step = true;
+        Remedy::Wait
+    } else if cx.await_page(corruption, Need::Read) {
+        Remedy::Wait
+    } else {
+        cx.scrub.give_up(page, now_us)
+    }
+}
+
+/// Reports a pass that has reached its end, and schedules the next.
+fn end_pass<M: PageMap>(cx: &mut Context<M>, pass: &Pass, metrics: &mut Metrics, fx: &mut Effects) {
+    let scrub = &mut cx.scrub;
+    let is_repeated = cx.corrupt_pages.on_scrub_done(pass.has_skipped);
+    if pass.has_skipped {
+        let pause_us = PAUSE_FACTOR * scrub.duration_us(&cx.config, pass.pages_read);
+        scrub.next_us = cx.now_us + pause_us.clamp(PAUSE_US_MIN, PAUSE_US_MAX);
         return;
     }
-    let pages = scrub.progress.pages();
-    let wait_us = match cx.engine.scrub_step(&mut scrub.progress, PAGES_PER_STEP) {
-        Ok(true) if cx.corrupt_pages.on_scrub_done() => {
-            **scrub = PageScrub::default();
-            STEP_INTERVAL_US
-        }
-        Ok(true) => {
-            cx.scrub = None;
-            return fx.info("the scrub verified all pages", vec![("pages", json!(pages))]);
-        }
-        Ok(false) => {
-            let pages = (scrub.progress.pages() - pages).max(PAGES_PER_STEP.into());
-            let keyspaces = cx.config.keyspaces.len() as u64;
-            keyspaces * pages * STEP_INTERVAL_US / u64::from(PAGES_PER_STEP)
-        }
-        Err(corruption) => {
-            let is_stuck = |(page, until_us)| page == corruption.page && now_us < until_us;
-            if scrub.stuck.is_some_and(is_stuck) {
-                RECHECK_US
-            } else if cx.await_page(&corruption, Need::Read) {
-                RETRY_US
-            } else {
-                let stuck = (corruption.page, now_us + REPAIR_AGAIN_US);
-                cx.scrub.as_mut().expect("the scrub continues").stuck = Some(stuck);
-                RECHECK_US
-            }
-        }
-    };
-    cx.scrub.as_mut().expect("the scrub continues").next_us = now_us + wait_us;
+    if is_repeated {
+        return;
+    }
+    scrub.unrepaired.clear();
+    scrub.next_us = next_continuous_us(&cx.config, pass.started_us);
+    metrics.add(Scalar::ScrubPasses, 1);
+    metrics.set(Scalar::LastScrub, cx.now_us);
+    let (message, fields) =
+        ("the scrub verified all pages", vec![("pages", json!(pass.progress.pages()))]);
+    match std::mem::take(&mut scrub.is_verifying) {
+        true => fx.info(message, fields),
+        false => fx.debug(message, fields),
+    }
 }

@@ -36,6 +36,7 @@ use super::repair::alarm::CorruptPages;
 use super::repair::log::LogRepair;
 use super::repair::opening::{Missing, Opening, open_store};
 use super::repair::pages::PageRepair;
+use super::repair::scrub::PageScrub;
 use super::store_state::StoreState;
 use crate::config::Config;
 use crate::wal::{ShardWal, kind_from_number};
@@ -250,6 +251,7 @@ pub(super) fn open<M: PageMap>(
             (StoreState::Open, recovered)
         }
     };
+    let scrub = PageScrub::new(&config, meta.is_none(), now_us);
     Ok(Context {
         config,
         now_us,
@@ -263,7 +265,7 @@ pub(super) fn open<M: PageMap>(
         log_repair: recovered.log_repair,
         page_repair: PageRepair::default(),
         corrupt_pages: CorruptPages::at_start(rebuilt),
-        scrub: meta.is_some().then(Box::default),
+        scrub,
         disk: DiskMonitor::default(),
         kept_rules: None,
         lease_term: 0,

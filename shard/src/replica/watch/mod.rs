@@ -9,11 +9,14 @@
 //!   (etcd's "unsynced") and catches up later.
 //! - Events and progress notifications share one queue, so a notification follows the events that
 //!   it covers.
+//! - A scan of history never blocks. While it waits for a page, the scans of other watches run.
 
 mod batches;
 mod streams;
+mod waiting;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use api::{Charge, EventList, KeyRange, MemoryBudget};
 use batches::Batches;
@@ -26,6 +29,7 @@ use engine::watch::watcher::{
 };
 use serde_json::json;
 use streams::Streams;
+use waiting::{LOST_RETRY_US, WaitingScans};
 
 use super::context::Context;
 use super::repair::pages::Need;
@@ -36,10 +40,6 @@ use crate::metrics::{Metrics, Scalar};
 
 /// The engine work that catching up gets in a step.
 const CATCH_UP_WORK_UNITS: u32 = 1_000;
-/// The delay before a history scan is retried while its corrupt page is being repaired.
-const CATCH_UP_RETRY_US: u64 = 50_000;
-/// The delay if the page cannot be repaired.
-const CATCH_UP_CORRUPT_US: u64 = 10_000_000;
 /// The events of one revision may take a quarter of the memory budget.
 const REVISION_SHARE: usize = 4;
 /// However small that is, they may take this many times the largest request.
@@ -52,8 +52,9 @@ const NO_WATCH: i64 = -1;
 pub(super) struct Watches {
     registry: Registry,
     catch_up: CatchUp,
+    waiting: WaitingScans,
     memory: MemoryBudget,
-    /// The charge for the events that `catch_up` holds between steps.
+    /// The charge for the events that the scans hold between steps.
     scan_charge: Charge,
     /// The last step began no scan because memory was low.
     waits_for_memory: bool,
@@ -62,8 +63,8 @@ pub(super) struct Watches {
     awaiting_progress: BTreeSet<WatchOwner>,
     progress_interval_us: u64,
     next_progress_us: u64,
-    /// When a scan that hit a corrupt page is retried.
-    catch_up_at_us: u64,
+    /// When a corrupt page may next be logged.
+    next_warning_us: u64,
     /// The numbers of watches and of unsynced watches, as last published in the metrics.
     published: (usize, usize),
     /// The events of the entry that is being applied.
@@ -78,6 +79,7 @@ impl Watches {
         Watches {
             registry: Registry::default(),
             catch_up: CatchUp::new(),
+            waiting: WaitingScans::default(),
             memory: MemoryBudget::default(),
             scan_charge: Charge::default(),
             waits_for_memory: false,
@@ -85,7 +87,7 @@ impl Watches {
             awaiting_progress: BTreeSet::new(),
             progress_interval_us,
             next_progress_us: now_us + progress_interval_us,
-            catch_up_at_us: 0,
+            next_warning_us: 0,
             published: (0, 0),
             events: EventList::default(),
             are_events_listed: false,
@@ -242,7 +244,7 @@ impl Watches {
             let kind = WatchNoticeKind::Compacted { compact_revision, is_too_large: false };
             self.notify(cx, origin, watch_id, kind);
         }
-        self.catch_up.abort(&mut self.registry);
+        self.waiting.abort_all(&mut self.catch_up, &mut self.registry);
         self.registry = Registry::default();
         self.scan_charge = Charge::default();
         self.waits_for_memory = false;
@@ -251,8 +253,13 @@ impl Watches {
 
     /// Continues from the revision of a store that was just opened.
     pub fn reset<M: PageMap>(&mut self, cx: &Context<M>) {
-        self.catch_up.abort(&mut self.registry);
+        self.waiting.abort_all(&mut self.catch_up, &mut self.registry);
         self.registry.reset(cx.engine.revision(), compact_revision(cx));
+    }
+
+    /// Lets the scans that wait for one of `pages` continue.
+    pub fn resume(&mut self, pages: Range<u64>) {
+        self.waiting.resume(pages);
     }
 
     /// Returns the list for the events of a new entry, if any watch could need them. This is decided
@@ -319,7 +326,7 @@ impl Watches {
         }
         self.waits_for_memory = false;
         // A scan whose watches were all canceled still has to end and free its events.
-        if !self.is_empty() || self.catch_up.is_active() {
+        if !self.is_empty() || self.catch_up.is_active() || !self.waiting.is_empty() {
             self.serve(cx, fx);
         }
     }
@@ -327,14 +334,17 @@ impl Watches {
     #[inline(never)]
     fn serve<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
         let mut budget = WorkBudget::new(CATCH_UP_WORK_UNITS);
-        while self.catch_up_at_us <= cx.now_us && self.scan(cx, &mut budget, fx) {
+        if !self.waiting.is_empty() {
+            self.waiting.resume_overdue(cx.now_us);
+        }
+        while self.scan(cx, &mut budget, fx) {
             if budget.is_spent() {
                 cx.needs_step = true;
                 break;
             }
         }
         let held_bytes = if self.catch_up.is_active() { self.catch_up.size_bytes() } else { 0 };
-        self.memory.resize(&mut self.scan_charge, held_bytes);
+        self.memory.resize(&mut self.scan_charge, held_bytes + self.waiting.size_bytes());
         for owner in std::mem::take(&mut self.awaiting_progress) {
             self.request_progress(cx, self.streams[owner].origin, true);
         }
@@ -355,13 +365,16 @@ impl Watches {
         budget: &mut WorkBudget,
         fx: &mut Effects,
     ) -> bool {
-        // The scan's own charge must not prevent the delivery of its events.
+        // The scans' own charge must not prevent the delivery of their events.
         self.memory.resize(&mut self.scan_charge, 0);
-        if !self.catch_up.is_active() && !self.begin_scan(cx) {
+        if !self.catch_up.is_active()
+            && !self.waiting.activate_next(&mut self.catch_up, &mut self.registry)
+            && (self.waiting.is_full() || !self.begin_scan(cx))
+        {
             return false;
         }
-        let (from, to) = (self.catch_up.position(), self.registry.revision());
-        let progress = match cx.engine.history(from, to, budget, &mut self.catch_up) {
+        let to = self.registry.revision();
+        let progress = match self.catch_up.scan(&cx.engine, to, budget) {
             Ok(Ok(progress)) => progress,
             // Compaction overtook the scan. The next one cancels the watches that it affects.
             Ok(Err(_)) => {
@@ -369,9 +382,10 @@ impl Watches {
                 self.catch_up.abort(&mut self.registry);
                 return true;
             }
-            Err(corruption) => {
-                self.on_corrupt_history(cx, &corruption, fx);
-                return false;
+            Err(error) => {
+                budget.spend(1);
+                self.await_page(cx, &error, fx);
+                return true;
             }
         };
         match self.catch_up.on_scanned(progress, to) {
@@ -407,21 +421,14 @@ impl Watches {
         has_begun
     }
 
-    /// The scan's watches stay unsynced, and are served when the page is repaired.
-    fn on_corrupt_history<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        corruption: &PageError,
-        fx: &mut Effects,
-    ) {
-        let is_repairing = cx.await_page(corruption, Need::Read);
-        self.catch_up.abort(&mut self.registry);
-        let wait_us = if is_repairing { CATCH_UP_RETRY_US } else { CATCH_UP_CORRUPT_US };
-        self.catch_up_at_us = cx.now_us + wait_us;
-        fx.wake_at(self.catch_up_at_us);
-        if !is_repairing {
+    /// Parks the active scan until its page is fetched or repaired. Its watches stay unsynced.
+    fn await_page<M: PageMap>(&mut self, cx: &mut Context<M>, error: &PageError, fx: &mut Effects) {
+        let is_lost = !cx.await_page(error, Need::Read);
+        self.waiting.park(&mut self.catch_up, error.page.0, is_lost, cx.now_us);
+        if is_lost && self.next_warning_us <= cx.now_us {
+            self.next_warning_us = cx.now_us + LOST_RETRY_US;
             let message = "watches cannot catch up past a corrupt page; see docs/corruption.md";
-            fx.warn(message, vec![("error", json!(corruption.to_string()))]);
+            fx.warn(message, vec![("error", json!(error.to_string()))]);
         }
     }
 

@@ -85,7 +85,7 @@ impl Writes {
         command: BytesMut,
         waiter: Waiter,
     ) -> Result<(), Unavailable> {
-        if cx.scrub.is_none() || !cx.store.is_open() {
+        if !cx.scrub.is_verifying() || !cx.store.is_open() {
             return self.proposals.propose_within_capacity(cx, command, waiter);
         }
         self.preflights.begin(cx, &mut self.proposals, command, waiter)

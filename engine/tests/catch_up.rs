@@ -1,0 +1,142 @@
+//! Tests that watchers catch up from history, and that leases are listed, without blocking when
+//! hardly any page stays in memory.
+
+#![allow(clippy::unwrap_used)]
+
+mod common;
+
+use api::*;
+use common::{Random, Replica, genesis_with_range_tombstones};
+use engine::engine::Engine;
+use engine::lease::LeaseScan;
+use engine::mvcc::budget::WorkBudget;
+use engine::page::heap::HeapPages;
+use engine::page::map::{PageMap, PageNumber};
+use engine::page::meta::choose_meta;
+use engine::watch::catch_up::{CatchUp, CatchUpState};
+use engine::watch::registry::Registry;
+use engine::watch::watcher::{Credit, PrevKv, WatcherSpec};
+
+/// A store with overwritten keys, large values, and deletions with and without a range tombstone.
+fn store() -> Replica {
+    let mut replica = Replica::with_genesis(&genesis_with_range_tombstones(200), 512);
+    replica.verifies = false;
+    let mut random = Random::new(3);
+    for round in 0..3_000 {
+        let key = format!("{:04}", random.below(1_000)).into_bytes();
+        let value = vec![round as u8; *random.pick(&[10, 300, 300, 300, 5_000])];
+        replica.apply(&Command::Put(PutRequest { key: &key, value: &value, ..Default::default() }));
+        let range_end: &[u8] = match round {
+            1_500 => b"05",
+            2_500 => b"02",
+            _ => continue,
+        };
+        let delete = DeleteRangeRequest { key: b"00", range_end, prev_kv: false };
+        replica.apply(&Command::DeleteRange(delete));
+    }
+    replica.apply(&Command::Checkpoint);
+    replica
+}
+
+/// The newest checkpoint, with no page in memory.
+fn cold(replica: &Replica, capacity: u64) -> Engine<HeapPages> {
+    let pages = replica.engine.store().map().clone();
+    let [slot_0, slot_1] = pages.meta_slots();
+    let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
+    let mut engine = Engine::open(pages, &meta).unwrap();
+    engine.store_mut().map_mut().release(PageNumber(0), meta.page_count);
+    engine.store_mut().pager_mut().distrust();
+    engine.store_mut().pager_mut().set_capacity(capacity);
+    engine
+}
+
+/// Evicts what does not fit, and then carries out the queued fetches.
+fn fetch_all(engine: &mut Engine<HeapPages>) {
+    while engine.store_mut().pager_mut().evict() {}
+    while let Some((fetch, _)) = engine.store_mut().pager_mut().start_fetch(0) {
+        let is_read = engine.store().map().fetch(fetch.first, fetch.count);
+        engine.store_mut().pager_mut().on_fetched(fetch, is_read);
+    }
+}
+
+/// The events that a watcher of all keys receives, and how often it had to wait.
+fn catch_up(engine: &mut Engine<HeapPages>, prev_kv: PrevKv) -> (EventList, usize) {
+    let to = engine.revision();
+    let mut registry = Registry::new(to, 0);
+    let all = WatcherSpec { key: b"0", range_end: b"\0", start_revision: 1, ..Default::default() };
+    registry.add(&WatcherSpec { prev_kv, ..all }).unwrap();
+    let (mut scan, mut received, mut waits) = (CatchUp::new(), EventList::default(), 0);
+    while scan.is_active() || scan.begin(&mut registry, &mut |_| true, &mut |_| unreachable!()) {
+        match scan.scan(engine, to, &mut WorkBudget::new(200)) {
+            Err(miss) => {
+                waits += 1;
+                assert!(!miss.is_corruption() && waits < 100_000);
+                let suspended = scan.suspend();
+                assert!(!scan.begin(&mut registry, &mut |_| true, &mut |_| unreachable!()));
+                fetch_all(engine);
+                scan.resume(suspended);
+            }
+            Ok(progress) if scan.on_scanned(progress.unwrap(), to) == CatchUpState::Ready => {
+                scan.deliver(&mut registry, &mut |delivery, events| {
+                    delivery.slots.iter().for_each(|at| received.push(events.event(*at as usize)));
+                    Credit::Taken
+                });
+            }
+            Ok(_) => {}
+        }
+    }
+    assert_eq!(registry.unsynced_count(), 0);
+    assert_eq!(engine.store().map().take_faults(), []);
+    (received, waits)
+}
+
+#[test]
+fn a_watcher_gets_each_event_once_however_few_pages_stay_in_memory() {
+    let mut replica = store();
+    for prev_kv in [PrevKv::Omit, PrevKv::Include] {
+        let (expected, waits) = catch_up(&mut replica.engine, prev_kv);
+        assert!(3_400 < expected.len() && waits == 0);
+        for capacity in [1, 40] {
+            let (received, waits) = catch_up(&mut cold(&replica, capacity), prev_kv);
+            assert!(0 < waits && received.iter().eq(expected.iter()), "{capacity} pages");
+        }
+    }
+}
+
+#[test]
+fn a_watcher_fetches_many_pages_for_each_wait() {
+    let mut engine = cold(&store(), 100_000);
+    let (_, waits) = catch_up(&mut engine, PrevKv::Omit);
+    let pages = engine.store().pager().resident_bytes() as usize / 4_096;
+    assert!(5 * waits < pages, "{waits} waits for {pages} pages");
+}
+
+#[test]
+fn a_scan_of_the_leases_passes_each_once_and_reads_ahead() {
+    let mut replica = Replica::new(512);
+    replica.verifies = false;
+    for id in (-3_000..3_000).filter(|id| *id != 0) {
+        replica.apply(&Command::LeaseGrant { id, ttl_s: 100 });
+    }
+    replica.apply(&Command::Checkpoint);
+    let expected = replica.engine.lease_ages().unwrap();
+    for (capacity, waits_max) in [(1, 500), (100_000, 10)] {
+        let mut engine = cold(&replica, capacity);
+        let (mut scan, mut leases, mut waits) = (LeaseScan::default(), Vec::new(), 0);
+        loop {
+            let mut sink = |lease, age_ms| leases.push((lease, age_ms));
+            let step = || engine.lease_ages_step(&mut scan, 1_000, &mut sink);
+            match engine.store().pager().without_blocking(step) {
+                Ok(true) => break,
+                Ok(false) => {}
+                Err(_) => {
+                    waits += 1;
+                    assert!(waits < waits_max, "{capacity} pages");
+                    fetch_all(&mut engine);
+                }
+            }
+        }
+        assert!(0 < waits && leases == expected);
+        assert_eq!(engine.store().map().take_faults(), []);
+    }
+}
