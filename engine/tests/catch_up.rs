@@ -60,10 +60,14 @@ fn fetch_all(engine: &mut Engine<HeapPages>) {
 }
 
 /// The events that a watcher of all keys receives, and how often it had to wait.
-fn catch_up(engine: &mut Engine<HeapPages>, prev_kv: PrevKv) -> (EventList, usize) {
+fn catch_up(
+    engine: &mut Engine<HeapPages>,
+    start_revision: i64,
+    prev_kv: PrevKv,
+) -> (EventList, usize) {
     let to = engine.revision();
     let mut registry = Registry::new(to, 0);
-    let all = WatcherSpec { key: b"0", range_end: b"\0", start_revision: 1, ..Default::default() };
+    let all = WatcherSpec { key: b"0", range_end: b"\0", start_revision, ..Default::default() };
     registry.add(&WatcherSpec { prev_kv, ..all }).unwrap();
     let (mut scan, mut received, mut waits) = (CatchUp::new(), EventList::default(), 0);
     while scan.is_active() || scan.begin(&mut registry, &mut |_| true, &mut |_| unreachable!()) {
@@ -94,10 +98,10 @@ fn catch_up(engine: &mut Engine<HeapPages>, prev_kv: PrevKv) -> (EventList, usiz
 fn a_watcher_gets_each_event_once_however_few_pages_stay_in_memory() {
     let mut replica = store();
     for prev_kv in [PrevKv::Omit, PrevKv::Include] {
-        let (expected, waits) = catch_up(&mut replica.engine, prev_kv);
+        let (expected, waits) = catch_up(&mut replica.engine, 1, prev_kv);
         assert!(3_400 < expected.len() && waits == 0);
         for capacity in [1, 40] {
-            let (received, waits) = catch_up(&mut cold(&replica, capacity), prev_kv);
+            let (received, waits) = catch_up(&mut cold(&replica, capacity), 1, prev_kv);
             assert!(0 < waits && received.iter().eq(expected.iter()), "{capacity} pages");
         }
     }
@@ -105,10 +109,22 @@ fn a_watcher_gets_each_event_once_however_few_pages_stay_in_memory() {
 
 #[test]
 fn a_watcher_fetches_many_pages_for_each_wait() {
-    let mut engine = cold(&store(), 100_000);
-    let (_, waits) = catch_up(&mut engine, PrevKv::Omit);
-    let pages = engine.store().pager().resident_bytes() as usize / 4_096;
-    assert!(5 * waits < pages, "{waits} waits for {pages} pages");
+    let mut replica = store();
+    for number in 0..300 {
+        let key = format!("1{number:04}").into_bytes();
+        let put = PutRequest { key: &key, value: &[1; 5_000], ..Default::default() };
+        replica.apply(&Command::Put(put));
+    }
+    let deletion = DeleteRangeRequest { key: b"1", range_end: b"2", prev_kv: false };
+    replica.apply(&Command::DeleteRange(deletion));
+    replica.apply(&Command::Checkpoint);
+    // The second watcher needs little else than the deleted values.
+    for (start, prev_kv) in [(1, PrevKv::Omit), (replica.engine.revision(), PrevKv::Include)] {
+        let mut engine = cold(&replica, 100_000);
+        let (_, waits) = catch_up(&mut engine, start, prev_kv);
+        let pages = engine.store().pager().resident_bytes() as usize / 4_096;
+        assert!(5 * waits < pages, "{waits} waits for {pages} pages");
+    }
 }
 
 #[test]

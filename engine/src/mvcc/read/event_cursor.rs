@@ -120,6 +120,14 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
         }
     }
 
+    /// The version that the event replaced. Unlike [`EventCursor::event`], this reads no page.
+    pub(crate) fn replaced(&self) -> Option<Version<'s>> {
+        match &self.tombstone {
+            Some((cursor, _)) => Some(Version::decode(cursor.value())),
+            None => Record::decode(self.history.value()).undo,
+        }
+    }
+
     /// The event.
     pub(crate) fn event(&self) -> Result<StoredEvent<'s>, PageError> {
         if let Some((cursor, at)) = &self.tombstone {

@@ -8,6 +8,7 @@ use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
 use crate::page::map::{PageError, PageMap};
+use crate::tree::read_ahead::window_pages_max;
 
 /// The progress of a history scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +109,11 @@ fn scan_from<M: PageMap>(
             false => None,
         };
         let prev_kv = match &before {
-            Some(version) => Some(trees.key_value(stored.key, version)?),
+            Some(version) => Some(
+                trees
+                    .key_value(stored.key, version)
+                    .inspect_err(|_| read_previous_ahead(trees, &mut cursor, to, sink))?,
+            ),
             None => None,
         };
         let event = Event { event_type: event_type(&stored), kv: kv(trees, &stored)?, prev_kv };
@@ -120,6 +125,34 @@ fn scan_from<M: PageMap>(
     }
     Ok(HistoryProgress::Done)
 }
+
+/// Requests the overflow pages of the previous values of the events after `cursor`, which would
+/// otherwise be fetched one at a time.
+#[cold]
+fn read_previous_ahead<M: PageMap>(
+    trees: &Trees<M>,
+    cursor: &mut EventCursor<'_, M>,
+    to: i64,
+    sink: &dyn EventSink,
+) {
+    let (pages_max, mut pages) = (window_pages_max(&trees.store), 0);
+    let _: Result<(), PageError> = trees.store.pager().looking_ahead(|| {
+        for _ in 0..PREVIOUS_AHEAD_EVENTS {
+            if pages_max <= pages || !cursor.next()? || to < cursor.position()?.main {
+                break;
+            }
+            if let Some(content) = cursor.replaced().and_then(|version| version.content)
+                && sink.wants_prev_kv(cursor.key()?)
+            {
+                pages += u64::from(trees.read_value_ahead(content.value));
+            }
+        }
+        Ok(())
+    });
+}
+
+/// The events that are examined for previous values to request.
+const PREVIOUS_AHEAD_EVENTS: usize = 128;
 
 /// Work units per event: one for the event and one for looking up its value.
 pub(crate) const EVENT_UNITS: u32 = 2;
