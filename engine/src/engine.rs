@@ -18,6 +18,7 @@ mod changed_ranges;
 mod error;
 mod load;
 mod outcome;
+mod preflight;
 mod preload;
 mod read;
 

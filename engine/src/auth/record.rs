@@ -41,13 +41,9 @@ pub(crate) enum Edit {
 }
 
 impl Edit {
-    /// Writes the edit to the system tree.
-    pub(crate) fn write<M: PageMap>(
-        &self,
-        store: &mut Store<M>,
-        system: &mut Tree,
-    ) -> Result<(), PageError> {
-        let (key, value) = match self {
+    /// The key of the edited entry, and its new value unless it is removed.
+    pub(crate) fn entry(&self) -> (Vec<u8>, Option<Vec<u8>>) {
+        match self {
             Edit::State { is_enabled, enabled_since, revision } => {
                 (STATE_KEY.to_vec(), Some(state_value(*is_enabled, *enabled_since, *revision)))
             }
@@ -68,7 +64,16 @@ impl Edit {
                 let key = key_of(PERMISSION_PREFIX, &[role.as_bytes(), start], end);
                 (key, access.map(|access| vec![access as u8]))
             }
-        };
+        }
+    }
+
+    /// Writes the edit to the system tree.
+    pub(crate) fn write<M: PageMap>(
+        &self,
+        store: &mut Store<M>,
+        system: &mut Tree,
+    ) -> Result<(), PageError> {
+        let (key, value) = self.entry();
         match value {
             Some(value) => {
                 system.insert(store, &key, &value, EntryFlags::default())?;

@@ -4,8 +4,8 @@
 //! Invariants:
 //! - All checks of an entry run before its first change.
 //! - An entry's revision becomes visible to reads only with its last slice.
-//! - An entry produces the same B+tree pages however it is sliced, and whether or not this member
-//!   builds the client's response.
+//! - An entry produces the same B+tree pages however it is sliced, whichever pages it waits for,
+//!   and whether or not this member builds the client's response.
 //!
 //! Source: etcd's server/etcdserver/apply and server/etcdserver/txn.
 
@@ -23,16 +23,18 @@ use crate::limits::{
     FULL_EVENT_VALUE_INLINE_BYTES_MAX, LEASE_TICK_MS_MAX, LEASE_TTL_S_MAX, VALUE_INLINE_BYTES_MAX,
 };
 use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::compaction::StepInProgress;
 use crate::mvcc::read::open_txn::OpenTxn;
 use crate::mvcc::read::range::check_in_txn;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
+use crate::mvcc::write::check::WriteError;
+use crate::mvcc::write::look_ahead::LookAhead;
 use crate::mvcc::write::metered::ResponseMeter;
 use crate::mvcc::write::prefetch;
-use crate::mvcc::write::preflight::{Preflight, PreflightContext};
 use crate::mvcc::write::run::{EventFeed, OpExecutor, WriteContext, put_at};
 use crate::mvcc::write::txn::{PathResolver, assemble, flatten, has_put};
-use crate::mvcc::{compaction, members, system};
+use crate::mvcc::{members, system};
 use crate::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
 use crate::tree::PREFETCH_KEYS_MAX;
 
@@ -58,10 +60,14 @@ enum Stage {
     Ops { path: Vec<bool>, executor: OpExecutor },
     /// Deleting the keys of a lease.
     Revoke { executor: OpExecutor },
+    /// Cleaning up after a compaction step.
+    Compact(StepInProgress),
 }
 
 /// Splits a command into its caller, if it names one, and the command proper.
-fn split_caller<'c, 'a>(command: &'c Command<'a>) -> (Option<&'c Caller<'a>>, &'c Command<'a>) {
+pub(super) fn split_caller<'c, 'a>(
+    command: &'c Command<'a>,
+) -> (Option<&'c Caller<'a>>, &'c Command<'a>) {
     match command {
         Command::AsUser { caller, command } => (Some(caller), &**command),
         command => (None, command),
@@ -87,40 +93,15 @@ impl<M: PageMap> Engine<M> {
         self.long_entry.is_some()
     }
 
+    /// Whether a compaction step is in progress.
+    pub(super) fn is_compacting(&self) -> bool {
+        self.long_entry.as_ref().is_some_and(|entry| matches!(*entry.stage, Stage::Compact(_)))
+    }
+
     /// Advances past an entry that is not for the state machine, such as a configuration change.
     pub fn skip(&mut self, index: u64, term: u64) {
         self.begin(index, term);
         (self.applied_index, self.applied_term) = (index, term);
-    }
-
-    /// Reads every page that applying `entry` may read, so that a corrupt page is found before the
-    /// entry is proposed. A malformed entry reads nothing.
-    pub fn preflight(&self, entry: &[u8]) -> Result<(), PageError> {
-        let mut budget = WorkBudget::unlimited();
-        let is_done = self.preflight_step(entry, &mut Preflight::default(), &mut budget)?;
-        assert!(is_done, "an unlimited budget is never spent");
-        Ok(())
-    }
-
-    /// One slice of [`Engine::preflight`]. Returns true when it is done. Pass the same `entry` in
-    /// every step.
-    pub fn preflight_step(
-        &self,
-        entry: &[u8],
-        preflight: &mut Preflight,
-        budget: &mut WorkBudget,
-    ) -> Result<bool, PageError> {
-        match command::decode(entry) {
-            Ok((_, command)) => {
-                let (caller, command) = split_caller(&command);
-                self.auth_reject(caller, command)?;
-                let range_tombstone_keys_min = self.range_tombstone_keys_min();
-                let context =
-                    PreflightContext { revision: self.revision, range_tombstone_keys_min };
-                preflight.step(&self.trees, command, context, budget)
-            }
-            Err(_) => Ok(true),
-        }
     }
 
     /// Prefetches into the CPU cache what the first few of the next entries will read, and returns
@@ -139,6 +120,62 @@ impl<M: PageMap> Engine<M> {
             prefetch::prefetch_puts(&mut self.trees, &keys[..count]);
         }
         looked_at
+    }
+
+    /// Like [`Engine::apply`], but fails with [`ApplyError::Waiting`] instead of waiting for the
+    /// disk. If [`Engine::is_applying`] afterwards, continue with [`Engine::try_apply_more`].
+    /// Otherwise nothing has changed: pass the same entry again.
+    #[inline]
+    pub fn try_apply(
+        &mut self,
+        index: u64,
+        term: u64,
+        entry: &[u8],
+        budget: &mut WorkBudget,
+        events: Option<&mut EventList>,
+    ) -> Result<Applied, ApplyError> {
+        if !self.needs_checks() {
+            return self.apply(index, term, entry, budget, events);
+        }
+        let has_events = events.is_some();
+        self.with_checks(has_events, |engine| {
+            engine.trees.check(|| engine.check_start(entry, has_events))?;
+            engine.apply(index, term, entry, budget, events)
+        })
+    }
+
+    /// Like [`Engine::apply_more`], but fails with [`ApplyError::Waiting`] instead of waiting for
+    /// the disk. Call it again then.
+    pub fn try_apply_more(
+        &mut self,
+        budget: &mut WorkBudget,
+        events: Option<&mut EventList>,
+    ) -> Result<Applied, ApplyError> {
+        if !self.needs_checks() {
+            return self.apply_more(budget, events);
+        }
+        self.with_checks(events.is_some(), |engine| engine.apply_more(budget, events))
+    }
+
+    #[inline]
+    fn needs_checks(&self) -> bool {
+        !self.trees.store.pager().is_complete() || self.trees.checks.is_retry()
+    }
+
+    #[inline(never)]
+    fn with_checks(
+        &mut self,
+        has_events: bool,
+        apply: impl FnOnce(&mut Engine<M>) -> Result<Applied, ApplyError>,
+    ) -> Result<Applied, ApplyError> {
+        self.trees.hint_queue.clear();
+        (self.trees.checks.are_on, self.trees.checks.had_events) = (true, has_events);
+        let applied = apply(self);
+        self.trees.checks.are_on = false;
+        if !matches!(applied, Err(ApplyError::Waiting(_))) {
+            self.trees.release_pins();
+        }
+        applied
     }
 
     /// Applies the entry at `index`, which must follow [`Engine::applied_index`]. An empty entry (a
@@ -181,20 +218,30 @@ impl<M: PageMap> Engine<M> {
             Ok(Some(stage)) => stage,
             Err(error) => return Err(error),
         };
-        match self.advance(command, &mut stage, &mut outcome, &mut feed, budget)? {
-            true => Ok(self.finish(index, term, outcome)),
-            false => {
-                self.long_entry = Some(LongEntry {
-                    index,
-                    term,
-                    entry: entry.to_vec(),
-                    stage,
-                    events_start: start,
-                    too_many_events: feed.too_many,
-                });
-                Ok(Applied::More)
+        let applied = match self.advance(command, &mut stage, &mut outcome, &mut feed, budget) {
+            Ok(true) => return Ok(self.finish(index, term, outcome)),
+            Ok(false) => Ok(Applied::More),
+            Err(WriteError::Corruption(corruption)) => return Err(corruption.into()),
+            Err(WriteError::Waiting(error)) => {
+                if let Command::Txn(txn) = command {
+                    let mut ahead = LookAhead::new(&self.trees, self.context(proposal).position(0));
+                    self.trees.request_pages(|| {
+                        ahead.txn(txn);
+                        ahead.finish(budget)
+                    });
+                }
+                Err(ApplyError::Waiting(error))
             }
-        }
+        };
+        self.long_entry = Some(LongEntry {
+            index,
+            term,
+            entry: entry.to_vec(),
+            stage,
+            events_start: start,
+            too_many_events: feed.too_many,
+        });
+        applied
     }
 
     /// Continues the long entry in progress. Panics if there is none.
@@ -208,12 +255,16 @@ impl<M: PageMap> Engine<M> {
         let (_, command) = split_caller(&command);
         let mut feed = EventFeed::new(events, long_entry.events_start, long_entry.too_many_events);
         let mut outcome = self.outcome(proposal, self.done());
-        if self.advance(command, &mut long_entry.stage, &mut outcome, &mut feed, budget)? {
-            return Ok(self.finish(long_entry.index, long_entry.term, outcome));
-        }
+        let applied =
+            match self.advance(command, &mut long_entry.stage, &mut outcome, &mut feed, budget) {
+                Ok(true) => return Ok(self.finish(long_entry.index, long_entry.term, outcome)),
+                Ok(false) => Ok(Applied::More),
+                Err(WriteError::Corruption(corruption)) => return Err(corruption.into()),
+                Err(WriteError::Waiting(error)) => Err(ApplyError::Waiting(error)),
+            };
         long_entry.too_many_events = feed.too_many;
         self.long_entry = Some(long_entry);
-        Ok(Applied::More)
+        applied
     }
 
     fn begin(&self, index: u64, term: u64) {
@@ -250,7 +301,7 @@ impl<M: PageMap> Engine<M> {
         Applied::Done(outcome)
     }
 
-    fn context(&self, proposal: ProposalId) -> WriteContext {
+    pub(super) fn context(&self, proposal: ProposalId) -> WriteContext {
         let proposer = (proposal.member_id, proposal.incarnation);
         WriteContext {
             revision: self.revision,
@@ -320,9 +371,11 @@ impl<M: PageMap> Engine<M> {
             Command::Genesis { .. } if self.genesis.is_some() => self.done(),
             Command::Genesis { .. } => self.apply_genesis(command)?,
             Command::Compact { revision } => self.apply_compact(*revision),
-            Command::CompactStep { mark_main, mark_sub } => {
-                self.apply_compact_step(*mark_main, *mark_sub, budget)?
+            Command::CompactStep { .. } if self.is_next_compact_step(command) => {
+                let step = StepInProgress::begin(&mut self.trees, self.compact_mark, budget)?;
+                return Ok(Some(Box::new(Stage::Compact(step))));
             }
+            Command::CompactStep { .. } => self.done(),
             Command::LeaseGrant { id, ttl_s } => {
                 self.apply_lease_grant(Lease { id: *id, ttl_s: *ttl_s }, outcome)?
             }
@@ -367,7 +420,7 @@ impl<M: PageMap> Engine<M> {
     }
 
     /// Checks a command against the permissions in force at its position in the log.
-    fn auth_reject(
+    pub(super) fn auth_reject(
         &self,
         caller: Option<&Caller<'_>>,
         command: &Command<'_>,
@@ -396,7 +449,7 @@ impl<M: PageMap> Engine<M> {
         Ok(Response::Authenticated { revision: self.revision, name: name.to_string(), token })
     }
 
-    fn range_tombstone_keys_min(&self) -> u32 {
+    pub(super) fn range_tombstone_keys_min(&self) -> u32 {
         self.genesis.map_or(0, |genesis| genesis.range_tombstone_keys_min)
     }
 
@@ -562,22 +615,6 @@ impl<M: PageMap> Engine<M> {
     }
 
     #[inline(never)]
-    fn apply_compact_step(
-        &mut self,
-        mark_main: i64,
-        mark_sub: i64,
-        budget: &mut WorkBudget,
-    ) -> Result<Response, PageError> {
-        let pending = self.compact_pending();
-        if pending.is_some_and(|mark| (mark.main, mark.sub) == (mark_main, mark_sub)) {
-            let mark = compaction::step(&mut self.trees, self.compact_mark, budget)?;
-            assert!(self.compact_mark <= mark);
-            self.compact_mark = mark;
-        }
-        Ok(self.done())
-    }
-
-    #[inline(never)]
     fn apply_lease_grant(
         &mut self,
         lease: Lease,
@@ -642,9 +679,13 @@ impl<M: PageMap> Engine<M> {
         outcome: &mut Outcome,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<bool, PageError> {
+    ) -> Result<bool, WriteError> {
         let context = self.context(outcome.proposal);
-        if let Stage::Revoke { executor } = stage {
+        if let Stage::Compact(step) = stage {
+            let mark = step.finish(&mut self.trees)?;
+            assert!(self.compact_mark <= mark);
+            self.compact_mark = mark;
+        } else if let Stage::Revoke { executor } = stage {
             let Command::LeaseRevoke { id, .. } = command else {
                 panic!("a revoke is in progress");
             };
@@ -692,10 +733,11 @@ impl<M: PageMap> Engine<M> {
         outcome: &mut Outcome,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<bool, PageError> {
+    ) -> Result<bool, WriteError> {
         let Command::Txn(txn) = command else { panic!("a transaction is in progress") };
         if let Stage::Path(resolver) = stage {
-            if !resolver.step(&self.trees, txn, self.revision, budget)? {
+            let (trees, at) = (&self.trees, self.revision);
+            if !trees.scan_or_wait(budget, |budget| resolver.step(trees, txn, at, budget))? {
                 return Ok(false);
             }
             *stage = Stage::Check { path: std::mem::take(&mut resolver.path), slot: 0 };
@@ -703,7 +745,7 @@ impl<M: PageMap> Engine<M> {
         if let Stage::Check { path, slot } = stage {
             let ops = flatten(txn, path);
             while let Some(op) = ops.get(*slot) {
-                if let Some(reject) = self.check_op(op)? {
+                if let Some(reject) = self.trees.read_or_wait(|| self.check_op(op))? {
                     outcome.response = self.rejected(reject);
                     return Ok(true);
                 }

@@ -170,6 +170,13 @@ pub(crate) fn update<M: PageMap>(
     store_member(store, system, &member)
 }
 
+/// Reads the pages that changing members and listing all members and removed IDs may read.
+pub(crate) fn preflight<M: PageMap>(store: &Store<M>, system: &Tree) -> Result<(), PageError> {
+    system.preflight_prefix(store, MEMBER_PREFIX)?;
+    system.preflight_prefix(store, REMOVED_PREFIX)?;
+    members(store, system).map(drop)
+}
+
 /// All members, by id.
 pub(crate) fn members<M: PageMap>(
     store: &Store<M>,

@@ -44,6 +44,14 @@ pub(crate) fn clear_alarm<M: PageMap>(
     system.remove(store, &alarm_key(member_id, alarm))
 }
 
+/// Reads the pages that changing an alarm and listing all alarms may read.
+pub(crate) fn preflight_alarms<M: PageMap>(
+    store: &Store<M>,
+    system: &Tree,
+) -> Result<(), PageError> {
+    system.preflight_prefix(store, ALARM_PREFIX)
+}
+
 /// All alarms, by member.
 pub(crate) fn alarms<M: PageMap>(
     store: &Store<M>,

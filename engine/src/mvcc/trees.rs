@@ -22,6 +22,7 @@ use api::{KeyValue, MemoryBudget, VersionLayout};
 
 use super::system::Genesis;
 use super::version::{Content, KeyRef, Position, Record, ValueRef, Version};
+use super::write::check::Checks;
 use super::write::prefetch::{HintCache, HintQueue};
 use super::write::range_tombstone::RangeTombstone;
 use crate::lease;
@@ -59,7 +60,8 @@ pub(crate) struct Trees<M> {
     pub(crate) removed_events: u64,
     /// Buffers that the change in progress takes and returns.
     pub(super) scratch: Option<Box<Scratch>>,
-    pub(super) hint_queue: HintQueue,
+    pub(crate) checks: Checks,
+    pub(crate) hint_queue: HintQueue,
     pub(super) hint_cache: HintCache,
 }
 
@@ -135,6 +137,7 @@ impl<M: PageMap> Trees<M> {
             put_bytes: 0,
             removed_events: 0,
             scratch: None,
+            checks: Checks::default(),
             hint_queue: HintQueue::default(),
             hint_cache: HintCache::default(),
         }
@@ -172,6 +175,7 @@ impl<M: PageMap> Trees<M> {
     pub(crate) fn restore(&mut self, trees: [Tree; 3], range_tombstones: Vec<RangeTombstone>) {
         [self.keys, self.history, self.system] = trees;
         self.edge = Edge::default();
+        self.checks = Checks::default();
         self.range_tombstones = range_tombstones;
     }
 

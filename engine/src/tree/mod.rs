@@ -21,6 +21,7 @@ mod change;
 pub mod cursor;
 pub mod cut;
 pub(crate) mod prefetch;
+mod preflight;
 pub mod read_ahead;
 mod regroup;
 pub(crate) mod scrub;
@@ -32,6 +33,7 @@ pub(crate) use append::Edge;
 use cursor::Cursor;
 pub use prefetch::PREFETCH_KEYS_MAX;
 pub(crate) use prefetch::PathHint;
+pub(crate) use preflight::Misses;
 pub use search::Location;
 pub use trim::Trimmed;
 

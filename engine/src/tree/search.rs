@@ -1,10 +1,6 @@
 //! B+tree lookups: key comparison, binary search within a page, descent from the root, and counting
 //! the entries of a range.
 //!
-//! The module also provides the *preflight*, a lookup that a caller can make before it changes the
-//! tree. A preflight reads every page that the change may need, so that a corrupt page is found
-//! before anything is modified.
-//!
 //! Invariants:
 //! - A tree page holds only a prefix of a long key. A comparison reads the key's overflow pages
 //!   only if the prefix does not decide the order.
@@ -12,9 +8,9 @@
 use std::cmp::Ordering;
 use std::hint::select_unpredictable;
 
-use super::{PathHint, Summary, Tree};
+use super::{Summary, Tree};
 use crate::page::layout::SLOT_BYTES;
-use crate::page::limits::{LONG_KEY_PREFIX_BYTES, TREE_HEIGHT_MAX};
+use crate::page::limits::TREE_HEIGHT_MAX;
 use crate::page::map::{PageError, PageMap, PageNumber};
 use crate::page::node::{Node, StoredKey, word_of};
 use crate::page::store::Store;
@@ -454,89 +450,6 @@ impl Tree {
     ) -> Result<u64, PageError> {
         Ok(self.range_summary(store, start, end)?.weight)
     }
-
-    /// Reads every page that an insert or removal of `key` may read, and returns its value if it
-    /// exists. Neighbouring pages are only verified, apart from reading their long keys.
-    pub fn preflight<'s, M: PageMap>(
-        &self,
-        store: &'s Store<M>,
-        key: &[u8],
-    ) -> Result<Option<&'s [u8]>, PageError> {
-        self.preflight_with_hint(store, key, &mut PathHint::default())
-    }
-
-    /// Like [`Tree::preflight`], and records the path to the key if it exists.
-    pub(crate) fn preflight_with_hint<'s, M: PageMap>(
-        &self,
-        store: &'s Store<M>,
-        key: &[u8],
-        hint: &mut PathHint,
-    ) -> Result<Option<&'s [u8]>, PageError> {
-        if self.height == 0 {
-            return Ok(None);
-        }
-        // A shorter key never ties with the prefix of a long separator.
-        let may_tie = LONG_KEY_PREFIX_BYTES < key.len();
-        let (mut page, mut checksum) = (self.root, self.checksum);
-        for level in (1..self.height).rev() {
-            let node = Node::new(store.page(page, checksum)?);
-            assert!(node.level() == level);
-            let slot = search_branch(store, node, key)?;
-            if may_tie && level + 1 == self.height {
-                preflight_separators(store, node)?;
-            }
-            hint.record((self.height - 1 - level) as usize, slot);
-            let last = (slot + 1).min(node.count() - 1);
-            for near in slot.saturating_sub(1)..=last {
-                let (child, checksum) = node.child(near);
-                let child = store.page(child, checksum)?;
-                if may_tie && 1 < level {
-                    preflight_separators(store, Node::new(child))?;
-                }
-                // The visit flag is also set for long keys.
-                if level == 1 && node.has_visit(near) {
-                    preflight_long_keys(store, Node::new(child))?;
-                }
-            }
-            (page, checksum) = node.child(slot);
-        }
-        let leaf = Node::new(store.page(page, checksum)?);
-        if self.height == 1 && self.visit {
-            preflight_long_keys(store, leaf)?;
-        }
-        let (slot, found) = search_leaf(store, leaf, key)?;
-        if !found {
-            return Ok(None);
-        }
-        hint.record(self.height as usize - 1, slot);
-        hint.end(self.height);
-        Ok(Some(leaf.leaf_cell(slot).value))
-    }
-
-    /// Reads every page that an append may read.
-    pub fn preflight_append<M: PageMap>(&self, store: &Store<M>) -> Result<(), PageError> {
-        if 0 < self.height {
-            descend_right(self, store, &mut Path::default())?;
-        }
-        Ok(())
-    }
-}
-
-/// Reads the runs of a branch's long separators: once a change has moved its cells, a search may
-/// compare with any.
-fn preflight_separators<M: PageMap>(store: &Store<M>, branch: Node<'_>) -> Result<(), PageError> {
-    for slot in 1..branch.count() {
-        full_key(store, branch.branch_key(slot))?;
-    }
-    Ok(())
-}
-
-/// Reads the runs of a leaf's long keys, from which a new separator may have to be computed.
-fn preflight_long_keys<M: PageMap>(store: &Store<M>, leaf: Node<'_>) -> Result<(), PageError> {
-    for slot in 0..leaf.count() {
-        full_key(store, leaf.leaf_key(slot))?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

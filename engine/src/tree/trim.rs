@@ -278,6 +278,10 @@ impl<M: PageMap> TrimPreflight<'_, M> {
             return Ok(count == node.count());
         }
         let last = search_branch(store, node, self.key)?;
+        if level == 1 {
+            let leaves = (0..=last).take(self.leaves_left).filter(|slot| node.has_visit(*slot));
+            leaves.for_each(|slot| store.read_ahead(node.child(slot).0, 1));
+        }
         let mut goes_on = true;
         for slot in 0..node.count() {
             let cell = node.branch_cell(slot);
@@ -311,6 +315,10 @@ fn preflight_edge<M: PageMap>(
     if level == 0 {
         *leaves_left -= 1;
         return visit_entries(store, node, node.count(), Visited::All, &mut Vec::new(), on_entry);
+    }
+    if level == 1 {
+        (0..node.count().min(*leaves_left))
+            .for_each(|slot| store.read_ahead(node.child(slot).0, 1));
     }
     for slot in 0..node.count() {
         let (child, checksum) = node.child(slot);

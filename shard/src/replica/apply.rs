@@ -5,19 +5,22 @@
 //! - Entries are applied in order, each once.
 //! - A long entry is applied piece by piece, over several passes of the event loop. Its response
 //!   and its watch events are sent in the pass that applies the last piece.
+//! - An entry that needs a page which is not in memory waits for it (`apply_wait.rs`), while reads go
+//!   on.
 
 use api::{Reject, Response, ResponseOp, TxnResponse};
 use engine::command::{self, Operation};
 use engine::engine::{Applied, ApplyError, EventsState, Outcome as EntryOutcome};
 use engine::lease::LeaseChange;
 use engine::mvcc::budget::WorkBudget;
-use engine::page::map::PageMap;
+use engine::page::map::{PageError, PageMap};
 use raft::{Entry, EntryKind, Index};
 
 use super::Replica;
 use super::context::Stage;
 use super::counters::count_operations;
 use super::membership::members::verify_records;
+use super::repair::pages::Need;
 use super::write::pending::Waiter;
 use crate::call::{Origin, Outcome, ProposalClass};
 use crate::effect::Effects;
@@ -27,6 +30,16 @@ use crate::wal::ShardWal;
 
 /// Applied entries are dropped from memory this many at a time.
 const LOG_TRIM_STRIDE: u64 = 256;
+/// An entry waits this long for the repair of a page that it may need. It is then applied anyway,
+/// which leads to a replay if it does need the page.
+const REPAIR_WAIT_US: u64 = 1_000_000;
+
+/// What became of an attempt to apply an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Attempt {
+    Made,
+    WaitsForPage,
+}
 
 impl<M: PageMap> Replica<M> {
     /// Applies what is committed, within the step's budget, unless a WAL write goes first.
@@ -54,6 +67,11 @@ impl<M: PageMap> Replica<M> {
     fn apply_entries(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
         let mut budget = WorkBudget::new(self.cx.work_units_left);
         let mut prefetched = 0;
+        let cx = &mut self.cx;
+        if cx.apply_wait.is_blocked(cx.engine.applied_index(), cx.now_us) {
+            cx.needs_step |= cx.apply_wait.look_ahead(&cx.engine, &cx.committed);
+            return;
+        }
         while self.cx.engine.is_applying() || !self.cx.committed.is_empty() {
             if !self.cx.store.is_open() {
                 return;
@@ -63,8 +81,10 @@ impl<M: PageMap> Replica<M> {
                 break;
             }
             if self.cx.engine.is_applying() {
-                self.apply_slice(None, &mut budget, metrics, fx);
-                continue;
+                match self.apply_slice(None, &mut budget, metrics, fx) {
+                    Attempt::Made => continue,
+                    Attempt::WaitsForPage => break,
+                }
             }
             let cx = &mut self.cx;
             if !self.checkpoints.end_full_interval(cx, self.receiver.holds_pages(), metrics) {
@@ -81,9 +101,17 @@ impl<M: PageMap> Replica<M> {
             prefetched -= 1;
             cx.counters.applying = operation.map(|operation| (operation, cx.now_us));
             let entry = cx.committed.pop_front().expect("checked above");
-            self.apply_entry(&entry, &mut budget, metrics, fx);
+            if self.apply_entry(&entry, &mut budget, metrics, fx) == Attempt::WaitsForPage {
+                if !self.cx.engine.is_applying() {
+                    self.cx.committed.push_front(entry);
+                }
+                break;
+            }
         }
         let cx = &mut self.cx;
+        if cx.apply_wait.is_waiting() && cx.store.is_open() {
+            cx.needs_step |= cx.apply_wait.look_ahead(&cx.engine, &cx.committed);
+        }
         cx.work_units_left = budget.units_left();
         cx.engine.checksum_ahead(SEAL_PAGES_PER_STEP_MAX as usize);
         if cx.store.is_open() && !cx.engine.is_applying() && cx.committed.is_empty() {
@@ -98,14 +126,15 @@ impl<M: PageMap> Replica<M> {
         budget: &mut WorkBudget,
         metrics: &mut Metrics,
         fx: &mut Effects,
-    ) {
+    ) -> Attempt {
         let index = entry.index.0;
         assert!(index == self.cx.engine.applied_index() + 1, "entries are applied in order");
         match entry.kind {
             EntryKind::Command => self.apply_slice(Some(entry), budget, metrics, fx),
             EntryKind::ConfigChange if !entry.data.is_empty() => {
-                self.apply_slice(Some(entry), budget, metrics, fx);
+                let attempt = self.apply_slice(Some(entry), budget, metrics, fx);
                 assert!(!self.cx.engine.is_applying(), "a membership change fits in one slice");
+                attempt
             }
             EntryKind::Empty | EntryKind::ConfigChange => {
                 self.cx.engine.skip(index, entry.term.0);
@@ -114,6 +143,7 @@ impl<M: PageMap> Replica<M> {
                     self.writes.proposals.on_term_begun(&mut self.cx, entry.term);
                     self.settle_lost_proposals();
                 }
+                Attempt::Made
             }
         }
     }
@@ -125,21 +155,33 @@ impl<M: PageMap> Replica<M> {
         budget: &mut WorkBudget,
         metrics: &mut Metrics,
         fx: &mut Effects,
-    ) {
+    ) -> Attempt {
         let engine = &mut self.cx.engine;
         let last_applied = engine.applied_index();
-        let applied = match entry {
+        let mut applied = match entry {
             Some(entry) => {
                 self.schedule.on_entry(&entry.data, self.cx.now_us);
                 let events = self.watches.begin_entry();
-                engine.apply(entry.index.0, entry.term.0, &entry.data, budget, events)
+                engine.try_apply(entry.index.0, entry.term.0, &entry.data, budget, events)
             }
-            None => engine.apply_more(budget, self.watches.entry_events()),
+            None => engine.try_apply_more(budget, self.watches.entry_events()),
         };
+        if let Err(ApplyError::Waiting(error)) = applied {
+            if self.wait_for(&error) {
+                return Attempt::WaitsForPage;
+            }
+            applied = self.apply_unchecked(entry, budget);
+        }
+        let cx = &mut self.cx;
+        if cx.apply_wait.is_waiting() {
+            cx.apply_wait.on_progress();
+            cx.disk.observe_apply(false, cx.now_us);
+        }
         if let Ok(Applied::Done(EntryOutcome { members_changed: true, .. })) = &applied
-            && let Err(corruption) = verify_records(engine)
+            && let Err(corruption) = verify_records(&cx.engine)
         {
-            return self.begin_replay(last_applied, &corruption);
+            self.begin_replay(last_applied, &corruption);
+            return Attempt::Made;
         }
         match applied {
             Ok(Applied::Done(outcome)) => {
@@ -162,6 +204,7 @@ impl<M: PageMap> Replica<M> {
                 self.watches.end_entry();
                 self.begin_replay(last_applied, &corruption);
             }
+            Err(ApplyError::Waiting(_)) => unreachable!("an unchecked entry does not wait"),
             // Skipping the entry would make this store differ from the others.
             Err(ApplyError::Malformed(malformed)) => panic!(
                 "log entry {} was written by a newer release; upgrade this member: {malformed}",
@@ -173,6 +216,34 @@ impl<M: PageMap> Replica<M> {
                     last_applied + 1
                 )
             }
+        }
+        Attempt::Made
+    }
+
+    /// Lets the next entry wait for a page. Returns false if the page is corrupt and no repair comes.
+    #[inline(never)]
+    fn wait_for(&mut self, error: &PageError) -> bool {
+        let cx = &mut self.cx;
+        let since_us = cx.apply_wait.on_miss(cx.engine.applied_index(), error, cx.now_us);
+        // Only a long wait for one page says that the disk is stuck.
+        cx.disk.observe_apply(false, cx.now_us);
+        cx.disk.observe_apply(true, since_us);
+        let is_overdue = error.is_corruption() && since_us + REPAIR_WAIT_US <= cx.now_us;
+        !is_overdue && cx.await_page(error, Need::Read)
+    }
+
+    /// Applies a slice whose check has found a corrupt page, which the slice may not need.
+    #[cold]
+    #[inline(never)]
+    fn apply_unchecked(
+        &mut self,
+        entry: Option<&Entry>,
+        budget: &mut WorkBudget,
+    ) -> Result<Applied, ApplyError> {
+        let (engine, events) = (&mut self.cx.engine, self.watches.entry_events());
+        match entry.filter(|_| !engine.is_applying()) {
+            Some(entry) => engine.apply(entry.index.0, entry.term.0, &entry.data, budget, events),
+            None => engine.apply_more(budget, events),
         }
     }
 

@@ -9,16 +9,19 @@
 //!   complete, or an error if the removal stalls.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
-use api::{Command, ProposalId, Response};
-use engine::command;
+use api::{Command, Response};
 use engine::engine::CompactMark;
+use engine::mvcc::budget::WorkBudget;
 use engine::page::map::PageMap;
 use serde_json::json;
 
 use super::context::{Context, Stage};
+use super::paging::parked::Parked;
 use super::repair::pages::Need;
-use super::write::propose::Proposals;
+use super::write::preflight::{self, PageCheck};
+use super::write::propose::{Proposals, encoded};
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::config::AutoCompaction;
 use crate::effect::Effects;
@@ -37,14 +40,17 @@ const HELD_COMPACTIONS_MAX: usize = 1_024;
 /// The interval between removal steps that need a WAL sync of their own. Thousands of extra syncs
 /// per second would stall the disk for all writers.
 const REMOVAL_INTERVAL_US: u64 = 2_000;
-/// The delay before a removal step is retried while its corrupt page is being repaired.
+/// The delay before a removal step that waits for a page is retried without it.
 const REMOVAL_RETRY_US: u64 = 50_000;
 /// The delay if the page cannot be repaired.
 const REMOVAL_CORRUPT_US: u64 = 10_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Compaction {
-    /// When a removal that hit a corrupt page is retried.
+    /// The check of the next removal step, and whether that waits for a page.
+    check: PageCheck,
+    parked: Parked<()>,
+    /// When a check that waits is retried.
     next_removal_us: u64,
     /// When the removal continues even if no client's write shares its sync.
     lone_removal_us: u64,
@@ -167,8 +173,8 @@ impl Compaction {
         }
     }
 
-    /// Proposes the next removal step. It is preflighted, because an entry that hits a corrupt page
-    /// cannot be taken out of the log again.
+    /// Proposes the next removal step. Its pages are checked first, because an entry that waits for
+    /// a page holds up all writes.
     #[inline(never)]
     fn remove_compacted<M: PageMap>(
         &mut self,
@@ -187,22 +193,28 @@ impl Compaction {
             return fx.wake_at(self.lone_removal_us);
         }
         let step = Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub };
-        if cx.scrub.is_verifying() {
-            let mut entry = Vec::new();
-            command::encode(&step, ProposalId::default(), &mut entry);
-            if let Err(corruption) = cx.engine.preflight(&entry) {
-                let is_repairing = cx.await_page(&corruption, Need::Read);
-                let wait_us = if is_repairing { REMOVAL_RETRY_US } else { REMOVAL_CORRUPT_US };
-                self.next_removal_us = cx.now_us + wait_us;
-                if !is_repairing {
-                    let message = "compaction is paused by a corrupt page; see docs/corruption.md";
-                    fx.warn(message, vec![("error", json!(corruption.to_string()))]);
-                }
-                return;
+        self.parked = Parked::default();
+        if preflight::is_needed(cx)
+            && let Err(error) = self.check.step(cx, &encoded(&step), &mut WorkBudget::unlimited())
+        {
+            if cx.await_page(&error, Need::Read) {
+                self.next_removal_us = cx.now_us + REMOVAL_RETRY_US;
+                return self.parked.park(error.page.0, ());
             }
+            self.next_removal_us = cx.now_us + REMOVAL_CORRUPT_US;
+            let message = "compaction is paused by a corrupt page; see docs/corruption.md";
+            return fx.warn(message, vec![("error", json!(error.to_string()))]);
         }
+        self.check = PageCheck::default();
         self.lone_removal_us = cx.now_us + REMOVAL_INTERVAL_US;
         proposals.propose_task(cx, &step);
+    }
+
+    /// Resumes the removal if it waits for one of `pages`.
+    pub fn resume(&mut self, pages: Range<u64>) {
+        if self.parked.take_for(pages).next().is_some() {
+            self.next_removal_us = 0;
+        }
     }
 
     /// The revision to compact to, if an automatic compaction is due.

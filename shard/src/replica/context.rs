@@ -12,6 +12,7 @@ use engine::engine::Engine;
 use engine::page::map::PageMap;
 use raft::{Entry, RaftNode, ReplicaId, Role};
 
+use super::apply_wait::ApplyWait;
 use super::checkpoint::durable::Durable;
 use super::counters::PendingCounters;
 use super::disk_health::DiskMonitor;
@@ -47,6 +48,7 @@ pub(crate) struct Context<M> {
     pub engine: Engine<M>,
     /// Entries that are committed and not yet applied.
     pub committed: VecDeque<Entry>,
+    pub apply_wait: ApplyWait,
     pub members: Members,
     pub durable: Durable,
     pub store: StoreState,

@@ -20,6 +20,7 @@
 //! - Every decision is a function of the inputs and of the time that the caller passes in.
 
 mod apply;
+mod apply_wait;
 mod auth;
 mod checkpoint;
 mod compaction;
@@ -234,6 +235,8 @@ impl<M: PageMap> Replica<M> {
         self.reads.resume(pages.clone());
         self.leases.resume(pages.clone());
         self.watches.resume(pages.clone());
+        self.cx.apply_wait.resume(pages.clone());
+        self.compaction.resume(pages.clone());
         self.writes.resume(pages);
     }
 

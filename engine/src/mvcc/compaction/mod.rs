@@ -7,35 +7,51 @@
 //!
 //! Invariants:
 //! - Events at the compact revision stay, so that a watch can start there. The old values that
-//!   those events overwrote or deleted are freed (see [`replaced`]).
+//!   those events overwrote or deleted are freed (see `replaced`).
 //! - A large deletion leaves a *range tombstone*, a subtree cut out of the keys tree. That subtree
 //!   is freed only after all earlier events are removed, because those events may refer to long
 //!   keys and values that it owns.
 //!
 //! Source: `docs/design/storage.md`.
 
-pub(crate) mod replaced;
+mod cleanup;
+mod replaced;
 
 use api::VersionLayout;
+use cleanup::{Cleanup, DroppedVersions};
 
 use super::budget::WorkBudget;
 use super::trees::Trees;
-use super::version::{KeyRef, Position, Record};
+use super::version::{Position, Version};
+use super::write::check::{LOOK_AHEAD_CHANGES, LookAheadPace, WriteError};
 use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX};
-use crate::page::layout::RunRef;
 use crate::page::map::{PageError, PageMap};
-use crate::tree::{Trimmed, trim};
+use crate::tree::{Misses, Trimmed, trim};
 
-/// Work that remains after an event is removed.
-enum Cleanup {
-    Run(RunRef),
-    Tombstone(Position, Vec<u8>),
-    TombstoneOfLongKey(Position, RunRef),
+/// A compaction step that has begun. It may wait for pages between its cleanups.
+#[derive(Debug)]
+pub(crate) struct StepInProgress {
+    cleanups: Vec<Cleanup>,
+    /// The number of cleanups that are done.
+    done: usize,
+    ending: Ending,
+    pace: LookAheadPace,
+}
+
+/// How a step finds the new mark after its cleanups.
+#[derive(Clone, Copy, Debug)]
+enum Ending {
+    At(Position),
+    /// The step's pages were used up, and the first event that is left may be before this bound.
+    AtFirstEvent(Position),
+    /// The oldest range tombstone is empty. It stays listed until the end of the step, because
+    /// readers look for stale lease attachments only while there is one.
+    AfterRangeTombstone,
 }
 
 /// What the step at a given mark removes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+enum Phase {
     /// History events before this position.
     History(Position),
     /// Leaves of the oldest range tombstone.
@@ -45,7 +61,7 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    pub(super) fn of<M: PageMap>(trees: &Trees<M>, mark: Position) -> Phase {
+    fn of<M: PageMap>(trees: &Trees<M>, mark: Position) -> Phase {
         if Position::first_of(trees.compact_revision) <= mark {
             assert!(VersionLayout::CompactsReplaced <= trees.version_layout);
             return Phase::Replaced;
@@ -68,22 +84,107 @@ pub(crate) fn end<M: PageMap>(trees: &Trees<M>) -> Position {
     }
 }
 
-/// Removes some data before the compact revision and returns the new mark.
-pub(crate) fn step<M: PageMap>(
-    trees: &mut Trees<M>,
+/// Reads what [`StepInProgress::begin`] reads at `mark`, and returns the step's cleanups.
+pub(crate) fn plan<M: PageMap>(
+    trees: &Trees<M>,
     mark: Position,
-    budget: &mut WorkBudget,
-) -> Result<Position, PageError> {
-    assert!(mark < end(trees));
+) -> Result<Vec<Cleanup>, PageError> {
+    let (store, pages_max) = (&trees.store, COMPACT_STEP_PAGES_MAX);
     match Phase::of(trees, mark) {
-        Phase::History(bound) => trim_history(trees, mark, bound, budget),
-        Phase::RangeTombstone => {
-            budget.spend(2 * COMPACT_STEP_PAGES_MAX as u32);
-            trees.compact_range_tombstone(mark)
+        Phase::History(bound) => {
+            let (bound, mut cleanups) = (bound.to_key(), Vec::new());
+            let mut on_flagged = |key: &[u8], event: &[u8]| {
+                cleanups.extend(Cleanup::of_event(Position::from_key(key), event));
+            };
+            trim::preflight_trim_before(&trees.history, store, &bound, pages_max, &mut on_flagged)?;
+            Ok(cleanups)
         }
-        Phase::Replaced => {
-            budget.spend(REPLACED_PER_STEP_MAX);
-            replaced::step(trees, mark)
+        Phase::RangeTombstone => {
+            let (tree, mut dropped) = (&trees.range_tombstones[0].keys, DroppedVersions::default());
+            let mut on_entry = |key: &[u8], value: &[u8]| dropped.add(key, &Version::decode(value));
+            trim::preflight_take_leaves(tree, store, pages_max, &mut on_entry)?;
+            Ok(dropped.into_cleanups().collect())
+        }
+        Phase::Replaced => Ok(replaced::plan(trees, mark)?.0),
+    }
+}
+
+/// Reads what the step at `mark` will probably read or, if `is_thorough`, all that it may read.
+pub(crate) fn preflight<M: PageMap>(
+    trees: &Trees<M>,
+    mark: Position,
+    is_thorough: bool,
+    budget: &mut WorkBudget,
+) -> Result<(), PageError> {
+    let cleanups = plan(trees, mark)?;
+    budget.spend((COMPACT_STEP_PAGES_MAX + cleanups.len()) as u32);
+    preflight_cleanups(trees, &cleanups, is_thorough)
+}
+
+fn preflight_cleanups<M: PageMap>(
+    trees: &Trees<M>,
+    cleanups: &[Cleanup],
+    is_thorough: bool,
+) -> Result<(), PageError> {
+    let mut misses = Misses::default();
+    for cleanup in cleanups {
+        misses.note(cleanup.preflight(trees, is_thorough));
+    }
+    misses.finish()
+}
+
+impl StepInProgress {
+    /// Begins to remove some data before the compact revision. A step is not sliced, so its cost
+    /// reduces the budget for later work.
+    pub(crate) fn begin<M: PageMap>(
+        trees: &mut Trees<M>,
+        mark: Position,
+        budget: &mut WorkBudget,
+    ) -> Result<StepInProgress, PageError> {
+        assert!(mark < end(trees));
+        let (cleanups, ending) = match Phase::of(trees, mark) {
+            Phase::History(bound) => {
+                let (cleanups, ending) = trim_history(trees, mark, bound)?;
+                budget.spend((COMPACT_STEP_PAGES_MAX + 2 * cleanups.len()) as u32);
+                (cleanups, ending)
+            }
+            Phase::RangeTombstone => {
+                budget.spend(2 * COMPACT_STEP_PAGES_MAX as u32);
+                trim_range_tombstone(trees, mark)?
+            }
+            Phase::Replaced => {
+                budget.spend(REPLACED_PER_STEP_MAX);
+                trees.close_history();
+                let (cleanups, next) = replaced::plan(trees, mark)?;
+                (cleanups, Ending::At(next))
+            }
+        };
+        Ok(StepInProgress { cleanups, done: 0, ending, pace: LookAheadPace::default() })
+    }
+
+    /// Completes the step and returns the new mark. Call it again after [`WriteError::Waiting`].
+    pub(crate) fn finish<M: PageMap>(
+        &mut self,
+        trees: &mut Trees<M>,
+    ) -> Result<Position, WriteError> {
+        while let Some(cleanup) = self.cleanups.get(self.done) {
+            let checked = trees.check(|| cleanup.preflight(trees, false));
+            if checked.is_err() && self.pace.is_due(self.done) {
+                let end = self.cleanups.len().min(self.done + LOOK_AHEAD_CHANGES);
+                trees.request_pages(|| {
+                    preflight_cleanups(trees, &self.cleanups[self.done..end], false)
+                });
+            }
+            checked?;
+            cleanup.apply(trees)?;
+            self.done += 1;
+        }
+        match self.ending {
+            Ending::At(mark) => Ok(mark),
+            Ending::AtFirstEvent(bound) => trees.read_or_wait(|| first_event_up_to(trees, bound)),
+            Ending::AfterRangeTombstone => {
+                Ok(Position::first_of(trees.range_tombstones.remove(0).revision + 1))
+            }
         }
     }
 }
@@ -96,58 +197,56 @@ fn trim_history<M: PageMap>(
     trees: &mut Trees<M>,
     mark: Position,
     bound: Position,
-    budget: &mut WorkBudget,
-) -> Result<Position, PageError> {
+) -> Result<(Vec<Cleanup>, Ending), PageError> {
     assert!(mark < bound);
     let mut cleanups = Vec::new();
-    let mut on_flagged = |key: &[u8], value: &[u8]| {
+    let mut on_flagged = |key: &[u8], event: &[u8]| {
         let at = Position::from_key(key);
         assert!(mark <= at && at < bound);
-        let record = Record::decode(value);
-        if let Some(run) = record.undo.and_then(|version| version.run()) {
-            cleanups.push(Cleanup::Run(run));
-        }
-        if record.is_deletion {
-            cleanups.push(match record.key {
-                KeyRef::Inline(key) => Cleanup::Tombstone(at, key.to_vec()),
-                KeyRef::Run(run) => Cleanup::TombstoneOfLongKey(at, run),
-            });
-        }
+        cleanups.extend(Cleanup::of_event(at, event));
     };
     trees.close_history();
     let Trees { store, history, .. } = trees;
     let (pages_max, events) = (COMPACT_STEP_PAGES_MAX, history.entries);
     let trimmed = trim::trim_before(history, store, &bound.to_key(), pages_max, &mut on_flagged)?;
     trees.removed_events += events - trees.history.entries;
-    // A step cannot be split, so its cost reduces the budget for later work.
-    budget.spend((pages_max + 2 * cleanups.len()) as u32);
-    for cleanup in cleanups {
-        match cleanup {
-            Cleanup::Run(run) => trees.store.free_run(&run),
-            Cleanup::Tombstone(at, key) => drop_key(trees, at, &key)?,
-            Cleanup::TombstoneOfLongKey(at, run) => {
-                // The keys entry owns the run and stays until its newest tombstone is removed.
-                let key = trees.store.read_run(&run)?.to_vec();
-                drop_key(trees, at, &key)?;
-            }
-        }
+    let ending = match trimmed {
+        Trimmed::Done => Ending::At(bound),
+        Trimmed::More => Ending::AtFirstEvent(bound),
+    };
+    Ok((cleanups, ending))
+}
+
+/// The position of the oldest event, or `bound` if that is lower.
+fn first_event_up_to<M: PageMap>(trees: &Trees<M>, bound: Position) -> Result<Position, PageError> {
+    let mut cursor = trees.history.cursor(&trees.store);
+    if !cursor.seek_first()? {
+        // Only range tombstones are left, and the last one is at or after the bound.
+        let last = trees.range_tombstones.last().map(|last| last.revision);
+        assert!(last.is_some_and(|last| bound.main <= last), "the bound has an event");
+        return Ok(bound);
     }
-    match trimmed {
-        Trimmed::Done => Ok(bound),
-        Trimmed::More => {
-            let mut cursor = trees.history.cursor(&trees.store);
-            if !cursor.seek_first()? {
-                // Only range tombstones are left, and the last one is at or after the bound.
-                let last = trees.range_tombstones.last().map(|last| last.revision);
-                assert!(last.is_some_and(|last| bound.main <= last), "the bound has an event");
-                return Ok(bound);
-            }
-            let first = Position::from_key(cursor.key()?);
-            assert!(mark <= first);
-            // If the budget ended exactly at the last leaf below the bound, this was the last step.
-            Ok(first.min(bound))
-        }
-    }
+    // If the budget ended exactly at the last leaf below the bound, this was the last step.
+    Ok(Position::from_key(cursor.key()?).min(bound))
+}
+
+/// Frees some leaves of the oldest range tombstone. `mark.sub` counts the entries freed so far.
+fn trim_range_tombstone<M: PageMap>(
+    trees: &mut Trees<M>,
+    mark: Position,
+) -> Result<(Vec<Cleanup>, Ending), PageError> {
+    let (store, oldest) = (&mut trees.store, &mut trees.range_tombstones[0]);
+    assert!(mark.main == oldest.revision);
+    let mut dropped = DroppedVersions::default();
+    let mut on_entry = |key: &[u8], value: &[u8]| dropped.add(key, &Version::decode(value));
+    let gone = trim::take_leaves(&mut oldest.keys, store, COMPACT_STEP_PAGES_MAX, &mut on_entry)?;
+    let gone = u32::try_from(gone).expect("a step takes few entries");
+    let sub = mark.sub.checked_add(gone).expect("fewer than 2^32 entries");
+    let ending = match oldest.keys.height {
+        0 => Ending::AfterRangeTombstone,
+        _ => Ending::At(Position { sub, ..mark }),
+    };
+    Ok((dropped.into_cleanups().collect(), ending))
 }
 
 /// Removes a key whose newest version is the tombstone at `at`.

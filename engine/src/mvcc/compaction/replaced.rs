@@ -12,86 +12,41 @@
 //!
 //! Source: `docs/format/versions.md`.
 
-use crate::lease;
+use super::cleanup::{Cleanup, DroppedVersions};
 use crate::limits::REPLACED_PER_STEP_MAX;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Content, Position, Record, ValueRef, Version};
-use crate::page::layout::RunRef;
 use crate::page::map::{PageError, PageMap};
 use crate::tree::EntryFlags;
-
-/// A tree entry to rewrite without its replaced version.
-struct StrippedEntry {
-    key: Vec<u8>,
-    value: Vec<u8>,
-    flags: EntryFlags,
-}
 
 /// The changes that one step will make.
 #[derive(Default)]
 struct StepPlan {
-    entries: Vec<StrippedEntry>,
-    runs: Vec<RunRef>,
-    leased: Vec<(i64, Vec<u8>)>,
+    /// The entries to rewrite without their replaced versions, and then the rest.
+    cleanups: Vec<Cleanup>,
     /// The number of events examined.
     count: u32,
 }
 
-/// Removes the replaced versions of some events from `mark` on. Returns the new mark, which is
-/// the revision's last position when all are done.
+/// Returns the edits that remove the replaced versions of some events from `mark` on, and the mark
+/// after them, which is the revision's last position when all are done.
 ///
 /// Without this phase, deleting most keys of a full store and compacting at that revision would
 /// leave all the deleted values on disk.
-pub(crate) fn step<M: PageMap>(
-    trees: &mut Trees<M>,
-    mark: Position,
-) -> Result<Position, PageError> {
-    assert!(mark.main == trees.compact_revision);
-    trees.close_history();
-    let is_range_tombstone = is_range_tombstone_revision(trees, mark.main);
-    let plan = if is_range_tombstone {
-        plan_range_tombstone(trees, mark)?
-    } else {
-        plan_events(trees, mark)?
-    };
-    let Trees { store, history, range_tombstones, .. } = &mut *trees;
-    let tree = if is_range_tombstone { &mut range_tombstones[0].keys } else { history };
-    for StrippedEntry { key, value, flags } in &plan.entries {
-        let was_there = tree.insert(store, key, value, *flags)?;
-        assert!(was_there, "the rewritten entry exists");
-    }
-    plan.runs.iter().for_each(|run| trees.store.free_run(run));
-    for (id, key) in &plan.leased {
-        if !trees.is_leased_by(*id, key)? {
-            lease::detach_if_attached(&mut trees.store, &mut trees.system, *id, key)?;
-        }
-    }
-    if plan.count < REPLACED_PER_STEP_MAX {
-        return Ok(Position::last_of(mark.main));
-    }
-    Ok(Position { sub: mark.sub + plan.count, ..mark })
-}
-
-/// Reads what the next `forget_replaced` may read.
-pub(crate) fn preflight_step<M: PageMap>(
+pub(super) fn plan<M: PageMap>(
     trees: &Trees<M>,
     mark: Position,
-) -> Result<(), PageError> {
-    let is_range_tombstone = is_range_tombstone_revision(trees, mark.main);
-    let plan = if is_range_tombstone {
+) -> Result<(Vec<Cleanup>, Position), PageError> {
+    assert!(mark.main == trees.compact_revision);
+    let StepPlan { cleanups, count } = if is_range_tombstone_revision(trees, mark.main) {
         plan_range_tombstone(trees, mark)?
     } else {
         plan_events(trees, mark)?
     };
-    let tree = if is_range_tombstone { &trees.range_tombstones[0].keys } else { &trees.history };
-    for entry in &plan.entries {
-        tree.preflight(&trees.store, &entry.key)?;
+    if count < REPLACED_PER_STEP_MAX {
+        return Ok((cleanups, Position::last_of(mark.main)));
     }
-    for (id, key) in &plan.leased {
-        trees.keys.get(&trees.store, key)?;
-        lease::preflight(&trees.store, &trees.system, *id, key)?;
-    }
-    Ok(())
+    Ok((cleanups, Position { sub: mark.sub + count, ..mark }))
 }
 
 /// Whether `revision`, the oldest one left, is that of a range tombstone.
@@ -109,7 +64,7 @@ fn plan_range_tombstone<M: PageMap>(
     trees: &Trees<M>,
     mark: Position,
 ) -> Result<StepPlan, PageError> {
-    let mut plan = StepPlan::default();
+    let (mut plan, mut dropped) = (StepPlan::default(), DroppedVersions::default());
     let mut cursor = trees.range_tombstones[0].keys.cursor(&trees.store);
     let mut on_entry = cursor.seek_weight(mark.sub.into())?;
     while on_entry && plan.count < REPLACED_PER_STEP_MAX {
@@ -117,18 +72,21 @@ fn plan_range_tombstone<M: PageMap>(
         if let Some(content) = version.content {
             let key = cursor.key()?;
             plan.count += 1;
-            plan.runs.extend(version.run());
-            if content.lease != 0 {
-                plan.leased.push((content.lease, key.to_vec()));
-            }
+            dropped.add(key, &version);
             let content = Content { lease: 0, value: ValueRef::Inline(b""), ..content };
             let mut value = Vec::new();
             Version { content: Some(content), ..version }.encode(&mut value);
             let flags = EntryFlags { has_weight: true, visit: false };
-            plan.entries.push(StrippedEntry { key: key.to_vec(), value, flags });
+            plan.cleanups.push(Cleanup::Rewrite {
+                is_event: false,
+                key: key.to_vec(),
+                value,
+                flags,
+            });
         }
         on_entry = cursor.next()?;
     }
+    plan.cleanups.extend(dropped.into_cleanups());
     Ok(plan)
 }
 
@@ -137,7 +95,7 @@ fn plan_range_tombstone<M: PageMap>(
 /// A previous version stays if it was itself written at the compact revision, because the event
 /// that wrote it may have no other copy of the value.
 fn plan_events<M: PageMap>(trees: &Trees<M>, mark: Position) -> Result<StepPlan, PageError> {
-    let mut plan = StepPlan::default();
+    let (mut plan, mut runs) = (StepPlan::default(), Vec::new());
     let mut cursor = trees.history.cursor(&trees.store);
     let mut on_entry = cursor.seek_at_or_after(&mark.to_key())?;
     while on_entry && plan.count < REPLACED_PER_STEP_MAX {
@@ -148,14 +106,20 @@ fn plan_events<M: PageMap>(trees: &Trees<M>, mark: Position) -> Result<StepPlan,
         plan.count += 1;
         let record = Record::decode(cursor.value());
         if let Some(replaced) = record.undo.filter(|replaced| replaced.at.main < mark.main) {
-            plan.runs.extend(replaced.run());
+            runs.extend(replaced.run().map(Cleanup::Run));
             let mut value = Vec::new();
             Record { undo: None, ..record }.encode(&[], &mut value);
             let visit = Record::needs_visit(record.is_deletion, None);
             let flags = EntryFlags { has_weight: false, visit };
-            plan.entries.push(StrippedEntry { key: key.to_vec(), value, flags });
+            plan.cleanups.push(Cleanup::Rewrite {
+                is_event: true,
+                key: key.to_vec(),
+                value,
+                flags,
+            });
         }
         on_entry = cursor.next()?;
     }
+    plan.cleanups.append(&mut runs);
     Ok(plan)
 }

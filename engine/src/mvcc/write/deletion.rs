@@ -7,10 +7,15 @@
 //! - A deletion can pause between leaves. It writes the same pages wherever it pauses, so all
 //!   replicas end with identical pages.
 
+use api::DeleteRangeRequest;
+
+use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::read::range::successor;
 use crate::mvcc::trees::{ChangeSink, Scratch, Trees};
 use crate::mvcc::version::{KeyRef, Position, Record, Version};
 use crate::page::map::{PageError, PageMap};
 use crate::page::node::{LeafCell, Node};
+use crate::tree::read_ahead::{ReadAhead, Scan};
 use crate::tree::{EntryFlags, Location};
 
 /// The result of deleting from one leaf.
@@ -20,6 +25,74 @@ pub(crate) struct LeafDeletion {
     pub(crate) deleted: u32,
     /// The number of entries examined.
     pub(crate) entries: u32,
+}
+
+/// The result of a search for the next key to delete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Found {
+    Live,
+    /// The budget was spent on tombstones.
+    Unknown,
+    None,
+}
+
+/// Advances `key` to the next live key of a deletion that ends at `end`. After an error, or if the
+/// budget is spent, `key` is where the search continues.
+pub(crate) fn next_live_key<M: PageMap>(
+    trees: &Trees<M>,
+    delete: &DeleteRangeRequest<'_>,
+    key: &mut Vec<u8>,
+    end: Option<&[u8]>,
+    budget: &mut WorkBudget,
+) -> Result<Found, PageError> {
+    if delete.range_end.is_empty() {
+        return Ok(trees.live(key)?.map_or(Found::None, |_| Found::Live));
+    }
+    let mut last_tombstone = None;
+    let mut search = || -> Result<_, PageError> {
+        let mut cursor = trees.keys.cursor(&trees.store);
+        let mut on_entry = cursor.seek_at_or_after(key)?;
+        let mut steps = 0_u32;
+        while on_entry {
+            let key = cursor.key()?;
+            if end.is_some_and(|end| end <= key) {
+                break;
+            }
+            if !Version::decode(cursor.value()).is_tombstone() {
+                return Ok(Some((Found::Live, key)));
+            }
+            last_tombstone = Some(key);
+            on_entry = cursor.next()?;
+            steps += 1;
+            if steps.is_multiple_of(ENTRIES_PER_UNIT) {
+                budget.spend(1);
+                if budget.is_spent() && on_entry {
+                    return Ok(Some((Found::Unknown, cursor.key()?)));
+                }
+            }
+        }
+        Ok(None)
+    };
+    match search() {
+        Ok(None) => Ok(Found::None),
+        Ok(Some((found, next))) => {
+            next.clone_into(key);
+            Ok(found)
+        }
+        Err(error) => {
+            if let Some(last) = last_tombstone {
+                *key = successor(last);
+            }
+            read_ahead(trees, key, end);
+            Err(error)
+        }
+    }
+}
+
+/// Requests the next leaves of a deletion that has missed a page.
+pub(super) fn read_ahead<M: PageMap>(trees: &Trees<M>, from: &[u8], end: Option<&[u8]>) {
+    let scan = Scan { from, end, entries_max: u64::MAX };
+    ReadAhead::default().leaves(&trees.store, &trees.keys, scan);
 }
 
 /// Deletes the live keys from `key`, which must be live, up to `end` or the end of its leaf.
@@ -114,3 +187,5 @@ fn record_deletion<M: PageMap>(
 
 /// A tombstone has weight 0.
 const TOMBSTONE_FLAGS: EntryFlags = EntryFlags { has_weight: false, visit: false };
+/// Adjacent entries read per work unit.
+const ENTRIES_PER_UNIT: u32 = 8;

@@ -6,6 +6,7 @@
 //!
 //! Invariants:
 //! - Prefetching changes no page, and no result of applying an entry depends on it.
+//! - Nothing is prefetched unless all pages are in memory.
 
 use std::cell::RefCell;
 
@@ -33,6 +34,11 @@ impl HintQueue {
         let hint = self.hints[..self.count].get(self.taken).copied();
         self.taken += 1;
         hint
+    }
+
+    /// Drops all hints. A stale one may lead to a page that is not in memory.
+    pub(crate) fn clear(&mut self) {
+        (self.count, self.taken) = (0, 0);
     }
 }
 
@@ -84,8 +90,8 @@ fn slot_and_tag(key: &[u8]) -> (usize, u32) {
 /// Prefetches what puts of up to [`PREFETCH_KEYS_MAX`] keys will read: their newest versions,
 /// and the events that their new jumps are computed from.
 pub(crate) fn prefetch_puts<M: PageMap>(trees: &mut Trees<M>, keys: &[&[u8]]) {
-    (trees.hint_queue.count, trees.hint_queue.taken) = (0, 0);
-    if trees.keys.entries < ENTRIES_MIN {
+    trees.hint_queue.clear();
+    if trees.keys.entries < ENTRIES_MIN || !trees.store.pager().is_complete() {
         return;
     }
     for (hint, key) in trees.hint_queue.hints.iter_mut().zip(keys) {

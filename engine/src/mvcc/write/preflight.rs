@@ -15,16 +15,15 @@
 
 use api::{Command, RangeRequest, RequestOp, TxnRequest};
 
+use super::deletion;
 use crate::lease;
-use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX};
 use crate::mvcc::budget::{Step, WorkBudget};
-use crate::mvcc::compaction::{Phase, replaced};
 use crate::mvcc::read::range::{RangeRead, resolve_revision, upper_bound};
 use crate::mvcc::trees::Trees;
-use crate::mvcc::version::{KeyRef, Position, Record, Version};
+use crate::mvcc::version::Version;
 use crate::page::limits::LONG_KEY_PREFIX_BYTES;
 use crate::page::map::{PageError, PageMap};
-use crate::tree::{cut, trim};
+use crate::tree::cut;
 
 /// The progress of one command's preflight.
 #[derive(Clone, Debug, Default)]
@@ -68,11 +67,9 @@ impl Preflight {
             }
             Command::Txn(txn) => walk.txn(txn),
             Command::LeaseRevoke { id, .. } => walk.lease(*id),
-            Command::CompactStep { mark_main, mark_sub } => {
-                let sub = u32::try_from(*mark_sub).unwrap_or_default();
-                walk.compaction(Position { main: *mark_main, sub })
-            }
-            Command::Genesis { .. }
+            // A compaction step has a preflight of its own.
+            Command::CompactStep { .. }
+            | Command::Genesis { .. }
             | Command::Compact { .. }
             | Command::LeaseGrant { .. }
             | Command::Alarm { .. }
@@ -103,7 +100,7 @@ struct Walk<'w, M> {
     part: usize,
 }
 
-impl<M: PageMap> Walk<'_, M> {
+impl<'w, M: PageMap> Walk<'w, M> {
     /// Whether the next part is still to be done.
     fn begin_part(&mut self) -> bool {
         self.part += 1;
@@ -161,6 +158,27 @@ impl<M: PageMap> Walk<'_, M> {
             self.progress.next_key.extend_from_slice(key);
         }
         let end = upper_bound(key, range_end);
+        let mut reached = None;
+        let is_done = self.entries(end.as_deref(), &mut reached);
+        if is_done != Ok(true)
+            && let Some(key) = reached
+        {
+            key.clone_into(&mut self.progress.next_key);
+        }
+        if is_done.is_err() {
+            deletion::read_ahead(trees, &self.progress.next_key, end.as_deref());
+        }
+        Ok(is_done? && self.end_part())
+    }
+
+    /// Reads the entries from the next key up to `end`, and sets `reached` to the key of each.
+    /// Returns false if the budget is spent first.
+    fn entries(
+        &mut self,
+        end: Option<&[u8]>,
+        reached: &mut Option<&'w [u8]>,
+    ) -> Result<bool, PageError> {
+        let trees = self.trees;
         let mut cursor = trees.keys.cursor(&trees.store);
         let mut on_entry = cursor.seek_at_or_after(&self.progress.next_key)?;
         let mut steps = 0_u32;
@@ -168,7 +186,8 @@ impl<M: PageMap> Walk<'_, M> {
         let mut has_separators = false;
         while on_entry {
             let key = cursor.key()?;
-            if end.as_deref().is_some_and(|end| end <= key) {
+            *reached = Some(key);
+            if end.is_some_and(|end| end <= key) {
                 trees.keys.preflight(&trees.store, key)?;
                 break;
             }
@@ -183,12 +202,11 @@ impl<M: PageMap> Walk<'_, M> {
             steps += 1;
             self.budget.spend(u32::from(steps.is_multiple_of(ENTRIES_PER_UNIT)));
             if on_entry && self.budget.is_spent() {
-                self.progress.next_key.clear();
-                self.progress.next_key.extend_from_slice(cursor.key()?);
+                *reached = Some(cursor.key()?);
                 return Ok(false);
             }
         }
-        Ok(self.end_part())
+        Ok(true)
     }
 
     /// Runs a range of a write transaction, at the revision that it would read.
@@ -203,57 +221,11 @@ impl<M: PageMap> Walk<'_, M> {
         };
         let read = self.progress.range.take();
         let mut read = read.unwrap_or_else(|| Box::new(RangeRead::new(range, at, self.revision)));
-        let step = read.step(self.trees, self.revision, self.budget)?;
-        if matches!(step, Ok(Step::More)) {
+        let step = read.step(self.trees, self.revision, self.budget);
+        if matches!(step, Ok(Ok(Step::More)) | Err(_)) {
             read.take_chunk();
             self.progress.range = Some(read);
-            return Ok(false);
-        }
-        Ok(self.end_part())
-    }
-
-    /// Reads what one compaction step would read.
-    fn compaction(&mut self, mark: Position) -> Result<bool, PageError> {
-        if !self.begin_part() {
-            return Ok(true);
-        }
-        let bound = match Phase::of(self.trees, mark) {
-            Phase::History(bound) => bound,
-            Phase::RangeTombstone => {
-                self.trees.preflight_compact_range_tombstone()?;
-                self.budget.spend(2 * COMPACT_STEP_PAGES_MAX as u32);
-                return Ok(self.end_part());
-            }
-            Phase::Replaced => {
-                replaced::preflight_step(self.trees, mark)?;
-                self.budget.spend(REPLACED_PER_STEP_MAX);
-                return Ok(self.end_part());
-            }
-        };
-        let Trees { store, keys, history, .. } = self.trees;
-        let bound = bound.to_key();
-        let (mut inline_keys, mut runs) = (Vec::new(), Vec::new());
-        let mut on_flagged = |_: &[u8], value: &[u8]| {
-            let record = Record::decode(value);
-            match record.key {
-                _ if record.content.is_some() => {}
-                KeyRef::Inline(key) => inline_keys.push(key.to_vec()),
-                KeyRef::Run(run) => runs.push(run),
-            }
-        };
-        trim::preflight_trim_before(
-            history,
-            store,
-            &bound,
-            COMPACT_STEP_PAGES_MAX,
-            &mut on_flagged,
-        )?;
-        self.budget.spend((COMPACT_STEP_PAGES_MAX + inline_keys.len() + runs.len()) as u32);
-        for key in &inline_keys {
-            keys.preflight(store, key)?;
-        }
-        for run in &runs {
-            keys.preflight(store, store.read_run(run)?)?;
+            return step.map(|_| false);
         }
         Ok(self.end_part())
     }

@@ -17,14 +17,11 @@
 
 use api::DeleteRangeRequest;
 
-use crate::lease;
-use crate::limits::COMPACT_STEP_PAGES_MAX;
 use crate::mvcc::read::range::upper_bound;
 use crate::mvcc::trees::Trees;
-use crate::mvcc::version::{Position, Version};
 use crate::page::limits::{CUT_HEIGHT_MAX, RANGE_TOMBSTONES_MAX};
 use crate::page::map::{PageError, PageMap};
-use crate::tree::{Tree, cut, trim};
+use crate::tree::{Tree, cut};
 
 /// The keys that one large deletion removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,9 +31,6 @@ pub(crate) struct RangeTombstone {
     /// The keys with their last versions before the deletion; never empty.
     pub(crate) keys: Tree,
 }
-
-/// A lease ID and a key whose attachment may have to be removed.
-type LeasedKey = (i64, Vec<u8>);
 
 impl<M: PageMap> Trees<M> {
     /// Whether a deletion outside a transaction uses a range tombstone. It must cover at least
@@ -82,59 +76,6 @@ impl<M: PageMap> Trees<M> {
             .filter(|oldest| oldest.revision < self.compact_revision)
     }
 
-    /// Frees some leaves of the oldest range tombstone and returns the new mark. `mark.sub` counts
-    /// the entries freed so far.
-    pub(crate) fn compact_range_tombstone(
-        &mut self,
-        mark: Position,
-    ) -> Result<Position, PageError> {
-        let RangeTombstone { revision, keys: mut tree } =
-            self.compactable_range_tombstone().expect("a range tombstone is due for compaction");
-        assert!(mark.main == revision);
-        let (mut runs, mut leased) = (Vec::new(), Vec::<LeasedKey>::new());
-        let mut on_entry = |key: &[u8], value: &[u8]| {
-            let version = Version::decode(value);
-            runs.extend(version.run());
-            leased.extend(leased_key(key, &version));
-        };
-        let leaves_max = COMPACT_STEP_PAGES_MAX;
-        let gone = trim::take_leaves(&mut tree, &mut self.store, leaves_max, &mut on_entry)?;
-        runs.iter().for_each(|run| self.store.free_run(run));
-        for (id, key) in leased {
-            if !self.is_leased_by(id, &key)? {
-                lease::detach_if_attached(&mut self.store, &mut self.system, id, &key)?;
-            }
-        }
-        if tree.height == 0 {
-            self.range_tombstones.remove(0);
-            return Ok(Position::first_of(revision + 1));
-        }
-        self.range_tombstones[0].keys = tree;
-        let gone = u32::try_from(gone).expect("a step takes few entries");
-        let sub = mark.sub.checked_add(gone).expect("fewer than 2^32 entries");
-        Ok(Position { main: revision, sub })
-    }
-
-    /// Reads what the next `dismantle` may read.
-    pub(crate) fn preflight_compact_range_tombstone(&self) -> Result<(), PageError> {
-        let oldest =
-            self.compactable_range_tombstone().expect("a range tombstone is due for compaction");
-        let mut leased = Vec::<LeasedKey>::new();
-        let mut on_entry =
-            |key: &[u8], value: &[u8]| leased.extend(leased_key(key, &Version::decode(value)));
-        trim::preflight_take_leaves(
-            &oldest.keys,
-            &self.store,
-            COMPACT_STEP_PAGES_MAX,
-            &mut on_entry,
-        )?;
-        for (id, key) in leased {
-            self.keys.get(&self.store, &key)?;
-            lease::preflight(&self.store, &self.system, id, &key)?;
-        }
-        Ok(())
-    }
-
     /// Whether `key` is live and its newest version names `lease`.
     ///
     /// A key that a range tombstone deleted stays on its lease's list of keys until compaction, so
@@ -143,9 +84,4 @@ impl<M: PageMap> Trees<M> {
         let content = self.live(key)?.and_then(|version| version.content);
         Ok(content.is_some_and(|content| content.lease == lease))
     }
-}
-
-fn leased_key(key: &[u8], version: &Version<'_>) -> Option<LeasedKey> {
-    let lease = version.content?.lease;
-    (lease != 0).then(|| (lease, key.to_vec()))
 }

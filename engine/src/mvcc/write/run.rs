@@ -7,6 +7,7 @@
 //! - The entry's revision is one higher than the newest revision that reads can see. Its changes
 //!   therefore stay invisible until the whole entry has been applied.
 //! - The order of the changes does not depend on how the entry is sliced.
+//! - After [`WriteError::Waiting`], the same call continues with the change that waited.
 
 use std::collections::VecDeque;
 
@@ -16,14 +17,17 @@ use api::{
     ResponseSize,
 };
 
-use super::deletion;
+use super::check::{LookAheadPace, WriteError};
+use super::deletion::{self, Found};
+use super::look_ahead::LookAhead;
 use super::metered::ResponseMeter;
+use super::needs::{self, Outputs};
 use crate::lease;
 use crate::limits::{ENTRY_EVENTS_SIZE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::read::range::{RangeRead, upper_bound};
 use crate::mvcc::trees::{Change, ChangeSink, Trees};
-use crate::mvcc::version::{Position, Version};
+use crate::mvcc::version::Position;
 use crate::page::map::{PageError, PageMap};
 
 /// Collects the events of an entry, up to a size limit.
@@ -43,6 +47,11 @@ impl<'e> EventFeed<'e> {
         too_many: bool,
     ) -> EventFeed<'e> {
         EventFeed { list, start, too_many }
+    }
+
+    /// What a change reports to this feed, and to a response that wants the `previous` key-value.
+    fn outputs(&self, previous: bool) -> Outputs {
+        Outputs { previous, event: self.list.is_some() && !self.too_many }
     }
 
     fn push(&mut self, event: Event<'_>) {
@@ -109,6 +118,9 @@ pub(crate) struct OpExecutor {
     /// Whether a range has taken more than one slice.
     is_long: bool,
     range: Option<RangeRead>,
+    /// The keys that a revocation has detached.
+    detached: usize,
+    pace: LookAheadPace,
     /// Ranges to read after the entry is applied, each with its index in `responses`.
     pub(crate) open: VecDeque<(usize, RangeRead)>,
     /// The responses of the finished operations.
@@ -151,13 +163,20 @@ impl OpExecutor {
         context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<bool, PageError> {
+    ) -> Result<bool, WriteError> {
         let was_over_budget = self.meter.is_over_budget();
-        let is_done = self.run_ops(trees, ops, context, feed, budget)?;
+        let is_done = self.run_ops(trees, ops, context, feed, budget);
         if self.meter.is_over_budget() && !was_over_budget {
             self.free_response(&trees.memory);
         }
-        Ok(is_done)
+        if matches!(is_done, Err(WriteError::Waiting(_))) && self.pace.is_due(self.slot) {
+            let mut ahead = LookAhead::new(trees, self.next_position(context));
+            trees.request_pages(|| {
+                ops[self.slot + 1..].iter().for_each(|op| ahead.op(op));
+                ahead.finish(budget)
+            });
+        }
+        is_done
     }
 
     /// Frees the key-values of a response that is over budget. Each operation keeps an empty
@@ -183,7 +202,7 @@ impl OpExecutor {
         context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<bool, PageError> {
+    ) -> Result<bool, WriteError> {
         let is_range = |op: &&RequestOp<'_>| matches!(op, RequestOp::Range(_));
         let last_change = ops.iter().rposition(|op| !is_range(op));
         while let Some(op) = ops.get(self.slot) {
@@ -237,8 +256,11 @@ impl OpExecutor {
         context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<PutResponse, PageError> {
+    ) -> Result<PutResponse, WriteError> {
         let at = self.next_position(context);
+        trees.check(|| {
+            needs::put(trees, at, put, feed.outputs(put.prev_kv && context.wants_response))
+        })?;
         let response = put_at(at, trees, put, context, feed, &mut self.meter, budget)?;
         self.changes += 1;
         Ok(response)
@@ -251,21 +273,23 @@ impl OpExecutor {
         context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<Step<DeleteRangeResponse>, PageError> {
+    ) -> Result<Step<DeleteRangeResponse>, WriteError> {
         if self.next_key.is_empty() {
             self.next_key.extend_from_slice(delete.key);
         }
         let end = upper_bound(delete.key, delete.range_end);
         loop {
-            let found = match delete.range_end {
-                [] if trees.live(delete.key)?.is_some() => Found::Live(delete.key.to_vec()),
-                [] => Found::None,
-                _ => next_live_key(trees, &self.next_key, end.as_deref(), budget)?,
-            };
+            let found = trees.scan_or_wait(budget, |budget| {
+                deletion::next_live_key(trees, delete, &mut self.next_key, end.as_deref(), budget)
+            })?;
             match found {
-                Found::Live(key) => {
-                    let at = self.next_position(context);
+                Found::Live => {
+                    let (at, key) = (self.next_position(context), self.next_key.clone());
                     let wanted = delete.prev_kv && context.wants_response;
+                    trees.check(|| {
+                        needs::deleted_leaf(trees, at, &key, end.as_deref(), feed.outputs(wanted))
+                            .inspect_err(|_| deletion::read_ahead(trees, &key, end.as_deref()))
+                    })?;
                     let previous = wanted.then(|| PrevKvCollector {
                         list: &mut self.prev_kvs,
                         meter: &mut self.meter,
@@ -288,7 +312,7 @@ impl OpExecutor {
                     self.deleted += i64::from(done.deleted);
                     budget.spend(LEAF_UNITS + done.entries);
                 }
-                Found::Unknown(key) => self.next_key = key,
+                Found::Unknown => {}
                 Found::None => break,
             }
             if delete.range_end.is_empty() {
@@ -314,7 +338,7 @@ impl OpExecutor {
         range: &RangeRequest<'_>,
         context: WriteContext,
         budget: &mut WorkBudget,
-    ) -> Result<bool, PageError> {
+    ) -> Result<bool, WriteError> {
         let current = self.revision(context);
         if !context.wants_response {
             self.responses.push(ResponseOp::Range(Default::default()));
@@ -322,7 +346,16 @@ impl OpExecutor {
         }
         let begun = self.range.take();
         let mut read = begun.unwrap_or_else(|| self.begin_range(range, context));
-        let step = read.step(trees, current, budget)?;
+        let step = match trees.scan_or_wait(budget, |budget| read.step(trees, current, budget)) {
+            Ok(step) => step,
+            Err(error) => {
+                // The range is deferred if possible, so that later entries do not wait for its pages.
+                self.is_long = true;
+                self.meter.check(&trees.memory, read.gathered_size(), read.scratch_size_bytes());
+                self.range = Some(read);
+                return Err(error);
+            }
+        };
         match step.expect("the revision was checked, and nothing compacts inside of an entry") {
             Step::Done(response) => {
                 self.meter.add(&trees.memory, response.kvs.size());
@@ -382,11 +415,23 @@ impl OpExecutor {
         context: WriteContext,
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
-    ) -> Result<bool, PageError> {
-        while let Some(key) = lease::first_key(&trees.store, &trees.system, id)? {
-            let key = key.to_vec();
+    ) -> Result<bool, WriteError> {
+        while let Some(key) =
+            trees.read_or_wait(|| lease::first_key(&trees.store, &trees.system, id))?
+        {
+            let (at, key) = (self.next_position(context), key.to_vec());
+            let checked =
+                trees.check(|| needs::revoked_key(trees, at, (id, &key), feed.outputs(false)));
+            if checked.is_err() && self.pace.is_due(self.detached) {
+                let mut ahead = LookAhead::new(trees, at);
+                trees.request_pages(|| {
+                    ahead.revocation(id, &key);
+                    ahead.finish(budget)
+                });
+            }
+            checked?;
+            self.detached += 1;
             if trees.is_leased_by(id, &key)? {
-                let at = self.next_position(context);
                 let mut collector = ChangeCollector { previous: None, feed };
                 let changed = trees.change(at, &key, Change::Delete, &mut collector)?;
                 assert!(changed);
@@ -403,6 +448,7 @@ impl OpExecutor {
                 return Ok(false);
             }
         }
+        trees.check(|| trees.system.preflight_remove(&trees.store, &lease::record_key(id)))?;
         let Trees { store, system, .. } = trees;
         lease::remove(store, system, id)?;
         Ok(true)
@@ -438,47 +484,9 @@ pub(crate) fn put_at<M: PageMap>(
     Ok(PutResponse { revision: at.main, prev_kv })
 }
 
-enum Found {
-    Live(Vec<u8>),
-    /// The budget was spent on tombstones; continue from this key.
-    Unknown(Vec<u8>),
-    None,
-}
-
-fn next_live_key<M: PageMap>(
-    trees: &Trees<M>,
-    start: &[u8],
-    end: Option<&[u8]>,
-    budget: &mut WorkBudget,
-) -> Result<Found, PageError> {
-    let mut cursor = trees.keys.cursor(&trees.store);
-    let mut on_entry = cursor.seek_at_or_after(start)?;
-    let mut steps = 0_u32;
-    while on_entry {
-        let key = cursor.key()?;
-        if end.is_some_and(|end| end <= key) {
-            break;
-        }
-        if !Version::decode(cursor.value()).is_tombstone() {
-            return Ok(Found::Live(key.to_vec()));
-        }
-        on_entry = cursor.next()?;
-        steps += 1;
-        if steps.is_multiple_of(ENTRIES_PER_UNIT) {
-            budget.spend(1);
-            if budget.is_spent() && on_entry {
-                return Ok(Found::Unknown(cursor.key()?.to_vec()));
-            }
-        }
-    }
-    Ok(Found::None)
-}
-
 /// Work units of cutting a range out of the keys tree.
 const RANGE_TOMBSTONE_UNITS: u32 = 16;
 /// Work units of deleting from a leaf, besides one for each entry.
 const LEAF_UNITS: u32 = 3;
 /// Work units of one change: a look-up and two insertions.
 const CHANGE_UNITS: u32 = 3;
-/// Adjacent entries read per work unit.
-const ENTRIES_PER_UNIT: u32 = 8;

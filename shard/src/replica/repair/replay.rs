@@ -9,10 +9,14 @@
 //! - Nothing reads the store until the replay has reached the entry that failed.
 //! - Responses and watch events of replayed entries are not sent again.
 //! - After the replay, normal operation resumes with the entry that failed.
+//! - A replay waits for pages that are not in memory, and does not block.
 
-use engine::engine::{ApplyError, OpenError};
+use std::collections::VecDeque;
+
+use engine::engine::{ApplyError, Engine, OpenError};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageError, PageMap};
+use engine::page::pager::OnMiss;
 use raft::{Entry, EntryKind, Index, RaftNode, Snapshot};
 use serde_json::json;
 
@@ -20,6 +24,7 @@ use super::opening::reopen;
 use super::pages::Need;
 use crate::effect::Effects;
 use crate::replica::STEP_WORK_UNITS;
+use crate::replica::apply_wait::ApplyWait;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::context::Context;
 use crate::replica::membership::members::verify_records;
@@ -41,8 +46,8 @@ pub(crate) struct Replay {
     has_failed_entry: bool,
     /// The resulting store comes from a snapshot, so its revision may differ.
     is_store_new: bool,
-    /// Entries that were read from the log and not replayed yet, last first.
-    entries: Vec<Entry>,
+    /// Entries that were read from the log and not replayed yet.
+    entries: VecDeque<Entry>,
 }
 
 /// The result of advancing a replay.
@@ -57,7 +62,7 @@ pub(crate) enum Replayed {
 
 impl Replay {
     pub fn new(target: u64, revision: i64, has_failed_entry: bool) -> Box<Replay> {
-        let (is_reopened, is_store_new, entries) = (false, false, Vec::new());
+        let (is_reopened, is_store_new, entries) = (false, false, VecDeque::new());
         Box::new(Replay { target, revision, is_reopened, has_failed_entry, is_store_new, entries })
     }
 
@@ -73,15 +78,43 @@ impl Replay {
         self.is_store_new = true;
     }
 
-    fn next_entry(&mut self, raft: &RaftNode, index: u64) -> Entry {
-        if self.entries.is_empty() {
-            let read = raft.entries(Index(index), ENTRIES_SIZE_BYTES, &mut self.entries);
-            assert!(read.is_ok(), "the entries after the checkpoint are in memory");
-            self.entries.reverse();
+    /// Applies one slice of the next entry or of the one in progress, with `try_` methods if
+    /// `is_checked`.
+    fn apply_slice<M: PageMap>(
+        &mut self,
+        engine: &mut Engine<M>,
+        raft: &RaftNode,
+        budget: &mut WorkBudget,
+        is_checked: bool,
+    ) -> Result<(), ApplyError> {
+        if engine.is_applying() {
+            let apply = if is_checked { Engine::try_apply_more } else { Engine::apply_more };
+            return apply(engine, budget, None).map(drop);
         }
-        let entry = self.entries.pop().expect("at least one entry was read");
+        let index = engine.applied_index() + 1;
+        if self.entries.is_empty() {
+            let mut entries = Vec::new();
+            let read = raft.entries(Index(index), ENTRIES_SIZE_BYTES, &mut entries);
+            assert!(read.is_ok(), "the entries after the checkpoint are in memory");
+            self.entries = entries.into();
+        }
+        let entry = self.entries.pop_front().expect("at least one entry was read");
         assert!(entry.index.0 == index);
-        entry
+        let is_skipped = match entry.kind {
+            EntryKind::Empty => true,
+            EntryKind::ConfigChange => entry.data.is_empty(),
+            EntryKind::Command => false,
+        };
+        if is_skipped {
+            engine.skip(index, entry.term.0);
+            return Ok(());
+        }
+        let apply = if is_checked { Engine::try_apply } else { Engine::apply };
+        let applied = apply(engine, index, entry.term.0, &entry.data, budget, None);
+        if applied.is_err() && !engine.is_applying() {
+            self.entries.push_front(entry);
+        }
+        applied.map(drop)
     }
 }
 
@@ -142,11 +175,11 @@ pub(crate) fn run<M: PageMap>(
     if !matches!(cx.store, StoreState::Replaying(_)) || cx.page_repair.is_needed() {
         return Ok(Replayed::NotYet);
     }
-    advance(cx, checkpoints, fx).or_else(|corruption| {
+    advance(cx, checkpoints, fx).or_else(|error| {
         let replay = current(&mut cx.store);
         replay.is_reopened = false;
         replay.entries.clear();
-        if cx.await_page(&corruption, Need::Apply) { Ok(Replayed::NotYet) } else { Err(corruption) }
+        if cx.await_page(&error, Need::Apply) { Ok(Replayed::NotYet) } else { Err(error) }
     })
 }
 
@@ -168,30 +201,30 @@ fn advance<M: PageMap>(
             cx.needs_step = true;
             return Ok(Replayed::NotYet);
         }
-        let applied = if engine.is_applying() {
-            engine.apply_more(&mut budget, None)
-        } else {
-            let entry = replay.next_entry(&cx.raft, engine.applied_index() + 1);
-            let is_skipped = match entry.kind {
-                EntryKind::Empty => true,
-                EntryKind::ConfigChange => entry.data.is_empty(),
-                EntryKind::Command => false,
-            };
-            if is_skipped {
-                engine.skip(entry.index.0, entry.term.0);
-                continue;
-            }
-            engine.apply(entry.index.0, entry.term.0, &entry.data, &mut budget, None)
-        };
+        let mut applied = replay.apply_slice(engine, &cx.raft, &mut budget, true);
+        if matches!(applied, Err(ApplyError::Waiting(error)) if error.is_corruption()) {
+            // The entry may not need that page, and has been applied without it before.
+            applied = replay.apply_slice(engine, &cx.raft, &mut budget, false);
+        }
         match applied {
-            Ok(_) => {}
+            Ok(()) => {}
+            Err(ApplyError::Waiting(_)) => {
+                // A step follows the end of every fetch.
+                cx.needs_step |= cx.apply_wait.look_ahead(engine, &replay.entries);
+                return Ok(Replayed::NotYet);
+            }
             Err(ApplyError::Corruption(corruption)) => return Err(corruption),
             Err(error) => panic!("an entry that was applied before is refused now: {error}"),
         }
     }
     assert!(engine.applied_index() == replay.target);
     // More pages may have become corrupt since the replay began.
-    verify_records(engine)?;
+    let pager = engine.store().pager();
+    match pager.with(OnMiss::FetchAndPin, || verify_records(engine)) {
+        Err(error) if !error.is_corruption() => return Ok(Replayed::NotYet),
+        verified => verified?,
+    }
+    pager.unpin_all();
     Ok(finish(cx, fx))
 }
 
@@ -204,11 +237,12 @@ fn reopen_checkpoint<M: PageMap>(
     match reopen(&mut cx.engine, &meta) {
         // Pages are in use again that this process may never have verified.
         Ok(()) => cx.scrub.verify_again(),
-        Err(OpenError::Corruption(corruption)) => return Err(corruption),
+        Err(OpenError::Corruption(error)) => return Err(error),
         Err(error @ OpenError::State) => {
             panic!("this member's own checkpoint cannot be opened: {error}")
         }
     }
+    cx.apply_wait = ApplyWait::default();
     checkpoints.space.on_truncated(meta.page_count);
     let replay = current(&mut cx.store);
     replay.is_reopened = true;

@@ -259,6 +259,7 @@ pub(super) fn open<M: PageMap>(
         raft: recovered.raft,
         engine,
         committed: VecDeque::new(),
+        apply_wait: Default::default(),
         members,
         durable: recovered.durable,
         store,

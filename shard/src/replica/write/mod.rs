@@ -3,8 +3,9 @@
 //! A command passes these stages in order:
 //! 1. [`Writes::submit`] checks that there is capacity for another proposal, adds the caller's
 //!    identity to the command, and checks the storage quota (`quota.rs`).
-//! 2. `preflight.rs` checks that the store pages that the command needs are not corrupt. This stage
-//!    is skipped once a background scan has verified the whole store.
+//! 2. `preflight.rs` checks that the store pages that the command needs are in memory and not
+//!    corrupt. This stage is skipped while all pages are in memory and verified. `order.rs` decides
+//!    which commands may pass one that waits.
 //! 3. On the leader, `propose.rs` appends the command to the log. On other members, `forward.rs`
 //!    sends it to the leader.
 //! 4. `pending.rs` remembers the client until `../apply.rs` applies the entry.
@@ -13,8 +14,9 @@
 
 pub(super) mod add_gate;
 pub(super) mod forward;
+mod order;
 pub(super) mod pending;
-mod preflight;
+pub(super) mod preflight;
 pub(super) mod propose;
 pub(super) mod quota;
 
@@ -85,7 +87,7 @@ impl Writes {
         command: BytesMut,
         waiter: Waiter,
     ) -> Result<(), Unavailable> {
-        if !cx.scrub.is_verifying() || !cx.store.is_open() {
+        if (!preflight::is_needed(cx) && self.preflights.is_empty()) || !cx.store.is_open() {
             return self.proposals.propose_within_capacity(cx, command, waiter);
         }
         self.preflights.begin(cx, &mut self.proposals, command, waiter)

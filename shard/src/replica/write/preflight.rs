@@ -1,45 +1,98 @@
-//! Checks a write command before it is proposed: the store pages that it needs must not be corrupt.
+//! Checks a write command before it is proposed: the store pages that it needs should be in memory,
+//! and must not be corrupt.
 //!
-//! An entry that hits a corrupt page cannot be applied, and cannot be taken out of the log either.
-//! Commands are therefore checked for as long as the store may have a corrupt page. The checks stop
-//! once the *scrub*, a background pass over the whole store, has verified all pages.
+//! An entry that waits for a page holds up all later entries, and cannot be taken out of the log.
+//! Commands are therefore checked while some pages are not in memory, and until the *scrub*, a
+//! background pass over the whole store, has verified all pages.
 //!
 //! Invariants:
-//! - A command that would hit a corrupt page waits until the page is repaired, or is refused.
-//! - A long check is spread over several passes of the event loop.
+//! - A command whose check finds a corrupt page waits until the page is repaired, or is refused.
+//! - A check never blocks, and a long one is spread over several passes of the event loop.
 //! - The commands that wait are bounded in number and size.
-//! - A command may overtake one whose check takes longer. This is safe because the two requests are
-//!   concurrent, so either order is valid.
+//! - A command overtakes one that waits only as far as `order.rs` allows.
 //!
-//! Source: docs/design/repair.md.
+//! Source: docs/design/memory.md and docs/design/repair.md.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::BytesMut;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::write::preflight::Preflight;
 use engine::page::map::{PageError, PageMap};
+use engine::page::survey::Survey;
 
+use super::order::{Ticket, WriteOrder};
 use super::pending::Waiter;
 use super::propose::Proposals;
 use crate::call::Unavailable;
 use crate::replica::context::Context;
+use crate::replica::paging::parked::Parked;
 use crate::replica::repair::pages::Need;
 
-/// The most commands that are checked in slices at a time. Further ones are refused.
-const CHECKS_MAX: usize = 64;
+/// The most commands that wait at a time.
+const CHECKS_MAX: usize = 8 * 1024;
 /// The most bytes of such commands.
 const CHECKS_SIZE_BYTES_MAX: usize = 16 << 20;
 /// The engine work for a command's first slice, and for all later slices of a step together.
 const CHECK_WORK_UNITS: u32 = 1_000;
+/// A command is proposed after it has waited for this many fetches in turn. Its pages may not fit
+/// in memory together, and applying fetches what is missing.
+const FETCH_WAITS_MAX: u32 = 16;
 
-/// The commands that are being checked.
+/// Whether a command is checked before it is proposed.
+#[inline]
+pub(crate) fn is_needed<M: PageMap>(cx: &Context<M>) -> bool {
+    cx.scrub.is_verifying() || !cx.engine.store().pager().is_complete()
+}
+
+/// The progress of reading one command's pages.
+#[derive(Debug, Default)]
+pub(crate) struct PageCheck {
+    progress: Preflight,
+    waits: u32,
+}
+
+impl PageCheck {
+    /// Reads one slice without blocking. Returns true when the command may be proposed.
+    ///
+    /// A *thorough* check reads all that the command may need, even after other commands. In a store
+    /// that is larger than memory, that would triple the disk reads of a put. There, unless a page
+    /// is known to be corrupt, the check reads only what the command's first changes need now.
+    pub fn step<M: PageMap>(
+        &mut self,
+        cx: &Context<M>,
+        command: &[u8],
+        budget: &mut WorkBudget,
+    ) -> Result<bool, PageError> {
+        let (engine, store) = (&cx.engine, cx.engine.store());
+        let is_thorough = cx.scrub.is_verifying()
+            && (store.pager().is_complete() || Survey::fits(store) || cx.corrupt_pages.any());
+        store.pager().without_blocking(|| {
+            if is_thorough {
+                return engine.preflight_step(command, &mut self.progress, budget);
+            }
+            match engine.look_ahead(command, budget) {
+                Err(error) if error.is_corruption() || self.waits < FETCH_WAITS_MAX => {
+                    self.waits += 1;
+                    Err(error)
+                }
+                _ => Ok(true),
+            }
+        })
+    }
+}
+
+/// The commands that are being checked, or that wait for an earlier one.
 #[derive(Debug, Default)]
 pub(super) struct Preflights {
     /// Served round-robin.
     running: VecDeque<Check>,
-    /// Each waits for the repair of the page with this number.
-    waiting: Vec<(u64, Check)>,
+    parked: Parked<Check>,
+    /// No parked command times out before this.
+    next_deadline_us: u64,
+    order: WriteOrder<Check>,
+    count: usize,
     size_bytes: usize,
 }
 
@@ -47,23 +100,27 @@ pub(super) struct Preflights {
 struct Check {
     command: BytesMut,
     waiter: Waiter,
-    progress: Preflight,
+    /// `None` when the pages have been read.
+    pages: Option<PageCheck>,
+    /// `None` for the replica's own commands.
+    ticket: Option<Ticket>,
     deadline_us: u64,
     /// The term in which the check began.
     term: u64,
 }
 
 impl Preflights {
+    #[inline]
     pub fn is_empty(&self) -> bool {
-        self.running.is_empty() && self.waiting.is_empty()
+        self.count == 0
     }
 
     fn has_capacity(&self, size_bytes: usize) -> bool {
-        let count = self.running.len() + self.waiting.len();
-        count == 0 || (count < CHECKS_MAX && self.size_bytes + size_bytes <= CHECKS_SIZE_BYTES_MAX)
+        self.is_empty()
+            || (self.count < CHECKS_MAX && self.size_bytes + size_bytes <= CHECKS_SIZE_BYTES_MAX)
     }
 
-    /// Runs the first slice of a check, which completes most of them.
+    /// Runs the first slice of a check, which completes it if the pages are in memory.
     pub fn begin<M: PageMap>(
         &mut self,
         cx: &mut Context<M>,
@@ -71,56 +128,102 @@ impl Preflights {
         command: BytesMut,
         waiter: Waiter,
     ) -> Result<(), Unavailable> {
-        let mut budget = WorkBudget::new(CHECK_WORK_UNITS);
-        let mut progress = Preflight::default();
-        match cx.engine.preflight_step(&command, &mut progress, &mut budget) {
-            Ok(true) => proposals.propose_within_capacity(cx, command, waiter),
-            checked if self.has_capacity(command.len()) => {
-                let (deadline_us, term) = (cx.request_deadline_us(), cx.term());
-                self.keep(cx, Check { command, waiter, progress, deadline_us, term }, checked.err())
+        let origin = match waiter {
+            Waiter::Call { origin, .. } => Some(origin),
+            // The expiry of a lease is not delayed merely to fetch pages.
+            _ if !cx.scrub.is_verifying() => {
+                return proposals.propose_within_capacity(cx, command, waiter);
             }
-            Ok(false) => Err(Unavailable::TooManyRequests),
-            Err(corruption) => Err(cx.refusal_of(&corruption)),
+            _ => None,
+        };
+        let mut pages = PageCheck::default();
+        let checked = match is_needed(cx) {
+            true => pages.step(cx, &command, &mut WorkBudget::new(CHECK_WORK_UNITS)),
+            false => Ok(true),
+        };
+        if checked == Ok(true) && origin.is_none_or(|origin| !self.order.has_writes_of(origin)) {
+            return proposals.propose_within_capacity(cx, command, waiter);
         }
+        let ticket = origin.map(|origin| self.order.ticket(origin, &command));
+        let has_capacity = self.has_capacity(command.len());
+        let may_propose = match checked {
+            Ok(is_done) => is_done,
+            Err(error) if has_capacity || !error.is_corruption() => {
+                // Beyond the bound, a command waits for its pages in the log instead.
+                !has_capacity && !cx.corrupt_pages.any()
+            }
+            Err(corruption) => return Err(cx.refusal_of(&corruption)),
+        };
+        if may_propose && ticket.is_none_or(|ticket| self.order.is_next(ticket)) {
+            return proposals.propose_within_capacity(cx, command, waiter);
+        }
+        if !has_capacity {
+            return Err(Unavailable::TooManyRequests);
+        }
+        (self.count, self.size_bytes) = (self.count + 1, self.size_bytes + command.len());
+        ticket.into_iter().for_each(|ticket| self.order.enter(ticket));
+        let (deadline_us, term) = (cx.request_deadline_us(), cx.term());
+        let check = Check { command, waiter, pages: Some(pages), ticket, deadline_us, term };
+        self.settle(cx, proposals, check, checked)
     }
 
-    /// Keeps an unfinished check for the next step, or until the page that it hit is repaired.
-    fn keep<M: PageMap>(
+    /// Proposes a command or keeps it, according to the last slice of its check.
+    fn settle<M: PageMap>(
         &mut self,
         cx: &mut Context<M>,
+        proposals: &mut Proposals,
         check: Check,
-        hit: Option<PageError>,
+        checked: Result<bool, PageError>,
     ) -> Result<(), Unavailable> {
-        let size_bytes = check.command.len();
-        match hit {
-            None => {
+        match (checked, check.ticket) {
+            (Ok(true), Some(ticket)) if !self.order.is_next(ticket) => {
+                self.order.hold(ticket, Check { pages: None, ..check });
+            }
+            (Ok(true), _) => {
+                self.end(&check);
+                return proposals.propose_within_capacity(cx, check.command, check.waiter);
+            }
+            (Ok(false), _) => {
                 self.running.push_back(check);
                 cx.needs_step = true;
             }
-            Some(corruption) if cx.await_page(&corruption, Need::Read) => {
-                self.waiting.push((corruption.page.0, check));
+            (Err(error), _) if cx.await_page(&error, Need::Read) => {
+                self.next_deadline_us = self.next_deadline_us.min(check.deadline_us);
+                self.parked.park(error.page.0, check);
             }
-            Some(corruption) => return Err(cx.refusal_of(&corruption)),
+            (Err(corruption), _) => {
+                self.end(&check);
+                return Err(cx.refusal_of(&corruption));
+            }
         }
-        self.size_bytes += size_bytes;
         Ok(())
     }
 
-    /// Gives the unfinished checks one more slice.
-    #[cold]
+    /// Forgets a command, and releases those that waited for it.
+    fn end(&mut self, check: &Check) {
+        (self.count, self.size_bytes) = (self.count - 1, self.size_bytes - check.command.len());
+        if let Some(ticket) = check.ticket {
+            self.order.leave(ticket, &mut self.running);
+        }
+    }
+
+    /// Gives the checks that can continue one more slice.
     #[inline(never)]
     pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>, proposals: &mut Proposals) {
         let now_us = cx.now_us;
-        for waiter in self.take_waiting(|_, check| check.deadline_us <= now_us) {
-            proposals.on_lost(cx, waiter, Unavailable::TimedOut);
+        if self.next_deadline_us <= now_us {
+            self.running.extend(self.parked.take_if(|check| check.deadline_us <= now_us));
+            let deadlines = self.parked.iter().map(|check| check.deadline_us);
+            self.next_deadline_us = deadlines.min().unwrap_or(u64::MAX);
         }
         let mut budget = WorkBudget::new(CHECK_WORK_UNITS);
         while !budget.is_spent()
             && let Some(mut check) = self.running.pop_front()
         {
-            self.size_bytes -= check.command.len();
+            budget.spend(1);
             let waiter = check.waiter;
             if waiter.is_bound_to_term() && check.term != cx.term() {
+                self.end(&check);
                 // An expiry is dropped silently: the leases were reloaded with the new term, and this
                 // one may have been renewed since.
                 if waiter == Waiter::Mirror {
@@ -129,12 +232,14 @@ impl Preflights {
                 continue;
             }
             let result = if check.deadline_us <= now_us {
+                self.end(&check);
                 Err(Unavailable::TimedOut)
             } else {
-                match cx.engine.preflight_step(&check.command, &mut check.progress, &mut budget) {
-                    Ok(true) => proposals.propose_within_capacity(cx, check.command, waiter),
-                    checked => self.keep(cx, check, checked.err()),
-                }
+                let checked = match &mut check.pages {
+                    Some(pages) => pages.step(cx, &check.command, &mut budget),
+                    None => Ok(true),
+                };
+                self.settle(cx, proposals, check, checked)
             };
             if let Err(why) = result {
                 proposals.on_lost(cx, waiter, why);
@@ -144,27 +249,19 @@ impl Preflights {
     }
 
     /// Resumes the checks that wait for one of `pages`.
-    pub fn resume(&mut self, pages: std::ops::Range<u64>) {
-        let resumed = self.waiting.extract_if(.., |(awaited, _)| pages.contains(awaited));
-        self.running.extend(resumed.map(|(_, check)| check));
+    pub fn resume(&mut self, pages: Range<u64>) {
+        self.running.extend(self.parked.take_for(pages));
     }
 
     pub fn take_waiting_for(&mut self, page: u64) -> Vec<Waiter> {
-        self.take_waiting(|awaited, _| awaited == page)
+        let checks: Vec<Check> = self.parked.take_for(page..page + 1).collect();
+        checks.iter().for_each(|check| self.end(check));
+        checks.into_iter().map(|check| check.waiter).collect()
     }
 
     pub fn take_all(&mut self) -> Vec<Waiter> {
-        let Preflights { running, waiting, .. } = std::mem::take(self);
-        let waiting = waiting.into_iter().map(|(_, check)| check);
-        running.into_iter().chain(waiting).map(|check| check.waiter).collect()
-    }
-
-    fn take_waiting(&mut self, is_taken: impl Fn(u64, &Check) -> bool) -> Vec<Waiter> {
-        let mut waiters = Vec::new();
-        for (_, check) in self.waiting.extract_if(.., |(page, check)| is_taken(*page, check)) {
-            self.size_bytes -= check.command.len();
-            waiters.push(check.waiter);
-        }
-        waiters
+        let Preflights { running, mut parked, order, .. } = std::mem::take(self);
+        let checks = running.into_iter().chain(parked.take_if(|_| true)).chain(order.into_held());
+        checks.map(|check| check.waiter).collect()
     }
 }
