@@ -367,12 +367,14 @@ impl SessionLayer {
     fn tick_sessions(&mut self) {
         let now_us = self.context.now_us;
         self.next_tick_us = now_us + SESSION_TICK_US;
-        let reserved_bytes = self.context.input_reserved_bytes() as u64;
-        self.context.metrics.set(Scalar::MemoryRequests, reserved_bytes);
+        let mut window_bytes = 0;
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("the key was listed above");
             match &mut session.codec {
-                Codec::Grpc(grpc) => grpc.tick(connection, &mut self.context),
+                Codec::Grpc(grpc) => {
+                    grpc.tick(connection, &mut self.context);
+                    window_bytes += grpc.window_reserved_bytes();
+                }
                 Codec::Http(http) => http.tick(connection, &mut self.context),
                 Codec::Binary(binary) => binary.tick(),
                 Codec::Unknown(_) | Codec::Refused(_) => {}
@@ -391,6 +393,8 @@ impl SessionLayer {
             }
             self.touch(connection);
         }
+        let requests_bytes = self.context.input_reserved_bytes() - window_bytes;
+        self.context.metrics.set(Scalar::MemoryRequests, requests_bytes as u64);
     }
 
     /// While memory for responses is short, closes the connections whose clients hold it without reading.

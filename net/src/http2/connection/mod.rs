@@ -333,6 +333,11 @@ impl Connection {
         self.transmit.streams.count()
     }
 
+    /// The input budget that is reserved for the connection window. It is not allocated.
+    pub fn window_reserved_bytes(&self) -> usize {
+        self.window_reserved_bytes
+    }
+
     /// Buffered bytes of messages that are incomplete or held back.
     pub fn held_bytes(&self) -> usize {
         self.transmit.receive_window.held_bytes() as usize

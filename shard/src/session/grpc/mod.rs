@@ -106,6 +106,11 @@ impl GrpcSession {
         }
     }
 
+    /// The part of this session's input reservations that takes no memory.
+    pub fn window_reserved_bytes(&self) -> usize {
+        self.connection.window_reserved_bytes()
+    }
+
     /// Ends a stream from the server's side.
     fn end_stream(
         &mut self,
