@@ -218,3 +218,25 @@ fn waiting_for_a_lock_is_not_a_slow_request() {
         ],
     );
 }
+
+#[test]
+fn a_hung_wal_is_reported_by_a_single_member() {
+    let folder = tempfile::TempDir::new().unwrap();
+    let hang_file = folder.path().join("hang");
+    let member =
+        Member::start(&CORESTONE, &[&format!("--test-wal-hang-file={}", hang_file.display())]);
+    let (url, stalled) = (member.client_url(), "corestone_disk_stalled");
+    std::fs::write(&hang_file, "").unwrap();
+    std::thread::scope(|scope| {
+        // On a busy machine the put may time out before the hang ends.
+        scope.spawn(|| try_rpc(&url, "KV.Put", r#"key: "a""#).is_ok());
+        Scrape::wait_for(&url, stalled, 1.0);
+        assert_eq!(log_line(&member, "the disk has stalled")["overdue"], "WAL write");
+        assert!(get(&url, "/health").contains("DISK STALLED"));
+        assert!(get(&url, "/readyz").contains("[-]linearizable_read failed: disk stalled"));
+        assert_eq!(get(&url, "/livez"), "ok\n");
+        std::fs::remove_file(&hang_file).unwrap();
+    });
+    Scrape::wait_until(&url, stalled, |it| it == 0.0);
+    assert_eq!(get(&url, "/readyz"), "ok\n");
+}
