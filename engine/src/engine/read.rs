@@ -7,6 +7,7 @@
 //! Invariants:
 //! - Reads of keys and events see only the revisions of completely applied log entries, even while
 //!   a long entry is partly applied.
+//! - After a `_step` has failed on a page, the next one resumes where it stopped.
 
 use api::{
     Access, AlarmType, Caller, KeyValue, Member, RangeRequest, RangeResponse, Reject, TxnRequest,
@@ -22,10 +23,11 @@ use crate::mvcc::members;
 use crate::mvcc::read::ahead::EventsAhead;
 use crate::mvcc::read::hash::{HashRead, KvHash};
 use crate::mvcc::read::history::{self, EventSink, HistoryProgress, SinkState};
+use crate::mvcc::read::lease_keys::LeaseKeysRead;
 use crate::mvcc::read::open_txn::OpenTxn;
 use crate::mvcc::read::range::{RangeRead, resolve_revision};
 use crate::mvcc::read::txn_read::TxnRead;
-use crate::mvcc::read::versions_read::VersionsRead;
+use crate::mvcc::read::versions_read::{SizeOf, SizesRead, VersionsRead};
 use crate::mvcc::scrub::{Scrub, ScrubStep};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
@@ -148,13 +150,31 @@ impl<M: PageMap> Engine<M> {
     }
 
     /// Continues a versions read until the budget is spent or `sink` is full. The read is rejected
-    /// once its revision is compacted. After a corrupt page is repaired, it resumes where it
-    /// stopped.
+    /// once its revision is compacted.
     pub fn versions_step(
         &self,
         read: &mut VersionsRead,
         budget: &mut WorkBudget,
         sink: &mut dyn FnMut(Position, KeyValue<'_>) -> SinkState,
+    ) -> Result<Result<Step<()>, Reject>, PageError> {
+        if read.revision() < self.compact_revision() {
+            return Ok(Err(Reject::Compacted));
+        }
+        let is_done = read.step(&self.trees, budget, sink)?;
+        Ok(Ok(if is_done { Step::Done(()) } else { Step::More }))
+    }
+
+    /// Begins reading the sizes of the key-values that [`Engine::versions_start`] would read.
+    pub fn sizes_start(&self, window_size_bytes_max: usize, size_of: SizeOf) -> SizesRead {
+        SizesRead::new(self.revision, window_size_bytes_max, size_of)
+    }
+
+    /// Continues a sizes read. The read is rejected once its revision is compacted.
+    pub fn sizes_step(
+        &self,
+        read: &mut SizesRead,
+        budget: &mut WorkBudget,
+        sink: &mut dyn FnMut(Position, u32),
     ) -> Result<Result<Step<()>, Reject>, PageError> {
         if read.revision() < self.compact_revision() {
             return Ok(Err(Reject::Compacted));
@@ -224,6 +244,21 @@ impl<M: PageMap> Engine<M> {
         sink: &mut dyn FnMut(Lease, u64),
     ) -> Result<bool, PageError> {
         scan.step(&self.trees.store, &self.trees.system, self.lease_clock_ms, count_max, sink)
+    }
+
+    /// Begins listing the keys of a lease at the newest revision.
+    pub fn lease_keys_start(&self, id: i64) -> LeaseKeysRead {
+        LeaseKeysRead::new(id, self.revision)
+    }
+
+    /// Continues listing a lease's keys, in key order. After a compaction past its revision or a
+    /// later range tombstone, the read is rejected as compacted, and the caller begins another.
+    pub fn lease_keys_step(
+        &self,
+        read: &mut LeaseKeysRead,
+        budget: &mut WorkBudget,
+    ) -> Result<Result<Step<Vec<Vec<u8>>>, Reject>, PageError> {
+        read.step(&self.trees, self.revision, budget)
     }
 
     /// Passes the keys attached to a lease to `sink`, in key order.

@@ -41,6 +41,14 @@ impl Position {
         Position { main, sub: u32::MAX }
     }
 
+    /// The smallest position after this one.
+    pub fn successor(self) -> Position {
+        match self.sub.checked_add(1) {
+            Some(sub) => Position { sub, ..self },
+            None => Position::first_of(self.main + 1),
+        }
+    }
+
     /// The key in history: big-endian, so that bytes sort as positions do.
     pub fn to_key(self) -> [u8; POSITION_SIZE_BYTES] {
         assert!(0 <= self.main);

@@ -10,6 +10,9 @@ use crate::mvcc::version::{Position, Record, ValueRef, Version};
 use crate::page::map::{PageError, PageMap};
 use crate::tree::read_ahead::{ReadAhead, Scan};
 
+/// After a transaction has missed a page, this many of its further keys are looked up in advance.
+pub(crate) const TXN_KEYS_AHEAD: usize = 32;
+
 /// The read-ahead of a scan with a [`KeysAt`](super::keys_at::KeysAt) cursor.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeysAhead {
@@ -104,6 +107,19 @@ impl EventsAhead {
 }
 
 impl<M: PageMap> Trees<M> {
+    /// Requests the next page that a read of `key` at `revision` would miss, and fails with it. If
+    /// only the value is missing, requests its pages and returns their number.
+    pub(crate) fn look_ahead(
+        &self,
+        key: &[u8],
+        revision: i64,
+        needs_value: bool,
+    ) -> Result<u32, PageError> {
+        let version = self.store.pager().looking_ahead(|| self.get_at(key, revision))?;
+        let content = version.filter(|_| needs_value).and_then(|version| version.content);
+        Ok(content.map_or(0, |content| self.read_value_ahead(content.value)))
+    }
+
     /// Requests the overflow pages of a value, and returns their number.
     pub(crate) fn read_value_ahead(&self, value: ValueRef<'_>) -> u32 {
         let ValueRef::Run(run) = value else { return 0 };

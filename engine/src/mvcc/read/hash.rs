@@ -6,11 +6,14 @@
 //!   live at R.
 //! - Phase 2 hashes every version written after the compact revision, up to R.
 //!
+//! Invariant: after a page could not be read, the hash resumes where it stopped.
+//!
 //! Source: etcd's `server/storage/mvcc/hash.go`.
 
-use super::event_cursor::EventCursor;
 use api::{KeyValue, Reject};
 
+use super::ahead::EventsAhead;
+use super::event_cursor::EventCursor;
 use super::history::{EVENT_UNITS, SinkState};
 use super::versions_read::VersionsRead;
 use crate::limits::{HASH_WINDOW_KEYS_SIZE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
@@ -40,9 +43,13 @@ pub struct HashRead {
     compact_revision: i64,
     /// The window size for reading the versions up to the compact revision.
     window_size_bytes_max: usize,
-    crc: u32,
+    crc: Crc,
     phase: Phase,
 }
+
+/// The checksum of the versions so far.
+#[derive(Clone, Copy, Debug)]
+struct Crc(u32);
 
 #[derive(Clone, Debug)]
 enum Phase {
@@ -50,9 +57,9 @@ enum Phase {
     ///
     /// If the store has no live key at the requested revision, this phase feeds the versions that
     /// were live at the compact revision.
-    Old(VersionsRead),
+    Old(Box<VersionsRead>),
     /// Feeds history from here.
-    Events(Position),
+    Events(Position, EventsAhead),
 }
 
 impl HashRead {
@@ -68,11 +75,12 @@ impl HashRead {
         window_size_bytes_max: usize,
     ) -> HashRead {
         let phase = if compact_revision <= 0 {
-            Phase::Events(Position::default())
+            Phase::Events(Position::default(), EventsAhead::default())
         } else {
-            Phase::Old(VersionsRead::new(revision, compact_revision, window_size_bytes_max))
+            let read = VersionsRead::new(revision, compact_revision, window_size_bytes_max);
+            Phase::Old(Box::new(read))
         };
-        let crc = crc32c::crc32c(BUCKET_NAME);
+        let crc = Crc(crc32c::crc32c(BUCKET_NAME));
         HashRead { requested, revision, compact_revision, window_size_bytes_max, crc, phase }
     }
 
@@ -80,7 +88,15 @@ impl HashRead {
     pub fn scratch_size_bytes(&self) -> usize {
         match &self.phase {
             Phase::Old(read) => read.window_size_bytes(),
-            Phase::Events(_) => 0,
+            Phase::Events(..) => 0,
+        }
+    }
+
+    /// A number that changes when the read advances.
+    pub fn place(&self) -> u64 {
+        match &self.phase {
+            Phase::Old(read) => read.place(),
+            Phase::Events(..) => self.crc.0.into(),
         }
     }
 
@@ -99,19 +115,9 @@ impl HashRead {
             }
         }
         loop {
-            let (phase, done) = match self.advance(trees, budget) {
-                Ok(advanced) => advanced,
-                Err(corruption) => {
-                    // Part of the slice may already be in the CRC, so the hash restarts.
-                    let Self { requested, revision, compact_revision, .. } = *self;
-                    *self = HashRead::new(requested, revision, compact_revision);
-                    return Err(corruption);
-                }
-            };
-            self.phase = phase;
-            if done {
+            if self.advance(trees, budget)? {
                 return Ok(Ok(Step::Done(KvHash {
-                    hash: self.crc,
+                    hash: self.crc.0,
                     compact_revision: self.compact_revision,
                     hash_revision: self.revision,
                     revision: current,
@@ -123,49 +129,60 @@ impl HashRead {
         }
     }
 
-    /// Advances the current phase. Returns the next phase and whether the hash is complete.
+    /// Advances the current phase. Returns whether the hash is complete.
     fn advance<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
         budget: &mut WorkBudget,
-    ) -> Result<(Phase, bool), PageError> {
-        let start = Phase::Events(Position::default());
-        let compacted = self.compact_revision;
-        Ok(match std::mem::replace(&mut self.phase, start) {
-            Phase::Old(mut read) => {
+    ) -> Result<bool, PageError> {
+        let (compacted, crc) = (self.compact_revision, &mut self.crc);
+        match &mut self.phase {
+            Phase::Old(read) => {
                 let is_done = read.step(trees, budget, &mut |at, kv| {
-                    self.feed(at, Some(kv), kv.key);
+                    crc.feed(at, Some(kv), kv.key);
                     SinkState::Ready
                 })?;
-                let next = if !is_done {
-                    Phase::Old(read)
-                } else if !read.has_live_key() && compacted < read.revision() {
-                    Phase::Old(VersionsRead::new(compacted, compacted, self.window_size_bytes_max))
-                } else {
-                    Phase::Events(Position::first_of(compacted + 1))
-                };
-                (next, false)
+                if is_done && !read.has_live_key() && compacted < read.revision() {
+                    **read = VersionsRead::new(compacted, compacted, self.window_size_bytes_max);
+                } else if is_done {
+                    let first = Position::first_of(compacted + 1);
+                    self.phase = Phase::Events(first, EventsAhead::default());
+                }
+                Ok(false)
             }
-            Phase::Events(next) => self.feed_events(trees, next, budget)?,
-        })
+            Phase::Events(next, ahead) => {
+                let pager = trees.store.pager();
+                let is_done =
+                    pager.scanning(|| crc.feed_events(trees, next, self.revision, budget));
+                if is_done != Ok(true) && pager.may_miss() {
+                    ahead.run(trees, *next, self.revision, &|_| true);
+                }
+                is_done
+            }
+        }
     }
+}
 
+impl Crc {
+    /// Feeds the events from `next` through main revision `last`. Returns true after the last.
     fn feed_events<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
-        next: Position,
+        next: &mut Position,
+        last: i64,
         budget: &mut WorkBudget,
-    ) -> Result<(Phase, bool), PageError> {
+    ) -> Result<bool, PageError> {
         let mut cursor = EventCursor::new(trees);
-        let mut on_event = cursor.seek(next)?;
-        let mut next = next;
+        let mut on_event = cursor.seek(*next)?;
+        let mut is_first = true;
         while on_event {
             let at = cursor.position()?;
-            if self.revision < at.main {
+            if last < at.main {
                 break;
             }
-            if budget.is_spent() && next < at {
-                return Ok((Phase::Events(at), false));
+            *next = at;
+            if budget.is_spent() && !is_first {
+                return Ok(false);
             }
             let event = cursor.event()?;
             let kv = match event.content {
@@ -178,10 +195,10 @@ impl HashRead {
             let value_size_bytes = kv.map_or(0, |kv| kv.value.len());
             budget.spend(EVENT_UNITS + (value_size_bytes / WORK_UNIT_SIZE_BYTES) as u32);
             self.feed(at, kv, event.key);
-            next = at;
+            (*next, is_first) = (at.successor(), false);
             on_event = cursor.next()?;
         }
-        Ok((Phase::Events(next), true))
+        Ok(true)
     }
 
     /// Feeds one stored version as etcd keeps it: its revision, then the marshalled key-value.
@@ -202,7 +219,7 @@ impl HashRead {
     }
 
     fn append(&mut self, bytes: &[u8]) {
-        self.crc = crc32c::crc32c_append(self.crc, bytes);
+        self.0 = crc32c::crc32c_append(self.0, bytes);
     }
 
     /// A length-delimited field of protobuf, left out when empty.

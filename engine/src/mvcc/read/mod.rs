@@ -3,15 +3,20 @@
 //!
 //! A long read is split into several calls (*slices*) that each do a bounded amount of work.
 //! Between slices the read keeps only its revision and the key or position that it has reached, so
-//! log entries can be applied meanwhile.
+//! log entries can be applied meanwhile. A slice that fails on a page keeps its progress, so the
+//! read continues from there once the page is fetched or repaired.
 
 pub mod ahead;
 pub(crate) mod event_cursor;
 pub mod hash;
 pub mod history;
+pub(crate) mod key_scan;
 pub(crate) mod keys_at;
+pub mod lease_keys;
 pub mod open_txn;
+mod passes;
 pub mod range;
 pub(crate) mod sort;
 pub mod txn_read;
 pub mod versions_read;
+mod window;

@@ -45,6 +45,11 @@ impl OpenTxn {
         self.ranges.front().map_or(self.size, |(_, range)| self.size + range.gathered_size())
     }
 
+    /// A number that changes when the read advances.
+    pub fn place(&self) -> u64 {
+        self.ranges.front().map_or(0, |(index, range)| range.place() ^ *index as u64)
+    }
+
     /// Bytes of the second copy of rows that sorting makes.
     pub fn scratch_size_bytes(&self) -> usize {
         self.ranges.front().map_or(0, |(_, range)| range.scratch_size_bytes())

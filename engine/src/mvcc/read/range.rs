@@ -5,17 +5,21 @@
 //! - A read keeps no reference to a page between slices. It remembers its revision and a key, and
 //!   the next slice seeks to that key.
 //! - The result is the state at a single revision.
+//! - After a page could not be read, the read resumes where it stopped.
 //! - The response's `count` ignores the request's limit and revision filters.
 //! - The response's `more` flag is set only if the limit cut the result short.
 //!
 //! Source: etcd's `server/etcdserver/txn/range.go`.
 
-use super::keys_at::KeysAt;
+use std::mem::take;
+
 use api::{
     KeyValue, KvList, RangeRequest, RangeResponse, Reject, ResponseSize, SortOrder, SortTarget,
     range_contains,
 };
 
+use super::ahead::EventsAhead;
+use super::key_scan::{ENTRIES_PER_UNIT, KeyScan, Next, SliceEnd};
 use super::sort::{Order, Sorter};
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
@@ -37,8 +41,8 @@ pub struct RangeRead {
     /// Whether the client has received part of the response.
     has_sent_chunk: bool,
     phase: Phase,
-    /// The key at which gathering, and later counting, continues.
-    next_key: Vec<u8>,
+    /// Where gathering, and later counting, continues.
+    scan: KeyScan,
     kvs: KvList,
     /// Holds the rows of a sorted response until they are in order.
     sorter: Option<Box<Sorter>>,
@@ -46,12 +50,15 @@ pub struct RangeRead {
     kept: u64,
     /// Bytes of kept rows that have not been charged to a budget yet.
     uncharged_size_bytes: usize,
-    /// Keys of the range before `next_key`.
+    /// Keys of the range that the scan has passed.
     matched: i64,
     more: bool,
     /// Live keys added by events after the read revision, minus those deleted.
     later_delta: i64,
     next_event: Position,
+    /// Whether counting has caught up with the events once. It may have to do so again.
+    has_reached_last_event: bool,
+    events_ahead: EventsAhead,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +85,20 @@ struct OwnedRange {
     count_only: bool,
     mod_revisions: [i64; 2],
     create_revisions: [i64; 2],
+}
+
+impl OwnedRange {
+    /// Whether a live version passes the revision filters.
+    #[inline]
+    fn passes(&self, version: &Version<'_>) -> bool {
+        passes(version.at.main, self.mod_revisions)
+            && version.content.is_some_and(|content| passes(content.create, self.create_revisions))
+    }
+
+    #[inline]
+    fn needs_values(&self) -> bool {
+        !self.keys_only || self.sort.is_some_and(|order| order.target == SortTarget::Value)
+    }
 }
 
 /// The revision that a request reads at.
@@ -140,7 +161,7 @@ impl RangeRead {
             create_revisions: [request.min_create_revision, request.max_create_revision],
         };
         let mut read = RangeRead {
-            next_key: Vec::new(),
+            scan: KeyScan::default(),
             pinned: 0 < request.revision,
             has_sent_chunk: false,
             request: owned,
@@ -155,6 +176,8 @@ impl RangeRead {
             more: false,
             later_delta: 0,
             next_event: Position::default(),
+            has_reached_last_event: false,
+            events_ahead: EventsAhead::default(),
         };
         read.start();
         read
@@ -168,6 +191,18 @@ impl RangeRead {
     /// The revision read at.
     pub fn revision(&self) -> i64 {
         self.at
+    }
+
+    /// The key and the range end that were requested.
+    pub fn key_range(&self) -> (&[u8], &[u8]) {
+        (&self.request.key, &self.request.range_end)
+    }
+
+    /// A number that changes when the read advances.
+    pub fn place(&self) -> u64 {
+        let Position { main, sub } = self.next_event;
+        let event = (main as u64) << 32 ^ u64::from(sub);
+        self.scan.place() ^ if self.has_reached_last_event { 0 } else { event }
     }
 
     /// Bytes gathered and not yet taken, for the response memory budget.
@@ -200,26 +235,24 @@ impl RangeRead {
             return None;
         }
         (self.pinned, self.has_sent_chunk) = (true, true);
-        Some(std::mem::take(&mut self.kvs))
+        Some(take(&mut self.kvs))
     }
 
     fn start(&mut self) {
         self.phase = if self.request.count_only { Phase::CountChoice } else { Phase::Gather };
-        self.next_key.clear();
-        self.next_key.extend_from_slice(&self.request.key);
+        self.scan.start_at(&self.request.key);
         self.kvs = KvList::default();
         if let Some(sorter) = &mut self.sorter {
             sorter.clear();
         }
         (self.kept, self.matched, self.more, self.later_delta) = (0, 0, false, 0);
-        self.next_event = Position::first_of(self.at + 1);
+        (self.next_event, self.has_reached_last_event) = (Position::first_of(self.at + 1), false);
     }
 
     /// Reads one slice. `current` is the newest revision, used if the read restarts.
     ///
     /// # Errors
-    /// A page is corrupt. After its repair the same read can continue, unless a chunk was already
-    /// taken.
+    /// A page cannot be read yet. The read can continue after its fetch or repair.
     pub(crate) fn step<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -235,14 +268,42 @@ impl RangeRead {
             self.start();
         }
         let is_done = self.advance(trees, budget);
-        if is_done.is_err() && !self.has_sent_chunk {
-            // Restart, or the rows gathered before the corrupt page would be gathered twice.
-            self.start();
+        if is_done != Ok(true) && !self.request.range_end.is_empty() {
+            self.read_ahead(trees);
         }
         Ok(Ok(match is_done? {
             true => Step::Done(self.finish()),
             false => Step::More,
         }))
+    }
+
+    /// Requests the pages that the next slices will need.
+    #[cold]
+    fn read_ahead<M: PageMap>(&mut self, trees: &Trees<M>) {
+        if !trees.store.pager().may_miss() {
+            return;
+        }
+        let request = &self.request;
+        let end = upper_bound(&request.key, &request.range_end);
+        match self.phase {
+            Phase::Gather => {
+                // One more row shows that there are more. As many entries as were skipped so far
+                // may be skipped again.
+                let skipped = self.scan.passed() - self.kept;
+                let rows_left = request.kept_max.map_or(u64::MAX, |max| max - self.kept);
+                let entries_max = rows_left.saturating_add(1 + skipped);
+                let needs_value =
+                    |version: &Version<'_>| request.needs_values() && request.passes(version);
+                self.scan.read_ahead(trees, self.at, end.as_deref(), entries_max, &needs_value);
+            }
+            Phase::CountKeys => {
+                self.scan.read_ahead(trees, self.at, end.as_deref(), u64::MAX, &|_| false)
+            }
+            Phase::CountEvents => {
+                self.events_ahead.run(trees, self.next_event, i64::MAX, &|_| false)
+            }
+            Phase::CountChoice | Phase::Sort | Phase::Finished => {}
+        }
     }
 
     /// Continues until the read is complete or the budget is spent.
@@ -262,7 +323,9 @@ impl RangeRead {
                     _ => self.gather(trees, budget)?,
                 },
                 Phase::CountChoice => self.choose_count(trees)?,
-                Phase::CountEvents => self.count_events(trees, budget)?,
+                Phase::CountEvents => {
+                    trees.store.pager().scanning(|| self.count_events(trees, budget))?
+                }
                 Phase::CountKeys => self.count_keys(trees, budget)?,
                 Phase::Sort => self.sort(budget),
                 Phase::Finished => return Ok(true),
@@ -281,37 +344,24 @@ impl RangeRead {
         if self.request.range_end.is_empty() {
             return self.gather_single(trees, budget);
         }
-        let mut cursor = KeysAt::new(trees, self.at);
-        let mut on_entry = cursor.seek_at_or_after(&self.next_key)?;
-        budget.spend(1);
-        let mut steps = 0_u32;
-        while on_entry {
-            let key = cursor.key()?;
-            if !range_contains(&self.request.key, &self.request.range_end, key) {
-                break;
+        // The scan and the range are lent out, so that the visits may change the rest.
+        let (mut scan, end) = (take(&mut self.scan), take(&mut self.request.range_end));
+        let first = take(&mut self.request.key);
+        let is_in_range = |key: &[u8]| range_contains(&first, &end, key);
+        let ended = scan.slice(trees, self.at, budget, is_in_range, |key, version, budget| {
+            if !self.keep(trees, key, version, budget)? {
+                return Ok(Next::Stop);
             }
-            let newest = cursor.newest();
-            steps += 1;
-            if self.at < newest.at.main || steps.is_multiple_of(ENTRIES_PER_UNIT) {
-                budget.spend(1);
-            }
-            if let Some(version) = trees.version_at(newest, self.at)? {
-                if !self.keep(trees, key, &version, budget)? {
-                    self.move_to(key);
-                    self.phase = Phase::CountChoice;
-                    return Ok(());
-                }
-                self.matched += 1;
-            }
-            on_entry = cursor.next()?;
+            self.matched += 1;
             let needs_cut = self.sorter.as_ref().is_some_and(|sorter| sorter.needs_cut());
-            if (budget.is_spent() || needs_cut) && on_entry {
-                let next = cursor.key()?;
-                self.move_to(next);
-                return Ok(());
-            }
+            Ok(if needs_cut { Next::Pause } else { Next::Continue })
+        });
+        (self.scan, self.request.key, self.request.range_end) = (scan, first, end);
+        match ended? {
+            SliceEnd::Paused => {}
+            SliceEnd::Stopped => self.phase = Phase::CountChoice,
+            SliceEnd::EndOfRange => self.phase = self.phase_after_scan(),
         }
-        self.phase = self.phase_after_scan();
         Ok(())
     }
 
@@ -321,7 +371,7 @@ impl RangeRead {
         budget: &mut WorkBudget,
     ) -> Result<(), PageError> {
         budget.spend(1);
-        let key = std::mem::take(&mut self.request.key);
+        let key = take(&mut self.request.key);
         let gathered = self.gather_key(trees, &key, budget);
         self.request.key = key;
         gathered?;
@@ -343,11 +393,6 @@ impl RangeRead {
         Ok(())
     }
 
-    fn move_to(&mut self, key: &[u8]) {
-        self.next_key.clear();
-        self.next_key.extend_from_slice(key);
-    }
-
     /// Keeps a row if it passes the filters. Returns false if the row exceeds the limit.
     fn keep<M: PageMap>(
         &mut self,
@@ -358,18 +403,14 @@ impl RangeRead {
     ) -> Result<bool, PageError> {
         let content = version.content.expect("a returned version is live");
         let request = &self.request;
-        let passes = passes(version.at.main, request.mod_revisions)
-            && passes(content.create, request.create_revisions);
-        if !passes {
+        if !request.passes(version) {
             return Ok(true);
         }
         if request.kept_max.is_some_and(|max| max <= self.kept) {
             self.more = true;
             return Ok(false);
         }
-        let needs_value = !request.keys_only
-            || request.sort.is_some_and(|order| order.target == SortTarget::Value);
-        let value = if needs_value { trees.value(content.value)? } else { &[] };
+        let value = if request.needs_values() { trees.value(content.value)? } else { &[] };
         self.uncharged_size_bytes += key.len() + value.len();
         budget.spend((self.uncharged_size_bytes / KEPT_PER_UNIT_BYTES) as u32);
         self.uncharged_size_bytes %= KEPT_PER_UNIT_BYTES;
@@ -407,17 +448,19 @@ impl RangeRead {
     /// revision, or key by key.
     fn choose_count<M: PageMap>(&mut self, trees: &Trees<M>) -> Result<(), PageError> {
         let end = upper_bound(&self.request.key, &self.request.range_end);
-        if is_empty_range(&self.next_key, end.as_deref()) {
+        if is_empty_range(self.scan.next_key(), end.as_deref()) {
             self.phase = self.phase_after_scan();
             return Ok(());
         }
         let from = Position::first_of(self.at + 1).to_key();
         let events = trees.settled_history().count_range(&trees.store, &from, None)?;
-        let mut keys = trees.keys.count_range(&trees.store, &self.next_key, end.as_deref())?;
+        let mut keys =
+            trees.keys.count_range(&trees.store, self.scan.next_key(), end.as_deref())?;
         for tombstone in
             trees.range_tombstones.iter().filter(|tombstone| self.at < tombstone.revision)
         {
-            keys += tombstone.keys.count_range(&trees.store, &self.next_key, end.as_deref())?;
+            keys +=
+                tombstone.keys.count_range(&trees.store, self.scan.next_key(), end.as_deref())?;
         }
         self.phase = if events <= keys { Phase::CountEvents } else { Phase::CountKeys };
         Ok(())
@@ -446,22 +489,26 @@ impl RangeRead {
             }
             let record = Record::decode(cursor.value());
             let key = trees.event_key(record.key)?;
-            let counted = self.next_key.as_slice() <= key
+            let counted = self.scan.next_key() <= key
                 && range_contains(&self.request.key, &self.request.range_end, key);
             if counted {
                 let was_live = record.undo.is_some_and(|version| !version.is_tombstone());
                 self.later_delta += i64::from(!record.is_deletion) - i64::from(was_live);
             }
+            self.next_event = at.successor();
             on_entry = cursor.next()?;
         }
+        self.has_reached_last_event = true;
         let end = upper_bound(&self.request.key, &self.request.range_end);
-        let mut now = trees.keys.weight_range(&trees.store, &self.next_key, end.as_deref())?;
+        let mut now =
+            trees.keys.weight_range(&trees.store, self.scan.next_key(), end.as_deref())?;
         // Keys under later range tombstones existed at the revision, apart from what the events
         // correct.
         for tombstone in
             trees.range_tombstones.iter().filter(|tombstone| self.at < tombstone.revision)
         {
-            now += tombstone.keys.weight_range(&trees.store, &self.next_key, end.as_deref())?;
+            now +=
+                tombstone.keys.weight_range(&trees.store, self.scan.next_key(), end.as_deref())?;
         }
         let rest = i64::try_from(now).expect("fewer than 2^63 keys") - self.later_delta;
         assert!(0 <= rest);
@@ -475,29 +522,15 @@ impl RangeRead {
         trees: &Trees<M>,
         budget: &mut WorkBudget,
     ) -> Result<(), PageError> {
-        let mut cursor = KeysAt::new(trees, self.at);
-        let mut on_entry = cursor.seek_at_or_after(&self.next_key)?;
-        budget.spend(1);
-        let mut steps = 0_u32;
-        while on_entry {
-            let key = cursor.key()?;
-            if !range_contains(&self.request.key, &self.request.range_end, key) {
-                break;
-            }
-            let newest = cursor.newest();
-            steps += 1;
-            if self.at < newest.at.main || steps.is_multiple_of(ENTRIES_PER_UNIT) {
-                budget.spend(1);
-            }
-            self.matched += i64::from(trees.version_at(newest, self.at)?.is_some());
-            on_entry = cursor.next()?;
-            if budget.is_spent() && on_entry {
-                let next = cursor.key()?;
-                self.move_to(next);
-                return Ok(());
-            }
+        let OwnedRange { key: first, range_end: end, .. } = &self.request;
+        let is_in_range = |key: &[u8]| range_contains(first, end, key);
+        let ended = self.scan.slice(trees, self.at, budget, is_in_range, |_, _, _| {
+            self.matched += 1;
+            Ok(Next::Continue)
+        })?;
+        if ended == SliceEnd::EndOfRange {
+            self.phase = self.phase_after_scan();
         }
-        self.phase = self.phase_after_scan();
         Ok(())
     }
 
@@ -506,7 +539,7 @@ impl RangeRead {
         self.kvs.trim_blocks();
         RangeResponse {
             revision: self.header_revision,
-            kvs: std::mem::take(&mut self.kvs),
+            kvs: take(&mut self.kvs),
             more: self.more,
             count: self.matched,
         }
@@ -543,5 +576,3 @@ pub(crate) fn is_empty_range(start: &[u8], end: Option<&[u8]>) -> bool {
 /// Bytes copied into a response per work unit. Most of the cost is the first access to the source
 /// and destination memory.
 const KEPT_PER_UNIT_BYTES: usize = 256;
-/// Adjacent entries read per work unit.
-const ENTRIES_PER_UNIT: u32 = 8;

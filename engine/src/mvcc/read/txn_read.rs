@@ -3,9 +3,11 @@
 //!
 //! Invariants:
 //! - All slices read at the same fixed revision, except for ranges whose request names a revision.
+//! - After a page could not be read, the transaction resumes where it stopped.
 
 use api::{RangeRequest, Reject, RequestOp, ResponseOp, ResponseSize, TxnRequest, TxnResponse};
 
+use super::ahead::TXN_KEYS_AHEAD;
 use super::range::{RangeRead, check_in_txn};
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
@@ -35,6 +37,17 @@ impl TxnRead {
             responses: Vec::new(),
             responses_size: ResponseSize::default(),
         }
+    }
+
+    /// The revision that the transaction reads.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// A number that changes when the read advances.
+    pub fn place(&self) -> u64 {
+        let range = self.range.as_ref().map_or(0, RangeRead::place);
+        (self.path.place() ^ range).wrapping_add(self.responses.len() as u64)
     }
 
     /// The rows that are held for the response.
@@ -82,15 +95,20 @@ impl TxnRead {
             let at = if 0 < range.revision { range.revision } else { self.revision };
             let mut read =
                 self.range.take().unwrap_or_else(|| RangeRead::new(range, at, self.revision));
-            match read.step(trees, self.revision, budget)? {
-                Err(reject) => return Ok(Err(reject)),
-                Ok(Step::Done(response)) => {
+            match read.step(trees, self.revision, budget) {
+                Ok(Err(reject)) => return Ok(Err(reject)),
+                Ok(Ok(Step::Done(response))) => {
                     self.responses_size = self.responses_size + response.kvs.size();
                     self.responses.push(ResponseOp::Range(response));
                 }
-                Ok(Step::More) => {
+                Ok(Ok(Step::More)) => {
                     self.range = Some(read);
                     return Ok(Ok(Step::More));
+                }
+                Err(error) => {
+                    self.range = Some(read);
+                    self.look_ahead(trees, &ops[self.responses.len() + 1..]);
+                    return Err(error);
                 }
             }
             if budget.is_spent() && self.responses.len() < ops.len() {
@@ -99,6 +117,17 @@ impl TxnRead {
         }
         let responses = std::mem::take(&mut self.responses);
         Ok(Ok(Step::Done(assemble(txn, &self.path.path, responses, self.revision))))
+    }
+
+    /// Requests the first pages of the ranges that follow the one that waits.
+    #[cold]
+    fn look_ahead<M: PageMap>(&self, trees: &Trees<M>, ops: &[&RequestOp<'_>]) {
+        for range in ops.iter().take(TXN_KEYS_AHEAD).map(|op| range_of(op)) {
+            let at = if 0 < range.revision { range.revision } else { self.revision };
+            if trees.compact_revision <= at && trees.store.pager().may_miss() {
+                let _ = trees.look_ahead(range.key, at, !range.keys_only && !range.count_only);
+            }
+        }
     }
 }
 

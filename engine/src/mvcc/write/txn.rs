@@ -6,10 +6,10 @@
 //!
 //! Invariants:
 //! - All guards, including those of nested transactions, see the state before the transaction.
+//! - After a page could not be read, the evaluation resumes where it stopped.
 //!
 //! Source: etcd's `server/etcdserver/txn/txn.go`.
 
-use crate::mvcc::read::keys_at::KeysAt;
 use std::cmp::Ordering;
 
 use api::{
@@ -18,6 +18,9 @@ use api::{
 };
 
 use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::read::ahead::TXN_KEYS_AHEAD;
+use crate::mvcc::read::key_scan::{KeyScan, Next, SliceEnd};
+use crate::mvcc::read::range::upper_bound;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Version;
 use crate::page::map::{PageError, PageMap};
@@ -29,13 +32,19 @@ pub(crate) struct PathResolver {
     pub(crate) path: Vec<bool>,
     /// The index of the current guard in the transaction being evaluated.
     slot: usize,
-    /// The key at which a guard over a range continues; empty at its start.
-    next_key: Vec<u8>,
+    /// Where a guard over a range continues, once it has begun.
+    scan: Option<KeyScan>,
     /// Whether the guard's range has contained a live key so far.
     has_seen_key: bool,
 }
 
 impl PathResolver {
+    /// A number that changes when the evaluation advances.
+    pub(crate) fn place(&self) -> u64 {
+        let guard = (self.path.len() as u64) << 48 ^ (self.slot as u64) << 24;
+        guard ^ self.scan.as_ref().map_or(0, KeyScan::place)
+    }
+
     /// Evaluates guards at revision `at`; true when the path is complete.
     pub(crate) fn step<M: PageMap>(
         &mut self,
@@ -83,11 +92,12 @@ impl PathResolver {
         budget: &mut WorkBudget,
     ) -> Result<Option<bool>, PageError> {
         while let Some(compare) = txn.compare.get(self.slot) {
-            let Some(holds) = self.holds(trees, compare, at, budget)? else {
-                return Ok(None);
-            };
-            self.next_key.clear();
-            self.has_seen_key = false;
+            let holds = self.holds(trees, compare, at, budget);
+            if holds.is_err() {
+                look_ahead(trees, &txn.compare[self.slot + 1..], at);
+            }
+            let Some(holds) = holds? else { return Ok(None) };
+            (self.scan, self.has_seen_key) = (None, false);
             if !holds {
                 return Ok(Some(false));
             }
@@ -106,41 +116,43 @@ impl PathResolver {
         at: i64,
         budget: &mut WorkBudget,
     ) -> Result<Option<bool>, PageError> {
-        budget.spend(1);
         if compare.range_end.is_empty() {
+            budget.spend(1);
             return Ok(Some(match trees.get_at(compare.key, at)? {
                 Some(version) => holds_for(trees, compare, &version)?,
                 None => holds_for_absent(compare),
             }));
         }
-        let start = if self.next_key.is_empty() { compare.key } else { &self.next_key };
-        let mut cursor = KeysAt::new(trees, at);
-        let mut on_entry = cursor.seek_at_or_after(start)?;
-        let mut steps = 0_u32;
-        while on_entry {
-            let key = cursor.key()?;
-            if !range_contains(compare.key, compare.range_end, key) {
-                break;
-            }
-            if let Some(version) = trees.version_at(cursor.newest(), at)? {
-                self.has_seen_key = true;
-                if !holds_for(trees, compare, &version)? {
-                    return Ok(Some(false));
-                }
-            }
-            on_entry = cursor.next()?;
-            steps += 1;
-            if steps.is_multiple_of(ENTRIES_PER_UNIT) {
-                budget.spend(1);
-                if budget.is_spent() && on_entry {
-                    let next = cursor.key()?;
-                    self.next_key.clear();
-                    self.next_key.extend_from_slice(next);
-                    return Ok(None);
-                }
+        let scan = self.scan.get_or_insert_with(|| {
+            let mut scan = KeyScan::default();
+            scan.start_at(compare.key);
+            scan
+        });
+        let is_in_range = |key: &[u8]| range_contains(compare.key, compare.range_end, key);
+        let ended = scan.slice(trees, at, budget, is_in_range, |_, version, _| {
+            self.has_seen_key = true;
+            Ok(if holds_for(trees, compare, version)? { Next::Continue } else { Next::Stop })
+        });
+        match ended {
+            Ok(SliceEnd::Stopped) => Ok(Some(false)),
+            Ok(SliceEnd::EndOfRange) => Ok(Some(self.has_seen_key || holds_for_absent(compare))),
+            Ok(SliceEnd::Paused) | Err(_) => {
+                let end = upper_bound(compare.key, compare.range_end);
+                let needs_values = compare.target == CompareTarget::Value;
+                scan.read_ahead(trees, at, end.as_deref(), u64::MAX, &|_| needs_values);
+                ended.map(|_| None)
             }
         }
-        Ok(Some(self.has_seen_key || holds_for_absent(compare)))
+    }
+}
+
+/// Requests the first pages of the guards that follow the one that waits.
+#[cold]
+fn look_ahead<M: PageMap>(trees: &Trees<M>, guards: &[Compare<'_>], at: i64) {
+    if trees.store.pager().may_miss() {
+        for guard in guards.iter().take(TXN_KEYS_AHEAD) {
+            let _ = trees.look_ahead(guard.key, at, guard.target == CompareTarget::Value);
+        }
     }
 }
 
@@ -269,6 +281,3 @@ fn relation_holds(compare: &Compare<'_>, kv: &KeyValue<'_>) -> bool {
         CompareResult::Unknown => true,
     }
 }
-
-/// Adjacent entries read per work unit.
-const ENTRIES_PER_UNIT: u32 = 8;

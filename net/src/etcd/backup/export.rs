@@ -3,12 +3,12 @@
 //!
 //! The file holds what etcd would hold after a compaction at that revision. The file's first pages
 //! refer to its last page, so its size must be known before it is written. The export therefore
-//! makes two passes over the store: one to measure the file and one to write it.
+//! makes two passes over the store: one to measure the file, which needs only the sizes of the
+//! records, and one to write it.
 //!
 //! Invariants:
 //! - Both passes see the same key versions.
-//! - A call that hits a corrupt page can be repeated after the page is repaired from another
-//!   member's copy.
+//! - After a call has failed on a page, the next one resumes where it stopped.
 //! - A compaction past the backup's revision ends the export with an error.
 
 use api::{Event, EventType, KeyValue, Reject};
@@ -16,8 +16,9 @@ use engine::auth::Auth;
 use engine::engine::{Engine, Step};
 use engine::lease::Lease;
 use engine::mvcc::budget::WorkBudget;
+use engine::mvcc::read::ahead::EventsAhead;
 use engine::mvcc::read::history::{EventSink, HistoryProgress, SinkState};
-use engine::mvcc::read::versions_read::VersionsRead;
+use engine::mvcc::read::versions_read::{SizesRead, VersionsRead};
 use engine::mvcc::version::Position;
 use engine::page::map::{PageError, PageMap};
 
@@ -39,6 +40,8 @@ pub struct Piece {
 #[derive(Debug)]
 pub struct Export {
     metadata: Metadata,
+    /// The older versions, for the first pass and for the second.
+    sizes: SizesRead,
     versions: VersionsRead,
     /// Set once this pass has written the older versions.
     events: Option<EventsRead>,
@@ -75,16 +78,26 @@ struct EventsRead {
     from: Position,
     /// Number of events before `from`.
     scanned: i64,
-    /// Number of events written. Exceeds `scanned` after a scan that stopped at a corrupt page.
+    /// Number of events written. Exceeds `scanned` after a scan that failed on a page.
     written: i64,
+    ahead: EventsAhead,
 }
 
 impl Export {
     /// Starts a backup of what `engine` has applied.
     ///
     /// # Errors
-    /// A page with leases is corrupt.
+    /// A page with leases cannot be read.
     pub fn new<M: PageMap>(engine: &Engine<M>) -> Result<Export, PageError> {
+        Export::with_window(engine, WINDOW_SIZE_BYTES)
+    }
+
+    /// As [`Export::new`], with this much memory for putting the keys in the order of their
+    /// revisions. Each pass scans all keys once per window.
+    pub fn with_window<M: PageMap>(
+        engine: &Engine<M>,
+        window_size_bytes: usize,
+    ) -> Result<Export, PageError> {
         let metadata = Metadata {
             leases: engine.leases()?,
             auth: engine.auth().clone(),
@@ -93,7 +106,8 @@ impl Export {
         };
         Ok(Export {
             metadata,
-            versions: engine.versions_start(WINDOW_SIZE_BYTES_MAX),
+            sizes: engine.sizes_start(window_size_bytes, record::key_value_size_bytes),
+            versions: engine.versions_start(window_size_bytes),
             events: None,
             output: Some(Output::new(None)),
             checksum: Checksum::default(),
@@ -106,10 +120,21 @@ impl Export {
         self.output.is_none()
     }
 
+    /// Bytes of the window.
+    pub fn window_size_bytes(&self) -> usize {
+        self.sizes.window_size_bytes() + self.versions.window_size_bytes()
+    }
+
+    /// A number that changes when the export advances.
+    pub fn place(&self) -> u64 {
+        let events = self.events.as_ref().map_or(0, |events| events.scanned as u64 + 1);
+        self.sizes.place() ^ self.versions.place() ^ events << 32
+    }
+
     /// Works on the next piece; `None` if the budget ends first.
     ///
     /// # Errors
-    /// Outer: a page is corrupt. Inner: the revision was compacted.
+    /// Outer: a page cannot be read yet. Inner: the revision was compacted.
     pub fn step<M: PageMap>(
         &mut self,
         engine: &Engine<M>,
@@ -148,25 +173,37 @@ impl Export {
         let revision = self.versions.revision();
         let output = self.output.as_mut().expect("a finished export is not stepped");
         let Some(events) = &mut self.events else {
-            let mut sink = |at: Position, kv: KeyValue<'_>| {
-                if at.main < revision {
-                    output.put(&RevisionKey { main: at.main, sub: at.sub.into() }.encode(), &kv);
-                }
-                output.state()
+            let key_of = |at: Position| RevisionKey { main: at.main, sub: at.sub.into() }.encode();
+            let step = match output.plan {
+                None => engine.sizes_step(&mut self.sizes, budget, &mut |at, size_bytes| {
+                    if at.main < revision {
+                        output.measure(&key_of(at), size_bytes);
+                    }
+                })?,
+                Some(_) => engine.versions_step(&mut self.versions, budget, &mut |at, kv| {
+                    if at.main < revision {
+                        output.put(&key_of(at), &kv);
+                    }
+                    output.state()
+                })?,
             };
-            let step = engine.versions_step(&mut self.versions, budget, &mut sink)?;
             if step == Ok(Step::Done(())) {
-                let from = Position::first_of(revision);
-                self.events = Some(EventsRead { from, scanned: 0, written: 0 });
+                let (from, ahead) = (Position::first_of(revision), EventsAhead::default());
+                self.events = Some(EventsRead { from, scanned: 0, written: 0, ahead });
             }
             return Ok(step.map(|_| false));
         };
         let next = RevisionKey { main: revision, sub: events.scanned };
         let mut sink = EventWriter { output, next, written: &mut events.written };
-        let progress = engine.history(events.from, revision, budget, &mut sink)?;
-        if let Ok(HistoryProgress::More { next }) = progress {
+        let pager = engine.store().pager();
+        let progress = pager.scanning(|| engine.history(events.from, revision, budget, &mut sink));
+        if let Ok(Ok(HistoryProgress::More { next })) = progress {
             (events.from, events.scanned) = (next, sink.next.sub);
         }
+        if progress != Ok(Ok(HistoryProgress::Done)) && pager.may_miss() {
+            engine.read_events_ahead(&mut events.ahead, events.from, revision, &|_| true);
+        }
+        let progress = progress?;
         Ok(progress.map(|progress| progress == HistoryProgress::Done))
     }
 
@@ -183,7 +220,6 @@ impl Export {
         let measured = writer.finish(&mut bytes);
         if plan.is_none() {
             self.output = Some(Output::new(Some(measured)));
-            self.versions = self.versions.restarted();
         }
         plan.map(|plan| self.piece(plan, bytes))
     }
@@ -235,6 +271,16 @@ impl Output {
     fn put(&mut self, key: &[u8], kv: &KeyValue<'_>) {
         self.value.clear();
         record::encode_key_value(&mut self.value, kv);
+        self.put_value(key);
+    }
+
+    /// In the first pass, counts a record of this size.
+    fn measure(&mut self, key: &[u8], size_bytes: u32) {
+        self.value.resize(size_bytes as usize, 0);
+        self.put_value(key);
+    }
+
+    fn put_value(&mut self, key: &[u8]) {
         self.writer.put(key, &self.value, &mut self.bytes);
         if self.plan.is_none() {
             self.bytes.clear();
@@ -277,8 +323,8 @@ impl EventSink for EventWriter<'_> {
 /// The storage schema that a backup declares. etcd refuses a schema that is newer than itself, and
 /// upgrades an older one. 3.6 is the first schema with this record, and etcd 3.5 ignores it.
 const SCHEMA_VERSION: &[u8] = b"3.6.0";
-/// Memory for the keys of one window. Each pass scans all keys once per window.
-const WINDOW_SIZE_BYTES_MAX: usize = 64 << 20;
+/// The default size of the window.
+const WINDOW_SIZE_BYTES: usize = 64 << 20;
 /// Usual size of a piece; a large value makes it larger.
 const PIECE_SIZE_BYTES: usize = 256 << 10;
 

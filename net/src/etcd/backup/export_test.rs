@@ -1,5 +1,5 @@
-//! Tests that an exported backup holds the right records, even if corrupt pages of the store are
-//! found and repaired during the export.
+//! Tests that an exported backup holds the right records, even if pages of the store are fetched
+//! or repaired during the export, or the store changes.
 
 use std::ops::ControlFlow;
 
@@ -110,4 +110,58 @@ fn repairing_pages_during_an_export_does_not_change_the_file() {
             "range tombstones from {range_tombstone_keys_min} keys, {units} units per step"
         );
     }
+}
+
+#[test]
+fn a_cold_store_that_is_written_to_gives_the_same_file_through_a_small_window() {
+    let mut engine = open(pages_after_deletion(100));
+    let put = |engine: &mut Engine<HeapPages>, number: usize| {
+        let key = format!("k{:04}", number * 37 % 400);
+        let value = vec![number as u8; [0, 127, 128, 5_000, 17_000][number % 5]];
+        let put = PutRequest { key: key.as_bytes(), value: &value, ..PutRequest::default() };
+        apply(engine, &Command::Put(put));
+    };
+    (0..400).for_each(|number| put(&mut engine, number));
+    let started = Export::new(&engine).unwrap();
+    let mut paged = Export::with_window(&engine, 2_000).unwrap();
+    let (intact, _) = export(&mut engine, started, 1_000);
+
+    let plan = engine.end_interval();
+    engine.store_mut().map_mut().write_plan(&plan);
+    engine.checkpoint_durable(plan.interval);
+    engine.store_mut().pager_mut().set_capacity(32);
+    let (mut file, mut misses) = (Vec::new(), 0);
+    while !paged.is_finished() {
+        while engine.store_mut().pager_mut().evict() {}
+        while let Some((fetch, _)) = engine.store_mut().pager_mut().start_fetch(0) {
+            let is_read = engine.store().map().fetch(fetch.first, fetch.count);
+            engine.store_mut().pager_mut().on_fetched(fetch, is_read);
+        }
+        engine.store().map().take_faults();
+        let pager = engine.store().pager();
+        let piece = pager.without_blocking(|| paged.step(&engine, &mut WorkBudget::new(50)));
+        assert_eq!(engine.store().map().take_faults(), []);
+        assert!(paged.window_size_bytes() <= 2_000);
+        match piece {
+            Ok(piece) => file.extend(piece.unwrap().into_iter().flat_map(|piece| piece.bytes)),
+            Err(_) => {
+                misses += 1;
+                put(&mut engine, 7 * misses + 1);
+            }
+        }
+    }
+    assert!(20 < misses, "{misses} misses");
+    assert!(file == intact);
+}
+
+#[test]
+fn a_compaction_ends_an_export_only_if_it_passes_its_revision() {
+    let mut engine = open(pages_after_deletion(0));
+    let revision = engine.revision();
+    let [kept, mut ended] = [0; 2].map(|_| Export::new(&engine).unwrap());
+    apply(&mut engine, &Command::Put(PutRequest { key: b"later", ..PutRequest::default() }));
+    apply(&mut engine, &Command::Compact { revision });
+    assert!(!export(&mut engine, kept, 100).0.is_empty());
+    apply(&mut engine, &Command::Compact { revision: revision + 1 });
+    assert_eq!(ended.step(&engine, &mut WorkBudget::new(100)), Ok(Err(Reject::Compacted)));
 }

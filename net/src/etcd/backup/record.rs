@@ -81,6 +81,15 @@ pub fn encode_key_value(out: &mut Vec<u8>, kv: &KeyValue<'_>) {
     encode::encode_key_value(out, kv);
 }
 
+/// The size of what [`encode_key_value`] writes for `kv` with a value of `value_size_bytes`.
+pub fn key_value_size_bytes(kv: &KeyValue<'_>, value_size_bytes: usize) -> u32 {
+    let numbers = [(2, kv.create_revision), (3, kv.mod_revision), (4, kv.version), (6, kv.lease)];
+    let numbers = numbers.map(|(field, number)| writer::int64_size_bytes(field, number));
+    let strings = [(1, kv.key.len()), (5, value_size_bytes)].into_iter().filter(|(_, n)| 0 < *n);
+    let strings = strings.map(|(field, size)| writer::length_delimited_size_bytes(field, size));
+    strings.chain(numbers).sum::<usize>() as u32
+}
+
 /// Decodes the value of a record in [`KEYS`].
 ///
 /// # Errors

@@ -1,0 +1,143 @@
+//! A scan over the versions that are live at a revision, in key order. It runs in slices, and
+//! remembers only the key at which it continues.
+//!
+//! Invariant: each version is visited successfully once, however often the scan is paused or
+//! interrupted by a page that it cannot read yet.
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::ahead::KeysAhead;
+use super::keys_at::KeysAt;
+use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::trees::Trees;
+use crate::mvcc::version::Version;
+use crate::page::map::{PageError, PageMap};
+use crate::tree::read_ahead::Scan;
+
+/// Adjacent entries read per work unit.
+pub(super) const ENTRIES_PER_UNIT: u32 = 8;
+
+/// The place of a scan.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct KeyScan {
+    next_key: Vec<u8>,
+    /// The entries before `next_key`, whether live or not.
+    passed: u64,
+    /// Whether an earlier slice has been here. Only the first counts as a use of its pages.
+    is_resumed: bool,
+    ahead: KeysAhead,
+}
+
+/// What a scan does after it has visited a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Next {
+    Continue,
+    /// It ends the slice.
+    Pause,
+    /// It stays at this version.
+    Stop,
+}
+
+/// Why a slice ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SliceEnd {
+    Paused,
+    Stopped,
+    EndOfRange,
+}
+
+impl KeyScan {
+    /// Begins again at `key`.
+    #[inline]
+    pub(crate) fn start_at(&mut self, key: &[u8]) {
+        self.next_key.clear();
+        self.next_key.extend_from_slice(key);
+        (self.passed, self.is_resumed) = (0, false);
+    }
+
+    pub(crate) fn next_key(&self) -> &[u8] {
+        &self.next_key
+    }
+
+    pub(crate) fn passed(&self) -> u64 {
+        self.passed
+    }
+
+    /// A number that changes when the scan advances.
+    pub(crate) fn place(&self) -> u64 {
+        xxh3_64(&self.next_key)
+    }
+
+    /// Visits versions while `is_in_range` holds for their keys, until the budget is spent. If
+    /// `visit` fails, the next slice visits that version again.
+    pub(crate) fn slice<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        revision: i64,
+        budget: &mut WorkBudget,
+        is_in_range: impl Fn(&[u8]) -> bool,
+        mut visit: impl FnMut(&[u8], &Version<'_>, &mut WorkBudget) -> Result<Next, PageError>,
+    ) -> Result<SliceEnd, PageError> {
+        // The last key reached, and whether it is passed.
+        let mut reached = None;
+        let mut advance = || {
+            let mut cursor = KeysAt::new(trees, revision);
+            let mut on_entry = cursor.seek_at_or_after(&self.next_key)?;
+            budget.spend(1);
+            let (mut steps, mut is_pausing) = (0_u32, false);
+            while on_entry {
+                let key = cursor.key()?;
+                if !is_in_range(key) {
+                    break;
+                }
+                reached = Some((key, false));
+                if is_pausing {
+                    return Ok(SliceEnd::Paused);
+                }
+                let newest = cursor.newest();
+                steps += 1;
+                if revision < newest.at.main || steps.is_multiple_of(ENTRIES_PER_UNIT) {
+                    budget.spend(1);
+                }
+                let next = match trees.version_at(newest, revision)? {
+                    Some(version) => visit(key, &version, budget)?,
+                    None => Next::Continue,
+                };
+                if next == Next::Stop {
+                    return Ok(SliceEnd::Stopped);
+                }
+                is_pausing = next == Next::Pause || budget.is_spent();
+                reached = Some((key, true));
+                self.passed += 1;
+                on_entry = cursor.next()?;
+            }
+            Ok(SliceEnd::EndOfRange)
+        };
+        let end = if self.is_resumed { trees.store.pager().scanning(advance) } else { advance() };
+        if end != Ok(SliceEnd::EndOfRange) {
+            self.is_resumed = true;
+            if let Some((key, is_passed)) = reached {
+                self.next_key.clear();
+                self.next_key.extend_from_slice(key);
+                self.next_key.extend(is_passed.then_some(0));
+            }
+        }
+        end
+    }
+
+    /// Requests the pages of up to `entries_max` coming entries before `end`, and those of the values
+    /// that the scan needs.
+    pub(crate) fn read_ahead<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        revision: i64,
+        end: Option<&[u8]>,
+        entries_max: u64,
+        needs_value: &dyn Fn(&Version<'_>) -> bool,
+    ) {
+        if trees.store.pager().may_miss() {
+            let scan = Scan { from: &self.next_key, end, entries_max };
+            self.ahead.run_filtered(trees, revision, scan, needs_value);
+        }
+    }
+}

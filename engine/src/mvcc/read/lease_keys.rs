@@ -1,0 +1,181 @@
+//! Lists the keys of a lease as they were at one revision, in slices.
+//!
+//! A lease's *attachments* in the system tree have no history, and may change between slices. The
+//! read therefore lists them first, and then corrects the list with the events since its revision.
+//!
+//! Invariants:
+//! - The result is the lease's keys at the revision at which the read began.
+//! - After a page could not be read, the read resumes where it stopped.
+
+use std::collections::BTreeSet;
+
+use api::Reject;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::ahead::EventsAhead;
+use super::key_scan::ENTRIES_PER_UNIT;
+use super::range::successor;
+use crate::lease;
+use crate::mvcc::budget::{Step, WorkBudget};
+use crate::mvcc::trees::Trees;
+use crate::mvcc::version::{Position, Record, Version};
+use crate::page::map::{PageError, PageMap};
+use crate::tree::read_ahead::{ReadAhead, Scan};
+
+/// A read of a lease's keys in progress.
+#[derive(Clone, Debug)]
+pub struct LeaseKeysRead {
+    id: i64,
+    at: i64,
+    /// The tree key at which the listing continues; `None` when it is complete.
+    next_attachment: Option<Vec<u8>>,
+    next_event: Position,
+    keys: BTreeSet<Vec<u8>>,
+    keys_size_bytes: usize,
+    attachments_ahead: ReadAhead,
+    events_ahead: EventsAhead,
+}
+
+impl LeaseKeysRead {
+    pub(crate) fn new(id: i64, at: i64) -> LeaseKeysRead {
+        LeaseKeysRead {
+            id,
+            at,
+            next_attachment: (id != 0).then(|| lease::attachments_prefix(id).to_vec()),
+            next_event: Position::first_of(at + 1),
+            keys: BTreeSet::new(),
+            keys_size_bytes: 0,
+            attachments_ahead: ReadAhead::default(),
+            events_ahead: EventsAhead::default(),
+        }
+    }
+
+    /// The number of keys gathered so far, and their total size.
+    pub fn gathered(&self) -> (usize, usize) {
+        (self.keys.len(), self.keys_size_bytes)
+    }
+
+    /// Frees what was gathered. The next slice starts over at the same revision.
+    pub fn restart(&mut self) {
+        *self = LeaseKeysRead::new(self.id, self.at);
+    }
+
+    /// A number that changes when the read advances.
+    pub fn place(&self) -> u64 {
+        let Position { main, sub } = self.next_event;
+        self.next_attachment.as_deref().map_or((main as u64) << 32 ^ u64::from(sub), xxh3_64)
+    }
+
+    /// One slice; `current` is the newest revision.
+    pub(crate) fn step<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        current: i64,
+        budget: &mut WorkBudget,
+    ) -> Result<Result<Step<Vec<Vec<u8>>>, Reject>, PageError> {
+        // A key that is written again after a range tombstone has no undo record.
+        let is_later = |revision| self.at < revision && revision <= current;
+        if self.at < trees.compact_revision
+            || trees.range_tombstones.iter().any(|tombstone| is_later(tombstone.revision))
+        {
+            return Ok(Err(Reject::Compacted));
+        }
+        let pager = trees.store.pager();
+        let is_done =
+            pager.scanning(|| Ok(self.list(trees, budget)? && self.correct(trees, budget)?));
+        if is_done == Ok(true) {
+            return Ok(Ok(Step::Done(std::mem::take(&mut self.keys).into_iter().collect())));
+        }
+        if pager.may_miss() {
+            self.read_ahead(trees);
+        }
+        is_done.map(|_| Ok(Step::More))
+    }
+
+    /// Continues listing the attachments. Returns true at their end.
+    fn list<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        budget: &mut WorkBudget,
+    ) -> Result<bool, PageError> {
+        let Some(from) = &self.next_attachment else { return Ok(true) };
+        let prefix = lease::attachments_prefix(self.id);
+        let mut cursor = trees.system.cursor(&trees.store);
+        let mut on_entry = cursor.seek_at_or_after(from)?;
+        let mut steps = 0_u32;
+        while on_entry {
+            let attachment = cursor.key()?;
+            let Some(key) = attachment.strip_prefix(&prefix) else { break };
+            // Keys under a range tombstone stay attached until compaction.
+            let is_certain = trees.range_tombstones.is_empty();
+            if is_certain || self.is_leased(trees.get_at(key, self.at)?) {
+                self.set(key, true);
+            }
+            self.next_attachment = Some(successor(attachment));
+            steps += 1;
+            budget.spend(u32::from(!is_certain || steps.is_multiple_of(ENTRIES_PER_UNIT / 2)));
+            if budget.is_spent() {
+                return Ok(false);
+            }
+            on_entry = cursor.next()?;
+        }
+        self.next_attachment = None;
+        Ok(true)
+    }
+
+    /// Continues undoing the later events. Returns true after the last.
+    fn correct<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        budget: &mut WorkBudget,
+    ) -> Result<bool, PageError> {
+        let mut cursor = trees.history.cursor(&trees.store);
+        let mut on_entry = cursor.seek_at_or_after(&self.next_event.to_key())?;
+        let mut steps = 0_u32;
+        while on_entry {
+            let (at, record) = (Position::from_key(cursor.key()?), Record::decode(cursor.value()));
+            // Only a key's first later event has the version at the revision.
+            if record.undo.is_none_or(|replaced| replaced.at.main <= self.at) {
+                self.set(trees.event_key(record.key)?, self.is_leased(record.undo));
+            }
+            self.next_event = at.successor();
+            steps += 1;
+            if steps.is_multiple_of(ENTRIES_PER_UNIT) {
+                budget.spend(1);
+                if budget.is_spent() {
+                    return Ok(false);
+                }
+            }
+            on_entry = cursor.next()?;
+        }
+        Ok(true)
+    }
+
+    fn is_leased(&self, version: Option<Version<'_>>) -> bool {
+        version.and_then(|version| version.content).is_some_and(|content| content.lease == self.id)
+    }
+
+    fn set(&mut self, key: &[u8], is_listed: bool) {
+        if is_listed && self.keys.insert(key.to_vec()) {
+            self.keys_size_bytes += key.len();
+        } else if !is_listed && self.keys.remove(key) {
+            self.keys_size_bytes -= key.len();
+        }
+    }
+
+    fn read_ahead<M: PageMap>(&mut self, trees: &Trees<M>) {
+        let Some(from) = &self.next_attachment else {
+            return self.events_ahead.run(trees, self.next_event, i64::MAX, &|_| false);
+        };
+        let prefix = lease::attachments_prefix(self.id);
+        // Hardly any key sorts after this, and such a key would only miss the read-ahead.
+        let end = [&prefix[..], &[u8::MAX; 8]].concat();
+        let scan = Scan { from, end: Some(&end), entries_max: u64::MAX };
+        self.attachments_ahead.entries(&trees.store, &trees.system, scan, &mut |attachment, _| {
+            match attachment.strip_prefix(&prefix).filter(|_| !trees.range_tombstones.is_empty()) {
+                Some(key) => trees.look_ahead(key, self.at, false).map(|_| 1),
+                None => Ok(0),
+            }
+        });
+    }
+}
