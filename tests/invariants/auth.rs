@@ -6,7 +6,7 @@ use shard::input::{ConnectionId, ListenerKind};
 use super::group::Group;
 
 /// Sends a request to the JSON gateway of a member.
-fn send(group: &mut Group, slot: usize, token: &str, call: &str, body: &str) -> ConnectionId {
+pub fn send(group: &mut Group, slot: usize, token: &str, call: &str, body: &str) -> ConnectionId {
     let member = group.member(slot);
     let connection = member.connect(ListenerKind::Client);
     let head = format!("POST /v3/{call} HTTP/1.1\r\nHost: sim\r\nAuthorization: {token}\r\n");
@@ -16,19 +16,19 @@ fn send(group: &mut Group, slot: usize, token: &str, call: &str, body: &str) -> 
     connection
 }
 
-fn received(group: &mut Group, slot: usize, connection: ConnectionId) -> String {
+pub fn received(group: &mut Group, slot: usize, connection: ConnectionId) -> String {
     String::from_utf8(group.member(slot).take_sent(connection)).expect("JSON is text")
 }
 
 /// Sends a request and returns the response, which must arrive without time passing.
-fn call_now(group: &mut Group, slot: usize, token: &str, call: &str, body: &str) -> String {
+pub fn call_now(group: &mut Group, slot: usize, token: &str, call: &str, body: &str) -> String {
     let connection = send(group, slot, token, call, body);
     let response = received(group, slot, connection);
     assert!(!response.is_empty(), "{call} {body} got no response");
     response
 }
 
-fn login(group: &mut Group, slot: usize, name: &str) -> String {
+pub fn login(group: &mut Group, slot: usize, name: &str) -> String {
     let body = format!(r#"{{"name":"{name}","password":"pw"}}"#);
     let response = call_now(group, slot, "", "auth/authenticate", &body);
     let (_, token) = response.split_once(r#""token":""#).unwrap_or_else(|| panic!("{response}"));

@@ -121,8 +121,8 @@ impl<M: PageMap> Replica<M> {
         match authorize(&self.cx, &identity, &call) {
             Ok(Ok(())) => self.run_authorized(origin, call, identity),
             Ok(Err(reject)) => self.refuse(origin, &call, reject),
-            Err(corruption) => {
-                let why = self.cx.refusal_of(&corruption);
+            Err(error) => {
+                let why = self.cx.refusal_of(&error);
                 self.reads.fail(&mut self.cx, origin, &call, why);
             }
         }

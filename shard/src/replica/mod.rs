@@ -537,7 +537,8 @@ impl<M: PageMap> Replica<M> {
                 buffers: wal.memory_bytes()
                     + peers.unsent_bytes()
                     + self.sender.size_bytes()
-                    + self.receiver.size_bytes(),
+                    + self.receiver.size_bytes()
+                    + self.reads.backup_size_bytes(),
                 leases: self.leases.clock.size_bytes(),
             };
             self.budget.update(cx, components, metrics);
@@ -575,7 +576,7 @@ impl<M: PageMap> Replica<M> {
         cx.needs_step
             || (!cx.is_out_of_raft() && has_raft_work())
             || (cx.store.is_open()
-                && self.reads.has_arrived(cx.leader().is_some(), Some(cx.engine.applied_index())))
+                && self.reads.has_arrived(cx.leader().is_some(), cx.engine.applied_index()))
             || !cx.outbox.is_empty()
     }
 

@@ -27,17 +27,6 @@ impl KeysAhead {
         trees: &Trees<M>,
         revision: i64,
         scan: Scan<'_>,
-        needs_values: bool,
-    ) {
-        self.run_filtered(trees, revision, scan, &|_| needs_values);
-    }
-
-    /// As [`KeysAhead::run`], for a scan that needs the values of some versions only.
-    pub(crate) fn run_filtered<M: PageMap>(
-        &mut self,
-        trees: &Trees<M>,
-        revision: i64,
-        scan: Scan<'_>,
         needs_value: &dyn Fn(&Version<'_>) -> bool,
     ) {
         if trees.store.pager().is_complete() {

@@ -137,7 +137,7 @@ impl KeyScan {
     ) {
         if trees.store.pager().may_miss() {
             let scan = Scan { from: &self.next_key, end, entries_max };
-            self.ahead.run_filtered(trees, revision, scan, needs_value);
+            self.ahead.run(trees, revision, scan, needs_value);
         }
     }
 }

@@ -14,10 +14,14 @@ use api::{Access, Caller, Command, Reject, TxnRequest};
 use bytes::{Bytes, BytesMut};
 use engine::auth::Auth;
 use engine::command;
+use engine::engine::Engine;
 use engine::page::map::{PageError, PageMap};
 
 use crate::call::{AuthCall, Call, Credentials};
 use crate::replica::context::Context;
+
+/// The most pages that one attempt to authorize the list of leases requests.
+const LEASE_PAGES_REQUESTED_MAX: usize = 256;
 
 /// The authenticated origin of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +50,7 @@ pub(crate) fn with_caller<M: PageMap>(
     command: BytesMut,
     identity: &Identity,
 ) -> Result<BytesMut, Reject> {
-    if !cx.rules().is_enabled() || *identity == Identity::Member {
+    if !is_restricted(cx, identity) {
         return Ok(command);
     }
     let caller = identity.caller().ok_or(Reject::UserEmpty)?;
@@ -55,22 +59,26 @@ pub(crate) fn with_caller<M: PageMap>(
     Ok(Bytes::from(bytes).into())
 }
 
-/// Checks a call against the current rules. Checking a lease reads its keys, and so may hit a
-/// corrupt page.
+/// Whether the current rules apply to the caller.
+#[inline]
+fn is_restricted<M: PageMap>(cx: &Context<M>, identity: &Identity) -> bool {
+    cx.rules().is_enabled() && *identity != Identity::Member
+}
+
+/// Checks a call against the current rules. Checking a lease reads its keys, and so may fail on a
+/// page that is corrupt or not in memory. It never waits for the disk.
 pub(crate) fn authorize<M: PageMap>(
     cx: &Context<M>,
     identity: &Identity,
     call: &Call,
 ) -> Result<Result<(), Reject>, PageError> {
-    let (auth, engine) = (cx.rules(), &cx.engine);
-    if !auth.is_enabled()
-        || *identity == Identity::Member
-        || call.properties().credentials != Credentials::Required
-    {
+    if !is_restricted(cx, identity) || call.properties().credentials != Credentials::Required {
         return Ok(Ok(()));
     }
-    let caller = identity.caller();
-    let caller = caller.as_ref();
+    let (auth, engine, caller) = (cx.rules(), &cx.engine, identity.caller());
+    let (caller, pager) = (caller.as_ref(), engine.store().pager());
+    let check_lease =
+        |wanted, id| pager.without_blocking(|| engine.check_lease(caller, wanted, id));
     Ok(match call {
         Call::Range(range) => {
             let request = range.request();
@@ -80,19 +88,13 @@ pub(crate) fn authorize<M: PageMap>(
         Call::WatchCreate(watch) => {
             auth.check_range(caller, Access::Read, (&watch.key, &watch.range_end))
         }
-        Call::LeaseKeepAlive { id } => engine.check_lease(caller, Access::Write, *id)?,
-        Call::LeaseTimeToLive { id, keys: true } => {
-            engine.check_lease(caller, Access::Read, *id)?
-        }
+        Call::LeaseKeepAlive { id } => check_lease(Access::Write, *id)?,
+        Call::LeaseTimeToLive { id, keys: true } => check_lease(Access::Read, *id)?,
         Call::LeaseLeases if auth.check_root(caller).is_err() => {
-            let mut result = auth.check_authenticated(caller);
-            for lease in engine.leases()? {
-                if result.is_err() {
-                    break;
-                }
-                result = engine.check_lease(caller, Access::Read, lease.id)?;
+            match auth.check_authenticated(caller) {
+                Ok(()) => pager.without_blocking(|| authorize_all_leases(engine, caller))?,
+                refused => refused,
             }
-            result
         }
         Call::Auth(call) => authorize_auth_call(auth, caller, call),
         Call::Hash
@@ -118,6 +120,47 @@ pub(crate) fn authorize<M: PageMap>(
         | Call::Abandon
         | Call::AbandonAll => Ok(()),
     })
+}
+
+/// Checks that the caller may read a key or a range of keys.
+#[cold]
+pub(crate) fn authorize_range<M: PageMap>(
+    cx: &Context<M>,
+    identity: &Identity,
+    range: (&[u8], &[u8]),
+) -> Result<(), Reject> {
+    let check = || cx.rules().check_range(identity.caller().as_ref(), Access::Read, range);
+    if is_restricted(cx, identity) { check() } else { Ok(()) }
+}
+
+/// Checks that the caller may run an encoded read-only transaction.
+#[cold]
+pub(crate) fn authorize_txn<M: PageMap>(
+    cx: &Context<M>,
+    identity: &Identity,
+    command: &[u8],
+) -> Result<(), Reject> {
+    let check = || cx.rules().check_txn(identity.caller().as_ref(), &txn_of(command));
+    if is_restricted(cx, identity) { check() } else { Ok(()) }
+}
+
+/// Checks that the caller may read the keys of all leases. The check goes on after a missing page,
+/// so that the next attempt finds many more.
+fn authorize_all_leases<M: PageMap>(
+    engine: &Engine<M>,
+    caller: Option<&Caller<'_>>,
+) -> Result<Result<(), Reject>, PageError> {
+    let mut errors: Vec<PageError> = Vec::new();
+    for lease in engine.leases()? {
+        match engine.check_lease(caller, Access::Read, lease.id) {
+            Ok(Ok(())) => {}
+            Ok(refused) => return Ok(refused),
+            Err(_) if LEASE_PAGES_REQUESTED_MAX <= errors.len() => break,
+            Err(error) if errors.last() == Some(&error) => {}
+            Err(error) => errors.push(error),
+        }
+    }
+    errors.first().map_or(Ok(Ok(())), |error| Err(*error))
 }
 
 /// A user may read its own record and its own roles. Everything else needs root.

@@ -4,43 +4,65 @@
 //! - A piece is made only when the client requests it, so a slow client occupies only one piece's
 //!   worth of memory.
 
-use api::Reject;
+use api::{Charge, MemoryBudget, Reject};
 use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageError, PageMap};
 use net::etcd::backup::{Export, Piece};
 
 use crate::call::BackupPiece;
+use crate::replica::context::Context;
 
-/// Maximum number of concurrent backups. Each may buffer a batch of keys.
+/// Maximum number of concurrent backups.
 pub(crate) const BACKUPS_MAX: usize = 4;
+/// A backup orders its keys in a window of this fraction of the memory budget, within these bounds.
+/// It scans the store once per window, so a larger one is faster.
+const WINDOW_SHARE: u64 = 8;
+const WINDOW_BYTES_MIN: u64 = 16 << 20;
+const WINDOW_BYTES_MAX: u64 = 1 << 30;
 
-/// A backup in progress.
+/// A backup that a client is downloading. Each piece is a read of its own.
 #[derive(Debug)]
-pub(crate) struct Backup(Export);
+pub(crate) struct Backup {
+    export: Export,
+    /// The charge for the window.
+    charge: Charge,
+    pub started_us: u64,
+}
 
 impl Backup {
-    /// Starts a backup of the applied state.
-    pub(crate) fn new<M: PageMap>(engine: &Engine<M>) -> Result<Backup, PageError> {
-        Export::new(engine).map(Backup)
+    /// Starts a backup of the applied state. Each of the `others` in progress halves its window.
+    pub(crate) fn new<M: PageMap>(cx: &Context<M>, others: usize) -> Result<Backup, PageError> {
+        let share_bytes = (cx.config.storage.memory_budget_bytes / WINDOW_SHARE) >> others;
+        let window_bytes = share_bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+        let export = Export::with_window(&cx.engine, window_bytes as usize)?;
+        Ok(Backup { export, charge: Charge::default(), started_us: cx.now_us })
+    }
+
+    /// A number that changes when the backup advances.
+    pub(crate) fn place(&self) -> u64 {
+        self.export.place()
     }
 
     /// Whether the last piece has been returned.
     pub(crate) fn is_complete(&self) -> bool {
-        self.0.is_finished()
+        self.export.is_finished()
     }
 
-    /// Works on the next piece; `None` if the budget ends first.
+    /// Works on the next piece; `None` if the budget ends first. `windows` counts the window.
     pub(crate) fn step<M: PageMap>(
         &mut self,
         engine: &Engine<M>,
         budget: &mut WorkBudget,
+        windows: &MemoryBudget,
     ) -> Result<Result<Option<BackupPiece>, Reject>, PageError> {
         let message = |Piece { bytes, remaining_bytes, checksum }| BackupPiece {
             bytes,
             remaining_bytes,
             checksum,
         };
-        Ok(self.0.step(engine, budget)?.map(|piece| piece.map(message)))
+        let piece = self.export.step(engine, budget);
+        windows.resize(&mut self.charge, self.export.window_size_bytes());
+        Ok(piece?.map(|piece| piece.map(message)))
     }
 }

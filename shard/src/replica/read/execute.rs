@@ -9,21 +9,27 @@
 //!   page.
 //! - If the memory budget for responses is used up, a read waits instead of returning a shortened
 //!   response. It holds no part of the budget while it waits.
-//! - A read that hits a corrupt page waits for its repair, if there is a member to repair from.
+//! - No read blocks on the disk. One that misses a page is parked, and continues in the step in which
+//!   the page arrives. One that hits a corrupt page waits for its repair in the same way, if there is
+//!   a member to repair from.
 
-use api::{Charge, OverBudget, Response, ResponseSize};
+use api::{Charge, LARGE_RESPONSE_BYTES_MIN, OverBudget, Reject, Response, ResponseSize};
 use engine::engine::Step;
 use engine::mvcc::budget::WorkBudget;
+use engine::page::fetches::Priority;
 use engine::page::map::{PageError, PageMap};
+use engine::page::pager::OnMiss;
 
 use super::backup::{BACKUPS_MAX, Backup};
 use super::maintenance;
-use super::queue::{Download, Read, ReadQueue, Running, Work};
+use super::queue::{Read, ReadQueue};
+use super::waiting::Wait;
+use super::work::{Running, Work};
 use crate::call::{Call, HashKv, LeaseTimeToLive, Origin, Outcome, Unavailable};
 use crate::limits::STEP_GATHERED_BYTES_MAX;
 use crate::metrics::{Histogram, Metrics, Scalar, Series};
 use crate::replica::auth::Authenticator;
-use crate::replica::auth::access::{Identity, authorize, txn_of};
+use crate::replica::auth::access::{authorize, authorize_range, authorize_txn, txn_of};
 use crate::replica::context::Context;
 use crate::replica::counters::count_operations;
 use crate::replica::lease::{self, Leases};
@@ -35,7 +41,7 @@ use crate::replica::write::propose::Proposals;
 const READ_WORK_UNITS: u32 = 2_000;
 /// Responses that are still being read may take a quarter of the memory budget.
 const UNFINISHED_SHARE: usize = 4;
-/// Listing this many leases, or keys of a lease, counts as one unit of work.
+/// Listing this many leases counts as one unit of work.
 const LISTED_PER_UNIT: usize = 8;
 
 /// The parts that executing a read may need, borrowed for one step.
@@ -52,7 +58,7 @@ struct Allowance {
     work: WorkBudget,
     /// The bytes that unfinished reads held before the step.
     held_bytes: usize,
-    /// The bytes that new reads have collected in this step.
+    /// The bytes that new and resumed reads have collected in this step.
     new_bytes: usize,
     unfinished_bytes_max: usize,
 }
@@ -71,37 +77,61 @@ impl Allowance {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Turn {
     First,
+    /// The slice after a page has arrived.
+    Resumed,
     RoundRobin,
     /// The read stays first in line.
     Exclusive,
 }
 
+/// How a slice ended, unless at a missing page.
+enum Slice {
+    Done(Outcome),
+    More,
+    /// The read must begin again.
+    Outdated,
+}
+
 impl<M: PageMap> Executor<'_, M> {
     #[inline(never)]
     pub fn run(&mut self, metrics: &mut Metrics) {
+        let on_miss =
+            self.cx.engine.store().pager().replace_on_miss(OnMiss::Fetch(Priority::Request));
         let mut allowance = Allowance {
             work: WorkBudget::new(self.cx.work_units_left + READ_WORK_UNITS),
             held_bytes: self.queue.gathered_size_bytes(),
             new_bytes: 0,
             unfinished_bytes_max: self.queue.memory.limit_bytes() / UNFINISHED_SHARE,
         };
+        if self.queue.waiting.has_resumed() {
+            self.resume_waiting(&mut allowance, metrics);
+        }
         if self.queue.has_parked() {
             self.resume_parked(&mut allowance, metrics);
         }
         for read in std::mem::take(&mut self.queue.local) {
-            self.begin(read, &mut allowance, metrics);
+            self.begin(read, None, &mut allowance, metrics);
         }
         while let Some((index, _)) = self.queue.confirmed.front()
             && *index <= self.cx.engine.applied_index()
         {
             let (_, reads) = self.queue.confirmed.pop_front().expect("checked above");
             for read in reads {
-                self.begin_confirmed(read, &mut allowance, metrics);
+                self.begin_confirmed(read, None, &mut allowance, metrics);
             }
         }
+        if !self.queue.running.is_empty() {
+            self.take_turns(&mut allowance, metrics);
+        }
+        self.cx.engine.store().pager().replace_on_miss(on_miss);
+    }
+
+    /// Gives the long reads their slices.
+    fn take_turns(&mut self, allowance: &mut Allowance, metrics: &mut Metrics) {
         // While unfinished responses fill their share, only the oldest continues. The rest of the
         // budget is for responses that clients have yet to receive.
         let (turns, turn) = match allowance.is_memory_full() {
+            true if 0 < self.queue.waiting.totals().exclusive => return,
             true => (1, Turn::Exclusive),
             false => (self.queue.running.len(), Turn::RoundRobin),
         };
@@ -110,7 +140,7 @@ impl<M: PageMap> Executor<'_, M> {
                 break;
             }
             let Some(running) = self.queue.running.pop_front() else { break };
-            self.run_slice(running, &mut allowance, turn, metrics);
+            self.run_slice(running, allowance, turn, metrics);
         }
         self.cx.needs_step |= !self.queue.running.is_empty();
     }
@@ -126,56 +156,110 @@ impl<M: PageMap> Executor<'_, M> {
         }
     }
 
+    /// Continues the reads whose pages have arrived, before those pages can be evicted.
+    #[inline(never)]
+    fn resume_waiting(&mut self, allowance: &mut Allowance, metrics: &mut Metrics) {
+        while allowance.takes_new_reads()
+            && let Some(running) = self.queue.waiting.next_resumed()
+        {
+            if let Work::Deferred { call } = running.work {
+                let Running { origin, identity, deadline_us, wait, .. } = running;
+                let read = Read { origin, call: *call, identity, deadline_us };
+                self.begin_confirmed(read, wait, allowance, metrics);
+            } else if !allowance.is_memory_full() {
+                self.run_slice(running, allowance, Turn::Resumed, metrics);
+            } else if running.is_exclusive {
+                self.run_slice(running, allowance, Turn::Exclusive, metrics);
+            } else if running.charge.size_bytes() < LARGE_RESPONSE_BYTES_MIN {
+                self.run_slice(running, allowance, Turn::Resumed, metrics);
+            } else {
+                self.queue.running.push_back(running);
+            }
+        }
+        self.cx.needs_step |= self.queue.waiting.has_resumed();
+    }
+
     /// Begins a read whose round is applied. A lease's time is known only to the leader, and only
     /// after it has loaded the deadlines.
-    fn begin_confirmed(&mut self, read: Read, allowance: &mut Allowance, metrics: &mut Metrics) {
+    fn begin_confirmed(
+        &mut self,
+        read: Read,
+        wait: Option<Box<Wait>>,
+        allowance: &mut Allowance,
+        metrics: &mut Metrics,
+    ) {
         match leader_request_of(&read.call).filter(|_| !self.cx.keeps_leases()) {
-            None => self.begin(read, allowance, metrics),
-            Some(_) if self.cx.is_leader() => {
-                self.queue.arrived.push(read);
-                self.cx.needs_step = true;
-            }
-            Some(request) => {
-                let Read { origin, call, identity, deadline_us } = read;
-                self.queue.count -= 1;
-                if self.authorize(origin, &call, &identity) {
+            None => self.begin(read, wait, allowance, metrics),
+            Some(_) if self.cx.is_leader() => self.queue.renewals.push(read),
+            Some(request) => match self.authorize(&read) {
+                Ok(true) => {
+                    let Read { origin, deadline_us, .. } = read;
+                    self.queue.count -= 1;
                     let forwarded = ForwardedRequest { origin, request, deadline_us };
                     self.proposals.forward_request(self.cx, forwarded);
                     self.cx.needs_step = true;
                 }
-            }
+                Ok(false) => {}
+                Err(error) => self.defer(read, wait, &error, metrics),
+            },
         }
     }
 
-    /// Returns whether the caller may make this call, and sends it the refusal if not.
-    fn authorize(&mut self, origin: Origin, call: &Call, identity: &Identity) -> bool {
-        match authorize(self.cx, identity, call) {
-            Ok(Ok(())) => return true,
-            Ok(Err(reject)) => {
-                self.queue.drop_backup(origin, call);
-                self.cx.respond(origin, Outcome::Refused(reject));
-            }
-            Err(corruption) => {
-                let why = self.cx.refusal_of(&corruption);
-                self.queue.fail(self.cx, origin, call, why);
-            }
-        }
-        false
+    /// Returns whether the caller may make this call, and ends the read with the refusal if not.
+    fn authorize(&mut self, read: &Read) -> Result<bool, PageError> {
+        let Err(reject) = authorize(self.cx, &read.identity, &read.call)? else { return Ok(true) };
+        self.queue.drop_backup(read.origin, &read.call);
+        self.finish(read.origin, Outcome::Refused(reject));
+        Ok(false)
     }
 
-    fn begin(&mut self, read: Read, allowance: &mut Allowance, metrics: &mut Metrics) {
+    /// Lets a read that cannot begin without the page of `error` wait for it.
+    #[cold]
+    fn defer(
+        &mut self,
+        Read { origin, call, identity, deadline_us }: Read,
+        wait: Option<Box<Wait>>,
+        error: &PageError,
+        metrics: &mut Metrics,
+    ) {
+        let work = Work::Deferred { call: Box::new(call) };
+        let running = Running::new((origin, identity), work, self.cx.now_us, deadline_us);
+        self.await_page(Running { wait, ..running }, error, metrics);
+    }
+
+    /// Parks a read until the page of `error` is fetched or repaired, or fails it if neither is possible.
+    #[inline(never)]
+    fn await_page(&mut self, running: Running, error: &PageError, metrics: &mut Metrics) {
+        if self.cx.await_page(error, Need::Read) {
+            return self.queue.waiting.park(self.cx, running, error);
+        }
+        let why = self.cx.refusal_of(error);
+        self.fail(&running, why, metrics);
+    }
+
+    /// Authorizes a read and runs its first slice. `wait` is set if an earlier attempt missed a page.
+    fn begin(
+        &mut self,
+        read: Read,
+        wait: Option<Box<Wait>>,
+        allowance: &mut Allowance,
+        metrics: &mut Metrics,
+    ) {
         if !allowance.takes_new_reads()
             && matches!(read.call, Call::Range(_) | Call::ReadTxn { .. })
         {
             // It needs no further round, so it begins with the local reads of the next step.
             return self.queue.local.push(read);
         }
-        let Read { origin, call, identity, deadline_us } = read;
         // Authorizing a list of all leases takes as long as making it, so both wait for their turn.
-        if !matches!(call, Call::LeaseLeases) && !self.authorize(origin, &call, &identity) {
-            self.queue.count -= 1;
-            return;
+        if !matches!(read.call, Call::LeaseLeases) {
+            match self.authorize(&read) {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) => return self.defer(read, wait, &error, metrics),
+            }
         }
+        let Read { origin, call, identity, deadline_us } = read;
         let engine = &self.cx.engine;
         let work = match call {
             Call::Range(range) => {
@@ -201,11 +285,30 @@ impl<M: PageMap> Executor<'_, M> {
                 }
             }
             Call::Backup => match self.backup_of(origin) {
-                Ok(download) => Work::Backup { download },
-                Err(why) => return self.finish(origin, Outcome::Failed(why)),
+                Ok(Some(backup)) => Work::Backup { backup },
+                Ok(None) => {
+                    return self.finish(origin, Outcome::Failed(Unavailable::TooManyRequests));
+                }
+                Err(error) => {
+                    let read = Read { origin, call, identity, deadline_us };
+                    return self.defer(read, wait, &error, metrics);
+                }
             },
-            Call::LeaseLeases => Work::LeaseLeases { identity },
-            Call::LeaseTimeToLive { id, keys } => Work::LeaseTimeToLive { id, keys },
+            Call::LeaseLeases => Work::LeaseLeases,
+            Call::LeaseTimeToLive { id, keys } => {
+                let lease = match self.leases.time_to_live(self.cx, id, false) {
+                    Ok(lease) => lease,
+                    Err(error) => {
+                        let read = Read { origin, call, identity, deadline_us };
+                        return self.defer(read, wait, &error, metrics);
+                    }
+                };
+                if !keys || lease.ttl_s < 0 {
+                    return self.finish(origin, Outcome::LeaseTimeToLive(lease));
+                }
+                let read = Box::new(engine.lease_keys_start(id));
+                Work::LeaseKeys { lease: Box::new(lease), read }
+            }
             Call::LeaseKeepAlive { id } => {
                 return self.renew(id, Read { origin, call, identity, deadline_us }, metrics);
             }
@@ -236,12 +339,10 @@ impl<M: PageMap> Executor<'_, M> {
             | Call::Abandon
             | Call::AbandonAll => unreachable!("{call:?} is not a read"),
         };
-        let running = Running::new(origin, work, self.cx.now_us, deadline_us);
+        let running = Running::new((origin, identity), work, self.cx.now_us, deadline_us);
         match running.work {
-            // These lists are made in one slice, which waits until a step has budget left.
-            Work::LeaseLeases { .. } | Work::LeaseTimeToLive { keys: true, .. } => {
-                self.queue.running.push_back(running);
-            }
+            // This list is made in one slice, which waits until a step has budget left.
+            Work::LeaseLeases => self.queue.running.push_back(running),
             _ => self.run_slice(running, allowance, Turn::First, metrics),
         }
     }
@@ -259,22 +360,14 @@ impl<M: PageMap> Executor<'_, M> {
         }
     }
 
-    /// The backup that this caller is downloading, or a new one.
-    fn backup_of(&mut self, origin: Origin) -> Result<Box<Download>, Unavailable> {
+    /// The backup that this caller is downloading, or a new one. `None` if there are too many.
+    fn backup_of(&mut self, origin: Origin) -> Result<Option<Box<Backup>>, PageError> {
         let queue = &mut *self.queue;
         if let Some(slot) = queue.backups.iter().position(|(caller, _)| *caller == origin) {
-            return Ok(queue.backups.swap_remove(slot).1);
+            return Ok(Some(queue.backups.swap_remove(slot).1));
         }
-        let is_backup = |running: &&Running| matches!(running.work, Work::Backup { .. });
-        let waiting = queue.waiting.iter().map(|(_, running)| running);
-        let active = queue.running.iter().chain(waiting).filter(is_backup).count();
-        if BACKUPS_MAX <= active + queue.backups.len() {
-            return Err(Unavailable::TooManyRequests);
-        }
-        match Backup::new(&self.cx.engine) {
-            Ok(backup) => Ok(Box::new(Download { backup, started_us: self.cx.now_us })),
-            Err(corruption) => Err(self.cx.refusal_of(&corruption)),
-        }
+        let others = queue.backup_count();
+        (others < BACKUPS_MAX).then(|| Backup::new(self.cx, others).map(Box::new)).transpose()
     }
 
     /// Runs one slice of a read, and charges what it has collected to the memory budget.
@@ -285,84 +378,102 @@ impl<M: PageMap> Executor<'_, M> {
         turn: Turn,
         metrics: &mut Metrics,
     ) {
-        let was_memory_full = allowance.is_memory_full();
-        let known = self.size_in_advance(&running.work);
-        if let Ok(Some(size)) = known
-            && let Err(why) = running.admit(&self.queue.memory, size)
-        {
-            allowance.work.spend((size.items / LISTED_PER_UNIT) as u32);
-            return self.on_over_budget(running, size, why, metrics);
-        }
-        let outcome = match known.and_then(|_| self.work(&mut running.work, &mut allowance.work)) {
-            Ok(outcome) => outcome,
-            Err(corruption) if self.cx.await_page(&corruption, Need::Read) => {
-                return self.queue.waiting.push((corruption.page.0, running));
-            }
-            Err(corruption) => {
-                let why = self.cx.refusal_of(&corruption);
-                return self.fail(&running, why, metrics);
-            }
+        let (was_memory_full, before_bytes) =
+            (allowance.is_memory_full(), running.charge.size_bytes());
+        running.is_exclusive = turn == Turn::Exclusive;
+        let sliced = self.work(&mut running, &mut allowance.work);
+        let size = match &sliced {
+            Ok(Slice::Done(outcome)) => outcome.size(),
+            Ok(Slice::Outdated) => return self.begin_again(running),
+            Ok(Slice::More) | Err(_) => running.work.gathered_size(),
         };
-        let size = outcome.as_ref().map_or_else(|| running.work.gathered_size(), Outcome::size);
-        if turn == Turn::First {
-            allowance.new_bytes += size.bytes;
+        if matches!(turn, Turn::First | Turn::Resumed) {
+            allowance.new_bytes += size.bytes.saturating_sub(before_bytes);
         }
         if let Err(why) = running.admit(&self.queue.memory, size) {
             return self.on_over_budget(running, size, why, metrics);
         }
-        let Some(outcome) = outcome else {
-            if turn == Turn::First && was_memory_full && 0 < running.charge.size_bytes() {
-                // It holds no memory while it waits for the older reads.
-                running.restart();
+        let outcome = match sliced {
+            Ok(Slice::Done(outcome)) => outcome,
+            unfinished => {
+                // A new read holds no memory while it waits for the older ones. A small one that waits
+                // only for its page may keep it.
+                let kept_bytes_max = if unfinished.is_ok() { 0 } else { LARGE_RESPONSE_BYTES_MIN };
+                if turn == Turn::First
+                    && was_memory_full
+                    && kept_bytes_max < running.charge.size_bytes()
+                {
+                    running.restart();
+                } else if let Err(error) = unfinished {
+                    return self.await_page(running, &error, metrics);
+                }
+                running.wait = None;
+                return match running.is_exclusive {
+                    true => self.queue.running.push_front(running),
+                    false => self.queue.running.push_back(running),
+                };
             }
-            return match turn {
-                Turn::Exclusive => self.queue.running.push_front(running),
-                Turn::First | Turn::RoundRobin => self.queue.running.push_back(running),
-            };
         };
         self.record(&running, &outcome, metrics);
-        if let Work::Backup { download } = running.work
+        if let Work::Backup { backup } = running.work
             && matches!(outcome, Outcome::Backup(Ok(_)))
-            && !download.backup.is_complete()
+            && !backup.is_complete()
         {
-            self.queue.backups.push((running.origin, download));
+            self.queue.backups.push((running.origin, backup));
         }
         self.queue.finish(self.cx, running.origin, outcome, running.charge);
     }
 
-    /// The size of a response that is made in one slice, and so is charged before it is made.
-    #[inline]
-    fn size_in_advance(&self, work: &Work) -> Result<Option<ResponseSize>, PageError> {
-        let Work::LeaseTimeToLive { id, keys: true } = work else { return Ok(None) };
-        let mut size = ResponseSize::default();
-        self.cx.engine.lease_keys(*id, &mut |key| size = size + LeaseTimeToLive::key_size(key))?;
-        Ok(Some(size))
+    /// Sends a read of a lease's keys back to the start, because its revision is no longer readable.
+    #[cold]
+    fn begin_again(&mut self, Running { origin, identity, work, deadline_us, .. }: Running) {
+        let Work::LeaseKeys { lease, .. } = work else { unreachable!("other reads restart alone") };
+        let call = Call::LeaseTimeToLive { id: lease.id, keys: true };
+        self.queue.arrived.push(Read { origin, call, identity, deadline_us });
     }
 
-    /// Does the work of one slice. Returns `None` if the read needs another.
-    fn work(&self, work: &mut Work, budget: &mut WorkBudget) -> Result<Option<Outcome>, PageError> {
-        let engine = &self.cx.engine;
+    /// Authorizes a read again if a compaction is about to move it to the newest revision.
+    #[inline]
+    fn authorize_restart(&self, Running { identity, work, .. }: &Running) -> Result<(), Reject> {
+        let compacted = self.cx.engine.compact_revision();
+        match work {
+            Work::Range { read } if read.revision() < compacted => {
+                authorize_range(self.cx, identity, read.key_range())
+            }
+            Work::Txn { command, read } if read.revision() < compacted => {
+                authorize_txn(self.cx, identity, command)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Does the work of one slice.
+    fn work(&self, running: &mut Running, budget: &mut WorkBudget) -> Result<Slice, PageError> {
+        if let Err(reject) = self.authorize_restart(running) {
+            return Ok(Slice::Done(Outcome::Refused(reject)));
+        }
+        let (engine, Running { identity, work, .. }) = (&self.cx.engine, running);
         let outcome = match work {
             Work::Range { read } => match engine.range_step(read, budget)? {
-                Ok(Step::More) => return Ok(None),
+                Ok(Step::More) => return Ok(Slice::More),
                 Ok(Step::Done(response)) => Outcome::Range(Ok(response)),
                 Err(reject) => Outcome::Range(Err(reject)),
             },
             Work::Txn { command, read } => {
                 match engine.txn_read_step(&txn_of(command), read, budget)? {
-                    Ok(Step::More) => return Ok(None),
+                    Ok(Step::More) => return Ok(Slice::More),
                     Ok(Step::Done(response)) => Outcome::ReadTxn(Ok(response)),
                     Err(reject) => Outcome::ReadTxn(Err(reject)),
                 }
             }
             Work::OpenTxn { txn } => match engine.open_txn_step(txn, budget)? {
-                Ok(Step::More) => return Ok(None),
+                Ok(Step::More) => return Ok(Slice::More),
                 Ok(Step::Done(response)) => Outcome::Applied(Response::Txn(response)),
                 // A snapshot replaced the store: the transaction's writes are in it, but what it read is gone.
                 Err(_) => Outcome::Failed(Unavailable::TimedOut),
             },
             Work::HashKv { read, is_whole } => match engine.hash_step(read, budget)? {
-                Ok(Step::More) => return Ok(None),
+                Ok(Step::More) => return Ok(Slice::More),
                 Ok(Step::Done(hash)) if *is_whole => {
                     Outcome::Hash { revision: hash.revision, hash: hash.hash }
                 }
@@ -374,28 +485,31 @@ impl<M: PageMap> Executor<'_, M> {
                 })),
                 Err(reject) => Outcome::HashKv(Err(reject)),
             },
-            Work::LeaseTimeToLive { id, keys } => {
-                let lease = self.leases.time_to_live(self.cx, *id, *keys)?;
-                budget.spend((lease.keys.len() / LISTED_PER_UNIT) as u32);
-                Outcome::LeaseTimeToLive(lease)
-            }
-            Work::LeaseLeases { identity } => {
-                match authorize(self.cx, identity, &Call::LeaseLeases)? {
-                    Ok(()) => {
-                        let ids = self.leases.clock.ids_by_deadline();
-                        budget.spend((ids.len() / LISTED_PER_UNIT) as u32);
-                        Outcome::LeaseLeases { revision: engine.revision(), ids }
-                    }
-                    Err(reject) => Outcome::Refused(reject),
+            Work::LeaseKeys { lease, read } => match engine.lease_keys_step(read, budget)? {
+                Ok(Step::More) => return Ok(Slice::More),
+                Ok(Step::Done(keys)) => {
+                    Outcome::LeaseTimeToLive(LeaseTimeToLive { keys, ..**lease })
+                }
+                Err(_) => return Ok(Slice::Outdated),
+            },
+            Work::LeaseLeases => match authorize(self.cx, identity, &Call::LeaseLeases)? {
+                Ok(()) => {
+                    let Some(ids) = self.leases.ids()? else { return Ok(Slice::More) };
+                    budget.spend((ids.len() / LISTED_PER_UNIT) as u32);
+                    Outcome::LeaseLeases { revision: engine.revision(), ids }
+                }
+                Err(reject) => Outcome::Refused(reject),
+            },
+            Work::Deferred { .. } => unreachable!("a deferred read begins again when it resumes"),
+            Work::Backup { backup } => {
+                match backup.step(engine, budget, &self.queue.backup_windows)? {
+                    Ok(Some(piece)) => Outcome::Backup(Ok(piece)),
+                    Ok(None) => return Ok(Slice::More),
+                    Err(reject) => Outcome::Backup(Err(reject)),
                 }
             }
-            Work::Backup { download } => match download.backup.step(engine, budget)? {
-                Ok(Some(piece)) => Outcome::Backup(Ok(piece)),
-                Ok(None) => return Ok(None),
-                Err(reject) => Outcome::Backup(Err(reject)),
-            },
         };
-        Ok(Some(outcome))
+        Ok(Slice::Done(outcome))
     }
 
     /// Fails a read whose response does not fit the budget, or parks it if the client could not have
@@ -427,10 +541,8 @@ impl<M: PageMap> Executor<'_, M> {
             (_, Outcome::ReadTxn(Ok(txn))) => return count_operations(txn, metrics),
             (_, Outcome::Hash { .. }) => (Histogram::Hash.into(), running.started_us),
             (_, Outcome::HashKv(Ok(_))) => (Histogram::HashKv.into(), running.started_us),
-            (Work::Backup { download }, Outcome::Backup(Ok(_)))
-                if download.backup.is_complete() =>
-            {
-                (Histogram::Backup.into(), download.started_us)
+            (Work::Backup { backup }, Outcome::Backup(Ok(_))) if backup.is_complete() => {
+                (Histogram::Backup.into(), backup.started_us)
             }
             _ => return,
         };

@@ -1,5 +1,6 @@
 //! The read path of a replica. This file admits reads and starts the read-index rounds that make
-//! them linearizable. `queue.rs` holds the reads while they wait, and `execute.rs` runs them.
+//! them linearizable. `queue.rs` holds the reads while they wait for those or for memory, and
+//! `waiting.rs` while they wait for a page. `execute.rs` runs them.
 //!
 //! Invariants:
 //! - A linearizable read waits for a round that begins after the read arrived. It is served from a
@@ -15,10 +16,13 @@ mod cancel;
 pub(super) mod execute;
 pub(super) mod maintenance;
 pub(super) mod queue;
+mod waiting;
+mod work;
 
 use engine::engine::Outcome as Applied;
 use engine::page::map::PageMap;
-use queue::{Read, ReadQueue, Running, Work};
+use queue::{Read, ReadQueue};
+use work::{Running, Work};
 
 use super::auth::access::Identity;
 use super::context::Context;
@@ -41,9 +45,7 @@ impl ReadQueue {
         if matches!(call, Call::Backup) && self.interrupted_backups.contains(&origin) {
             return self.fail(cx, origin, &call, Unavailable::Corrupt);
         }
-        if let Call::Health { serializable, skip_read_on: Some(alarms) } = &call
-            && maintenance::is_known_unhealthy(cx, !serializable, alarms)
-        {
+        if maintenance::is_health_known(cx, &call) {
             return cx.respond(origin, maintenance::health(cx, None));
         }
         let is_local = consistency == Consistency::Serializable;
@@ -119,7 +121,12 @@ impl ReadQueue {
             }
             (Ok(charge), Some(txn)) => {
                 self.count += 1;
-                let running = Running::new(origin, Work::OpenTxn { txn }, cx.now_us, cx.now_us);
+                let running = Running::new(
+                    (origin, Identity::Member),
+                    Work::OpenTxn { txn },
+                    cx.now_us,
+                    cx.now_us,
+                );
                 self.running.push_back(Running { charge, ..running });
                 cx.needs_step = true;
             }
@@ -161,10 +168,20 @@ impl ReadQueue {
     pub fn on_tick<M: PageMap>(&mut self, cx: &mut Context<M>) {
         self.memory.free_spare_block();
         self.fail_overdue(cx);
+        if cx.disk.has_just_stalled(cx.now_us) {
+            // These health checks would otherwise learn of the stall only when they time out.
+            for read in self.take_if(|read| matches!(read.call, Call::Health { .. })) {
+                cx.respond(read.origin, maintenance::health(cx, None));
+            }
+        }
     }
 
-    /// Times out the reads that have waited too long for a leader, a round or an entry.
+    /// Times out the reads that have waited too long for a leader, a round, an entry or a page.
     fn fail_overdue<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        for running in self.waiting.take_overdue(cx.now_us) {
+            let outcome = Outcome::Failed(Unavailable::TimedOut);
+            self.finish(cx, running.origin, outcome, api::Charge::default());
+        }
         if self.count == self.running.len() + self.waiting.len() {
             return;
         }
@@ -184,7 +201,7 @@ impl ReadQueue {
         page: u64,
         why: Unavailable,
     ) {
-        for running in self.take_waiting(page) {
+        for running in self.waiting.take_for(page) {
             self.finish(cx, running.origin, Outcome::Failed(why), api::Charge::default());
         }
     }
@@ -195,7 +212,7 @@ impl ReadQueue {
             self.fail(cx, read.origin, &read.call, why);
         }
         // These hold data of the abandoned store, or belong to transactions that were applied.
-        let waiting = std::mem::take(&mut self.waiting).into_iter().map(|(_, read)| read);
+        let waiting = self.waiting.take_if(|_| true).into_iter();
         let waiting = waiting.chain(self.take_overdue_parked(u64::MAX));
         for running in std::mem::take(&mut self.running).into_iter().chain(waiting) {
             self.count -= 1;

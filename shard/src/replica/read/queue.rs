@@ -2,19 +2,17 @@
 //!
 //! Before it runs, a linearizable read waits twice: for a ReadIndex round, and then for the log to
 //! be applied up to the read index. A serializable read skips both waits. A long read runs piece by
-//! piece, and may pause until memory is available or a corrupt page is repaired. A backup download
-//! is queued as a read too.
+//! piece, and may pause until memory is available, or until a page is fetched or repaired. A backup
+//! download is queued as a read too.
 
 use std::collections::VecDeque;
 
-use api::{Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, OverBudget, ResponseSize};
-use engine::mvcc::read::hash::HashRead;
-use engine::mvcc::read::open_txn::OpenTxn;
-use engine::mvcc::read::range::RangeRead;
-use engine::mvcc::read::txn_read::TxnRead;
+use api::{LARGE_RESPONSE_BYTES_MIN, MemoryBudget, ResponseSize};
 
 use super::backup::Backup;
 use super::cancel::Cancellations;
+use super::waiting::Waiting;
+use super::work::{Running, Work};
 use crate::call::{Call, Origin};
 use crate::replica::auth::access::Identity;
 
@@ -31,17 +29,20 @@ pub(crate) struct ReadQueue {
     pub(super) local: Vec<Read>,
     /// Reads that are running. They get slices in turn.
     pub(super) running: VecDeque<Running>,
-    /// Reads that wait for the repair of the page with this number.
-    pub(super) waiting: Vec<(u64, Running)>,
+    /// Reads that wait for a page.
+    pub(super) waiting: Waiting,
     /// Reads that wait for memory, oldest first: those with small responses, and those with one
     /// large item.
     parked: [VecDeque<Running>; 2],
     /// The budget that responses are charged to.
     pub(super) memory: MemoryBudget,
-    /// Renewals of expired leases. They wait for the outcome of the revocation.
+    /// Counts the windows of backups, and limits nothing.
+    pub(super) backup_windows: MemoryBudget,
+    /// Renewals of expired leases, which wait for the outcome of the revocation, and calls that wait
+    /// for a new leader to load the leases.
     pub(super) renewals: Vec<Read>,
     /// Backups whose next piece has not been requested.
-    pub(super) backups: Vec<(Origin, Box<Download>)>,
+    pub(super) backups: Vec<(Origin, Box<Backup>)>,
     /// Callers that closed their stream or connection.
     pub(super) cancellations: Cancellations,
     pub(super) next_context: u64,
@@ -60,112 +61,6 @@ pub(crate) struct Read {
     pub deadline_us: u64,
 }
 
-#[derive(Debug)]
-pub(crate) struct Running {
-    pub origin: Origin,
-    pub work: Work,
-    /// The charge for the data gathered so far.
-    pub charge: Charge,
-    /// When the read stops waiting for memory and fails.
-    pub deadline_us: u64,
-    /// When its first step began.
-    pub started_us: u64,
-}
-
-/// A backup that a client is downloading. Each piece is a read of its own.
-#[derive(Debug)]
-pub(crate) struct Download {
-    pub backup: Backup,
-    pub started_us: u64,
-}
-
-impl Running {
-    pub fn new(origin: Origin, work: Work, started_us: u64, deadline_us: u64) -> Running {
-        Running { origin, work, charge: Charge::default(), deadline_us, started_us }
-    }
-
-    /// Charges a response that has reached `size`, and the work's scratch memory.
-    #[inline]
-    pub fn admit(&mut self, memory: &MemoryBudget, size: ResponseSize) -> Result<(), OverBudget> {
-        match self.work {
-            Work::OpenTxn { .. } => memory.admit_write(&mut self.charge, size)?,
-            _ => memory.admit(&mut self.charge, size)?,
-        }
-        let scratch_bytes = self.work.scratch_size_bytes();
-        if 0 < scratch_bytes {
-            memory.resize(&mut self.charge, size.bytes + scratch_bytes);
-        }
-        Ok(())
-    }
-
-    /// Frees what a range or a read-only transaction has gathered; it starts over in its next slice.
-    pub fn restart(&mut self) {
-        match &mut self.work {
-            Work::Range { read } => read.restart(),
-            Work::Txn { read, .. } => read.restart(),
-            Work::LeaseTimeToLive { .. } | Work::LeaseLeases { .. } => {}
-            Work::OpenTxn { .. } | Work::HashKv { .. } | Work::Backup { .. } => return,
-        }
-        self.charge = Charge::default();
-    }
-}
-
-#[derive(Debug)]
-pub(crate) enum Work {
-    Range {
-        read: Box<RangeRead>,
-    },
-    Txn {
-        command: Vec<u8>,
-        read: Box<TxnRead>,
-    },
-    /// The ranges of an applied transaction. The client must learn that it was applied even if they
-    /// fail.
-    OpenTxn {
-        txn: Box<OpenTxn>,
-    },
-    HashKv {
-        read: Box<HashRead>,
-        is_whole: bool,
-    },
-    LeaseTimeToLive {
-        id: i64,
-        keys: bool,
-    },
-    LeaseLeases {
-        identity: Identity,
-    },
-    Backup {
-        download: Box<Download>,
-    },
-}
-
-impl Work {
-    /// The part of the response that is held between slices.
-    pub fn gathered_size(&self) -> ResponseSize {
-        match self {
-            Work::Range { read } => read.gathered_size(),
-            Work::OpenTxn { txn } => txn.gathered_size(),
-            Work::Txn { read, .. } => read.gathered_size(),
-            Work::HashKv { .. }
-            | Work::LeaseTimeToLive { .. }
-            | Work::LeaseLeases { .. }
-            | Work::Backup { .. } => ResponseSize::default(),
-        }
-    }
-
-    /// Other memory that is held between slices.
-    fn scratch_size_bytes(&self) -> usize {
-        match self {
-            Work::Range { read } => read.scratch_size_bytes(),
-            Work::OpenTxn { txn } => txn.scratch_size_bytes(),
-            Work::Txn { read, .. } => read.scratch_size_bytes(),
-            Work::HashKv { read, .. } => read.scratch_size_bytes(),
-            Work::LeaseTimeToLive { .. } | Work::LeaseLeases { .. } | Work::Backup { .. } => 0,
-        }
-    }
-}
-
 impl ReadQueue {
     /// Records the read index of a round, and returns the round's reads.
     #[inline(never)]
@@ -178,7 +73,7 @@ impl ReadQueue {
 
     /// Counts responses against `memory`.
     pub fn limit_responses(&mut self, memory: MemoryBudget) {
-        self.memory = memory;
+        (self.memory, self.backup_windows) = (memory, MemoryBudget::new(0, 0));
     }
 
     /// Queues the waiting renewals again, after a lease was revoked or the leader changed.
@@ -207,10 +102,15 @@ impl ReadQueue {
 
     /// Removes the reads that are past their deadline.
     pub fn take_overdue(&mut self, now_us: u64) -> Vec<Read> {
+        self.take_if(|read| read.deadline_us <= now_us)
+    }
+
+    /// Takes the reads that have not begun and for which `is_taken` holds.
+    pub fn take_if(&mut self, is_taken: impl Fn(&Read) -> bool) -> Vec<Read> {
         let mut overdue = Vec::new();
         let rounds = self.rounds.iter_mut().chain(&mut self.confirmed).map(|(_, reads)| reads);
         for reads in rounds.chain([&mut self.arrived, &mut self.local, &mut self.renewals]) {
-            overdue.extend(reads.extract_if(.., |read| read.deadline_us <= now_us));
+            overdue.extend(reads.extract_if(.., |read| is_taken(read)));
         }
         self.confirmed.retain(|(_, reads)| !reads.is_empty());
         assert!(overdue.len() <= self.count);
@@ -223,11 +123,12 @@ impl ReadQueue {
         self.local.is_empty()
             && self.confirmed.is_empty()
             && self.running.is_empty()
+            && !self.waiting.has_resumed()
             && !self.has_parked()
     }
 
     /// Lets a read whose response has `size` wait for memory.
-    pub fn park(&mut self, mut running: Running, size: ResponseSize) {
+    pub(super) fn park(&mut self, mut running: Running, size: ResponseSize) {
         running.restart();
         self.parked[usize::from(LARGE_RESPONSE_BYTES_MIN <= size.bytes)].push_back(running);
     }
@@ -237,14 +138,14 @@ impl ReadQueue {
     }
 
     /// Takes the next parked read whose memory is now available.
-    pub fn unpark(&mut self) -> Option<Running> {
+    pub(super) fn unpark(&mut self) -> Option<Running> {
         let bounds = [self.memory.ceiling_bytes(), self.memory.limit_bytes()];
         let used_bytes = self.memory.used_bytes();
         let queues = self.parked.iter_mut().zip(bounds);
         queues.filter(|(_, bound)| used_bytes < *bound).find_map(|(parked, _)| parked.pop_front())
     }
 
-    pub fn take_overdue_parked(&mut self, now_us: u64) -> Vec<Running> {
+    pub(super) fn take_overdue_parked(&mut self, now_us: u64) -> Vec<Running> {
         let mut overdue = Vec::new();
         for parked in &mut self.parked {
             while parked.front().is_some_and(|first| first.deadline_us <= now_us) {
@@ -262,17 +163,15 @@ impl ReadQueue {
 
     /// The memory held by partly built responses.
     pub fn gathered_size_bytes(&self) -> usize {
-        self.running.iter().map(|running| running.charge.size_bytes()).sum()
+        let running = self.running.iter().map(|running| running.charge.size_bytes());
+        running.sum::<usize>() + self.waiting.totals().charged_bytes
     }
 
-    /// Whether a round can start or a read can run. `applied_index` is `None` while the store
-    /// cannot serve reads.
-    pub fn has_arrived(&self, has_leader: bool, applied_index: Option<u64>) -> bool {
-        let may_run = |applied_index: u64| {
-            let is_reached = |(index, _): &(u64, Vec<Read>)| *index <= applied_index;
-            !self.local.is_empty() || self.confirmed.front().is_some_and(is_reached)
-        };
-        (has_leader && !self.arrived.is_empty()) || applied_index.is_some_and(may_run)
+    /// Whether a round can start or a read can run.
+    pub fn has_arrived(&self, has_leader: bool, applied_index: u64) -> bool {
+        (has_leader && !self.arrived.is_empty())
+            || !self.local.is_empty()
+            || self.confirmed.front().is_some_and(|(index, _)| *index <= applied_index)
     }
 
     /// Drops a backup after one of its pieces failed.
@@ -304,21 +203,24 @@ impl ReadQueue {
         let gone = self.cancellations.take();
         // The next piece may just have been requested.
         self.backups.retain(|(caller, _)| !gone.has(*caller));
-        let mut dropped = 0;
+        // A renewal takes effect even if its client has left.
+        let is_renewal = |call: &Call| matches!(call, Call::LeaseKeepAlive { .. });
+        let is_dropped = |running: &Running| {
+            gone.has(running.origin)
+                && !matches!(&running.work, Work::Deferred { call } if is_renewal(call))
+        };
+        let mut dropped = self.waiting.take_if(is_dropped).len();
         let mut is_wanted = |origin: Origin| {
             let is_gone = gone.has(origin);
             dropped += usize::from(is_gone);
             !is_gone
         };
         self.running.retain(|running| is_wanted(running.origin));
-        self.waiting.retain(|(_, running)| is_wanted(running.origin));
         for parked in &mut self.parked {
             parked.retain(|running| is_wanted(running.origin));
         }
         let rounds = self.rounds.iter_mut().chain(&mut self.confirmed).map(|(_, reads)| reads);
         for reads in rounds.chain([&mut self.arrived, &mut self.local]) {
-            // A renewal takes effect even if its client has left.
-            let is_renewal = |call: &Call| matches!(call, Call::LeaseKeepAlive { .. });
             reads.retain(|read| is_renewal(&read.call) || is_wanted(read.origin));
         }
         self.count -= dropped;
@@ -329,22 +231,27 @@ impl ReadQueue {
         self.backups.iter().any(|(caller, _)| *caller == origin)
     }
 
+    /// The number of backups in progress.
+    pub(super) fn backup_count(&self) -> usize {
+        let is_backup = |running: &&Running| matches!(running.work, Work::Backup { .. });
+        let running = self.running.iter().filter(is_backup).count();
+        running + self.waiting.totals().backups + self.backups.len()
+    }
+
+    /// The memory in which backups order their keys.
+    pub fn backup_size_bytes(&self) -> u64 {
+        self.backup_windows.used_bytes() as u64
+    }
+
     /// Whether ranges of applied transactions are still being read.
     pub fn has_open_txn(&self) -> bool {
-        let waiting = self.waiting.iter().map(|(_, running)| running);
-        let mut all = self.running.iter().chain(waiting);
-        all.any(|running| matches!(running.work, Work::OpenTxn { .. }))
+        0 < self.waiting.totals().open_txns
+            || self.running.iter().any(|running| matches!(running.work, Work::OpenTxn { .. }))
     }
 
     /// Resumes the reads that wait for one of `pages`.
     pub fn resume(&mut self, pages: std::ops::Range<u64>) {
-        let resumed = self.waiting.extract_if(.., |(page, _)| pages.contains(page));
-        self.running.extend(resumed.map(|(_, running)| running));
-    }
-
-    pub fn take_waiting(&mut self, page: u64) -> Vec<Running> {
-        let is_concerned = |waiting: &mut (u64, Running)| waiting.0 == page;
-        self.waiting.extract_if(.., is_concerned).map(|(_, running)| running).collect()
+        self.waiting.resume(pages);
     }
 }
 
@@ -391,23 +298,20 @@ mod tests {
         assert_eq!((reads.rounds[0].1.len(), reads.confirmed[0].1.len()), (1, 1));
     }
 
-    /// The replica must not request a step that has nothing to do, or a leader that cannot read its
-    /// leases yet would spin.
+    /// The replica must not request a step that has nothing to do, or it would spin.
     #[test]
     fn reads_request_a_step_only_when_they_can_progress() {
         let mut reads = ReadQueue::default();
-        assert!(!reads.has_arrived(true, Some(9)), "there are none");
+        assert!(!reads.has_arrived(true, 9), "there are none");
         reads.arrived.push(read());
-        assert!(reads.has_arrived(true, None), "a round may begin");
-        assert!(!reads.has_arrived(false, Some(9)), "a round needs a leader");
+        assert!(reads.has_arrived(true, 0), "a round may begin");
+        assert!(!reads.has_arrived(false, 9), "a round needs a leader");
         reads.arrived.clear();
         reads.local.push(read());
-        assert!(reads.has_arrived(false, Some(0)), "a serializable read can run");
-        assert!(!reads.has_arrived(true, None), "the store cannot serve reads");
+        assert!(reads.has_arrived(false, 0), "a serializable read can run");
         reads.local.clear();
         reads.confirmed.push_back((5, vec![read()]));
-        assert!(!reads.has_arrived(true, Some(4)), "its index is not applied");
-        assert!(reads.has_arrived(true, Some(5)));
-        assert!(!reads.has_arrived(true, None));
+        assert!(!reads.has_arrived(true, 4), "its index is not applied");
+        assert!(reads.has_arrived(true, 5));
     }
 }

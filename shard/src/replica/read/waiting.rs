@@ -1,0 +1,136 @@
+//! Holds the reads that wait for a page to be fetched or repaired, until they run again.
+//!
+//! Invariants:
+//! - A read that keeps missing pages at one place holds them in memory, so it advances even if it
+//!   needs more pages at once than may be resident.
+//! - The totals that each step consults are kept up to date, so a step does not visit waiting reads
+//!   unless some are cancelled or overdue.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use engine::page::fetches::Fetch;
+use engine::page::holds::Hold;
+use engine::page::map::{PageError, PageMap};
+
+use super::work::{Running, Work};
+use crate::replica::context::Context;
+use crate::replica::paging::parked::Parked;
+
+/// A read holds the pages that it misses after this many misses at one place. Most need no more.
+const UNHELD_MISSES_MAX: u32 = 2;
+
+/// The misses of a read since it last advanced.
+#[derive(Debug, Default)]
+pub(super) struct Wait {
+    place: u64,
+    misses: u32,
+    hold: Hold,
+    /// When the read fails, unless its page has arrived.
+    deadline_us: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Waiting {
+    parked: Parked<Running>,
+    /// Reads whose page has arrived.
+    resumed: VecDeque<Running>,
+    totals: Totals,
+    /// No parked read is overdue before this time.
+    review_us: u64,
+}
+
+/// Sums over the parked and the resumed reads.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Totals {
+    pub charged_bytes: usize,
+    pub open_txns: usize,
+    pub backups: usize,
+    pub exclusive: usize,
+}
+
+impl Totals {
+    fn change(&mut self, running: &Running, by: fn(usize, usize) -> usize) {
+        self.charged_bytes = by(self.charged_bytes, running.charge.size_bytes());
+        self.open_txns = by(self.open_txns, matches!(running.work, Work::OpenTxn { .. }).into());
+        self.backups = by(self.backups, matches!(running.work, Work::Backup { .. }).into());
+        self.exclusive = by(self.exclusive, running.is_exclusive.into());
+    }
+
+    fn remove(&mut self, running: &Running) {
+        self.change(running, |sum, part| sum - part);
+    }
+}
+
+impl Waiting {
+    pub fn len(&self) -> usize {
+        self.parked.len() + self.resumed.len()
+    }
+
+    #[inline]
+    pub fn has_resumed(&self) -> bool {
+        !self.resumed.is_empty()
+    }
+
+    #[inline]
+    pub fn totals(&self) -> &Totals {
+        &self.totals
+    }
+
+    /// Lets a read wait for the page of `error`, for one request timeout.
+    pub fn park<M: PageMap>(&mut self, cx: &Context<M>, mut running: Running, error: &PageError) {
+        let (place, wait) = (running.work.place(), running.wait.get_or_insert_default());
+        if wait.place != place {
+            **wait = Wait { place, ..Wait::default() };
+        }
+        wait.misses += 1;
+        if UNHELD_MISSES_MAX < wait.misses {
+            let run = Fetch { first: error.page, count: error.count };
+            cx.engine.store().pager().hold(run, &mut wait.hold);
+        }
+        wait.deadline_us = cx.request_deadline_us();
+        self.review_us = self.review_us.min(wait.deadline_us);
+        self.totals.change(&running, |sum, part| sum + part);
+        self.parked.park(error.page.0, running);
+    }
+
+    /// Lets the reads that wait for one of `pages` run again.
+    pub fn resume(&mut self, pages: Range<u64>) {
+        self.resumed.extend(self.parked.take_for(pages));
+    }
+
+    pub fn next_resumed(&mut self) -> Option<Running> {
+        self.resumed.pop_front().inspect(|running| self.totals.remove(running))
+    }
+
+    /// Takes the reads that wait for `page`.
+    pub fn take_for(&mut self, page: u64) -> Vec<Running> {
+        let taken = self.parked.take_for(page..page + 1);
+        taken.inspect(|running| self.totals.remove(running)).collect()
+    }
+
+    /// Takes the reads whose page has not arrived in time.
+    pub fn take_overdue(&mut self, now_us: u64) -> Vec<Running> {
+        if now_us < self.review_us {
+            return Vec::new();
+        }
+        let deadline_us = |running: &Running| running.wait.as_ref().map_or(0, |it| it.deadline_us);
+        let overdue = self.parked.take_if(|running| deadline_us(running) <= now_us);
+        overdue.iter().for_each(|running| self.totals.remove(running));
+        self.review_us = self.parked.iter().map(deadline_us).min().unwrap_or(u64::MAX);
+        overdue
+    }
+
+    /// Takes the parked and resumed reads for which `is_taken` holds.
+    pub fn take_if(&mut self, is_taken: impl Fn(&Running) -> bool) -> Vec<Running> {
+        let mut taken = self.parked.take_if(&is_taken);
+        for running in std::mem::take(&mut self.resumed) {
+            match is_taken(&running) {
+                true => taken.push(running),
+                false => self.resumed.push_back(running),
+            }
+        }
+        taken.iter().for_each(|running| self.totals.remove(running));
+        taken
+    }
+}

@@ -1,0 +1,150 @@
+//! The state of a read that has begun, as it is kept between slices, and the memory that it holds.
+//!
+//! Invariant: a read's charge covers what it had gathered at the end of its last slice.
+
+use api::{Charge, MemoryBudget, OverBudget, ResponseSize};
+use engine::mvcc::read::hash::HashRead;
+use engine::mvcc::read::lease_keys::LeaseKeysRead;
+use engine::mvcc::read::open_txn::OpenTxn;
+use engine::mvcc::read::range::RangeRead;
+use engine::mvcc::read::txn_read::TxnRead;
+
+use super::backup::Backup;
+use super::waiting::Wait;
+use crate::call::{Call, LeaseTimeToLive, Origin};
+use crate::replica::auth::access::Identity;
+
+#[derive(Debug)]
+pub(super) struct Running {
+    pub origin: Origin,
+    pub identity: Identity,
+    pub work: Work,
+    /// The charge for the data gathered so far.
+    pub charge: Charge,
+    /// When the read stops waiting for memory and fails.
+    pub deadline_us: u64,
+    /// When its first step began.
+    pub started_us: u64,
+    /// Set if its last slice ended at a missing page.
+    pub wait: Option<Box<Wait>>,
+    /// Whether it is the one long read that continues while memory is short.
+    pub is_exclusive: bool,
+}
+
+#[derive(Debug)]
+pub(super) enum Work {
+    /// A call that missed a page while it was authorized or begun. It begins again when it resumes.
+    Deferred {
+        call: Box<Call>,
+    },
+    Range {
+        read: Box<RangeRead>,
+    },
+    Txn {
+        command: Vec<u8>,
+        read: Box<TxnRead>,
+    },
+    /// The ranges of an applied transaction. The client must learn that it was applied even if they
+    /// fail.
+    OpenTxn {
+        txn: Box<OpenTxn>,
+    },
+    HashKv {
+        read: Box<HashRead>,
+        is_whole: bool,
+    },
+    /// The keys that `lease` still lacks.
+    LeaseKeys {
+        lease: Box<LeaseTimeToLive>,
+        read: Box<LeaseKeysRead>,
+    },
+    LeaseLeases,
+    Backup {
+        backup: Box<Backup>,
+    },
+}
+
+impl Running {
+    pub fn new(
+        (origin, identity): (Origin, Identity),
+        work: Work,
+        started_us: u64,
+        deadline_us: u64,
+    ) -> Running {
+        let (charge, wait, is_exclusive) = (Charge::default(), None, false);
+        Running { origin, identity, work, charge, deadline_us, started_us, wait, is_exclusive }
+    }
+
+    /// Charges a response that has reached `size`, and the work's scratch memory.
+    #[inline]
+    pub fn admit(&mut self, memory: &MemoryBudget, size: ResponseSize) -> Result<(), OverBudget> {
+        match self.work {
+            Work::OpenTxn { .. } => memory.admit_write(&mut self.charge, size)?,
+            _ => memory.admit(&mut self.charge, size)?,
+        }
+        let scratch_bytes = self.work.scratch_size_bytes();
+        if 0 < scratch_bytes {
+            memory.resize(&mut self.charge, size.bytes + scratch_bytes);
+        }
+        Ok(())
+    }
+
+    /// Frees what was gathered, if the read can start over in its next slice.
+    pub fn restart(&mut self) {
+        match &mut self.work {
+            Work::Range { read } => read.restart(),
+            Work::Txn { read, .. } => read.restart(),
+            Work::LeaseKeys { read, .. } => read.restart(),
+            Work::Deferred { .. } | Work::LeaseLeases => {}
+            Work::OpenTxn { .. } | Work::HashKv { .. } | Work::Backup { .. } => return,
+        }
+        self.charge = Charge::default();
+    }
+}
+
+impl Work {
+    /// The part of the response that is held between slices.
+    pub fn gathered_size(&self) -> ResponseSize {
+        match self {
+            Work::Range { read } => read.gathered_size(),
+            Work::OpenTxn { txn } => txn.gathered_size(),
+            Work::Txn { read, .. } => read.gathered_size(),
+            Work::LeaseKeys { read, .. } => {
+                let (items, keys_size_bytes) = read.gathered();
+                let bytes = keys_size_bytes + items * LeaseTimeToLive::key_size(&[]).bytes;
+                ResponseSize { bytes, items }
+            }
+            Work::Deferred { .. }
+            | Work::HashKv { .. }
+            | Work::LeaseLeases
+            | Work::Backup { .. } => ResponseSize::default(),
+        }
+    }
+
+    /// Other memory that is held between slices.
+    fn scratch_size_bytes(&self) -> usize {
+        match self {
+            Work::Range { read } => read.scratch_size_bytes(),
+            Work::OpenTxn { txn } => txn.scratch_size_bytes(),
+            Work::Txn { read, .. } => read.scratch_size_bytes(),
+            Work::HashKv { read, .. } => read.scratch_size_bytes(),
+            Work::Deferred { .. }
+            | Work::LeaseKeys { .. }
+            | Work::LeaseLeases
+            | Work::Backup { .. } => 0,
+        }
+    }
+
+    /// A number that changes when the read advances. Some reads are made in one go, and never do.
+    pub fn place(&self) -> u64 {
+        match self {
+            Work::Range { read } => read.place(),
+            Work::OpenTxn { txn } => txn.place(),
+            Work::Txn { read, .. } => read.place(),
+            Work::HashKv { read, .. } => read.place(),
+            Work::LeaseKeys { read, .. } => read.place(),
+            Work::Backup { backup } => backup.place(),
+            Work::Deferred { .. } | Work::LeaseLeases => 0,
+        }
+    }
+}
