@@ -53,8 +53,10 @@ fn catch_up(group: &mut Group, [leader, follower]: [usize; 2]) {
     let system = newest_meta(member).trees[2].root.0;
     assert!(member.reads.held_fetches().iter().any(|fetch| fetch.first == system));
     assert_eq!(member.store().durable_interval(), before);
-    assert_eq!(member.take_faults(), [0; 0]);
     member.reads.hold_fetches(false);
+    group.pump();
+    assert!(before < group.member(follower).store().durable_interval());
+    assert_eq!(group.member(follower).take_faults(), [0; 0]);
     group.run_until("it has caught up", |group| {
         let applied = [follower, leader].map(|slot| group.member(slot).raft_status().applied);
         group.member(follower).is_serving && applied[0] == applied[1]
