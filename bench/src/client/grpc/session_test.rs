@@ -166,7 +166,7 @@ fn a_truncated_response_fails_although_its_status_is_ok() {
 #[test]
 fn a_long_response_renews_its_window() {
     let mut script = Script::new(&[]);
-    script.start(Request::Snapshot);
+    script.start(Request::Snapshot { is_verified: false });
     script.sent();
     // Messages with one field of 16,376 bytes fill a frame each.
     let message = [&message_prefix(16_379)[..], &[0x1a, 0xf8, 0x7f], &[0; 16_376]].concat();
