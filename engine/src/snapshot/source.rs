@@ -22,7 +22,7 @@ use crate::page::pager::Pager;
 pub enum Location {
     /// Memory has it.
     Memory(PageBytes),
-    /// Only a read from the disk can tell.
+    /// The disk may have it.
     Disk,
     /// The request is invalid, or the pages are being overwritten.
     Gone,
