@@ -11,16 +11,19 @@ mod bytes;
 #[path = "../etcd/ca.rs"]
 mod ca;
 mod certificates;
+mod cold_store;
 mod connections;
 mod corrupt_pages;
 mod corrupt_wal;
 mod directory;
 mod disk;
 mod full_file_system;
+mod hung_disk;
 mod kernel;
 mod power_cut;
 mod secrets;
 mod threads;
+mod unreadable_pages;
 mod witness;
 
 use std::io::{Read, Write};
@@ -59,6 +62,10 @@ tests! {
     fn full_xfs(program) { full_file_system::check(program, "xfs") }
     fn garbage(program) { bytes::garbage(program) }
     fn half_open_connections(program) { connections::half_open(program) }
+    fn hung_disk_under_cold_reads(program) { hung_disk::cold_reads(program) }
+    fn hung_disk_under_writes(program) { hung_disk::writes(program) }
+    fn page_file_truncated(program) { unreadable_pages::truncated(program) }
+    fn page_read_error(program) { unreadable_pages::read_error(program) }
     fn large_requests_allowed(program) { bytes::large_requests_allowed(program) }
     fn oversized_frames(program) { bytes::oversized(program) }
     fn power_cut_under_fuse(program) { power_cut::check(program, power_cut::Layer::Fuse) }
