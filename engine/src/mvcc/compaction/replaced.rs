@@ -17,7 +17,8 @@ use crate::limits::REPLACED_PER_STEP_MAX;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Content, Position, Record, ValueRef, Version};
 use crate::page::map::{PageError, PageMap};
-use crate::tree::EntryFlags;
+use crate::tree::read_ahead::{ReadAhead, Scan};
+use crate::tree::{EntryFlags, Tree};
 
 /// The changes that one step will make.
 #[derive(Default)]
@@ -26,6 +27,14 @@ struct StepPlan {
     cleanups: Vec<Cleanup>,
     /// The number of events examined.
     count: u32,
+}
+
+impl StepPlan {
+    /// Requests the leaves that the rest of the step examines, after it has missed one.
+    fn read_ahead<M: PageMap>(&self, trees: &Trees<M>, tree: &Tree, from: &[u8]) {
+        let entries_max = u64::from(REPLACED_PER_STEP_MAX - self.count);
+        ReadAhead::default().leaves(&trees.store, tree, Scan { from, end: None, entries_max });
+    }
 }
 
 /// Returns the edits that remove the replaced versions of some events from `mark` on, and the mark
@@ -65,13 +74,15 @@ fn plan_range_tombstone<M: PageMap>(
     mark: Position,
 ) -> Result<StepPlan, PageError> {
     let (mut plan, mut dropped) = (StepPlan::default(), DroppedVersions::default());
-    let mut cursor = trees.range_tombstones[0].keys.cursor(&trees.store);
+    let tree = &trees.range_tombstones[0].keys;
+    let mut cursor = tree.cursor(&trees.store);
+    let mut last_key: &[u8] = &[];
     let mut on_entry = cursor.seek_weight(mark.sub.into())?;
     while on_entry && plan.count < REPLACED_PER_STEP_MAX {
         let version = Version::decode(cursor.value());
         if let Some(content) = version.content {
             let key = cursor.key()?;
-            plan.count += 1;
+            (plan.count, last_key) = (plan.count + 1, key);
             dropped.add(key, &version);
             let content = Content { lease: 0, value: ValueRef::Inline(b""), ..content };
             let mut value = Vec::new();
@@ -84,7 +95,7 @@ fn plan_range_tombstone<M: PageMap>(
                 flags,
             });
         }
-        on_entry = cursor.next()?;
+        on_entry = cursor.next().inspect_err(|_| plan.read_ahead(trees, tree, last_key))?;
     }
     plan.cleanups.extend(dropped.into_cleanups());
     Ok(plan)
@@ -118,7 +129,7 @@ fn plan_events<M: PageMap>(trees: &Trees<M>, mark: Position) -> Result<StepPlan,
                 flags,
             });
         }
-        on_entry = cursor.next()?;
+        on_entry = cursor.next().inspect_err(|_| plan.read_ahead(trees, &trees.history, key))?;
     }
     plan.cleanups.append(&mut runs);
     Ok(plan)
