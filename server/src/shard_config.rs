@@ -72,7 +72,7 @@ pub(crate) fn shard_config(
             memory_budget_bytes,
             resident_bytes_min,
             scrub_bytes_per_s: settings.scrub_bytes_per_s,
-            scrub_interval_us: 600_000_000,
+            scrub_interval_us: settings.scrub_interval_us,
             quota_backend_bytes: settings.quota_backend_bytes,
             auto_compaction: settings.auto_compaction,
             has_initial_corrupt_check: settings.has_initial_corrupt_check,

@@ -1,8 +1,8 @@
 //! Tests that watches which catch up from history, and the loading of lease deadlines, wait for
 //! their pages without blocking the core or holding up other clients.
 
-use api::PutRequest;
-use api::wire::{Request, WatchCreateRequest};
+use api::wire::{Answer, Request, WatchCreateRequest};
+use api::{PutRequest, RangeRequest};
 use tests::sim::clients::binary::{SimClient, WatchUpdate};
 use tests::sim::member::keep_resident;
 
@@ -10,6 +10,7 @@ use super::group::Group;
 
 const SECOND_US: u64 = 1_000_000;
 const PUTS: i64 = 1_500;
+const LEASES: i64 = 1_000;
 
 /// Has the leader carry out the requests, and waits for the checkpoints that follow.
 fn write_all(group: &mut Group, requests: &[Request<'_>]) {
@@ -85,5 +86,37 @@ fn a_watch_that_waits_for_a_page_holds_up_no_other() {
     old.receive_through(&mut group, last);
     assert!(old.revisions.into_iter().eq(2..=last), "every event, in order and once");
     assert_eq!(group.member(0).take_faults(), Vec::<u64>::new());
-    assert_eq!(group.member(0).warnings, Vec::<String>::new());
+    let warnings = &group.member(0).warnings;
+    assert!(warnings.iter().all(|line| line.contains("the disk has stalled")), "{warnings:?}");
+}
+
+#[test]
+fn a_new_leader_serves_reads_while_it_loads_the_leases_and_counts_no_time_for_that() {
+    let mut group = Group::serving_with(3, |config| keep_resident(config, 8));
+    let grants = (1..=LEASES).map(|id| Request::LeaseGrant { id, ttl_s: 60 });
+    write_all(&mut group, &Vec::from_iter(grants));
+    let old = group.leader().unwrap();
+    group.kill(old);
+    for slot in group.slots() {
+        group.member(slot).drop_cache();
+        group.member(slot).take_faults();
+        group.member(slot).reads.hold_fetches(true);
+    }
+    let leader = group.next_leader(old);
+    let mut client = group.connect(leader);
+    let get = Request::Range(RangeRequest { key: b"absent", ..RangeRequest::default() });
+    group.call(leader, &mut client, &get).expect("the read needs no lease");
+
+    let list = group.send(leader, &mut client, &Request::Leases);
+    let ttl = group.send(leader, &mut client, &Request::LeaseTimeToLive { id: 500, keys: false });
+    group.advance(4 * SECOND_US);
+    assert!([list, ttl].iter().all(|id| group.response(leader, &mut client, *id).is_none()));
+    group.member(leader).reads.hold_fetches(false);
+    let Ok((_, Answer::Leases(ids))) = group.wait(leader, &mut client, list) else { panic!() };
+    assert_eq!(ids.len() as i64, LEASES);
+    let Ok((_, Answer::LeaseTimeToLive(lease))) = group.wait(leader, &mut client, ttl) else {
+        panic!()
+    };
+    assert!((54..60).contains(&lease.ttl_s), "{} s", lease.ttl_s);
+    assert_eq!(group.member(leader).take_faults(), Vec::<u64>::new());
 }

@@ -149,6 +149,8 @@ pub struct Settings {
     pub memory: MemorySettings,
     /// The rate of the continuous scrub; 0 turns it off.
     pub scrub_bytes_per_s: u64,
+    /// The shortest time between the beginnings of two passes of that scrub.
+    pub scrub_interval_us: u64,
     /// The store's size quota. As in etcd, 0 selects the default and a negative value disables it.
     pub quota_backend_bytes: i64,
     /// The most guards or operations in one list of a transaction.
@@ -320,6 +322,8 @@ impl Settings {
             is_log_retained: check_one_of(&values, "log-retention", &["bounded", "all"])? == "all",
             memory,
             scrub_bytes_per_s: number(&values, "scrub-bytes-per-second", 0, 1 << 40)? as u64,
+            scrub_interval_us: number(&values, "test-scrub-interval-ms", 1, 1 << 40)? as u64
+                * 1_000,
             space_reserve_bytes: match values.text("space-reserve-bytes") {
                 "" => None,
                 _ => Some(number(&values, "space-reserve-bytes", 0, 1 << 50)? as u64),

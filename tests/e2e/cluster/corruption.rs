@@ -1,6 +1,6 @@
 //! Tests that members repair themselves from their peers after their WAL or B+tree page files were
-//! corrupted while they were stopped. No acknowledged write may be lost, even when every member has
-//! lost a different log entry.
+//! corrupted. No acknowledged write may be lost, even when every member has lost a different log
+//! entry.
 //!
 //! Source: docs/design/repair.md.
 
@@ -13,7 +13,7 @@ use crate::load::{Load, Record, verify};
 use crate::query::{
     assert_same_hash, leader, member_id, metric, retry_rpc, wait_for_metric, without,
 };
-use crate::{run_exclusively, three_members};
+use crate::{corestone, run_exclusively, three_members};
 
 const ALL: [usize; 3] = [0, 1, 2];
 /// How many acknowledged writes, over all writers, to wait for before and after each corruption.
@@ -102,6 +102,28 @@ fn corrupt_pages_on_a_follower_and_on_a_leader_are_repaired_from_peers() {
     }
     verify(&cluster, &ALL, &records);
     assert_same_hash(&cluster, &ALL);
+}
+
+#[test]
+fn the_scrub_repairs_pages_that_go_bad_on_a_running_member() {
+    const PASSES: &str = "corestone_store_scrubs_total";
+    let _guard = run_exclusively();
+    let mut cluster = Cluster::start(&corestone(), 3, &["--test-scrub-interval-ms=200"]);
+    let urls: Vec<String> = ALL.iter().map(|&member| cluster.client_url(member)).collect();
+    write_and_checkpoint(&urls, Vec::new());
+    let member = without(&ALL, leader(&cluster, &ALL))[0];
+    let url = &urls[member];
+    wait_for_metric(url, PASSES, metric(url, PASSES) + 1);
+    assert_eq!(metric(url, "corestone_pages_broken_total"), 0);
+
+    // No client reads or writes from here on.
+    assert!(0 < corrupt_leaves(&mut cluster, member));
+    wait_for_metric(url, "corestone_pages_repaired_total", 1);
+    wait_for_metric(url, PASSES, metric(url, PASSES) + 2);
+    assert!(cluster.member(member).log().contains("repaired a corrupt page from"));
+    assert_eq!(metric(url, "corestone_store_corrupt"), 0);
+    cluster.member(member).kill();
+    assert!(is_clean(&mut cluster, member), "the repaired pages are on disk");
 }
 
 /// Writes more keys, then waits for the idle checkpoints that move them all into the page file.

@@ -409,6 +409,8 @@ const TESTING: &[Flag] = &[
     integer("test-resident-bytes", "",
         "Keep this much of each keyspace's store in memory, as if everything else had used up the \
          memory budget."),
+    integer("test-scrub-interval-ms", "600000",
+        "The shortest time between the beginnings of two passes of the continuous scrub."),
 ];
 
 const DEFAULT_CLIENT: &str = "http://localhost:2379";
