@@ -80,8 +80,9 @@ fn a_read_of_resident_pages_overtakes_those_that_wait_for_the_disk() {
     let last = group.send(0, &mut client, &get(&hot));
     assert_eq!(rows(group.response(0, &mut client, last)), 1);
     assert_eq!(client.outcomes, []);
-    // All missing branches at once, then all leaves, and then the one long value.
-    (0..3).for_each(|_| complete_fetches(&mut group));
+    assert!(10 < group.member(0).reads.held_fetches().len(), "the fetches overlap");
+    group.member(0).reads.hold_fetches(false);
+    group.pump();
     assert!(cold.into_iter().all(|id| rows(group.response(0, &mut client, id)) == 1));
     assert_eq!(group.member(0).take_faults(), [0_u64; 0]);
 }
