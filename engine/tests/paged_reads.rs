@@ -127,7 +127,7 @@ impl Busy {
         }
     }
 
-    /// Runs a read as a shard does, with room for a few pages.
+    /// Runs a read as a shard does, with a capacity of a few pages.
     fn run<R, T>(
         &mut self,
         read: &mut R,

@@ -35,7 +35,7 @@ fn rows(outcome: Option<Outcome>) -> usize {
     }
 }
 
-/// One member with nothing in memory, room for `pages` pages, and this much memory for responses.
+/// One cold member with a capacity of `pages` pages, and this much memory for responses.
 fn cold_member(pages: u64, response_memory_bytes: usize) -> (Group, SimClient) {
     let mut group = Group::serving_with(1, |config| {
         keep_resident(config, pages);

@@ -248,8 +248,8 @@ impl<M: PageMap> Walk<'_, '_, M> {
 
     /// Whether the lane goes on to entries from `key`.
     fn may_enter(&self, key: StoredKey<'_>) -> Option<()> {
-        let has_room = self.lane.pages + self.pages < self.window;
-        (has_room && self.is_in_scan(self.next, key)).then_some(())
+        let is_in_window = self.lane.pages + self.pages < self.window;
+        (is_in_window && self.is_in_scan(self.next, key)).then_some(())
     }
 
     /// A long key that cannot be compared yet counts as part of the scan.

@@ -46,7 +46,7 @@ impl Window {
         self.size_bytes_max
     }
 
-    /// The first position that the window has no room for.
+    /// The first position that the window has no capacity for.
     pub(super) fn cut(&self) -> Option<Position> {
         self.cut
     }
