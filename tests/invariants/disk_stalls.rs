@@ -20,7 +20,7 @@ fn count_lines(group: &mut Group, slot: usize, text: &str) -> usize {
     group.member(slot).log.iter().filter(|line| line.contains(text)).count()
 }
 
-/// Checks that the probes answer at once, and that only those for readiness fail.
+/// Checks that the probes respond at once, and that only those for readiness fail.
 #[track_caller]
 fn assert_reports(group: &mut Group, slot: usize, operation: &str) {
     let reason =
@@ -113,4 +113,27 @@ fn a_leader_whose_fetches_hang_hands_over_and_fails_readiness() {
     assert_reports(&mut group, old, "page fetch");
     group.member(old).reads.hold_fetches(false);
     assert_recovers(&mut group, old);
+}
+
+#[test]
+fn a_hung_checkpoint_is_reported_once_it_holds_up_applying() {
+    let mut group = Group::serving(3);
+    let (leader, slot) = (group.leader().unwrap(), group.follower());
+    let mut client = group.connect(leader);
+    group.member(slot).hold_page_syncs(true);
+    // Each of these fills an interval. The first checkpoint hangs, and the third entry waits.
+    for key in [b"a", b"b", b"c"] {
+        assert!(group.call(leader, &mut client, &put(key, &[7; 70_000])).is_ok());
+    }
+    group.advance(200_000);
+    let waiting = group.member(slot).connect(ListenerKind::Metrics);
+    group.member(slot).receive(waiting, b"GET /health HTTP/1.1\r\nHost: m\r\n\r\n".to_vec());
+    group.advance(1_000_000);
+    assert!(!is_stalled(&mut group, slot) && group.member(slot).take_sent(waiting).is_empty());
+    group.run_until("the disk stalls", |group| is_stalled(group, slot));
+    let response = String::from_utf8(group.member(slot).take_sent(waiting)).unwrap();
+    assert!(response.contains("DISK STALLED"), "a probe that was waiting got {response:?}");
+    assert_reports(&mut group, slot, "checkpoint");
+    group.member(slot).hold_page_syncs(false);
+    assert_recovers(&mut group, slot);
 }

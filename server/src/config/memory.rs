@@ -10,7 +10,7 @@ use super::checks::number;
 use super::values::Values;
 
 /// The budget that one keyspace needs under sustained writes: two checkpoint intervals of dirty
-/// pages and of log entries, and room for the process and some resident pages.
+/// pages and of log entries, and memory for the process and some resident pages.
 pub const KEYSPACE_BUDGET_BYTES_MIN: u64 = 384 << 20;
 /// A smaller budget would not hold an idle member. It is most likely meant in another unit.
 const BUDGET_BYTES_MIN: u64 = 32 << 20;
@@ -100,7 +100,7 @@ impl MemorySettings {
         if limit - limit / 10 < budget {
             return Some(BudgetProblem {
                 found: format!(
-                    "the memory budget of {} MiB leaves the kernel no room within the memory limit \
+                    "the memory budget of {} MiB leaves the kernel too little of the memory limit \
                      of {} MiB",
                     mib(budget),
                     mib(limit)

@@ -1,8 +1,9 @@
 //! Tests that large requests and slow clients cannot exhaust a member's memory.
 //!
-//! Each test starts a real member with a kernel limit on its heap and a small budget for the memory
-//! that all responses share (`--response-memory-bytes`). The test requests many times more data
-//! than that budget, and checks the responses and the member's peak resident memory.
+//! Most tests start a real member with a kernel limit on its heap and a small budget for the memory
+//! that all responses share (`--response-memory-bytes`). They request many times more data
+//! than that budget, and check the responses and the member's peak resident memory.
+//! `large_store` tests the budget for the store's pages instead.
 
 #![allow(clippy::unwrap_used)]
 
@@ -11,6 +12,7 @@ mod cgroup;
 mod documented;
 mod gateway;
 mod grpc;
+mod large_store;
 mod reads;
 mod watches;
 mod writes;

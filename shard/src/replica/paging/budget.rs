@@ -86,7 +86,7 @@ impl Budget {
         let (options, store) = (&cx.config.storage, cx.engine.store_mut());
         let resident_bytes = store.pager().resident_bytes();
         let budget_bytes = self.shared.as_ref().map_or(options.memory_budget_bytes, |shared| {
-            // A store is loaded as a whole only if there is room to spare.
+            // A store is loaded as a whole only if there is memory to spare.
             let store_bytes = store.pages_in_use() * PAGE_SIZE_BYTES as u64 / 4 * 5;
             let wanted_bytes = used_bytes + store_bytes.max(resident_bytes);
             shared.claim(cx.config.core, options.memory_budget_bytes, wanted_bytes)

@@ -58,13 +58,3 @@ pub(super) fn is_health_known<M: PageMap>(cx: &Context<M>, call: &Call) -> bool 
     };
     cx.disk.stall().is_some() || skip_read_on.as_ref().is_some_and(is_unhealthy)
 }
-
-/// Whether a health check fails without a read: one of `alarms` is up, or a needed leader is missing.
-pub(super) fn is_known_unhealthy<M: PageMap>(
-    cx: &Context<M>,
-    needs_leader: bool,
-    alarms: &[AlarmType],
-) -> bool {
-    let is_up = cx.alarms().iter().any(|(_, alarm)| alarms.contains(alarm));
-    is_up || (needs_leader && cx.leader().is_none())
-}
