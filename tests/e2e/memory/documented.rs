@@ -115,7 +115,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("HELD_MAX", Count, "Additions of members that wait for a checkpoint"),
     ]),
     ("shard/src/replica/write/preflight.rs", &[
-        ("CHECKS_MAX", Count, "Writes that wait for a page check after a start"),
+        ("CHECKS_MAX", Count, "Writes that wait for their pages before they are proposed"),
     ]),
     ("shard/src/replica/write/pending.rs", &[("PROPOSALS_PENDING_MAX", Count, "Writes in progress")]),
     ("shard/src/replica/watch/streams.rs", &[
