@@ -1,9 +1,9 @@
 //! Checks that a simulated member's queues and buffers stay within their limits.
 //!
 //! A member works in steps. A step is one pass of its event loop, and returns a list of I/O actions
-//! to perform, called effects. The simulator can observe four quantities:
+//! to perform, called effects. The simulator can observe these quantities:
 //! - the unsent bytes of each connection;
-//! - the WAL writes in flight;
+//! - the WAL writes, page fetches and direct page reads in flight;
 //! - the number of effects of one step;
 //! - the number of steps in a row that ask for another step immediately. A high number reveals a
 //!   busy loop.
@@ -17,6 +17,10 @@ const CHECK: &str = "bounds";
 pub const UNSENT_BYTES_MAX: usize = shard::limits::UNSENT_BYTES_MAX + (16 << 20);
 /// Limit on WAL writes in flight.
 pub const WAL_WRITES_MAX: usize = 1;
+/// Limit on page fetches in flight.
+pub const PAGE_FETCHES_MAX: usize = engine::page::fetches::FETCHES_IN_FLIGHT_MAX;
+/// Limit on direct page reads in flight, for the scrub and snapshots together.
+pub const PAGE_READS_MAX: usize = 128;
 /// Limit on the effects of one step: a bounded number of calls, each with a bounded number of
 /// effects.
 pub const EFFECTS_MAX: usize = 4 * shard::limits::STEP_CALLS_MAX;
@@ -29,6 +33,8 @@ pub const CONSECUTIVE_STEPS_MAX: usize = 20_000;
 pub enum Bound {
     UnsentBytes,
     WalWrites,
+    PageFetches,
+    PageReads,
     Effects,
     ConsecutiveSteps,
 }
@@ -41,6 +47,8 @@ pub fn check(member: u64, bound: Bound, value: usize) -> Result<(), Violation> {
     let max = match bound {
         Bound::UnsentBytes => UNSENT_BYTES_MAX,
         Bound::WalWrites => WAL_WRITES_MAX,
+        Bound::PageFetches => PAGE_FETCHES_MAX,
+        Bound::PageReads => PAGE_READS_MAX,
         Bound::Effects => EFFECTS_MAX,
         Bound::ConsecutiveSteps => CONSECUTIVE_STEPS_MAX,
     };

@@ -11,10 +11,12 @@ const CHECK: &str = "log lines";
 const EXPECTED: &[(Cause, &str)] = &[
     (Cause::LostBytes, "closing a peer connection after a protocol error"),
     (Cause::LostBytes, "a peer URL does not lead to a corestone peer port"),
+    (Cause::Disruption, "the disk has stalled"),
     (Cause::Rot, "the WAL is corrupt"),
     (Cause::Rot, "a page that the start needs is corrupt"),
     (Cause::Rot, "the store is lost"),
     (Cause::Rot, "repaired a corrupt page from another member"),
+    (Cause::Rot, "repaired a corrupt page from memory"),
     (Cause::Rot, "re-seeded this member from another member's snapshot; check this disk"),
     (Cause::Rot, "the installed snapshot"),
     (Cause::Divergence, "re-seeding the store: it differs"),

@@ -14,6 +14,7 @@ pub mod leases;
 pub mod linearizable;
 pub mod log_lines;
 pub mod members;
+pub mod paging;
 pub mod raft_log;
 pub mod replicas;
 pub mod search;

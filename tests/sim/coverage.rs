@@ -31,6 +31,7 @@ pub enum Counter {
     StoreDiverged,
     Reseed,
     PageRepaired,
+    PageRepairedFromMemory,
     WriteLost,
     WriteMisdirected,
     PageUnreadable,
@@ -61,6 +62,19 @@ pub enum Counter {
     StepWriteFirst,
     StepBackpressure,
     ReadPostponed,
+    ColdStart,
+    PageEvicted,
+    PageDropped,
+    PageFault,
+    Fetch,
+    BackgroundFetch,
+    FetchOvertook,
+    DirectRead,
+    ReadHung,
+    ReadFailed,
+    PageDecayed,
+    ScrubbedDisk,
+    BlockingRead,
 }
 
 /// The printed names of the counters, in the same order.
@@ -84,6 +98,7 @@ const NAMES: &[&str] = &[
     "stores diverged",
     "re-seeds begun",
     "pages repaired",
+    "pages repaired from memory",
     "writes lost",
     "writes misdirected",
     "pages unreadable",
@@ -114,6 +129,19 @@ const NAMES: &[&str] = &[
     "steps that write first",
     "steps with backpressure",
     "client reads postponed",
+    "cold starts",
+    "pages evicted",
+    "pages dropped by the kernel",
+    "page faults",
+    "fetches",
+    "background fetches",
+    "fetches that overtook another",
+    "direct reads",
+    "page reads that hung",
+    "page reads that failed",
+    "pages corrupted on the disk only",
+    "corrupted disks intact in the end",
+    "blocking reads",
 ];
 
 /// The value of every counter.
@@ -132,6 +160,11 @@ impl Coverage {
     /// Increments a counter.
     pub fn add(&mut self, counter: Counter) {
         self.counts[counter as usize] += 1;
+    }
+
+    /// Increases a counter by `count`.
+    pub fn add_many(&mut self, counter: Counter, count: u64) {
+        self.counts[counter as usize] += count;
     }
 
     /// The value of a counter.
@@ -162,6 +195,9 @@ impl Coverage {
             "installed a snapshot" => self.add(Counter::SnapshotInstalled),
             "repaired a corrupt page from another member; check this disk" => {
                 self.add(Counter::PageRepaired)
+            }
+            "repaired a corrupt page from memory; check this disk" => {
+                self.add(Counter::PageRepairedFromMemory)
             }
             "refused a peer's connection"
                 if fields.iter().any(|(_, value)| value == "DataDirectory") =>

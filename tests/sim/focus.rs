@@ -4,7 +4,9 @@
 //! A run's settings (its plan) are first drawn from the seed as usual. Only those that matter to
 //! the area are then adjusted, so the others still vary from seed to seed.
 
-use super::plan::{CORRUPTIONS, Churn, FaultKind, Plan, VOTERS_MIN_WITH_CORRUPTION, needs_peers};
+use super::plan::{
+    CORRUPTIONS, Churn, FaultKind, Paging, Plan, VOTERS_MIN_WITH_CORRUPTION, needs_peers,
+};
 use super::random::Random;
 
 /// The area that a seed concentrates on. Focused runs are shorter and have more of the faults and
@@ -34,6 +36,8 @@ pub enum Focus {
     Members,
     /// Data directories restored from copies, and forced clusters
     Recovery,
+    /// Stores larger than memory, slow reads, and pages that decay on the disk
+    Paging,
 }
 
 impl Plan {
@@ -141,6 +145,24 @@ impl Plan {
                     plan.churn = Some(Churn { mean_us, members_max, voters_min, has_wipes });
                     plan.set_fault(FaultKind::Force, random.between(1_000_000, 6_000_000));
                 }
+            }
+            Focus::Paging => {
+                plan.paging.resident_pages = *random.pick(&[Paging::FEW_PAGES, Paging::ANY_PAGES]);
+                plan.paging.copy_loss_permille = *random.pick(&[10, 100, 1_000]);
+                plan.set_fault(FaultKind::DroppedPages, often(random));
+                plan.set_fault(FaultKind::HungReads, 2 * often(random));
+                plan.set_fault(FaultKind::PowerCut, 5 * often(random));
+                if random.chance(400) {
+                    plan.paging.scrub_bytes_per_s = Paging::SCRUB_BYTES_PER_S;
+                    plan.set_fault(FaultKind::LiveRot, often(random) / 2);
+                }
+                plan.value_size_bytes_max = *random.pick(&[300, 1_500, 6_000]);
+                plan.keys = *random.pick(&[40, 300]);
+                plan.callers = 4;
+                plan.interval_pages_max = *random.pick(&[24, 64]);
+                plan.interval_bytes_max = *random.pick(&[16 << 10, 64 << 10]);
+                plan.shares.put += 20;
+                plan.shares.read += 20;
             }
             Focus::Watches => {
                 plan.set_fault(FaultKind::BreakAll, often(random));

@@ -52,6 +52,9 @@ struct Options {
     /// Bias the runs towards one area
     #[arg(long, value_enum, default_value_t)]
     focus: Focus,
+    /// Panic at a page read that would block a core, so that RUST_BACKTRACE=1 shows the reader
+    #[arg(long = "backtrace")]
+    panics_on_fault: bool,
 }
 
 /// Totals over all threads.
@@ -125,7 +128,8 @@ fn work(options: &Options, next: &AtomicU64, totals: &Totals, began: Instant) {
         RUNNING.set((seed, members, options.focus));
         let is_alone = options.seeds.end - options.seeds.start == 1;
         // A panic aborts the program, unless it was built to unwind.
-        let plan = Plan::focused(seed, members, options.focus);
+        let mut plan = Plan::focused(seed, members, options.focus);
+        plan.paging.panics_on_fault = options.panics_on_fault;
         let ran = std::panic::catch_unwind(|| run(plan, options.level, is_alone));
         let Ok(report) = ran else {
             totals.has_failed.store(true, Ordering::Relaxed);

@@ -55,14 +55,20 @@ pub enum FaultKind {
     /// All members are lost but one, which restarts with `--force-new-cluster`; see
     /// `faults::disaster`.
     Force,
-    /// A bit flips in a page that a running process may already have verified; see `faults::decay`.
+    /// A bit flips in a page that a running process may have cached or verified; see
+    /// `faults::decay`.
     LiveRot,
     /// A store changes and keeps valid checksums; see `faults::decay`. Only a focused plan has
     /// this.
     Divergence,
+    /// The kernel drops pages from its cache without notice; see `faults::paging`.
+    DroppedPages,
+    /// Reads of the page file hang for a while; see `faults::paging`.
+    HungReads,
 }
 
-/// The kinds that every plan draws from. Rollbacks and forced clusters are drawn separately.
+/// The kinds that every plan draws from. Rollbacks, forced clusters and the faults of paging are
+/// drawn separately.
 pub const KINDS: [FaultKind; 19] = [
     FaultKind::Kill,
     FaultKind::PowerCut,
@@ -125,6 +131,57 @@ pub struct Churn {
     pub has_wipes: bool,
 }
 
+/// How the members' pages move between the disk and memory.
+#[derive(Clone, Debug)]
+pub struct Paging {
+    /// Each member draws its limit on resident pages from these. `None` is no limit.
+    pub resident_pages: &'static [Option<u64>],
+    /// The minimum and maximum latency of a read.
+    pub read_us: (u64, u64),
+    /// The share of steps after which a member loses its verified copies. These would otherwise
+    /// serve most reads of a small store, and keep their pages from being evicted.
+    pub copy_loss_permille: u64,
+    /// The rate of the continuous scrub; 0 turns it off.
+    pub scrub_bytes_per_s: u64,
+    /// The period of the continuous scrub.
+    pub scrub_interval_us: u64,
+    /// A read that would block panics, so that a backtrace shows the reader.
+    pub panics_on_fault: bool,
+}
+
+impl Paging {
+    /// Every page stays resident, and nothing is scrubbed continuously.
+    pub const NONE: Paging = Paging {
+        resident_pages: &[None],
+        read_us: (50, 200),
+        copy_loss_permille: 0,
+        scrub_bytes_per_s: 0,
+        scrub_interval_us: 5_000_000,
+        panics_on_fault: false,
+    };
+    /// Limits far below the size of most stores.
+    pub(super) const FEW_PAGES: &[Option<u64>] = &[Some(1), Some(4), Some(8), Some(16), Some(32)];
+    /// Limits below, near and above the size of a store.
+    pub(super) const ANY_PAGES: &[Option<u64>] =
+        &[Some(4), Some(16), Some(48), Some(128), Some(400), Some(4_096), None];
+    /// A rate at which the scrub passes over any store several times after the faults end.
+    pub(super) const SCRUB_BYTES_PER_S: u64 = 8 << 20;
+
+    fn draw(random: &mut Random) -> Paging {
+        let (few, any) = (Paging::FEW_PAGES, Paging::ANY_PAGES);
+        let resident_pages = *random.pick(&[&[None], few, few, any, any, any]);
+        let copy_loss_permille = *random.pick(&[0, 10, 100, 1_000]);
+        Paging {
+            resident_pages,
+            read_us: *random.pick(&[(10, 100), (50, 500), (100, 3_000), (1_000, 15_000)]),
+            copy_loss_permille: if resident_pages == [None] { 0 } else { copy_loss_permille },
+            scrub_bytes_per_s: if random.chance(300) { Paging::SCRUB_BYTES_PER_S } else { 0 },
+            scrub_interval_us: *random.pick(&[500_000, 2_000_000, 5_000_000]),
+            panics_on_fault: false,
+        }
+    }
+}
+
 /// The settings of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -156,6 +213,8 @@ pub struct Plan {
     pub conditions: Conditions,
     /// The minimum and maximum latency of a sync.
     pub sync_us: (u64, u64),
+    /// The members' memory for pages, and their reads.
+    pub paging: Paging,
     /// The maximum deviation of a member's clock rate, in parts per million.
     pub clock_skew: u64,
     /// The minimum and maximum pause between two calls of a client.
@@ -228,6 +287,12 @@ impl Plan {
         if disasters.chance(120) {
             faults.push((FaultKind::Force, disasters.between(4_000_000, 12_000_000)));
         }
+        let mut paging = Random::new(seed ^ 0x9a61_0000);
+        for kind in [FaultKind::DroppedPages, FaultKind::HungReads] {
+            if paging.chance(300) {
+                faults.push((kind, paging.between(100_000, 4_000_000)));
+            }
+        }
         let mut plan = Plan {
             seed,
             members,
@@ -243,6 +308,7 @@ impl Plan {
             survivals: draw_survivals(random),
             conditions: draw_conditions(random),
             sync_us: *random.pick(&[(20, 60), (100, 400), (100, 3_000), (2_000, 20_000)]),
+            paging: Paging::draw(&mut paging),
             clock_skew: *random.pick(&[0, 100, 10_000, 50_000]),
             think_us: *random.pick(paces),
             pipeline: *random.pick(&[1, 1, 2, 8]),
@@ -293,6 +359,7 @@ impl Plan {
         plan.keys = 300;
         plan.value_size_bytes_max = 300;
         plan.sync_us = (100, 400);
+        plan.paging = Paging::NONE;
         plan.clock_skew = 100;
         plan.conditions = Conditions {
             latency_us: 100,
@@ -426,6 +493,7 @@ mod tests {
             seen.extend(plan.faults.iter().map(|(kind, _)| *kind));
             assert!(plan.heartbeat_interval_us < plan.election_timeout_us);
         }
-        assert_eq!(seen.len(), KINDS.len() + [FaultKind::Rollback, FaultKind::Force].len());
+        use FaultKind::{DroppedPages, Force, HungReads, Rollback};
+        assert_eq!(seen.len(), KINDS.len() + [Rollback, Force, DroppedPages, HungReads].len());
     }
 }

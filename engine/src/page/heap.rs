@@ -118,7 +118,12 @@ impl HeapPages {
         let start = write.first.0 as usize * PAGE_SIZE_BYTES;
         let end = start + write.bytes.len();
         if self.bytes.len() < end {
+            let old_count = self.page_count();
             self.set_length(start / PAGE_SIZE_BYTES);
+            // A write past the end leaves a hole, which takes no memory.
+            if old_count < write.first.0 {
+                self.move_out(old_count..write.first.0, Place::Disk);
+            }
             self.bytes.extend_from_slice(&write.bytes);
         } else {
             self.bytes[start..end].copy_from_slice(&write.bytes);

@@ -1,5 +1,5 @@
 //! Injects two kinds of corruption that a simulated member cannot notice at start-up:
-//! - A bit flips in a B+tree page while the process is running.
+//! - A bit flips in a B+tree page while the process is running. Its cached copy may stay intact.
 //! - The member's store diverges: it differs from its peers' stores although all its checksums are
 //!   valid.
 //!
@@ -11,22 +11,24 @@
 //! clients' calls can be checked as usual.
 
 use engine::page::layout::{checksum_page, header_mut};
-use engine::page::map::{PAGE_SIZE_BYTES, PageNumber, checksum};
+use engine::page::map::{Cause, PAGE_SIZE_BYTES, PageNumber, checksum};
 
 use crate::sim::coverage::Counter;
 use crate::sim::trace::Level;
 use crate::sim::world::{World, lifecycle};
 
 const META_PAGES: u64 = 2;
+/// The share of flipped bits that leave the cached copy of their page intact.
+const CACHED_PERMILLE: u64 = 500;
 /// Position of the system tree among the roots.
 const SYSTEM_TREE: usize = 2;
 
-/// Flips a bit of a page on the disk and in the running process's mapping.
+/// Flips a bit of a page on the disk, and sometimes also in the running process's page cache.
 pub(crate) fn rot_live_page(world: &mut World) {
     let slot = world.plan.corrupt_member;
     let member = &mut world.members[slot];
     let Some(process) = &mut member.process else { return };
-    let map = process.cores[0].shard.page_map_mut().expect("the member has a group");
+    let map = process.page_map_mut();
     let file = member.disk.pages_mut();
     let count = file.size_bytes().min(map.bytes().len() as u64) / PAGE_SIZE_BYTES as u64;
     if count <= META_PAGES {
@@ -35,8 +37,15 @@ pub(crate) fn rot_live_page(world: &mut World) {
     let page = world.random.between(META_PAGES, count);
     let (byte, bit) = (world.random.slot(PAGE_SIZE_BYTES), world.random.slot(8) as u32);
     file.flip_bit(page * PAGE_SIZE_BYTES as u64 + byte as u64, bit);
-    map.page_mut(PageNumber(page))[byte] ^= 1 << bit;
-    world.coverage.add(Counter::LivePageCorrupted);
+    if world.random.chance(CACHED_PERMILLE) {
+        let mut bytes = map.bytes().as_chunks::<PAGE_SIZE_BYTES>().0[page as usize];
+        bytes[byte] ^= 1 << bit;
+        map.decay(PageNumber(page), Cause::Mismatch(checksum(&bytes)));
+        world.coverage.add(Counter::PageDecayed);
+    } else {
+        map.page_mut(PageNumber(page))[byte] ^= 1 << bit;
+        world.coverage.add(Counter::LivePageCorrupted);
+    }
     world.trace.log(Level::Faults, world.now_us, || {
         format!("a bit of page {page} changed under running member {slot}")
     });

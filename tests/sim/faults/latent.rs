@@ -2,8 +2,8 @@
 //! they are written again. A bad block can be in the B+tree file, in the WAL, or in the staging
 //! file that receives a snapshot.
 //!
-//! A member notices a bad block only when it reads that block from disk. For a block in the WAL or
-//! in the simulated page cache, that happens only after a restart.
+//! A member notices a bad block only when it reads that block from disk. For a block in the WAL,
+//! that happens only after a restart. A page stays readable while it is in the page cache.
 //!
 //! Invariants:
 //! - Only one member is affected. The simulator run's settings name it (`Plan::corrupt_member`).
@@ -11,7 +11,7 @@
 //!
 //! Source: docs/design/repair.md.
 
-use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
+use engine::page::map::{Cause, PAGE_SIZE_BYTES, PageNumber};
 use shard::StartError;
 
 use crate::sim::coverage::Counter;
@@ -46,10 +46,12 @@ fn break_page(world: &mut World, slot: usize) {
         false => world.random.between(META_PAGES, count),
     };
     file.break_block(page);
-    let is_met = world.random.chance(500);
-    if is_met && let Some(process) = &mut world.members[slot].process {
-        let map = process.cores[0].shard.page_map_mut().expect("the member has a group");
-        map.make_unreadable(PageNumber(page));
+    if let Some(process) = &mut world.members[slot].process {
+        let map = process.page_map_mut();
+        map.decay(PageNumber(page), Cause::Unreadable);
+        if world.random.chance(500) {
+            map.evict_unnoticed(PageNumber(page));
+        }
     }
     world.coverage.add(Counter::PageUnreadable);
     world.trace.log(Level::Faults, world.now_us, || {

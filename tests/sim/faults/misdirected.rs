@@ -14,7 +14,8 @@
 //! Source: docs/design/repair.md.
 
 use engine::page::checkpoint::PageWrite;
-use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
+use engine::page::heap::HeapPages;
+use engine::page::map::{Cause, PAGE_SIZE_BYTES, PageNumber, checksum};
 
 use crate::sim::coverage::Counter;
 use crate::sim::random::Random;
@@ -109,10 +110,10 @@ fn misdirect(world: &mut World, slot: usize, write: MisdirectedWrite) {
     }
     let (_, old) = &mut changed[0];
     file.read(offset_bytes, old).expect("it was read above");
-    if is_evicted {
-        for (first, bytes) in changed {
-            let write = PageWrite { first: PageNumber(first), bytes: bytes.into() };
-            world.members[slot].write_map(&write);
+    let map = world.members[slot].process_mut().page_map_mut();
+    for (first, bytes) in changed {
+        for (page, bytes) in (first..).map(PageNumber).zip(bytes.chunks(PAGE_SIZE_BYTES)) {
+            alter_behind_cache(map, page, bytes, is_evicted);
         }
     }
     let counter = if target.is_some() { Counter::WriteMisdirected } else { Counter::WriteLost };
@@ -120,6 +121,19 @@ fn misdirect(world: &mut World, slot: usize, write: MisdirectedWrite) {
     world.trace.log(Level::Faults, world.now_us, || {
         format!("member {slot}'s write of {pages} pages from {first} went to {target:?}")
     });
+}
+
+/// Tells the running process's map that the disk holds `bytes` in `page`.
+fn alter_behind_cache(map: &mut HeapPages, page: PageNumber, bytes: &[u8], is_evicted: bool) {
+    if is_evicted {
+        let was_cached = map.is_cached(page);
+        map.write(&PageWrite { first: page, bytes: bytes.to_vec().into() });
+        if !was_cached {
+            map.evict_unnoticed(page);
+        }
+    } else if map.read(page, 1).is_some_and(|cached| cached != bytes) {
+        map.decay(page, Cause::Mismatch(checksum(bytes)));
+    }
 }
 
 /// The share of faults that wait for the write of a meta page.

@@ -9,6 +9,7 @@ pub(crate) mod decay;
 pub(crate) mod disaster;
 pub(crate) mod latent;
 pub mod misdirected;
+mod paging;
 pub(crate) mod rot;
 pub mod targeted;
 
@@ -99,6 +100,8 @@ pub(crate) fn inject(world: &mut World, number: usize) {
         FaultKind::LatentError => latent::break_block(world),
         FaultKind::LiveRot => decay::rot_live_page(world),
         FaultKind::Divergence => decay::diverge(world),
+        FaultKind::DroppedPages => paging::drop_pages(world, slot),
+        FaultKind::HungReads => paging::hang_reads(world, slot),
         FaultKind::Targeted => targeted::start(world),
         FaultKind::Rollback => disaster::roll_back(world),
         FaultKind::Force => disaster::force_new_cluster(world),
@@ -152,6 +155,7 @@ pub(crate) fn end(world: &mut World) {
         let member = &mut world.members[slot];
         member.slow_disk = (0, 0);
         member.slow_wal = (0, 0);
+        member.hung_reads = (0, 0);
         member.is_disk_failing = false;
         member.misdirection = Misdirection::default();
         member.full_until_us = 0;

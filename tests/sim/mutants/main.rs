@@ -218,6 +218,7 @@ fn run_all(simulator: &Path, work_dir: &Path, options: &Options) -> ExitCode {
         "divergence",
         "members",
         "recovery",
+        "paging",
     ];
     for (members, focus) in sizes.iter().flat_map(|m| focuses.map(|focus| (*m, focus))) {
         let control = run(simulator, None, (members, focus), options.control_seeds, options);

@@ -1,11 +1,12 @@
 //! Runs the correctness checks that apply while a simulator run is in progress, and keeps the first
-//! violation that they find. They cover buffer limits, logged warnings, Raft safety and the
-//! checkpoints on disk. Also checks the members' final state.
+//! violation that they find. They cover buffer limits, logged warnings, Raft safety, resident
+//! pages and the checkpoints on disk. Also checks the members' final state.
 //!
 //! The checks that need the complete record of client calls are run by `sim::run`.
 
 use std::collections::BTreeMap;
 
+use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use engine::page::meta::Meta;
 use engine::wal::position::GroupId;
 use engine::wal::recovery::recover;
@@ -22,7 +23,7 @@ use crate::check::members::{Ledger, View};
 use crate::check::raft_log::{DiskEntry, DiskLog, RaftChecker};
 use crate::check::replicas::Checkpoints;
 use crate::check::trees::Trees;
-use crate::check::{Violation, bounds, log_lines};
+use crate::check::{Violation, bounds, log_lines, paging};
 use crate::sim::plan::{FaultKind, Plan};
 use crate::sim::trace::{Level, Trace};
 
@@ -39,6 +40,8 @@ pub struct Checks {
     trees: Trees,
     /// The newest interval whose trees were checked.
     verified_interval: u64,
+    /// For each member that has been idle, whether its resident pages were under their limit once.
+    residency: BTreeMap<usize, Result<(), Violation>>,
 }
 
 impl Checks {
@@ -94,6 +97,29 @@ impl Checks {
         fields: &[(&'static str, serde_json::Value)],
     ) {
         self.report(log_lines::check(slot as u64, level, message, fields, &self.causes));
+    }
+
+    /// Counts a member's resident pages after a step at the end of the run, when it has no load.
+    pub fn on_idle_step(&mut self, slot: usize, member: &Member) {
+        let Some(process) = member.process.as_ref().filter(|process| process.is_serving) else {
+            return;
+        };
+        if self.residency.get(&slot).is_some_and(Result::is_ok) {
+            return;
+        }
+        let (store, options) = (process.store(), &member.config.storage);
+        // The pages after these are left over from a checkpoint that a crash interrupted.
+        let pages = 2..member.disk.newest_meta().map_or(0, |meta| meta.page_count);
+        let resident = pages.filter(|page| store.map().is_cached(PageNumber(*page))).count();
+        // A page with a verified copy stays resident, whatever the limit.
+        let limit = options.memory_budget_bytes.max(options.resident_bytes_min);
+        let limit = limit.saturating_add(store.pager().overhead_bytes()) / PAGE_SIZE_BYTES as u64;
+        self.residency.insert(slot, paging::check_resident(slot as u64, resident as u64, limit));
+    }
+
+    /// Checks that the resident pages of every idle member have returned under their limit.
+    pub fn check_residency(&mut self) -> Result<(), Violation> {
+        std::mem::take(&mut self.residency).into_values().collect()
     }
 
     /// Checks that a member may serve clients.

@@ -20,7 +20,7 @@ use shard::io_policy::IoHint;
 
 use super::network::LinkId;
 use super::queue::Event;
-use super::{World, effects};
+use super::{World, effects, page_io};
 use crate::check::bounds::Bound;
 use crate::sim::coverage::Counter;
 
@@ -118,6 +118,9 @@ pub(crate) fn step(world: &mut World, slot: usize, generation: u64, number: usiz
     world.trace.mix(now_us, 1, summary, &[]);
     world.checks.check_bound(slot, Bound::Effects, effects.len());
     world.checks.check_bound(slot, Bound::ConsecutiveSteps, consecutive_steps);
+    if number == OWNER {
+        page_io::on_step(world, slot);
+    }
     for effect in effects.drain(..) {
         effects::submit(world, slot, generation, number, effect);
     }

@@ -7,7 +7,7 @@
 //!   result.
 
 use engine::page::checkpoint::PageWrite;
-use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
+use engine::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber};
 use engine::wal::writer::WalWrite;
 use shard::effect::{Effect, SegmentOrigin};
 use shard::input::Input;
@@ -68,13 +68,17 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, effect: Ef
         }
         Effect::CheckInstallSpace { .. } => return,
         Effect::StagingSync { number } => Event::StagingSynced { member, generation, number },
-        Effect::PagesInstall { runs, .. } => {
+        Effect::PagesInstall { runs, checkpoint_pages } => {
             let Ok(writes) = disk.install(&runs) else {
                 let effect = Effect::PagesInstall { runs, checkpoint_pages: None };
                 return fail_disk(world, slot, effect);
             };
             for write in writes {
                 world.members[slot].on_pages_written(&write, &mut world.random);
+            }
+            if checkpoint_pages.is_some() && world.random.chance(500) {
+                // The staging file replaces the page file, and none of it need be in memory.
+                world.members[slot].process_mut().store().map().evict_all();
             }
             maybe_cut_power_during_install(world, slot, generation);
             Event::PagesInstalled { member, generation }
@@ -84,7 +88,9 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, effect: Ef
             world.coverage.add(Counter::HolePunched);
             let zeros = vec![0; pages as usize * PAGE_SIZE_BYTES];
             let hole = PageWrite { first: PageNumber(first), bytes: zeros.into() };
-            return write_pages(world, slot, hole);
+            write_pages(world, slot, hole);
+            let map = world.members[slot].process_mut().store().map();
+            return map.release(PageNumber(first), pages);
         }
         other => unreachable!("{other:?} is not a disk effect"),
     };

@@ -1,10 +1,11 @@
 //! Performs the actions that a simulated member requests, such as sending bytes or writing a log
 //! line, in place of the real server's I/O code. These actions are called effects. Those that
-//! concern the disk are passed to `disk_io`.
+//! concern the disk are passed to `disk_io` and `page_io`.
 
 use shard::effect::{Effect, LogLevel};
 use shard::input::Input;
 
+use super::page_io::{self, DirectRead};
 use super::process::Standing;
 use super::queue::Event;
 use super::{World, cores, disk_io, lifecycle, links, membership};
@@ -76,6 +77,12 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usiz
             world.checks.report(Err(Violation::new("world", what)));
         }
         Effect::Forward { to, message } => cores::forward(world, slot, core, to, message),
+        Effect::PageFetch { first, count, is_background } => {
+            page_io::fetch(world, slot, first, count, is_background);
+        }
+        Effect::PageRead { id, first, count } => {
+            page_io::read_directly(world, slot, DirectRead { id, first, count });
+        }
         disk => disk_io::submit(world, slot, generation, disk),
     }
 }

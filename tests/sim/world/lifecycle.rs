@@ -1,7 +1,7 @@
 //! Starts and ends the processes of simulated members.
 //!
 //! A process that ends is started again after a random delay, unless its member is permanently
-//! gone. What its disk keeps depends on whether it was killed or lost power.
+//! gone. What its disk and its page cache keep depends on whether it was killed or lost power.
 
 use super::network::Host;
 use super::process::Standing;
@@ -25,12 +25,16 @@ pub(crate) fn start(world: &mut World, slot: usize) {
     let seed = world.random.bits();
     let (now_us, member) = (world.now_us, &mut world.members[slot]);
     world.starts += 1;
+    world.coverage.add_many(Counter::ColdStart, u64::from(!member.has_power));
     if let Err(refusal) = member.start(now_us, seed) {
         if latent::is_expected_refusal(world, slot, &refusal) {
             return latent::lose_member(world, slot, &refusal);
         }
         let what = format!("member {slot} does not start: {refusal}");
         return world.checks.report(Err(Violation::new("world", what)));
+    }
+    if world.plan.paging.panics_on_fault {
+        world.members[slot].process_mut().store().map().panic_on_fault();
     }
     let generation = world.members[slot].generation;
     world.trace.log(Level::Faults, now_us, || format!("member {slot} starts process {generation}"));
@@ -76,7 +80,12 @@ pub(crate) fn cut_power(world: &mut World, slot: usize) {
 pub(crate) fn end_process(world: &mut World, slot: usize, is_silent: bool) {
     let member = &mut world.members[slot];
     member.has_power = !is_silent;
-    member.process = None;
+    if let Some(mut process) = member.process.take() {
+        member.page_cache = Some(std::mem::take(process.page_map_mut()));
+    }
+    if is_silent {
+        member.page_cache = None;
+    }
     for link in world.network.links_of(Host::Member(slot)) {
         let after_us = match is_silent {
             true => world.random.between(50_000, 4_000_000),

@@ -2,9 +2,9 @@
 //! run, and its event loop drives them.
 //!
 //! Each kind of event is handled by functions in a submodule. `cores` runs the members' event
-//! loops, `effects` and `disk_io` perform the I/O that the members request, `links` moves bytes,
-//! `client_io` runs the clients, and `lifecycle` starts and ends processes. Faults are injected by
-//! `sim::faults`.
+//! loops, `effects`, `disk_io` and `page_io` perform the I/O that the members request, `links`
+//! moves bytes, `client_io` runs the clients, and `lifecycle` starts and ends processes. Faults are
+//! injected by `sim::faults`.
 //!
 //! Invariants:
 //! - All events come from one queue, in its order, and nothing else advances time.
@@ -22,6 +22,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod links;
 pub mod membership;
 pub mod network;
+pub mod page_io;
 pub mod process;
 pub mod queue;
 pub mod sectors;
@@ -36,7 +37,7 @@ use shard::input::{DialFailure, Input};
 
 use super::clients::Clients;
 use super::clients::session::Phase;
-use super::coverage::Coverage;
+use super::coverage::{Counter, Coverage};
 use super::faults;
 use super::faults::disaster::Rollback;
 use super::faults::targeted;
@@ -128,6 +129,7 @@ impl World {
                 return Err(violation);
             }
         }
+        self.checks.check_residency()?;
         self.check_disks()
     }
 
@@ -136,6 +138,9 @@ impl World {
             Event::Step { member, generation, core } => cores::step(self, member, generation, core),
             Event::Forwarded { member, generation, from, to } => {
                 cores::end_forward(self, member, generation, from, to);
+            }
+            Event::PageIo { member, generation, event } => {
+                page_io::advance(self, member, generation, *event);
             }
             Event::Arrives { link, from_end } => links::arrive(self, link, from_end),
             Event::Breaks { link } => links::break_link(self, link),
@@ -197,6 +202,18 @@ impl World {
         self.queue.push(self.now_us + for_us, Event::Phase);
     }
 
+    /// Whether the continuous scrub must have repaired every page of a member's newest checkpoint
+    /// by the end of the run. That needs a peer with the same checkpoint. If a corrupt meta page
+    /// hides the member's newest checkpoint, the disk shows an older one, which is not scrubbed.
+    fn is_scrubbed(&self, slot: usize) -> bool {
+        let interval = |slot: usize| Some(self.members[slot].disk.newest_meta()?.interval);
+        let present = self.members.present();
+        let peers = present.iter().filter(|peer| **peer != slot);
+        0 < self.plan.paging.scrub_bytes_per_s
+            && present.contains(&slot)
+            && peers.map(|peer| interval(*peer)).max() == Some(interval(slot))
+    }
+
     /// Checks the contents of all disks at the end of a run.
     fn check_disks(&mut self) -> Result<(), Violation> {
         (0..self.members.count()).try_for_each(|slot| {
@@ -206,6 +223,12 @@ impl World {
             let disk = &self.members[slot].disk;
             if !self.plan.may_be_corrupt(slot) {
                 self.checks.check_trees(slot, disk)?;
+            } else if self.is_scrubbed(slot) {
+                self.checks.check_trees(slot, disk).map_err(|violation| Violation {
+                    what: format!("the scrub has left a corrupt page: {}", violation.what),
+                    ..violation
+                })?;
+                self.coverage.add(Counter::ScrubbedDisk);
             }
             self.checks.check_log(slot, disk, &mut self.trace, self.now_us)
         })

@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use engine::page::checkpoint::PageWrite;
+use engine::page::heap::HeapPages;
 use engine::page::map::PAGE_SIZE_BYTES;
+use engine::page::store::Store;
 use engine::wal::writer::{SegmentSizes, WalWrite};
 use shard::config::{
     ClientOptions, Config, InitialMember, MemberOrigin, RaftOptions, StorageOptions,
@@ -16,9 +18,11 @@ use shard::{DEFAULT_GROUP, Shard, StartError};
 use super::clock::Clock;
 use super::cores::{Core, Mesh};
 use super::network::LinkId;
+use super::page_io::ReadsInFlight;
 use super::storage::DiskImage;
 use crate::sim::faults::misdirected::Misdirection;
 use crate::sim::faults::rot::SyncedWrites;
+use crate::sim::member::keep_resident;
 use crate::sim::plan::Plan;
 use crate::sim::random::Random;
 
@@ -46,6 +50,9 @@ pub struct Member {
     pub is_leading: bool,
     /// The disk, which outlives each process.
     pub disk: DiskImage,
+    /// The map of the last process, whose cached pages the next one finds in memory. `None` after
+    /// a power cut.
+    pub page_cache: Option<HeapPages>,
     /// The member's clock.
     pub clock: Clock,
     /// The process, if one runs.
@@ -59,6 +66,8 @@ pub struct Member {
     pub slow_disk: (u64, u64),
     /// Like `slow_disk`, but only for the WAL, which may be on a disk of its own.
     pub slow_wal: (u64, u64),
+    /// (share of page reads that hang, time until which they do).
+    pub hung_reads: (u64, u64),
     /// The most recent synced WAL writes, oldest first.
     pub wal_written: SyncedWrites,
     /// The disk is full until this time.
@@ -87,10 +96,26 @@ pub struct Process {
     pub next_connection: u64,
     /// The WAL writes in flight.
     pub wal_in_flight: VecDeque<WalWrite>,
+    /// The reads of the page file in flight.
+    pub reads: ReadsInFlight,
+    /// The evictions that the coverage includes.
+    pub pages_evicted: u64,
     /// The process accepts client connections.
     pub is_serving: bool,
     /// The process is paused until this time.
     pub paused_until_us: u64,
+}
+
+impl Process {
+    /// The store of the Raft group.
+    pub fn store(&self) -> &Store<HeapPages> {
+        self.cores[0].shard.store().expect("the member has a group")
+    }
+
+    /// The store's map of the page file. This also drops the store's verified copies.
+    pub fn page_map_mut(&mut self) -> &mut HeapPages {
+        self.cores[0].shard.page_map_mut().expect("the member has a group")
+    }
 }
 
 impl Member {
@@ -122,12 +147,14 @@ impl Member {
             is_removed: false,
             is_leading: false,
             disk: DiskImage::default(),
+            page_cache: None,
             clock: Clock::new(now_us, random.between(1, 1 << 40), rate),
             process: None,
             generation: 0,
             has_power: true,
             slow_disk: (0, 0),
             slow_wal: (0, 0),
+            hung_reads: (0, 0),
             wal_written: SyncedWrites::default(),
             full_until_us: 0,
             is_disk_failing: false,
@@ -153,6 +180,10 @@ impl Member {
         self.disk.sync_all();
         self.disk.finish_install();
         let map = self.disk.map_pages();
+        match self.page_cache.take() {
+            Some(cache) => map.evict_like(&cache),
+            None => map.evict_all(),
+        }
         let slots = self.disk.meta_slots();
         let config = Config { seed, ..self.config.clone() };
         let local_us = self.clock.local_us(now_us);
@@ -166,9 +197,13 @@ impl Member {
             clients: BTreeSet::new(),
             next_connection: 1,
             wal_in_flight: VecDeque::new(),
+            reads: ReadsInFlight::default(),
+            pages_evicted: 0,
             is_serving: false,
             paused_until_us: 0,
         });
+        // Opening the store may wait for the disk.
+        self.process_mut().store().map().take_faults();
         Ok(())
     }
 
@@ -185,15 +220,9 @@ impl Member {
         self.process.as_mut().expect("the member is running")
     }
 
-    /// Makes pages visible in the running process's mapping of the page file.
-    pub fn write_map(&mut self, write: &PageWrite) {
-        let map = self.process_mut().cores[0].shard.page_map_mut();
-        map.expect("the member has a group").write(write);
-    }
-
     /// Called after a write to the page file: updates the mapping, and may mark the write as lost.
     pub fn on_pages_written(&mut self, write: &PageWrite, random: &mut Random) {
-        self.write_map(write);
+        self.process_mut().page_map_mut().write(write);
         let file_pages = self.disk.pages_mut().size_bytes() / PAGE_SIZE_BYTES as u64;
         self.misdirection.on_write(write, file_pages, random);
     }
@@ -233,7 +262,7 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
     let name = &own.name;
     let birth_id = random.bits();
     let quota_backend_bytes = *random.pick(&[0, -1, 1 << 30]);
-    Config {
+    let mut config = Config {
         keyspaces: vec![Keyspace::default_of(0xc0de)],
         group: DEFAULT_GROUP,
         cluster_id: 0xc0de,
@@ -260,6 +289,8 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
         },
         storage: StorageOptions {
             quota_backend_bytes,
+            scrub_bytes_per_s: plan.paging.scrub_bytes_per_s,
+            scrub_interval_us: plan.paging.scrub_interval_us,
             interval_bytes_max: plan.interval_bytes_max + random.between(0, 4) * 4_096,
             interval_pages_max: plan.interval_pages_max + random.between(0, 4) as u32,
             range_tombstone_keys_min: plan.range_tombstone_keys_min,
@@ -271,7 +302,11 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
             ..crate::sim::member::config().storage
         },
         ..crate::sim::member::config()
+    };
+    if let Some(pages) = *Random::new(birth_id).pick(plan.paging.resident_pages) {
+        keep_resident(&mut config, pages);
     }
+    config
 }
 
 #[cfg(test)]

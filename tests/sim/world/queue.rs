@@ -12,6 +12,7 @@ use engine::wal::position::SegmentId;
 use shard::input::DialId;
 
 use super::network::LinkId;
+use super::page_io::ReadEvent;
 use crate::sim::faults::targeted::Action;
 
 /// A scheduled event. One with a `generation` is ignored if that process has ended.
@@ -59,6 +60,12 @@ pub enum Event {
     PagesInstalled {
         member: usize,
         generation: u64,
+    },
+    /// A read of the page file reaches its next stage.
+    PageIo {
+        member: usize,
+        generation: u64,
+        event: Box<ReadEvent>,
     },
     DialEnds {
         member: usize,
