@@ -28,6 +28,7 @@ const EXPECTED: &[(Cause, &str)] = &[
     (Cause::Rot, "watches cannot catch up"),
     (Cause::LostState, "the data directory is older than a peer remembers"),
     (Cause::LostState, "recovery waits for every other voter"),
+    (Cause::Maintenance, "abandoned a database snapshot before the client had all of it"),
     (Cause::ForcedCluster, "forced a new cluster with this member alone"),
     (Cause::MembershipChange, "the member has been permanently removed from the cluster"),
 ];
@@ -76,6 +77,8 @@ pub enum Cause {
     LostState,
     /// A new cluster is forced.
     ForcedCluster,
+    /// A client requests backups, and may hang up before their end.
+    Maintenance,
 }
 
 /// Checks one log line.

@@ -22,15 +22,15 @@ pub fn check_faults(member: u64, faults: &[PageNumber]) -> Result<(), Violation>
     Err(Violation::new("blocking", what))
 }
 
-/// Checks the number of pages that an idle member keeps in the page cache.
+/// Checks the pages that an idle member keeps in the page cache.
 ///
 /// # Errors
 /// There are more than `limit`.
-pub fn check_resident(member: u64, resident: u64, limit: u64) -> Result<(), Violation> {
-    if resident <= limit {
+pub fn check_resident(member: u64, resident: &[u64], limit: u64) -> Result<(), Violation> {
+    if resident.len() as u64 <= limit {
         return Ok(());
     }
-    let what = format!("member {member} keeps {resident} pages in memory, but may keep {limit}");
+    let what = format!("member {member} may keep {limit} pages in memory, but keeps {resident:?}");
     Err(Violation::new("residency", what))
 }
 
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn resident_pages_may_reach_their_limit() {
-        check_resident(1, 8, 8).expect("at the limit");
-        check_resident(1, 9, 8).expect_err("above it");
+        check_resident(1, &[2, 5], 2).expect("at the limit");
+        check_resident(1, &[2, 5, 6], 2).expect_err("above it");
     }
 }

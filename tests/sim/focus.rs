@@ -156,6 +156,7 @@ impl Plan {
                     plan.paging.scrub_bytes_per_s = Paging::SCRUB_BYTES_PER_S;
                     plan.set_fault(FaultKind::LiveRot, often(random) / 2);
                 }
+                plan.maintenance_us = random.chance(600).then(|| often(random));
                 plan.value_size_bytes_max = *random.pick(&[300, 1_500, 6_000]);
                 plan.keys = *random.pick(&[40, 300]);
                 plan.callers = 4;

@@ -223,6 +223,8 @@ pub struct Plan {
     pub pipeline: usize,
     /// The mean interval between requested leadership transfers, if there are any.
     pub move_leader_us: Option<u64>,
+    /// The mean interval between maintenance requests, if there are any.
+    pub maintenance_us: Option<u64>,
     /// The membership changes, if there are any.
     pub churn: Option<Churn>,
     /// Members refuse membership changes that would lose the quorum.
@@ -314,6 +316,7 @@ impl Plan {
             pipeline: *random.pick(&[1, 1, 2, 8]),
             move_leader_us: (1 < members && random.chance(250))
                 .then(|| random.between(200_000, 4_000_000)),
+            maintenance_us: paging.chance(250).then(|| paging.between(300_000, 1_500_000)),
             churn: draw_churn(random, members, has_corruption),
             is_strict_reconfig: random.chance(500),
             keys: *random.pick(&[2, 8, 40, 300]),
@@ -348,6 +351,7 @@ impl Plan {
         let mut plan = Plan::draw(seed, members);
         plan.faults.clear();
         plan.move_leader_us = None;
+        plan.maintenance_us = None;
         plan.churn = None;
         plan.fault_us = 60_000_000;
         plan.cores_max = 1;

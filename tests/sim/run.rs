@@ -84,8 +84,11 @@ fn check_end(world: &mut World) -> Result<(), Violation> {
         checks::check_members(&world.members, &operator.ledger)?;
     }
     for slot in &mut world.clients.slots {
-        let Program::Watcher(watcher) = &mut slot.program else { continue };
-        verify_watcher(watcher, &replayed, &compactions)?;
+        match &mut slot.program {
+            Program::Watcher(watcher) => verify_watcher(watcher, &replayed, &compactions)?,
+            Program::Maintainer(maintainer) => maintainer.check()?,
+            _ => {}
+        }
     }
     verify_liveness(world, &replayed)
 }

@@ -1,11 +1,12 @@
 //! The clients of a simulator run. [`Clients`] creates them from the run's randomly drawn settings
 //! (its plan), and holds their timers and the record of their calls.
 //!
-//! There are four kinds of client:
+//! There are five kinds of client:
 //! - `caller` sends key-value and lease requests.
 //! - `watcher` keeps a watch open.
 //! - `operator` changes the membership.
 //! - `leader_mover` requests leadership transfers.
+//! - `maintainer` requests hashes, backups and defragmentations.
 //!
 //! `binary` is a separate client, for tests that drive a single simulated member directly.
 
@@ -13,6 +14,7 @@ pub mod binary;
 pub mod caller;
 pub mod grpc;
 pub mod leader_mover;
+pub mod maintainer;
 pub mod operator;
 pub mod peer_port;
 pub mod protocol;
@@ -23,6 +25,7 @@ pub mod workload;
 use caller::Caller;
 use grpc::GrpcOptions;
 use leader_mover::LeaderMover;
+use maintainer::Maintainer;
 use operator::Operator;
 use protocol::ProtocolKind;
 use session::{Client, WorldRequest};
@@ -56,6 +59,7 @@ pub enum Program {
     Watcher(Box<Watcher>),
     LeaderMover(Box<LeaderMover>),
     Operator(Box<Operator>),
+    Maintainer(Box<Maintainer>),
 }
 
 impl Program {
@@ -65,6 +69,7 @@ impl Program {
             Program::Watcher(watcher) => &mut **watcher,
             Program::LeaderMover(mover) => &mut **mover,
             Program::Operator(operator) => &mut **operator,
+            Program::Maintainer(maintainer) => &mut **maintainer,
         }
     }
 }
@@ -171,6 +176,11 @@ fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
         let pipeline = plan.pipeline;
         let caller = Caller::new(caller, random.fork(), &protocol(), workload, think_us, pipeline);
         clients.push(slot(Program::Caller(Box::new(caller))));
+    }
+    // A forced cluster may lose writes, and then gives their revisions to others.
+    if let Some(mean_us) = plan.maintenance_us.filter(|_| !plan.has(FaultKind::Force)) {
+        let maintainer = Maintainer::new(separate.fork(), mean_us);
+        clients.push(slot(Program::Maintainer(Box::new(maintainer))));
     }
     clients
 }

@@ -58,6 +58,7 @@ impl Checks {
             (Cause::MembershipChange, plan.churn.is_some()),
             (Cause::LostState, plan.has(FaultKind::Rollback) || plan.has_corruption()),
             (Cause::ForcedCluster, plan.has(FaultKind::Force)),
+            (Cause::Maintenance, plan.maintenance_us.is_some()),
         ];
         let causes =
             causes.into_iter().filter_map(|(cause, is_planned)| is_planned.then_some(cause));
@@ -108,13 +109,14 @@ impl Checks {
             return;
         }
         let (store, options) = (process.store(), &member.config.storage);
-        // The pages after these are left over from a checkpoint that a crash interrupted.
+        // The meta pages do not count.
         let pages = 2..member.disk.newest_meta().map_or(0, |meta| meta.page_count);
-        let resident = pages.filter(|page| store.map().is_cached(PageNumber(*page))).count();
+        let resident: Vec<u64> =
+            pages.filter(|page| store.map().is_cached(PageNumber(*page))).collect();
         // A page with a verified copy stays resident, whatever the limit.
         let limit = options.memory_budget_bytes.max(options.resident_bytes_min);
         let limit = limit.saturating_add(store.pager().overhead_bytes()) / PAGE_SIZE_BYTES as u64;
-        self.residency.insert(slot, paging::check_resident(slot as u64, resident as u64, limit));
+        self.residency.insert(slot, paging::check_resident(slot as u64, &resident, limit));
     }
 
     /// Checks that the resident pages of every idle member have returned under their limit.

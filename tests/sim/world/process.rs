@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use engine::page::checkpoint::PageWrite;
 use engine::page::heap::HeapPages;
-use engine::page::map::PAGE_SIZE_BYTES;
+use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use engine::page::store::Store;
 use engine::wal::writer::{SegmentSizes, WalWrite};
 use shard::config::{
@@ -184,6 +184,9 @@ impl Member {
             Some(cache) => map.evict_like(&cache),
             None => map.evict_all(),
         }
+        // No member accounts for the pages of a checkpoint that a crash interrupted.
+        let durable_pages = self.disk.newest_meta().map_or(0, |meta| meta.page_count);
+        (durable_pages..map.page_count()).for_each(|page| map.evict(PageNumber(page)));
         let slots = self.disk.meta_slots();
         let config = Config { seed, ..self.config.clone() };
         let local_us = self.clock.local_us(now_us);
