@@ -160,12 +160,12 @@ impl Paging {
         panics_on_fault: false,
     };
     /// Limits far below the size of most stores.
-    pub(super) const FEW_PAGES: &[Option<u64>] = &[Some(1), Some(4), Some(8), Some(16), Some(32)];
+    pub const FEW_PAGES: &[Option<u64>] = &[Some(1), Some(4), Some(8), Some(16), Some(32)];
     /// Limits below, near and above the size of a store.
     pub(super) const ANY_PAGES: &[Option<u64>] =
         &[Some(4), Some(16), Some(48), Some(128), Some(400), Some(4_096), None];
     /// A rate at which the scrub passes over any store several times after the faults end.
-    pub(super) const SCRUB_BYTES_PER_S: u64 = 8 << 20;
+    pub const SCRUB_BYTES_PER_S: u64 = 8 << 20;
 
     fn draw(random: &mut Random) -> Paging {
         let (few, any) = (Paging::FEW_PAGES, Paging::ANY_PAGES);

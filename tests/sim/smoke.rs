@@ -3,7 +3,7 @@
 
 use tests::sim::coverage::{Counter, Coverage};
 use tests::sim::focus::Focus;
-use tests::sim::plan::{Plan, Shares};
+use tests::sim::plan::{FaultKind, Paging, Plan, Shares};
 use tests::sim::run::run;
 use tests::sim::trace::Level;
 
@@ -86,5 +86,40 @@ fn pages_that_rot_are_repaired_and_stores_that_diverge_are_reseeded() {
             coverage.merge(&report.coverage);
         }
         assert!(0 < coverage.count(counter), "{focus:?}: {coverage}");
+    }
+}
+
+#[test]
+fn stores_larger_than_memory_are_served_without_blocking() {
+    let mut coverage = Coverage::default();
+    for seed in 0..2 {
+        let mut plan = Plan::focused(seed, 3, Focus::Paging);
+        plan.paging.resident_pages = Paging::FEW_PAGES;
+        plan.paging.scrub_bytes_per_s = Paging::SCRUB_BYTES_PER_S;
+        plan.faults = vec![
+            (FaultKind::DroppedPages, 200_000),
+            (FaultKind::HungReads, 1_500_000),
+            (FaultKind::PowerCut, 2_000_000),
+            (FaultKind::LiveRot, 100_000),
+        ];
+        (plan.churn, plan.maintenance_us) = (None, Some(300_000));
+        let report = run(plan, Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        coverage.merge(&report.coverage);
+    }
+    for counter in [
+        Counter::ColdStart,
+        Counter::PageEvicted,
+        Counter::PageDropped,
+        Counter::PageFault,
+        Counter::Fetch,
+        Counter::FetchOvertook,
+        Counter::DirectRead,
+        Counter::ReadHung,
+        Counter::PageDecayed,
+        Counter::ScrubbedDisk,
+        Counter::HashCompared,
+    ] {
+        assert!(0 < coverage.count(counter), "no {counter:?}: {coverage}");
     }
 }
