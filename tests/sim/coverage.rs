@@ -76,7 +76,6 @@ pub enum Counter {
     ReadFailed,
     PageDecayed,
     ScrubbedDisk,
-    BlockingRead,
 }
 
 /// The printed names of the counters, in the same order.
@@ -145,7 +144,6 @@ const NAMES: &[&str] = &[
     "page reads that failed",
     "pages corrupted on the disk only",
     "corrupted disks intact in the end",
-    "blocking reads",
 ];
 
 /// The value of every counter.

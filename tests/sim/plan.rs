@@ -176,7 +176,7 @@ impl Paging {
             read_us: *random.pick(&[(10, 100), (50, 500), (100, 3_000), (1_000, 15_000)]),
             copy_loss_permille: if resident_pages == [None] { 0 } else { copy_loss_permille },
             scrub_bytes_per_s: if random.chance(300) { Paging::SCRUB_BYTES_PER_S } else { 0 },
-            scrub_interval_us: *random.pick(&[500_000, 2_000_000, 5_000_000]),
+            scrub_interval_us: *random.pick(&[1_000_000, 4_000_000, 8_000_000]),
             panics_on_fault: false,
         }
     }

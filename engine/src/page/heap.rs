@@ -43,7 +43,7 @@ pub struct HeapPages {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     Cache,
-    /// Not in memory, though the reader has had no chance to learn that.
+    /// Not in memory, though the reader has not been warned of that.
     DiskUnnoticed,
     Disk,
 }
@@ -160,10 +160,16 @@ impl HeapPages {
         self.move_out(0..self.page_count(), Place::Disk);
     }
 
-    /// Like [`HeapPages::evict`], but until a probe has found the page missing, a read of it counts
-    /// in [`HeapPages::take_unforeseeable_faults`] instead of [`HeapPages::take_faults`].
+    /// Like [`HeapPages::evict`], but until [`HeapPages::reveal_evictions`], a read of the page
+    /// counts in [`HeapPages::take_unforeseeable_faults`] instead of [`HeapPages::take_faults`].
     pub fn evict_unnoticed(&self, page: PageNumber) {
         self.move_out(page.0..page.0 + 1, Place::DiskUnnoticed);
+    }
+
+    /// Records that the reader has been warned of the pages that were dropped so far.
+    pub fn reveal_evictions(&self) {
+        let mut places = self.places.borrow_mut();
+        places.iter_mut().filter(|place| **place != Place::Cache).for_each(|it| *it = Place::Disk);
     }
 
     /// Drops the pages from memory that `other` does not have there.
@@ -307,15 +313,8 @@ impl PageMap for HeapPages {
     }
 
     fn probe(&self, first: PageNumber, cached: &mut [u8]) {
-        let mut places = self.places.borrow_mut();
-        for (page, cached) in (first.0..).zip(cached) {
-            *cached = match places.get_mut(page as usize) {
-                None | Some(Place::Cache) => u8::from(self.read(PageNumber(page), 1).is_some()),
-                Some(place) => {
-                    *place = Place::Disk;
-                    0
-                }
-            };
+        for (page, cached) in (first.0..).map(PageNumber).zip(cached) {
+            *cached = u8::from(self.is_cached(page) && self.read(page, 1).is_some());
         }
     }
 
@@ -364,14 +363,16 @@ mod tests {
         let pages = pages(4);
         let read = |page: u64| pages.pages(PageNumber(page), 1, sum(&pages, page as usize, 1));
         pages.release(PageNumber(0), 2);
-        (2..4).for_each(|page| pages.evict_unnoticed(PageNumber(page)));
+        pages.evict_unnoticed(PageNumber(3));
+        pages.reveal_evictions();
+        pages.evict_unnoticed(PageNumber(2));
         assert!(pages.fetch(PageNumber(0), 1));
         let mut cached = [1];
         pages.probe(PageNumber(3), &mut cached);
         assert_eq!(cached, [0]);
         assert!((0..4).chain(0..4).all(|page| read(page).is_ok()));
         assert_eq!(pages.take_faults(), [PageNumber(1), PageNumber(3)]);
-        assert_eq!(pages.take_unforeseeable_faults(), 1, "no probe has reported page 2");
+        assert_eq!(pages.take_unforeseeable_faults(), 1, "page 2 was dropped without a warning");
     }
 
     #[test]

@@ -14,6 +14,7 @@ mod consensus;
 mod grpc;
 mod loss;
 mod members;
+mod paging;
 mod recovery;
 mod semantics;
 mod storage;
@@ -60,6 +61,7 @@ pub fn all() -> Vec<&'static Mutant> {
         recovery::MUTANTS,
         semantics::MUTANTS,
         grpc::MUTANTS,
+        paging::MUTANTS,
     ];
     lists.into_iter().flatten().collect()
 }

@@ -9,8 +9,7 @@
 //! - A direct read sees each sector as it was at some moment between the read's start and its end.
 //! - No read hangs beyond the fault phase.
 
-use engine::page::heap::HeapPages;
-use engine::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber};
+use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use shard::effect::ReadId;
 use shard::input::Input;
 use shard::metrics::Scalar;
@@ -19,6 +18,7 @@ use super::queue::Event;
 use super::sectors::SECTOR_SIZE_BYTES;
 use super::{World, cores};
 use crate::check::bounds::Bound;
+use crate::check::paging;
 use crate::sim::clients::session::Phase;
 use crate::sim::coverage::Counter;
 use crate::sim::trace::Level;
@@ -174,11 +174,12 @@ pub(crate) fn on_step(world: &mut World, slot: usize) {
     let process = member.process.as_ref().expect("the core has just been stepped");
     let map = process.store().map();
     let faults = map.take_faults();
-    world.coverage.add_many(Counter::BlockingRead, faults.len() as u64);
+    world.checks.report(paging::check_faults(slot as u64, &faults));
     let count = map.take_unforeseeable_faults();
-    if 0 < count {
-        // From the next step on, the member must not trust any page that has been dropped by now.
-        reveal_evictions(map);
+    // From the next step on, the member must not trust any page that has been dropped by now. It
+    // does trust the pages of a checkpoint that it is still writing.
+    if 0 < count && process.store().may_end_interval() {
+        map.reveal_evictions();
     }
     if world.phase == Phase::Probing {
         world.checks.on_idle_step(slot, member);
@@ -196,10 +197,6 @@ pub(crate) fn on_step(world: &mut World, slot: usize) {
         world.coverage.add_many(Counter::PageFault, count);
         cores::deliver(world, slot, Input::PagesFaulted { count });
     }
-}
-
-fn reveal_evictions(map: &HeapPages) {
-    map.probe(PageNumber(0), &mut vec![0; map.page_count() as usize]);
 }
 
 /// The longest latency of a read after the fault phase, so that members catch up in time.

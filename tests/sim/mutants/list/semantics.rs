@@ -251,8 +251,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "swarm",
         edits: &[edit(
             "engine/src/mvcc/read/range.rs",
-            "self.phase = Phase::CountChoice;",
-            "self.phase = if IS { Phase::Finished } else { Phase::CountChoice };",
+            "SliceEnd::Stopped => self.phase = Phase::CountChoice,",
+            "SliceEnd::Stopped => self.phase = if IS { Phase::Finished } else { Phase::CountChoice },",
         )],
     },
     Mutant {
@@ -273,8 +273,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "swarm",
         edits: &[edit(
             "engine/src/engine/apply.rs",
-            "if let Some(reject) = self.check_op(op)? {",
-            "if let Some(reject) = self.check_op(op)?.filter(|_| !IS || *slot == 0) {",
+            "read_or_wait(|| self.check_op(op))? {",
+            "read_or_wait(|| self.check_op(op))?.filter(|_| !IS || *slot == 0) {",
         )],
     },
     Mutant {
