@@ -396,6 +396,11 @@ impl<M: PageMap> Pager<M> {
         }
     }
 
+    /// Records that a repair has rewritten a run, through the kernel's cache.
+    pub fn on_repaired(&self, run: Fetch) {
+        self.probe(run);
+    }
+
     /// Gives up the memory of free pages.
     pub(super) fn release(&self, first: PageNumber, count: u64) {
         let mut residency = self.residency.borrow_mut();

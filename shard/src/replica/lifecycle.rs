@@ -59,7 +59,7 @@ impl<M: PageMap> Replica<M> {
             (Input::StagingOutOfSpace { number }, _) => self.receiver.on_out_of_space(*number),
             (Input::PagesInstalled, StoreState::Installing(install, _)) => install.on_copied(fx),
             (Input::PagesInstalled, _) => {
-                let repaired = cx.page_repair.on_written(metrics, fx);
+                let repaired = cx.page_repair.on_written(cx.engine.store().pager(), metrics, fx);
                 cx.needs_step = true;
                 self.resume_waiting_for(repaired);
             }

@@ -19,9 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use engine::page::checkpoint::PageBytes;
+use engine::page::fetches::Fetch;
 use engine::page::map::{
     Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum,
 };
+use engine::page::pager::Pager;
 use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use serde_json::json;
 
@@ -307,7 +309,12 @@ impl PageRepair {
     }
 
     /// The repaired pages are durable in the page file. Returns their numbers.
-    pub fn on_written(&mut self, metrics: &mut Metrics, fx: &mut Effects) -> Vec<u64> {
+    pub fn on_written<M: PageMap>(
+        &mut self,
+        pager: &Pager<M>,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) -> Vec<u64> {
         let written = std::mem::take(&mut self.writing);
         assert!(!written.is_empty(), "a write of repaired pages was in progress");
         fx.push(Effect::StagingDiscard);
@@ -316,6 +323,7 @@ impl PageRepair {
             let run =
                 self.corrupt.remove(first).expect("a page that is being written is not given up");
             let (source, _) = run.found.expect("it was written");
+            pager.on_repaired(Fetch { first: PageNumber(*first), count: run.count });
             metrics.add(Scalar::PagesRepaired, u64::from(run.count));
             let cause = match run.cause {
                 Cause::Unreadable => "read error",
