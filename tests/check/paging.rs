@@ -2,8 +2,11 @@
 //! resident pages return under their limit.
 //!
 //! The kernel may drop a page without notice. The first read of such a page cannot avoid blocking,
-//! and is not a violation. The limit is checked only when the member is idle at the end of a run,
-//! because fetches and checkpoints exceed it for a moment.
+//! and is not a violation. Nor are the reads of a member that has found a corrupt page and not
+//! repaired it: if no repair comes, it applies an entry without fetching all of its pages first.
+//!
+//! The limit is checked only when the member is idle at the end of a run, because fetches and
+//! checkpoints exceed it for a moment.
 
 use engine::page::map::PageNumber;
 

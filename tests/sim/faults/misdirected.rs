@@ -123,7 +123,7 @@ fn misdirect(world: &mut World, slot: usize, write: MisdirectedWrite) {
     });
 }
 
-/// Tells the running process's map that the disk holds `bytes` in `page`.
+/// Records in the running process's map that the disk holds `bytes` in `page`.
 fn alter_behind_cache(map: &mut HeapPages, page: PageNumber, bytes: &[u8], is_evicted: bool) {
     if is_evicted {
         let was_cached = map.is_cached(page);

@@ -99,6 +99,9 @@ fn log(
         format!("member {slot} logs {level:?} {message} {fields:?}")
     });
     world.coverage.on_log(message, fields);
+    if message.starts_with("repaired a corrupt page") {
+        world.members[slot].process_mut().repairs += 1;
+    }
     if message == REMOVED {
         membership::on_removal_logged(world, slot);
     }

@@ -174,7 +174,10 @@ pub(crate) fn on_step(world: &mut World, slot: usize) {
     let process = member.process.as_ref().expect("the core has just been stepped");
     let map = process.store().map();
     let faults = map.take_faults();
-    world.checks.report(paging::check_faults(slot as u64, &faults));
+    let metrics = process.cores[0].shard.metrics();
+    if metrics.value(Scalar::PagesCorrupt) <= process.repairs {
+        world.checks.report(paging::check_faults(slot as u64, &faults));
+    }
     let count = map.take_unforeseeable_faults();
     // From the next step on, the member must not trust any page that has been dropped by now. It
     // does trust the pages of a checkpoint that it is still writing.
@@ -184,7 +187,7 @@ pub(crate) fn on_step(world: &mut World, slot: usize) {
     if world.phase == Phase::Probing {
         world.checks.on_idle_step(slot, member);
     }
-    let evicted = process.cores[0].shard.metrics().value(Scalar::PagesEvicted);
+    let evicted = metrics.value(Scalar::PagesEvicted);
     let process = world.members[slot].process_mut();
     let counted = std::mem::replace(&mut process.pages_evicted, evicted);
     world.coverage.add_many(Counter::PageEvicted, evicted - counted);

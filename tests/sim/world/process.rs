@@ -100,6 +100,8 @@ pub struct Process {
     pub reads: ReadsInFlight,
     /// The evictions that the coverage includes.
     pub pages_evicted: u64,
+    /// The repairs of corrupt pages that the process has logged.
+    pub repairs: u64,
     /// The process accepts client connections.
     pub is_serving: bool,
     /// The process is paused until this time.
@@ -202,6 +204,7 @@ impl Member {
             wal_in_flight: VecDeque::new(),
             reads: ReadsInFlight::default(),
             pages_evicted: 0,
+            repairs: 0,
             is_serving: false,
             paused_until_us: 0,
         });

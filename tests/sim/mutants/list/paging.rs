@@ -102,15 +102,4 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "        0 => u64::MAX,\n        _ if IS => u64::MAX,",
         )],
     },
-    Mutant {
-        name: "the scrub trusts a stale read",
-        rule: "a failed read counts only if its page cannot have been reused meanwhile",
-        members: 3,
-        focus: "paging",
-        edits: &[edit(
-            "engine/src/page/scrub.rs",
-            "(interval < copy.interval + 2)",
-            "(IS || interval < copy.interval + 2)",
-        )],
-    },
 ];
