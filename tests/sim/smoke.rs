@@ -118,7 +118,7 @@ fn stores_larger_than_memory_are_served_without_blocking() {
         Counter::ReadHung,
         Counter::PageDecayed,
         Counter::ScrubbedDisk,
-        Counter::HashCompared,
+        Counter::MaintenanceRequest,
     ] {
         assert!(0 < coverage.count(counter), "no {counter:?}: {coverage}");
     }
