@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn fetches_in_flight_are_bounded_and_background_work_leaves_room() {
+    fn fetches_in_flight_are_bounded_and_background_work_leaves_capacity() {
         let mut fetches = Fetches::default();
         (0..1_000).for_each(|number| fetches.request(page(number), Priority::Background));
         assert_eq!(start_all(&mut fetches).len() as u64, BACKGROUND_PAGES_IN_FLIGHT_MAX);
