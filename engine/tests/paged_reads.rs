@@ -65,7 +65,9 @@ impl Disk {
         while let Some((fetch, _)) = store.pager_mut().start_fetch(0) {
             self.in_flight.push_back(fetch);
         }
-        while let Some(fetch) = self.in_flight.pop_front_if(|_| self.pages < end) {
+        while self.pages < end
+            && let Some(fetch) = self.in_flight.pop_front()
+        {
             let is_read = store.map().fetch(fetch.first, fetch.count);
             store.pager_mut().on_fetched(fetch, is_read);
             self.pages += u64::from(fetch.count);

@@ -27,7 +27,9 @@ impl Fixture {
     fn write_all(&mut self) {
         for key in 0..KEYS {
             let (key, flags) = (key.to_be_bytes(), Default::default());
-            self.trees[0].insert(&mut self.store, &key, &[7; 1_000], flags).unwrap();
+            self.trees[0]
+                .insert(&mut self.store, &key, &[7; 1_000], flags)
+                .expect("the pages are intact");
         }
         let plan = self.store.end_interval(&mut self.trees, self.store.interval(), &[]);
         self.store.map_mut().write_plan(&plan);

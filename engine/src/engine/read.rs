@@ -23,7 +23,7 @@ use crate::mvcc::members;
 use crate::mvcc::read::ahead::EventsAhead;
 use crate::mvcc::read::hash::{HashRead, KvHash};
 use crate::mvcc::read::history::{self, EventSink, HistoryProgress, SinkState};
-use crate::mvcc::read::lease_keys::LeaseKeysRead;
+use crate::mvcc::read::lease_keys::{LeaseKeys, LeaseKeysRead};
 use crate::mvcc::read::open_txn::OpenTxn;
 use crate::mvcc::read::range::{RangeRead, resolve_revision};
 use crate::mvcc::read::txn_read::TxnRead;
@@ -257,7 +257,7 @@ impl<M: PageMap> Engine<M> {
         &self,
         read: &mut LeaseKeysRead,
         budget: &mut WorkBudget,
-    ) -> Result<Result<Step<Vec<Vec<u8>>>, Reject>, PageError> {
+    ) -> Result<Result<Step<LeaseKeys>, Reject>, PageError> {
         read.step(&self.trees, self.revision, budget)
     }
 

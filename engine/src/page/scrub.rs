@@ -260,14 +260,16 @@ impl FreelistWalk {
     fn advance_pending(&mut self, meta: &Meta, copies: &mut DiskCopies) -> bool {
         let (interval, next) = self.pending.get_or_insert((meta.interval, meta.pending));
         // Each checkpoint writes a new list.
-        while *interval == meta.interval {
+        if *interval != meta.interval {
+            return true;
+        }
+        loop {
             match find_reference(copies, *next) {
                 Found::Pending => return false,
-                Found::Skipped => break,
+                Found::Skipped => return true,
                 Found::Intact(page) => *next = reference_at(&page, 0),
             }
         }
-        true
     }
 }
 

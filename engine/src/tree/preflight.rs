@@ -97,14 +97,16 @@ impl Tree {
             let slot = search_branch(store, node, key)?;
             hint.record((self.height - 1 - level) as usize, slot);
             let parents = std::mem::take(&mut row);
-            for place in REACH_MAX - reach..=REACH_MAX + reach {
+            for (place, found) in
+                row.iter_mut().enumerate().skip(REACH_MAX - reach).take(2 * reach + 1)
+            {
                 let near = (slot + place) as isize - REACH_MAX as isize;
                 let Some((parent, near)) = parent_of(&parents, near) else { continue };
                 let (page, checksum) = parent.child(near);
-                row[place] = misses.note(store.page(page, checksum)).map(Node::new);
+                *found = misses.note(store.page(page, checksum)).map(Node::new);
                 // The visit flag is also set for long keys.
                 let has_long_keys = if level == 1 { parent.has_visit(near) } else { may_tie };
-                if let Some(child) = row[place].filter(|_| has_long_keys) {
+                if let Some(child) = found.filter(|_| has_long_keys) {
                     misses.note(read_long_keys(store, child));
                 }
             }

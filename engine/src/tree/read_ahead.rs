@@ -166,7 +166,8 @@ impl Lane {
     /// Drops the parts before `rank`, and returns their pages.
     fn pass(&mut self, rank: u64) -> u32 {
         let before = self.pages;
-        while let Some((_, pages)) = self.parts.pop_front_if(|(end, _)| *end <= rank) {
+        while let Some(&(_, pages)) = self.parts.front().filter(|(end, _)| *end <= rank) {
+            self.parts.pop_front();
             self.pages -= pages;
         }
         before - self.pages

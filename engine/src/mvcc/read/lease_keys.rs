@@ -22,6 +22,9 @@ use crate::mvcc::version::{Position, Record, Version};
 use crate::page::map::{PageError, PageMap};
 use crate::tree::read_ahead::{ReadAhead, Scan};
 
+/// The keys of a lease, in order.
+pub type LeaseKeys = Vec<Vec<u8>>;
+
 /// A read of a lease's keys in progress.
 #[derive(Clone, Debug)]
 pub struct LeaseKeysRead {
@@ -72,7 +75,7 @@ impl LeaseKeysRead {
         trees: &Trees<M>,
         current: i64,
         budget: &mut WorkBudget,
-    ) -> Result<Result<Step<Vec<Vec<u8>>>, Reject>, PageError> {
+    ) -> Result<Result<Step<LeaseKeys>, Reject>, PageError> {
         // A key that is written again after a range tombstone has no undo record.
         let is_later = |revision| self.at < revision && revision <= current;
         if self.at < trees.compact_revision
