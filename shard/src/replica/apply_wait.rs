@@ -125,8 +125,9 @@ impl ApplyWait {
             let slot = ahead.index.checked_sub(first);
             let Some(entry) = slot.and_then(|slot| entries.get(slot as usize)) else { continue };
             let read = || engine.look_ahead(&entry.data, &mut budget);
+            // Only the next entry has the highest priority, or it would queue behind all these.
             // A corrupt page is reported when its entry is next.
-            if let Err(error) = pager.with(OnMiss::Fetch(Priority::Apply), read)
+            if let Err(error) = pager.with(OnMiss::Fetch(Priority::Request), read)
                 && !error.is_corruption()
                 && ahead.waits < AHEAD_WAITS_MAX
             {

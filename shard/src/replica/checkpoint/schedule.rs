@@ -74,7 +74,9 @@ impl Schedule {
             if is_full { SEGMENTS_PER_INTERVAL_MAX_FULL } else { SEGMENTS_PER_INTERVAL_MAX };
         let wal_bytes_max = segments_max * cx.config.storage.wal_segment_sizes.other_bytes;
         let is_wal_long = wal_bytes_max <= wal.size_bytes() - checkpoints.wal_size_bytes;
-        let is_memory_short = memory_uses(cx).iter().any(|(used, max)| max <= used);
+        // A long entry may fill the interval by itself, which shows only at its end.
+        let is_memory_short =
+            !cx.engine.is_applying() && memory_uses(cx).iter().any(|(used, max)| max <= used);
         let is_due = (is_idle || is_wal_long || is_memory_short)
             && !proposals.is_task_pending()
             && !cx.engine.interval_is_full();

@@ -134,7 +134,8 @@ impl Leases {
     }
 
     /// Extends the leases that a confirmed round renews. They count from now, however long their
-    /// responses wait for entries to be applied.
+    /// responses wait for entries to be applied. If the caller's permissions depend on a page that is
+    /// not in memory, the lease is extended anyway, because it must never expire early.
     pub fn renew_confirmed<M: PageMap>(&mut self, cx: &Context<M>, reads: &[Read]) {
         if !cx.keeps_leases() || !cx.store.is_open() {
             return;
@@ -142,8 +143,9 @@ impl Leases {
         let pager = cx.engine.store().pager();
         for read in reads {
             if let Call::LeaseKeepAlive { id } = read.call
-                && let Ok(Ok(())) =
-                    pager.without_blocking(|| authorize(cx, &read.identity, &read.call))
+                && pager
+                    .without_blocking(|| authorize(cx, &read.identity, &read.call))
+                    .map_or_else(|error| !error.is_corruption(), |allowed| allowed.is_ok())
             {
                 self.clock.renew(id, cx.now_us);
             }

@@ -380,7 +380,9 @@ impl<M: PageMap> Executor<'_, M> {
     ) {
         let (was_memory_full, before_bytes) =
             (allowance.is_memory_full(), running.charge.size_bytes());
-        running.is_exclusive = turn == Turn::Exclusive;
+        // A backup holds no response memory, so finishing it first would free none.
+        running.is_exclusive =
+            turn == Turn::Exclusive && !matches!(running.work, Work::Backup { .. });
         let sliced = self.work(&mut running, &mut allowance.work);
         let size = match &sliced {
             Ok(Slice::Done(outcome)) => outcome.size(),
@@ -488,7 +490,12 @@ impl<M: PageMap> Executor<'_, M> {
             Work::LeaseKeys { lease, read } => match engine.lease_keys_step(read, budget)? {
                 Ok(Step::More) => return Ok(Slice::More),
                 Ok(Step::Done(keys)) => {
-                    Outcome::LeaseTimeToLive(LeaseTimeToLive { keys, ..**lease })
+                    // `authorize` did not see the keys that a half-applied entry had detached.
+                    let check = |key: &Vec<u8>| authorize_range(self.cx, identity, (key, &[]));
+                    match keys.iter().try_for_each(check) {
+                        Ok(()) => Outcome::LeaseTimeToLive(LeaseTimeToLive { keys, ..**lease }),
+                        Err(reject) => Outcome::Refused(reject),
+                    }
                 }
                 Err(_) => return Ok(Slice::Outdated),
             },

@@ -87,7 +87,15 @@ impl Writes {
         command: BytesMut,
         waiter: Waiter,
     ) -> Result<(), Unavailable> {
-        if (!preflight::is_needed(cx) && self.preflights.is_empty()) || !cx.store.is_open() {
+        if self.preflights.is_empty() && !(preflight::is_needed(cx) && cx.store.is_open()) {
+            return self.proposals.propose_within_capacity(cx, command, waiter);
+        }
+        if !cx.store.is_open() {
+            // No check is possible now, and the write must not pass an earlier one that waits.
+            if matches!(waiter, Waiter::Call { origin, .. } if self.preflights.has_writes_of(origin))
+            {
+                return Err(Unavailable::TooManyRequests);
+            }
             return self.proposals.propose_within_capacity(cx, command, waiter);
         }
         self.preflights.begin(cx, &mut self.proposals, command, waiter)

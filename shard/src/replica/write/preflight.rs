@@ -25,7 +25,7 @@ use engine::page::survey::Survey;
 use super::order::{Ticket, WriteOrder};
 use super::pending::Waiter;
 use super::propose::Proposals;
-use crate::call::Unavailable;
+use crate::call::{Origin, Unavailable};
 use crate::replica::context::Context;
 use crate::replica::paging::parked::Parked;
 use crate::replica::repair::pages::Need;
@@ -113,6 +113,11 @@ impl Preflights {
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.count == 0
+    }
+
+    /// Whether a write from the connection of `origin` waits.
+    pub fn has_writes_of(&self, origin: Origin) -> bool {
+        self.order.has_writes_of(origin)
     }
 
     fn has_capacity(&self, size_bytes: usize) -> bool {
