@@ -113,6 +113,8 @@ fn a_leader_sends_entries_before_its_own_sync() {
     let request = Request::Put(PutRequest { key: b"a", value: b"1", ..PutRequest::default() });
     let id = group.send(leader, &mut client, &request);
     // The followers form a quorum without the leader, so the response does not wait for its disk.
+    // Thrifty replication may hold the entry back from one of them for up to 10 ms.
+    group.advance(10_000);
     assert!(group.response(leader, &mut client, id).expect("committed by the others").is_ok());
     assert!(
         group.member(leader).raft_status().persisted < group.member(leader).raft_status().commit
