@@ -184,8 +184,6 @@ fn gets_are_served_while_a_range_is_sorted() {
         assert!(sorted.kvs.iter().is_sorted_by(|one, next| next.value < one.value));
         let longest_ms = *waits_ms.iter().max().unwrap();
         println!("{} gets in {total_ms} ms, the slowest took {longest_ms} ms", waits_ms.len());
-        // An unoptimised member takes ten times as long for each slice, and for the whole sort.
-        let limit_ms = (total_ms / 10).max(100);
-        assert!(longest_ms < limit_ms, "a get waited {longest_ms} ms of the sort's {total_ms}");
+        assert!(longest_ms < 100, "a get waited {longest_ms} ms of the sort's {total_ms}");
     });
 }
