@@ -187,7 +187,7 @@ const BATCH_ROWS_MAX: usize = 1024;
 /// A batch is also sorted when it reaches this size.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// Rows of a batch that are sorted for one work unit.
-const SORTED_PER_UNIT: usize = 4;
+const SORTED_PER_UNIT: usize = 2;
 /// Bytes that a merge copies for one work unit, besides one unit per row.
 const COPIED_PER_UNIT_BYTES: usize = 256;
 
