@@ -61,9 +61,12 @@ impl SegmentSource for SegmentFiles {
     ) -> Result<(), ReadFailed> {
         let file = File::open(self.path_of(segment)).map_err(|_| ReadFailed)?;
         file.read_exact_at(bytes, offset_bytes).map_err(|_| ReadFailed)?;
-        // The WAL is read once, and its cached pages would take memory outside the budget. This is
-        // only advice, so a failure does not matter.
-        let _ = fadvise(&file, offset_bytes, NonZeroU64::new(bytes.len() as u64), Advice::DontNeed);
+        // The disk reads the next piece while the caller checks this one. The WAL is read once, and
+        // its cached pages would take memory outside the budget. Both calls are only advice, so a
+        // failure does not matter.
+        let size_bytes = NonZeroU64::new(bytes.len() as u64);
+        let _ = fadvise(&file, offset_bytes + bytes.len() as u64, size_bytes, Advice::WillNeed);
+        let _ = fadvise(&file, offset_bytes, size_bytes, Advice::DontNeed);
         Ok(())
     }
 }

@@ -116,7 +116,8 @@ impl<M: PageMap> Engine<M> {
                 count += 1;
             }
         }
-        if 1 < count {
+        // An entry that is checked first reads the same pages then, and takes no hint.
+        if 1 < count && !self.needs_checks() {
             prefetch::prefetch_puts(&mut self.trees, &keys[..count]);
         }
         looked_at

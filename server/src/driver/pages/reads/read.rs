@@ -70,6 +70,8 @@ impl Read {
     pub(super) fn new(request: Request, file: Arc<MappedFile>) -> Read {
         let size_bytes = request.count as usize * PAGE_SIZE_BYTES;
         let (buffer, padding) = match request.purpose {
+            // Reading its last byte loads a whole page.
+            Purpose::Fetch { .. } if request.count == 1 => (vec![0], 0),
             Purpose::Fetch { .. } => (vec![0; size_bytes.min(SCRATCH_BYTES_MAX)], 0),
             Purpose::Copy(_) => {
                 let mut buffer = vec![0; size_bytes + PAGE_SIZE_BYTES];
@@ -85,16 +87,19 @@ impl Read {
         Arc::ptr_eq(&self.file, file)
     }
 
-    /// The size of all pages.
+    /// The number of bytes to read. They end with the last page.
     pub fn size_bytes(&self) -> usize {
-        self.request.count as usize * PAGE_SIZE_BYTES
+        match self.request {
+            Request { purpose: Purpose::Fetch { .. }, count: 1, .. } => 1,
+            Request { count, .. } => count as usize * PAGE_SIZE_BYTES,
+        }
     }
 
-    /// The offset of the first page, unless the pages lie beyond the map.
+    /// The offset of the first byte to read, unless the pages lie beyond the map.
     fn offset(&self) -> Option<u64> {
         let end = self.request.first.checked_add(self.request.count.into())?;
         let is_mapped = end <= (self.file.map.len() / PAGE_SIZE_BYTES) as u64;
-        is_mapped.then(|| self.request.first * PAGE_SIZE_BYTES as u64)
+        is_mapped.then(|| end * PAGE_SIZE_BYTES as u64 - self.size_bytes() as u64)
     }
 
     /// The file, offset and buffer of a single system call that does the whole read, if one can.
