@@ -13,6 +13,18 @@ use super::map::PageNumber;
 #[derive(Debug, Default)]
 pub struct Hold(Vec<Arc<()>>);
 
+impl Hold {
+    /// The number of pages. One that was added twice counts twice.
+    pub fn pages(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Lets go of all pages but the `count` that were added last.
+    pub fn keep_newest(&mut self, count: usize) {
+        self.0.drain(..self.0.len().saturating_sub(count));
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Holds {
     pages: BTreeMap<PageNumber, Weak<()>>,

@@ -83,7 +83,7 @@ pub struct CatchUp {
     halvings: u32,
     /// Kept for the next scan, which usually begins where this one ends.
     ahead: EventsAhead,
-    /// The pages that were fetched for the event at `position`.
+    /// The pages that were fetched for the event at `position`, and the last few before it.
     hold: Hold,
 }
 
@@ -155,6 +155,11 @@ impl CatchUp {
         !self.selected.is_empty()
     }
 
+    /// Whether pages are kept in memory for the next scan.
+    pub fn holds_pages(&self) -> bool {
+        0 < self.hold.pages()
+    }
+
     /// Whether the queue may hold a watcher that can be served. After a full pass without result,
     /// this is false until a watcher falls behind or leaves, history is compacted, or credit
     /// arrives.
@@ -181,6 +186,7 @@ impl CatchUp {
         on_compacted: &mut dyn FnMut(CompactedWatcher),
     ) -> bool {
         assert!(!self.is_active());
+        let hold = std::mem::take(&mut self.hold);
         if !self.may_find(registry) {
             return false;
         }
@@ -228,7 +234,7 @@ impl CatchUp {
             return false;
         };
         self.examined_without_result = 0;
-        self.first = first;
+        (self.first, self.hold) = (first, hold);
         self.rewind();
         true
     }
@@ -299,9 +305,13 @@ impl CatchUp {
                 self.rewind();
                 None
             }
-            Ok(progress) => {
+            Ok(Ok(HistoryProgress::More { next })) => {
+                self.hold.keep_newest(RECENT_PAGES_HELD);
+                Some(next)
+            }
+            Ok(_) => {
                 self.hold = Hold::default();
-                if let Ok(HistoryProgress::More { next }) = progress { Some(next) } else { None }
+                None
             }
         };
         if let Some(next) = next {
@@ -494,6 +504,9 @@ pub const CATCH_UP_REVISIONS_MAX: usize = 1000;
 /// never split.
 pub const CATCH_UP_SIZE_BYTES_MAX: usize = 1 << 20;
 
+/// The fetched pages that stay in memory from one event to the next. Neighbouring events need mostly
+/// the same pages, which a small cache would evict in between.
+const RECENT_PAGES_HELD: usize = 16;
 /// Watchers that share a scan.
 pub const CATCH_UP_WATCHERS_MAX: usize = 512;
 

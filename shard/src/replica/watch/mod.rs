@@ -326,7 +326,8 @@ impl Watches {
         }
         self.waits_for_memory = false;
         // A scan whose watches were all canceled still has to end and free its events.
-        if !self.is_empty() || self.catch_up.is_active() || !self.waiting.is_empty() {
+        let is_scanning = self.catch_up.is_active() || self.catch_up.holds_pages();
+        if !self.is_empty() || is_scanning || !self.waiting.is_empty() {
             self.serve(cx, fx);
         }
     }
