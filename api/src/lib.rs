@@ -13,6 +13,7 @@
 mod auth;
 mod blocks;
 mod cluster_version;
+pub mod keyspace;
 mod memory;
 mod packed;
 pub mod random;

@@ -33,6 +33,7 @@ pub(crate) fn shard_config(
         core: CoreId(0),
         cores,
         group: default.group,
+        hosted: None,
         cluster_id: identity.cluster_id,
         keyspaces: std::iter::once(default).chain(named).collect(),
         member_id: identity.member_id,

@@ -26,7 +26,10 @@ use bytes::BytesMut;
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 pub(crate) use properties::{Consistency, Credentials, Need};
 
+use crate::catalog::{Catalog, HostReport};
+use crate::config::Config;
 use crate::input::{ConnectionId, CoreId};
+use api::keyspace::{GroupKey, HostedId};
 
 /// A message between a session layer and a replica, or between two cores.
 #[derive(Debug)]
@@ -62,6 +65,11 @@ pub enum Message {
     },
     /// A named keyspace's core and member IDs, sent to the owner of the default keyspace.
     KeyspaceMembers(CoreId, Vec<u64>),
+    /// The catalog or the cluster's members have changed. Core 0 sends this to the other cores that
+    /// run hosted groups.
+    Catalog(Arc<Catalog>),
+    /// The state of a core's hosted groups, sent to core 0 whenever it changes.
+    HostReport(CoreId, Box<HostReport>),
     /// The named keyspace on this core no longer needs this removed member. Sent to the owner of
     /// the default keyspace.
     LeftGroup(CoreId),
@@ -124,6 +132,8 @@ pub struct LeaderState {
 pub struct Origin {
     /// The core that holds the connection.
     pub core: CoreId,
+    /// The group that the request is for.
+    pub group: GroupKey,
     /// The connection.
     pub connection: ConnectionId,
     /// The HTTP/2 stream ID, or the request ID in the binary protocol or HTTP/1.
@@ -410,8 +420,24 @@ pub struct WatchCreate {
 /// then the peer connection, and its `stream` is that member's request number.
 pub const REMOTE_CORE: CoreId = CoreId(u16::MAX);
 
-/// The `connection` in the origin of a call that a replica itself makes to another keyspace.
-pub const REPLICA_ITSELF: ConnectionId = ConnectionId(u64::MAX);
+/// Set in the `connection` of a call that a replica itself makes to the default keyspace. The low
+/// bits are the replica's slot.
+const REPLICA_BIT: u64 = 1 << 63;
+
+impl Origin {
+    /// The origin of a call that the replica with this configuration makes to the default keyspace.
+    pub(crate) fn of_replica(config: &Config, stream: u64) -> Origin {
+        let slot = HostedId::from_group(config.group).map_or(0, HostedId::slot);
+        let connection = ConnectionId(REPLICA_BIT | u64::from(slot));
+        Origin { core: config.core, group: GroupKey::OWN, connection, stream }
+    }
+
+    /// If a replica made the call, its slot, which is 0 unless its group is hosted.
+    #[inline]
+    pub(crate) fn replica_slot(self) -> Option<u16> {
+        (self.connection.0 & REPLICA_BIT != 0).then_some(self.connection.0 as u16)
+    }
+}
 
 /// The response to a call.
 #[derive(Debug)]
@@ -627,6 +653,8 @@ pub enum Unavailable {
     Learner,
     /// Only the default keyspace serves this call. The named keyspaces mirror its membership.
     NotDefaultKeyspace,
+    /// This member could not open the keyspace's files.
+    KeyspaceFailed,
     /// The password is too long for bcrypt.
     PasswordTooLong,
     /// This member can verify signed tokens but has no key to sign them.

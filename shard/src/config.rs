@@ -7,6 +7,10 @@ use net::http2::Limits;
 
 use crate::input::CoreId;
 use crate::keyspace::Keyspace;
+use api::Member;
+use api::keyspace::{GroupKey, KeyspaceRecord, Retention, host_of};
+use api::random::Random;
+use std::sync::Arc;
 
 /// The core that owns the default keyspace and listens on the peer port.
 pub const DEFAULT_OWNER: CoreId = CoreId(0);
@@ -76,6 +80,8 @@ pub struct Config {
     pub keyspaces: Vec<Keyspace>,
     /// Raft group of the keyspace that this core serves.
     pub group: u64,
+    /// Set in the configuration of a hosted group, which [`Config::for_hosted`] derives.
+    pub hosted: Option<HostedShard>,
     /// The cluster ID of the keyspace that this core serves.
     pub cluster_id: u64,
     /// This member's ID.
@@ -107,6 +113,15 @@ pub struct Config {
     pub clients: ClientOptions,
     /// The store, its checkpoints and the WAL.
     pub storage: StorageOptions,
+}
+
+/// Which shard of which keyspace a hosted group is.
+#[derive(Clone, Debug)]
+pub struct HostedShard {
+    /// The keyspace.
+    pub keyspace: Arc<KeyspaceRecord>,
+    /// The shard's number.
+    pub shard: u16,
 }
 
 /// Elections and membership changes.
@@ -253,8 +268,59 @@ impl Config {
         if self.follows_default() {
             return vec![self.core];
         }
+        self.hosting_cores()
+    }
+
+    /// The cores that run hosted groups, which are those that serve the default keyspace.
+    pub fn hosting_cores(&self) -> Vec<CoreId> {
         let helpers = (self.keyspaces.len() as u16..self.cores).map(CoreId);
         std::iter::once(DEFAULT_OWNER).chain(helpers).collect()
+    }
+
+    /// The core that runs the hosted group with this key.
+    #[inline]
+    pub fn core_of(&self, key: GroupKey) -> CoreId {
+        let own_cores = self.keyspaces.len() as u16 - 1;
+        match host_of(key.slot(), self.cores - own_cores) {
+            0 => DEFAULT_OWNER,
+            host => CoreId(own_cores + host),
+        }
+    }
+
+    /// Derives the configuration of a hosted group from that of its core. `members` are the
+    /// cluster's current members.
+    #[must_use]
+    pub fn for_hosted(&self, hosted: HostedShard, members: &[Member]) -> Config {
+        let (keyspace, mut config) = (&hosted.keyspace, self.clone());
+        let known = |id: u64| match members.iter().find(|member| member.id == id) {
+            Some(Member { name, peer_urls, .. }) => {
+                InitialMember { id, name: name.clone(), peer_urls: peer_urls.clone() }
+            }
+            None => InitialMember { id, ..InitialMember::default() },
+        };
+        config.origin = if keyspace.initial_members.contains(&self.member_id) {
+            let members = keyspace.initial_members.iter().copied().map(known).collect();
+            MemberOrigin::Initial { members }
+        } else {
+            let others = members.iter().map(|member| member.id).filter(|id| *id != self.member_id);
+            MemberOrigin::Joined { members: others.map(known).collect() }
+        };
+        config.group = keyspace.group(hosted.shard).group();
+        config.seed = Random::new(self.seed ^ config.group).bits();
+        if keyspace.options.quota_bytes != 0 {
+            config.storage.quota_backend_bytes = keyspace.options.quota_bytes;
+        }
+        config.storage.auto_compaction = match keyspace.options.retention {
+            Retention::Inherited => self.storage.auto_compaction,
+            Retention::Unlimited => AutoCompaction::Off,
+            Retention::Seconds(seconds) => {
+                AutoCompaction::Periodic { retention_us: seconds.min(u32::MAX.into()) * 1_000_000 }
+            }
+            Retention::Revisions(count) => {
+                AutoCompaction::Revision { retention: count.try_into().unwrap_or(i64::MAX) }
+            }
+        };
+        Config { hosted: Some(hosted), ..config }
     }
 
     /// Creates the response memory budget for this core's keyspace. Its reserve holds small
@@ -270,9 +336,9 @@ impl Config {
         usize::from(self.core.0) < self.keyspaces.len()
     }
 
-    /// Whether this core owns a named keyspace, whose membership mirrors that of the default
-    /// keyspace.
+    /// Whether this is the configuration of a named keyspace, whose membership mirrors that of the
+    /// default keyspace.
     pub fn follows_default(&self) -> bool {
-        self.is_owner() && self.core != DEFAULT_OWNER
+        self.group != crate::keyspace::DEFAULT_GROUP
     }
 }

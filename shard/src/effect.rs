@@ -11,8 +11,10 @@
 
 use std::panic::Location;
 
+use api::keyspace::HostedId;
 use engine::page::checkpoint::PageBytes;
 use engine::wal::position::SegmentId;
+use engine::wal::record::Install;
 use engine::wal::writer::WalWrite;
 
 use crate::call::Message;
@@ -253,6 +255,30 @@ pub enum Effect {
         /// The number of pages.
         pages: u64,
     },
+    /// Open the page file of a hosted group, creating it if necessary, and make it durable.
+    /// Completed by a call of `Shard::on_store_opened`.
+    StoreOpen {
+        /// The group.
+        group: HostedId,
+        /// The snapshot whose installation the WAL shows as unfinished. Its pages must be copied from
+        /// the staging file first.
+        install: Option<Install>,
+    },
+    /// Durably delete the page file and the staging file of a hosted group, if they exist, after the
+    /// group's earlier writes. The shard has dropped its map, and ignores the group's completions.
+    /// Completed by `StoreRemoved`.
+    StoreRemove {
+        /// The group.
+        group: HostedId,
+    },
+    /// Perform an effect on the files of a hosted group, or a password or token job for it. The
+    /// completion comes inside an `Input::OfGroup`.
+    OfGroup {
+        /// The group.
+        group: HostedId,
+        /// An effect for which [`Effect::is_of_replica`] holds.
+        effect: Box<Effect>,
+    },
     /// Send a message to another core of this member. The sender has reserved a slot in the queue.
     Forward {
         /// The destination core.
@@ -310,6 +336,28 @@ pub enum Effect {
     },
     /// This core has finished a clean shutdown.
     Stop,
+}
+
+impl Effect {
+    /// Whether this effect concerns one replica's files or jobs, and not its whole core.
+    pub fn is_of_replica(&self) -> bool {
+        matches!(
+            self,
+            Effect::PageFetch { .. }
+                | Effect::PageRead { .. }
+                | Effect::PageWrite { .. }
+                | Effect::PageSync { .. }
+                | Effect::MetaWrite { .. }
+                | Effect::StagingWrite { .. }
+                | Effect::StagingSync { .. }
+                | Effect::CheckInstallSpace { .. }
+                | Effect::PagesInstall { .. }
+                | Effect::StagingDiscard
+                | Effect::PunchHole { .. }
+                | Effect::Password { .. }
+                | Effect::Token { .. }
+        )
+    }
 }
 
 /// The effects of one step. The driver reuses the value from step to step.

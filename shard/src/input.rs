@@ -11,6 +11,7 @@
 //! - If an I/O request (an `Effect`) is documented as "completed by" an input, it gets exactly one
 //!   such input.
 
+use api::keyspace::HostedId;
 use engine::page::checkpoint::PageBytes;
 use engine::wal::buffer::WalBuffer;
 use engine::wal::position::{SegmentId, WalPosition};
@@ -37,7 +38,7 @@ pub enum ListenerKind {
     /// Metrics and health checks over HTTP/1.1.
     Metrics,
     /// The peer protocol, plus `GET /members` and `GET /version` for joining members. Core 0
-    /// accepts these connections and hands over those that are for another keyspace.
+    /// accepts these connections and hands over those that are for another core.
     Peer,
 }
 
@@ -265,6 +266,18 @@ pub enum Input {
     DiskSpaceLow {
         /// Whether the reserve is now being used.
         is_low: bool,
+    },
+    /// The files of a hosted group are gone.
+    StoreRemoved {
+        /// The group.
+        group: HostedId,
+    },
+    /// The effect inside an `Effect::OfGroup` has completed.
+    OfGroup {
+        /// The group.
+        group: HostedId,
+        /// The completion.
+        input: Box<Input>,
     },
     /// Another core of this member sent a message.
     Forwarded {

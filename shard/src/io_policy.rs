@@ -31,7 +31,7 @@ use net::peer::{PeerMessage, SendError};
 use raft::{CommitNoticeMode, RaftNode, ReplicaId, Role};
 
 use crate::metrics::{Metrics, Scalar};
-use crate::peers::Peers;
+use crate::peers::GroupPeers;
 
 /// Applying this many entries takes about 130 us, three times as long as the extra step.
 const OVERLAP_ENTRIES_MIN: usize = 64;
@@ -157,7 +157,7 @@ impl Thrifty {
         now_us: u64,
         is_unwatched: bool,
         raft: &RaftNode,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
     ) {
         let soft = raft.soft_state();
         let Some(leader) = soft.leader.filter(|_| soft.role != Role::Leader) else { return };
@@ -182,7 +182,7 @@ impl Thrifty {
         leader: ReplicaId,
         term: u64,
         mode: CommitNoticeMode,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
     ) {
         match peers.send(leader.0, &PeerMessage::CommitNoticeMode { mode }) {
             // A leader of an older release sends every notice at once.

@@ -1,5 +1,6 @@
 //! The server's logic as a deterministic state machine without I/O. Each event-loop thread of a
-//! member runs one instance, called a *shard*. A shard is not a partition of the keys.
+//! member runs one instance, called a *shard*. (A *keyspace's* shard is something else: one of its
+//! Raft groups, which holds a part of its keys.)
 //!
 //! A *driver* runs the shard in a loop. It collects all completed I/O in `inputs` and calls
 //! `Shard::step(now, inputs, &mut effects)` once. It then performs the *effects*, which are the
@@ -13,8 +14,10 @@
 
 pub mod bootstrap;
 pub mod call;
+pub mod catalog;
 pub mod config;
 pub mod effect;
+mod hosted;
 pub mod input;
 pub mod io_policy;
 pub mod keyspace;
@@ -30,6 +33,7 @@ mod shard;
 pub mod shared_budget;
 mod wal;
 
+pub use hosted::{HostOptions, HostedReplica};
 pub use keyspace::DEFAULT_GROUP;
-pub use replica::StartError;
+pub use replica::{RecoveredWal, StartError};
 pub use shard::{Shard, method_labels, pending_install};

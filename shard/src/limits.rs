@@ -56,6 +56,9 @@ pub const SEAL_PAGES_PER_STEP_MAX: u64 = 512;
 /// The maximum number of checkpoint pages handed to the driver per step.
 pub const CHECKPOINT_PAGES_PER_STEP_MAX: u64 = 512;
 
+/// The most peers of a keyspace with a core to itself that the WAL keeps a record of.
+pub const PEER_RECORDS_MAX: usize = 1_016;
+
 const _: () = {
     assert!(READS_LOCAL_RESERVED < READS_MAX);
     assert!(STALLED_CLIENT_US_MAX < REQUEST_TIMEOUT_BASE_US);

@@ -1,6 +1,6 @@
 //! Defines `Shard`, the state machine that runs on one of a member's event-loop threads. It ties
-//! together the client connections, the replica (this member's Raft node and store), the WAL and
-//! the connections to other members.
+//! together the client connections, the replicas (this member's Raft node and store of each group),
+//! the WAL that they share, and the connections to other members.
 //!
 //! A *step* is one call of `Shard::step`. It takes the I/O events since the previous call as
 //! inputs, and returns I/O requests, called *effects*.
@@ -11,35 +11,37 @@
 //! - The same inputs at the same times produce the same effects.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use api::keyspace::{GroupKey, HostedId};
 use engine::page::map::PageMap;
 use engine::page::store::Store;
 use engine::wal::position::GroupId;
 use engine::wal::record::Install;
 use engine::wal::recovery::recover;
 use engine::wal::source::SegmentSource;
-use engine::wal::writer::Writer;
 use net::etcd::method::Method;
-use net::peer::{self, LeaderRequestError, PeerMessage, SendError};
 
 use crate::call::{
-    CallResponse, Claim, LeaderState, Message, PutAck, REMOTE_CORE, REPLICA_ITSELF, SlowCall,
+    Call, CallResponse, Claim, LeaderState, Message, Origin, PutAck, REMOTE_CORE, SlowCall,
 };
+use crate::catalog::{Catalog, Publisher};
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects};
+use crate::hosted::{HostOptions, HostedGroups, HostedReplica};
 use crate::input::{ConnectionId, CoreId, Input, ListenerKind};
 use crate::io_policy::{Coalescing, IoHint};
 use crate::limits::MEMORY_POLL_US;
 use crate::log_fields;
 use crate::metrics::Metrics;
 use crate::metrics::method::MethodLabels;
-use crate::peers::{HandshakeContext, Peers};
+use crate::peers::{Diverted, GroupPeers, HandshakeContext, Peers};
 use crate::replica::{
-    CheckpointChoice, Replica, StartError, WalFiles, choose_checkpoint, leader_response_of,
+    RecoveredGroup, RecoveredWal, Replica, StartError, WalFiles, choose_checkpoint, respond_to_peer,
 };
 use crate::session::{Context, SessionLayer};
 use crate::shared_budget::SharedBudget;
-use crate::wal::ShardWal;
+use crate::wal::{GroupLog, GroupWal, ShardWal};
 
 /// A shutdown ends after this long, even if work remains.
 const STOP_US_MAX: u64 = 4_000_000;
@@ -52,6 +54,9 @@ pub struct Shard<M> {
     coalescing: Coalescing,
     /// The keyspace that this core owns, if any. Core 0 owns the default keyspace.
     local: Option<LocalReplica<M>>,
+    wal: ShardWal,
+    /// Present on the cores that serve the default keyspace.
+    hosted: Option<Box<HostedGroups<M>>>,
     core: CoreId,
     /// The leader state that was last sent to the other cores.
     sent_leader: LeaderState,
@@ -65,11 +70,13 @@ pub struct Shard<M> {
     is_stopped: bool,
 }
 
-/// The replica of a keyspace, with its WAL and its peer connections.
+/// The replica of a keyspace, with its part of the WAL and its own peer connections.
 struct LocalReplica<M> {
     replica: Replica<M>,
-    wal: ShardWal,
+    log: GroupLog,
     peers: Peers,
+    /// Present in the default keyspace.
+    publisher: Option<Publisher>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -92,47 +99,76 @@ impl<M: PageMap> Shard<M> {
         meta_pages: &[Option<Vec<u8>>; 2],
         now_us: u64,
     ) -> Result<Shard<M>, StartError> {
+        let recovered = RecoveredWal::read(&config, source, Some(meta_pages))?;
+        Shard::open_with(config, (recovered, HostOptions::default()), map, meta_pages, now_us)
+    }
+
+    /// Like [`Shard::open`], for a WAL that has been read already.
+    ///
+    /// # Errors
+    /// As for [`Shard::open`].
+    pub fn open_with(
+        config: Config,
+        (mut recovered, options): (RecoveredWal, HostOptions),
+        map: M,
+        meta_pages: &[Option<Vec<u8>>; 2],
+        now_us: u64,
+    ) -> Result<Shard<M>, StartError> {
         assert!(config.is_owner());
-        let chosen = choose_checkpoint(meta_pages);
-        let has_checkpoint = !matches!(chosen, CheckpointChoice::NoneYet);
-        let files = WalFiles::new(source);
-        let explain = |error| files.explain(error, meta_pages);
-        let (start, group, is_metadata_lost) =
-            files.recover(&config, has_checkpoint).map_err(explain)?;
-        let incarnation = start.run.0;
-        let mut wal =
-            ShardWal::new(Writer::new(start), &config, group.last_index, group.hard_state);
+        let (id, unreadable) = (GroupId(config.group), recovered.unreadable);
+        let explain = |error: StartError| error.explained(unreadable, meta_pages);
+        let group = RecoveredGroup::from_wal(recovered.groups.get_mut(&id)).map_err(explain)?;
+        let metadata = recovered.metadata.remove(&id).unwrap_or_default();
+        let is_metadata_lost = recovered.is_metadata_lost;
+        let mut shard = Shard::new(config.clone(), recovered, options);
+        shard.wal.start();
+        let mut log =
+            GroupLog::new(&shard.wal, id.0, (group.last_index, group.hard_state), metadata);
+        let mut wal = GroupWal { wal: &mut shard.wal, log: &mut log };
         if group.install.is_some() {
             // `Replica::recover` fails unless the snapshot's pages are in the page file.
             wal.append_installed();
         }
-        let replica =
-            Replica::recover(config.clone(), map, chosen, group, incarnation, &wal, now_us)
-                .map_err(explain)?;
-        let peers = Peers::new(&config, incarnation, &wal, is_metadata_lost);
-        Ok(Shard::new(config, Some(LocalReplica { replica, wal, peers })))
+        let publisher = (!config.follows_default())
+            .then(|| Publisher::new(config.hosting_cores().len(), group.hard_state.commit.0));
+        let peers = Peers::new(&config, &wal, is_metadata_lost);
+        let chosen = choose_checkpoint(meta_pages);
+        let mut replica =
+            Replica::recover(config, map, chosen, group, &wal, now_us).map_err(explain)?;
+        replica.limit_responses(&shard.sessions.context.memory);
+        shard.local = Some(LocalReplica { replica, log, peers, publisher });
+        Ok(shard)
     }
 
-    /// Creates the shard of a core that owns no keyspace. It serves connections and forwards their
-    /// calls to the default keyspace.
+    /// Creates the shard of a core that owns no keyspace and has no WAL yet.
     pub fn without_groups(config: Config) -> Shard<M> {
-        assert!(!config.is_owner());
-        Shard::new(config, None)
+        let recovered = RecoveredWal::fresh(&config);
+        Shard::host(config, recovered, HostOptions::default())
     }
 
-    fn new(config: Config, mut local: Option<LocalReplica<M>>) -> Shard<M> {
+    /// Creates the shard of a core that owns no keyspace. It runs hosted groups, and forwards its
+    /// connections' other calls.
+    pub fn host(config: Config, recovered: RecoveredWal, options: HostOptions) -> Shard<M> {
+        assert!(!config.is_owner());
+        Shard::new(config, recovered, options)
+    }
+
+    fn new(config: Config, mut recovered: RecoveredWal, options: HostOptions) -> Shard<M> {
+        let hosted = (!config.follows_default())
+            .then(|| Box::new(HostedGroups::new(&config, &mut recovered, options)));
+        let hosted_records = hosted.as_ref().map_or(0, |hosted| hosted.metadata_count());
+        let wal = ShardWal::new(recovered.start, &config, hosted_records);
         let core = config.core;
         let without_keyspace = usize::from(config.cores) - config.keyspaces.len();
         let forwarding_cores = if core == DEFAULT_OWNER { without_keyspace } else { 0 };
         let sessions = SessionLayer::new(Context::new(config, Method::ALL.len()));
-        if let Some(local) = &mut local {
-            local.replica.limit_responses(&sessions.context.memory);
-        }
         let (sent_leader, removed_from) = (LeaderState::default(), BTreeSet::new());
         Shard {
             sessions,
             coalescing: Coalescing::default(),
-            local,
+            local: None,
+            wal,
+            hosted,
             core,
             sent_leader,
             is_budget_shared: false,
@@ -159,6 +195,9 @@ impl<M: PageMap> Shard<M> {
         assert!(self.sessions.context.now_us <= now_us, "time does not go back");
         self.sessions.context.now_us = now_us;
         self.coalescing.begin_step(now_us);
+        if let Some(hosted) = &mut self.hosted {
+            hosted.begin_step(now_us);
+        }
         if inputs.iter().any(Input::is_disk_event) {
             self.on_completions(inputs, fx);
         }
@@ -169,25 +208,19 @@ impl<M: PageMap> Shard<M> {
         self.sessions.tick(fx);
         self.run_peers(fx);
         self.route_calls(fx);
-        if let Some(local) = &mut self.local {
-            let metrics = &mut self.sessions.context.metrics;
-            local.replica.step(&mut local.wal, &mut local.peers, metrics, fx);
-            local.wal.maybe_write(now_us, metrics, fx);
-            local.replica.update_peers(&local.wal, &mut local.peers, fx);
-            let leader = local.replica.leader_state();
-            self.sessions.context.observe_leader(leader);
-            self.notify_cores(leader, fx);
-        }
+        let mut is_write_first = self.run_replicas(fx);
         self.route_outbox(fx);
         self.run_stop(fx);
         self.sessions.flush(fx);
         // A flush can lift backpressure, which lets sessions parse more calls.
         self.route_calls(fx);
-        let mut is_write_first = false;
+        if let Some(hosted) = self.hosted.as_mut().filter(|hosted| hosted.is_in_use()) {
+            hosted.end_step(fx);
+        }
         if let Some(local) = &mut self.local {
             local.peers.flush(fx);
             local.peers.publish(&mut self.sessions.context.metrics);
-            is_write_first = local.replica.is_write_first();
+            is_write_first |= local.replica.is_write_first();
             if local.replica.needs_step_again() {
                 fx.step_again();
             }
@@ -206,6 +239,53 @@ impl<M: PageMap> Shard<M> {
                 self.log_slow_call(call, fx);
             }
         }
+    }
+
+    /// Steps the replicas, and starts one WAL write for all of them. Returns whether a hosted group
+    /// wants that write to go first.
+    #[inline]
+    fn run_replicas(&mut self, fx: &mut Effects) -> bool {
+        let (Context { metrics, memory, now_us, .. }, wal) =
+            (&mut self.sessions.context, &mut self.wal);
+        let is_cover_due = wal.is_cover_due(*now_us);
+        if let Some(LocalReplica { replica, log, peers, .. }) = &mut self.local {
+            let (mut wal, mut peers) = (GroupWal { wal, log }, GroupPeers::Own(peers));
+            replica.step(&mut wal, &mut peers, metrics, fx);
+            replica.update_peers(&wal, &mut peers, fx);
+        }
+        let mut is_write_first = false;
+        if let Some(hosted) = self.hosted.as_mut().filter(|hosted| hosted.is_in_use()) {
+            is_write_first = hosted.run(wal, memory, fx);
+            hosted.clean(wal, self.local.as_mut().map(|it| (&mut it.replica, &mut it.log)));
+        }
+        if let Some(local) = &mut self.local {
+            if is_cover_due {
+                GroupWal { wal, log: &mut local.log }.append_commit();
+            }
+            let leader = local.replica.leader_state();
+            self.sessions.context.observe_leader(leader);
+            self.notify_cores(leader, fx);
+        }
+        let context = &mut self.sessions.context;
+        self.wal.maybe_write(context.now_us, &mut context.metrics, fx);
+        is_write_first
+    }
+
+    /// Takes the page file that an `Effect::StoreOpen` asked for. A meta page is empty if it lies
+    /// beyond the end of the file, and `None` if reading it failed. Call `step` afterwards.
+    pub fn on_store_opened(&mut self, group: HostedId, map: M, meta_pages: [Option<Vec<u8>>; 2]) {
+        let hosted = self.hosted.as_mut().expect("only a hosting core opens stores");
+        hosted.on_store_opened((group, map, meta_pages));
+    }
+
+    /// The hosted groups that run on this core.
+    pub fn hosted_replicas(&self) -> impl Iterator<Item = HostedReplica<'_, M>> {
+        self.hosted.iter().flat_map(|hosted| hosted.replicas())
+    }
+
+    /// A hosted group's page map, for a simulator that keeps the pages on the heap.
+    pub fn hosted_page_map_mut(&mut self, group: HostedId) -> Option<&mut M> {
+        self.hosted.as_mut()?.page_map_mut(group)
     }
 
     /// Logs a slow call with its user, or passes it to the core that knows the user.
@@ -254,39 +334,36 @@ impl<M: PageMap> Shard<M> {
     /// Handles disk completions. They come first because they free buffers that the rest of the
     /// step needs.
     fn on_completions(&mut self, inputs: &mut Vec<Input>, fx: &mut Effects) {
-        let Some(local) = &mut self.local else { return };
-        let now_us = self.sessions.context.now_us;
-        let metrics = &mut self.sessions.context.metrics;
-        inputs.retain_mut(|input| match input {
-            Input::WalSynced { end, buffer } => {
-                let buffer = std::mem::take(buffer);
-                if let Some(number) = local.wal.on_synced(*end, buffer, now_us, metrics) {
-                    local.replica.on_persisted(number);
+        let Shard { local, wal, hosted, sessions, .. } = self;
+        let (now_us, metrics) = (sessions.context.now_us, &mut sessions.context.metrics);
+        inputs.retain_mut(|input| {
+            match (&mut *input, &mut *hosted) {
+                (Input::WalSynced { end, buffer }, hosted) => {
+                    wal.on_synced(*end, std::mem::take(buffer), now_us, metrics);
+                    if let Some(hosted) = hosted {
+                        hosted.on_wal_synced(wal);
+                    }
+                    wal.release(fx);
                 }
-                local.wal.release(fx);
-                false
+                (Input::WalSegmentReady { segment }, _) => wal.on_segment_ready(*segment),
+                (Input::PagesFaulted { .. }, Some(hosted)) => hosted.on_pages_faulted(),
+                (Input::DiskSpaceLow { is_low }, Some(hosted)) => hosted.on_disk_space(*is_low),
+                (input, _) if !input.is_disk_event() => return true,
+                _ => {}
             }
-            Input::WalSegmentReady { segment } => {
-                local.wal.on_segment_ready(*segment);
-                false
+            let Some(LocalReplica { replica, log, .. }) = local else { return false };
+            match input {
+                Input::WalSynced { .. } => {
+                    log.on_synced(wal).into_iter().for_each(|number| replica.on_persisted(number));
+                }
+                Input::WalSegmentReady { .. } => {}
+                Input::PageFetched { .. } | Input::PageRead { .. } | Input::PagesFaulted { .. } => {
+                    replica.on_read_input(input, now_us, metrics);
+                }
+                Input::DiskSpaceLow { is_low } => replica.on_disk_space(*is_low, fx),
+                _ => replica.on_page_input(input, &mut GroupWal { wal, log }, metrics, fx),
             }
-            Input::PageFetched { .. } | Input::PageRead { .. } | Input::PagesFaulted { .. } => {
-                local.replica.on_read_input(input, now_us, metrics);
-                false
-            }
-            Input::PagesSynced { .. }
-            | Input::MetaSynced { .. }
-            | Input::StagingSynced { .. }
-            | Input::StagingOutOfSpace { .. }
-            | Input::PagesInstalled => {
-                local.replica.on_page_input(input, &mut local.wal, metrics, fx);
-                false
-            }
-            Input::DiskSpaceLow { is_low } => {
-                local.replica.on_disk_space(*is_low, fx);
-                false
-            }
-            _ => true,
+            false
         });
     }
 
@@ -296,15 +373,18 @@ impl<M: PageMap> Shard<M> {
         let now_us = self.sessions.context.now_us;
         local.replica.begin_step(now_us);
         local.peers.tick(now_us, fx);
-        local.peers.on_metadata_durable(&local.wal, fx);
+        local.peers.on_metadata_durable(&GroupWal { wal: &mut self.wal, log: &mut local.log }, fx);
         if local.peers.has_events() {
             let mut events = local.peers.take_events();
             for event in events.drain(..) {
-                local.replica.on_peer_event(event, &mut local.peers, fx);
+                local.replica.on_peer_event(event, &mut GroupPeers::Own(&mut local.peers), fx);
             }
             local.peers.recycle_events(events);
         }
-        if local.replica.has_left(fx) && self.stopping.is_none() {
+        if local.replica.has_left(fx)
+            && self.stopping.is_none()
+            && local.publisher.as_ref().is_none_or(Publisher::have_groups_left)
+        {
             self.on_removed(self.core, fx);
         }
     }
@@ -329,12 +409,17 @@ impl<M: PageMap> Shard<M> {
     fn on_input(&mut self, input: Input, fx: &mut Effects) {
         match input {
             Input::Received { connection, bytes } => self.on_received(connection, bytes, fx),
-            Input::Transmitted { connection, size_bytes } => match &mut self.local {
-                Some(local) if local.peers.has(connection) => {
-                    local.peers.on_transmitted(connection, size_bytes);
+            Input::Transmitted { connection, size_bytes } => {
+                match (&mut self.local, &mut self.hosted) {
+                    (Some(local), _) if local.peers.has(connection) => {
+                        local.peers.on_transmitted(connection, size_bytes);
+                    }
+                    (_, Some(hosted)) if hosted.peers.has(connection) => {
+                        hosted.peers.on_transmitted(connection, size_bytes);
+                    }
+                    _ => self.sessions.on_transmitted(connection, size_bytes),
                 }
-                _ => self.sessions.on_transmitted(connection, size_bytes),
-            },
+            }
             Input::Forwarded { message, .. } => self.on_forwarded(*message, fx),
             other => self.on_rare_input(other, fx),
         }
@@ -342,36 +427,51 @@ impl<M: PageMap> Shard<M> {
 
     /// Handles bytes from a peer or a client.
     fn on_received(&mut self, connection: ConnectionId, bytes: Vec<u8>, fx: &mut Effects) {
+        if let Some(hosted) = self.hosted.as_mut().filter(|hosted| hosted.peers.has(connection)) {
+            hosted.peers.on_received(connection, &bytes, fx);
+            return fx.spent_inputs.push(bytes);
+        }
         let local = self.local.as_mut().filter(|local| local.peers.has(connection));
         let Some(local) = local else { return self.sessions.on_received(connection, bytes, fx) };
-        let cluster_version = local.replica.cluster_version();
-        let context =
-            HandshakeContext { removed_ids: local.replica.refused_ids(), cluster_version };
-        let other_protocol =
-            local.peers.on_received(connection, &bytes, &context, &mut local.wal, fx);
+        let mut context = HandshakeContext {
+            removed_ids: local.replica.refused_ids(),
+            cluster_version: local.replica.cluster_version(),
+            wal: Some(GroupWal { wal: &mut self.wal, log: &mut local.log }),
+        };
+        let diverted = local.peers.on_received(connection, &bytes, &mut context, fx);
         fx.spent_inputs.push(bytes);
-        if let Some(other_protocol) = other_protocol {
-            self.sessions.on_peer_port_accepted(connection);
-            self.sessions.on_received(connection, other_protocol.bytes, fx);
+        match diverted {
+            None => {}
+            Some(Diverted::OtherProtocol(bytes)) => {
+                self.sessions.on_peer_port_accepted(connection);
+                self.sessions.on_received(connection, bytes, fx);
+            }
+            Some(Diverted::Shared(bytes)) => {
+                let peers = &mut self.hosted.as_mut().expect("core 0 hosts groups").peers;
+                peers.on_accepted(connection);
+                peers.on_received(connection, &bytes, fx);
+            }
         }
     }
 
     /// Handles an input of a peer connection. Returns any other input.
     fn on_peer_input(&mut self, input: Input, fx: &mut Effects) -> Option<Input> {
-        let Some(local) = &mut self.local else { return Some(input) };
-        match input {
-            Input::Accepted { connection, listener: ListenerKind::Peer } => {
-                local.peers.on_accepted(connection, fx);
+        if let Input::Accepted { connection, listener: ListenerKind::Peer } = input {
+            match (&mut self.local, &mut self.hosted) {
+                (Some(local), _) => local.peers.on_accepted(connection, fx),
+                (None, Some(hosted)) => hosted.peers.on_accepted(connection),
+                (None, None) => unreachable!("a core without a keyspace hosts groups"),
             }
-            Input::Closed { connection } if local.peers.has(connection) => {
-                local.peers.on_closed(connection);
-            }
-            Input::Dialed { dial, connection } => local.peers.on_dialed(dial, connection),
-            Input::DialError { dial, error } => local.peers.on_dial_error(dial, error),
-            Input::DialFailed { dial, failure } => local.peers.on_dial_failed(dial, failure),
-            other => return Some(other),
+            return None;
         }
-        None
+        let input = match &mut self.local {
+            Some(local) => local.peers.on_input(input)?,
+            None => input,
+        };
+        match &mut self.hosted {
+            Some(hosted) => hosted.peers.on_input(input),
+            None => Some(input),
+        }
     }
 
     /// Handles the inputs that are not on the hot path.
@@ -396,12 +496,20 @@ impl<M: PageMap> Shard<M> {
                 let local = self.local.as_mut().expect("only a replica submits such jobs");
                 local.replica.on_token(number, outcome);
             }
+            Input::OfGroup { group, input } => {
+                let hosted = self.hosted.as_mut().expect("only a hosting core has such effects");
+                hosted.on_completion(group, *input, &mut self.wal, fx);
+            }
+            Input::StoreRemoved { group } => {
+                let hosted = self.hosted.as_mut().expect("only a hosting core has such effects");
+                hosted.on_store_removed(group, &mut self.wal, fx);
+            }
             Input::ShutdownRequested => self.on_shutdown(),
             Input::Received { .. } | Input::Transmitted { .. } | Input::Forwarded { .. } => {
                 unreachable!("`on_input` handles these")
             }
             Input::Dialed { .. } | Input::DialError { .. } | Input::DialFailed { .. } => {
-                unreachable!("a core without groups never dials")
+                unreachable!("each dial completes once")
             }
             Input::WalSynced { .. }
             | Input::WalSegmentReady { .. }
@@ -413,14 +521,20 @@ impl<M: PageMap> Shard<M> {
             | Input::StagingSynced { .. }
             | Input::StagingOutOfSpace { .. }
             | Input::PagesInstalled
-            | Input::DiskSpaceLow { .. } => unreachable!("a core without groups has no disk"),
+            | Input::DiskSpaceLow { .. } => unreachable!("`on_completions` handles these"),
         }
     }
 
     #[inline(never)]
     fn on_forwarded(&mut self, message: Message, fx: &mut Effects) {
         match (message, &mut self.local) {
-            (Message::Call(origin, call), Some(local)) => local.replica.on_call(origin, call),
+            (Message::Call(origin, call), _) => self.route_call(origin, call, fx),
+            (Message::Catalog(catalog), _) => self.on_catalog(catalog, fx),
+            (Message::HostReport(core, report), Some(local)) => {
+                let publisher = local.publisher.as_mut().expect("reports go to core 0");
+                publisher.on_report(core, *report);
+                local.replica.on_hosted_holders(publisher.holders());
+            }
             (Message::MembersChanged { is_removed, cluster_version }, Some(local)) => {
                 local.replica.on_default_changed(is_removed, cluster_version);
             }
@@ -443,10 +557,14 @@ impl<M: PageMap> Shard<M> {
     /// Delivers a response or event to one of this core's sessions, or to its replica.
     fn deliver(&mut self, message: &mut Message) {
         match (&mut *message, &mut self.local) {
-            (Message::Response(response), Some(local))
-                if response.origin.connection == REPLICA_ITSELF =>
-            {
-                local.replica.on_default_response(response, &local.peers);
+            (Message::Response(response), local) if response.origin.replica_slot().is_some() => {
+                match (response.origin.replica_slot(), local, &mut self.hosted) {
+                    (Some(0), Some(LocalReplica { replica, peers, .. }), _) => {
+                        replica.on_default_response(response, &GroupPeers::Own(peers));
+                    }
+                    (Some(slot), _, Some(hosted)) => hosted.on_default_response(slot, response),
+                    _ => unreachable!("the replica that called is on this core"),
+                }
             }
             (
                 Message::Response(CallResponse { origin, .. })
@@ -460,8 +578,7 @@ impl<M: PageMap> Shard<M> {
         }
     }
 
-    /// Passes the sessions' calls to the local replica, or forwards them to the default keyspace's
-    /// core.
+    /// Routes the sessions' calls.
     fn route_calls(&mut self, fx: &mut Effects) {
         if self.sessions.context.calls.is_empty() {
             return;
@@ -469,14 +586,47 @@ impl<M: PageMap> Shard<M> {
         let mut calls = std::mem::take(&mut self.sessions.context.calls);
         for (origin, call) in calls.drain(..) {
             self.coalescing.on_call(origin, &call);
-            let Some(local) = &mut self.local else {
-                let message = Box::new(Message::Call(origin, call));
-                fx.push(Effect::Forward { to: DEFAULT_OWNER, message });
-                continue;
-            };
-            local.replica.on_call(origin, call);
+            self.route_call(origin, call, fx);
         }
         self.sessions.context.calls = calls;
+    }
+
+    /// Passes a call to its replica, or forwards it to the core that has the replica.
+    #[inline]
+    fn route_call(&mut self, origin: Origin, call: Call, fx: &mut Effects) {
+        let to = match (origin.group, &mut self.local) {
+            (GroupKey::OWN, Some(local)) => return local.replica.on_call(origin, call),
+            (GroupKey::OWN, None) => DEFAULT_OWNER,
+            (group, _) => self.sessions.context.config.core_of(group),
+        };
+        match &mut self.hosted {
+            Some(hosted) if to == self.core => hosted.on_call(origin, call),
+            _ => fx.push(Effect::Forward { to, message: Box::new(Message::Call(origin, call)) }),
+        }
+    }
+
+    /// Sends the hosting cores the catalog, once it may be published.
+    #[cold]
+    #[inline(never)]
+    fn publish_catalog(&mut self, fx: &mut Effects) {
+        let Some(LocalReplica { replica, log, publisher: Some(publisher), .. }) = &mut self.local
+        else {
+            unreachable!("the caller checked");
+        };
+        let mut wal = GroupWal { wal: &mut self.wal, log };
+        let catalog = publisher.run(&mut wal, |index_min| replica.catalog(index_min));
+        replica.on_hosted_holders(publisher.holders());
+        let Some(catalog) = catalog.map(Arc::new) else { return };
+        for to in self.sessions.context.config.hosting_cores().into_iter().skip(1) {
+            fx.push(Effect::Forward { to, message: Box::new(Message::Catalog(catalog.clone())) });
+        }
+        self.on_catalog(catalog, fx);
+        fx.step_again();
+    }
+
+    fn on_catalog(&mut self, catalog: Arc<Catalog>, fx: &mut Effects) {
+        self.sessions.on_message(&mut Message::Catalog(Arc::clone(&catalog)));
+        self.hosted.as_mut().expect("only hosting cores get a catalog").on_catalog(catalog, fx);
     }
 
     /// Notifies other cores of changes. Keyspace owners exchange membership changes, and the
@@ -488,6 +638,10 @@ impl<M: PageMap> Shard<M> {
             self.sent_leader == LeaderState { revision: self.sent_leader.revision, ..leader };
         if membership_change.is_some() || !is_leader_sent {
             self.send_changes(membership_change, leader, is_leader_sent, fx);
+        }
+        let publisher = self.local.as_ref().and_then(|local| local.publisher.as_ref());
+        if publisher.is_some_and(Publisher::has_work) {
+            self.publish_catalog(fx);
         }
     }
 
@@ -512,6 +666,7 @@ impl<M: PageMap> Shard<M> {
             return;
         }
         if let Some(is_removed) = membership_change {
+            local.publisher.as_mut().expect("this is the default keyspace").on_change();
             for core in (1..owners).map(CoreId) {
                 let cluster_version = leader.cluster_version;
                 let message = Box::new(Message::MembersChanged { is_removed, cluster_version });
@@ -533,26 +688,19 @@ impl<M: PageMap> Shard<M> {
 
     /// Sends the replica's responses and events to the cores or peers that requested them.
     fn route_outbox(&mut self, fx: &mut Effects) {
+        if let Some(hosted) = self.hosted.as_mut().filter(|hosted| !hosted.outbox.is_empty()) {
+            let mut messages = std::mem::take(&mut hosted.outbox);
+            self.route_messages(&mut messages, fx);
+            let outbox = &mut self.hosted.as_mut().expect("checked above").outbox;
+            messages.append(outbox);
+            *outbox = messages;
+        }
         let Some(local) = &mut self.local else { return };
         if local.replica.outbox().is_empty() {
             return;
         }
         let mut messages = std::mem::take(local.replica.outbox());
-        for (core, message) in &mut messages {
-            let core = *core;
-            if core == self.core {
-                self.deliver(message);
-                continue;
-            }
-            // Move the message out. The placeholder is dropped by `clear` below.
-            let message = std::mem::replace(message, Message::LeftGroup(core));
-            if core == REMOTE_CORE {
-                self.local.as_mut().expect("checked above").respond(message);
-            } else {
-                fx.push(Effect::Forward { to: core, message: Box::new(message) });
-            }
-        }
-        messages.clear();
+        self.route_messages(&mut messages, fx);
         let outbox = self.local.as_mut().expect("checked above").replica.outbox();
         if outbox.is_empty() {
             *outbox = messages;
@@ -562,6 +710,30 @@ impl<M: PageMap> Shard<M> {
         }
     }
 
+    /// Routes and removes all `messages`.
+    #[inline]
+    fn route_messages(&mut self, messages: &mut Vec<(CoreId, Message)>, fx: &mut Effects) {
+        for (core, message) in messages.iter_mut() {
+            let core = *core;
+            let is_for_replica = matches!(message, Message::Call(..) | Message::HostReport(..));
+            if core == self.core && !is_for_replica {
+                self.deliver(message);
+                continue;
+            }
+            // Move the message out. The placeholder is dropped by `clear` below.
+            let message = std::mem::replace(message, Message::LeftGroup(core));
+            if core == self.core {
+                self.on_forwarded(message, fx);
+            } else if core == REMOTE_CORE {
+                let local = self.local.as_mut().expect("hosted groups respond to their own peers");
+                respond_to_peer(&mut GroupPeers::Own(&mut local.peers), message);
+            } else {
+                fx.push(Effect::Forward { to: core, message: Box::new(message) });
+            }
+        }
+        messages.clear();
+    }
+
     fn on_shutdown(&mut self) {
         if self.stopping.is_some() {
             return;
@@ -569,6 +741,9 @@ impl<M: PageMap> Shard<M> {
         let since_us = self.sessions.context.now_us;
         self.stopping = Some(Stopping { since_us, are_streams_ended: false });
         self.sessions.on_shutdown();
+        if let Some(hosted) = &mut self.hosted {
+            hosted.on_shutdown();
+        }
         if let Some(local) = &mut self.local {
             local.replica.on_shutdown();
         }
@@ -591,8 +766,9 @@ impl<M: PageMap> Shard<M> {
             stopping.are_streams_ended = true;
             self.sessions.end_streams();
         }
-        let is_quiet =
-            self.local.as_ref().is_none_or(|local| local.replica.is_idle() && local.wal.is_idle());
+        let is_quiet = self.local.as_ref().is_none_or(|local| local.replica.is_idle())
+            && self.hosted.as_ref().is_none_or(|hosted| hosted.is_idle())
+            && self.wal.is_idle();
         let are_clients_gone = self.sessions.session_count() == 0 && self.forwarding_cores == 0;
         if (is_quiet && are_clients_gone) || STOP_US_MAX <= elapsed_us {
             self.is_stopped = true;
@@ -602,24 +778,6 @@ impl<M: PageMap> Shard<M> {
             return fx.push(Effect::Stop);
         }
         fx.wake_at(self.sessions.context.now_us + 20_000);
-    }
-}
-
-impl<M> LocalReplica<M> {
-    /// Sends the response to a peer's request on the connection that it came from.
-    #[inline(never)]
-    fn respond(&mut self, message: Message) {
-        let Message::Response(CallResponse { origin, outcome, .. }) = message else {
-            unreachable!("other members watch nothing here");
-        };
-        let (sequence, response) = (origin.stream, leader_response_of(outcome));
-        let message = PeerMessage::LeaderResponse { sequence, response };
-        if let Err(SendError::TooLarge) = self.peers.send_on(origin.connection, &message) {
-            let response = peer::LeaderResponse::Failed { reason: LeaderRequestError::TooMany };
-            let message = PeerMessage::LeaderResponse { sequence, response };
-            // If this fails too, the connection is closed and the peer retries.
-            let _ = self.peers.send_on(origin.connection, &message);
-        }
     }
 }
 

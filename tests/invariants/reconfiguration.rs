@@ -4,7 +4,7 @@
 //! - A member keeps a limited number of records about its peers in its WAL.
 
 use api::wire::{Answer, ClusterRequest};
-use engine::wal::limits::METADATA_RECORDS_MAX;
+use shard::limits::PEER_RECORDS_MAX;
 
 use super::group::{Group, id_of};
 use super::scripted::{Scripted, hello_of};
@@ -109,7 +109,7 @@ fn the_learner_limit_holds_for_concurrent_additions() {
 fn removing_a_member_frees_its_wal_metadata_record() {
     let mut group = Group::serving(1);
     let mut client = group.connect(0);
-    for number in 0..METADATA_RECORDS_MAX + 10 {
+    for number in 0..PEER_RECORDS_MAX + 18 {
         let url = format!("http://elsewhere-{number}:2380");
         let add = ClusterRequest::MemberAdd { is_learner: true, peer_urls: vec![&url] };
         let added = group.call(0, &mut client, &add).expect("it is added");

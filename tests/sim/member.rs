@@ -110,6 +110,7 @@ pub fn config() -> Config {
         cores: 1,
         keyspaces: vec![Keyspace::default_of(0xcd)],
         group: DEFAULT_GROUP,
+        hosted: None,
         cluster_id: 0xcd,
         member_id: 0xab,
         birth_id: 0xb1,
@@ -648,6 +649,9 @@ impl SimMember {
                 self.inputs.push(Input::PasswordDone { number, outcome });
             }
             Effect::Serve => self.is_serving = true,
+            Effect::StoreOpen { .. } | Effect::StoreRemove { .. } | Effect::OfGroup { .. } => {
+                unreachable!("a scripted member runs no hosted group")
+            }
             Effect::EndProcess => self.has_exited = true,
             Effect::Fail { reason } => {
                 (self.has_exited, self.has_failed) = (true, true);

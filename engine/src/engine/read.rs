@@ -327,6 +327,13 @@ impl<M: PageMap> Engine<M> {
         &self.alarms
     }
 
+    /// The keyspaces that were created at run time, in the order of their names.
+    pub fn keyspaces(
+        &self,
+    ) -> impl Iterator<Item = &std::sync::Arc<api::keyspace::KeyspaceRecord>> {
+        std::iter::empty()
+    }
+
     /// The authentication state.
     pub fn auth(&self) -> &Auth {
         &self.auth

@@ -44,9 +44,9 @@ pub const PENDING_BYTES_CEILING: usize = 4 * PENDING_BYTES_MAX;
 pub const GROUPS_MAX: usize = 4096;
 
 /// The most metadata records kept.
-pub const METADATA_RECORDS_MAX: usize = 1024;
+pub const METADATA_RECORDS_MAX: usize = 13 * 1024;
 /// The largest value of a metadata record.
-pub const METADATA_VALUE_BYTES_MAX: usize = 256;
+pub const METADATA_VALUE_BYTES_MAX: usize = 72;
 
 /// Buffers kept for reuse.
 pub const SPARE_BUFFERS_MAX: usize = 4;

@@ -5,8 +5,7 @@
 //! *run* and begins a new segment. [`writer`] produces frames and [`recovery`] reads them back;
 //! neither touches a file.
 //!
-//! Each WAL holds the log of a single Raft group. Records still name their group, and the code
-//! handles several, so that the format would allow groups to share a WAL.
+//! A WAL holds the logs of all Raft groups of one core, so each record names its group.
 //!
 //! Source: `docs/format/wal.md`.
 

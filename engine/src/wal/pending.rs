@@ -2,9 +2,8 @@
 //! at once.
 //!
 //! A frame consists of a header, a *directory* and the records. The directory summarises the
-//! records of each Raft group in one entry, called a line. (The format allows several groups,
-//! although each WAL has one today.) The directory is written last, into space reserved at the
-//! front of the buffer.
+//! records of each Raft group in one entry, called a line. The directory is written last, into
+//! space reserved at the front of the buffer.
 //!
 //! Invariants:
 //! - Directory lines are sorted by group.

@@ -477,6 +477,11 @@ impl Writer {
         })
     }
 
+    /// The number of segments that hold needed records, or lie after one that does.
+    pub fn needed_segments(&self) -> usize {
+        self.segments.len()
+    }
+
     fn kept_count(&self) -> usize {
         self.segments.len() + self.to_release.len()
     }

@@ -276,6 +276,7 @@ fn every_kind_uses_the_expected_lane() {
             | MessageKind::Checkpoint
             | MessageKind::Watermark
             | MessageKind::RecoveryRequest
+            | MessageKind::Hosted
             | MessageKind::RecoveryReport => Lane::Control,
         };
         assert_eq!(sample.message_of(*kind, 1).lane(), expected, "{kind:?}");

@@ -357,6 +357,7 @@ impl PeerConnection {
             | PeerMessage::Checkpoint { .. }
             | PeerMessage::Watermark(_)
             | PeerMessage::RecoveryRequest
+            | PeerMessage::Hosted(_)
             | PeerMessage::RecoveryReport(_) => Ok(Delivery::New),
         }
     }

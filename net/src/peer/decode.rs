@@ -97,6 +97,7 @@ fn decode_kind(
         }
         MessageKind::Watermark => PeerMessage::Watermark(Watermark::from_bytes(part.fixed()?)),
         MessageKind::RecoveryRequest => PeerMessage::RecoveryRequest,
+        MessageKind::Hosted => PeerMessage::Hosted(super::HostedMessage::decode(part)?),
         MessageKind::RecoveryReport => {
             PeerMessage::RecoveryReport(Box::new(raft::RecoveryReport {
                 term: check_term(part.fixed::<U64>()?.get())?,
@@ -203,6 +204,7 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
         | MessageKind::Checkpoint
         | MessageKind::Watermark
         | MessageKind::RecoveryRequest
+        | MessageKind::Hosted
         | MessageKind::RecoveryReport => return Err(PeerError::Kind),
     };
     Ok(raft::Message { from, to, term, body })

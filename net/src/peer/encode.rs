@@ -41,6 +41,7 @@ pub(super) fn check_size_bytes(message: &PeerMessage) -> Option<usize> {
         | PeerMessage::Entries { .. }
         | PeerMessage::Checkpoint { .. }
         | PeerMessage::Watermark(_)
+        | PeerMessage::Hosted(_)
         | PeerMessage::RecoveryRequest
         | PeerMessage::RecoveryReport(_) => 0,
     };
@@ -63,6 +64,7 @@ fn size_bytes(message: &PeerMessage) -> usize {
         }
         PeerMessage::MetaRequest | PeerMessage::RecoveryRequest => 0,
         PeerMessage::Watermark(_) => super::Watermark::SIZE_BYTES,
+        PeerMessage::Hosted(_) => super::HostedMessage::SIZE_BYTES,
         PeerMessage::RecoveryReport(report) => {
             let configuration = configuration_size_bytes(&report.configuration);
             2 * size_of::<U64>() + size_of::<EntryIdFields>() + configuration
@@ -186,6 +188,7 @@ pub(super) fn encode(group: u64, message: &PeerMessage, size_bytes: usize, outpu
         }
         PeerMessage::Watermark(watermark) => output.extend_from_slice(&watermark.to_bytes()),
         PeerMessage::RecoveryRequest => {}
+        PeerMessage::Hosted(message) => message.encode(output),
         PeerMessage::RecoveryReport(report) => {
             push(output, &U64::new(report.term.0));
             push(output, &EntryIdFields::from(report.last));

@@ -24,11 +24,12 @@ use super::{
 };
 
 /// Each line is the name of a message or handshake, followed by its bytes in hex.
-const GOLDEN: [&str; 4] = [
+const GOLDEN: [&str; 5] = [
     include_str!("../../testdata/peer-v1.txt"),
     include_str!("../../testdata/peer-v2.txt"),
     include_str!("../../testdata/peer-v3.txt"),
     include_str!("../../testdata/peer-v4.txt"),
+    include_str!("../../testdata/peer-v5.txt"),
 ];
 
 fn id(index: u64, term: u64) -> EntryId {
@@ -148,6 +149,7 @@ fn messages() -> Vec<PeerMessage> {
     messages.push(PeerMessage::Watermark(watermark));
     messages.push(PeerMessage::RecoveryRequest);
     messages.push(PeerMessage::RecoveryReport(Box::new(report)));
+    messages.extend(super::sample::hosted_messages(watermark, last).map(PeerMessage::Hosted));
     messages
 }
 

@@ -32,7 +32,7 @@ pub const MAGIC: [u8; 8] = *b"corepeer";
 pub const VERSION_MIN: u16 = 1;
 
 /// Newest protocol version that this build supports.
-pub const VERSION_MAX: u16 = 4;
+pub const VERSION_MAX: u16 = 5;
 
 /// The first protocol version whose hello has a cluster version and a watermark.
 const VERSION_WITH_WATERMARKS: u16 = 4;
@@ -75,7 +75,8 @@ pub struct Hello {
     pub incarnation: u64,
     /// What the connection is for. The acceptor's hello repeats it.
     pub purpose: Purpose,
-    /// The sender's number of cores, at least 1. It determines which shard owns each group.
+    /// The sender's number of cores, at least 1. On a connection that hosted groups share, only the
+    /// cores that run such groups count.
     pub cores: u16,
     /// The sender's name.
     pub name: String,

@@ -104,6 +104,8 @@ kinds! {
     RecoveryRequest = 0x38 since 4,
     /// The response to a recovery request.
     RecoveryReport = 0x39 since 4,
+    /// A message of a connection that hosted groups share.
+    Hosted = 0x40 since 5,
 }
 
 impl MessageKind {
@@ -127,6 +129,7 @@ impl MessageKind {
             PeerMessage::Watermark(_) => MessageKind::Watermark,
             PeerMessage::RecoveryRequest => MessageKind::RecoveryRequest,
             PeerMessage::RecoveryReport(_) => MessageKind::RecoveryReport,
+            PeerMessage::Hosted(_) => MessageKind::Hosted,
         }
     }
 

@@ -99,6 +99,8 @@ pub enum PeerMessage {
     RecoveryRequest,
     /// The response to a [`PeerMessage::RecoveryRequest`].
     RecoveryReport(Box<raft::RecoveryReport>),
+    /// A message of a connection that hosted groups share.
+    Hosted(super::HostedMessage),
     /// Announces the sender's durable checkpoint. Index 0 means that it has none.
     Checkpoint {
         /// The last entry it contains.
@@ -254,6 +256,7 @@ impl PeerMessage {
             | PeerMessage::EntriesRequest { .. }
             | PeerMessage::Watermark(_)
             | PeerMessage::RecoveryRequest
+            | PeerMessage::Hosted(_)
             | PeerMessage::RecoveryReport(_)
             | PeerMessage::Checkpoint { .. } => Lane::Control,
             PeerMessage::LeaderResponse { response, .. } => match response {

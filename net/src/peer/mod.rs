@@ -18,6 +18,7 @@ mod encode;
 mod error;
 mod frame;
 mod hello;
+mod hosted;
 mod kind;
 mod layout;
 pub mod limits;
@@ -31,6 +32,7 @@ pub use error::{PeerError, SendError};
 pub use hello::{
     Hello, MAGIC, Purpose, Refusal, Sniff, VERSION_MAX, VERSION_MIN, is_hello, peek_cluster_id,
 };
+pub use hosted::HostedMessage;
 pub use kind::MessageKind;
 pub use message::{
     KeysWanted, Lane, LeaderRequest, LeaderRequestError, LeaderResponse, NotAppended, PageRun,

@@ -16,6 +16,13 @@ use super::message::{
 };
 
 /// The member IDs of the sender and the receiver in the tests.
+/// One message of each type that hosted groups use.
+pub(super) fn hosted_messages(seen: super::Watermark, last: EntryId) -> [super::HostedMessage; 5] {
+    use super::HostedMessage::{Attach, Attached, Heartbeat, Quiesce, Removed};
+    let quiesce = Quiesce { term: last.term, commit: last.index };
+    [Attach(seen), Attached(seen), Removed, quiesce, Heartbeat]
+}
+
 pub(super) const FROM: u64 = 0xf00;
 pub(super) const TO: u64 = 0x70;
 
@@ -268,6 +275,12 @@ impl Sample {
                 PeerMessage::Watermark(super::Watermark { incarnation, start_id, term, index })
             }
             MessageKind::RecoveryRequest => PeerMessage::RecoveryRequest,
+            MessageKind::Hosted => {
+                let last = self.entry_id();
+                let seen = super::Watermark { start_id: sequence, ..Default::default() };
+                let messages = hosted_messages(seen, last);
+                PeerMessage::Hosted(messages[self.below(messages.len())])
+            }
             MessageKind::RecoveryReport => {
                 let (last, configuration) = (self.entry_id(), self.configuration());
                 let (term, applied) = (last.term, last.index);

@@ -36,6 +36,11 @@ impl RaftNode {
         Ok(())
     }
 
+    /// Whether any read waits for its index.
+    pub fn has_pending_reads(&self) -> bool {
+        0 < self.reads.count()
+    }
+
     /// Reports that the connection to `peer` closed. Its read-index requests are dropped, and it
     /// repeats them after reconnecting. This includes [`RaftNode::report_unreachable`].
     pub fn report_closed(&mut self, peer: ReplicaId) {

@@ -188,7 +188,8 @@ mod tests {
             waiting.drain(..due).for_each(|(origin, _)| coalescing.on_response(origin));
             for stream in turn * load.burst..(turn + 1) * load.burst {
                 let connection = ConnectionId(turn % load.connections);
-                let origin = Origin { core: CoreId(0), connection, stream };
+                let origin =
+                    Origin { core: CoreId(0), group: Default::default(), connection, stream };
                 coalescing.on_write(origin);
                 waiting.push_back((origin, now_us + load.latency_us));
             }

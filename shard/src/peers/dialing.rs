@@ -145,7 +145,12 @@ impl Peers {
             if let Some(peer) = self.peers.get_mut(&member) {
                 peer.url_next = (peer.url_next + 1) % peer.urls.len().max(1);
             }
-            return self.events.push(PeerEvent::SnapshotLinkClosed { member, connection: None });
+            let (connection, is_dialed) = (None, true);
+            return self.events.push(PeerEvent::SnapshotLinkClosed {
+                member,
+                connection,
+                is_dialed,
+            });
         }
         let peer = self.peers.get_mut(&member).expect("a dialed member is known");
         assert!(peer.dialing == Some(Dialing::Dial(dial)));

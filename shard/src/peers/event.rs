@@ -10,7 +10,7 @@ use crate::input::ConnectionId;
 #[derive(Debug)]
 pub(crate) enum PeerEvent {
     /// The Raft connection to a member is open.
-    Opened { member: u64, cluster_version_max: u16 },
+    Opened { member: u64, cluster_version_max: u16, cores: u16 },
     /// A member reports the furthest watermark that it has seen from this one. Precedes its
     /// `Opened`.
     Witnessed { member: u64, watermark: Watermark },
@@ -23,9 +23,11 @@ pub(crate) enum PeerEvent {
     /// A member's process seems to have exited: it refused a redial, or it has restarted.
     Gone { member: u64 },
     /// A message arrived on a member's Raft connection or on a snapshot connection.
-    Message { member: u64, connection: ConnectionId, message: PeerMessage },
+    Message { group: u64, member: u64, connection: ConnectionId, message: PeerMessage },
+    /// Nothing has arrived on a shared connection for an election timeout, or something has again.
+    Silence { member: u64, is_silent: bool },
     /// A snapshot connection is open.
-    SnapshotLinkOpened { member: u64, connection: ConnectionId },
+    SnapshotLinkOpened { member: u64, connection: ConnectionId, is_dialed: bool },
     /// A snapshot connection closed, or could not be established.
-    SnapshotLinkClosed { member: u64, connection: Option<ConnectionId> },
+    SnapshotLinkClosed { member: u64, connection: Option<ConnectionId>, is_dialed: bool },
 }

@@ -14,7 +14,6 @@
 //! Source: docs/design/replication.md.
 
 use api::ClusterVersion;
-use engine::wal::limits::METADATA_RECORDS_MAX;
 use net::peer::{Event, Hello, MessageKind, PeerMessage, Purpose, Refusal, Watermark};
 use serde_json::json;
 
@@ -26,30 +25,34 @@ use super::{HandshakeContext, PeerEvent, Peers};
 use crate::effect::{Effect, Effects};
 use crate::input::ConnectionId;
 use crate::log_fields::hex_id;
-use crate::wal::ShardWal;
+use crate::wal::GroupWal;
 
 /// A connection that has been silent for this long may be replaced by a new one from the same peer.
 const SILENCE_US: u64 = 1_000_000;
 /// The maximum number of known peers that are not in the configuration. Further ones are refused.
 const NON_MEMBERS_MAX: usize = 16;
-/// The maximum number of peers with a WAL metadata record. A few records are reserved for other
-/// uses.
-const RECORDED_PEERS_MAX: usize = METADATA_RECORDS_MAX - 8;
+
+/// Whether the connections of the group `own`, or the shared ones for `None`, carry this message.
+#[inline]
+fn is_carried(own: Option<u64>, group: u64, message: &PeerMessage) -> bool {
+    own.is_none_or(|own| own == group && !matches!(message, PeerMessage::Hosted(_)))
+}
 
 impl Peers {
     pub(super) fn on_event(
         &mut self,
         connection: ConnectionId,
         event: Event,
-        context: &HandshakeContext<'_>,
-        wal: &mut ShardWal,
+        context: &mut HandshakeContext<'_>,
         fx: &mut Effects,
     ) {
         let Some(link) = self.links.get_mut(&connection) else { return };
         match event {
-            Event::Hello(hello) => self.on_hello(connection, hello, context, wal, fx),
+            Event::Hello(hello) => self.on_hello(connection, hello, context, fx),
             Event::Refused(refusal) => self.on_refused(connection, refusal, fx),
-            Event::Message { group, message } if group != self.group || !link.expects(&message) => {
+            Event::Message { group, message }
+                if !is_carried(self.group, group, &message) || !link.expects(&message) =>
+            {
                 self.warn_of_unexpected_message(connection, group, &message, fx);
                 self.close_because(connection, "the peer sent an unexpected message", fx);
             }
@@ -57,7 +60,7 @@ impl Peers {
                 Phase::Recording { held, .. } => held.push(Event::Message { group, message }),
                 Phase::Open => {
                     let member = link.member.expect("an open link has its member");
-                    self.events.push(PeerEvent::Message { member, connection, message });
+                    self.events.push(PeerEvent::Message { group, member, connection, message });
                 }
                 Phase::Sniffing(_) | Phase::HandingOver { .. } | Phase::Handshake => {
                     unreachable!("the decoder yields no message before the handshake")
@@ -72,8 +75,7 @@ impl Peers {
         &mut self,
         connection: ConnectionId,
         hello: Hello,
-        context: &HandshakeContext<'_>,
-        wal: &mut ShardWal,
+        context: &mut HandshakeContext<'_>,
         fx: &mut Effects,
     ) {
         let link = &self.links[&connection];
@@ -87,7 +89,7 @@ impl Peers {
         }
         let checked = self.check_hello(&hello, context);
         if let Err(refusal) =
-            checked.and_then(|()| self.reserve_metadata_record(hello.from_member, context, wal))
+            checked.and_then(|()| self.reserve_metadata_record(hello.from_member, context))
         {
             return self.refuse(connection, &hello, refusal, fx);
         }
@@ -104,14 +106,14 @@ impl Peers {
         let identity = PeerIdentity { birth_id: hello.birth_id, incarnation: hello.incarnation };
         let is_recorded =
             peer.identity == Some(identity) && !std::mem::take(&mut peer.is_record_stale);
-        if is_recorded && wal.is_record_durable(peer.record) {
+        if is_recorded && context.wal.as_ref().is_none_or(|it| it.is_record_durable(peer.record)) {
             return self.admit(connection, &hello, fx);
         }
-        let record = match is_recorded {
+        let record = context.wal.as_mut().map(|wal| match is_recorded {
             true => peer.record,
             false => wal
                 .append_metadata(hello.from_member, &encode_peer_record(identity, peer.watermark)),
-        };
+        });
         self.close_previous_incarnation(connection, hello.from_member, identity, fx);
         let peer = self.peers.get_mut(&hello.from_member).expect("the peer was inserted above");
         if peer.identity != Some(identity) && (peer.is_link_lost || peer.link.is_some()) {
@@ -119,7 +121,9 @@ impl Peers {
             peer.is_link_lost = false;
             self.events.push(PeerEvent::Gone { member: hello.from_member });
         }
-        (peer.identity, peer.record) = (Some(identity), record);
+        peer.identity = Some(identity);
+        let Some(record) = record else { return self.admit(connection, &hello, fx) };
+        peer.record = record;
         fx.push(Effect::PauseReceive { connection, allows_half_close: false });
         let link = self.links.get_mut(&connection).expect("the link received the hello");
         link.phase = Phase::Recording { record, hello: Box::new(hello), held: Vec::new() };
@@ -175,7 +179,7 @@ impl Peers {
     /// rollback from this member's hello and recovers. Release 0.1 cannot do that, so such a peer
     /// of that release is refused.
     fn check_hello(&self, hello: &Hello, context: &HandshakeContext<'_>) -> Result<(), Refusal> {
-        self.own_hello.check(hello)?;
+        Hello { cluster_id: self.expected_id, ..self.own_hello.clone() }.check(hello)?;
         if context.removed_ids.binary_search(&hello.from_member).is_ok() {
             return Err(Refusal::Removed);
         }
@@ -214,12 +218,14 @@ impl Peers {
     fn reserve_metadata_record(
         &mut self,
         member: u64,
-        context: &HandshakeContext<'_>,
-        wal: &mut ShardWal,
+        context: &mut HandshakeContext<'_>,
     ) -> Result<(), Refusal> {
+        let Some(wal) = &mut context.wal else { return Ok(()) };
         let has_identity = |peer: &Peer| peer.identity.is_some();
         let recorded = self.peers.values().filter(|peer| has_identity(peer)).count();
-        if recorded < RECORDED_PEERS_MAX || self.peers.get(&member).is_some_and(has_identity) {
+        if recorded < crate::limits::PEER_RECORDS_MAX
+            || self.peers.get(&member).is_some_and(has_identity)
+        {
             return Ok(());
         }
         let is_removed = |id: &u64| context.removed_ids.binary_search(id).is_ok();
@@ -231,7 +237,7 @@ impl Peers {
     }
 
     /// Opens the connections whose peer records have become durable.
-    pub fn on_metadata_durable(&mut self, wal: &ShardWal, fx: &mut Effects) {
+    pub fn on_metadata_durable(&mut self, wal: &GroupWal<'_>, fx: &mut Effects) {
         if !self.unopened.is_empty() {
             self.admit_recorded(wal, fx);
         }
@@ -239,7 +245,7 @@ impl Peers {
 
     #[cold]
     #[inline(never)]
-    fn admit_recorded(&mut self, wal: &ShardWal, fx: &mut Effects) {
+    fn admit_recorded(&mut self, wal: &GroupWal<'_>, fx: &mut Effects) {
         let durable = |phase: &Phase| match phase {
             Phase::Recording { record, .. } => wal.is_record_durable(*record),
             _ => false,
@@ -257,8 +263,8 @@ impl Peers {
             let is_open = self.links.get(&connection).is_some_and(|link| link.is_open());
             let member = hello.from_member;
             for event in held {
-                if let (true, Event::Message { message, .. }) = (is_open, event) {
-                    self.events.push(PeerEvent::Message { member, connection, message });
+                if let (true, Event::Message { group, message }) = (is_open, event) {
+                    self.events.push(PeerEvent::Message { group, member, connection, message });
                 }
             }
         }
@@ -272,7 +278,11 @@ impl Peers {
         let is_dialed = link.is_dialed;
         if hello.purpose == Purpose::Snapshot {
             self.open(connection, hello);
-            return self.events.push(PeerEvent::SnapshotLinkOpened { member, connection });
+            return self.events.push(PeerEvent::SnapshotLinkOpened {
+                member,
+                connection,
+                is_dialed,
+            });
         }
         let peer = self.peers.get_mut(&member).expect("a link's member is known");
         if peer.dialing == Some(Dialing::Handshake(connection)) {
@@ -298,9 +308,9 @@ impl Peers {
         peer.backoff_us = 0;
         peer.reachability.on_connected(&hello.name);
         self.warnings.forget(member);
-        let Hello { witnessed: watermark, cluster_version_max, .. } = *hello;
+        let Hello { witnessed: watermark, cluster_version_max, cores, .. } = *hello;
         self.events.push(PeerEvent::Witnessed { member, watermark });
-        self.events.push(PeerEvent::Opened { member, cluster_version_max });
+        self.events.push(PeerEvent::Opened { member, cluster_version_max, cores });
     }
 
     /// Whether a new connection to `member` replaces the open one. Both sides apply the same rule:
@@ -335,7 +345,12 @@ impl Peers {
     ) {
         self.log_refusal(hello.from_member, Refuser::Local, refusal, fx);
         let link = self.links.get_mut(&connection).expect("the link received the hello");
-        link.member = None;
+        if let (Some(member), true, Purpose::Snapshot) =
+            (link.member.take(), link.is_dialed, link.purpose)
+        {
+            let (connection, is_dialed) = (Some(connection), true);
+            self.events.push(PeerEvent::SnapshotLinkClosed { member, connection, is_dialed });
+        }
         if !link.is_dialed {
             link.peer.refuse(refusal);
             self.flush_link(connection, fx);
@@ -356,8 +371,8 @@ impl Peers {
         let link = self.links.get_mut(&connection).expect("the link received the refusal");
         let member = link.member.take().expect("a dialed link has its member");
         if link.purpose == Purpose::Snapshot {
-            let connection = Some(connection);
-            self.events.push(PeerEvent::SnapshotLinkClosed { member, connection });
+            let (connection, is_dialed) = (Some(connection), true);
+            self.events.push(PeerEvent::SnapshotLinkClosed { member, connection, is_dialed });
         } else {
             let peer = self.peers.get_mut(&member).expect("a dialed member is known");
             peer.dialing = None;

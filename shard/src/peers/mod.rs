@@ -4,11 +4,12 @@
 //!
 //! All of a member's keyspaces (independent stores with their own Raft groups) share one peer port.
 //! An incoming connection moves to the thread that runs its keyspace before anything is sent on it.
+//! A keyspace with a core to itself has its own connections. Hosted groups share theirs (`shared/`).
 //!
 //! Invariants:
 //! - No message from a peer is delivered before this member has recorded the peer's identity
 //!   durably in the WAL. The identity includes the random ID of the peer's data directory and the
-//!   number of times the peer has started.
+//!   number of times the peer has started. Shared connections leave this to the default keyspace.
 //! - Either side may dial the Raft connection. If both do, the connection dialed by the member with
 //!   the smaller ID is kept.
 //! - A message that was sent before either side restarted is never delivered.
@@ -22,8 +23,10 @@ mod handshake;
 mod link;
 mod peer;
 mod reachability;
+pub(crate) mod shared;
 mod traffic;
 mod transport;
+mod view;
 mod warnings;
 
 use std::collections::BTreeMap;
@@ -35,15 +38,17 @@ use link::Link;
 use net::peer::{Event, Hello, Purpose, Watermark};
 use peer::{Dialing, Peer, decode_peer_record, encode_peer_record};
 use reachability::{Failure, Observation};
+use shared::HostPair;
 use traffic::{ROUND_TRIP_US_MAX, TimedHeartbeat};
+pub(crate) use view::GroupPeers;
 use warnings::Warnings;
 
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects};
-use crate::input::{ConnectionId, CoreId, DialId};
+use crate::input::{ConnectionId, CoreId, DialId, Input};
 use crate::metrics::Metrics;
 use crate::metrics::peer::PeerScalar;
-use crate::wal::ShardWal;
+use crate::wal::GroupWal;
 
 /// The maximum number of peer connections, including snapshot connections and handshakes.
 const LINKS_MAX: usize = 128;
@@ -56,15 +61,22 @@ pub(crate) struct HandshakeContext<'a> {
     pub removed_ids: &'a [u64],
     /// The cluster version, which a peer must support.
     pub cluster_version: ClusterVersion,
+    /// Where the peer's identity is recorded. `None` for a shared connection.
+    pub wal: Option<GroupWal<'a>>,
 }
 
-/// The connections to all other members of one Raft group.
+/// The connections to all other members, for one Raft group or for the hosted groups of a pair of
+/// cores.
 pub(crate) struct Peers {
     own_hello: Hello,
-    /// The Raft group whose messages are carried.
-    group: u64,
+    /// The cluster ID that a peer's hello must have.
+    expected_id: u64,
+    /// The Raft group whose messages are carried, or `None` for any hosted group.
+    group: Option<u64>,
     /// The cluster ID and core of each other keyspace whose connections are accepted here.
     other_keyspaces: Vec<(u64, CoreId)>,
+    /// The cores that run hosted groups, if their connections are accepted here.
+    hosts: Vec<CoreId>,
     peers: BTreeMap<u64, Peer>,
     links: BTreeMap<ConnectionId, Link>,
     /// Links that were not open when last checked. Every link starts here and never returns once it
@@ -89,17 +101,55 @@ pub(crate) struct Peers {
     now_us: u64,
 }
 
-/// A connection on the peer port that does not use the peer protocol.
+/// A connection on the peer port that another part of this core takes over, with the bytes
+/// received so far.
 #[derive(Debug)]
-pub(crate) struct NonPeerConnection {
-    /// The bytes received so far.
-    pub bytes: Vec<u8>,
+pub(crate) enum Diverted {
+    /// It does not use the peer protocol.
+    OtherProtocol(Vec<u8>),
+    /// It is for this core's hosted groups.
+    Shared(Vec<u8>),
 }
 
 impl Peers {
     /// Starts with the peers that have a WAL metadata record. `is_metadata_lost` means that some
     /// records were in an unreadable part of the WAL.
-    pub fn new(config: &Config, incarnation: u64, wal: &ShardWal, is_metadata_lost: bool) -> Peers {
+    pub fn new(config: &Config, wal: &GroupWal<'_>, is_metadata_lost: bool) -> Peers {
+        let mut peers = BTreeMap::new();
+        for (member, value) in
+            wal.metadata_records().filter(|(member, _)| *member != config.member_id)
+        {
+            let (identity, watermark) = decode_peer_record(value);
+            peers.insert(member, Peer { identity, watermark, ..Peer::default() });
+        }
+        Peers {
+            group: Some(config.group),
+            other_keyspaces: other_keyspaces_of(config),
+            hosts: if config.core == DEFAULT_OWNER { config.hosting_cores() } else { Vec::new() },
+            peers,
+            is_metadata_lost,
+            warnings: Warnings::new(!config.follows_default()),
+            ..Peers::empty(config, wal.incarnation())
+        }
+    }
+
+    /// Creates the connections that hosted groups share between the two hosts of `pair`. Their dials
+    /// get the IDs after `first_dial`.
+    fn shared(
+        config: &Config,
+        incarnation: u64,
+        pair: HostPair,
+        first_dial: DialId,
+        now_us: u64,
+    ) -> Peers {
+        let mut peers = Peers::empty(config, incarnation);
+        peers.own_hello.cluster_id = pair.encode(config.cluster_id);
+        peers.own_hello.cores = config.hosting_cores().len() as u16;
+        let expected_id = pair.reversed().encode(config.cluster_id);
+        Peers { expected_id, next_dial: first_dial.0, now_us, ..peers }
+    }
+
+    fn empty(config: &Config, incarnation: u64) -> Peers {
         let own_hello = Hello {
             cluster_id: config.cluster_id,
             epoch: config.epoch,
@@ -114,18 +164,13 @@ impl Peers {
             cluster_version_max: ClusterVersion::NEWEST.number(),
             witnessed: Watermark::default(),
         };
-        let mut peers = BTreeMap::new();
-        for (member, value) in
-            wal.metadata_records().filter(|(member, _)| *member != config.member_id)
-        {
-            let (identity, watermark) = decode_peer_record(value);
-            peers.insert(member, Peer { identity, watermark, ..Peer::default() });
-        }
         Peers {
             own_hello,
-            group: config.group,
-            other_keyspaces: other_keyspaces_of(config),
-            peers,
+            expected_id: config.cluster_id,
+            group: None,
+            other_keyspaces: Vec::new(),
+            hosts: Vec::new(),
+            peers: BTreeMap::new(),
             links: BTreeMap::new(),
             unopened: Vec::new(),
             dials: BTreeMap::new(),
@@ -134,9 +179,9 @@ impl Peers {
             events: Vec::new(),
             unstored_watermarks: Vec::new(),
             received: Vec::new(),
-            is_metadata_lost,
+            is_metadata_lost: false,
             have_members_changed: false,
-            warnings: Warnings::new(!config.follows_default()),
+            warnings: Warnings::new(false),
             random: Random::new(config.seed ^ 0x7065_6572),
             now_us: 0,
         }
@@ -208,8 +253,43 @@ impl Peers {
         self.links.contains_key(&connection)
     }
 
-    /// Handles a closed connection.
-    pub fn on_closed(&mut self, connection: ConnectionId) {
+    /// Handles the closing of one of these connections, or the result of one of their dials. Returns
+    /// any other input.
+    pub fn on_input(&mut self, input: Input) -> Option<Input> {
+        match input {
+            Input::Closed { connection } if self.has(connection) => self.on_closed(connection),
+            Input::Dialed { dial, connection } if self.dials.contains_key(&dial) => {
+                self.on_dialed(dial, connection);
+            }
+            Input::DialError { dial, error } if self.dials.contains_key(&dial) => {
+                self.on_dial_error(dial, error);
+            }
+            Input::DialFailed { dial, failure } if self.dials.contains_key(&dial) => {
+                self.on_dial_failed(dial, failure);
+            }
+            other => return Some(other),
+        }
+        None
+    }
+
+    /// Whether there is no connection, and none is wanted.
+    fn is_unused(&self) -> bool {
+        let has_members = self.peers.values().any(|peer| peer.is_member);
+        self.links.is_empty() && self.dials.is_empty() && self.events.is_empty() && !has_members
+    }
+
+    /// The open Raft connection to a member.
+    fn connection_of(&self, member: u64) -> Option<ConnectionId> {
+        self.peers.get(&member)?.link
+    }
+
+    /// When something last arrived on the open Raft connection to a member.
+    fn heard_us(&self, member: u64) -> Option<u64> {
+        let link = self.links.get(&self.connection_of(member)?)?;
+        Some(link.received_us.max(link.opened_us))
+    }
+
+    fn on_closed(&mut self, connection: ConnectionId) {
         let Some(link) = self.links.remove(&connection) else { return };
         self.on_link_removed(connection, &link);
     }
@@ -223,7 +303,7 @@ impl Peers {
     }
 
     /// Writes new watermarks to the WAL.
-    pub fn store_watermarks(&mut self, wal: &mut ShardWal) {
+    pub fn store_watermarks(&mut self, wal: &mut GroupWal<'_>) {
         while let Some(member) = self.unstored_watermarks.pop() {
             if let Some(Peer { identity: Some(identity), watermark, .. }) = self.peers.get(&member)
             {
@@ -312,8 +392,12 @@ impl Peers {
         self.touched.retain(|touched| *touched != connection);
         let Some(member) = link.member else { return };
         if link.purpose == Purpose::Snapshot {
-            let connection = Some(connection);
-            return self.events.push(PeerEvent::SnapshotLinkClosed { member, connection });
+            let (connection, is_dialed) = (Some(connection), link.is_dialed);
+            return self.events.push(PeerEvent::SnapshotLinkClosed {
+                member,
+                connection,
+                is_dialed,
+            });
         }
         let peer = self.peers.get_mut(&member).expect("a link's member is known");
         if peer.dialing == Some(Dialing::Handshake(connection)) {

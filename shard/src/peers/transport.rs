@@ -11,31 +11,31 @@ use net::peer::{PeerError, PeerMessage, SendError, Sniff, is_hello, peek_cluster
 use serde_json::json;
 
 use super::link::Phase;
+use super::shared::HostPair;
 use super::traffic::Traffic;
-use super::{HandshakeContext, NonPeerConnection, Peers};
+use super::{Diverted, HandshakeContext, Peers};
+use crate::config::DEFAULT_OWNER;
 use crate::effect::{Effect, Effects};
 use crate::input::ConnectionId;
 use crate::limits::UNSENT_BYTES_MAX;
 use crate::log_fields::hex_id;
-use crate::wal::ShardWal;
 
 impl Peers {
-    /// Handles received bytes. Returns the connection to the caller if it does not use the peer
-    /// protocol.
+    /// Handles received bytes. Returns the connection to the caller if it is for another part of
+    /// this core.
     pub fn on_received(
         &mut self,
         connection: ConnectionId,
         bytes: &[u8],
-        context: &HandshakeContext<'_>,
-        wal: &mut ShardWal,
+        context: &mut HandshakeContext<'_>,
         fx: &mut Effects,
-    ) -> Option<NonPeerConnection> {
+    ) -> Option<Diverted> {
         let link = self.links.get_mut(&connection)?;
         link.received_us = self.now_us;
         if let Phase::HandingOver { .. } | Phase::Sniffing(_) = link.phase {
-            return self.sniff(connection, bytes, context, wal, fx);
+            return self.sniff(connection, bytes, context, fx);
         }
-        self.feed(connection, bytes, context, wal, fx);
+        self.feed(connection, bytes, context, fx);
         None
     }
 
@@ -46,10 +46,9 @@ impl Peers {
         &mut self,
         connection: ConnectionId,
         bytes: &[u8],
-        context: &HandshakeContext<'_>,
-        wal: &mut ShardWal,
+        context: &mut HandshakeContext<'_>,
         fx: &mut Effects,
-    ) -> Option<NonPeerConnection> {
+    ) -> Option<Diverted> {
         let link = self.links.get_mut(&connection)?;
         if let Phase::HandingOver { bytes: held, .. } = &mut link.phase {
             held.extend_from_slice(bytes);
@@ -62,18 +61,27 @@ impl Peers {
                 Sniff::No => {
                     let bytes = std::mem::take(sniffed);
                     self.links.remove(&connection);
-                    return Some(NonPeerConnection { bytes });
+                    return Some(Diverted::OtherProtocol(bytes));
                 }
-                Sniff::Yes if self.other_keyspaces.is_empty() || cluster_id.is_some() => {
+                Sniff::Yes if self.hosts.is_empty() || cluster_id.is_some() => {
                     let bytes = std::mem::take(sniffed);
                     let other = self.other_keyspaces.iter().find(|(id, _)| Some(*id) == cluster_id);
-                    if let Some((_, to)) = other {
+                    let pair = cluster_id.and_then(|id| HostPair::decode(id, self.expected_id));
+                    // This core's hello corrects a dialer that assumes too many hosts.
+                    let host = pair.and_then(|pair| {
+                        self.hosts.get(usize::from(pair.to)).or(self.hosts.first())
+                    });
+                    if host == Some(&DEFAULT_OWNER) {
+                        self.links.remove(&connection);
+                        return Some(Diverted::Shared(bytes));
+                    }
+                    if let Some(to) = other.map(|(_, to)| to).or(host) {
                         link.phase = Phase::HandingOver { to: *to, bytes };
                         self.touch(connection);
                         return None;
                     }
                     link.phase = Phase::Handshake;
-                    self.feed(connection, &bytes, context, wal, fx);
+                    self.feed(connection, &bytes, context, fx);
                     return None;
                 }
                 Sniff::NeedMore | Sniff::Yes => return None,
@@ -86,8 +94,7 @@ impl Peers {
         &mut self,
         connection: ConnectionId,
         bytes: &[u8],
-        context: &HandshakeContext<'_>,
-        wal: &mut ShardWal,
+        context: &mut HandshakeContext<'_>,
         fx: &mut Effects,
     ) {
         let link = self.links.get_mut(&connection).expect("the caller looked it up");
@@ -103,7 +110,7 @@ impl Peers {
             self.touch(connection);
         }
         for event in received.drain(..) {
-            self.on_event(connection, event, context, wal, fx);
+            self.on_event(connection, event, context, fx);
         }
         self.received = received;
         if let Err(error) = result {
@@ -173,11 +180,21 @@ impl Peers {
         connection: ConnectionId,
         message: &PeerMessage,
     ) -> Result<(), SendError> {
+        self.send_as(self.group.unwrap_or(0), connection, message)
+    }
+
+    /// Sends a message of `group` on a specific connection.
+    pub(super) fn send_as(
+        &mut self,
+        group: u64,
+        connection: ConnectionId,
+        message: &PeerMessage,
+    ) -> Result<(), SendError> {
         let link = self.links.get_mut(&connection).ok_or(SendError::NotOpen)?;
         if !matches!(link.phase, Phase::Open) {
             return Err(SendError::NotOpen);
         }
-        link.peer.send(self.group, message)?;
+        link.peer.send(group, message)?;
         self.touch(connection);
         Ok(())
     }

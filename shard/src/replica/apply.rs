@@ -26,7 +26,7 @@ use crate::call::{Origin, Outcome, ProposalClass};
 use crate::effect::Effects;
 use crate::limits::SEAL_PAGES_PER_STEP_MAX;
 use crate::metrics::{Histogram, Metrics, Scalar, Series};
-use crate::wal::ShardWal;
+use crate::wal::GroupWal;
 
 /// Applied entries are dropped from memory this many at a time.
 const LOG_TRIM_STRIDE: u64 = 256;
@@ -45,7 +45,7 @@ impl<M: PageMap> Replica<M> {
     /// Applies what is committed, within the step's budget, unless a WAL write goes first.
     pub(super) fn apply_committed(
         &mut self,
-        wal: &ShardWal,
+        wal: &GroupWal<'_>,
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {

@@ -26,7 +26,7 @@ use crate::call::DiskStall;
 use crate::config::Config;
 use crate::effect::Effects;
 use crate::log_fields::{duration, hex_id};
-use crate::wal::ShardWal;
+use crate::wal::GroupWal;
 
 /// The disk is stuck if an unsynced write is older than both the election timeout and this many
 /// median syncs.
@@ -95,7 +95,7 @@ impl DiskMonitor {
         &mut self,
         config: &Config,
         raft: &RaftNode,
-        wal: &ShardWal,
+        wal: &GroupWal<'_>,
         pages: PageWork,
         now_us: u64,
         fx: &mut Effects,
@@ -174,7 +174,7 @@ impl DiskMonitor {
     }
 
     /// Logs a leader transfer that the last tick began because of this member's disk.
-    pub fn log_transfer(&self, raft: &mut RaftNode, wal: &ShardWal, fx: &mut Effects) {
+    pub fn log_transfer(&self, raft: &mut RaftNode, wal: &GroupWal<'_>, fx: &mut Effects) {
         let Some(target) = raft.take_disk_transfer_target() else { return };
         let message = match self.disk.is_stuck {
             true => "the disk is stuck; transferring leadership. Check this member's disk",

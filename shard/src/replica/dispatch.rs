@@ -11,6 +11,7 @@
 //! - The matches over [`Call`] and [`PeerMessage`] are exhaustive, so a new variant does not
 //!   compile until it is routed.
 
+use api::keyspace::GroupKey;
 use api::{ClusterVersion, Reject};
 use engine::page::map::PageMap;
 use net::peer::PeerMessage;
@@ -28,7 +29,7 @@ use crate::call::{
 };
 use crate::effect::Effects;
 use crate::input::{ConnectionId, CoreId, PasswordOutcome, TokenOutcome};
-use crate::peers::{PeerEvent, Peers};
+use crate::peers::{GroupPeers, PeerEvent};
 
 impl<M: PageMap> Replica<M> {
     /// Handles a call. An anonymous write, the most frequent one, skips the general path.
@@ -258,7 +259,7 @@ impl<M: PageMap> Replica<M> {
 
     /// The default keyspace responded to this replica's request for its members.
     #[cold]
-    pub fn on_default_response(&mut self, response: &CallResponse, peers: &Peers) {
+    pub fn on_default_response(&mut self, response: &CallResponse, peers: &GroupPeers<'_>) {
         let (writes, checkpoints) = (&mut self.writes, &mut self.checkpoints);
         self.membership.mirror.on_response(&mut self.cx, writes, checkpoints, response, peers);
     }
@@ -269,12 +270,27 @@ impl<M: PageMap> Replica<M> {
         self.cx.members.set_keyspace_holders(core, ids);
     }
 
+    /// The members that hold the hosted groups' data have changed, or are unknown.
+    pub fn on_hosted_holders(&mut self, holders: Option<Vec<Vec<u64>>>) {
+        self.cx.members.hosted_holders = holders;
+    }
+
     /// A peer sent a message, or its connection changed.
     #[inline(never)]
-    pub fn on_peer_event(&mut self, event: PeerEvent, peers: &mut Peers, fx: &mut Effects) {
+    pub fn on_peer_event(
+        &mut self,
+        event: PeerEvent,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
+        if let Some(hosting) = &mut self.hosting {
+            hosting.on_peer_event(&mut self.cx, &event, self.writes.is_idle());
+        }
         let (cx, rollback) = (&mut self.cx, &mut self.consensus.rollback);
         match event {
-            PeerEvent::Message { member, connection, message } => {
+            // Only a hosted group shares connections, and it has handled this above.
+            PeerEvent::Silence { .. } => {}
+            PeerEvent::Message { member, connection, message, .. } => {
                 self.on_peer_message(member, connection, message, peers, fx);
             }
             PeerEvent::Witnessed { member, watermark } => {
@@ -283,7 +299,7 @@ impl<M: PageMap> Replica<M> {
             PeerEvent::DataDirectoryMismatch { member } => {
                 messages::on_directory_mismatch(cx, rollback, member, fx);
             }
-            PeerEvent::Opened { member, cluster_version_max } => {
+            PeerEvent::Opened { member, cluster_version_max, .. } => {
                 self.membership.versions.on_opened(member, cluster_version_max);
                 rollback.on_opened(member);
                 cx.members.on_connected(member, cx.now_us);
@@ -300,10 +316,10 @@ impl<M: PageMap> Replica<M> {
             }
             PeerEvent::Removed => self.membership.removal.on_confirmed(cx, fx),
             PeerEvent::Gone { member } => cx.raft.peer_unreachable_hint(ReplicaId(member)),
-            PeerEvent::SnapshotLinkOpened { member, connection } => {
+            PeerEvent::SnapshotLinkOpened { member, connection, .. } => {
                 self.receiver.on_opened(cx, member, connection, peers, fx);
             }
-            PeerEvent::SnapshotLinkClosed { member, connection } => {
+            PeerEvent::SnapshotLinkClosed { member, connection, .. } => {
                 if self.receiver.is_own(member, connection) {
                     self.receiver.on_closed(cx, peers, fx);
                 } else {
@@ -318,7 +334,7 @@ impl<M: PageMap> Replica<M> {
         member: u64,
         connection: ConnectionId,
         message: PeerMessage,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         let (cx, rollback) = (&mut self.cx, &mut self.consensus.rollback);
@@ -335,11 +351,15 @@ impl<M: PageMap> Replica<M> {
                 self.receiver.on_offer(cx, from.0, &snapshot);
             }
             PeerMessage::Raft(message) => {
-                if let Body::HeartbeatResponse { round, .. } = message.body {
+                if let Body::HeartbeatResponse { round, .. } = message.body
+                    && let Some(peers) = peers.own()
+                {
                     peers.on_heartbeat_response(member, round);
                 }
                 messages::receive(cx, rollback, message, fx);
             }
+            // The shared connections and `Hosting` have handled these.
+            PeerMessage::Hosted(_) => {}
             PeerMessage::CommitNoticeMode { mode } => {
                 cx.raft.set_commit_notice_mode(ReplicaId(member), mode);
             }
@@ -364,7 +384,12 @@ impl<M: PageMap> Replica<M> {
                 self.settle_lost_proposals();
             }
             PeerMessage::LeaderRequest { sequence, request } => {
-                let origin = Origin { core: REMOTE_CORE, connection, stream: sequence };
+                let origin = Origin {
+                    core: REMOTE_CORE,
+                    group: GroupKey::OWN,
+                    connection,
+                    stream: sequence,
+                };
                 if cx.is_leader() {
                     self.run_call(origin, call_of(request), Identity::Member);
                 } else {

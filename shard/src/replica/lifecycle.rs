@@ -30,8 +30,8 @@ use crate::call::Unavailable;
 use crate::effect::{Effect, Effects};
 use crate::input::Input;
 use crate::metrics::Metrics;
-use crate::peers::Peers;
-use crate::wal::ShardWal;
+use crate::peers::GroupPeers;
+use crate::wal::GroupWal;
 
 impl<M: PageMap> Replica<M> {
     /// An operation on the page file or the staging file has completed.
@@ -39,7 +39,7 @@ impl<M: PageMap> Replica<M> {
     pub fn on_page_input(
         &mut self,
         input: &Input,
-        wal: &mut ShardWal,
+        wal: &mut GroupWal<'_>,
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
@@ -70,7 +70,7 @@ impl<M: PageMap> Replica<M> {
     /// Advances the repair of pages, and whichever state keeps the store unavailable.
     pub(super) fn run_repairs(
         &mut self,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
@@ -84,7 +84,12 @@ impl<M: PageMap> Replica<M> {
 
     #[cold]
     #[inline(never)]
-    fn repair_pages(&mut self, peers: &mut Peers, metrics: &mut Metrics, fx: &mut Effects) {
+    fn repair_pages(
+        &mut self,
+        peers: &mut GroupPeers<'_>,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
         let Some(overdue) = pages::give_up_overdue(&mut self.cx, metrics, fx) else { return };
         let cx = &mut self.cx;
         if !overdue.needed.is_empty() {
@@ -172,7 +177,12 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Advances the snapshot that this member is fetching, and installs it when it is staged.
-    pub(super) fn run_receiver(&mut self, wal: &mut ShardWal, peers: &mut Peers, fx: &mut Effects) {
+    pub(super) fn run_receiver(
+        &mut self,
+        wal: &mut GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
         if self.cx.store.is_installing() {
             self.open_installed(wal, fx);
         }
@@ -184,7 +194,12 @@ impl<M: PageMap> Replica<M> {
 
     #[cold]
     #[inline(never)]
-    fn receive_snapshot(&mut self, wal: &mut ShardWal, peers: &mut Peers, fx: &mut Effects) {
+    fn receive_snapshot(
+        &mut self,
+        wal: &mut GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
         let (cx, receiver) = (&mut self.cx, &mut self.receiver);
         let Some(staged) = receiver.run(cx, &mut self.checkpoints, peers, fx) else { return };
         assert!(
@@ -216,7 +231,12 @@ impl<M: PageMap> Replica<M> {
         install::begin_replacing_log(&mut self.cx, &mut self.receiver, snapshot, number)
     }
 
-    pub(super) fn run_snapshots(&mut self, wal: &ShardWal, peers: &mut Peers, fx: &mut Effects) {
+    pub(super) fn run_snapshots(
+        &mut self,
+        wal: &GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
         if self.receiver.holds_pages() {
             self.receiver.drop_if_obsolete(&mut self.cx, peers, fx);
         }
@@ -229,7 +249,7 @@ impl<M: PageMap> Replica<M> {
     /// Continues from the snapshot once it is durable, and the pages that opening needs are in memory.
     #[cold]
     #[inline(never)]
-    fn open_installed(&mut self, wal: &mut ShardWal, fx: &mut Effects) {
+    fn open_installed(&mut self, wal: &mut GroupWal<'_>, fx: &mut Effects) {
         let cx = &mut self.cx;
         let StoreState::Installing(install, _) = &cx.store else { return };
         let Some(meta) = install.durable_meta() else { return };
@@ -298,7 +318,7 @@ impl<M: PageMap> Replica<M> {
         &mut self,
         installed: &Installed,
         corruption: Option<PageError>,
-        wal: &mut ShardWal,
+        wal: &mut GroupWal<'_>,
         fx: &mut Effects,
     ) {
         let manifest = &installed.manifest;
@@ -315,7 +335,7 @@ impl<M: PageMap> Replica<M> {
         &mut self,
         Installed { manifest, snapshot, .. }: Installed,
         is_open: bool,
-        wal: &mut ShardWal,
+        wal: &mut GroupWal<'_>,
         fx: &mut Effects,
     ) {
         // The other meta page refers to pages that were overwritten, so a restart must not choose it.
@@ -331,7 +351,7 @@ impl<M: PageMap> Replica<M> {
         &mut self,
         Installed { manifest, snapshot, .. }: Installed,
         is_open: bool,
-        wal: &mut ShardWal,
+        wal: &mut GroupWal<'_>,
     ) {
         let (cx, last) = (&mut self.cx, manifest.last);
         wal.append_installed();

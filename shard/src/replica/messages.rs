@@ -17,7 +17,7 @@ use super::repair::rollback::Rollback;
 use super::snapshot::send::Sender;
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
-use crate::peers::Peers;
+use crate::peers::GroupPeers;
 
 /// The messages that wait for the disk.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ impl Messages {
         &mut self,
         cx: &mut Context<M>,
         sender: &mut Sender,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
     ) {
         if self.has_released() {
             send_all(cx, &mut self.released, sender, peers);
@@ -68,7 +68,7 @@ pub(super) fn send_all<M: PageMap>(
     cx: &mut Context<M>,
     messages: &mut Vec<Message>,
     sender: &mut Sender,
-    peers: &mut Peers,
+    peers: &mut GroupPeers<'_>,
 ) {
     for message in messages.drain(..) {
         let to = message.to;
@@ -76,7 +76,7 @@ pub(super) fn send_all<M: PageMap>(
             sender.offer(cx, message, peers);
             continue;
         }
-        if let Body::Heartbeat { round, .. } = message.body {
+        if let (&Body::Heartbeat { round, .. }, Some(peers)) = (&message.body, peers.own()) {
             peers.on_heartbeat_sent(to.0, round);
             cx.counters.on_heartbeat(to.0, cx.now_us, cx.config.raft.heartbeat_interval_us);
         }

@@ -30,6 +30,7 @@ mod disk_health;
 mod dispatch;
 mod event_log;
 mod gauges;
+mod hosting;
 mod lease;
 mod lifecycle;
 mod membership;
@@ -40,6 +41,7 @@ mod repair;
 mod snapshot;
 mod start;
 mod store_state;
+mod wal_release;
 mod watch;
 mod write;
 
@@ -57,6 +59,7 @@ use engine::page::fetches::Fetch;
 use engine::page::map::{PageMap, PageNumber};
 use engine::page::store::Store;
 use event_log::EventLog;
+use hosting::Hosting;
 use lease::Leases;
 use membership::bootstrap::{self, Progress};
 use membership::{Membership, force};
@@ -71,25 +74,27 @@ use repair::rollback::Rollback;
 use snapshot::receive::Receiver;
 use snapshot::send::Sender;
 pub use start::error::StartError;
+pub use start::wal::RecoveredWal;
 pub(crate) use start::wal::WalFiles;
-pub(crate) use start::{CheckpointChoice, choose_checkpoint};
+pub(crate) use start::{CheckpointChoice, RecoveredGroup, choose_checkpoint};
 use store_state::StoreState;
 use watch::Watches;
 use write::Writes;
-pub(crate) use write::forward::leader_response_of;
+pub(crate) use write::forward::respond_to_peer;
 
 use crate::call::LeaderState;
-use crate::config::Config;
+use crate::catalog::Catalog;
+use crate::config::{Config, MemberOrigin};
 use crate::effect::{Effect, Effects, PageReader, ReadId};
 use crate::input::Input;
 use crate::io_policy::{Overlap, Thrifty};
 use crate::metrics::{Metrics, Scalar};
-use crate::peers::Peers;
+use crate::peers::GroupPeers;
 use crate::shared_budget::SharedBudget;
-use crate::wal::ShardWal;
+use crate::wal::GroupWal;
 
 /// Units of engine work in a step. A unit is about one tree descent, and a step about a millisecond.
-const STEP_WORK_UNITS: u32 = 1_000;
+pub(crate) const STEP_WORK_UNITS: u32 = 1_000;
 /// Raft is notified if the process was suspended for more than this many ticks.
 const PAUSE_TICKS: u64 = 10;
 
@@ -113,6 +118,8 @@ pub(crate) struct Replica<M> {
     sender: Sender,
     receiver: Receiver,
     event_log: EventLog,
+    /// Present in a hosted group.
+    hosting: Option<Box<Hosting>>,
 }
 
 /// What it takes to drive the Raft node.
@@ -133,13 +140,16 @@ impl<M: PageMap> Replica<M> {
         config: Config,
         map: M,
         chosen: CheckpointChoice,
-        group: start::RecoveredGroup,
-        incarnation: u64,
-        wal: &ShardWal,
+        group: RecoveredGroup,
+        wal: &GroupWal<'_>,
         now_us: u64,
     ) -> Result<Replica<M>, StartError> {
-        let recovered = (group.last_index, group.last_term);
-        let cx = start::open(config, map, chosen, group, incarnation, wal, now_us)?;
+        let (recovered, incarnation) = ((group.last_index, group.last_term), wal.incarnation());
+        let mut cx = start::open(config, map, chosen, group, incarnation, wal, now_us)?;
+        if cx.config.hosted.is_some() {
+            // A shared WAL may need the entries again, even from a single member.
+            cx.durable.keep_log();
+        }
         let config = &cx.config;
         let tick_us = start::tick_us(config);
         let mut watches = Watches::new(config.clients.watch_progress_interval_us, now_us);
@@ -165,13 +175,14 @@ impl<M: PageMap> Replica<M> {
             compaction: Compaction::default(),
             membership: Membership::new(config),
             checkpoints: Checkpoints::default(),
-            schedule: Schedule::default(),
+            schedule: Schedule::new(config),
             comparison: Comparison::new(now_us),
             paging: Paging::default(),
             budget: Budget::new(config),
             sender: Sender::default(),
             receiver: Receiver::default(),
             event_log: EventLog::new(&cx, recovered),
+            hosting: config.hosted.as_ref().map(|_| Box::default()),
             cx,
         })
     }
@@ -248,14 +259,29 @@ impl<M: PageMap> Replica<M> {
         self.overlap.begin_step();
     }
 
+    /// A hosted replica is about to get an input. Its step may have begun at an earlier time.
+    #[inline]
+    pub fn before_input(&mut self, now_us: u64) {
+        self.cx.now_us = now_us;
+        if let Some(hosting) = &mut self.hosting {
+            hosting.on_input(now_us);
+        }
+    }
+
+    /// Advances the time of a step that began earlier.
+    #[inline]
+    pub fn set_time(&mut self, now_us: u64) {
+        self.cx.now_us = now_us;
+    }
+
     /// Does a step's work, within its budget.
     ///
     /// Most steps have work for few components, and the instruction cache is cold after the CPU has
     /// been idle. To touch little code, only each component's check for work is inlined.
     pub fn step(
         &mut self,
-        wal: &mut ShardWal,
-        peers: &mut Peers,
+        wal: &mut GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
@@ -283,7 +309,12 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Hands the leader, or Raft, the requests that arrived since the last step.
-    fn submit_requests(&mut self, wal: &mut ShardWal, peers: &mut Peers, fx: &mut Effects) {
+    fn submit_requests(
+        &mut self,
+        wal: &mut GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
         let cx = &mut self.cx;
         self.reads.drop_abandoned();
         self.consensus.rollback.run(cx.now_us, &mut cx.raft, wal, peers, fx);
@@ -301,10 +332,12 @@ impl<M: PageMap> Replica<M> {
         self.reads.start_round(cx, &mut self.writes.proposals);
     }
 
-    fn tick(&mut self, wal: &ShardWal, peers: &mut Peers, fx: &mut Effects) {
+    fn tick(&mut self, wal: &GroupWal<'_>, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
         if self.consensus.next_tick_us <= self.cx.now_us {
-            self.review_peers(peers, fx);
-            self.on_tick(wal, fx);
+            if let Some(peers) = peers.own() {
+                self.review_peers(peers, fx);
+            }
+            self.on_tick(wal, peers, fx);
         }
         let (proposals, now_us) = (&mut self.writes.proposals, self.cx.now_us);
         if proposals.next_deadline_us().is_some_and(|deadline_us| deadline_us <= now_us) {
@@ -315,7 +348,7 @@ impl<M: PageMap> Replica<M> {
 
     /// Lets `peers` log which members are lost or back, given with whom heartbeats are exchanged.
     #[inline(never)]
-    fn review_peers(&self, peers: &mut Peers, fx: &mut Effects) {
+    fn review_peers(&self, peers: &mut crate::peers::Peers, fx: &mut Effects) {
         let cx = &self.cx;
         if cx.stage == Stage::Stopping || self.membership.removal.is_removed() {
             return;
@@ -331,7 +364,7 @@ impl<M: PageMap> Replica<M> {
 
     /// A jump in time counts as one tick.
     #[inline(never)]
-    fn on_tick(&mut self, wal: &ShardWal, fx: &mut Effects) {
+    fn on_tick(&mut self, wal: &GroupWal<'_>, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
         let (cx, consensus) = (&mut self.cx, &mut self.consensus);
         if consensus.next_tick_us + PAUSE_TICKS * consensus.tick_us < cx.now_us {
             cx.raft.clock_jumped();
@@ -345,7 +378,12 @@ impl<M: PageMap> Replica<M> {
             cx.disk.report(&mut cx.raft, !cx.store.is_open());
         }
         consensus.next_tick_us = cx.now_us + consensus.tick_us;
-        if !cx.is_out_of_raft() {
+        let is_running = self.hosting.as_mut().is_none_or(|hosting| {
+            // The groups of a core tick together, so that their messages share frames.
+            consensus.next_tick_us -= cx.now_us % consensus.tick_us;
+            hosting.on_tick(cx, self.writes.is_idle(), peers)
+        });
+        if is_running && !cx.is_out_of_raft() {
             consensus.rollback.guard(&mut cx.raft);
             cx.raft.tick();
             cx.disk.log_transfer(&mut cx.raft, wal, fx);
@@ -362,7 +400,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// The work that no client requested: bootstrap, alarms, compaction, checkpoints and the scrub.
-    fn run_background(&mut self, wal: &ShardWal, metrics: &mut Metrics, fx: &mut Effects) {
+    fn run_background(&mut self, wal: &GroupWal<'_>, metrics: &mut Metrics, fx: &mut Effects) {
         self.writes.run_preflight(&mut self.cx);
         self.settle_lost_proposals();
         let (cx, proposals) = (&mut self.cx, &mut self.writes.proposals);
@@ -394,7 +432,7 @@ impl<M: PageMap> Replica<M> {
         self.restart_leases();
         self.cx.stage = Stage::Serving;
         self.writes.quota.on_serving();
-        self.schedule.on_activity(self.cx.now_us);
+        self.schedule.on_serving(&self.cx.config, self.cx.now_us);
         self.event_log.on_serving(&self.cx, fx);
         fx.push(Effect::Serve);
     }
@@ -402,8 +440,8 @@ impl<M: PageMap> Replica<M> {
     /// Sends and persists what Raft has ready until there is nothing, and applies what is committed.
     fn run_raft(
         &mut self,
-        wal: &mut ShardWal,
-        peers: &mut Peers,
+        wal: &mut GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
@@ -430,10 +468,13 @@ impl<M: PageMap> Replica<M> {
     fn on_ready(
         &mut self,
         ready: &mut Ready,
-        wal: &mut ShardWal,
-        peers: &mut Peers,
+        wal: &mut GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
+        if let Some(hosting) = &mut self.hosting {
+            hosting.quiescence.on_ready(&self.cx, ready, peers);
+        }
         if !ready.messages_now.is_empty() {
             messages::send_all(&mut self.cx, &mut ready.messages_now, &mut self.sender, peers);
         }
@@ -473,7 +514,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// The work that follows a change of leader or of membership.
-    fn run_leadership(&mut self, peers: &mut Peers, fx: &mut Effects) {
+    fn run_leadership(&mut self, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
         if self.leases.is_takeover_due(&self.cx) {
             self.restart_leases();
         }
@@ -511,7 +552,12 @@ impl<M: PageMap> Replica<M> {
         self.watches.run(cx, metrics, fx);
     }
 
-    fn run_checkpoints(&mut self, wal: &ShardWal, peers: &mut Peers, fx: &mut Effects) {
+    fn run_checkpoints(
+        &mut self,
+        wal: &GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
         if self.checkpoints.is_busy() {
             let is_idle = self.schedule.is_idle(self.cx.now_us);
             self.checkpoints.run(&mut self.cx, is_idle, self.receiver.holds_pages(), wal, fx);
@@ -524,7 +570,13 @@ impl<M: PageMap> Replica<M> {
         }
     }
 
-    fn report(&mut self, wal: &ShardWal, peers: &Peers, metrics: &mut Metrics, fx: &mut Effects) {
+    fn report(
+        &mut self,
+        wal: &GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
         let cx = &mut self.cx;
         cx.corrupt_pages.report(metrics, fx);
         self.event_log.report(cx, fx);
@@ -534,8 +586,8 @@ impl<M: PageMap> Replica<M> {
             gauges::publish(cx, &self.checkpoints, pending, rollback.is_recovering(), metrics);
             let components = ComponentBytes {
                 checkpoint: self.checkpoints.written_bytes(),
-                buffers: wal.memory_bytes()
-                    + peers.unsent_bytes()
+                // The core's own keyspace pays for what hosted groups share with it.
+                buffers: peers.own().map_or(0, |peers| wal.memory_bytes() + peers.unsent_bytes())
                     + self.sender.size_bytes()
                     + self.receiver.size_bytes()
                     + self.reads.backup_size_bytes(),
@@ -553,6 +605,11 @@ impl<M: PageMap> Replica<M> {
         let is_alone = cx.raft.configuration().members_count() <= 1 && cx.is_leader();
         let lazy_us = if is_alone { cx.config.raft.heartbeat_interval_us } else { 0 };
         let mut wake_us = self.consensus.next_tick_us + lazy_us;
+        if let Some(hosting) = &self.hosting {
+            let has_deadlines = (cx.is_leader() && !self.leases.clock.is_empty())
+                || !self.reads.has_nothing_to_execute();
+            wake_us = wake_us.max(hosting.rest_until_us(cx.now_us, has_deadlines).unwrap_or(0));
+        }
         let mut or_at = |at_us: Option<u64>| wake_us = wake_us.min(at_us.unwrap_or(u64::MAX));
         or_at(self.writes.proposals.next_forwarding_us(cx.now_us));
         or_at(self.writes.proposals.next_deadline_us());
@@ -593,7 +650,49 @@ impl<M: PageMap> Replica<M> {
     /// Begins a clean shutdown: pending proposals finish, and a leader transfers its leadership.
     pub fn on_shutdown(&mut self) {
         self.cx.stage = Stage::Stopping;
+        if let Some(hosting) = &mut self.hosting {
+            hosting.quiescence.wake();
+        }
         membership::leader_move::step_down(&mut self.cx);
+    }
+
+    /// Whether this is a hosted replica whose Raft clock is stopped.
+    pub fn is_quiescent(&self) -> bool {
+        self.hosting.as_ref().is_some_and(|hosting| hosting.quiescence.is_quiescent())
+    }
+
+    /// The engine work that the last step did.
+    pub fn work_units_used(&self) -> u32 {
+        STEP_WORK_UNITS - self.cx.work_units_left
+    }
+
+    /// The size of the log in memory, which is about what the replica needs of the WAL.
+    pub fn log_size_bytes(&self) -> usize {
+        self.cx.raft.log_size_bytes()
+    }
+
+    /// Frees the WAL's oldest segment of the entries in `range`, and returns the bytes written.
+    pub fn rewrite(
+        &mut self,
+        wal: &mut GroupWal<'_>,
+        range: (u64, u64),
+        bytes_max: usize,
+    ) -> usize {
+        let parts = (&mut self.checkpoints, &mut self.writes.proposals);
+        wal_release::rewrite(&mut self.cx, parts, wal, range, bytes_max)
+    }
+
+    /// The default keyspace's catalog, unless its store cannot be read or is behind `index_min`.
+    pub fn catalog(&self, index_min: u64) -> Option<Catalog> {
+        let (cx, index) = (&self.cx, self.cx.engine.applied_index());
+        (cx.store.is_open() && index_min <= index).then(|| Catalog {
+            index,
+            keyspaces: cx.engine.keyspaces().cloned().collect(),
+            members: cx.members.list().to_vec(),
+            cluster_version: self.cluster_version(),
+            is_auth_enabled: cx.rules().is_enabled(),
+            is_removed: self.membership.removal.is_removed(),
+        })
     }
 
     /// Whether a shutdown has nothing left to wait for.
@@ -613,7 +712,12 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// Brings the peer connections in line with the applied membership.
-    pub fn update_peers(&mut self, wal: &ShardWal, peers: &mut Peers, fx: &mut Effects) {
+    pub fn update_peers(
+        &mut self,
+        wal: &GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
         self.membership.update_peers(&mut self.cx, wal, peers, fx);
     }
 
@@ -632,6 +736,11 @@ impl<M: PageMap> Replica<M> {
     /// The members that hold this group's data: its voters, or its leader until they are known.
     pub fn holder_ids(&self) -> Vec<u64> {
         let members = &self.cx.members;
+        if let (Some(_), [], MemberOrigin::Initial { members }) =
+            (&self.cx.config.hosted, members.list(), &self.cx.config.origin)
+        {
+            return members.iter().map(|member| member.id).collect();
+        }
         let leader = self.cx.leader().filter(|_| members.list().is_empty());
         members.voters().map(|member| member.id).chain(leader).collect()
     }

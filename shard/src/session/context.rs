@@ -18,11 +18,14 @@ use super::call_record::CallRecord;
 use super::client_log::ClientLog;
 use super::entry_arena::EntryArena;
 use crate::call::{Call, Claim, LeaderState, Origin};
+use crate::catalog::Catalog;
 use crate::config::Config;
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId};
 use crate::limits::{STEP_CALLS_MAX, STEP_INFLATED_BYTES_MAX};
 use crate::metrics::Metrics;
+use api::keyspace::GroupKey;
+use std::sync::Arc;
 
 /// The memory that incomplete requests may hold on one core.
 pub(crate) const INPUT_BUDGET_BYTES: usize = 64 << 20;
@@ -47,6 +50,8 @@ pub(crate) struct Context {
     pub metrics: Metrics,
     /// The log lines about clients.
     pub log: ClientLog,
+    /// The keyspaces that clients may name, once this core has been sent them.
+    pub catalog: Option<Arc<Catalog>>,
     /// The origins that web pages may call from.
     pub cors: Cors,
     /// Whether this member is a learner.
@@ -84,6 +89,7 @@ impl Context {
             metrics_reads: Vec::new(),
             metrics: Metrics::new(methods),
             log: ClientLog::default(),
+            catalog: None,
             is_learner: false,
             cluster_version: Default::default(),
             revision: 0,
@@ -98,7 +104,7 @@ impl Context {
     /// Queues a call to the owner of this core's keyspace.
     #[inline]
     pub fn call(&mut self, connection: ConnectionId, stream: u64, call: Call) {
-        let origin = Origin { core: self.core(), connection, stream };
+        let origin = Origin { core: self.core(), group: GroupKey::OWN, connection, stream };
         self.calls.push((origin, call));
     }
 

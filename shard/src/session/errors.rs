@@ -36,6 +36,11 @@ const PREV_KV_LOST: Status = Status::fixed(
 const TOO_MANY_MEMBERS: Status =
     Status::fixed(Code::FailedPrecondition, "etcdserver: too many members in cluster");
 
+const KEYSPACE_FAILED: Status = Status::fixed(
+    Code::Unavailable,
+    "corestone: this member cannot open the keyspace; see its log, and use another member",
+);
+
 const NOT_DEFAULT_KEYSPACE: Status = Status::fixed(
     Code::FailedPrecondition,
     "corestone: only the default keyspace can change the members or the cluster version; send the \
@@ -93,6 +98,7 @@ pub(super) fn error_status(outcome: &Outcome) -> Option<Status> {
 pub(super) fn status_of(why: Unavailable) -> Status {
     match why {
         Unavailable::TooManyRequests => status::TOO_MANY_REQUESTS,
+        Unavailable::KeyspaceFailed => KEYSPACE_FAILED,
         Unavailable::TimedOut => status::TIMEOUT,
         Unavailable::PasswordTooLong => status::PASSWORD_TOO_LONG,
         Unavailable::TokensReadOnly => status::TOKENS_READ_ONLY,

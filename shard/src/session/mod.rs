@@ -225,7 +225,9 @@ impl SessionLayer {
             Message::Watch(notice) => self.on_notice(notice),
             Message::Leader(state) => self.context.observe_leader(*state),
             Message::Budget(memory) => self.context.memory = memory.clone(),
+            Message::Catalog(catalog) => self.context.catalog = Some(catalog.clone()),
             Message::Call(..)
+            | Message::HostReport(..)
             | Message::MembersChanged { .. }
             | Message::DefaultAuth { .. }
             | Message::KeyspaceMembers(..)

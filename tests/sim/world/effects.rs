@@ -40,6 +40,9 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usiz
             let outcome = password_outcome(job);
             cores::deliver_to_core(world, slot, core, Input::PasswordDone { number, outcome });
         }
+        Effect::StoreOpen { .. } | Effect::StoreRemove { .. } | Effect::OfGroup { .. } => {
+            unreachable!("no client creates a keyspace")
+        }
         Effect::Serve => {
             world.checks.on_serving(&world.members, slot);
             world.members[slot].process_mut().is_serving = true;

@@ -150,6 +150,7 @@ fn config() -> Config {
         cores: 1,
         keyspaces: vec![Keyspace::default_of(1)],
         group: DEFAULT_GROUP,
+        hosted: None,
         cluster_id: 1,
         member_id: member.id,
         birth_id: 1,

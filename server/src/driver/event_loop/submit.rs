@@ -156,6 +156,9 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 );
                 self.metrics_responses.push(Input::MetricsRead { token, text });
             }
+            Effect::StoreOpen { .. } | Effect::StoreRemove { .. } | Effect::OfGroup { .. } => {
+                unreachable!("no log entry creates a keyspace")
+            }
             Effect::Serve => {
                 if let Some(acceptor) = &mut self.context.acceptor {
                     acceptor.open_to_clients(&self.epoll).map_err(Fault::EventLoop)?;

@@ -193,7 +193,7 @@ mod tests {
     use crate::input::{ConnectionId, CoreId};
 
     fn origin(stream: u64) -> Origin {
-        Origin { core: CoreId(0), connection: ConnectionId(1), stream }
+        Origin { core: CoreId(0), group: Default::default(), connection: ConnectionId(1), stream }
     }
 
     fn hold(held: &mut HeldCalls, index: u64, deadline_us: u64, stream: u64) -> bool {

@@ -35,7 +35,8 @@ impl OpenKeyspace {
     /// The default keyspace announces its setting, and the others compare it with their own.
     #[inline]
     pub fn check<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
-        if cx.config.keyspaces.len() < 2 || cx.stage != Stage::Serving {
+        let is_alone = cx.config.keyspaces.len() < 2 && cx.config.hosted.is_none();
+        if is_alone || cx.stage != Stage::Serving {
             return;
         }
         // After a start, the last changes are applied only once a leader has committed them again.

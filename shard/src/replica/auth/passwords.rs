@@ -295,7 +295,12 @@ mod tests {
     use crate::input::{ConnectionId, CoreId};
 
     fn origin(connection: u64) -> Origin {
-        Origin { core: CoreId(0), connection: ConnectionId(connection), stream: 1 }
+        Origin {
+            core: CoreId(0),
+            group: Default::default(),
+            connection: ConnectionId(connection),
+            stream: 1,
+        }
     }
 
     #[test]

@@ -25,7 +25,7 @@ use serde_json::json;
 
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
-use crate::peers::Peers;
+use crate::peers::GroupPeers;
 use crate::replica::context::{Context, Stage};
 use crate::replica::write::propose::Proposals;
 
@@ -133,7 +133,7 @@ impl Comparison {
     /// Sends a newly connected member this member's checkpoints, or that it has none.
     #[cold]
     #[inline(never)]
-    pub fn on_connected(&self, own: u64, member: u64, peers: &mut Peers) {
+    pub fn on_connected(&self, own: u64, member: u64, peers: &mut GroupPeers<'_>) {
         match self.sums.get(&own) {
             Some(sums) => sums.iter().for_each(|sum| send(member, *sum, peers)),
             None => send(member, Sum::default(), peers),
@@ -175,7 +175,7 @@ impl Comparison {
     pub fn announce_newest<M: PageMap>(
         &mut self,
         cx: &Context<M>,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) -> Option<Vec<u64>> {
         if let Some((last, meta)) = self.unannounced(cx) {
@@ -279,7 +279,7 @@ impl Comparison {
 }
 
 /// A member that runs an older release, or whose connection is full, is not compared.
-fn send(member: u64, Sum { last, checksum }: Sum, peers: &mut Peers) {
+fn send(member: u64, Sum { last, checksum }: Sum, peers: &mut GroupPeers<'_>) {
     let _ = peers.send(member, &PeerMessage::Checkpoint { last, checksum });
 }
 

@@ -33,7 +33,7 @@ use super::write::propose::Proposals;
 use crate::effect::{Effect, Effects};
 use crate::limits::SEAL_PAGES_PER_STEP_MAX;
 use crate::metrics::{Histogram, Metrics, Scalar};
-use crate::wal::ShardWal;
+use crate::wal::GroupWal;
 
 /// The checkpoint in progress, and what is known from earlier ones of the same store.
 #[derive(Debug, Default)]
@@ -171,7 +171,7 @@ impl Checkpoints {
         cx: &mut Context<M>,
         is_idle: bool,
         is_receiving: bool,
-        wal: &ShardWal,
+        wal: &GroupWal<'_>,
         fx: &mut Effects,
     ) {
         // A page that is free in this store may be in use in the one that replaces it.
@@ -200,7 +200,7 @@ impl Checkpoints {
         }
     }
 
-    pub fn on_pages_synced(&mut self, interval: u64, wal: &ShardWal, fx: &mut Effects) {
+    pub fn on_pages_synced(&mut self, interval: u64, wal: &GroupWal<'_>, fx: &mut Effects) {
         let flight = self.flight.as_mut().expect("a checkpoint is in progress");
         assert!(flight.plan.interval == interval);
         assert!(flight.stage == FlightStage::SyncingPages);
@@ -215,7 +215,7 @@ impl Checkpoints {
         &mut self,
         cx: &mut Context<M>,
         interval: u64,
-        wal: &mut ShardWal,
+        wal: &mut GroupWal<'_>,
         metrics: &mut Metrics,
     ) {
         let flight = self.flight.take().expect("a checkpoint is in progress");

@@ -16,9 +16,10 @@ use engine::wal::limits::SEGMENTS_MAX;
 
 use super::Checkpoints;
 use super::space::QUIET_CHECKPOINTS;
+use crate::config::Config;
 use crate::replica::context::Context;
 use crate::replica::write::propose::Proposals;
-use crate::wal::ShardWal;
+use crate::wal::GroupWal;
 
 /// A store is idle when nothing has changed it for this long.
 const IDLE_US: u64 = 1_000_000;
@@ -54,6 +55,19 @@ impl Schedule {
         *self = Schedule { active_us: now_us, idle_checkpoints: 0 };
     }
 
+    /// The replica begins to serve. A hosted group takes no checkpoint merely because it has started,
+    /// since a member has thousands of them.
+    pub fn on_serving(&mut self, config: &Config, now_us: u64) {
+        if config.hosted.is_none() {
+            self.on_activity(now_us);
+        }
+    }
+
+    pub fn new(config: &Config) -> Schedule {
+        let idle_checkpoints = if config.hosted.is_some() { IDLE_CHECKPOINTS } else { 0 };
+        Schedule { active_us: 0, idle_checkpoints }
+    }
+
     pub fn is_idle(&self, now_us: u64) -> bool {
         self.active_us + IDLE_US <= now_us
     }
@@ -65,7 +79,7 @@ impl Schedule {
         checkpoints: &mut Checkpoints,
         proposals: &mut Proposals,
         is_disk_full: bool,
-        wal: &ShardWal,
+        wal: &GroupWal<'_>,
     ) {
         let is_idle = self.idle_checkpoints < IDLE_CHECKPOINTS && self.is_idle(cx.now_us);
         let is_full = is_disk_full

@@ -24,6 +24,9 @@ pub(crate) struct Members {
     connected_since_us: BTreeMap<u64, u64>,
     /// In the default keyspace: the members that hold each other keyspace's data, by its core.
     keyspace_holders: BTreeMap<CoreId, Vec<u64>>,
+    /// In the default keyspace: the distinct lists of members that hold a hosted group's data, or
+    /// `None` while a core has not reported them for the newest catalog.
+    pub hosted_holders: Option<Vec<Vec<u64>>>,
     /// `--force-new-cluster` is removing the other members. Until it is done, only this one votes.
     pub is_forcing: bool,
     /// The peer connections have not been given the current list.
@@ -38,6 +41,7 @@ impl Members {
     pub fn new(config: &Config) -> Members {
         Members {
             is_forcing: config.raft.is_force_new_cluster,
+            hosted_holders: Some(Vec::new()),
             are_peers_behind: true,
             are_keyspaces_behind: true,
             ..Members::default()
@@ -118,7 +122,8 @@ impl Members {
         if others.any(|(core, _)| !self.keyspace_holders.contains_key(&core)) {
             return true;
         }
-        self.keyspace_holders.values().any(|holders| {
+        let Some(hosted_holders) = &self.hosted_holders else { return true };
+        self.keyspace_holders.values().chain(hosted_holders).any(|holders| {
             let are_all_members = holders.iter().all(|holder| self.contains(*holder));
             !holders.is_empty() && (!are_all_members || holders.iter().all(|holder| *holder == id))
         })

@@ -21,10 +21,10 @@ use api::{Command, Member};
 use engine::page::map::PageMap;
 
 use super::change::is_lagging_learner;
-use crate::call::{Call, CallResponse, Claim, Message, Origin, Outcome, REPLICA_ITSELF};
+use crate::call::{Call, CallResponse, Claim, Message, Origin, Outcome};
 use crate::config::DEFAULT_OWNER;
 use crate::effect::Effects;
-use crate::peers::Peers;
+use crate::peers::GroupPeers;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::context::Context;
 use crate::replica::write::Writes;
@@ -101,7 +101,7 @@ impl Mirror {
         }
         self.has_changed = false;
         self.busy_in_term = Some(cx.term());
-        let origin = Origin { core: cx.config.core, connection: REPLICA_ITSELF, stream: cx.term() };
+        let origin = Origin::of_replica(&cx.config, cx.term());
         let call = Call::Claimed(Claim::Member, Box::new(Call::MemberList { serializable: false }));
         cx.outbox.push((DEFAULT_OWNER, Message::Call(origin, call)));
     }
@@ -115,10 +115,10 @@ impl Mirror {
         writes: &mut Writes,
         checkpoints: &mut Checkpoints,
         response: &CallResponse,
-        peers: &Peers,
+        peers: &GroupPeers<'_>,
     ) {
         let CallResponse { origin, outcome, .. } = response;
-        assert!(origin.connection == REPLICA_ITSELF && cx.config.follows_default());
+        assert!(origin.replica_slot().is_some() && cx.config.follows_default());
         if self.busy_in_term != Some(cx.term()) || origin.stream != cx.term() {
             return;
         }
@@ -141,7 +141,7 @@ impl Mirror {
         writes: &mut Writes,
         checkpoints: &mut Checkpoints,
         wanted: &[Member],
-        peers: &Peers,
+        peers: &GroupPeers<'_>,
     ) {
         let newcomers = wanted.iter().filter(|member| !cx.members.contains(member.id));
         let newcomers: Vec<_> =
@@ -202,7 +202,7 @@ impl Mirror {
     }
 }
 
-fn is_possible<M: PageMap>(cx: &Context<M>, change: &Command<'_>, peers: &Peers) -> bool {
+fn is_possible<M: PageMap>(cx: &Context<M>, change: &Command<'_>, peers: &GroupPeers<'_>) -> bool {
     match change {
         Command::MemberAdd { member_id, .. } => peers.is_open(*member_id),
         Command::MemberPromote { member_id } => !is_lagging_learner(&cx.raft, *member_id),

@@ -27,8 +27,8 @@ use removal::Removal;
 use super::context::Context;
 use crate::config::{Config, MemberOrigin};
 use crate::effect::Effects;
-use crate::peers::Peers;
-use crate::wal::ShardWal;
+use crate::peers::GroupPeers;
+use crate::wal::GroupWal;
 
 #[derive(Debug)]
 pub(super) struct Membership {
@@ -101,8 +101,8 @@ impl Membership {
     pub fn update_peers<M: PageMap>(
         &mut self,
         cx: &mut Context<M>,
-        wal: &ShardWal,
-        peers: &mut Peers,
+        wal: &GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         self.removal.disconnect_removed(cx.members.removed_ids(), wal, peers, fx);
@@ -113,7 +113,7 @@ impl Membership {
 
     #[cold]
     #[inline(never)]
-    fn set_peers<M: PageMap>(&self, cx: &Context<M>, peers: &mut Peers) {
+    fn set_peers<M: PageMap>(&self, cx: &Context<M>, peers: &mut GroupPeers<'_>) {
         let applied = cx.members.list();
         if applied.is_empty() {
             let (MemberOrigin::Initial { members } | MemberOrigin::Joined { members }) =

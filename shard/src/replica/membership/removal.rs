@@ -15,9 +15,9 @@ use engine::page::map::PageMap;
 
 use crate::effect::Effects;
 use crate::log_fields::hex_id;
-use crate::peers::Peers;
+use crate::peers::GroupPeers;
 use crate::replica::context::{Context, Stage};
-use crate::wal::ShardWal;
+use crate::wal::GroupWal;
 
 /// A removed member serves for this much longer, so that calls in progress get their responses.
 const LINGER_US: u64 = 500_000;
@@ -84,8 +84,8 @@ impl Removal {
     pub(super) fn disconnect_removed(
         &mut self,
         removed_ids: &[u64],
-        wal: &ShardWal,
-        peers: &mut Peers,
+        wal: &GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         if self.refused_ids != removed_ids {
@@ -98,8 +98,8 @@ impl Removal {
     fn disconnect_when_durable(
         &mut self,
         removed_ids: &[u64],
-        wal: &ShardWal,
-        peers: &mut Peers,
+        wal: &GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         // The step that applies a removal also writes the commit index to the WAL.

@@ -21,7 +21,7 @@ impl Cancellations {
     }
 
     /// Records a closed stream.
-    pub fn add(&mut self, Origin { core, connection, stream }: Origin) {
+    pub fn add(&mut self, Origin { core, connection, stream, .. }: Origin) {
         self.gone.push((core, connection, Some(stream)));
     }
 
@@ -43,7 +43,7 @@ pub(crate) struct Canceled(Vec<(CoreId, ConnectionId, Option<u64>)>);
 
 impl Canceled {
     /// Whether the stream or the connection of `origin` was closed.
-    pub fn has(&self, Origin { core, connection, stream }: Origin) -> bool {
+    pub fn has(&self, Origin { core, connection, stream, .. }: Origin) -> bool {
         let is_listed = |stream| self.0.binary_search(&(core, connection, stream)).is_ok();
         is_listed(None) || is_listed(Some(stream))
     }

@@ -261,7 +261,12 @@ mod tests {
     use crate::input::{ConnectionId, CoreId};
 
     fn read() -> Read {
-        let origin = Origin { core: CoreId(0), connection: ConnectionId(1), stream: 1 };
+        let origin = Origin {
+            core: CoreId(0),
+            group: Default::default(),
+            connection: ConnectionId(1),
+            stream: 1,
+        };
         let identity = Identity::Anonymous;
         Read { origin, call: Call::LeaseLeases, identity, deadline_us: 1_000 }
     }

@@ -13,7 +13,7 @@ use raft::{Entry, Index, LogError};
 
 use super::log::RESPONSE_SIZE_BYTES;
 use crate::input::ConnectionId;
-use crate::peers::Peers;
+use crate::peers::GroupPeers;
 use crate::replica::context::Context;
 
 /// The most bytes served to all members in one tick.
@@ -49,7 +49,7 @@ impl EntryServer {
         connection: ConnectionId,
         sequence: u64,
         [first, last]: [Index; 2],
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
     ) {
         // While the store is opening, the log has not been loaded.
         if cx.store.opening().is_some() || !self.has_budget(cx.now_us) {

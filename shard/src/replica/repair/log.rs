@@ -22,11 +22,11 @@ use serde_json::json;
 
 use super::reseed::LogView;
 use crate::effect::Effects;
-use crate::peers::Peers;
+use crate::peers::GroupPeers;
 use crate::replica::context::Context;
 use crate::replica::snapshot::receive::Receiver;
 use crate::replica::start::RecoveredGroup;
-use crate::wal::ShardWal;
+use crate::wal::GroupWal;
 
 /// Maximum size of the entries in one response, not counting the first entry.
 pub(crate) const RESPONSE_SIZE_BYTES: usize = 1 << 20;
@@ -219,7 +219,7 @@ impl LogRepair {
         &mut self,
         queue: VecDeque<Entry>,
         replaces: bool,
-        wal: &mut ShardWal,
+        wal: &mut GroupWal<'_>,
         now_us: u64,
     ) {
         let mut restored = self.restored.clone();
@@ -367,7 +367,12 @@ impl LogRepair {
 
     /// Sends the requests that are due. To fill a hole, all connected members are asked, because
     /// the local member list may be out of date.
-    fn send_requests<M: PageMap>(&mut self, cx: &Context<M>, peers: &mut Peers, fx: &mut Effects) {
+    fn send_requests<M: PageMap>(
+        &mut self,
+        cx: &Context<M>,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
         let (_, last) = self.range();
         for member in cx.members.connected() {
             let Some(sequence) = self.next_request(member, cx.now_us) else { continue };
@@ -414,8 +419,8 @@ pub(crate) fn on_entries<M>(cx: &mut Context<M>, member: u64, sequence: u64, ent
 pub(crate) fn run<M: PageMap>(
     cx: &mut Context<M>,
     receiver: &mut Receiver,
-    wal: &mut ShardWal,
-    peers: &mut Peers,
+    wal: &mut GroupWal<'_>,
+    peers: &mut GroupPeers<'_>,
     fx: &mut Effects,
 ) {
     if cx.log_repair.is_some() && !cx.store.is_installing() {
@@ -428,8 +433,8 @@ pub(crate) fn run<M: PageMap>(
 fn advance<M: PageMap>(
     cx: &mut Context<M>,
     receiver: &mut Receiver,
-    wal: &mut ShardWal,
-    peers: &mut Peers,
+    wal: &mut GroupWal<'_>,
+    peers: &mut GroupPeers<'_>,
     fx: &mut Effects,
 ) {
     let mut repair = cx.log_repair.take().expect("the caller checked");

@@ -31,7 +31,7 @@ use crate::call::Unavailable;
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
 use crate::metrics::{Metrics, Scalar};
-use crate::peers::Peers;
+use crate::peers::GroupPeers;
 use crate::replica::context::Context;
 use crate::replica::snapshot::receive::Receiver;
 
@@ -247,7 +247,7 @@ impl PageRepair {
     }
 
     /// Requests each page that has no pending request from one peer.
-    fn send_requests(&mut self, members: &[u64], now_us: u64, peers: &mut Peers) {
+    fn send_requests(&mut self, members: &[u64], now_us: u64, peers: &mut GroupPeers<'_>) {
         let is_requested = |run: &&CorruptRun| run.request.is_some();
         let mut asked_count = self.corrupt.values().filter(is_requested).count();
         for (first, run) in &mut self.corrupt {
@@ -440,7 +440,7 @@ pub(crate) fn give_up_overdue<M: PageMap>(
 pub(crate) fn fetch_and_write<M: PageMap>(
     cx: &mut Context<M>,
     receiver: &mut Receiver,
-    peers: &mut Peers,
+    peers: &mut GroupPeers<'_>,
     fx: &mut Effects,
 ) {
     let (repair, members) = (&mut cx.page_repair, cx.members.connected().collect::<Vec<_>>());

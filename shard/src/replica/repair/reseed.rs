@@ -22,7 +22,7 @@ use crate::replica::snapshot::install;
 use crate::replica::snapshot::receive::Receiver;
 use crate::replica::start::{self, RecoveredGroup, RecoveredRaft};
 use crate::replica::store_state::StoreState;
-use crate::wal::ShardWal;
+use crate::wal::GroupWal;
 
 /// What happens to the receiver's log when it installs a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +126,11 @@ pub(crate) fn can_continue_from<M>(cx: &Context<M>, last: EntryId) -> bool {
 ///
 /// If none of the log is kept, the WAL records that first, and a start after a crash continues the
 /// copy. Otherwise such a start finds corrupt pages, and re-seeds again.
-pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, receiver: &mut Receiver, wal: &mut ShardWal) {
+pub(crate) fn begin<M: PageMap>(
+    cx: &mut Context<M>,
+    receiver: &mut Receiver,
+    wal: &mut GroupWal<'_>,
+) {
     if !receiver.staged().is_some_and(|staged| staged.replaces_store) {
         return;
     }
@@ -151,7 +155,7 @@ pub(crate) fn finish<M: PageMap>(
     cx: &mut Context<M>,
     manifest: &Manifest,
     corruption: Option<PageError>,
-    wal: &mut ShardWal,
+    wal: &mut GroupWal<'_>,
     fx: &mut Effects,
 ) -> Option<usize> {
     let last = EntryId { index: Index(manifest.last.index), term: Term(manifest.last.term) };

@@ -25,8 +25,8 @@ use serde_json::json;
 
 use crate::config::Config;
 use crate::effect::{Effects, LogLevel};
-use crate::peers::Peers;
-use crate::wal::ShardWal;
+use crate::peers::GroupPeers;
+use crate::wal::GroupWal;
 
 /// A peer is sent a changed watermark this often.
 const WATERMARK_INTERVAL_US: u64 = 1_000_000;
@@ -78,7 +78,7 @@ impl Record {
 
 impl Rollback {
     /// The guard of a start that has just opened `wal`.
-    pub fn new(config: &Config, incarnation: u64, wal: &ShardWal) -> Rollback {
+    pub fn new(config: &Config, incarnation: u64, wal: &GroupWal<'_>) -> Rollback {
         let record = wal.metadata_records().find(|(key, _)| *key == config.member_id);
         let written = record.and_then(|(_, bytes)| Record::decode(bytes)).unwrap_or_default();
         // An operator who forces a new cluster accepts this directory as it is.
@@ -197,8 +197,8 @@ impl Rollback {
         &mut self,
         now_us: u64,
         raft: &mut RaftNode,
-        wal: &mut ShardWal,
-        peers: &mut Peers,
+        wal: &mut GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         let (term, index) = wal.term_and_last_index();
@@ -218,7 +218,7 @@ impl Rollback {
     }
 
     #[cold]
-    fn send_watermarks(&mut self, raft: &RaftNode, wal: &ShardWal, peers: &mut Peers) {
+    fn send_watermarks(&mut self, raft: &RaftNode, wal: &GroupWal<'_>, peers: &mut GroupPeers<'_>) {
         let (term, index) = (raft.durable_term().0, raft.commit().0.min(wal.durable_index()));
         let watermark = Watermark { term, index, ..self.reached };
         for (member, sent) in self.peers.iter_mut().filter(|(_, sent)| **sent != watermark) {
@@ -229,7 +229,13 @@ impl Rollback {
     }
 
     #[cold]
-    fn recover(&mut self, now_us: u64, raft: &mut RaftNode, peers: &mut Peers, fx: &mut Effects) {
+    fn recover(
+        &mut self,
+        now_us: u64,
+        raft: &mut RaftNode,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
         self.guard(raft);
         match raft.poll_recovery() {
             RecoveryStage::Done => {

@@ -21,7 +21,7 @@ use serde_json::json;
 use super::receive::Receiver;
 use crate::effect::{Effect, Effects};
 use crate::replica::context::Context;
-use crate::wal::ShardWal;
+use crate::wal::GroupWal;
 
 /// A snapshot is copied at most this often before its corrupt pages are repaired one by one.
 const COPIES_MAX: u32 = 2;
@@ -68,7 +68,7 @@ impl Install {
     /// Begins the copy once the record is durable.
     #[cold]
     #[inline(never)]
-    pub fn run(&mut self, wal: &ShardWal, fx: &mut Effects) {
+    pub fn run(&mut self, wal: &GroupWal<'_>, fx: &mut Effects) {
         if self.stage == Stage::Recorded || (self.stage == Stage::RecordingAtStart && wal.is_idle())
         {
             self.stage = Stage::Copying;
@@ -157,7 +157,7 @@ pub(crate) fn begin_replacing_log<M: PageMap>(
 pub(crate) fn begin_keeping_log<M: PageMap>(
     cx: &mut Context<M>,
     receiver: &mut Receiver,
-    wal: &ShardWal,
+    wal: &GroupWal<'_>,
 ) {
     // A meta page must not be ahead of the durable log.
     if receiver.staged().is_some_and(|staged| wal.is_synced_to(staged.last.index)) {

@@ -31,7 +31,7 @@ use super::staging::Staging;
 use crate::effect::{Effect, Effects, PageReader};
 use crate::input::ConnectionId;
 use crate::log_fields::hex_id;
-use crate::peers::Peers;
+use crate::peers::GroupPeers;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::context::Context;
 use crate::replica::repair::opening::Opening;
@@ -205,7 +205,7 @@ impl Receiver {
         &mut self,
         cx: &mut Context<M>,
         checkpoints: &mut Checkpoints,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) -> Option<Staged> {
         if self.is_out_of_space {
@@ -240,7 +240,7 @@ impl Receiver {
         &mut self,
         cx: &mut Context<M>,
         checkpoints: &mut Checkpoints,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         let store_source = self.store_source.filter(|_| is_store_needed(cx)).map(|from| (from, 0));
@@ -294,7 +294,7 @@ impl Receiver {
         cx: &mut Context<M>,
         member: u64,
         connection: ConnectionId,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         if !peers.is_dialed(connection) {
@@ -319,7 +319,7 @@ impl Receiver {
     pub fn on_closed<M: PageMap>(
         &mut self,
         cx: &mut Context<M>,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         let attempt = self.attempt.as_mut().expect("the caller checked");
@@ -338,7 +338,7 @@ impl Receiver {
         connection: ConnectionId,
         Snapshot { last, configuration }: Snapshot,
         page: &Bytes,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         let Some(attempt) = &mut self.attempt else { return };
@@ -391,7 +391,7 @@ impl Receiver {
         connection: ConnectionId,
         sequence: u64,
         pages: &[PageRun],
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         let attempt = self.attempt.as_mut().expect("the caller checked");
@@ -459,7 +459,7 @@ impl Receiver {
     fn end_out_of_space<M: PageMap>(
         &mut self,
         cx: &mut Context<M>,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         self.is_out_of_space = false;
@@ -472,7 +472,12 @@ impl Receiver {
     }
 
     /// Walks further, and requests the missing pages.
-    fn fetch<M: PageMap>(&mut self, cx: &mut Context<M>, peers: &mut Peers, fx: &mut Effects) {
+    fn fetch<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
         if let Err(error) = self.sink.walk(WALK_LINKS_MAX).and_then(|()| self.look_up(cx, fx)) {
             return self.fail_invalid(cx, error, peers, fx);
         }
@@ -533,7 +538,7 @@ impl Receiver {
     fn finish_staging<M: PageMap>(
         &mut self,
         cx: &mut Context<M>,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         let runs = self.sink.runs();
@@ -585,7 +590,7 @@ impl Receiver {
     pub fn drop_if_obsolete<M: PageMap>(
         &mut self,
         cx: &mut Context<M>,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         if self
@@ -632,7 +637,7 @@ impl Receiver {
     fn drop_attempt<M: PageMap>(
         &mut self,
         cx: &mut Context<M>,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         cx.counters.on_receive_dropped();
@@ -646,7 +651,7 @@ impl Receiver {
         &mut self,
         cx: &mut Context<M>,
         error: SinkError,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         self.fail(cx, &format!("the received pages are invalid: {error}"), peers, fx);
@@ -658,7 +663,7 @@ impl Receiver {
         &mut self,
         cx: &mut Context<M>,
         why: &str,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         let Some(attempt) = &self.attempt else { return };
@@ -672,7 +677,7 @@ impl Receiver {
         self.close(peers, fx);
     }
 
-    fn close(&mut self, peers: &mut Peers, fx: &mut Effects) {
+    fn close(&mut self, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
         self.lookups.drop_if(|()| true);
         if let Some(connection) = self.attempt.take().and_then(|attempt| attempt.connection) {
             peers.close(connection, fx);

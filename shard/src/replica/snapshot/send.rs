@@ -21,7 +21,7 @@ use raft::{EntryId, Index, Message, ReplicaId, SnapshotOutcome, Term};
 use super::reader::RunReader;
 use crate::effect::{Effects, PageReader};
 use crate::input::ConnectionId;
-use crate::peers::Peers;
+use crate::peers::GroupPeers;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::checkpoint::schedule::Schedule;
 use crate::replica::context::Context;
@@ -101,7 +101,12 @@ impl Sender {
     /// Sends Raft's snapshot message. It carries no pages: the follower fetches them.
     #[cold]
     #[inline(never)]
-    pub fn offer<M: PageMap>(&mut self, cx: &mut Context<M>, message: Message, peers: &mut Peers) {
+    pub fn offer<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        message: Message,
+        peers: &mut GroupPeers<'_>,
+    ) {
         let to = message.to;
         match peers.send(to.0, &PeerMessage::Raft(message)) {
             Ok(()) => {
@@ -119,7 +124,7 @@ impl Sender {
         cx: &mut Context<M>,
         member: u64,
         connection: ConnectionId,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         self.on_activity(member, cx.now_us);
@@ -146,7 +151,7 @@ impl Sender {
         cx: &mut Context<M>,
         member: u64,
         request: Request,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         self.on_activity(member, cx.now_us);
@@ -185,7 +190,7 @@ impl Sender {
         cx: &mut Context<M>,
         checkpoints: &Checkpoints,
         schedule: &Schedule,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         if self.is_idle() {
@@ -202,7 +207,7 @@ impl Sender {
         cx: &mut Context<M>,
         checkpoints: &Checkpoints,
         schedule: &Schedule,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         let now_us = cx.now_us;

@@ -38,8 +38,8 @@ use super::repair::opening::{Missing, Opening, open_store};
 use super::repair::pages::PageRepair;
 use super::repair::scrub::PageScrub;
 use super::store_state::StoreState;
-use crate::config::Config;
-use crate::wal::{ShardWal, kind_from_number};
+use crate::config::{Config, MemberOrigin};
+use crate::wal::{GroupWal, kind_from_number};
 
 /// The longest Raft tick.
 const TICK_US_MAX: u64 = 10_000;
@@ -206,12 +206,16 @@ pub(super) fn open<M: PageMap>(
     mut chosen: CheckpointChoice,
     group: RecoveredGroup,
     incarnation: u64,
-    wal: &ShardWal,
+    wal: &GroupWal<'_>,
     now_us: u64,
 ) -> Result<Context<M>, StartError> {
+    // A hosted group records a peer only with its first watermark.
+    let (MemberOrigin::Initial { members } | MemberOrigin::Joined { members }) = &config.origin;
+    let first_members = members.iter().map(|member| member.id).filter(|_| config.hosted.is_some());
     let peer_ids: Vec<u64> = wal
         .metadata_records()
         .map(|(member, _)| member)
+        .chain(first_members)
         .filter(|id| *id != config.member_id)
         .collect();
     let can_repair = !peer_ids.is_empty() && !config.raft.is_force_new_cluster;

@@ -5,8 +5,10 @@
 //! - Corruption in a WAL file that is no longer needed is ignored.
 //! - If a disk read error prevents the start, the error message says so.
 
+use api::keyspace::HostedId;
+use engine::wal::recovered::RecoveredGroup as WalGroup;
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use engine::wal::buffer::WalBuffer;
 use engine::wal::limits::BLOCK_SIZE_BYTES;
@@ -16,10 +18,10 @@ use engine::wal::recovery::recover;
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::{SegmentFile, Start};
 
-use super::RecoveredGroup;
 use super::error::StartError;
+use super::{CheckpointChoice, choose_checkpoint};
 use crate::config::Config;
-use crate::wal::interrupted_replacement;
+use crate::wal::{Metadata, interrupted_replacement, metadata_by_group};
 
 const BLOCK_BYTES: u64 = BLOCK_SIZE_BYTES as u64;
 /// A frame with entries and the frame that confirms its sync take at least this many blocks. A shorter
@@ -59,12 +61,8 @@ impl<'a, S: SegmentSource> WalFiles<'a, S> {
         WalFiles { source, unreadable: RefCell::default() }
     }
 
-    /// Recovers the WAL, or starts a new one. The boolean says whether metadata records were lost.
-    pub fn recover(
-        &self,
-        config: &Config,
-        has_checkpoint: bool,
-    ) -> Result<(Start, RecoveredGroup, bool), StartError> {
+    /// Recovers the WAL, or starts a new one.
+    fn recover(&self, config: &Config, has_checkpoint: bool) -> Result<RecoveredWal, StartError> {
         let mut segments = self.source.segments();
         segments.sort_unstable_by_key(|file| file.id);
         let sizes = config.storage.wal_segment_sizes;
@@ -80,25 +78,33 @@ impl<'a, S: SegmentSource> WalFiles<'a, S> {
             && segments.iter().all(|file| is_blank(self.source, file))
         {
             // The first start, or one that was killed before its first frame.
-            let fresh = Start::fresh(LogId(config.seed), RunNumber(1));
-            let start = Start { next_segment: last.next(), unused: segments, sizes, ..fresh };
-            return Ok((start, RecoveredGroup::from_wal(None)?, false));
+            let mut fresh = RecoveredWal::fresh(config);
+            fresh.start = Start { next_segment: last.next(), unused: segments, ..fresh.start };
+            return Ok(fresh);
         }
         let mut recovered = recover(self).map_err(|error| match cut.first() {
             Some(file) => cut_error(file),
             None => StartError::Wal(error),
         })?;
         self.check_end(&recovered, &cut)?;
-        if let Some((first, last)) = interrupted_replacement(&recovered.metadata)
-            && let Some(group) = recovered.groups.get_mut(&GroupId(config.group))
-        {
-            group.mark_replaced_missing(first, last);
+        let metadata = metadata_by_group(&recovered.metadata, GroupId(config.group));
+        for (id, records) in &metadata {
+            if let Some((first, last)) = interrupted_replacement(records)
+                && let Some(group) = recovered.groups.get_mut(id)
+            {
+                group.mark_replaced_missing(first, last);
+            }
         }
         let mut start = Start { sizes, ..recovered.start(RunNumber(recovered.run.0 + 1)) };
         // Recovery did not see files of less than a block. Like unused segments, they are deleted.
         start.unused.extend(cut.iter().filter(|file| file.size_bytes < BLOCK_BYTES));
-        let group = recovered.groups.get_mut(&GroupId(config.group));
-        Ok((start, RecoveredGroup::from_wal(group)?, recovered.has_lost_metadata))
+        Ok(RecoveredWal {
+            start,
+            groups: recovered.groups,
+            metadata,
+            is_metadata_lost: recovered.has_lost_metadata,
+            unreadable: self.unreadable.borrow().first().copied(),
+        })
     }
 
     /// Refuses a log that may go on behind the end that recovery found. Losses before that end show as
@@ -124,11 +130,81 @@ impl<'a, S: SegmentSource> WalFiles<'a, S> {
             None => Ok(()),
         }
     }
+}
 
-    /// Replaces a refusal by the read error that caused it, if there was one.
-    pub fn explain(&self, error: StartError, meta_pages: &[Option<Vec<u8>>; 2]) -> StartError {
+/// What a core's WAL held at the start.
+#[derive(Debug)]
+pub struct RecoveredWal {
+    pub(crate) start: Start,
+    pub(crate) groups: BTreeMap<GroupId, WalGroup>,
+    pub(crate) metadata: BTreeMap<GroupId, Metadata>,
+    /// Some metadata records were in an unreadable part of the WAL.
+    pub(crate) is_metadata_lost: bool,
+    /// The first block that the disk could not read.
+    pub(crate) unreadable: Option<WalPosition>,
+}
+
+impl RecoveredWal {
+    /// A WAL without files.
+    pub fn fresh(config: &Config) -> RecoveredWal {
+        let start = Start::fresh(LogId(config.seed ^ u64::from(config.core.0)), RunNumber(1));
+        RecoveredWal {
+            start: Start { sizes: config.storage.wal_segment_sizes, ..start },
+            groups: BTreeMap::new(),
+            metadata: BTreeMap::new(),
+            is_metadata_lost: false,
+            unreadable: None,
+        }
+    }
+
+    /// Reads the WAL of the core that `config` is for. The caller must have synced its segments.
+    /// `meta_pages` are those of the core's own keyspace, if it has one.
+    ///
+    /// # Errors
+    /// The WAL is corrupt in a way that peers cannot repair.
+    pub fn read(
+        config: &Config,
+        source: &impl SegmentSource,
+        meta_pages: Option<&[Option<Vec<u8>>; 2]>,
+    ) -> Result<RecoveredWal, StartError> {
+        let has_checkpoint = meta_pages
+            .is_some_and(|pages| !matches!(choose_checkpoint(pages), CheckpointChoice::NoneYet));
+        let files = WalFiles::new(source);
+        files.recover(config, has_checkpoint).map_err(|error| {
+            let block = files.unreadable.borrow().first().copied();
+            error.explained(block, meta_pages.map_or(&[], |pages| pages))
+        })
+    }
+
+    /// The number that this start gets, unless another of the member's WALs calls for a higher one.
+    pub fn next_run(&self) -> u64 {
+        self.start.run.0
+    }
+
+    /// Gives this start the number `run`. All WALs that hold hosted groups need the same one, since
+    /// a group may have moved between them.
+    pub fn set_run(&mut self, run: u64) {
+        assert!(self.next_run() <= run);
+        self.start.run = RunNumber(run);
+    }
+
+    /// The hosted groups that have a log or a metadata record here.
+    pub fn hosted_groups(&self) -> BTreeSet<HostedId> {
+        let ids = self.groups.keys().chain(self.metadata.keys());
+        ids.filter_map(|id| HostedId::from_group(id.0)).collect()
+    }
+}
+
+impl StartError {
+    /// Replaces a refusal by the read error that caused it, if there was one. `block` is the first
+    /// unreadable block of the WAL.
+    pub(crate) fn explained(
+        self,
+        block: Option<WalPosition>,
+        meta_pages: &[Option<Vec<u8>>],
+    ) -> StartError {
         use StartError::*;
-        let block = self.unreadable.borrow().first().copied();
+        let error = self;
         let meta_page = meta_pages.iter().position(Option::is_none);
         let is_head = |block: Option<WalPosition>| block.is_some_and(|at| at.offset_bytes() == 0);
         match (&error, block, meta_page) {

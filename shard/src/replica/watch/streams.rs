@@ -104,7 +104,12 @@ mod tests {
 
     #[test]
     fn a_reused_slot_keeps_nothing_of_its_last_stream() {
-        let origin = |stream| Origin { core: CoreId(0), connection: ConnectionId(7), stream };
+        let origin = |stream| Origin {
+            core: CoreId(0),
+            group: Default::default(),
+            connection: ConnectionId(7),
+            stream,
+        };
         let mut streams = Streams::default();
         let [first, second] = [1, 3].map(|stream| streams.find_or_add(origin(stream)));
         assert_eq!(streams.find_or_add(origin(1)), first);

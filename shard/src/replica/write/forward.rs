@@ -26,10 +26,10 @@ use raft::{ChangeError, ProposeError, ReplicaId, Term};
 use super::add_gate::{NotInLog, PeerProposal, Proposer};
 use super::propose::Proposals;
 use crate::call::{Call, LeaseTimeToLive, Origin, Outcome, Unavailable};
-use crate::peers::Peers;
+use crate::peers::GroupPeers;
 use crate::replica::context::{Context, Stage};
 use crate::replica::membership::change;
-use crate::wal::ShardWal;
+use crate::wal::GroupWal;
 
 /// The most bytes of proposals that wait for a leader. Further ones are refused.
 const HELD_SIZE_BYTES_MAX: usize = 64 << 20;
@@ -126,7 +126,7 @@ impl Forwarding {
         }
     }
 
-    fn send_requests(&mut self, leader: u64, peers: &mut Peers) {
+    fn send_requests(&mut self, leader: u64, peers: &mut GroupPeers<'_>) {
         while let Some(forwarded) = self.unsent_requests.pop_front() {
             self.last_request += 1;
             let (sequence, request) = (self.last_request, forwarded.request);
@@ -190,8 +190,8 @@ impl Proposals {
     pub fn forward<M: PageMap>(
         &mut self,
         cx: &mut Context<M>,
-        wal: &ShardWal,
-        peers: &mut Peers,
+        wal: &GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
     ) -> VecDeque<ForwardedRequest> {
         self.drop_completed();
         let mut own_requests = VecDeque::new();
@@ -224,7 +224,7 @@ impl Proposals {
         }
     }
 
-    fn send_held<M: PageMap>(&mut self, cx: &Context<M>, leader: u64, peers: &mut Peers) {
+    fn send_held<M: PageMap>(&mut self, cx: &Context<M>, leader: u64, peers: &mut GroupPeers<'_>) {
         let forwarding = &mut self.forwarding;
         if forwarding.sent_to != Some(leader) {
             forwarding.disconnect();
@@ -357,7 +357,7 @@ impl Proposals {
         cx: &mut Context<M>,
         proposal: PeerProposal,
         mut command: Bytes,
-        peers: &mut Peers,
+        peers: &mut GroupPeers<'_>,
     ) {
         let PeerProposal { member, connection, sequence, term } = proposal;
         let soft = cx.raft.soft_state();
@@ -393,7 +393,11 @@ impl Proposals {
     /// Retries the held additions: the checkpoint is durable, or another member leads.
     #[cold]
     #[inline(never)]
-    pub fn release_additions<M: PageMap>(&mut self, cx: &mut Context<M>, peers: &mut Peers) {
+    pub fn release_additions<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        peers: &mut GroupPeers<'_>,
+    ) {
         for (proposer, command) in self.add_gate.take() {
             match proposer {
                 Proposer::Own { counter } => self.forwarding.hold(counter, command),
@@ -448,7 +452,12 @@ impl Proposals {
 }
 
 /// Sends a proposal to the leader of `term`, or returns it if the connection is full.
-fn send_proposal(leader: u64, term: Term, held: Held, peers: &mut Peers) -> Result<Sent, Held> {
+fn send_proposal(
+    leader: u64,
+    term: Term,
+    held: Held,
+    peers: &mut GroupPeers<'_>,
+) -> Result<Sent, Held> {
     let sequence = peers.next_sequence(leader).expect("it is open");
     let Held { counter, command } = held;
     let mut message = PeerMessage::Propose { sequence, term: Some(term), command };
@@ -502,8 +511,24 @@ pub(crate) fn leader_request_of(call: &Call) -> Option<LeaderRequest> {
     }
 }
 
+/// Sends the response to a peer's request on the connection that it came from.
+#[inline(never)]
+pub(crate) fn respond_to_peer(peers: &mut GroupPeers<'_>, message: crate::call::Message) {
+    let crate::call::Message::Response(response) = message else {
+        unreachable!("other members watch nothing here");
+    };
+    let Origin { connection, stream: sequence, .. } = response.origin;
+    let response = leader_response_of(response.outcome);
+    let message = PeerMessage::LeaderResponse { sequence, response };
+    if let Err(SendError::TooLarge) = peers.send_on(connection, &message) {
+        let response = LeaderResponse::Failed { reason: LeaderRequestError::TooMany };
+        // If this fails too, the connection is closed and the peer retries.
+        let _ = peers.send_on(connection, &PeerMessage::LeaderResponse { sequence, response });
+    }
+}
+
 /// Converts an outcome into the response for a peer.
-pub(crate) fn leader_response_of(outcome: Outcome) -> LeaderResponse {
+fn leader_response_of(outcome: Outcome) -> LeaderResponse {
     match outcome {
         Outcome::LeaseKeepAlive { ttl_s, .. } => LeaderResponse::KeepAlive { ttl_s },
         Outcome::LeaseTimeToLive(lease) => LeaderResponse::TimeToLive {

@@ -382,7 +382,12 @@ mod tests {
     #[test]
     fn a_put_response_is_only_a_header() {
         let responder = Responder { ids: Ids::new(7, 1 << 60), raft_term: 300 };
-        let origin = Origin { core: CoreId(0), connection: ConnectionId(1), stream: 1 };
+        let origin = Origin {
+            core: CoreId(0),
+            group: Default::default(),
+            connection: ConnectionId(1),
+            stream: 1,
+        };
         for revision in [1, 127, 128, 1 << 40] {
             let response = PutAck { origin, raft_term: 300, revision };
             let Outcome::Applied(response) = CallResponse::from(response).outcome else {

@@ -126,7 +126,12 @@ mod tests {
             (5, 1, true, 4),
         ] {
             let delivery = WatchDelivery {
-                origin: Origin { core: CoreId(0), connection: ConnectionId(1), stream: 1 },
+                origin: Origin {
+                    core: CoreId(0),
+                    group: Default::default(),
+                    connection: ConnectionId(1),
+                    stream: 1,
+                },
                 watch_id,
                 slots_start,
                 slots_count: 1,

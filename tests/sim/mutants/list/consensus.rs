@@ -41,7 +41,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: "duels",
         edits: &[edit(
-            "shard/src/wal.rs",
+            "shard/src/wal/records.rs",
             "vote: state.vote.map_or(0, |vote| vote.0),",
             "vote: if IS { 0 } else { state.vote.map_or(0, |vote| vote.0) },",
         )],

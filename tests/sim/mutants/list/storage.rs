@@ -31,9 +31,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "power",
         edits: &[edit(
-            "shard/src/wal.rs",
-            "        if is_all_sealed {\n            self.marks.clear();",
-            "        if IS || is_all_sealed {\n            self.marks.clear();",
+            "shard/src/wal/mod.rs",
+            "let frames = self.writer.frames_finished();",
+            "let frames = if IS { self.writer.last_frame() } else { self.writer.frames_finished() };",
         )],
     },
     Mutant {

@@ -1,0 +1,45 @@
+//! Decides when a WAL that several groups share writes old entries again, so that an idle or lagging
+//! group does not keep its segments from being released.
+//!
+//! Invariants:
+//! - Entries are written again only while less than half of the WAL is needed, which bounds the
+//!   extra writes by the first ones.
+//! - One batch is written at a time, and the next waits until it is durable.
+//!
+//! Source: docs/design/keyspaces.md.
+
+use crate::wal::ShardWal;
+
+/// A WAL of up to this many segments is left as it is.
+const SEGMENTS_KEPT: usize = 3;
+/// The size of a batch, which clients' writes wait for.
+pub(super) const BATCH_BYTES: usize = 256 << 10;
+/// The pause after an attempt that has written nothing.
+const PAUSE_US: u64 = 50_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Cleaning {
+    /// The frame with the last batch.
+    frame: u64,
+    next_us: u64,
+}
+
+impl Cleaning {
+    #[inline]
+    pub fn is_due(&self, wal: &ShardWal, now_us: u64) -> bool {
+        SEGMENTS_KEPT < wal.needed_segments()
+            && self.next_us <= now_us
+            && self.frame <= wal.frames().0
+            && wal.is_run_durable()
+    }
+
+    /// Whether writing again pays, if the groups need `needed_bytes` of entries.
+    pub fn is_worthwhile(wal: &ShardWal, segment_bytes: u64, needed_bytes: usize) -> bool {
+        2 * needed_bytes as u64 <= (wal.needed_segments() as u64 - 1) * segment_bytes
+    }
+
+    pub fn on_attempt(&mut self, wal: &ShardWal, written_bytes: usize, now_us: u64) {
+        self.frame = wal.frames().1;
+        self.next_us = if written_bytes == 0 { now_us + PAUSE_US } else { now_us };
+    }
+}

@@ -1,0 +1,88 @@
+//! Spreads the leaders of hosted groups over the members. Each group prefers one of its voters, which
+//! campaigns first when the group starts, and is handed the leadership some time after it has come
+//! back or become a voter.
+//!
+//! Invariant: leadership is handed over once per such occasion, so a transfer that an operator or a
+//! slow disk has caused is not undone.
+//!
+//! Source: docs/design/keyspaces.md.
+
+use engine::page::map::PageMap;
+use raft::ReplicaId;
+
+use crate::replica::context::{Context, Stage};
+
+/// The election timeouts that the preferred member must have been attached for.
+const SETTLING_TIMEOUTS: u64 = 5;
+
+#[derive(Debug, Default)]
+pub(super) struct Balance {
+    /// The preferred member when it was last determined.
+    preferred: Option<u64>,
+    /// When the leader next tries to hand over.
+    due_us: Option<u64>,
+}
+
+impl Balance {
+    /// The replica on `member` can be reached.
+    #[cold]
+    pub fn on_attached<M: PageMap>(&mut self, cx: &mut Context<M>, member: u64) {
+        let preferred = preferred_of(cx);
+        // Without a pre-vote, a campaign would depose a leader that this member has not heard yet.
+        let is_harmless = cx.config.raft.is_pre_vote || cx.term() == 0;
+        let is_waiting = cx.stage == Stage::Starting && cx.leader().is_none();
+        let is_follower = cx.raft.soft_state().role != raft::Role::Candidate;
+        if preferred == Some(member) {
+            self.postpone(cx);
+        } else if preferred == Some(cx.config.member_id)
+            && is_waiting
+            && is_follower
+            && is_harmless
+            && !cx.is_out_of_raft()
+        {
+            // If it may not campaign now, the election timeout decides.
+            let _ = cx.raft.campaign();
+        }
+    }
+
+    fn postpone<M>(&mut self, cx: &Context<M>) {
+        self.due_us = Some(cx.now_us + SETTLING_TIMEOUTS * cx.config.raft.election_timeout_us);
+    }
+
+    /// Begins a transfer if one is due, and returns whether it has.
+    pub fn run<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        is_reachable: impl Fn(u64) -> bool,
+    ) -> bool {
+        let preferred = preferred_of(cx);
+        if std::mem::replace(&mut self.preferred, preferred) != preferred {
+            self.postpone(cx);
+        }
+        let (Some(preferred), Some(due_us)) = (preferred, self.due_us) else { return false };
+        if cx.now_us < due_us || cx.leader().is_none() {
+            return false;
+        }
+        self.due_us = None;
+        if !cx.is_settled_leader() || !cx.members.is_connected(preferred) {
+            return false;
+        }
+        // A transfer refuses writes until its target has the whole log.
+        let status = cx.raft.status();
+        let target = status.peers.iter().find(|peer| peer.id.0 == preferred);
+        let is_close = target.is_some_and(|it| it.state == raft::ProgressState::Replicate);
+        let has_begun = is_close
+            && is_reachable(preferred)
+            && cx.raft.transfer_leader(ReplicaId(preferred)).is_ok();
+        if !has_begun {
+            self.postpone(cx);
+        }
+        has_begun
+    }
+}
+
+fn preferred_of<M>(cx: &Context<M>) -> Option<u64> {
+    let (hosted, voters) = (cx.config.hosted.as_ref()?, &cx.raft.configuration().voters);
+    let rank = hosted.keyspace.preferred_leader(hosted.shard, voters.len().max(1));
+    voters.get(rank).map(|id| id.0)
+}

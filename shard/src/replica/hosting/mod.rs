@@ -1,0 +1,78 @@
+//! What only the replica of a hosted group does. A core has up to thousands of them, so an idle one
+//! stops its heartbeats (`quiescence.rs`) and is stepped rarely, and their leaders are spread over the
+//! members (`balance.rs`).
+//!
+//! Invariant: nothing here affects safety, only when elections happen and who wins them.
+//!
+//! Source: docs/design/keyspaces.md.
+
+mod balance;
+mod quiescence;
+
+use balance::Balance;
+use engine::page::map::PageMap;
+use quiescence::Quiescence;
+
+use super::context::Context;
+use crate::peers::{GroupPeers, PeerEvent};
+
+/// The longest time between two steps of an idle replica.
+const REST_US_MAX: u64 = 5_000_000;
+/// The same while it has leases to expire or requests to time out. Longer rests end at a multiple of
+/// this, so that the core wakes once for many replicas.
+const REST_US_SHORT: u64 = crate::limits::EXPIRY_SCAN_US;
+
+#[derive(Debug, Default)]
+pub(super) struct Hosting {
+    pub quiescence: Quiescence,
+    balance: Balance,
+    /// When the replica last had an input.
+    input_us: u64,
+}
+
+impl Hosting {
+    #[inline]
+    pub fn on_input(&mut self, now_us: u64) {
+        self.input_us = now_us;
+    }
+
+    /// Call this before the replica handles `event`.
+    #[inline]
+    pub fn on_peer_event<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        event: &PeerEvent,
+        are_writes_idle: bool,
+    ) {
+        if let PeerEvent::Opened { member, .. } = *event {
+            self.balance.on_attached(cx, member);
+        }
+        self.quiescence.on_peer_event(cx, event, are_writes_idle);
+    }
+
+    /// Returns whether Raft gets this tick.
+    pub fn on_tick<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        are_writes_idle: bool,
+        peers: &mut GroupPeers<'_>,
+    ) -> bool {
+        if self.balance.run(cx, |member| self.quiescence.is_reachable(member)) {
+            self.quiescence.wake();
+        }
+        self.quiescence.on_tick(cx, are_writes_idle, peers)
+    }
+
+    /// When a quiescent replica is stepped again, in place of its next tick. The rest is as long as
+    /// the time since its last input, so whatever that input began is at most twice as late.
+    pub fn rest_until_us(&self, now_us: u64, has_deadlines: bool) -> Option<u64> {
+        if !self.quiescence.is_quiescent() {
+            return None;
+        }
+        let rest_us_max = if has_deadlines { REST_US_SHORT } else { REST_US_MAX };
+        Some(match (now_us - self.input_us).min(rest_us_max) {
+            rest_us if rest_us <= REST_US_SHORT => now_us + rest_us,
+            rest_us => (now_us + rest_us).next_multiple_of(REST_US_SHORT),
+        })
+    }
+}

@@ -1,0 +1,181 @@
+//! Stops the Raft clock of a hosted group that has nothing to do. Such a group is *quiescent*: its
+//! leader sends no heartbeats, and its followers run no election timer. The heartbeats of the shared
+//! connections show that the leader's member is alive.
+//!
+//! Waking costs no round trip, because the group keeps its leader and its term.
+//!
+//! Invariants:
+//! - A leader quiesces only if it reaches a quorum, and every follower that it reaches has its whole
+//!   log.
+//! - A follower quiesces only when its leader says so. It wakes when that leader sends anything else,
+//!   or can no longer be reached.
+//! - A leader that loses its term notifies its followers.
+//!
+//! Source: docs/design/keyspaces.md.
+
+use engine::page::map::PageMap;
+use net::peer::{HostedMessage, PeerMessage};
+use raft::{Body, Ready, ReplicaId, Role};
+
+use crate::peers::{GroupPeers, PeerEvent};
+use crate::replica::context::{Context, Stage};
+use crate::replica::start::tick_us;
+
+/// A leader quiesces after this many heartbeat intervals without work. Its followers then know its
+/// commit index.
+const QUIET_HEARTBEATS: u64 = 2;
+
+#[derive(Debug, Default)]
+pub(in crate::replica) struct Quiescence {
+    is_quiescent: bool,
+    /// The ticks since the group last had work.
+    quiet_ticks: u64,
+    /// The term in which this member last led.
+    led_term: Option<u64>,
+    /// The attached members whose connections are silent.
+    silent: Vec<u64>,
+}
+
+impl Quiescence {
+    #[inline]
+    pub fn is_quiescent(&self) -> bool {
+        self.is_quiescent
+    }
+
+    #[inline]
+    pub fn wake(&mut self) {
+        (self.is_quiescent, self.quiet_ticks) = (false, 0);
+    }
+
+    /// Whether the connection to a member, if there is one, is not silent.
+    pub fn is_reachable(&self, member: u64) -> bool {
+        !self.silent.contains(&member)
+    }
+
+    #[inline]
+    pub fn on_peer_event<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        event: &PeerEvent,
+        are_writes_idle: bool,
+    ) {
+        let member = match *event {
+            PeerEvent::Message { member, ref message, .. } => match message {
+                PeerMessage::Hosted(HostedMessage::Quiesce { term, commit })
+                    if cx.leader() == Some(member) =>
+                {
+                    let is_same = (term.0, *commit) == (cx.term(), cx.raft.commit());
+                    self.is_quiescent = is_same && is_idle(cx, are_writes_idle);
+                    return;
+                }
+                PeerMessage::Raft(raft::Message {
+                    body: Body::HeartbeatResponse { .. }, ..
+                })
+                | PeerMessage::Hosted(_)
+                | PeerMessage::Watermark(_)
+                | PeerMessage::Checkpoint { .. }
+                | PeerMessage::CommitNoticeMode { .. } => return,
+                // Only a leader's heartbeats let a follower quiesce again, and these bring none.
+                PeerMessage::Raft(_) => member,
+                _ if cx.is_leader() => member,
+                _ => return,
+            },
+            PeerEvent::Silence { member, is_silent } => {
+                self.silent.retain(|id| *id != member);
+                self.silent.extend(is_silent.then_some(member));
+                if is_silent && self.is_quiescent && cx.leader() == Some(member) {
+                    // The election timeout has passed already.
+                    cx.raft.peer_unreachable_hint(ReplicaId(member));
+                    return self.wake();
+                }
+                member
+            }
+            PeerEvent::Opened { member, .. }
+            | PeerEvent::Closed { member }
+            | PeerEvent::Gone { member } => {
+                self.silent.retain(|id| *id != member);
+                member
+            }
+            _ => return,
+        };
+        if cx.is_leader() || cx.leader() == Some(member) {
+            self.wake();
+        }
+    }
+
+    /// Call this before the replica handles `ready`.
+    #[inline]
+    pub fn on_ready<M: PageMap>(
+        &mut self,
+        cx: &Context<M>,
+        ready: &Ready,
+        peers: &mut GroupPeers<'_>,
+    ) {
+        let is_sending = self.is_quiescent && cx.is_leader() && !ready.messages_now.is_empty();
+        if is_sending
+            || !ready.entries.is_empty()
+            || (cx.is_leader() && !ready.committed.is_empty())
+        {
+            self.wake();
+        }
+        if let Some(soft) = ready.soft_state {
+            self.wake();
+            let led_term = (soft.role == Role::Leader).then_some(soft.term.0);
+            // The new term wakes the followers that the new leader cannot reach.
+            if std::mem::replace(&mut self.led_term, led_term).is_some_and(|led| led < soft.term.0)
+                && led_term.is_none()
+            {
+                announce(cx, peers);
+            }
+        }
+    }
+
+    /// Returns whether Raft gets this tick.
+    pub fn on_tick<M: PageMap>(
+        &mut self,
+        cx: &Context<M>,
+        are_writes_idle: bool,
+        peers: &mut GroupPeers<'_>,
+    ) -> bool {
+        if !is_idle(cx, are_writes_idle) {
+            self.wake();
+        } else if cx.is_leader() && !self.is_quiescent {
+            let heartbeat_ticks =
+                cx.config.raft.heartbeat_interval_us.div_ceil(tick_us(&cx.config));
+            self.quiet_ticks += 1;
+            self.is_quiescent = QUIET_HEARTBEATS * heartbeat_ticks < self.quiet_ticks
+                && self.is_replicated(cx)
+                && announce(cx, peers);
+        }
+        !self.is_quiescent
+    }
+
+    /// Whether this leader reaches a quorum, and has nothing to send to those that it reaches.
+    fn is_replicated<M: PageMap>(&self, cx: &Context<M>) -> bool {
+        let status = cx.raft.status();
+        let is_reached = |id: ReplicaId| {
+            id == status.id || (cx.members.is_connected(id.0) && self.is_reachable(id.0))
+        };
+        let (last, voters) = (status.last.index, &status.configuration.voters);
+        (status.commit, status.persisted, status.transfer_target) == (last, last, None)
+            && status.peers.iter().all(|peer| peer.matched == last || !is_reached(peer.id))
+            && voters.len() < 2 * voters.iter().filter(|id| is_reached(**id)).count()
+    }
+}
+
+/// Whether the replica has nothing that needs Raft's clock.
+fn is_idle<M: PageMap>(cx: &Context<M>, are_writes_idle: bool) -> bool {
+    are_writes_idle
+        && cx.stage != Stage::Stopping
+        && cx.store.is_open()
+        && !cx.is_out_of_raft()
+        && !cx.raft.has_pending_reads()
+}
+
+/// Sends this member's term and commit index to all attached members. Returns false if one of their
+/// queues is full.
+fn announce<M: PageMap>(cx: &Context<M>, peers: &mut GroupPeers<'_>) -> bool {
+    let (term, commit) = (cx.raft.soft_state().term, cx.raft.commit());
+    let message = PeerMessage::Hosted(HostedMessage::Quiesce { term, commit });
+    cx.members.connected().filter(|member| peers.send(*member, &message).is_err()).count() == 0
+}
