@@ -22,6 +22,7 @@ use engine::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
 use serde_json::json;
 
 use super::pages::Need;
+use crate::call::Unavailable;
 use crate::config::Config;
 use crate::effect::{Effect, Effects, PageReader, ReadId};
 use crate::metrics::{Metrics, Scalar};
@@ -40,6 +41,8 @@ const PAUSE_US_MIN: u64 = 1_000_000;
 const PAUSE_US_MAX: u64 = 600_000_000;
 /// A repair that failed is tried again only this often, because no interval ends during a repair.
 const REPAIR_AGAIN_US: u64 = 600_000_000;
+/// If a peer did not respond, it may yet have the page. The delay then begins at this and doubles.
+const UNANSWERED_AGAIN_US: u64 = 10_000_000;
 /// A page that is still corrupt after this many repairs in one pass is given up.
 const REPAIRS_PER_PAGE_MAX: u8 = 3;
 /// The most pages whose repairs, or failed repairs, are remembered.
@@ -57,6 +60,8 @@ pub(crate) struct PageScrub {
     /// The pages that could not be repaired, which are not tried again before `repair_again_us`.
     unrepaired: BTreeSet<u64>,
     repair_again_us: u64,
+    /// The delay after the next repair that a peer does not respond to.
+    unanswered_again_us: u64,
 }
 
 #[derive(Debug, Default)]
@@ -90,6 +95,7 @@ impl PageScrub {
             next_read: 0,
             unrepaired: BTreeSet::new(),
             repair_again_us: 0,
+            unanswered_again_us: UNANSWERED_AGAIN_US,
         }
     }
 
@@ -250,7 +256,15 @@ fn repair<M: PageMap>(
     } else if cx.await_page(corruption, Need::Read) {
         Remedy::Wait
     } else {
-        cx.scrub.give_up(page, now_us)
+        let scrub = &mut cx.scrub;
+        let is_first = scrub.unrepaired.is_empty();
+        let remedy = scrub.give_up(page, now_us);
+        if cx.page_repair.refusal(page) == Some(Unavailable::TimedOut) {
+            scrub.repair_again_us = scrub.repair_again_us.min(now_us + scrub.unanswered_again_us);
+            scrub.unanswered_again_us =
+                (scrub.unanswered_again_us << u32::from(is_first)).min(REPAIR_AGAIN_US);
+        }
+        remedy
     }
 }
 
@@ -267,6 +281,7 @@ fn end_pass<M: PageMap>(cx: &mut Context<M>, pass: &Pass, metrics: &mut Metrics,
         return;
     }
     scrub.unrepaired.clear();
+    scrub.unanswered_again_us = UNANSWERED_AGAIN_US;
     scrub.next_us = next_continuous_us(&cx.config, pass.started_us);
     metrics.add(Scalar::ScrubPasses, 1);
     metrics.set(Scalar::LastScrub, cx.now_us);
