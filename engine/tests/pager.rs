@@ -149,6 +149,25 @@ fn a_survey_loads_a_store_that_fits_and_no_other() {
 }
 
 #[test]
+fn a_survey_waits_for_a_page_that_a_reader_requested_first() {
+    let mut fixture = Fixture::new();
+    let root = fixture.trees[0].root;
+    fixture.store.pager_mut().refresh();
+    engine::page::map::PageMap::release(fixture.store.map(), root, 1);
+    fixture.try_get_without_blocking(900).unwrap_err();
+    let (hung, _) = fixture.store.pager_mut().start_fetch(0).unwrap();
+    let mut survey = Survey::new(&fixture.store);
+    for _ in 0..3 {
+        assert!(survey.step(&mut fixture.store).is_some());
+        assert_eq!(fixture.fetch_all(), []);
+    }
+    assert!(fixture.store.map().fetch(hung.first, hung.count));
+    fixture.store.pager_mut().on_fetched(hung, true);
+    assert_eq!(survey.step(&mut fixture.store), None);
+    assert!(fixture.store.pager().is_complete());
+}
+
+#[test]
 fn an_eviction_during_a_survey_leaves_the_pager_incomplete() {
     let mut fixture = Fixture::new();
     fixture.shrink_to(100);

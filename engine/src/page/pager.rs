@@ -294,6 +294,10 @@ impl<M: PageMap> Pager<M> {
         }
     }
 
+    pub(super) fn is_resident(&self, page: PageNumber) -> bool {
+        self.residency.borrow().is_resident(page)
+    }
+
     /// Whether a page is neither resident nor requested.
     pub(super) fn needs_fetch(&self, page: PageNumber) -> bool {
         !self.residency.borrow().is_resident(page)

@@ -26,13 +26,15 @@ pub struct Survey {
     /// The pager's count of losses at the start.
     losses: u64,
     has_gaps: bool,
+    /// The runs that the last step asked for. A reader may have asked first, with its own priority.
+    requested: Vec<Fetch>,
 }
 
 impl Survey {
     /// Begins a survey of the store's newest durable checkpoint.
     pub fn new<M: PageMap>(store: &Store<M>) -> Survey {
         let losses = store.pager().losses();
-        Survey { next: 2, end: store.durable_pages, losses, has_gaps: false }
+        Survey { next: 2, end: store.durable_pages, losses, has_gaps: false, requested: Vec::new() }
     }
 
     /// Whether all pages in use fit in memory, with a tenth to spare.
@@ -43,9 +45,14 @@ impl Survey {
     /// Probes the next pages, and returns how many of them it has queued fetches for. Returns
     /// `None` when the survey has ended.
     pub fn step<M: PageMap>(&mut self, store: &mut Store<M>) -> Option<u64> {
-        if store.pager().has_background_fetches() {
+        let pager = store.pager();
+        let pages = self.requested.iter().flat_map(|run| run.pages()).map(PageNumber);
+        let mut absent = pages.filter(|page| !pager.is_resident(*page));
+        if pager.has_background_fetches() || absent.clone().any(|page| !pager.needs_fetch(page)) {
             return Some(0);
         }
+        self.has_gaps |= absent.next().is_some();
+        self.requested.clear();
         // The store may have gone back to a smaller checkpoint.
         let end = self.end.min(store.durable_pages).min(self.next + PAGES_PER_STEP);
         if end <= self.next {
@@ -73,6 +80,7 @@ impl Survey {
             return Some(0);
         }
         missing.iter().for_each(|run| store.pager().request(*run, Priority::Background));
-        Some(missing.iter().map(|run| u64::from(run.count)).sum())
+        self.requested = missing;
+        Some(self.requested.iter().map(|run| u64::from(run.count)).sum())
     }
 }
