@@ -13,7 +13,7 @@ use zerocopy::little_endian::{U32, U64};
 
 use super::cluster::ClusterRequest;
 use super::error::Malformed;
-use super::frame::{Frame, begin_frame, check_frame, end_frame};
+use super::frame::{Frame, begin_frame, check_frame, end_frame, end_request};
 use super::hello::{ClientHello, ServerHello};
 use super::limits;
 use super::opcode::Opcode;
@@ -22,13 +22,15 @@ use super::request::Request;
 use super::response::WireResponseHeader;
 use super::watch::{WatchCanceled, decode_events};
 use crate::EventList;
+use crate::keyspace::SHARDS_MAX;
 
 /// A message from the server.
 #[derive(Debug)]
 pub enum Message<'a> {
     /// The response to the hello. The connection is now open.
     Hello(&'a ServerHello),
-    /// The response to a request. Decode `body` with [`super::Answer::decode`].
+    /// The response to a request. Decode `body` with [`super::Answer::decode`], or for a keyspace
+    /// request with [`super::KeyspaceAnswer::decode`].
     Response {
         /// The ID of the request.
         request_id: u64,
@@ -187,6 +189,20 @@ impl ClientSession {
     /// [`RequestTooLarge`] if the request exceeds the server's maximum frame size. Nothing is
     /// queued.
     pub fn request(&mut self, request: &impl ClientRequest) -> Result<u64, RequestTooLarge> {
+        self.request_to(None, request)
+    }
+
+    /// Like [`ClientSession::request`], for one shard of the selected keyspace. Only a server with
+    /// [`super::FEATURE_KEYSPACES`] accepts a shard other than `None`.
+    ///
+    /// # Errors
+    /// As for [`ClientSession::request`].
+    pub fn request_to(
+        &mut self,
+        shard: Option<u16>,
+        request: &impl ClientRequest,
+    ) -> Result<u64, RequestTooLarge> {
+        assert!(shard.is_none_or(|shard| shard < SHARDS_MAX));
         assert!(request.opcode().opens_request());
         let request_id = self.request_id_last + 1;
         self.output.reserve(REQUEST_SIZE_BYTES_EXPECTED);
@@ -196,7 +212,8 @@ impl ClientSession {
             self.output.truncate(start);
             return Err(RequestTooLarge);
         }
-        end_frame(&mut self.output, start, request.opcode(), request_id);
+        let shard = shard.map_or(0, |shard| shard + 1);
+        end_request(&mut self.output, start, (request.opcode(), shard), request_id);
         self.request_id_last = request_id;
         Ok(request_id)
     }
@@ -282,6 +299,9 @@ impl ClientSession {
         frame: Frame<'_>,
         on_message: &mut impl FnMut(Message<'_>),
     ) -> Result<(), Malformed> {
+        if frame.shard != 0 {
+            return Err(Malformed::Reserved);
+        }
         let partial = self.partial.remove(&frame.request_id);
         if !frame.more && partial.is_none() {
             return self.on_message(frame, on_message);

@@ -169,6 +169,8 @@ proptest! {
             let _ = Request::decode(*opcode, &body);
             let _ = ClusterRequest::decode(*opcode, &body);
             let _ = Answer::decode(*opcode, &body);
+            let _ = super::KeyspaceRequest::decode(*opcode, &body);
+            let _ = super::KeyspaceAnswer::decode(*opcode, &body);
         }
         for (opcode, body, _, _) in sample_responses(&mut sample) {
             let _ = Answer::decode(opcode, &mutate(body));
@@ -252,8 +254,6 @@ fn invalid_header_fields_are_refused() {
     assert_eq!(checked_after(|frame| frame[16] = 31), Err(Malformed::FrameSize));
     assert_eq!(checked_after(|frame| frame[20] = 0x7f), Err(Malformed::Opcode));
     assert_eq!(checked_after(|frame| frame[21] = FLAG_MORE | 2), Err(Malformed::Flags));
-    assert_eq!(checked_after(|frame| frame[22] = 1), Err(Malformed::Reserved));
-    assert_eq!(checked_after(|frame| frame[23] = 1), Err(Malformed::Reserved));
     assert_eq!(checked_after(|frame| frame[8] ^= 1), Err(Malformed::BodyChecksum));
 }
 

@@ -32,8 +32,8 @@ pub struct FrameHeader {
     pub opcode: u8,
     /// [`FLAG_MORE`] or 0.
     pub flags: u8,
-    /// Zero.
-    pub reserved: U16,
+    /// In a request, the number of its shard plus 1, or 0 if it names none. Otherwise 0.
+    pub shard: U16,
     /// The ID of the request that the frame belongs to, or 0 for the connection itself.
     pub request_id: U64,
 }
@@ -50,6 +50,8 @@ pub struct Frame<'a> {
     pub opcode: Opcode,
     /// Whether the message continues in a later frame.
     pub more: bool,
+    /// As [`FrameHeader::shard`]. The receiver checks whether the frame may have one.
+    pub shard: u16,
     /// The ID of the request that the frame belongs to.
     pub request_id: u64,
     /// Everything after the header.
@@ -76,9 +78,6 @@ pub fn check_frame(
     if size < FRAME_HEADER_SIZE_BYTES || size_bytes_max < size {
         return Err(Malformed::FrameSize);
     }
-    if header.reserved.get() != 0 {
-        return Err(Malformed::Reserved);
-    }
     if header.flags & !FLAG_MORE != 0 {
         return Err(Malformed::Flags);
     }
@@ -90,7 +89,8 @@ pub fn check_frame(
         return Err(Malformed::BodyChecksum);
     }
     let more = header.flags & FLAG_MORE != 0;
-    Ok(Some((Frame { opcode, more, request_id: header.request_id.get(), body }, size)))
+    let (shard, request_id) = (header.shard.get(), header.request_id.get());
+    Ok(Some((Frame { opcode, more, shard, request_id, body }, size)))
 }
 
 /// Reserves space for a header and returns its offset. Append the body, then call [`end_frame`].
@@ -103,7 +103,17 @@ pub(super) fn begin_frame(output: &mut Vec<u8>) -> usize {
 
 /// Fills in the header at `start` for the body that follows it to the end of `output`.
 pub(super) fn end_frame(output: &mut [u8], start: usize, opcode: Opcode, request_id: u64) {
-    write_header(&mut output[start..], opcode, 0, request_id);
+    write_header(&mut output[start..], opcode, (0, 0), request_id);
+}
+
+/// Like [`end_frame`], for a request with this [`FrameHeader::shard`].
+pub(super) fn end_request(
+    output: &mut [u8],
+    start: usize,
+    (opcode, shard): (Opcode, u16),
+    request_id: u64,
+) {
+    write_header(&mut output[start..], opcode, (0, shard), request_id);
 }
 
 /// Like [`end_frame`], but splits the body into frames of at most `chunk_size_bytes`. All but the
@@ -135,7 +145,7 @@ pub(super) fn end_frames(
         let to = frame_start + FRAME_HEADER_SIZE_BYTES;
         output.copy_within(from..from + size_bytes, to);
         let flags = if number + 1 < count { FLAG_MORE } else { 0 };
-        write_header(&mut output[frame_start..to + size_bytes], opcode, flags, request_id);
+        write_header(&mut output[frame_start..to + size_bytes], opcode, (flags, 0), request_id);
     }
 }
 
@@ -147,19 +157,24 @@ pub(super) fn push_frame<const SIZE_BYTES: usize>(
     request_id: u64,
     body: &[u8; SIZE_BYTES],
 ) {
-    output.extend_from_slice(header_of(body, opcode, 0, request_id).as_bytes());
+    output.extend_from_slice(header_of(body, opcode, (0, 0), request_id).as_bytes());
     output.extend_from_slice(body);
 }
 
-fn write_header(frame: &mut [u8], opcode: Opcode, flags: u8, request_id: u64) {
+fn write_header(frame: &mut [u8], opcode: Opcode, (flags, shard): (u8, u16), request_id: u64) {
     assert!(FRAME_HEADER_SIZE_BYTES <= frame.len());
-    let header = header_of(&frame[FRAME_HEADER_SIZE_BYTES..], opcode, flags, request_id);
+    let header = header_of(&frame[FRAME_HEADER_SIZE_BYTES..], opcode, (flags, shard), request_id);
     frame[..FRAME_HEADER_SIZE_BYTES].copy_from_slice(header.as_bytes());
 }
 
 /// Builds the header for a frame with this body.
 #[inline]
-fn header_of(body: &[u8], opcode: Opcode, flags: u8, request_id: u64) -> FrameHeader {
+fn header_of(
+    body: &[u8],
+    opcode: Opcode,
+    (flags, shard): (u8, u16),
+    request_id: u64,
+) -> FrameHeader {
     let size = u32::try_from(FRAME_HEADER_SIZE_BYTES + body.len());
     let size = size.expect("frames are bounded far below 4 GiB");
     let mut header = FrameHeader {
@@ -168,7 +183,7 @@ fn header_of(body: &[u8], opcode: Opcode, flags: u8, request_id: u64) -> FrameHe
         size_bytes: U32::new(size),
         opcode: opcode as u8,
         flags,
-        reserved: U16::ZERO,
+        shard: U16::new(shard),
         request_id: U64::new(request_id),
     };
     header.header_checksum = U64::new(xxh3_64(&header.as_bytes()[CHECKSUM_SIZE_BYTES..]));

@@ -303,7 +303,9 @@ fn cluster_lines() -> String {
 }
 
 fn versions_lines() -> String {
-    let mut client = ClientSession::new(&ClientHello { client: "c", ..ClientHello::default() });
+    let features = super::FEATURE_RECONNECT | super::FEATURE_VERSIONS;
+    let hello = ClientHello { client: "c", features, ..ClientHello::default() };
+    let mut client = ClientSession::new(&hello);
     let mut server = WireSession::new(identity(), ServerLimits::default());
     let requests = [super::VersionRequest::Get, super::VersionRequest::Upgrade];
     for request in requests {
@@ -340,13 +342,17 @@ fn version_1_matches_the_golden_bytes() {
 
     let actual = lines(&sent) + &lines(&responses);
     let (cluster, versions) = (cluster_lines(), versions_lines());
+    let keyspaces = lines(&super::keyspace_test::checked_conversation());
     for opcode in Opcode::ALL {
         let line = format!("{opcode:?} ");
-        let mut found = actual.lines().chain(cluster.lines()).chain(versions.lines());
+        let mut found =
+            [&actual, &cluster, &versions, &keyspaces].into_iter().flat_map(|it| it.lines());
         assert!(found.any(|found| found.starts_with(&line)), "no golden {line}");
     }
     assert_eq!(actual, GOLDEN, "the bytes of the protocol changed; now they are:\n{actual}");
     assert_eq!(cluster, GOLDEN_CLUSTER, "the bytes of the protocol changed");
     let golden = include_str!("../../testdata/wire-v1-versions.txt");
     assert_eq!(versions, golden, "the bytes of the protocol changed; now they are:\n{versions}");
+    let golden = include_str!("../../testdata/wire-v1-keyspaces.txt");
+    assert_eq!(keyspaces, golden, "the bytes of the protocol changed; now they are:\n{keyspaces}");
 }

@@ -28,8 +28,12 @@ pub const FEATURE_RECONNECT: u64 = 1;
 /// Feature: the server accepts a [`VersionRequest`](super::VersionRequest).
 pub const FEATURE_VERSIONS: u64 = 2;
 
+/// Feature: the server accepts a [`KeyspaceRequest`](super::KeyspaceRequest), and requests that
+/// name a shard.
+pub const FEATURE_KEYSPACES: u64 = 4;
+
 /// All features that this crate supports.
-pub const FEATURES: u64 = FEATURE_RECONNECT | FEATURE_VERSIONS;
+pub const FEATURES: u64 = FEATURE_RECONNECT | FEATURE_VERSIONS | FEATURE_KEYSPACES;
 
 /// The client's first message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

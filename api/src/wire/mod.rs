@@ -5,7 +5,8 @@
 //! handshake (`hello`) and then sends requests with strictly increasing IDs (`request`). The server
 //! responds to each request once, in any order (`response`). A watch sends events under the ID of
 //! the request that created it (`watch`). It sends only while it has *credit*, a byte allowance
-//! that the client grants, like an HTTP/2 flow-control window.
+//! that the client grants, like an HTTP/2 flow-control window. A connection can select a keyspace,
+//! and each request then names its shard (`keyspace`).
 //!
 //! [`WireSession`] is the server side of a connection and [`ClientSession`] is the client side.
 //!
@@ -19,6 +20,7 @@ mod cluster;
 mod error;
 mod frame;
 mod hello;
+mod keyspace;
 pub mod limits;
 mod opcode;
 mod outbox;
@@ -35,9 +37,10 @@ pub use cluster::ClusterRequest;
 pub use error::Malformed;
 pub use frame::{FLAG_MORE, Frame, FrameHeader, check_frame};
 pub use hello::{
-    ClientHello, FEATURE_RECONNECT, FEATURE_VERSIONS, FEATURES, MAGIC, ServerHello, ServerIdentity,
-    ServerLimits, VERSION_MAX, VERSION_MIN,
+    ClientHello, FEATURE_KEYSPACES, FEATURE_RECONNECT, FEATURE_VERSIONS, FEATURES, MAGIC,
+    ServerHello, ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
 };
+pub use keyspace::{KeyspaceAnswer, KeyspaceInfo, KeyspaceKind, KeyspaceRequest, ShardMap};
 pub use opcode::Opcode;
 pub use outbox::{Delivery, Outbox, events_cost_bytes, refusal};
 pub use request::{Password, Request};
@@ -50,6 +53,8 @@ pub use watch::{WatchCanceled, WatchCreateRequest, WatchFilter};
 mod codec_test;
 #[cfg(test)]
 mod golden_test;
+#[cfg(test)]
+mod keyspace_test;
 #[cfg(test)]
 mod sample;
 #[cfg(test)]

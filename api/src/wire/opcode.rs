@@ -71,6 +71,18 @@ opcodes! {
     Versions = 0x47,
     /// Client: switches the cluster to the highest version that all members support.
     ClusterUpgrade = 0x48,
+    /// Client: binds the connection to a keyspace.
+    KeyspaceSelect = 0x50,
+    /// Client: asks which member leads a shard.
+    KeyspaceLeader = 0x51,
+    /// Client: creates a keyspace.
+    KeyspaceCreate = 0x52,
+    /// Client: lists the keyspaces.
+    KeyspaceList = 0x53,
+    /// Client: deletes a keyspace.
+    KeyspaceDrop = 0x54,
+    /// Client: loads part of a backup into a keyspace that is being restored.
+    KeyspaceImport = 0x55,
     /// Server: the response to `Hello`.
     HelloReply = 0x81,
     /// Server: the response to `Ping`.
@@ -123,6 +135,18 @@ opcodes! {
     VersionsReply = 0xc7,
     /// Server: the member's versions after the switch.
     ClusterUpgradeReply = 0xc8,
+    /// Server: the shard map of the selected keyspace.
+    KeyspaceSelectReply = 0xd0,
+    /// Server: the leader of a shard.
+    KeyspaceLeaderReply = 0xd1,
+    /// Server: a keyspace was created.
+    KeyspaceCreateReply = 0xd2,
+    /// Server: the keyspaces.
+    KeyspaceListReply = 0xd3,
+    /// Server: a keyspace was deleted.
+    KeyspaceDropReply = 0xd4,
+    /// Server: part of a backup was loaded.
+    KeyspaceImportReply = 0xd5,
     /// Server: the request with this ID failed, or the connection failed if the ID is 0.
     Error = 0xf0,
     /// Server: asks the client to move to a new connection. This one keeps working meanwhile.

@@ -41,6 +41,8 @@ pub struct Outbox {
     output: Vec<u8>,
     /// The size of the latest request's body.
     pub(super) request_size_bytes: usize,
+    /// The latest request's [`super::FrameHeader::shard`].
+    pub(super) request_shard: u16,
     chunk_size_bytes: usize,
     in_flight: usize,
     in_flight_max: usize,
@@ -51,6 +53,7 @@ pub struct Outbox {
     /// Whether `GoAway` was sent. Requests above `request_id_last` are then dropped.
     going_away: bool,
     closed: bool,
+    is_input_held: bool,
 }
 
 #[derive(Debug)]
@@ -71,6 +74,7 @@ impl Outbox {
         Outbox {
             output: Vec::new(),
             request_size_bytes: 0,
+            request_shard: 0,
             chunk_size_bytes: limits::FRAME_SIZE_BYTES_MIN,
             in_flight: 0,
             in_flight_max,
@@ -80,12 +84,20 @@ impl Outbox {
             features: 0,
             going_away: false,
             closed: false,
+            is_input_held: false,
         }
     }
 
     /// The size of the body of the request that the application is handling.
     pub fn request_size_bytes(&self) -> usize {
         self.request_size_bytes
+    }
+
+    /// The shard that the request that the application is handling names, if it names one. It may
+    /// be any number. Messages about an open watch are not requests, and have none of their own.
+    #[inline]
+    pub fn request_shard(&self) -> Option<u16> {
+        self.request_shard.checked_sub(1)
     }
 
     /// Sends the response to a request.
@@ -201,7 +213,7 @@ impl Outbox {
     /// Asks the client to reconnect to `endpoint`, or to its current endpoint if that is empty.
     /// Does nothing if the client does not support this.
     pub fn reconnect(&mut self, endpoint: &str) {
-        if self.features & super::hello::FEATURE_RECONNECT == 0 {
+        if !self.has_feature(super::hello::FEATURE_RECONNECT) {
             return;
         }
         self.send(Opcode::Reconnect, 0, |output| push_text(output, endpoint));
@@ -233,11 +245,18 @@ impl Outbox {
         self.in_flight
     }
 
-    /// Whether the session must stop processing requests, because too many are in flight or too
-    /// much output is unsent. Only output that has not been taken counts, so take it only when the
-    /// socket can accept it.
+    /// Stops or resumes the processing of input, for an application that must wait for something
+    /// before it can handle any request.
+    pub fn hold_input(&mut self, is_held: bool) {
+        self.is_input_held = is_held;
+    }
+
+    /// Whether the session must stop processing requests, because input is held, too many are in
+    /// flight or too much output is unsent. Only output that has not been taken counts, so take it
+    /// only when the socket can accept it.
     pub fn congested(&self) -> bool {
-        self.in_flight_max <= self.in_flight
+        self.is_input_held
+            || self.in_flight_max <= self.in_flight
             || limits::OUTPUT_PENDING_BYTES_MAX <= self.output.len()
     }
 
@@ -282,6 +301,10 @@ impl Outbox {
 
     pub(super) fn request_id_last(&self) -> u64 {
         self.request_id_last
+    }
+
+    pub(super) fn has_feature(&self, feature: u64) -> bool {
+        self.features & feature != 0
     }
 
     pub(super) fn is_going_away(&self) -> bool {

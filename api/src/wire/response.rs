@@ -11,6 +11,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::cluster::{decode_members, encode_members};
 use super::error::Malformed;
+use super::keyspace::KeyspaceAnswer;
 use super::opcode::Opcode;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_field};
 use super::txn;
@@ -89,6 +90,7 @@ pub enum WireResponse<'a> {
     MemberPromote { members: &'a [Member] },
     MoveLeader,
     Versions(VersionRequest, &'a Versions),
+    Keyspace { revision: i64, answer: &'a KeyspaceAnswer },
 }
 
 impl<'a> WireResponse<'a> {
@@ -134,6 +136,7 @@ impl<'a> WireResponse<'a> {
             WireResponse::MemberPromote { .. } => Opcode::MemberPromoteReply,
             WireResponse::MoveLeader => Opcode::MoveLeaderReply,
             WireResponse::Versions(request, _) => request.response_opcode(),
+            WireResponse::Keyspace { answer, .. } => answer.opcode(),
         }
     }
 
@@ -150,6 +153,7 @@ impl<'a> WireResponse<'a> {
             | WireResponse::LeaseKeepAlive { revision, .. }
             | WireResponse::LeaseTimeToLive { revision, .. }
             | WireResponse::Leases { revision, .. }
+            | WireResponse::Keyspace { revision, .. }
             | WireResponse::Status { revision, .. } => *revision,
             // As in etcd, responses about the cluster have no revision.
             WireResponse::MemberList { .. }
@@ -194,6 +198,7 @@ impl<'a> WireResponse<'a> {
             | WireResponse::MemberPromote { members } => encode_members(members, output),
             WireResponse::MoveLeader => {}
             WireResponse::Versions(_, versions) => versions.encode(output),
+            WireResponse::Keyspace { answer, .. } => answer.encode(output),
         }
     }
 }

@@ -14,8 +14,10 @@ use super::cluster::ClusterRequest;
 use super::error::Malformed;
 use super::frame::{Frame, check_frame};
 use super::hello::{
-    ClientHello, FEATURES, ServerHello, ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
+    ClientHello, FEATURE_KEYSPACES, FEATURES, ServerHello, ServerIdentity, ServerLimits,
+    VERSION_MAX, VERSION_MIN,
 };
+use super::keyspace::KeyspaceRequest;
 use super::limits;
 use super::opcode::Opcode;
 use super::outbox::Outbox;
@@ -77,6 +79,17 @@ pub trait WireApplication {
         _request: VersionRequest,
     ) {
         outbox.error(request_id, &NO_CLUSTER);
+    }
+
+    /// Handles a request about keyspaces. The default refuses it.
+    fn on_keyspace_request(
+        &mut self,
+        outbox: &mut Outbox,
+        request_id: u64,
+        _request: KeyspaceRequest<'_>,
+    ) -> Flow {
+        outbox.error(request_id, &NO_CLUSTER);
+        Flow::Continue
     }
 
     /// A watch was granted credit and now has `credit_bytes`, which may still be 0 or less.
@@ -220,6 +233,11 @@ impl WireSession {
         if (frame.opcode == Opcode::Hello) != (self.state == State::AwaitHello) {
             return Err(Malformed::Hello.into());
         }
+        if frame.shard != 0
+            && !(frame.opcode.opens_request() && self.outbox.has_feature(FEATURE_KEYSPACES))
+        {
+            return Err(Malformed::Reserved.into());
+        }
         match frame.opcode {
             Opcode::Hello => self.on_hello(frame),
             Opcode::WatchCancel | Opcode::WatchProgress | Opcode::WatchCredit => {
@@ -307,6 +325,7 @@ impl WireSession {
             return Ok(Flow::Continue);
         }
         self.outbox.request_size_bytes = frame.body.len();
+        self.outbox.request_shard = frame.shard;
         // Fast path for the most common request.
         if frame.opcode == Opcode::Put {
             let put = decode_put_body(frame.body)?;
@@ -339,6 +358,7 @@ impl WireSession {
                 self.outbox.error(request_id, &TOO_MANY_OPS);
                 return Ok(Flow::Continue);
             }
+            Err(Malformed::Opcode) => return self.on_keyspace_frame(frame, app),
             Err(malformed) => return Err(malformed.into()),
         };
         self.outbox.begin_request(request_id);
@@ -349,6 +369,23 @@ impl WireSession {
             return Ok(Flow::Continue);
         }
         Ok(app.on_request(&mut self.outbox, request_id, request))
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn on_keyspace_frame(
+        &mut self,
+        frame: Frame<'_>,
+        app: &mut impl WireApplication,
+    ) -> Result<Flow, Status> {
+        let request =
+            KeyspaceRequest::decode(frame.opcode, frame.body).ok_or(Malformed::Opcode)??;
+        if matches!(request, KeyspaceRequest::Select { .. }) && !self.outbox.is_idle() {
+            // Refusing only this request would send those behind it to the wrong keyspace.
+            return Err(SELECTED_WHILE_BUSY);
+        }
+        self.outbox.begin_request(frame.request_id);
+        Ok(app.on_keyspace_request(&mut self.outbox, frame.request_id, request))
     }
 
     fn close(&mut self, fault: &Status) -> FeedOutcome {
@@ -385,6 +422,11 @@ impl WireSession {
 
 const NO_CLUSTER: Status =
     Status::fixed(Code::Unimplemented, "wire: this server does not support cluster requests");
+
+const SELECTED_WHILE_BUSY: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "wire: a keyspace can be selected only while no request is in flight and no watch is open",
+);
 
 const TOO_MANY_WATCHES: Status =
     Status::fixed(Code::ResourceExhausted, "wire: too many watches on one connection");
