@@ -273,15 +273,7 @@ impl BinarySession {
                 self.caller = Claim::LoggedIn(Arc::clone(login));
                 outbox.respond(id, term, WireResponse::Authenticate { revision: *revision });
             }
-            Outcome::Auth(_)
-            | Outcome::Hash { .. }
-            | Outcome::HashKv(Ok(_))
-            | Outcome::Backup(_)
-            | Outcome::AlarmList { .. }
-            | Outcome::NoDowngrade
-            | Outcome::Health(_) => {
-                unreachable!("the binary protocol has no request with this outcome")
-            }
+            _ => unreachable!("the binary protocol has no request with this outcome"),
         }
     }
 
