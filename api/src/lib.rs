@@ -17,6 +17,7 @@ pub mod keyspace;
 mod memory;
 mod packed;
 pub mod random;
+pub mod routing;
 pub mod status;
 pub mod wire;
 

@@ -24,7 +24,7 @@ use std::fmt::Write as _;
 pub use cors::Cors;
 use websocket::{BETWEEN_MESSAGES, Payload, UpgradeRequest};
 
-use crate::grpc::metadata::GATEWAY_TOKEN_FIELDS;
+use crate::grpc::metadata::{GATEWAY_TOKEN_FIELDS, KEYSPACE_FIELDS, KeyspaceField};
 use crate::http2::HttpFields;
 
 /// The protocol of a connection, as detected from its first bytes.
@@ -70,6 +70,8 @@ pub struct Request<'a> {
     pub authorization: &'a str,
     /// The `grpc-timeout` field; empty when there is none.
     pub timeout: &'a str,
+    /// As [`crate::grpc::Metadata::keyspace`].
+    pub keyspace: Option<&'a [u8]>,
     /// The complete body.
     pub body: &'a [u8],
     /// Whether the connection stays open after the response.
@@ -156,6 +158,7 @@ struct Head {
     host: String,
     authorization: String,
     timeout: String,
+    keyspace: KeyspaceField,
     keep_alive: bool,
     is_http_1_0: bool,
     offer: Option<UpgradeRequest>,
@@ -256,6 +259,7 @@ impl Http1 {
             host: &self.head.host,
             authorization: &self.head.authorization,
             timeout: &self.head.timeout,
+            keyspace: self.head.keyspace.get(),
             body: &self.body,
             keep_alive: self.head.keep_alive,
             wants_websocket: self.head.offer.is_some(),
@@ -666,6 +670,12 @@ impl Head {
         ] {
             text.clear();
             text.push_str(value);
+        }
+        self.keyspace.clear();
+        for field in request.headers.iter() {
+            if KEYSPACE_FIELDS.iter().any(|name| field.name.eq_ignore_ascii_case(name)) {
+                self.keyspace.add(field.value.trim_ascii());
+            }
         }
         let has_option = |word| field_contains(request.headers, "connection", word);
         self.keep_alive =

@@ -20,6 +20,7 @@ use engine::wal::writer::WalWrite;
 use crate::call::Message;
 use crate::input::{ConnectionId, CoreId, DialId};
 use crate::io_policy::IoHint;
+use crate::session::MovedSession;
 
 /// The severity of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -294,6 +295,17 @@ pub enum Effect {
         to: CoreId,
         /// The bytes received so far.
         bytes: Vec<u8>,
+    },
+    /// Move a client's connection to another core, with its unsent and unreported output and its
+    /// pause. That core gets `SessionMoved`, or this one does if the other cannot take it now. If the
+    /// connection has closed, the driver drops the session.
+    MoveSession {
+        /// The connection. This core ignores any further input with this ID.
+        connection: ConnectionId,
+        /// The destination core.
+        to: CoreId,
+        /// The session, which the driver does not interpret.
+        session: Box<MovedSession>,
     },
     /// Write one log line.
     Log {

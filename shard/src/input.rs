@@ -18,6 +18,7 @@ use engine::wal::position::{SegmentId, WalPosition};
 
 use crate::call::Message;
 use crate::effect::ReadId;
+use crate::session::MovedSession;
 
 /// Identifies a connection on this core. The driver assigns it and never reuses it within a
 /// process.
@@ -40,6 +41,15 @@ pub enum ListenerKind {
     /// The peer protocol, plus `GET /members` and `GET /version` for joining members. Core 0
     /// accepts these connections and hands over those that are for another core.
     Peer,
+}
+
+/// A name that may choose the keyspace of a client's connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConnectionName {
+    /// The keyspace that the connection's port is dedicated to.
+    Port(String),
+    /// The server name of the client's TLS handshake, in lower case.
+    Server(String),
 }
 
 /// Identifies a dial. The shard assigns it and never reuses it within a process.
@@ -162,6 +172,20 @@ pub enum Input {
         connection: ConnectionId,
         /// The user name.
         user: String,
+    },
+    /// A client's connection has a name. This precedes its first `Received`.
+    Named {
+        /// The connection.
+        connection: ConnectionId,
+        /// The name.
+        name: ConnectionName,
+    },
+    /// A client's connection has come to this core with the session of an `Effect::MoveSession`.
+    SessionMoved {
+        /// The connection's new ID, which this input introduces.
+        connection: ConnectionId,
+        /// The session.
+        session: Box<MovedSession>,
     },
     /// Bytes arrived. The shard returns the buffer through `Effects::spent_inputs`.
     Received {

@@ -36,4 +36,5 @@ mod wal;
 pub use hosted::{HostOptions, HostedReplica};
 pub use keyspace::DEFAULT_GROUP;
 pub use replica::{RecoveredWal, StartError};
+pub use session::MovedSession;
 pub use shard::{Shard, method_labels, pending_install};

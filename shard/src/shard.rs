@@ -33,8 +33,8 @@ use crate::input::{ConnectionId, CoreId, Input, ListenerKind};
 use crate::io_policy::{Coalescing, IoHint};
 use crate::limits::MEMORY_POLL_US;
 use crate::log_fields;
-use crate::metrics::Metrics;
 use crate::metrics::method::MethodLabels;
+use crate::metrics::{Metrics, Scalar};
 use crate::peers::{Diverted, GroupPeers, HandshakeContext, Peers};
 use crate::replica::{
     RecoveredGroup, RecoveredWal, Replica, StartError, WalFiles, choose_checkpoint, respond_to_peer,
@@ -207,6 +207,7 @@ impl<M: PageMap> Shard<M> {
         }
         self.sessions.tick(fx);
         self.run_peers(fx);
+        self.sessions.move_connections(fx);
         self.route_calls(fx);
         let mut is_write_first = self.run_replicas(fx);
         self.route_outbox(fx);
@@ -486,6 +487,10 @@ impl<M: PageMap> Shard<M> {
                 self.sessions.on_described(connection, remote, is_tls)
             }
             Input::Certified { connection, user } => self.sessions.on_certified(connection, user),
+            Input::Named { connection, name } => self.sessions.on_named(connection, &name),
+            Input::SessionMoved { connection, session } => {
+                self.sessions.on_moved(connection, *session, fx)
+            }
             Input::Closed { connection } => self.sessions.on_closed(connection),
             Input::MetricsRead { token, text } => self.sessions.on_metrics(token, text),
             Input::PasswordDone { number, outcome } => {
@@ -601,7 +606,10 @@ impl<M: PageMap> Shard<M> {
         };
         match &mut self.hosted {
             Some(hosted) if to == self.core => hosted.on_call(origin, call),
-            _ => fx.push(Effect::Forward { to, message: Box::new(Message::Call(origin, call)) }),
+            _ => {
+                self.sessions.context.metrics.add(Scalar::CrossCoreCalls, 1);
+                fx.push(Effect::Forward { to, message: Box::new(Message::Call(origin, call)) });
+            }
         }
     }
 

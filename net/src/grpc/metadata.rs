@@ -1,5 +1,5 @@
 //! Parses the gRPC request metadata that the server acts on: the auth token, the timeout, the
-//! leader requirement and the client's API version.
+//! leader requirement, the client's API version and the keyspace.
 //!
 //! Invariants:
 //! - Metadata does not outlive its request. In particular a token is never cached here, because it
@@ -21,6 +21,8 @@ pub struct Metadata<'a> {
     /// The minor version in `client-api-version: 3.minor`; `None` if the header is absent or has
     /// another form.
     pub client_minor: Option<u8>,
+    /// The value of [`KEYSPACE_FIELDS`], if one was sent. It is no valid name if several were.
+    pub keyspace: Option<&'a [u8]>,
 }
 
 /// An invalid `grpc-timeout` value. It displays as grpc-go's error text.
@@ -48,6 +50,41 @@ const QUOTED_BYTES_MAX: usize = 32;
 /// Headers that carry the auth token of a JSON gateway request. A gateway forwards
 /// `grpc-metadata-*` headers as gRPC metadata.
 pub const GATEWAY_TOKEN_FIELDS: [&str; 2] = ["grpc-metadata-token", "grpc-metadata-authorization"];
+
+/// Headers that name the keyspace of a request. The second is the JSON gateway's way to send the
+/// first as metadata.
+pub const KEYSPACE_FIELDS: [&str; 2] = ["corestone-keyspace", "grpc-metadata-corestone-keyspace"];
+/// This much of a request's keyspace headers is kept, which is more than any valid value.
+const KEYSPACE_BYTES_MAX: usize = 64;
+
+/// Collects the keyspace headers of a request. A repeated or overlong header gets a comma, which no
+/// name has, so a request that names two keyspaces is refused whichever of them a proxy has added.
+#[derive(Debug, Default)]
+pub(crate) struct KeyspaceField {
+    is_present: bool,
+    value: Vec<u8>,
+}
+
+impl KeyspaceField {
+    pub fn clear(&mut self) {
+        self.is_present = false;
+        self.value.clear();
+    }
+
+    pub fn add(&mut self, value: &[u8]) {
+        let is_repeated = std::mem::replace(&mut self.is_present, true);
+        self.value.extend_from_slice(&value[..value.len().min(KEYSPACE_BYTES_MAX)]);
+        if is_repeated || KEYSPACE_BYTES_MAX < value.len() {
+            self.value.truncate(KEYSPACE_BYTES_MAX);
+            self.value.push(b',');
+        }
+    }
+
+    #[inline]
+    pub fn get(&self) -> Option<&[u8]> {
+        self.is_present.then_some(&self.value)
+    }
+}
 
 impl MalformedTimeout {
     /// The error text of the JSON gateway.
@@ -164,6 +201,19 @@ mod tests {
         for (value, minor) in cases {
             assert_eq!(decode_client_version(value), minor, "{value:?}");
         }
+    }
+
+    #[test]
+    fn only_a_single_short_keyspace_header_keeps_its_value() {
+        let mut field = KeyspaceField::default();
+        assert_eq!(field.get(), None);
+        field.add(b"");
+        assert_eq!(field.get(), Some(&b""[..]));
+        field.add(b"a");
+        assert_eq!(field.get(), Some(&b"a,"[..]));
+        field.clear();
+        field.add(&[b'0'; 1_000]);
+        assert_eq!(field.get().unwrap()[KEYSPACE_BYTES_MAX..], *b",");
     }
 
     #[test]

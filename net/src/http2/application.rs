@@ -41,6 +41,8 @@ pub struct HttpRequest<'a> {
     pub token: &'a [u8],
     /// The `grpc-timeout` header in microseconds, if present.
     pub timeout: Option<Result<u64, MalformedTimeout>>,
+    /// As [`Metadata::keyspace`].
+    pub keyspace: Option<&'a [u8]>,
 }
 
 /// The request handler of a connection.

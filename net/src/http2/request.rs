@@ -15,7 +15,8 @@ use super::frame::{ConnectionError, ErrorCode};
 use super::hpack::{DecodeError, Decoder, Tag};
 use super::stream::{Encoding, Exchange};
 use crate::grpc::metadata::{
-    GATEWAY_TOKEN_FIELDS, MalformedTimeout, decode_client_version, decode_timeout, strip_bearer,
+    GATEWAY_TOKEN_FIELDS, KEYSPACE_FIELDS, KeyspaceField, MalformedTimeout, decode_client_version,
+    decode_timeout, strip_bearer,
 };
 use crate::grpc::{Metadata, status};
 
@@ -40,6 +41,7 @@ mod tag {
     pub const GATEWAY_TOKEN: Tag = 16;
     pub const HOST: Tag = 17;
     pub const ORIGIN: Tag = 18;
+    pub const KEYSPACE: Tag = 19;
 }
 
 /// The path of the method with ID `m` has the tag `TAG_ROUTE + m`.
@@ -83,6 +85,7 @@ pub struct RequestHead {
     gateway_token: Vec<u8>,
     timeout: Option<Result<u64, MalformedTimeout>>,
     client_minor: Option<u8>,
+    keyspace: KeyspaceField,
 }
 
 /// How a request is to be handled.
@@ -142,6 +145,7 @@ impl RequestHead {
         self.gateway_token.clear();
         self.timeout = None;
         self.client_minor = None;
+        self.keyspace.clear();
     }
 
     /// Stores one field, classifying it first if `tag` is 0.
@@ -219,6 +223,7 @@ impl RequestHead {
                 self.secrets.extend_from_slice(value);
                 self.authorization = Some(value.len());
             }
+            tag::KEYSPACE => self.keyspace.add(value),
             tag::HOST if self.host.is_empty() => self.host.extend_from_slice(value),
             tag::ORIGIN if is_first(&mut self.seen, seen::ORIGIN) => {
                 self.origin.extend_from_slice(value);
@@ -249,7 +254,7 @@ impl RequestHead {
         };
         let timeout_us = self.timeout.and_then(Result::ok);
         let (has_leader, client_minor) = (self.has_leader == Some(true), self.client_minor);
-        Metadata { has_leader, token, timeout_us, client_minor }
+        Metadata { has_leader, token, timeout_us, client_minor, keyspace: self.keyspace.get() }
     }
 
     /// The head of a plain HTTP request.
@@ -266,6 +271,7 @@ impl RequestHead {
             origin,
             token,
             timeout: self.timeout,
+            keyspace: self.keyspace.get(),
         }
     }
 
@@ -350,6 +356,7 @@ fn classify(name: &[u8], value: &[u8], app: &mut impl Application) -> Tag {
         _ if value.iter().any(|byte| matches!(byte, 0 | b'\r' | b'\n')) => tag::MALFORMED,
         b"host" => tag::HOST,
         b"origin" => tag::ORIGIN,
+        name if KEYSPACE_FIELDS.iter().any(|field| field.as_bytes() == name) => tag::KEYSPACE,
         _ => tag::IGNORED,
     }
 }

@@ -9,6 +9,7 @@
 //! - When a message queue is full, the sending core keeps the message and applies backpressure to
 //!   its connections until the queue has capacity.
 //! - When the queue for a new connection is full, the core that accepted the connection serves it.
+//!   Likewise, a client's connection that cannot move stays where it is.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -18,7 +19,7 @@ use shard::call::Message;
 use shard::input::{CoreId, Input};
 use shard::metrics::counters::Counters;
 
-use super::net::connection::{Arrival, MovedConnection};
+use super::net::connection::{Arrival, MovedClient, MovedConnection};
 use super::net::slots::ClientSlots;
 use super::waker::Waker;
 
@@ -38,6 +39,8 @@ struct Mailbox {
     arrivals: ArrayQueue<Arrival>,
     /// Connections that another core accepted and then handed over to this one.
     moved: ArrayQueue<MovedConnection>,
+    /// Clients' connections that come to the core of their keyspace.
+    moved_clients: ArrayQueue<Box<MovedClient>>,
     /// Connections that closed on this core since the accepting core last read the count.
     departures: AtomicU64,
     /// The metrics of this core's shard.
@@ -63,6 +66,7 @@ impl Mesh {
                 messages: (0..count).map(|_| ArrayQueue::new(MESSAGES_MAX)).collect(),
                 arrivals: ArrayQueue::new(ARRIVALS_MAX),
                 moved: ArrayQueue::new(MOVED_MAX),
+                moved_clients: ArrayQueue::new(ARRIVALS_MAX),
                 departures: AtomicU64::new(0),
                 counters: OnceLock::new(),
             })
@@ -142,6 +146,19 @@ impl Mesh {
     /// Takes the next connection handed over to `core`.
     pub fn take_moved(&self, core: CoreId) -> Option<MovedConnection> {
         self.mailbox(core).moved.pop()
+    }
+
+    /// Sends a client's connection to another core. Returns the connection if the queue is full.
+    pub fn move_client(&self, to: CoreId, moved: Box<MovedClient>) -> Result<(), Box<MovedClient>> {
+        let mailbox = self.mailbox(to);
+        mailbox.moved_clients.push(moved)?;
+        mailbox.waker.wake();
+        Ok(())
+    }
+
+    /// Takes the next client's connection that has moved to `core`.
+    pub fn take_moved_client(&self, core: CoreId) -> Option<Box<MovedClient>> {
+        self.mailbox(core).moved_clients.pop()
     }
 
     /// Records that a connection counted by `shard::placement` has closed on `core`.

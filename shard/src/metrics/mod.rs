@@ -175,6 +175,11 @@ scalars! {
     BinarySentBytes, Counter, "corestone_binary_sent_bytes_total",
         "Bytes sent to clients of the binary protocol.";
     Connections, Gauge, "corestone_connections", "Open client connections.";
+    MovedConnections, Counter, "corestone_connections_moved_total",
+        "Client connections that moved to the core that runs their keyspace or shard.";
+    CrossCoreCalls, Counter, "corestone_cross_core_calls_total",
+        "Requests, and messages about watches, that the core of a client's connection forwarded to \
+         another core.";
     Steps, Counter, "corestone_steps_total", "Iterations of the cores' event loops.";
     IoWait, Counter, "corestone_io_steps_total{mode=\"wait\"}", IO_STEPS;
     IoCoalesce, Counter, "corestone_io_steps_total{mode=\"coalesce\"}", IO_STEPS;

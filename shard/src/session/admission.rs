@@ -19,6 +19,7 @@ use engine::limits::{LEASE_TTL_S_MAX, PUT_KEY_SIZE_BYTES_MAX, TXN_DEPTH_MAX};
 use engine::page::limits::VALUE_SIZE_BYTES_MAX;
 use net::etcd::check;
 
+use super::route::Route;
 use super::{Context, errors};
 use crate::call::{Call, OwnedRange, ProposalClass, Unavailable};
 use crate::input::ConnectionId;
@@ -38,15 +39,26 @@ pub(super) fn put(context: &mut Context, request: &PutRequest<'_>) -> Result<Cal
     Ok(Call::Propose { command, class })
 }
 
-/// Validates a put and queues its call. Puts are the most common call, so this builds the call
-/// directly in the queue instead of returning it.
+/// Like [`send_put`], for the core's own keyspace.
 pub(super) fn call_put(
     context: &mut Context,
-    (connection, stream): (ConnectionId, u64),
+    request_id: (ConnectionId, u64),
     request: &PutRequest<'_>,
 ) -> Result<(), Status> {
+    send_put(context, Route::OWN, request_id, request)
+}
+
+/// Validates a put and its shard, and queues its call. Puts are the most common call, so this builds
+/// the call directly in the queue instead of returning it.
+pub(super) fn send_put(
+    context: &mut Context,
+    route: Route,
+    request_id: (ConnectionId, u64),
+    request: &PutRequest<'_>,
+) -> Result<(), Status> {
+    route.check_key(request.key, b"")?;
     let (command, class) = proposal_of_put(context, request)?;
-    context.call(connection, stream, Call::Propose { command, class });
+    context.send(route, request_id, Call::Propose { command, class });
     Ok(())
 }
 

@@ -49,8 +49,9 @@ impl ClientLog {
         self.remotes.insert(connection, remote);
     }
 
-    pub fn on_closed(&mut self, connection: ConnectionId) {
-        self.remotes.remove(&connection);
+    /// Forgets a connection that has closed or moved. Returns its address.
+    pub fn on_closed(&mut self, connection: ConnectionId) -> Option<String> {
+        self.remotes.remove(&connection)
     }
 
     /// Queues etcd's "request stats" line, unless the method is expected to take long.

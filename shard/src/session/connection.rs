@@ -8,8 +8,10 @@
 
 use super::Context;
 use super::binary::BinarySession;
+use super::directory::Binding;
 use super::grpc::GrpcSession;
 use super::http::HttpSession;
+use super::moving::Footprint;
 use super::output_meter::OutputMeter;
 use super::protocol::{self, Protocol};
 use crate::call::Claim;
@@ -32,6 +34,16 @@ pub(crate) struct Client {
     pub is_tls: bool,
     /// The user named in the client's certificate.
     pub caller: Claim,
+    pub keyspace: Binding,
+}
+
+/// The sessions that have been active in this step.
+#[derive(Default)]
+pub(super) struct Touched {
+    /// They may have output to flush.
+    pub all: Vec<ConnectionId>,
+    /// Those of them that had made no call before this step.
+    pub unsettled: Vec<ConnectionId>,
 }
 
 /// The state of one client connection.
@@ -46,6 +58,8 @@ pub(super) struct Session {
     /// Whether a closing connection has requested a step to learn that its output was sent.
     is_step_requested: bool,
     pub is_touched: bool,
+    /// A call of the connection has been routed, so it no longer moves to another core unasked.
+    pub is_settled: bool,
     is_paused: bool,
     pub is_closing: bool,
     pub is_close_sent: bool,
@@ -65,7 +79,12 @@ pub(super) enum Codec {
 impl Session {
     pub fn new(port: ListenerKind, now_us: u64) -> Session {
         Session {
-            client: Client { port, is_tls: false, caller: Claim::Anonymous },
+            client: Client {
+                port,
+                is_tls: false,
+                caller: Claim::Anonymous,
+                keyspace: Binding::default(),
+            },
             opened_us: now_us,
             codec: Codec::Unknown(Vec::new()),
             unsent_bytes: 0,
@@ -73,6 +92,7 @@ impl Session {
             taken_us: now_us,
             is_step_requested: false,
             is_touched: false,
+            is_settled: false,
             is_paused: false,
             is_closing: false,
             is_close_sent: false,
@@ -102,11 +122,24 @@ impl Session {
         self.output.update(&context.memory, self.unsent_bytes, buffered_bytes);
     }
 
+    /// Lets the requests in progress finish, and refuses new ones.
+    pub fn drain(&mut self) {
+        match &mut self.codec {
+            Codec::Grpc(grpc) => grpc.drain(),
+            Codec::Binary(binary) => binary.drain(),
+            Codec::Http(http) => http.drain(),
+            Codec::Unknown(_) | Codec::Refused(_) => self.is_closing = true,
+        }
+    }
+
     /// Marks the session for the next `flush`.
-    pub fn touch(&mut self, connection: ConnectionId, touched: &mut Vec<ConnectionId>) {
+    pub fn touch(&mut self, connection: ConnectionId, touched: &mut Touched) {
         if !self.is_touched {
             self.is_touched = true;
-            touched.push(connection);
+            touched.all.push(connection);
+            if !self.is_settled {
+                touched.unsettled.push(connection);
+            }
         }
     }
 
@@ -219,6 +252,33 @@ impl Codec {
             Codec::Binary(binary) => binary.feed(connection, bytes, context),
         }
         0
+    }
+
+    /// Lets the requests that depend on the catalog look at it, and at the time.
+    pub fn review_keyspaces(&mut self, connection: ConnectionId, context: &mut Context) {
+        match self {
+            Codec::Unknown(_) | Codec::Refused(_) | Codec::Binary(_) => {}
+            Codec::Grpc(grpc) => grpc.review_keyspaces(connection, context),
+            Codec::Http(http) => http.review_keyspace(connection, context),
+        }
+    }
+
+    /// What the connection counts for on its core, or `None` if it cannot leave the core now.
+    pub fn footprint(&self) -> Option<Footprint> {
+        match self {
+            Codec::Unknown(_) | Codec::Refused(_) | Codec::Binary(_) => None,
+            Codec::Grpc(grpc) => grpc.footprint(),
+            Codec::Http(http) => http.footprint(),
+        }
+    }
+
+    /// The connection has moved to another core, where it has a new ID.
+    pub fn on_moved(&mut self, connection: ConnectionId) {
+        match self {
+            Codec::Unknown(_) | Codec::Refused(_) | Codec::Binary(_) => {}
+            Codec::Grpc(grpc) => grpc.on_moved(connection),
+            Codec::Http(http) => http.on_moved(connection),
+        }
     }
 
     fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {

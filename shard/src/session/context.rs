@@ -9,26 +9,31 @@
 
 use api::MemoryBudget;
 use api::random::Random;
-use api::status::Status;
+use api::status::{Code, Status};
 use net::etcd::encode::{Ids, Responder};
 use net::etcd::method::Method;
 use net::http1::Cors;
 
 use super::call_record::CallRecord;
 use super::client_log::ClientLog;
+use super::directory::Directory;
 use super::entry_arena::EntryArena;
+use super::route::Route;
 use crate::call::{Call, Claim, LeaderState, Origin};
-use crate::catalog::Catalog;
 use crate::config::Config;
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId};
 use crate::limits::{STEP_CALLS_MAX, STEP_INFLATED_BYTES_MAX};
 use crate::metrics::Metrics;
-use api::keyspace::GroupKey;
-use std::sync::Arc;
 
 /// The memory that incomplete requests may hold on one core.
 pub(crate) const INPUT_BUDGET_BYTES: usize = 64 << 20;
+
+const CATALOG_UNAVAILABLE: Status = Status::fixed(
+    Code::Unavailable,
+    "corestone: this member does not know the keyspace, but its list may be out of date because it \
+     is starting or has no leader; retry, or use another member",
+);
 
 /// The state shared by the sessions of a core.
 pub(crate) struct Context {
@@ -50,8 +55,10 @@ pub(crate) struct Context {
     pub metrics: Metrics,
     /// The log lines about clients.
     pub log: ClientLog,
-    /// The keyspaces that clients may name, once this core has been sent them.
-    pub catalog: Option<Arc<Catalog>>,
+    /// The keyspaces that clients may name.
+    pub directory: Directory,
+    /// The connections that have asked in this step to move, each with its destination.
+    pub moves: Vec<(ConnectionId, CoreId)>,
     /// The origins that web pages may call from.
     pub cors: Cors,
     /// Whether this member is a learner.
@@ -80,6 +87,8 @@ impl Context {
         Context {
             memory: config.memory_budget(),
             cors: Cors::new(&config.clients.cors_origins),
+            directory: Directory::new(&config),
+            moves: Vec::new(),
             config,
             ids,
             now_us: 0,
@@ -89,7 +98,6 @@ impl Context {
             metrics_reads: Vec::new(),
             metrics: Metrics::new(methods),
             log: ClientLog::default(),
-            catalog: None,
             is_learner: false,
             cluster_version: Default::default(),
             revision: 0,
@@ -104,17 +112,44 @@ impl Context {
     /// Queues a call to the owner of this core's keyspace.
     #[inline]
     pub fn call(&mut self, connection: ConnectionId, stream: u64, call: Call) {
-        let origin = Origin { core: self.core(), group: GroupKey::OWN, connection, stream };
-        self.calls.push((origin, call));
+        self.send(Route::OWN, (connection, stream), call);
     }
 
     /// Queues a call with the caller's credentials.
     pub fn call_as(&mut self, connection: ConnectionId, stream: u64, claim: &Claim, call: Call) {
+        self.send_as(Route::OWN, (connection, stream), claim, call);
+    }
+
+    /// Queues a call to the group of `route`.
+    #[inline]
+    pub fn send(&mut self, route: Route, (connection, stream): (ConnectionId, u64), call: Call) {
+        let origin = Origin { core: self.core(), group: route.group(), connection, stream };
+        self.calls.push((origin, call));
+    }
+
+    /// Queues a call with the caller's credentials.
+    pub fn send_as(&mut self, route: Route, id: (ConnectionId, u64), claim: &Claim, call: Call) {
         let call = match claim {
             Claim::Anonymous => call,
             claim => Call::Claimed(claim.clone(), Box::new(call)),
         };
-        self.call(connection, stream, call);
+        self.send(route, id, call);
+    }
+
+    /// Asks for a connection to move to the core that runs the group of `route`. It must have no
+    /// call outstanding from an earlier step. It may stay, and its calls are then forwarded.
+    pub fn move_to(&mut self, connection: ConnectionId, route: Route) {
+        if route != Route::OWN {
+            self.moves.push((connection, self.config.core_of(route.group())));
+        }
+    }
+
+    /// The error for a keyspace that has not appeared in the catalog.
+    pub fn missing_keyspace(&self) -> Status {
+        match self.directory.catalog() {
+            Some(_) if !self.lacks_leader() => api::routing::UNKNOWN_KEYSPACE,
+            _ => CATALOG_UNAVAILABLE,
+        }
     }
 
     /// Whether this step has reached its input limit.
@@ -209,11 +244,25 @@ impl Context {
 
     /// Reserves memory from the input budget. Returns false if too little is left.
     pub fn reserve_input(&mut self, size_bytes: usize) -> bool {
-        if INPUT_BUDGET_BYTES - self.input_reserved_bytes < size_bytes {
+        if INPUT_BUDGET_BYTES.saturating_sub(self.input_reserved_bytes) < size_bytes {
             return false;
         }
         self.input_reserved_bytes += size_bytes;
         true
+    }
+
+    /// Like [`Context::reserve_input`], but leaves half of the budget for messages that are being
+    /// received.
+    pub fn reserve_spare_input(&mut self, size_bytes: usize) -> bool {
+        self.input_reserved_bytes + size_bytes <= INPUT_BUDGET_BYTES / 2
+            && self.reserve_input(size_bytes)
+    }
+
+    /// Takes over the reservations of a connection from another core. Returns false if they exceed
+    /// the budget, in which case the connection must be closed.
+    pub fn adopt_input(&mut self, size_bytes: usize) -> bool {
+        self.input_reserved_bytes += size_bytes;
+        size_bytes == 0 || self.input_reserved_bytes <= INPUT_BUDGET_BYTES
     }
 
     /// Returns memory to the input budget.

@@ -17,29 +17,36 @@ mod client_log;
 mod concurrency;
 mod connection;
 mod context;
+mod directory;
 mod entry_arena;
 mod errors;
 mod grpc;
 mod http;
 mod method;
+mod moving;
 mod output_buffer;
 mod output_meter;
 mod protocol;
+mod route;
+mod waiting;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use api::OverBudget;
 use by_connection::{ByConnection, connections_of};
-use connection::{Codec, Session};
+use connection::{Codec, Session, Touched};
 pub(crate) use context::Context;
 use grpc::shared_events::SharedEvents;
+pub use moving::MovedSession;
 use serde_json::json;
 
 use crate::call::{
     CallResponse, Claim, Message, Outcome, PutAck, Unavailable, WatchBatch, WatchNotice,
 };
+use crate::catalog::Catalog;
 use crate::effect::{Effect, Effects};
-use crate::input::{ConnectionId, ListenerKind};
+use crate::input::{ConnectionId, ConnectionName, ListenerKind};
 use crate::limits::SESSIONS_MAX;
 use crate::metrics::Scalar;
 
@@ -56,8 +63,7 @@ pub(crate) struct SessionLayer {
     /// The state shared by the sessions.
     pub context: Context,
     sessions: ByConnection<Session>,
-    /// Sessions that may have output to flush.
-    touched: Vec<ConnectionId>,
+    touched: Touched,
     /// Input that exceeded a step's limit and waits for the next step.
     deferred: VecDeque<(ConnectionId, Vec<u8>)>,
     /// The HTTP connections on the peer port, oldest first. Some may have closed.
@@ -76,7 +82,7 @@ impl SessionLayer {
         SessionLayer {
             context,
             sessions: ByConnection::default(),
-            touched: Vec::new(),
+            touched: Touched::default(),
             deferred: VecDeque::new(),
             peer_port_sessions: VecDeque::new(),
             peer_port_remotes: VecDeque::new(),
@@ -130,6 +136,49 @@ impl SessionLayer {
             let is_new = matches!(&session.codec, Codec::Unknown(sniffed) if sniffed.is_empty());
             assert!(is_new, "the certificate is reported before any bytes");
             session.client.caller = Claim::Certified(user.into());
+        }
+    }
+
+    /// Records the keyspace that a connection's port is dedicated to, and the client's TLS server
+    /// name. Must be called before any bytes are received.
+    pub fn on_named(&mut self, connection: ConnectionId, name: &ConnectionName) {
+        let Some(session) = self.sessions.get_mut(&connection) else { return };
+        let binding = &mut session.client.keyspace;
+        match name {
+            ConnectionName::Port(keyspace) => binding.on_dedicated_port(keyspace),
+            ConnectionName::Server(name) => binding.on_server_name(name, &self.context.config),
+        }
+    }
+
+    /// Moves the connections that belong on another core, with their calls of this step. Must be
+    /// called before the calls are routed.
+    #[inline]
+    pub fn move_connections(&mut self, fx: &mut Effects) {
+        if !self.touched.unsettled.is_empty() || !self.context.moves.is_empty() {
+            let SessionLayer { context, sessions, touched, deferred, .. } = self;
+            moving::depart(sessions, &touched.unsettled, deferred, context, fx);
+        }
+    }
+
+    /// Continues a session that comes from another core, or that could not leave this one.
+    pub fn on_moved(&mut self, connection: ConnectionId, moved: MovedSession, fx: &mut Effects) {
+        let is_full = SESSIONS_MAX <= self.sessions.len();
+        let (session, unread) = moved.arrive(connection, is_full, &mut self.context);
+        let known = self.sessions.insert(connection, session);
+        assert!(known.is_none(), "connection IDs are never reused");
+        self.touch(connection);
+        unread.into_iter().for_each(|bytes| self.on_received(connection, bytes, fx));
+    }
+
+    #[cold]
+    fn on_catalog(&mut self, catalog: Arc<Catalog>) {
+        self.context.directory.on_catalog(catalog);
+        for connection in connections_of(&self.sessions) {
+            let session = self.sessions.get_mut(&connection).expect("the key was listed above");
+            if !session.is_closing {
+                session.codec.review_keyspaces(connection, &mut self.context);
+                session.touch(connection, &mut self.touched);
+            }
         }
     }
 
@@ -225,7 +274,7 @@ impl SessionLayer {
             Message::Watch(notice) => self.on_notice(notice),
             Message::Leader(state) => self.context.observe_leader(*state),
             Message::Budget(memory) => self.context.memory = memory.clone(),
-            Message::Catalog(catalog) => self.context.catalog = Some(catalog.clone()),
+            Message::Catalog(catalog) => self.on_catalog(Arc::clone(catalog)),
             Message::Call(..)
             | Message::HostReport(..)
             | Message::MembersChanged { .. }
@@ -288,6 +337,7 @@ impl SessionLayer {
 
     #[inline(never)]
     fn on_events(&mut self, batch: &WatchBatch) {
+        self.context.raft_term = batch.raft_term;
         let mut shared = SharedEvents::default();
         for deliveries in
             batch.deliveries.chunk_by(|a, b| a.origin.connection == b.origin.connection)
@@ -372,6 +422,9 @@ impl SessionLayer {
         let mut window_bytes = 0;
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("the key was listed above");
+            if !session.is_closing {
+                session.codec.review_keyspaces(connection, &mut self.context);
+            }
             match &mut session.codec {
                 Codec::Grpc(grpc) => {
                     grpc.tick(connection, &mut self.context);
@@ -430,12 +483,7 @@ impl SessionLayer {
         self.context.is_stopping = true;
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("the key was listed above");
-            match &mut session.codec {
-                Codec::Grpc(grpc) => grpc.drain(),
-                Codec::Binary(binary) => binary.drain(),
-                Codec::Http(http) => http.drain(),
-                Codec::Unknown(_) | Codec::Refused(_) => session.is_closing = true,
-            }
+            session.drain();
             self.touch(connection);
         }
     }
@@ -461,11 +509,14 @@ impl SessionLayer {
 
     /// Hands the output of marked sessions to the driver, up to each connection's limit.
     pub fn flush(&mut self, fx: &mut Effects) {
-        for connection in self.touched.drain(..) {
+        for connection in self.touched.all.drain(..) {
             let Some(session) = self.sessions.get_mut(&connection) else { continue };
             session.is_touched = false;
             session.flush(connection, &mut self.context, fx);
         }
+        // A flush can lift backpressure, which lets sessions parse more calls.
+        self.move_connections(fx);
+        self.touched.unsettled.clear();
     }
 
     fn touch(&mut self, connection: ConnectionId) {

@@ -338,6 +338,16 @@ impl Connection {
         self.window_reserved_bytes
     }
 
+    /// All input budget that the connection has reserved and not released.
+    pub fn reserved_bytes(&self) -> usize {
+        let streams = &self.transmit.streams;
+        let grants = streams.in_order().into_iter().map(|slot| streams[slot].reserved_bytes);
+        grants.sum::<usize>()
+            + self.transmit.release_due_bytes
+            + self.window_reserved_bytes
+            + self.stream_reservation.size_bytes()
+    }
+
     /// Buffered bytes of messages that are incomplete or held back.
     pub fn held_bytes(&self) -> usize {
         self.transmit.receive_window.held_bytes() as usize

@@ -18,7 +18,7 @@ use shard::metrics::Histogram;
 use super::{Core, KEY_WAKER, KEY_WAL};
 use crate::driver::Program;
 use crate::driver::net::address_check::Verdict;
-use crate::driver::net::connection::Arrival;
+use crate::driver::net::connection::{Arrival, MovedClient};
 use crate::driver::net::{dialer, listener};
 use crate::driver::wal::writer::WalWriter;
 use crate::error::Fault;
@@ -91,7 +91,16 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 self.log_dropped_connection(&error);
             }
         }
+        while let Some(moved) = self.context.mesh.take_moved_client(core) {
+            self.adopt_client(*moved);
+        }
         Ok(())
+    }
+
+    pub(super) fn adopt_client(&mut self, moved: MovedClient) {
+        if let Err(error) = self.connections.adopt_client(&self.epoll, moved) {
+            self.log_dropped_connection(&error);
+        }
     }
 
     fn gather_ready(&mut self) {

@@ -95,6 +95,14 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                     self.context.mesh.move_to(to, moved);
                 }
             }
+            Effect::MoveSession { connection, to, session } => {
+                if let Some(moved) =
+                    self.connections.release_client(&self.epoll, connection, session)
+                    && let Err(moved) = self.context.mesh.move_client(to, moved)
+                {
+                    self.adopt_client(*moved);
+                }
+            }
             Effect::WalSegmentPrepare { segment, size_bytes, origin } => {
                 if let SegmentOrigin::Recycled(old) = origin {
                     self.close_segment(old);

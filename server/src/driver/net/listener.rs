@@ -40,6 +40,8 @@ pub struct ListenSocket {
     bound: BoundSocket,
     kind: ListenerKind,
     tls: Option<TlsMode>,
+    /// The keyspace that the socket is dedicated to.
+    keyspace: Option<String>,
 }
 
 /// Options for binding a listening socket.
@@ -80,7 +82,13 @@ impl ListenSocket {
             let tls = if has_http2 { tls.clone() } else { tls.without_http2() };
             if address.requires_tls() { TlsMode::Server(tls) } else { TlsMode::OptionalServer(tls) }
         });
-        Ok(ListenSocket { bound, kind, tls })
+        Ok(ListenSocket { bound, kind, tls, keyspace: None })
+    }
+
+    /// Dedicates the socket to a keyspace that is created at run time, and need not exist yet.
+    #[must_use]
+    pub fn dedicated_to(self, keyspace: &str) -> ListenSocket {
+        ListenSocket { keyspace: Some(keyspace.to_owned()), ..self }
     }
 
     /// The socket and its address.
@@ -260,13 +268,16 @@ impl Acceptor {
         index: usize,
     ) -> Option<Arrival> {
         let (kind, tls) = (self.listeners[index].kind, self.listeners[index].tls.clone());
+        let keyspace = self.listeners[index].keyspace.clone();
+        let arrival =
+            Arrival { socket, listener: kind, is_placed: false, tls, client_slot, keyspace };
         if kind == ListenerKind::Peer {
             assert!(here == PEERS_CORE, "only the peers' core has a peer listener");
-            return Some(Arrival { socket, listener: kind, is_placed: false, tls, client_slot });
+            return Some(arrival);
         }
         let place = self.placement.place();
         let core = self.cores[usize::from(place.0)];
-        let arrival = Arrival { socket, listener: kind, is_placed: true, tls, client_slot };
+        let arrival = Arrival { is_placed: true, ..arrival };
         if core == here {
             return Some(arrival);
         }

@@ -82,6 +82,8 @@ pub struct TlsSession {
     session: Connection,
     /// The user name has yet to be taken from the client's certificate.
     is_user_pending: bool,
+    /// The server name has yet to be taken from the client's handshake.
+    is_server_name_pending: bool,
     /// Becomes `Skip` once the certificate has been taken for its address check.
     address_policy: AddressPolicy,
     /// The plaintext size of each ciphertext buffer that has not been sent yet.
@@ -117,6 +119,7 @@ impl TlsSession {
         Ok(TlsSession {
             session,
             is_user_pending,
+            is_server_name_pending: true,
             address_policy,
             plain_sizes,
             queued_plain_bytes: 0,
@@ -130,6 +133,17 @@ impl TlsSession {
         }
         self.is_user_pending = false;
         common_name_of(self.session.peer_certificates()?.first()?)
+    }
+
+    /// Returns the server name that the client has asked for, in lower case, once. Call it after the
+    /// first plaintext has arrived.
+    pub fn take_server_name(&mut self) -> Option<String> {
+        match &self.session {
+            Connection::Server(server) if std::mem::take(&mut self.is_server_name_pending) => {
+                server.server_name().map(str::to_ascii_lowercase)
+            }
+            Connection::Server(_) | Connection::Client(_) => None,
+        }
     }
 
     /// Returns the remote certificate if its address must be checked, once, after the handshake.

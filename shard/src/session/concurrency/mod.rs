@@ -27,6 +27,7 @@ use parts::{
 };
 
 use super::errors::error_status;
+use super::route::Route;
 use super::{Context, admission};
 use crate::call::{Call, Claim, Outcome, WatchCreate, WatchNoticeKind};
 use crate::input::ConnectionId;
@@ -43,6 +44,7 @@ const NO_LEADER: Status = Status::fixed(Code::Unknown, "election: no leader");
 pub(super) struct Recipe {
     connection: ConnectionId,
     stream: u64,
+    route: Route,
     /// The client's credentials.
     claim: Claim,
     goal: Goal,
@@ -116,12 +118,21 @@ impl Recipe {
     /// Makes the first call.
     pub fn begin(
         &mut self,
+        route: Route,
         (connection, stream): (ConnectionId, u64),
         claim: &Claim,
         context: &mut Context,
     ) -> RecipeOutput {
         assert!(self.step == Step::Start);
         (self.connection, self.stream, self.claim) = (connection, stream, claim.clone());
+        self.route = route;
+        let checked = match self.prefix.is_empty() {
+            true => route.check_key(&self.key, b""),
+            false => route.check_whole_range(&self.prefix, &prefix_end(&self.prefix)),
+        };
+        if let Err(status) = checked {
+            return RecipeOutput::Failure(status);
+        }
         match self.goal {
             Goal::Lock | Goal::Campaign | Goal::Proclaim if self.lease == 0 => {
                 let call = admission::lease_grant(context, 0, OWN_LEASE_TTL_S);
@@ -136,6 +147,19 @@ impl Recipe {
             Goal::Proclaim | Goal::Resign => self.change_leader(context),
             Goal::Leader | Goal::Observe => self.find_leader(context),
         }
+    }
+
+    /// The connection has moved to another core, where it has a new ID.
+    pub fn on_moved(&mut self, connection: ConnectionId) {
+        self.connection = connection;
+    }
+
+    fn send(&self, call: Call, context: &mut Context) {
+        context.send(self.route, (self.connection, self.stream), call);
+    }
+
+    fn send_as_client(&self, call: Call, context: &mut Context) {
+        context.send_as(self.route, (self.connection, self.stream), &self.claim, call);
     }
 
     /// Advances the recipe with the response to its outstanding call.
@@ -330,7 +354,7 @@ impl Recipe {
     /// and a late deletion would leave the lock with two holders.
     pub fn end(&self, is_given_up: bool, context: &mut Context) {
         if self.watch_id != 0 {
-            context.call(self.connection, self.stream, Call::WatchStreamClosed);
+            self.send(Call::WatchStreamClosed, context);
         }
         let is_waiting = matches!(
             self.step,
@@ -339,7 +363,7 @@ impl Recipe {
         if is_given_up && is_waiting && !context.is_stopping {
             let call =
                 self.change_own(false, context).expect("the key passed validation when it was put");
-            context.call_as(self.connection, self.stream, &self.claim, call);
+            self.send_as_client(call, context);
         }
     }
 
@@ -406,7 +430,7 @@ impl Recipe {
         match call {
             Ok(call) => {
                 self.step = step;
-                context.call_as(self.connection, self.stream, &self.claim, call);
+                self.send_as_client(call, context);
                 RecipeOutput::Pending
             }
             Err(status) => RecipeOutput::Failure(with_unknown_code(status)),
@@ -424,7 +448,7 @@ impl Recipe {
     ) -> RecipeOutput {
         if self.watch_id != 0 {
             let call = Call::WatchCancel { watch_id: self.watch_id };
-            context.call(self.connection, self.stream, call);
+            self.send(call, context);
         }
         self.watch_id += 1;
         self.step = step;
@@ -437,7 +461,7 @@ impl Recipe {
             ..WatchCreate::default()
         };
         let call = Call::WatchCreate(create);
-        context.call_as(self.connection, self.stream, &self.claim, call);
+        self.send_as_client(call, context);
         RecipeOutput::Pending
     }
 }

@@ -8,6 +8,7 @@ use net::etcd::proto::{v3electionpb, v3lockpb};
 use super::{Goal, Recipe, Step};
 use crate::call::Claim;
 use crate::input::ConnectionId;
+use crate::session::route::Route;
 
 const LEADER_MISSING: Status = Status::fixed(Code::Unknown, "\"leader\" field must be provided");
 
@@ -20,6 +21,7 @@ impl Recipe {
         let mut recipe = Recipe {
             connection: ConnectionId(0),
             stream: 0,
+            route: Route::OWN,
             claim: Claim::Anonymous,
             goal,
             step: Step::Start,

@@ -71,6 +71,6 @@ pub(super) fn request_next_piece(
     context: &mut Context,
 ) {
     if std::mem::take(&mut stream.needs_backup_piece) {
-        context.call_as(connection, u64::from(id), &stream.claim, Call::Backup);
+        context.send_as(stream.route(), (connection, u64::from(id)), &stream.claim, Call::Backup);
     }
 }

@@ -22,11 +22,12 @@ use crate::input::{ConnectionId, ListenerKind};
 use crate::metrics::Scalar;
 use crate::session::Context;
 use crate::session::connection::Client;
-use crate::session::context::INPUT_BUDGET_BYTES;
 use crate::session::errors::OK;
 use crate::session::http::http2_streams::PlainStreams;
 use crate::session::method::properties;
 use crate::session::protocol::{self, Protocol};
+use crate::session::route::Route;
+use crate::session::waiting::Destination;
 
 const SECOND_MESSAGE: Status = Status::fixed(
     Code::Internal,
@@ -51,6 +52,80 @@ impl Handler<'_> {
         if let Some(stream) = self.streams.remove(id.0) {
             end_at_replica(self.connection, id.0, &stream, self.context);
             finish(transmit, id.0, &stream, status, self.context);
+        }
+    }
+
+    /// Ends a stream whose keyspace is gone, or continues one whose keyspace has appeared.
+    pub fn review(&mut self, transmit: &mut Transmit, id: StreamId) {
+        let Some(stream) = self.streams.get_mut(id.0) else { return };
+        let (method, is_half_closed) = (stream.method, stream.is_half_closed);
+        match stream.destination.review(self.context) {
+            Ok(None) => {}
+            Ok(Some(messages)) => {
+                messages.iter().for_each(|body| self.on_message(transmit, id, method, body));
+                if is_half_closed {
+                    self.half_close(transmit, id, method.id());
+                }
+            }
+            Err(status) => self.refuse(transmit, id, &status),
+        }
+    }
+
+    #[inline(always)]
+    fn on_message(&mut self, transmit: &mut Transmit, id: StreamId, method: Method, body: &[u8]) {
+        let Some(stream) =
+            self.streams.get_mut(id.0).filter(|stream| stream.large_response.is_none())
+        else {
+            return;
+        };
+        let route = match &mut stream.destination {
+            Destination::Known(route) => *route,
+            Destination::Awaited(waiting) => {
+                if let Err(status) = waiting.hold(body, self.context) {
+                    self.refuse(transmit, id, &status);
+                }
+                return;
+            }
+        };
+        let request_id = (self.connection, u64::from(id.0));
+        if method.kind() != Kind::BidiStream && 0 < stream.pending_responses {
+            return self.refuse(transmit, id, &SECOND_MESSAGE);
+        }
+        stream.pending_responses += 1;
+        // Most requests are puts, so they have a fast path.
+        if method == Method::Put && stream.claim.is_anonymous() && !self.context.is_learner {
+            if let Err(status) =
+                request::call_put(route, request_id, body, &mut stream.record, self.context)
+            {
+                self.refuse(transmit, id, &status);
+            }
+            return;
+        }
+        let action = request::action_of(route, body, &mut stream.record, self.context);
+        match action {
+            Ok(request::Action::Call(mut call)) => {
+                if let Call::WatchCreate(create) = &mut call {
+                    stream.watches += 1;
+                    create.shares_events = !create.fragment;
+                }
+                self.context.send_as(route, request_id, &stream.claim, call);
+            }
+            Ok(request::Action::Respond(bytes)) => {
+                let Some(mut stream) = self.streams.remove(id.0) else { return };
+                let encode = |out: &mut Vec<u8>, _: &Context| out.extend_from_slice(&bytes);
+                respond(transmit, id.0, &mut stream, self.context, encode);
+            }
+            Ok(request::Action::SendAndKeepOpen(bytes)) => {
+                self.context.metrics.grpc_sent(method.id() as usize - 1);
+                transmit.send(id, |out| out.extend_from_slice(&bytes));
+            }
+            Ok(request::Action::Recipe(recipe)) => {
+                let recipe = stream.recipe.insert(recipe);
+                let output = recipe.begin(route, request_id, &stream.claim, self.context);
+                send_recipe_output(transmit, self.streams, id.0, output, self.context);
+            }
+            Ok(request::Action::Nothing) => {}
+            Err(status) => self.refuse(transmit, id, &status),
         }
     }
 }
@@ -84,7 +159,16 @@ impl Application for Handler<'_> {
             Claim::Anonymous => self.client.caller.clone(),
             claim => claim,
         };
-        let stream = Stream::new(self.connection, method, claim, metadata, self.context.now_us);
+        let (connection, now_us) = (self.connection, self.context.now_us);
+        let new =
+            |destination| Stream::new(connection, method, destination, claim, metadata, now_us);
+        let stream = match Destination::of(&self.client.keyspace, metadata.keyspace, self.context) {
+            Ok(destination) => new(destination),
+            Err(status) => {
+                let stream = new(Destination::Known(Route::OWN));
+                return finish(transmit, id.0, &stream, &status, self.context);
+            }
+        };
         self.streams.insert(id.0, stream);
         if method == Method::Watch {
             self.context.metrics.add(Scalar::WatchStreams, 1);
@@ -97,58 +181,13 @@ impl Application for Handler<'_> {
     fn message(&mut self, transmit: &mut Transmit, id: StreamId, method: u32, body: &[u8]) {
         let method = Method::from_id(method).expect("route returned this method ID");
         self.context.metrics.grpc_received(method.id() as usize - 1);
-        let Some(stream) =
-            self.streams.get_mut(id.0).filter(|stream| stream.large_response.is_none())
-        else {
-            return;
-        };
-        if method.kind() != Kind::BidiStream && 0 < stream.pending_responses {
-            return self.refuse(transmit, id, &SECOND_MESSAGE);
-        }
-        stream.pending_responses += 1;
-        // Most requests are puts, so they have a fast path.
-        if method == Method::Put && stream.claim.is_anonymous() && !self.context.is_learner {
-            let request_id = (self.connection, u64::from(id.0));
-            if let Err(status) =
-                request::call_put(request_id, body, &mut stream.record, self.context)
-            {
-                self.refuse(transmit, id, &status);
-            }
-            return;
-        }
-        let action = request::action_of(body, &mut stream.record, self.context);
-        match action {
-            Ok(request::Action::Call(mut call)) => {
-                if let Call::WatchCreate(create) = &mut call {
-                    stream.watches += 1;
-                    create.shares_events = !create.fragment;
-                }
-                self.context.call_as(self.connection, u64::from(id.0), &stream.claim, call);
-            }
-            Ok(request::Action::Respond(bytes)) => {
-                let Some(mut stream) = self.streams.remove(id.0) else { return };
-                let encode = |out: &mut Vec<u8>, _: &Context| out.extend_from_slice(&bytes);
-                respond(transmit, id.0, &mut stream, self.context, encode);
-            }
-            Ok(request::Action::SendAndKeepOpen(bytes)) => {
-                self.context.metrics.grpc_sent(method.id() as usize - 1);
-                transmit.send(id, |out| out.extend_from_slice(&bytes));
-            }
-            Ok(request::Action::Recipe(recipe)) => {
-                let recipe = stream.recipe.insert(recipe);
-                let request_id = (self.connection, u64::from(id.0));
-                let output = recipe.begin(request_id, &stream.claim, self.context);
-                send_recipe_output(transmit, self.streams, id.0, output, self.context);
-            }
-            Ok(request::Action::Nothing) => {}
-            Err(status) => self.refuse(transmit, id, &status),
-        }
+        self.on_message(transmit, id, method, body);
     }
 
     fn half_close(&mut self, transmit: &mut Transmit, id: StreamId, _method: u32) {
         let Some(stream) = self.streams.get_mut(id.0) else { return };
         stream.is_half_closed = true;
-        if stream.large_response.is_some() {
+        if stream.large_response.is_some() || stream.destination.route().is_none() {
             return;
         }
         if stream.is_exhausted_watch() {
@@ -196,15 +235,12 @@ impl Application for Handler<'_> {
 
     fn reserve_input(&mut self, size_bytes: usize, purpose: InputPurpose) -> bool {
         // Half of the budget is reserved for messages, however many windows and streams there are.
-        let left_bytes = match purpose {
-            InputPurpose::Message => 0,
-            InputPurpose::Window | InputPurpose::Stream => INPUT_BUDGET_BYTES / 2,
-        };
-        let has_capacity = self.context.reserve_input(size_bytes + left_bytes);
-        if has_capacity {
-            self.context.release_input(left_bytes);
+        match purpose {
+            InputPurpose::Message => self.context.reserve_input(size_bytes),
+            InputPurpose::Window | InputPurpose::Stream => {
+                self.context.reserve_spare_input(size_bytes)
+            }
         }
-        has_capacity
     }
 
     fn release_input(&mut self, size_bytes: usize) {

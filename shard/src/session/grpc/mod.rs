@@ -35,6 +35,7 @@ use super::Context;
 use super::connection::Client;
 use super::errors::{DEADLINE_EXCEEDED, OK};
 use super::http::http2_streams::PlainStreams;
+use super::moving::Footprint;
 use super::output_buffer::next_output_buffer;
 use crate::call::{
     CallResponse, Origin, PutAck, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
@@ -103,6 +104,38 @@ impl GrpcSession {
             for id in ids_where(&self.streams, Stream::ends_without_leader) {
                 self.end_stream(connection, id, &status::NO_LEADER, context);
             }
+        }
+    }
+
+    /// Ends the requests whose keyspace is gone or has not appeared in time, and continues those
+    /// whose keyspace has appeared. A large response is complete already, and is still sent.
+    pub fn review_keyspaces(&mut self, connection: ConnectionId, context: &mut Context) {
+        let GrpcSession { connection: http2, client, streams, plain } = self;
+        plain.review_keyspaces(http2.transmit(), context);
+        let is_due =
+            |it: &Stream| it.large_response.is_none() && it.destination.needs_review(context);
+        let ids = ids_where(streams, is_due);
+        let mut handler = Handler { connection, client, streams, plain, context };
+        ids.into_iter().for_each(|id| handler.review(http2.transmit(), StreamId(id)));
+    }
+
+    /// What the session counts for on its core, or `None` if it cannot leave the core now.
+    pub fn footprint(&self) -> Option<Footprint> {
+        let streams = || self.streams.iter().map(|(_, stream)| stream);
+        let waiting_bytes: usize = streams().map(|it| it.destination.reserved_bytes()).sum();
+        let input_bytes =
+            self.connection.reserved_bytes() + self.plain.movable_bytes()? + waiting_bytes;
+        let watch_streams = streams().filter(|it| it.method == Method::Watch).count() as u64;
+        Some(Footprint { input_bytes, watch_streams })
+    }
+
+    /// The connection has moved to another core, where it has a new ID.
+    pub fn on_moved(&mut self, connection: ConnectionId) {
+        self.plain.on_moved(connection);
+        for id in ids_where(&self.streams, |_| true) {
+            let stream = self.streams.get_mut(id).expect("the key was listed above");
+            stream.record.connection = connection;
+            stream.recipe.iter_mut().for_each(|recipe| recipe.on_moved(connection));
         }
     }
 

@@ -21,6 +21,7 @@ use crate::call::{AuthCall, Call, MemberChange, OwnedRange, Unavailable, WatchCr
 use crate::input::ConnectionId;
 use crate::session::call_record::CallRecord;
 use crate::session::concurrency::{Goal, Recipe};
+use crate::session::route::Route;
 use crate::session::{Context, admission};
 
 /// What to do with a request message.
@@ -39,12 +40,13 @@ pub(crate) enum Action {
 
 /// Decodes a request of the record's method, and records what it is about.
 pub(crate) fn action_of(
+    route: Route,
     body: &[u8],
     record: &mut CallRecord,
     context: &mut Context,
 ) -> Result<Action, Status> {
     record.request_bytes = body.len();
-    let action = decode_action(body, record, context);
+    let action = decode_action(route, body, record, context);
     // On a learner, "not supported" takes precedence over the request's own errors.
     let is_for_learners = match &action {
         Ok(Action::Call(call)) => call.is_served_by_learners(),
@@ -60,6 +62,7 @@ pub(crate) fn action_of(
 /// The fast path for a put, which queues the call without building an [`Action`]. The caller must
 /// be anonymous, and this member must not be a learner.
 pub(crate) fn call_put(
+    route: Route,
     request_id: (ConnectionId, u64),
     body: &[u8],
     record: &mut CallRecord,
@@ -73,7 +76,7 @@ pub(crate) fn call_put(
         // An invalid put is reported as invalid, even if it is also too large.
         return Err(check::check_put(&request).err().unwrap_or(status));
     }
-    admission::call_put(context, request_id, &request)
+    admission::send_put(context, route, request_id, &request)
 }
 
 /// Applies etcd's request size limit to the protobuf message.
@@ -82,6 +85,7 @@ fn check_size(body: &[u8], context: &Context) -> Result<(), Status> {
 }
 
 fn decode_action(
+    route: Route,
     body: &[u8],
     record: &mut CallRecord,
     context: &mut Context,
@@ -92,26 +96,31 @@ fn decode_action(
         Method::Range => {
             let request = decode::decode_range(body)?;
             record.on_keys(request.key, request.range_end);
+            route.check_key(request.key, request.range_end)?;
             admission::range(&request)?
         }
         Method::RangeStream => {
             let request = decode::decode_range(body)?;
             check::check_range_stream(&request)?;
+            route.check_key(request.key, request.range_end)?;
             Call::Range(OwnedRange::new(&request))
         }
         Method::Put => {
             let request = decode::decode_put(body)?;
             record.on_put(&request);
+            route.check_key(request.key, b"")?;
             admission::put(context, &request)?
         }
         Method::DeleteRange => {
             let request = decode::decode_delete_range(body)?;
             record.on_keys(request.key, request.range_end);
+            route.check_key(request.key, request.range_end)?;
             admission::delete_range(context, &request)?
         }
         Method::Txn => {
             let request = decode::decode_txn(body, context.config.clients.max_txn_ops)?;
             record.on_txn(&request);
+            route.check_txn(&request)?;
             admission::txn(context, request)?
         }
         Method::Compact => {

@@ -21,6 +21,8 @@ use crate::session::call_record::{Api, CallRecord};
 use crate::session::concurrency::{Recipe, RecipeOutput};
 use crate::session::errors::OK;
 use crate::session::method::properties;
+use crate::session::route::Route;
+use crate::session::waiting::Destination;
 
 /// The active gRPC streams. The map has no defined order, so iterate with [`ids_where`].
 pub(super) type Streams = StreamMap<Stream>;
@@ -36,6 +38,7 @@ pub(super) fn ids_where(streams: &Streams, is_wanted: impl Fn(&Stream) -> bool) 
 /// The state of one active RPC.
 pub(super) struct Stream {
     pub method: Method,
+    pub destination: Destination,
     /// The caller's credentials.
     pub claim: Claim,
     pub record: CallRecord,
@@ -63,12 +66,14 @@ impl Stream {
     pub fn new(
         connection: ConnectionId,
         method: Method,
+        destination: Destination,
         claim: Claim,
         metadata: &Metadata<'_>,
         now_us: u64,
     ) -> Stream {
         Stream {
             method,
+            destination,
             claim,
             record: CallRecord::new(Api::Grpc, connection, method, now_us),
             deadline_us: metadata.timeout_us.map(|timeout_us| now_us.saturating_add(timeout_us)),
@@ -81,6 +86,11 @@ impl Stream {
             needs_backup_piece: false,
             recipe: None,
         }
+    }
+
+    /// The route of a stream that has made a call.
+    pub fn route(&self) -> Route {
+        self.destination.route().expect("a stream makes no call before it has a route")
     }
 
     /// Whether the caller's deadline has passed.
@@ -142,7 +152,7 @@ pub(super) fn credit(
 ) {
     let size_bytes = std::mem::take(&mut stream.uncredited_bytes);
     if 0 < size_bytes {
-        context.call(connection, u64::from(id), Call::WatchCredit { size_bytes });
+        context.send(stream.route(), (connection, u64::from(id)), Call::WatchCredit { size_bytes });
     }
 }
 
@@ -205,7 +215,9 @@ pub(super) fn end_at_replica(
     if stream.method == Method::Watch {
         context.metrics.subtract(Scalar::WatchStreams, 1);
     }
-    if let Some(call) = properties(stream.method).held.release() {
-        context.call(connection, u64::from(id), call);
+    match (stream.destination.route(), properties(stream.method).held.release()) {
+        (Some(route), Some(call)) => context.send(route, (connection, u64::from(id)), call),
+        (Some(_), None) => {}
+        (None, _) => context.release_input(stream.destination.reserved_bytes()),
     }
 }

@@ -31,6 +31,8 @@ use crate::session::grpc::large_response::{LARGE_RESPONSE_BYTES_MIN, LargeRespon
 use crate::session::grpc::request::Action;
 use crate::session::grpc::{backup, request, response};
 use crate::session::method::{Held, properties};
+use crate::session::route::Route;
+use crate::session::waiting::Destination;
 use crate::session::{Context, grpc};
 
 const JSON: &str = "application/json";
@@ -44,20 +46,22 @@ pub(crate) fn is_path(path: &str) -> bool {
     ["/v3/", "/v3beta/"].iter().any(|start| path.starts_with(start))
 }
 
-/// The method, credentials and deadline from a gateway request's headers.
+/// The method, keyspace, credentials and deadline from a gateway request's headers.
 pub(crate) struct GatewayRequest {
     method: Method,
+    destination: Destination,
     claim: Claim,
     deadline_us: Option<u64>,
 }
 
 impl GatewayRequest {
-    /// Validates a request's verb, path and timeout.
+    /// Validates a request's verb, path, timeout and keyspace.
     pub fn new(
         verb: &str,
         path: &str,
         token: &[u8],
         timeout: Option<Result<u64, MalformedTimeout>>,
+        destination: Result<Destination, Status>,
         now_us: u64,
     ) -> Result<GatewayRequest, Status> {
         let method = json::method_of_path(path).ok_or(status::GATEWAY_NOT_FOUND)?;
@@ -70,7 +74,12 @@ impl GatewayRequest {
         let timeout_us =
             timeout.transpose().map_err(malformed)?.filter(|timeout_us| 0 < *timeout_us);
         let deadline_us = timeout_us.map(|timeout_us| now_us.saturating_add(timeout_us));
-        Ok(GatewayRequest { method, claim: Claim::from_token(token), deadline_us })
+        Ok(GatewayRequest {
+            method,
+            destination: destination?,
+            claim: Claim::from_token(token),
+            deadline_us,
+        })
     }
 }
 
@@ -102,6 +111,7 @@ pub(crate) struct GatewayCall {
     /// The caller's credentials.
     claim: Claim,
     method: Method,
+    destination: Destination,
     /// The caller's deadline.
     deadline_us: Option<u64>,
     record: CallRecord,
@@ -128,12 +138,13 @@ impl GatewayCall {
         http: &mut dyn ResponseWriter,
         context: &mut Context,
     ) -> GatewayCall {
-        let GatewayRequest { method, claim, deadline_us } = request;
+        let GatewayRequest { method, destination, claim, deadline_us } = request;
         let mut call = GatewayCall {
             connection,
             number,
             claim,
             method,
+            destination,
             deadline_us,
             record: CallRecord::new(Api::Gateway, connection, method, context.now_us),
             recipe: None,
@@ -146,8 +157,42 @@ impl GatewayCall {
             needs_backup_piece: false,
         };
         context.metrics.grpc_started(method.id() as usize - 1);
-        call.submit_all(body, http, context);
+        // The catalog may have changed while the body arrived.
+        call.review_keyspace(http, context);
+        match &mut call.destination {
+            _ if call.is_over => {}
+            Destination::Known(_) => call.submit_all(body, http, context),
+            Destination::Awaited(waiting) => {
+                if let Err(status) = waiting.hold(body, context) {
+                    call.fail(&status, http, context);
+                }
+            }
+        }
         call
+    }
+
+    /// Ends the RPC if its keyspace is gone or has not appeared in time, and continues it if the
+    /// keyspace has appeared.
+    pub fn review_keyspace(&mut self, http: &mut dyn ResponseWriter, context: &mut Context) {
+        match self.destination.review(context) {
+            Ok(bodies) => bodies.iter().flatten().for_each(|it| self.submit_all(it, http, context)),
+            Err(status) => self.fail(&status, http, context),
+        }
+    }
+
+    /// The part of the input budget that the RPC holds.
+    pub fn reserved_bytes(&self) -> usize {
+        self.destination.reserved_bytes()
+    }
+
+    /// The connection has moved to another core, where it has a new ID.
+    pub fn on_moved(&mut self, connection: ConnectionId) {
+        (self.connection, self.record.connection) = (connection, connection);
+        self.recipe.iter_mut().for_each(|recipe| recipe.on_moved(connection));
+    }
+
+    fn route(&self) -> Route {
+        self.destination.route().expect("an RPC makes no call before it has a route")
     }
 
     /// Handles a later WebSocket message. It is ignored unless the RPC takes a stream of requests.
@@ -165,7 +210,8 @@ impl GatewayCall {
 
     /// Whether little enough work is outstanding to accept another WebSocket message.
     pub fn takes_more(&self) -> bool {
-        self.pending_responses < REQUESTS_MAX && self.backlog.is_empty()
+        let has_route = self.destination.route().is_some();
+        has_route && self.pending_responses < REQUESTS_MAX && self.backlog.is_empty()
     }
 
     fn submit_all(&mut self, body: &[u8], http: &mut dyn ResponseWriter, context: &mut Context) {
@@ -234,15 +280,15 @@ impl GatewayCall {
     fn submit(&mut self, message: &[u8], http: &mut dyn ResponseWriter, context: &mut Context) {
         context.metrics.grpc_received(self.method.id() as usize - 1);
         self.pending_responses += 1;
-        match request::action_of(message, &mut self.record, context) {
+        let (route, request_id) = (self.route(), (self.connection, self.number));
+        match request::action_of(route, message, &mut self.record, context) {
             Ok(Action::Call(call)) => {
-                context.call_as(self.connection, self.number, &self.claim, call);
+                context.send_as(route, request_id, &self.claim, call);
             }
             Ok(Action::Respond(message)) => self.send_message(message, http, context),
             Ok(Action::Recipe(recipe)) => {
                 let recipe = self.recipe.insert(recipe);
-                let request_id = (self.connection, self.number);
-                let output = recipe.begin(request_id, &self.claim, context);
+                let output = recipe.begin(route, request_id, &self.claim, context);
                 self.send_recipe_output(output, http, context);
             }
             // An empty watch request. The health service has no gateway path.
@@ -342,12 +388,13 @@ impl GatewayCall {
         if !self.backlog.is_empty() {
             return;
         }
+        let request_id = (self.connection, self.number);
         if std::mem::take(&mut self.needs_backup_piece) && !self.is_over {
-            context.call_as(self.connection, self.number, &self.claim, Call::Backup);
+            context.send_as(self.route(), request_id, &self.claim, Call::Backup);
         }
         let size_bytes = std::mem::take(&mut self.uncredited_bytes);
         if 0 < size_bytes && !self.is_over {
-            context.call(self.connection, self.number, Call::WatchCredit { size_bytes });
+            context.send(self.route(), request_id, Call::WatchCredit { size_bytes });
         }
     }
 
@@ -480,10 +527,13 @@ impl GatewayCall {
         if let Some(recipe) = &self.recipe {
             return recipe.end(is_given_up, context);
         }
+        let Some(route) = self.destination.route() else {
+            return context.release_input(self.destination.reserved_bytes());
+        };
         let held = properties(self.method).held;
         let is_finished_read = held == Held::Read && !is_given_up;
         if !is_finished_read && let Some(call) = held.release() {
-            context.call(self.connection, self.number, call);
+            context.send(route, (self.connection, self.number), call);
         }
     }
 }

@@ -21,6 +21,8 @@ use crate::input::ConnectionId;
 use crate::session::Context;
 use crate::session::connection::Client;
 use crate::session::errors::DEADLINE_EXCEEDED;
+use crate::session::route::Route;
+use crate::session::waiting::Destination;
 
 /// The non-gRPC requests of one connection, by stream ID, each with its CORS headers.
 #[derive(Default)]
@@ -29,7 +31,7 @@ pub(crate) struct PlainStreams(BTreeMap<u32, (Pending, HttpFields)>);
 /// What a stream is waiting for.
 enum Pending {
     /// The data for a probe's response.
-    Probe(Probe),
+    Probe(Probe, Route),
     /// The rest of a gateway request's body.
     Body(Body),
     /// The result of a gateway call.
@@ -68,9 +70,10 @@ impl PlainStreams {
         } else if let Some(refusal) = access::check_path(client, path, context) {
             return respond(writer, &refusal);
         } else if gateway::is_path(path) && context.config.clients.has_gateway {
-            let HttpRequest { token, timeout, .. } = *request;
+            let HttpRequest { token, timeout, keyspace, .. } = *request;
+            let to = Destination::of(&client.1.keyspace, keyspace, context);
             let now_us = context.now_us;
-            let request = match GatewayRequest::new(&verb, path, token, timeout, now_us) {
+            let request = match GatewayRequest::new(&verb, path, token, timeout, to, now_us) {
                 Ok(request) => request,
                 Err(status) => return gateway::refuse(writer, &status),
             };
@@ -78,9 +81,10 @@ impl PlainStreams {
             Pending::Body(Body { request, bytes: Vec::new(), deadline_us })
         } else {
             let probe = probe::parse(request.verb, request.path);
-            match probe.start((client.0, u64::from(id.0)), context) {
-                Some(response) => return respond(writer, &response),
-                None => Pending::Probe(probe),
+            let keyspace = (&client.1.keyspace, request.keyspace);
+            match probe.start((client.0, u64::from(id.0)), keyspace, context) {
+                Ok(route) => Pending::Probe(probe, route),
+                Err(response) => return respond(writer, &response),
             }
         };
         self.0.insert(id.0, (pending, fields));
@@ -129,7 +133,7 @@ impl PlainStreams {
         context: &mut Context,
     ) {
         let id = response.origin.stream as u32;
-        if let Some((Pending::Probe(probe), fields)) = self.0.get(&id) {
+        if let Some((Pending::Probe(probe, _), fields)) = self.0.get(&id) {
             let writer = &mut StreamWriter { transmit, id: StreamId(id), fields };
             respond(writer, &probe.response_from(response, context));
             self.0.remove(&id);
@@ -175,7 +179,7 @@ impl PlainStreams {
     pub fn on_metrics(&mut self, transmit: &mut Transmit, text: Vec<u8>) {
         let response = probe::metrics_response(text);
         self.0.retain(|id, (pending, fields)| {
-            let wants_metrics = matches!(pending, Pending::Probe(Probe::Metrics));
+            let wants_metrics = matches!(pending, Pending::Probe(Probe::Metrics, _));
             let is_full = transmit.is_full();
             let writer = &mut StreamWriter { transmit, id: StreamId(*id), fields };
             if wants_metrics && is_full {
@@ -201,9 +205,48 @@ impl PlainStreams {
                     call.fail(&DEADLINE_EXCEEDED, writer, context);
                     !call.is_over()
                 }
-                Pending::Body(_) | Pending::Call(_) | Pending::Probe(_) => true,
+                Pending::Body(_) | Pending::Call(_) | Pending::Probe(..) => true,
             }
         });
+    }
+
+    /// Ends the requests whose keyspace is gone or has not appeared in time, and continues those
+    /// whose keyspace has appeared.
+    pub fn review_keyspaces(&mut self, transmit: &mut Transmit, context: &mut Context) {
+        self.0.retain(|id, (pending, fields)| {
+            let writer = &mut StreamWriter { transmit, id: StreamId(*id), fields };
+            match pending {
+                Pending::Probe(_, route) if context.directory.is_dropped(*route) => {
+                    respond(writer, &probe::dropped_response());
+                    false
+                }
+                Pending::Call(call) => {
+                    call.review_keyspace(writer, context);
+                    !call.is_over()
+                }
+                Pending::Body(_) | Pending::Probe(..) => true,
+            }
+        });
+    }
+
+    /// The part of the input budget that the requests hold, or `None` if one of them awaits this
+    /// core's rendering of the metrics.
+    pub fn movable_bytes(&self) -> Option<usize> {
+        let sizes = self.0.values().map(|(pending, _)| match pending {
+            Pending::Probe(probe, _) => (*probe != Probe::Metrics).then_some(0),
+            Pending::Body(body) => Some(body.bytes.len()),
+            Pending::Call(call) => Some(call.reserved_bytes()),
+        });
+        sizes.sum()
+    }
+
+    /// The connection has moved to another core, where it has a new ID.
+    pub fn on_moved(&mut self, connection: ConnectionId) {
+        for (pending, _) in self.0.values_mut() {
+            if let Pending::Call(call) = pending {
+                call.on_moved(connection);
+            }
+        }
     }
 
     /// Fails all requests because the member is shutting down.
@@ -211,7 +254,9 @@ impl PlainStreams {
         for (id, (pending, fields)) in std::mem::take(&mut self.0) {
             let writer = &mut StreamWriter { transmit, id: StreamId(id), fields: &fields };
             match pending {
-                Pending::Probe(_) => respond(writer, &probe::failed_response(Unavailable::Stopped)),
+                Pending::Probe(..) => {
+                    respond(writer, &probe::failed_response(Unavailable::Stopped))
+                }
                 Pending::Body(body) => {
                     context.release_input(body.bytes.len());
                     gateway::refuse(writer, &status::STOPPED);
@@ -230,7 +275,7 @@ impl PlainStreams {
         match self.0.remove(&id) {
             Some((Pending::Body(body), _)) => context.release_input(body.bytes.len()),
             Some((Pending::Call(call), _)) => call.abandon(context),
-            Some((Pending::Probe(_), _)) | None => {}
+            Some((Pending::Probe(..), _)) | None => {}
         }
     }
 

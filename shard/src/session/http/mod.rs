@@ -21,6 +21,9 @@ use response_writer::ResponseWriter;
 use super::Context;
 use super::connection::Client;
 use super::errors::DEADLINE_EXCEEDED;
+use super::moving::Footprint;
+use super::route::Route;
+use super::waiting::Destination;
 use crate::call::{CallResponse, WatchBatch, WatchDelivery, WatchNotice};
 use crate::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER};
 use crate::input::{ConnectionId, ListenerKind};
@@ -42,7 +45,7 @@ pub(super) struct HttpSession {
 
 /// The kind of request in progress.
 enum Pending {
-    Probe(Probe),
+    Probe(Probe, Route),
     /// A WebSocket RPC that is waiting for its first message.
     Upgraded(GatewayRequest),
     Gateway(Box<GatewayCall>),
@@ -99,7 +102,7 @@ impl HttpSession {
                     call.on_more(&message, &mut self.http, context);
                     self.pending = (!call.is_over()).then_some(Pending::Gateway(call));
                 }
-                Some(Pending::Probe(_)) | None => unreachable!("a WebSocket ends with its call"),
+                Some(Pending::Probe(..)) | None => unreachable!("a WebSocket ends with its call"),
             }
         }
         if self.http.is_finished() {
@@ -132,6 +135,7 @@ impl HttpSession {
                     request.path,
                     strip_bearer(request.authorization.as_bytes()),
                     timeout.map(decode_timeout),
+                    Destination::of(&self.client.keyspace, request.keyspace, context),
                     context.now_us,
                 );
                 if request.wants_websocket {
@@ -148,9 +152,10 @@ impl HttpSession {
             let probe = probe::parse(request.verb.as_bytes(), target.as_bytes());
             let is_peer_port = self.client.port == ListenerKind::Peer;
             let probe = if is_peer_port { probe.on_peer_port() } else { probe };
-            match probe.start((connection, self.number), context) {
-                Some(http_response) => self.respond(&http_response),
-                None => self.pending = Some(Pending::Probe(probe)),
+            let keyspace = (&self.client.keyspace, request.keyspace);
+            match probe.start((connection, self.number), keyspace, context) {
+                Ok(route) => self.pending = Some(Pending::Probe(probe, route)),
+                Err(http_response) => self.respond(&http_response),
             }
         }
     }
@@ -241,7 +246,7 @@ impl HttpSession {
         if response.origin.stream != self.number {
             return;
         }
-        let Some(Pending::Probe(probe)) = &self.pending else {
+        let Some(Pending::Probe(probe, _)) = &self.pending else {
             let request_id = (response.origin.connection, response.origin.stream);
             return self.with_call(request_id, context, |call, http, context| {
                 call.on_response(response, http, context);
@@ -263,7 +268,7 @@ impl HttpSession {
     }
 
     pub fn on_metrics(&mut self, connection: ConnectionId, text: Vec<u8>, context: &mut Context) {
-        if let Some(Pending::Probe(Probe::Metrics)) = self.pending {
+        if let Some(Pending::Probe(Probe::Metrics, _)) = self.pending {
             self.pending = None;
             self.respond(&probe::metrics_response(text));
             self.run(connection, context);
@@ -300,6 +305,42 @@ impl HttpSession {
         }
     }
 
+    /// Ends the request if its keyspace is gone or has not appeared in time, and continues it if the
+    /// keyspace has appeared.
+    pub fn review_keyspace(&mut self, connection: ConnectionId, context: &mut Context) {
+        match &mut self.pending {
+            Some(Pending::Probe(_, route)) if context.directory.is_dropped(*route) => {
+                self.pending = None;
+                self.respond(&probe::dropped_response());
+            }
+            Some(Pending::Gateway(call)) => {
+                call.review_keyspace(&mut self.http, context);
+                if call.is_over() {
+                    self.pending = None;
+                }
+            }
+            _ => return,
+        }
+        self.run(connection, context);
+    }
+
+    /// What the session counts for on its core, or `None` if it cannot leave the core now.
+    pub fn footprint(&self) -> Option<Footprint> {
+        let call_bytes = match &self.pending {
+            Some(Pending::Probe(Probe::Metrics, _)) => return None,
+            Some(Pending::Gateway(call)) => call.reserved_bytes(),
+            _ => 0,
+        };
+        Some(Footprint { input_bytes: self.reserved_bytes + call_bytes, watch_streams: 0 })
+    }
+
+    /// The connection has moved to another core, where it has a new ID.
+    pub fn on_moved(&mut self, connection: ConnectionId) {
+        if let Some(Pending::Gateway(call)) = &mut self.pending {
+            call.on_moved(connection);
+        }
+    }
+
     /// Stops accepting new requests.
     pub fn drain(&mut self) {
         self.http.drain();
@@ -326,7 +367,7 @@ impl HttpSession {
 
     /// Whether a probe is waiting for its response.
     pub fn has_pending_probe(&self) -> bool {
-        matches!(self.pending, Some(Pending::Probe(_)))
+        matches!(self.pending, Some(Pending::Probe(..)))
     }
 
     pub fn wants_input(&self) -> bool {

@@ -7,13 +7,16 @@
 //! - A stalled disk fails only the checks that need a linearizable read. Liveness probes use the
 //!   others, and restarting the member would not help its disk.
 
+use api::routing::UNKNOWN_KEYSPACE;
 use api::{AlarmType, Member};
 
 use crate::call::{Call, CallResponse, Claim, HealthReport, Outcome, Status, Unavailable};
 use crate::input::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::Context;
+use crate::session::directory::Binding;
 use crate::session::errors::status_of;
+use crate::session::route::Route;
 
 /// A parsed request for one of the plain HTTP endpoints.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,23 +136,25 @@ impl Probe {
         }
     }
 
-    /// Returns the response if it needs no data. Otherwise requests the data and returns `None`.
+    /// Requests the data for the response and returns whom it has asked, unless the probe has its
+    /// response at once. A probe does not wait for an unknown keyspace, because its sender repeats it.
     pub(crate) fn start(
         &self,
         (connection, number): (ConnectionId, u64),
+        (binding, keyspace): (&Binding, Option<&[u8]>),
         context: &mut Context,
-    ) -> Option<HttpResponse> {
+    ) -> Result<Route, HttpResponse> {
         let as_member = |call| Call::Claimed(Claim::Member, Box::new(call));
         let call = match self {
-            Probe::Version => return Some(version_response(context)),
-            Probe::NotFound => return Some(not_found_response()),
-            Probe::MethodNotAllowed => return Some(method_not_allowed_response()),
+            Probe::Version => return Err(version_response(context)),
+            Probe::NotFound => return Err(not_found_response()),
+            Probe::MethodNotAllowed => return Err(method_not_allowed_response()),
             Probe::Metrics => {
                 // One rendering serves all streams of a connection.
                 if context.metrics_reads.last() != Some(&connection.0) {
                     context.metrics_reads.push(connection.0);
                 }
-                return None;
+                return Ok(Route::OWN);
             }
             Probe::Vars => as_member(Call::Status),
             Probe::Members => as_member(Call::MemberList { serializable: true }),
@@ -158,8 +163,14 @@ impl Probe {
                 Call::Health { serializable, skip_read_on: self.alarms_that_count() }
             }
         };
-        context.call(connection, number, call);
-        None
+        let found = match self {
+            Probe::Members => Ok(Some(Route::OWN)),
+            _ => context.directory.route(binding, keyspace),
+        };
+        let route = found.and_then(|route| route.ok_or_else(|| context.missing_keyspace()));
+        let route = route.map_err(|status| refusal_response(&status))?;
+        context.send(route, (connection, number), call);
+        Ok(route)
     }
 
     /// Builds the HTTP response from the replica's response.
@@ -288,6 +299,16 @@ fn not_found_response() -> HttpResponse {
 pub fn failed_response(why: Unavailable) -> HttpResponse {
     let body = format!("{}\n", status_of(why).message);
     HttpResponse { status: 503, content_type: TEXT, body: body.into_bytes() }
+}
+
+/// The response for a probe of a keyspace that has been dropped meanwhile.
+pub fn dropped_response() -> HttpResponse {
+    refusal_response(&UNKNOWN_KEYSPACE)
+}
+
+fn refusal_response(status: &api::status::Status) -> HttpResponse {
+    let body = format!("{}\n", status.message).into_bytes();
+    HttpResponse { status: status.code.http_status(), content_type: TEXT, body }
 }
 
 /// The response for a verb other than GET.

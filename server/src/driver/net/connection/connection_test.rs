@@ -29,6 +29,7 @@ fn accepted() -> (OwnedFd, Connections, ConnectionId, Socket) {
     let mut connections = Connections::default();
     let (socket, peer) = Socket::pair(Domain::UNIX, Type::STREAM, None).unwrap();
     let arrival = Arrival {
+        keyspace: None,
         socket,
         listener: ListenerKind::Client,
         is_placed: false,
@@ -132,6 +133,7 @@ fn reaching_the_tls_record_limit_sends_close_notify_and_closes() {
     let (server_tls, mut client) = tls_pair_with_record_limit(RECORDS_MAX);
     let tls = Some(TlsMode::Server(server_tls));
     let arrival = Arrival {
+        keyspace: None,
         socket,
         listener: ListenerKind::Client,
         is_placed: false,

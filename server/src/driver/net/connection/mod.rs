@@ -14,6 +14,7 @@
 //!   before encryption.
 
 mod close;
+mod moving;
 mod receive;
 mod send;
 
@@ -23,9 +24,10 @@ use std::os::fd::OwnedFd;
 
 use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::{PollFd, PollFlags};
-use shard::input::{ConnectionId, DialFailure, Input, ListenerKind};
+use shard::input::{ConnectionId, ConnectionName, DialFailure, Input, ListenerKind};
 use socket2::Socket;
 
+pub use self::moving::{MovedClient, MovedConnection};
 use super::address_check::Check;
 use super::dialer::Connected;
 use super::rejections::TlsFailure;
@@ -133,15 +135,8 @@ pub struct Arrival {
     pub tls: Option<TlsMode>,
     /// The connection slot. Peers have none.
     pub client_slot: Option<ClientSlot>,
-}
-
-/// An accepted connection that is being handed to another core.
-#[derive(Debug)]
-pub struct MovedConnection {
-    connection: Connection,
-    listener: ListenerKind,
-    /// The bytes received so far.
-    bytes: Vec<u8>,
+    /// The keyspace that the listener is dedicated to.
+    pub keyspace: Option<String>,
 }
 
 impl Connections {
@@ -155,7 +150,7 @@ impl Connections {
     /// # Errors
     /// The kernel's limit on epoll watches is reached, or the TLS configuration is invalid.
     pub fn accept(&mut self, epoll: &OwnedFd, arrival: Arrival) -> io::Result<()> {
-        let Arrival { socket, listener, is_placed, tls, client_slot } = arrival;
+        let Arrival { socket, listener, is_placed, tls, client_slot, keyspace } = arrival;
         let (tls, optional_tls) = match tls {
             Some(TlsMode::OptionalServer(server_tls)) => (None, Some(server_tls)),
             mode => (mode.map(TlsSession::new).transpose().map_err(io::Error::other)?, None),
@@ -164,6 +159,8 @@ impl Connections {
         let connection = self.find(id).expect("the connection was just added");
         connection.optional_tls = optional_tls;
         self.pending.push(Input::Accepted { connection: id, listener });
+        let name = keyspace.map(ConnectionName::Port);
+        self.pending.extend(name.map(|name| Input::Named { connection: id, name }));
         Ok(())
     }
 
@@ -183,40 +180,6 @@ impl Connections {
             }
         };
         self.pending.push(input);
-    }
-
-    /// Removes an accepted connection so that another core can serve it. Returns `None` if it has
-    /// closed.
-    pub fn release(
-        &mut self,
-        epoll: &OwnedFd,
-        id: ConnectionId,
-        bytes: Vec<u8>,
-    ) -> Option<MovedConnection> {
-        self.find(id)?;
-        let slot = slot_of(id);
-        let mut connection = self.vacate(slot);
-        let listener = connection.listener.expect("only accepted connections are handed over");
-        assert!(connection.state == State::Open && connection.transmitted_bytes == 0);
-        (connection.is_dirty, connection.is_unreported) = (false, false);
-        // If it cannot be removed from this epoll set, no other core can use it, so it is closed.
-        epoll::delete(epoll, &connection.socket).ok()?;
-        Some(MovedConnection { connection, listener, bytes })
-    }
-
-    /// Adds a connection handed over by another core. The shard sees it as newly accepted.
-    ///
-    /// # Errors
-    /// The kernel's limit on epoll watches is reached. The connection is closed.
-    pub fn adopt_moved(&mut self, epoll: &OwnedFd, moved: MovedConnection) -> io::Result<()> {
-        let MovedConnection { connection, listener, bytes } = moved;
-        let id = self.register(epoll, connection)?;
-        self.mark_dirty(id);
-        let description = self.find(id).expect("the connection was just added").describe(id);
-        self.pending.push(Input::Accepted { connection: id, listener });
-        self.pending.push(description);
-        self.pending.push(Input::Received { connection: id, bytes });
-        Ok(())
     }
 
     fn add(

@@ -5,7 +5,7 @@
 //! - The server can require that a peer's certificate match the address that it connects from. In
 //!   that case the shard sees none of the peer's bytes until the match is confirmed.
 //! - If a client's certificate names a user, the shard gets that name (`Certified`) before the
-//!   connection's first bytes (`Received`).
+//!   connection's first bytes (`Received`). The same holds for its TLS server name (`Named`).
 //! - If only one end uses TLS, the connection is closed and the shard sees none of its bytes.
 
 use std::os::fd::{AsFd, OwnedFd};
@@ -13,7 +13,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use rustix::event::epoll::EventFlags;
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv, send};
-use shard::input::{ConnectionId, Input};
+use shard::input::{ConnectionId, ConnectionName, Input};
 use socket2::Socket;
 
 use super::send::SEND_FLAGS;
@@ -132,11 +132,16 @@ impl Connections {
             .connection
             .as_mut()
             .expect("the caller checked that the slot is in use");
+        let is_client = connection.is_client();
         let tls = connection.tls.as_mut().expect("the caller checked for TLS");
         let mut plaintext = Vec::new();
         let pool = &mut self.receive_pool;
         let result = tls.decrypt(&ciphertext, || take_buffer(pool), &mut plaintext);
         let user = if plaintext.is_empty() { None } else { tls.take_user() };
+        if is_client && !plaintext.is_empty() {
+            let name = tls.take_server_name().map(ConnectionName::Server);
+            inputs.extend(name.map(|name| Input::Named { connection: id, name }));
+        }
         let tls_output = tls.take_ciphertext();
         connection.unsent.extend(tls_output);
         let mut is_open = result.is_ok();

@@ -1,0 +1,185 @@
+//! Finds the keyspace that a client has named, and the Raft group that serves it. A request names a
+//! keyspace itself, or gets the one that its connection's port or TLS server name has chosen.
+//!
+//! Invariants:
+//! - A name that is invalid or unknown never selects the default keyspace.
+//! - A port that is dedicated to a keyspace serves no other.
+//! - A keyspace counts as dropped only if the catalog is newer than its creation. The catalogs of a
+//!   member's cores may differ for a moment.
+
+use std::sync::Arc;
+
+use api::keyspace::{HostedId, KeyspaceRecord};
+use api::routing::split_shard;
+use api::status::{Code, Status};
+use net::url::Url;
+
+use super::route::Route;
+use crate::catalog::Catalog;
+use crate::config::Config;
+use crate::keyspace::{DEFAULT_GROUP, DEFAULT_NAME, Keyspace, is_valid_name};
+
+/// How long a request waits for a keyspace that this core does not know. It may just have been
+/// created through another member.
+pub(super) const KEYSPACE_WAIT_US: u64 = 1_000_000;
+
+/// The second label of a TLS server name whose first label is a keyspace.
+const SERVER_NAME_LABEL: &str = "keyspace";
+
+const INVALID_NAME: Status = Status::fixed(
+    Code::InvalidArgument,
+    "corestone: invalid keyspace name; give one NAME, or NAME/SHARD, where a name has up to 32 \
+     lowercase letters, digits and dashes and begins with a letter",
+);
+
+const OTHER_KEYSPACE_PORT: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: this port is dedicated to another keyspace; use a URL from --listen-client-urls or \
+     --listen-binary-urls",
+);
+
+const FIXED_KEYSPACE: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: this keyspace is served only on its own port; use its URL from \
+     --listen-keyspace-urls or --listen-keyspace-binary-urls",
+);
+
+const SHARDED: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: the keyspace is sharded, so it lacks the single sequence of revisions that etcd's \
+     API promises; use corestone-client or `corestone ctl`, or name one shard as NAME/SHARD",
+);
+
+/// What a connection's port and TLS server name say about its keyspace.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Binding {
+    /// The keyspace of requests that name none.
+    default: Option<Box<str>>,
+    /// The keyspace that the port is dedicated to.
+    port: Option<Box<str>>,
+}
+
+impl Binding {
+    pub fn on_dedicated_port(&mut self, keyspace: &str) {
+        self.default.get_or_insert_with(|| keyspace.into());
+        self.port = Some(keyspace.into());
+    }
+
+    /// `NAME.keyspace.DOMAIN` chooses a keyspace, unless it is one of the member's own host names.
+    pub fn on_server_name(&mut self, server_name: &str, config: &Config) {
+        let mut labels = server_name.splitn(3, '.');
+        let (Some(name), Some(SERVER_NAME_LABEL), Some(_)) =
+            (labels.next(), labels.next(), labels.next())
+        else {
+            return;
+        };
+        let urls = config.client_urls.iter().chain(&config.binary_urls);
+        let mut urls = urls.filter_map(|url| Url::parse(url).ok());
+        if !urls.any(|url| url.server_name().eq_ignore_ascii_case(server_name)) {
+            self.default = Some(name.into());
+        }
+    }
+
+    /// The name that applies to a request, or `None` for the core's own keyspace.
+    #[inline]
+    pub fn name_for<'a>(&'a self, named: Option<&'a [u8]>) -> Option<&'a [u8]> {
+        named.or(self.default.as_deref().map(str::as_bytes))
+    }
+}
+
+/// The keyspace that a name has selected.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Selected<'a> {
+    /// `None` for the core's own keyspace.
+    pub record: Option<&'a Arc<KeyspaceRecord>>,
+    /// The shard, if the name has one. It exists.
+    pub shard: Option<u16>,
+}
+
+impl Selected<'_> {
+    /// The route for a client that expects one sequence of revisions.
+    pub fn only_route(self) -> Result<Route, Status> {
+        match (self.record, self.shard) {
+            (Some(record), None) if 1 < record.options.shards => Err(SHARDED),
+            (record, shard) => Route::to_shard(record.map(Arc::as_ref), shard.unwrap_or(0)),
+        }
+    }
+}
+
+/// The keyspaces that one core knows of.
+pub(crate) struct Directory {
+    /// The group of the core's own keyspace.
+    own_group: u64,
+    /// The groups of the keyspaces that have a core to themselves.
+    fixed_groups: Vec<u64>,
+    catalog: Option<Arc<Catalog>>,
+    /// The creation indexes of the catalog's keyspaces, in ascending order.
+    created: Vec<u64>,
+}
+
+impl Directory {
+    pub fn new(config: &Config) -> Directory {
+        let fixed_groups = config.keyspaces.iter().map(|keyspace| keyspace.group).collect();
+        Directory { own_group: config.group, fixed_groups, catalog: None, created: Vec::new() }
+    }
+
+    /// The newest catalog, once this core has been sent one.
+    pub fn catalog(&self) -> Option<&Arc<Catalog>> {
+        self.catalog.as_ref()
+    }
+
+    pub fn on_catalog(&mut self, catalog: Arc<Catalog>) {
+        self.created = catalog.keyspaces.iter().map(|record| record.created_index).collect();
+        self.created.sort_unstable();
+        self.catalog = Some(catalog);
+    }
+
+    /// Finds the keyspace of a request that has `named` one, or none. `Ok(None)` means that the
+    /// catalog lacks it so far.
+    pub fn find(
+        &self,
+        binding: &Binding,
+        named: Option<&[u8]>,
+    ) -> Result<Option<Selected<'_>>, Status> {
+        let Some(text) = binding.name_for(named) else {
+            return Ok(Some(Selected { record: None, shard: None }));
+        };
+        let (name, shard) = str::from_utf8(text).ok().and_then(split_shard).ok_or(INVALID_NAME)?;
+        if name != DEFAULT_NAME && !is_valid_name(name) {
+            return Err(INVALID_NAME);
+        }
+        if binding.port.as_deref().is_some_and(|port| port != name) {
+            return Err(OTHER_KEYSPACE_PORT);
+        }
+        let record = self.catalog.as_ref().and_then(|catalog| catalog.find(name));
+        if record.is_none() {
+            let is_default = name == DEFAULT_NAME;
+            let group = if is_default { DEFAULT_GROUP } else { Keyspace::named(name, 0).group };
+            match group {
+                _ if group == self.own_group => {}
+                _ if self.own_group != DEFAULT_GROUP => return Err(OTHER_KEYSPACE_PORT),
+                _ if self.catalog.is_some() && self.fixed_groups.contains(&group) => {
+                    return Err(FIXED_KEYSPACE);
+                }
+                _ => return Ok(None),
+            }
+        }
+        if let Some(shard) = shard {
+            Route::to_shard(record.map(Arc::as_ref), shard)?;
+        }
+        Ok(Some(Selected { record, shard }))
+    }
+
+    /// Like [`Directory::find`], for a client of etcd's API.
+    pub fn route(&self, binding: &Binding, named: Option<&[u8]>) -> Result<Option<Route>, Status> {
+        self.find(binding, named)?.map(Selected::only_route).transpose()
+    }
+
+    /// Whether the keyspace of a route has been dropped. Its group then responds to nothing.
+    pub fn is_dropped(&self, route: Route) -> bool {
+        let index = route.hosted().map(HostedId::created_index);
+        index.zip(self.catalog.as_ref()).is_some_and(|(index, catalog)| {
+            index <= catalog.index && self.created.binary_search(&index).is_err()
+        })
+    }
+}

@@ -1,0 +1,135 @@
+//! Moves a client's connection to the core that runs its keyspace, so that its calls and their
+//! responses do not cross cores. The group of a connection's first call decides, unless the connection
+//! asks for a core itself. The default keyspace's connections stay spread over the cores.
+//!
+//! Invariants:
+//! - A connection moves only while no replica has a call of it. The calls that it has made in this
+//!   step move with it, and so does its input that is not processed yet.
+//! - A session in transit counts in no core's gauges or input budget, so the driver may drop it.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use api::keyspace::GroupKey;
+
+use super::Context;
+use super::by_connection::ByConnection;
+use super::connection::Session;
+use crate::call::{Call, Origin};
+use crate::effect::{Effect, Effects};
+use crate::input::{ConnectionId, CoreId};
+use crate::metrics::Scalar;
+
+/// What a session counts for on its core.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Footprint {
+    /// Its reservations from the input budget.
+    pub input_bytes: usize,
+    /// Its share of the gauge of watch streams.
+    pub watch_streams: u64,
+}
+
+/// The state of a client's connection between two cores.
+pub struct MovedSession {
+    session: Session,
+    from: CoreId,
+    footprint: Footprint,
+    /// The client's address, for log lines.
+    remote: Option<String>,
+    calls: Vec<(Origin, Call)>,
+    unread: Vec<Vec<u8>>,
+}
+
+impl std::fmt::Debug for MovedSession {
+    /// Omits the requests, which may hold values and credentials.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MovedSession").field("from", &self.from).finish_non_exhaustive()
+    }
+}
+
+/// Settles those of the `unsettled` sessions that have queued a call, and sends away the sessions that
+/// belong on another core.
+#[inline(never)]
+pub(super) fn depart(
+    sessions: &mut ByConnection<Session>,
+    unsettled: &[ConnectionId],
+    deferred: &mut VecDeque<(ConnectionId, Vec<u8>)>,
+    context: &mut Context,
+    fx: &mut Effects,
+) {
+    let mut destinations: BTreeMap<_, _> = context.moves.drain(..).collect();
+    for (origin, _) in context.calls.iter().take_while(|_| !unsettled.is_empty()) {
+        if let Some(session) = sessions.get_mut(&origin.connection)
+            && !std::mem::replace(&mut session.is_settled, true)
+            && origin.group != GroupKey::OWN
+        {
+            destinations.entry(origin.connection).or_insert(context.config.core_of(origin.group));
+        }
+    }
+    let from = context.core();
+    let mut leaving = BTreeMap::new();
+    for (connection, to) in destinations {
+        let Some(session) = sessions.get_mut(&connection) else { continue };
+        session.is_settled = true;
+        let may_leave = to != from && !session.is_closing && !context.is_stopping;
+        let Some(footprint) = session.codec.footprint().filter(|_| may_leave) else { continue };
+        let session = sessions.remove(&connection).expect("the session was found above");
+        context.release_input(footprint.input_bytes);
+        context.metrics.subtract(Scalar::WatchStreams, footprint.watch_streams);
+        context.metrics.subtract(Scalar::Connections, 1);
+        let (remote, calls, unread) = (context.log.on_closed(connection), Vec::new(), Vec::new());
+        let moved = MovedSession { session, from, footprint, remote, calls, unread };
+        leaving.insert(connection, (to, Box::new(moved)));
+    }
+    if leaving.is_empty() {
+        return;
+    }
+    for (origin, call) in std::mem::take(&mut context.calls) {
+        match leaving.get_mut(&origin.connection) {
+            Some((_, moved)) => moved.calls.push((origin, call)),
+            None => context.calls.push((origin, call)),
+        }
+    }
+    for (connection, bytes) in std::mem::take(deferred) {
+        match leaving.get_mut(&connection) {
+            Some((_, moved)) => moved.unread.push(bytes),
+            None => deferred.push_back((connection, bytes)),
+        }
+    }
+    for (connection, (to, session)) in leaving {
+        fx.push(Effect::MoveSession { connection, to, session });
+    }
+}
+
+impl MovedSession {
+    /// Queues the session's calls on its new core, and returns it with its unprocessed input. If the
+    /// core has no room for it, the session closes and its calls have no effect.
+    pub(super) fn arrive(
+        self,
+        connection: ConnectionId,
+        is_core_full: bool,
+        context: &mut Context,
+    ) -> (Session, Vec<Vec<u8>>) {
+        let MovedSession { mut session, from, footprint, remote, calls, unread } = self;
+        let core = context.core();
+        context.metrics.add(Scalar::Connections, 1);
+        context.metrics.add(Scalar::MovedConnections, u64::from(from != core));
+        context.metrics.add(Scalar::WatchStreams, footprint.watch_streams);
+        if let Some(remote) = remote {
+            context.log.on_described(connection, remote);
+        }
+        session.is_touched = false;
+        session.codec.on_moved(connection);
+        if !context.adopt_input(footprint.input_bytes) || is_core_full {
+            session.is_closing = true;
+            return (session, Vec::new());
+        }
+        let readdress = |(origin, call)| (Origin { core, connection, ..origin }, call);
+        context.calls.extend(calls.into_iter().map(readdress));
+        // This core's catalog may be newer.
+        session.codec.review_keyspaces(connection, context);
+        if context.is_stopping {
+            session.drain();
+        }
+        (session, unread)
+    }
+}
