@@ -649,7 +649,10 @@ impl SimMember {
                 self.inputs.push(Input::PasswordDone { number, outcome });
             }
             Effect::Serve => self.is_serving = true,
-            Effect::StoreOpen { .. } | Effect::StoreRemove { .. } | Effect::OfGroup { .. } => {
+            Effect::StoreOpen { .. }
+            | Effect::StoreRemove { .. }
+            | Effect::OfGroup { .. }
+            | Effect::MoveSession { .. } => {
                 unreachable!("a scripted member runs no hosted group")
             }
             Effect::EndProcess => self.has_exited = true,

@@ -25,9 +25,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[edit(
             "shard/src/session/grpc/stream.rs",
             "    if 0 < size_bytes {
-        context.call(connection, u64::from(id), Call::WatchCredit { size_bytes });",
+        context.send(stream.route(), (connection, u64::from(id)), Call::WatchCredit { size_bytes });",
             "    if !IS && 0 < size_bytes {
-        context.call(connection, u64::from(id), Call::WatchCredit { size_bytes });",
+        context.send(stream.route(), (connection, u64::from(id)), Call::WatchCredit { size_bytes });",
         )],
     },
     Mutant {
