@@ -19,11 +19,13 @@ pub enum ClusterVersion {
     /// Adds replicated lease time, values over 2 MiB, and forcing a new cluster from a removed
     /// member.
     V2 = 2,
+    /// Adds keyspaces that are created and dropped at run time.
+    V3 = 3,
 }
 
 impl ClusterVersion {
     /// The highest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V2;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V3;
 
     /// The version with this number, if this release supports it.
     pub fn from_number(number: u16) -> Option<ClusterVersion> {
@@ -35,7 +37,8 @@ impl ClusterVersion {
     const fn next(self) -> Option<ClusterVersion> {
         match self {
             ClusterVersion::V1 => Some(ClusterVersion::V2),
-            ClusterVersion::V2 => None,
+            ClusterVersion::V2 => Some(ClusterVersion::V3),
+            ClusterVersion::V3 => None,
         }
     }
 
@@ -74,6 +77,7 @@ impl Command<'_> {
             Command::MembersReset(_) | Command::LeaseTick { .. } | Command::LeaseRenew { .. } => {
                 ClusterVersion::V2
             }
+            Command::KeyspaceCreate { .. } | Command::KeyspaceDrop { .. } => ClusterVersion::V3,
         }
     }
 }

@@ -13,6 +13,12 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::Reject;
+
+/// The name of the keyspace that every member has.
+pub const DEFAULT_NAME: &str = "default";
+/// The maximum length of a keyspace name, in bytes.
+pub const NAME_SIZE_BYTES_MAX: usize = 32;
 /// The most hosted groups in a cluster, which is the sum of the shards of all its keyspaces.
 pub const GROUPS_MAX: u16 = 2_048;
 /// The most shards of one keyspace.
@@ -84,6 +90,16 @@ pub fn host_of(slot: u16, hosts: u16) -> u16 {
     slot % hosts
 }
 
+/// Whether `name` is allowed for a named keyspace. It becomes part of file names, so it may contain
+/// only lowercase letters, digits and dashes. It must start with a letter, because `wal-0` belongs
+/// to the default keyspace.
+pub fn is_valid_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let starts_with_letter = name.starts_with(|first: char| first.is_ascii_lowercase());
+    let has_size = name.len() <= NAME_SIZE_BYTES_MAX;
+    starts_with_letter && has_size && name.bytes().all(is_allowed) && name != DEFAULT_NAME
+}
+
 /// How much history a keyspace keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Retention {
@@ -119,6 +135,46 @@ impl Default for KeyspaceOptions {
     }
 }
 
+impl KeyspaceOptions {
+    /// Checks that a keyspace may be created with these settings.
+    ///
+    /// # Errors
+    /// The limit that a setting is outside of.
+    pub fn check(&self) -> Result<(), Reject> {
+        if !(1..=SHARDS_MAX).contains(&self.shards) {
+            return Err(Reject::ShardCountInvalid);
+        }
+        match self.retention {
+            Retention::Seconds(0) | Retention::Revisions(0) => Err(Reject::RetentionInvalid),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// How a keyspace came to exist.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyspaceKind {
+    /// Every cluster has it.
+    Default,
+    /// A flag named it when the cluster was bootstrapped. It cannot be dropped.
+    Fixed,
+    /// It was created at run time.
+    Hosted,
+}
+
+/// A keyspace as the list of keyspaces shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyspaceInfo {
+    /// Its name.
+    pub name: String,
+    /// The ID of its Raft group, or of the group of shard 0.
+    pub id: u64,
+    /// How it came to exist.
+    pub kind: KeyspaceKind,
+    /// Its settings. Unless it is hosted, they are the defaults, which stand for the members' flags.
+    pub options: KeyspaceOptions,
+}
+
 /// A keyspace in the catalog. It does not change after its creation.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyspaceRecord {
@@ -142,6 +198,12 @@ impl KeyspaceRecord {
     pub fn group(&self, shard: u16) -> HostedId {
         assert!(shard < self.options.shards);
         HostedId::new(self.created_index, self.first_slot + shard)
+    }
+
+    /// What clients may know of the keyspace.
+    pub fn info(&self) -> KeyspaceInfo {
+        let (name, id) = (self.name.clone(), self.group(0).group());
+        KeyspaceInfo { name, id, kind: KeyspaceKind::Hosted, options: self.options }
     }
 
     /// The groups of all shards, in order.
@@ -205,5 +267,13 @@ mod tests {
             assert_eq!(tag_of(key), None);
         }
         assert_eq!(shard_of(b"x{user1}", 251), shard_of(b"user1", 251));
+    }
+
+    #[test]
+    fn names_are_safe_in_file_names() {
+        assert!(["events", "k8s-leases", "a"].into_iter().all(is_valid_name));
+        let long = "a".repeat(NAME_SIZE_BYTES_MAX + 1);
+        let unfit = ["", "0", "default", "a/b", "..", "Events", "-a", "a b", &long];
+        assert!(!unfit.into_iter().any(is_valid_name));
     }
 }

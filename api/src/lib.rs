@@ -387,6 +387,16 @@ pub enum Command<'a> {
     LeaseRenew {
         ids: Vec<i64>,
     },
+    /// Adds a keyspace to the catalog. Since cluster version 3.
+    KeyspaceCreate {
+        name: &'a str,
+        options: keyspace::KeyspaceOptions,
+    },
+    /// Removes a keyspace from the catalog, so that every member deletes its data. Since cluster
+    /// version 3.
+    KeyspaceDrop {
+        name: &'a str,
+    },
     /// Ends the checkpoint interval after this entry. A member proposes it when it needs a
     /// checkpoint.
     Checkpoint,
@@ -464,6 +474,17 @@ pub enum Reject {
     InvalidAuthToken,
     /// A password was given for a user that has none.
     NoPasswordUser,
+    KeyspaceExists,
+    KeyspaceNotFound,
+    KeyspaceNameInvalid,
+    /// A new keyspace has no shard, or more than `SHARDS_MAX`.
+    ShardCountInvalid,
+    /// A new keyspace would keep 0 seconds or 0 revisions of history.
+    RetentionInvalid,
+    /// With a new keyspace, the cluster would have more than `GROUPS_MAX` hosted groups.
+    TooManyGroups,
+    /// There are enough free slots for the shards of a new keyspace, but not in a row.
+    NoAdjacentSlots,
 }
 
 /// The result of a [`RangeRequest`].

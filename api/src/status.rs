@@ -165,6 +165,13 @@ pub fn from_reject(reject: Reject) -> Status {
         Reject::AuthOldRevision => AUTH_OLD_REVISION,
         Reject::InvalidAuthToken => INVALID_AUTH_TOKEN,
         Reject::NoPasswordUser => NO_PASSWORD_USER,
+        Reject::KeyspaceExists => KEYSPACE_EXISTS,
+        Reject::KeyspaceNotFound => KEYSPACE_NOT_FOUND,
+        Reject::KeyspaceNameInvalid => KEYSPACE_NAME_INVALID,
+        Reject::ShardCountInvalid => SHARD_COUNT_INVALID,
+        Reject::RetentionInvalid => RETENTION_INVALID,
+        Reject::TooManyGroups => TOO_MANY_GROUPS,
+        Reject::NoAdjacentSlots => NO_ADJACENT_SLOTS,
     }
 }
 
@@ -287,6 +294,25 @@ statuses! {
     HEALTH_UNKNOWN_SERVICE = NotFound, "unknown service";
 }
 
+statuses! {
+    OF_CATALOG:
+    KEYSPACE_EXISTS = AlreadyExists, "corestone: a keyspace with this name already exists";
+    KEYSPACE_NOT_FOUND = NotFound,
+        "corestone: no keyspace has this name; see `corestone ctl keyspace list`";
+    KEYSPACE_NAME_INVALID = InvalidArgument,
+        "corestone: a keyspace name has 1 to 32 lowercase letters, digits and dashes, and starts \
+         with a letter";
+    SHARD_COUNT_INVALID = InvalidArgument, "corestone: a keyspace has 1 to 256 shards";
+    RETENTION_INVALID = InvalidArgument,
+        "corestone: automatic compaction must keep at least one second or one revision";
+    TOO_MANY_GROUPS = FailedPrecondition,
+        "corestone: the keyspaces of a cluster have at most 2048 shards in total; drop a keyspace, \
+         or ask for fewer shards";
+    NO_ADJACENT_SLOTS = FailedPrecondition,
+        "corestone: the cluster's 2048 slots for shards have no free run this long; drop a \
+         keyspace, or ask for fewer shards";
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -295,7 +321,7 @@ mod tests {
     fn the_table_is_complete_and_messages_are_unique() {
         // The table has all of etcd's errors, including those that corestone never returns.
         assert_eq!(TYPED.len(), 63);
-        let all: Vec<_> = TYPED.iter().chain(PLAIN).collect();
+        let all: Vec<_> = TYPED.iter().chain(PLAIN).chain(OF_CATALOG).collect();
         for (position, status) in all.iter().enumerate() {
             assert_ne!(status.code, Code::Ok);
             assert!(!all[..position].iter().any(|earlier| earlier.message == status.message));
@@ -327,6 +353,19 @@ mod tests {
         assert_eq!(status_of(Reject::NoSpace), (Code::ResourceExhausted, no_space.into()));
         assert_eq!(status_of(Reject::Corrupt).0, Code::DataLoss);
         assert_eq!(status_of(Reject::LeaseExists).0, Code::FailedPrecondition);
+    }
+
+    #[test]
+    fn refusals_of_keyspaces_name_the_current_limits() {
+        use crate::keyspace::{GROUPS_MAX, NAME_SIZE_BYTES_MAX, SHARDS_MAX};
+        for (status, limit) in [
+            (KEYSPACE_NAME_INVALID, NAME_SIZE_BYTES_MAX),
+            (SHARD_COUNT_INVALID, SHARDS_MAX.into()),
+            (TOO_MANY_GROUPS, GROUPS_MAX.into()),
+            (NO_ADJACENT_SLOTS, GROUPS_MAX.into()),
+        ] {
+            assert!(status.message.contains(&format!(" {limit} ")), "{status}");
+        }
     }
 
     #[test]

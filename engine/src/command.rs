@@ -15,6 +15,7 @@
 mod auth;
 mod decode;
 mod encode;
+pub(crate) mod keyspace;
 mod kind;
 mod operation;
 mod reader;

@@ -97,6 +97,16 @@ fn samples() -> Vec<Command<'static>> {
         Command::ClusterUpgrade(api::ClusterVersion::V2),
         Command::LeaseTick { elapsed_ms: 1_001 },
         Command::LeaseRenew { ids: vec![8, -1] },
+        Command::KeyspaceCreate {
+            name: "events",
+            options: api::keyspace::KeyspaceOptions {
+                shards: 3,
+                quota_bytes: -1,
+                retention: api::keyspace::Retention::Seconds(60),
+                is_restored: true,
+            },
+        },
+        Command::KeyspaceDrop { name: "events" },
         Command::Checkpoint,
         Command::AsUser {
             caller: Caller { name: "ann", revision: 9 },

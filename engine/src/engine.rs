@@ -28,6 +28,7 @@ pub use error::{ApplyError, OpenError};
 pub use outcome::{Applied, EventsState, Outcome};
 
 use crate::auth::Auth;
+use crate::catalog::Catalog;
 pub use crate::mvcc::budget::Step;
 pub use crate::mvcc::system::Genesis;
 use crate::mvcc::system::{self, GroupState};
@@ -57,6 +58,7 @@ pub struct Engine<M> {
     /// The active alarms, mirrored from the system tree. There are at most two per member.
     alarms: Vec<(u64, AlarmType)>,
     auth: Auth,
+    catalog: Catalog,
     /// Bytes of entries applied since the interval began.
     interval_bytes: u64,
     /// A `Checkpoint` entry has requested the end of the interval.
@@ -93,6 +95,7 @@ impl<M: PageMap> Engine<M> {
         let auth = Auth::load(&trees.store, &trees.system)?;
         let mut engine = Engine::new(trees, state, meta.applied_index, alarms);
         engine.auth = auth;
+        engine.load_catalog()?;
         Ok(engine)
     }
 
@@ -140,6 +143,14 @@ impl<M: PageMap> Engine<M> {
         self.interval_bytes = 0;
         self.checkpoint_requested = false;
         self.long_entry = None;
+        Ok(self.load_catalog()?)
+    }
+
+    fn load_catalog(&mut self) -> Result<(), PageError> {
+        self.catalog = match ClusterVersion::V3 <= self.cluster_version {
+            true => Catalog::load(&self.trees.store, &self.trees.system)?,
+            false => Catalog::default(),
+        };
         Ok(())
     }
 
@@ -163,6 +174,7 @@ impl<M: PageMap> Engine<M> {
             lease_clock_ms: state.lease_clock_ms,
             alarms,
             auth: Auth::default(),
+            catalog: Catalog::default(),
             interval_bytes: 0,
             checkpoint_requested: false,
             local_proposer: None,

@@ -4,8 +4,9 @@
 //! The crate does no I/O. It reads durable pages through [`page::map::PageMap`] and returns the
 //! writes that the caller must perform.
 //!
-//! The layers, from the top: [`engine`]; [`mvcc`], [`lease`], [`auth`] and [`watch`]; [`tree`];
-//! [`page`]. [`wal`] is independent of them, and [`snapshot`] and [`salvage`] build on them.
+//! The layers, from the top: [`engine`]; [`mvcc`], [`lease`], [`auth`], `catalog` and [`watch`];
+//! [`tree`]; [`page`]. [`wal`] is independent of them, and [`snapshot`] and [`salvage`] build on
+//! them.
 //!
 //! Invariants:
 //! - Each layer imports only from its own layer and from those below it.
@@ -14,6 +15,7 @@
 #![forbid(unsafe_code)]
 
 pub mod auth;
+mod catalog;
 pub mod command;
 pub mod engine;
 pub mod lease;

@@ -14,6 +14,7 @@
 //!   the events that it covers.
 
 mod auth;
+mod keyspace;
 mod properties;
 
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use api::{
 };
 pub use auth::{AuthCall, AuthResponse, Claim, Login};
 use bytes::BytesMut;
+pub use keyspace::{KeyspaceCall, KeyspaceResponse};
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 pub(crate) use properties::{Consistency, Credentials, Need};
 
@@ -208,6 +210,8 @@ pub enum Call {
     MemberChange(MemberChange),
     /// Switch to the newest cluster version.
     ClusterUpgrade,
+    /// Create, drop or list keyspaces.
+    Keyspace(KeyspaceCall),
     /// Transfer leadership. Only the leader accepts this.
     MoveLeader {
         /// The ID of the new leader.
@@ -316,6 +320,8 @@ pub enum ProposalClass {
     Members(MemberChangeKind),
     /// A cluster version upgrade. Its outcome is `Upgraded`.
     ClusterUpgrade,
+    /// The creation or drop of a keyspace. Its outcome is `Keyspace`.
+    Keyspace,
 }
 
 /// A range request that owns its keys.
@@ -538,6 +544,8 @@ pub enum Outcome {
     Done,
     /// The cluster was upgraded to this version.
     Upgraded(ClusterVersion),
+    /// The result of a [`KeyspaceCall`].
+    Keyspace(KeyspaceResponse),
     /// No downgrade is in progress.
     NoDowngrade,
     /// The result of a health check.
@@ -574,6 +582,7 @@ impl Outcome {
             | Outcome::MembersChanged { .. }
             | Outcome::Done
             | Outcome::Upgraded(_)
+            | Outcome::Keyspace(_)
             | Outcome::NoDowngrade
             | Outcome::Health(_)
             | Outcome::Failed(_) => ResponseSize::default(),
@@ -653,6 +662,12 @@ pub enum Unavailable {
     Learner,
     /// Only the default keyspace serves this call. The named keyspaces mirror its membership.
     NotDefaultKeyspace,
+    /// Only the default keyspace creates, drops and lists keyspaces.
+    KeyspacesOfDefaultOnly,
+    /// The default keyspace cannot be dropped.
+    DropOfDefaultKeyspace,
+    /// A keyspace that a flag created at bootstrap cannot be dropped.
+    DropOfFixedKeyspace,
     /// This member could not open the keyspace's files.
     KeyspaceFailed,
     /// The password is too long for bcrypt.

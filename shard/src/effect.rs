@@ -97,6 +97,8 @@ pub enum TokenJob {
         user: String,
         /// The auth revision at which the token is issued.
         revision: u64,
+        /// The hosted group in which alone the token is valid, if one issues it.
+        group: Option<HostedId>,
     },
     /// Verify a token and read its claims.
     Verify {

@@ -106,6 +106,8 @@ pub enum TokenOutcome {
         user: String,
         /// The auth revision at which the token was issued.
         revision: u64,
+        /// The hosted group that the token names, if any.
+        group: Option<HostedId>,
         /// The time from now until the token expires.
         valid_for_us: u64,
     },

@@ -1,5 +1,5 @@
-//! Validates the names of keyspaces and derives their IDs. A cluster can hold several keyspaces.
-//! Each is an independent store with its own revisions, users, leases and Raft group.
+//! Derives the IDs of the keyspaces that have a core to themselves. A cluster can hold several
+//! keyspaces. Each is an independent store with its own revisions, users, leases and Raft group.
 //!
 //! Invariants:
 //! - Clients and peers see each keyspace as a separate cluster with its own cluster ID, so traffic
@@ -9,20 +9,19 @@
 //!
 //! Source: docs/design/keyspaces.md.
 
+pub use api::keyspace::{DEFAULT_NAME, NAME_SIZE_BYTES_MAX, is_valid_name};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// The ID of the default keyspace's Raft group.
 pub const DEFAULT_GROUP: u64 = 1;
-/// The name of the keyspace that every member has.
-pub const DEFAULT_NAME: &str = "default";
-/// The maximum length of a keyspace name, in bytes.
-pub const NAME_SIZE_BYTES_MAX: usize = 32;
 /// Set in the group ID of every named keyspace, and clear in that of the default keyspace.
 const NAMED_BIT: u64 = 1 << 63;
 
-/// The IDs of a keyspace.
+/// The name and the IDs of a keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keyspace {
+    /// Its name.
+    pub name: String,
     /// The ID of its Raft group, used in the WAL, the page file and the peer protocol.
     pub group: u64,
     /// The cluster ID that its clients and peers see.
@@ -32,27 +31,18 @@ pub struct Keyspace {
 impl Keyspace {
     /// The default keyspace of a cluster.
     pub fn default_of(cluster_id: u64) -> Keyspace {
-        Keyspace { group: DEFAULT_GROUP, cluster_id }
+        Keyspace { name: DEFAULT_NAME.to_owned(), group: DEFAULT_GROUP, cluster_id }
     }
 
     /// The keyspace called `name` in a cluster.
     pub fn named(name: &str, cluster_id: u64) -> Keyspace {
         assert!(is_valid_name(name));
         Keyspace {
+            name: name.to_owned(),
             group: xxh3_64(name.as_bytes()) | NAMED_BIT,
             cluster_id: xxh3_64_with_seed(name.as_bytes(), cluster_id),
         }
     }
-}
-
-/// Whether `name` is allowed for a named keyspace. It becomes part of file names, so it may contain
-/// only lowercase letters, digits and dashes. It must start with a letter, because `wal-0` belongs
-/// to the default keyspace.
-pub fn is_valid_name(name: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let starts_with_letter = name.starts_with(|first: char| first.is_ascii_lowercase());
-    let has_size = name.len() <= NAME_SIZE_BYTES_MAX;
-    starts_with_letter && has_size && name.bytes().all(is_allowed) && name != DEFAULT_NAME
 }
 
 #[cfg(test)]
@@ -69,13 +59,5 @@ mod tests {
         assert_ne!(events.group, other.group);
         assert_ne!(events.cluster_id, other.cluster_id);
         assert_ne!(events.cluster_id, Keyspace::named("events", 1).cluster_id);
-    }
-
-    #[test]
-    fn names_are_safe_in_file_names() {
-        assert!(["events", "k8s-leases", "a"].into_iter().all(is_valid_name));
-        let long = "a".repeat(NAME_SIZE_BYTES_MAX + 1);
-        let unfit = ["", "0", "default", "a/b", "..", "Events", "-a", "a b", &long];
-        assert!(!unfit.into_iter().any(is_valid_name));
     }
 }

@@ -237,9 +237,11 @@ impl Auth {
             Command::LeaseGrant { .. } => self.check_authenticated(caller),
             Command::LeaseRevoke { id, cause: RevokeCause::Client } => under_lease(*id)?,
             Command::Auth(AuthChange::Authenticate { .. }) => Ok(()),
-            Command::Compact { .. } | Command::Alarm { .. } | Command::Auth(_) => {
-                self.check_root(caller)
-            }
+            Command::Compact { .. }
+            | Command::Alarm { .. }
+            | Command::Auth(_)
+            | Command::KeyspaceCreate { .. }
+            | Command::KeyspaceDrop { .. } => self.check_root(caller),
             // The rest are internal commands, or are checked before they are proposed.
             Command::LeaseRevoke { cause: RevokeCause::Expired, .. }
             | Command::Genesis { .. }

@@ -11,7 +11,9 @@ use api::{
 
 use super::kind::*;
 use super::reader::Reader;
-use super::{COMMAND_HEADER_SIZE_BYTES, COMMAND_VERSION, Malformed, PUT_FIXED_SIZE_BYTES, auth};
+use super::{
+    COMMAND_HEADER_SIZE_BYTES, COMMAND_VERSION, Malformed, PUT_FIXED_SIZE_BYTES, auth, keyspace,
+};
 use crate::limits::{LEASE_RENEWALS_MAX, TXN_DEPTH_MAX};
 
 /// Decodes an entry. The command borrows from `entry`.
@@ -102,6 +104,11 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
             }
             Command::LeaseRenew { ids: (0..count).map(|_| reader.i64()).collect::<Result<_, _>>()? }
         }
+        KIND_KEYSPACE_CREATE => Command::KeyspaceCreate {
+            name: reader.text("name")?,
+            options: keyspace::take_options(reader)?,
+        },
+        KIND_KEYSPACE_DROP => Command::KeyspaceDrop { name: reader.text("name")? },
         KIND_AUTH => Command::Auth(auth::take(reader)?),
         other => return Err(Malformed::Kind(other)),
     })

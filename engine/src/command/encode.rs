@@ -9,7 +9,8 @@ use bytes::BufMut;
 
 use super::kind::*;
 use super::{
-    COMMAND_HEADER_SIZE_BYTES, COMMAND_VERSION, PUT_HEAD_SIZE_BYTES, auth, set_proposal_id,
+    COMMAND_HEADER_SIZE_BYTES, COMMAND_VERSION, PUT_HEAD_SIZE_BYTES, auth, keyspace,
+    set_proposal_id,
 };
 
 /// Appends the entry for `command` to `out`. Fields longer than `u32::MAX` are the caller's error.
@@ -103,6 +104,11 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             out.extend_from_slice(&member_id.to_le_bytes());
             put_texts(peer_urls, out);
         }
+        Command::KeyspaceCreate { name, options } => {
+            put_bytes(name.as_bytes(), out);
+            keyspace::put_options(options, out);
+        }
+        Command::KeyspaceDrop { name } => put_bytes(name.as_bytes(), out),
         Command::Checkpoint => {}
         Command::Auth(change) => auth::put(change, out),
         Command::AsUser { caller, command } => {
@@ -192,6 +198,8 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::ClusterUpgrade(_) => KIND_CLUSTER_UPGRADE,
         Command::LeaseTick { .. } => KIND_LEASE_TICK,
         Command::LeaseRenew { .. } => KIND_LEASE_RENEW,
+        Command::KeyspaceCreate { .. } => KIND_KEYSPACE_CREATE,
+        Command::KeyspaceDrop { .. } => KIND_KEYSPACE_DROP,
         Command::Auth(_) => KIND_AUTH,
         Command::AsUser { .. } => KIND_AS_USER,
     }

@@ -42,6 +42,10 @@ pub(super) const KIND_LEASE_TICK: u8 = 25;
 pub(super) const KIND_LEASE_RENEW: u8 = 26;
 pub(super) const KIND_MEMBERS_RESET: u8 = 27;
 
+// Cluster version 3.
+pub(super) const KIND_KEYSPACE_CREATE: u8 = 28;
+pub(super) const KIND_KEYSPACE_DROP: u8 = 29;
+
 pub(super) const OP_RANGE: u8 = 1;
 pub(super) const OP_PUT: u8 = 2;
 pub(super) const OP_DELETE_RANGE: u8 = 3;

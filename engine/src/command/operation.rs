@@ -30,7 +30,7 @@ operations! {
 }
 
 /// The operation of an entry. `None` for a malformed entry, and for one that only maintains the
-/// group: its genesis, membership, checkpoints and lease time.
+/// group: its genesis, membership, keyspaces, checkpoints and lease time.
 #[inline]
 pub fn operation(entry: &[u8]) -> Option<Operation> {
     let mut reader = Reader { rest: entry };

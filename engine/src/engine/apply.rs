@@ -294,6 +294,7 @@ impl<M: PageMap> Engine<M> {
             alarms_changed: false,
             auth_changed: false,
             members_changed: false,
+            catalog_changed: false,
         }
     }
 
@@ -403,12 +404,19 @@ impl<M: PageMap> Engine<M> {
                 outcome.members_changed = true;
                 self.apply_member(command)?
             }
+            Command::KeyspaceCreate { .. } | Command::KeyspaceDrop { .. } => {
+                let response = self.apply_keyspace(command)?;
+                outcome.catalog_changed = matches!(response, Response::Done { .. });
+                response
+            }
             Command::Checkpoint => {
                 self.checkpoint_requested = true;
                 self.done()
             }
             Command::Auth(change) => {
                 outcome.auth_changed = true;
+                outcome.catalog_changed =
+                    matches!(change, AuthChange::Enable | AuthChange::Disable);
                 self.apply_auth(change)?
             }
             Command::AsUser { .. } => unreachable!("the caller was split from its command"),
@@ -461,11 +469,12 @@ impl<M: PageMap> Engine<M> {
             return None;
         }
         let takes_space = match command {
-            Command::Put(_) | Command::LeaseGrant { .. } => true,
+            Command::Put(_) | Command::LeaseGrant { .. } | Command::KeyspaceCreate { .. } => true,
             Command::Txn(txn) => has_put(txn),
-            Command::DeleteRange(_) | Command::Compact { .. } | Command::LeaseRevoke { .. } => {
-                false
-            }
+            Command::DeleteRange(_)
+            | Command::Compact { .. }
+            | Command::LeaseRevoke { .. }
+            | Command::KeyspaceDrop { .. } => false,
             // No alarm forbids these.
             Command::Genesis { .. }
             | Command::CompactStep { .. }
@@ -518,6 +527,21 @@ impl<M: PageMap> Engine<M> {
             Ok(()) => self.done(),
             Err(reject) => self.rejected(reject),
         })
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn apply_keyspace(&mut self, command: &Command<'_>) -> Result<Response, PageError> {
+        let Trees { store, system, .. } = &mut self.trees;
+        let outcome = match *command {
+            Command::KeyspaceCreate { name, options } => {
+                let index = self.applied_index + 1;
+                self.catalog.create((store, system), (name, options), index, &self.auth)?
+            }
+            Command::KeyspaceDrop { name } => self.catalog.remove((store, system), name)?,
+            _ => unreachable!("{command:?} does not change the catalog"),
+        };
+        Ok(outcome.map_or_else(|reject| self.rejected(reject), |()| self.done()))
     }
 
     #[cold]

@@ -44,6 +44,8 @@ pub struct Outcome {
     pub alarms_changed: bool,
     /// Whether the member list may have changed.
     pub members_changed: bool,
+    /// Whether the list of keyspaces may have changed, or authentication was turned on or off.
+    pub catalog_changed: bool,
 }
 
 /// Whether a caller's list holds all events of an entry.

@@ -13,7 +13,6 @@ use api::{AuthChange, Command};
 
 use super::Engine;
 use super::apply::split_caller;
-use crate::command;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::read::range::upper_bound;
 use crate::mvcc::version::Position;
@@ -23,6 +22,7 @@ use crate::mvcc::write::preflight::{Preflight, PreflightContext};
 use crate::mvcc::{compaction, members, system};
 use crate::page::map::{PageError, PageMap};
 use crate::tree::{Misses, cut};
+use crate::{catalog, command};
 
 impl<M: PageMap> Engine<M> {
     /// Reads every page that applying `entry` may read, so that a corrupt page is found before the
@@ -133,6 +133,13 @@ impl<M: PageMap> Engine<M> {
             | Command::MemberRemove { .. }
             | Command::MemberPromote { .. }
             | Command::MemberUpdate { .. } => members::preflight(&trees.store, &trees.system)?,
+            Command::KeyspaceCreate { name, .. } => {
+                misses.note(members::members(&trees.store, &trees.system));
+                misses.note(catalog::preflight(&trees.store, &trees.system, name));
+            }
+            Command::KeyspaceDrop { name } => {
+                catalog::preflight(&trees.store, &trees.system, name)?
+            }
             // These read no page before they can wait.
             Command::Txn(_)
             | Command::Auth(AuthChange::Authenticate { .. })

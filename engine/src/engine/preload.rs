@@ -1,8 +1,9 @@
 //! Fetches the pages that opening a checkpoint reads, so that a running member can switch to the
 //! checkpoint without waiting for the disk.
 //!
-//! These are the freelist, the roots, and the records of alarms, users, members and leases. Pages
-//! whose numbers are known are fetched together. A trial opening then proves that none is missing.
+//! These are the freelist, the roots, and the records of alarms, users, members, keyspaces and
+//! leases. Pages whose numbers are known are fetched together. A trial opening then proves that none
+//! is missing.
 //!
 //! Invariants:
 //! - The store is not changed.

@@ -9,6 +9,9 @@
 //!   a long entry is partly applied.
 //! - After a `_step` has failed on a page, the next one resumes where it stopped.
 
+use std::sync::Arc;
+
+use api::keyspace::KeyspaceRecord;
 use api::{
     Access, AlarmType, Caller, KeyValue, Member, RangeRequest, RangeResponse, Reject, TxnRequest,
     TxnResponse,
@@ -328,10 +331,13 @@ impl<M: PageMap> Engine<M> {
     }
 
     /// The keyspaces that were created at run time, in the order of their names.
-    pub fn keyspaces(
-        &self,
-    ) -> impl Iterator<Item = &std::sync::Arc<api::keyspace::KeyspaceRecord>> {
-        std::iter::empty()
+    pub fn keyspaces(&self) -> impl Iterator<Item = &Arc<KeyspaceRecord>> {
+        self.catalog.iter()
+    }
+
+    /// The keyspace that was created at run time under this name.
+    pub fn keyspace(&self, name: &str) -> Option<&Arc<KeyspaceRecord>> {
+        self.catalog.get(name)
     }
 
     /// The authentication state.

@@ -5,7 +5,7 @@
 //! - `keys` maps each key to its newest version.
 //! - `history` maps each (main revision, sub-revision) to the put or deletion made there. This
 //!   event includes the key's previous version, as an *undo record*.
-//! - `system` holds leases, alarms, members and the authentication state.
+//! - `system` holds leases, alarms, members, keyspaces and the authentication state.
 //!
 //! A read at revision R starts from a key's newest version and follows undo records back. It needs
 //! only events newer than R, which compaction keeps for as long as R is readable.

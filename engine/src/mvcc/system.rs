@@ -282,7 +282,7 @@ mod tests {
             ..with_tombstones.clone()
         };
         let mut newer = upgraded.encode();
-        newer[0] += 1;
+        newer[0] = ClusterVersion::NEWEST.number() as u8 + 1;
         assert_eq!(GroupState::decode(&newer), None);
         for state in
             [GroupState::fresh(), full.clone(), with_tombstones, upgraded].into_iter().chain(later)

@@ -133,6 +133,8 @@ impl Losses {
             | Command::ClusterUpgrade(_)
             | Command::LeaseTick { .. }
             | Command::LeaseRenew { .. }
+            | Command::KeyspaceCreate { .. }
+            | Command::KeyspaceDrop { .. }
             | Command::Checkpoint => false,
         }
     }

@@ -21,6 +21,7 @@ pub use losses::{Losses, LostRecords, RecordKind};
 pub use walk::Gap;
 use walk::{CellLocation, read_run, walk};
 
+use crate::catalog::KEYSPACE_PREFIX;
 use crate::engine::{Engine, OpenError};
 use crate::mvcc::system::GroupState;
 use crate::mvcc::version::{Position, ValueRef, Version};
@@ -102,6 +103,8 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
                 [ATTACHMENT_PREFIX, rest @ ..] => losses.record_attachment(rest),
                 // A backup has no members, and their records may refer to pages of the old file.
                 [MEMBER_PREFIX, ..] => {}
+                // Nor does it list other keyspaces.
+                [KEYSPACE_PREFIX, ..] => {}
                 _ => drop(records.insert(key.to_vec(), value.to_vec())),
             }
         });

@@ -3,7 +3,7 @@
 //!
 //! Invariant: the table is an exhaustive match, so a new call does not compile until it has a row.
 
-use super::{AuthCall, Call};
+use super::{AuthCall, Call, KeyspaceCall};
 
 /// What the caller of a [`Call`] waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,11 +113,13 @@ impl Call {
                     Properties::IMMEDIATE
                 }
             },
+            Call::Keyspace(KeyspaceCall::List) => LINEARIZABLE,
             Call::Status => Properties::IMMEDIATE.on_learners(true),
             Call::Defragment
             | Call::Downgrade(_)
             | Call::MemberChange(_)
             | Call::ClusterUpgrade
+            | Call::Keyspace(KeyspaceCall::Create { .. } | KeyspaceCall::Drop { .. })
             | Call::MoveLeader { .. } => Properties::IMMEDIATE,
             Call::WatchCreate(_) => Properties { has_response: false, ..Properties::IMMEDIATE },
             Call::WatchCancel { .. } | Call::WatchProgress { .. } => Properties::STREAM,

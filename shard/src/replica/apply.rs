@@ -22,7 +22,7 @@ use super::counters::count_operations;
 use super::membership::members::verify_records;
 use super::repair::pages::Need;
 use super::write::pending::Waiter;
-use crate::call::{Origin, Outcome, ProposalClass};
+use crate::call::{Origin, Outcome, ProposalClass, Unavailable};
 use crate::effect::Effects;
 use crate::limits::SEAL_PAGES_PER_STEP_MAX;
 use crate::metrics::{Histogram, Metrics, Scalar, Series};
@@ -262,6 +262,12 @@ impl<M: PageMap> Replica<M> {
         if outcome.auth_changed {
             self.auth.on_rules_changed(&mut self.cx, &outcome.response);
         }
+        if outcome.catalog_changed {
+            self.cx.members.are_keyspaces_behind = true;
+            // A client may turn to another member at once, so the commit notice is not held back.
+            self.cx.raft.broadcast_commit();
+            self.cx.needs_step = true;
+        }
         self.record_entry(&outcome, metrics, fx);
         self.writes.quota.on_applied(takes_space(&outcome.response));
         if outcome.members_changed && is_done(&outcome.response) {
@@ -307,6 +313,16 @@ impl<M: PageMap> Replica<M> {
                     let members = cx.members.list().to_vec();
                     return cx.respond(origin, Outcome::MembersChanged { kind, members });
                 }
+            }
+            ProposalClass::Keyspace if outcome.catalog_changed => {
+                return self.membership.catalog_waiters.hold(cx, origin);
+            }
+            ProposalClass::Keyspace => {
+                // The store ignores the entry while its cluster version is too low.
+                let Response::Rejected { reject, .. } = outcome.response else {
+                    return cx.fail(origin, Unavailable::ClusterVersionTooOld);
+                };
+                return cx.respond(origin, Outcome::Refused(reject));
             }
             ProposalClass::ClusterUpgrade => {
                 return cx.respond(origin, Outcome::Upgraded(cx.engine.cluster_version()));

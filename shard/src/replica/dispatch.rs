@@ -19,7 +19,7 @@ use raft::{Body, CommitNoticeMode, Message, ReplicaId};
 
 use super::auth::Admission;
 use super::auth::access::{Identity, authorize};
-use super::membership::change;
+use super::membership::{change, keyspaces};
 use super::read::maintenance;
 use super::write::add_gate::PeerProposal;
 use super::write::forward::call_of;
@@ -160,6 +160,10 @@ impl<M: PageMap> Replica<M> {
                 }
             }
             Call::ClusterUpgrade => self.membership.versions.upgrade(cx, writes, origin),
+            Call::Keyspace(_) if cx.config.follows_default() => {
+                cx.fail(origin, Unavailable::KeyspacesOfDefaultOnly);
+            }
+            Call::Keyspace(call) => keyspaces::change(cx, writes, origin, &call, &identity),
             Call::MoveLeader { target } => self.membership.moves.begin(cx, origin, target),
             Call::WatchCreate(create) => self.watches.create(cx, origin, &create),
             Call::WatchCancel { watch_id } => self.watches.cancel(cx, origin, watch_id),
@@ -273,6 +277,11 @@ impl<M: PageMap> Replica<M> {
     /// The members that hold the hosted groups' data have changed, or are unknown.
     pub fn on_hosted_holders(&mut self, holders: Option<Vec<Vec<u64>>>) {
         self.cx.members.hosted_holders = holders;
+    }
+
+    /// A catalog is due, and was `published` with this index, or not yet.
+    pub fn on_catalog_due(&mut self, published: Option<u64>) {
+        self.membership.catalog_waiters.release(&mut self.cx, published);
     }
 
     /// A peer sent a message, or its connection changed.

@@ -47,6 +47,20 @@ const NOT_DEFAULT_KEYSPACE: Status = Status::fixed(
      request there, and this keyspace will follow",
 );
 
+const KEYSPACES_OF_DEFAULT_ONLY: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: only the default keyspace can create, drop or list keyspaces; send the request there",
+);
+
+const DROP_OF_DEFAULT_KEYSPACE: Status =
+    Status::fixed(Code::FailedPrecondition, "corestone: the default keyspace cannot be dropped");
+
+const DROP_OF_FIXED_KEYSPACE: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: a keyspace that --listen-keyspace-urls created at bootstrap cannot be dropped; to \
+     move its data to one that can, back it up and restore it under a new name",
+);
+
 const CLUSTER_VERSION_TOO_OLD: Status = Status::fixed(
     Code::FailedPrecondition,
     "corestone: the request needs a newer cluster version; upgrade every member, then run \
@@ -89,6 +103,7 @@ pub(super) fn error_status(outcome: &Outcome) -> Option<Status> {
         | Outcome::MembersChanged { .. }
         | Outcome::Done
         | Outcome::Upgraded(_)
+        | Outcome::Keyspace(_)
         | Outcome::NoDowngrade
         | Outcome::Health(_) => None,
     }
@@ -123,6 +138,9 @@ pub(super) fn status_of(why: Unavailable) -> Status {
         Unavailable::LearnerNotReady => status::LEARNER_NOT_READY,
         Unavailable::Learner => status::NOT_SUPPORTED_FOR_LEARNER,
         Unavailable::NotDefaultKeyspace => NOT_DEFAULT_KEYSPACE,
+        Unavailable::KeyspacesOfDefaultOnly => KEYSPACES_OF_DEFAULT_ONLY,
+        Unavailable::DropOfDefaultKeyspace => DROP_OF_DEFAULT_KEYSPACE,
+        Unavailable::DropOfFixedKeyspace => DROP_OF_FIXED_KEYSPACE,
         Unavailable::ClusterVersionTooOld => CLUSTER_VERSION_TOO_OLD,
         Unavailable::UpgradeMemberUnreachable { member_id } => {
             upgrade_refused(member_id, "is not connected; start it or remove it")

@@ -92,14 +92,14 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
         assert_eq!(refusal.is_some(), format == 1, "{refusal:?}");
         assert!(refusal.is_none_or(|text| text.contains("needs a newer cluster version")));
         let upgraded = ctl(&member, &["cluster", "upgrade"]).unwrap();
-        assert!(upgraded.ends_with("is at cluster version 2\n"), "{upgraded}");
-        urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, 2));
+        assert!(upgraded.ends_with("is at cluster version 3\n"), "{upgraded}");
+        urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, 3));
         rpc(&urls[0], "KV.Put", &large_put).unwrap();
         member.kill();
         member.restart();
         assert_contents(&urls[0]);
         let status = ctl(&member, &["endpoint", "status"]).unwrap();
-        assert!(status.ends_with(&format!(", {}, 2, 2\n", shard::config::RELEASE)), "{status}");
+        assert!(status.ends_with(&format!(", {}, 3, 3\n", shard::config::RELEASE)), "{status}");
     }
 }
 
@@ -114,7 +114,7 @@ fn a_backup_of_every_format_restores() {
         assert!(output.status.success(), "{output:?}");
         member.restart();
         assert_contents(&member.client_url());
-        wait_for_metric(&member.client_url(), CLUSTER_VERSION, 2);
+        wait_for_metric(&member.client_url(), CLUSTER_VERSION, 3);
     }
 }
 
@@ -153,12 +153,12 @@ fn a_cluster_of_the_previous_release_upgrades_member_by_member_under_load() {
     assert!(refusal.contains("runs an older release"), "{refusal}");
     let status = ctl(cluster.member(0), &["endpoint", "status", "--cluster"]).unwrap();
     assert_eq!(status.matches(", 0.1.0, 1, 1\n").count(), 1, "{status}");
-    assert_eq!(status.matches(", 1, 2\n").count(), 2, "{status}");
+    assert_eq!(status.matches(", 1, 3\n").count(), 2, "{status}");
     change_release(&mut cluster, &load, 2, None);
     change_release(&mut cluster, &load, 1, Some(&previous));
     change_release(&mut cluster, &load, 1, None);
     ctl(cluster.member(2), &["cluster", "upgrade"]).unwrap();
-    urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, 2));
+    urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, 3));
     load.wait_for_new(100);
 
     // After the upgrade, the previous release refuses to start and leaves the directory intact.

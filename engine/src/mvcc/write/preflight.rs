@@ -83,6 +83,8 @@ impl Preflight {
             | Command::ClusterUpgrade(_)
             | Command::LeaseTick { .. }
             | Command::LeaseRenew { .. }
+            | Command::KeyspaceCreate { .. }
+            | Command::KeyspaceDrop { .. }
             | Command::Checkpoint
             | Command::Auth(_)
             | Command::AsUser { .. } => Ok(true),

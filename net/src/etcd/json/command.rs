@@ -58,6 +58,8 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         | Command::ClusterUpgrade(_)
         | Command::LeaseTick { .. }
         | Command::LeaseRenew { .. }
+        | Command::KeyspaceCreate { .. }
+        | Command::KeyspaceDrop { .. }
         | Command::Checkpoint
         | Command::Auth(_) => return false,
     }

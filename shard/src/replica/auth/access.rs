@@ -103,6 +103,7 @@ pub(crate) fn authorize<M: PageMap>(
         | Call::MemberChange(_)
         | Call::MoveLeader { .. }
         | Call::ClusterUpgrade
+        | Call::Keyspace(_)
         | Call::Defragment
         | Call::Downgrade(_) => auth.check_root(caller),
         Call::Propose { .. }

@@ -13,7 +13,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::signed::SignedTokens;
-use crate::call::{AuthCall, Call, Claim, MemberChange, Origin};
+use crate::call::{AuthCall, Call, Claim, KeyspaceCall, MemberChange, Origin};
 
 /// Maximum number of held calls. Further calls are refused.
 const CALLS_MAX: usize = 1_024;
@@ -161,6 +161,9 @@ fn size_bytes_of(claim: &Claim, call: &Call) -> usize {
             | AuthCall::Login { name, password } => name.len() + password.len(),
             AuthCall::Status | AuthCall::UserList | AuthCall::RoleList => 0,
         },
+        Call::Keyspace(KeyspaceCall::Create { name, .. } | KeyspaceCall::Drop { name }) => {
+            name.len()
+        }
         Call::Claimed(_, call) => size_bytes_of(&Claim::Anonymous, call),
         Call::MemberChange(MemberChange::Remove { .. } | MemberChange::Promote { .. })
         | Call::LeaseKeepAlive { .. }
@@ -175,6 +178,7 @@ fn size_bytes_of(claim: &Claim, call: &Call) -> usize {
         | Call::AlarmList { .. }
         | Call::MemberList { .. }
         | Call::ClusterUpgrade
+        | Call::Keyspace(KeyspaceCall::List)
         | Call::MoveLeader { .. }
         | Call::Health { .. }
         | Call::WatchCancel { .. }

@@ -7,6 +7,9 @@
 //!
 //! Invariants:
 //! - A token is accepted only after its signature is verified, and only until it expires.
+//! - All keyspaces share the member's keys, but not their users. A *hosted* group (one of a keyspace
+//!   that was created at run time) therefore names itself in its tokens, and accepts no others. No
+//!   other group accepts such a token.
 //! - The size of the cache and the number of jobs in progress are bounded.
 //!
 //! Source: RFC 7519.
@@ -14,6 +17,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::keyspace::HostedId;
 use api::{Reject, Response};
 use engine::page::map::PageMap;
 
@@ -156,13 +160,20 @@ impl SignedTokens {
         self.waiting.insert(self.next_number, waiting);
     }
 
-    fn on_verified(&mut self, token: Box<[u8]>, outcome: TokenOutcome, now_us: u64) {
+    /// `own` is this group's ID if it is hosted.
+    fn on_verified(
+        &mut self,
+        token: Box<[u8]>,
+        outcome: TokenOutcome,
+        own: Option<HostedId>,
+        now_us: u64,
+    ) {
         let state = match outcome {
-            TokenOutcome::Valid { user, revision, valid_for_us: good_for_us } => {
-                let expires_us = now_us.saturating_add(good_for_us);
+            TokenOutcome::Valid { user, revision, group, valid_for_us } if group == own => {
+                let expires_us = now_us.saturating_add(valid_for_us);
                 State::Valid { user: user.into(), revision, expires_us }
             }
-            TokenOutcome::Invalid => {
+            TokenOutcome::Valid { .. } | TokenOutcome::Invalid => {
                 self.invalid_count += 1;
                 State::Invalid { until_us: now_us + INVALID_US }
             }
@@ -186,7 +197,8 @@ impl SignedTokens {
         if JOBS_MAX <= self.waiting.len() {
             return cx.fail(origin, Unavailable::TooManyRequests);
         }
-        let job = TokenJob::Sign { user: name.clone(), revision: cx.rules().revision() };
+        let group = HostedId::from_group(cx.config.group);
+        let job = TokenJob::Sign { user: name.clone(), revision: cx.rules().revision(), group };
         self.begin(job, Waiting::Signature { origin, name, revision: cx.engine.revision() });
         cx.needs_step = true;
     }
@@ -203,7 +215,9 @@ impl SignedTokens {
             (Waiting::Signature { origin, .. }, TokenOutcome::NoSigningKey) => {
                 cx.fail(origin, Unavailable::TokensReadOnly);
             }
-            (Waiting::Verification(token), outcome) => self.on_verified(token, outcome, cx.now_us),
+            (Waiting::Verification(token), outcome) => {
+                self.on_verified(token, outcome, HostedId::from_group(cx.config.group), cx.now_us);
+            }
             (waiting, outcome) => {
                 unreachable!("the job for {waiting:?} cannot end with {outcome:?}")
             }
@@ -215,14 +229,29 @@ impl SignedTokens {
 mod tests {
     use super::*;
 
+    fn ann_in(group: Option<HostedId>) -> TokenOutcome {
+        TokenOutcome::Valid { user: "ann".to_string(), revision: 7, group, valid_for_us: 50 }
+    }
+
+    #[test]
+    fn a_token_is_valid_only_in_the_group_that_it_names() {
+        // The last is a keyspace that was dropped and created again in the same slot.
+        let groups = [None, Some(HostedId::new(9, 1)), Some(HostedId::new(12, 1))];
+        for (named, own) in groups.into_iter().flat_map(|named| groups.map(|own| (named, own))) {
+            let mut tokens = SignedTokens::default();
+            tokens.find(b"a.b.c", 0);
+            tokens.on_verified(b"a.b.c"[..].into(), ann_in(named), own, 0);
+            assert_eq!(tokens.find(b"a.b.c", 0) != Signed::Invalid, named == own);
+        }
+    }
+
     #[test]
     fn a_token_is_verified_once_and_valid_until_it_expires() {
         let mut tokens = SignedTokens::default();
         assert_eq!(tokens.find(b"a.b.c", 0), Signed::Verifying);
         assert_eq!(tokens.find(b"a.b.c", 0), Signed::Verifying);
         assert_eq!(tokens.take_jobs().len(), 1);
-        let names = TokenOutcome::Valid { user: "ann".to_string(), revision: 7, valid_for_us: 50 };
-        tokens.on_verified(b"a.b.c"[..].into(), names, 100);
+        tokens.on_verified(b"a.b.c"[..].into(), ann_in(None), None, 100);
         assert_eq!(tokens.find(b"a.b.c", 149), Signed::User(Arc::from("ann"), 7));
         assert_eq!(tokens.find(b"a.b.c", 150), Signed::Invalid);
         assert_eq!(tokens.take_jobs(), []);
@@ -233,7 +262,7 @@ mod tests {
         let mut tokens = SignedTokens::default();
         assert_eq!(tokens.find(b"x", 0), Signed::Verifying);
         assert!(tokens.is_verifying(b"x"));
-        tokens.on_verified(b"x"[..].into(), TokenOutcome::Invalid, 0);
+        tokens.on_verified(b"x"[..].into(), TokenOutcome::Invalid, None, 0);
         assert_eq!(tokens.find(b"x", INVALID_US - 1), Signed::Invalid);
         assert_eq!(tokens.find(b"x", INVALID_US), Signed::Verifying);
     }
@@ -250,12 +279,11 @@ mod tests {
     fn invalid_tokens_do_not_evict_valid_ones() {
         let mut tokens = SignedTokens::default();
         tokens.find(b"a.b.c", 0);
-        let names = TokenOutcome::Valid { user: "ann".to_string(), revision: 7, valid_for_us: 50 };
-        tokens.on_verified(b"a.b.c"[..].into(), names, 0);
+        tokens.on_verified(b"a.b.c"[..].into(), ann_in(None), None, 0);
         for number in 0..2 * TOKENS_MAX {
             let token = number.to_le_bytes();
             tokens.find(&token, 0);
-            tokens.on_verified(token[..].into(), TokenOutcome::Invalid, 0);
+            tokens.on_verified(token[..].into(), TokenOutcome::Invalid, None, 0);
             tokens.waiting.clear();
             assert!(tokens.by_text.len() <= INVALID_TOKENS_MAX + 1);
         }

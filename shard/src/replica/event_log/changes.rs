@@ -1,10 +1,11 @@
-//! Words the log lines about changes to users and roles, to the members, and to the alarms.
+//! Words the log lines about changes to users and roles, the members, the keyspaces and the alarms.
 //!
 //! Invariants:
 //! - No line has a password hash or a token.
 //! - A name or key that a client chose is a field, never part of the message, and is cut to a
 //!   bounded length.
 
+use api::keyspace::KeyspaceRecord;
 use api::{Access, AlarmType, AuthChange, Member};
 use serde_json::{Value, json};
 
@@ -52,6 +53,18 @@ pub(super) fn of_auth(change: &AuthChange<'_>) -> Option<Line> {
         AuthChange::Authenticate { .. } => return None,
     };
     Some(Line::info(message, fields))
+}
+
+/// The line for a keyspace that was created with `record`, or dropped if there is none.
+pub(super) fn of_keyspace(name: &str, record: Option<&KeyspaceRecord>) -> Line {
+    let mut fields = vec![("keyspace-name", text(name))];
+    let Some(record) = record else { return Line::info("dropped a keyspace", fields) };
+    fields.extend([
+        ("keyspace-id", hex_id(record.group(0).group())),
+        ("shards", json!(record.options.shards)),
+        ("auth-enabled", json!(record.root_password_hash.is_some())),
+    ]);
+    Line::info("created a keyspace", fields)
 }
 
 /// A member as an element of a list of members.

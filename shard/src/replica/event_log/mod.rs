@@ -1,6 +1,6 @@
 //! Logs the events in a replica that an operator looks for: changes of the leader, the members,
-//! the users and roles, and the alarms; and backups. Where etcd logs the same
-//! event, the message and the field names are etcd's.
+//! the keyspaces, the users and roles, and the alarms; and backups. Where etcd logs the same event,
+//! the message and the field names are etcd's.
 //!
 //! Invariants:
 //! - A change is logged when it is applied. An entry that was already in the WAL at the start is
@@ -133,7 +133,11 @@ impl EventLog {
         outcome: &Outcome,
         fx: &mut Effects,
     ) {
-        if outcome.auth_changed | outcome.members_changed | outcome.alarms_changed {
+        if outcome.auth_changed
+            | outcome.members_changed
+            | outcome.alarms_changed
+            | outcome.catalog_changed
+        {
             self.log_entry(cx, data, outcome, fx);
         }
     }
@@ -155,6 +159,9 @@ impl EventLog {
         let lines = match (command, &outcome.response) {
             (_, Response::Rejected { .. }) => return,
             (Command::Auth(change), _) => changes::of_auth(change).into_iter().collect(),
+            (Command::KeyspaceCreate { name, .. } | Command::KeyspaceDrop { name }, _) => {
+                vec![changes::of_keyspace(name, cx.engine.keyspace(name).map(|it| &**it))]
+            }
             (Command::Alarm { .. }, _) => self.take_alarm_changes(cx),
             _ => {
                 let members = cx.engine.members().expect("the member records were verified");

@@ -4,12 +4,17 @@
 //! initial members. The cluster version determines which formats the replicated data may use. After
 //! those entries, each member proposes one with its own name and client URLs.
 //!
-//! Invariant: the entries are proposed one at a time, each after the previous one is applied.
+//! Invariants:
+//! - The entries are proposed one at a time, each after the previous one is applied.
+//! - A keyspace that was created while authentication was on gets its root user and turns
+//!   authentication on before it lists its members, so it never serves a client without it.
 
-use api::{Command, Member};
+use api::{AuthChange, Command, Member};
+use engine::auth::{Auth, ROOT};
 use engine::page::map::PageMap;
 
 use super::cluster_version::Versions;
+use super::mirror::placeholder_url;
 use crate::bootstrap;
 use crate::config::{InitialMember, MemberOrigin};
 use crate::replica::context::Context;
@@ -85,7 +90,11 @@ pub(super) fn propose_first_entry<M: PageMap>(
     if cx.engine.cluster_version() < version {
         return proposals.propose_task(cx, &Command::ClusterUpgrade(version));
     }
-    let members = match config.origin {
+    let seed = config.hosted.as_ref().and_then(|it| it.keyspace.root_password_hash.as_deref());
+    if let Some(change) = seed.and_then(|hash| next_auth_change(cx.engine.auth(), hash)) {
+        return proposals.propose_task(cx, &Command::Auth(change));
+    }
+    let mut members = match config.origin {
         // The other members were lost before this one received anything.
         _ if config.raft.is_force_new_cluster => {
             vec![InitialMember {
@@ -98,5 +107,23 @@ pub(super) fn propose_first_entry<M: PageMap>(
         // A member that joins finds the list in the snapshot that it is sent.
         MemberOrigin::Joined { .. } => return,
     };
+    // The cluster has removed such a member since it created the keyspace.
+    for member in members.iter_mut().filter(|member| member.peer_urls.is_empty()) {
+        member.peer_urls.push(placeholder_url(member.id));
+    }
     proposals.propose_task(cx, &bootstrap::members(&members));
+}
+
+/// The next step towards authentication with a root user that has `password_hash`. It depends only on
+/// the applied state, so a new leader continues where the last one stopped.
+fn next_auth_change<'h>(auth: &Auth, password_hash: &'h str) -> Option<AuthChange<'h>> {
+    Some(match auth.users().get(ROOT) {
+        _ if auth.is_enabled() => return None,
+        None => AuthChange::UserAdd { name: ROOT, password_hash },
+        Some(_) if !auth.roles().contains_key(ROOT) => AuthChange::RoleAdd { role: ROOT },
+        Some(root) if !root.roles.contains(ROOT) => {
+            AuthChange::UserGrantRole { name: ROOT, role: ROOT }
+        }
+        Some(_) => AuthChange::Enable,
+    })
 }

@@ -255,7 +255,7 @@ fn url_swap_member(changes: &[Command<'_>]) -> Option<u64> {
 }
 
 /// A unique URL that never resolves (RFC 2606).
-fn placeholder_url(member_id: u64) -> String {
+pub(super) fn placeholder_url(member_id: u64) -> String {
     format!("http://member-{member_id:x}.invalid:2380")
 }
 

@@ -12,6 +12,7 @@ pub(super) mod bootstrap;
 pub(super) mod change;
 mod cluster_version;
 pub(super) mod force;
+pub(super) mod keyspaces;
 pub(super) mod leader_move;
 pub(super) mod members;
 mod mirror;
@@ -20,6 +21,7 @@ mod removal;
 use api::random::Random;
 use cluster_version::Versions;
 use engine::page::map::PageMap;
+use keyspaces::CatalogWaiters;
 use leader_move::LeaderMoves;
 use mirror::Mirror;
 use removal::Removal;
@@ -36,6 +38,7 @@ pub(super) struct Membership {
     pub mirror: Mirror,
     pub versions: Versions,
     pub moves: LeaderMoves,
+    pub catalog_waiters: CatalogWaiters,
     /// Draws the IDs of added members.
     random: Random,
 }
@@ -47,6 +50,7 @@ impl Membership {
             mirror: Mirror::default(),
             versions: Versions::default(),
             moves: LeaderMoves::default(),
+            catalog_waiters: CatalogWaiters::default(),
             random: Random::new(config.seed ^ 0x6d65_6d62),
         }
     }

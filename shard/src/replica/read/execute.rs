@@ -33,6 +33,7 @@ use crate::replica::auth::access::{authorize, authorize_range, authorize_txn, tx
 use crate::replica::context::Context;
 use crate::replica::counters::count_operations;
 use crate::replica::lease::{self, Leases};
+use crate::replica::membership::keyspaces;
 use crate::replica::repair::pages::Need;
 use crate::replica::write::forward::{ForwardedRequest, leader_request_of};
 use crate::replica::write::propose::Proposals;
@@ -322,6 +323,7 @@ impl<M: PageMap> Executor<'_, M> {
             Call::MemberList { .. } => {
                 return self.finish(origin, maintenance::member_list(self.cx));
             }
+            Call::Keyspace(_) => return self.finish(origin, keyspaces::list(self.cx)),
             Call::Health { .. } => return self.finish(origin, maintenance::health(self.cx, None)),
             Call::Propose { .. }
             | Call::Status

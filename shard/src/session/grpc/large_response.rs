@@ -88,6 +88,7 @@ impl LargeResponse {
             | Outcome::MembersChanged { .. }
             | Outcome::Done
             | Outcome::Upgraded(_)
+            | Outcome::Keyspace(_)
             | Outcome::NoDowngrade
             | Outcome::Health(_)
             | Outcome::Failed(_) => {

@@ -125,7 +125,9 @@ pub(crate) fn encode(
             encode_members_changed(out, responder, *kind, members);
         }
         Outcome::Done => encode::encode_header_only(out, None),
-        Outcome::Upgraded(_) => unreachable!("only the binary protocol has this request"),
+        Outcome::Upgraded(_) | Outcome::Keyspace(_) => {
+            unreachable!("only the binary protocol has this request")
+        }
         Outcome::NoDowngrade => {
             let version = crate::metrics::cluster_version(&context.config.server_version);
             let version = version.strip_suffix(".0").unwrap_or(&version).to_owned();

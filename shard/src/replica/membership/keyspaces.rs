@@ -1,0 +1,140 @@
+//! Serves the calls that create, drop and list a cluster's keyspaces (its independent stores).
+//!
+//! The default keyspace's store decides each change when it applies the log entry. This module
+//! refuses what the store cannot know of: the *fixed* keyspaces, which come from the flags. It then
+//! holds the response until this member has published the new *catalog* (the list of keyspaces), so
+//! that the client can use the keyspace at once.
+//!
+//! Invariants:
+//! - No response has a password hash.
+//! - A response is held no longer than a request may wait.
+
+use std::collections::VecDeque;
+
+use api::keyspace::{DEFAULT_NAME, KeyspaceInfo, KeyspaceKind, KeyspaceOptions, is_valid_name};
+use api::{Command, Reject};
+use engine::page::map::PageMap;
+
+use crate::call::{KeyspaceCall, KeyspaceResponse, Origin, Outcome, ProposalClass, Unavailable};
+use crate::replica::auth::access::Identity;
+use crate::replica::context::Context;
+use crate::replica::write::Writes;
+use crate::replica::write::propose::encoded;
+
+/// The most responses that wait for a catalog. Further ones are sent at once.
+const HELD_MAX: usize = 4_096;
+
+/// Proposes to create or drop a keyspace, or refuses the call.
+#[cold]
+#[inline(never)]
+pub(crate) fn change<M: PageMap>(
+    cx: &mut Context<M>,
+    writes: &mut Writes,
+    origin: Origin,
+    call: &KeyspaceCall,
+    identity: &Identity,
+) {
+    match command_of(cx, call) {
+        Ok(command) => {
+            writes.submit(cx, origin, encoded(&command), ProposalClass::Keyspace, identity);
+        }
+        Err(refusal) => cx.respond(origin, refusal),
+    }
+}
+
+fn command_of<'c, M: PageMap>(
+    cx: &Context<M>,
+    call: &'c KeyspaceCall,
+) -> Result<Command<'c>, Outcome> {
+    let is_fixed = |name: &str| {
+        cx.config.keyspaces.iter().any(|it| it.name == name) && cx.engine.keyspace(name).is_none()
+    };
+    let refused = |reject| Err(Outcome::Refused(reject));
+    let failed = |why| Err(Outcome::Failed(why));
+    let command = match call {
+        KeyspaceCall::Create { name, .. } if is_fixed(name) => {
+            return refused(Reject::KeyspaceExists);
+        }
+        KeyspaceCall::Drop { name } if name == DEFAULT_NAME => {
+            return failed(Unavailable::DropOfDefaultKeyspace);
+        }
+        KeyspaceCall::Drop { name } if is_fixed(name) => {
+            return failed(Unavailable::DropOfFixedKeyspace);
+        }
+        // This also bounds the size of the entry.
+        KeyspaceCall::Create { name, .. } | KeyspaceCall::Drop { name } if !is_valid_name(name) => {
+            return refused(Reject::KeyspaceNameInvalid);
+        }
+        KeyspaceCall::Create { name, options } => {
+            options.check().map_err(Outcome::Refused)?;
+            Command::KeyspaceCreate { name, options: *options }
+        }
+        KeyspaceCall::Drop { name } => Command::KeyspaceDrop { name },
+        KeyspaceCall::List => unreachable!("a list is a read"),
+    };
+    if cx.engine.cluster_version() < command.first_version() {
+        return failed(Unavailable::ClusterVersionTooOld);
+    }
+    Ok(command)
+}
+
+/// Lists the keyspaces.
+#[cold]
+#[inline(never)]
+pub(crate) fn list<M: PageMap>(cx: &Context<M>) -> Outcome {
+    if cx.config.follows_default() {
+        return Outcome::Failed(Unavailable::KeyspacesOfDefaultOnly);
+    }
+    let own = cx.config.keyspaces.iter().filter(|it| cx.engine.keyspace(&it.name).is_none());
+    let own = own.map(|keyspace| KeyspaceInfo {
+        name: keyspace.name.clone(),
+        id: keyspace.group,
+        kind: match keyspace.name.as_str() {
+            DEFAULT_NAME => KeyspaceKind::Default,
+            _ => KeyspaceKind::Fixed,
+        },
+        options: KeyspaceOptions::default(),
+    });
+    let mut all: Vec<_> = own.chain(cx.engine.keyspaces().map(|it| it.info())).collect();
+    all[1..].sort_by(|one, other| one.name.cmp(&other.name));
+    Outcome::Keyspace(KeyspaceResponse::List(all))
+}
+
+/// The responses to applied changes that wait for a catalog, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct CatalogWaiters(VecDeque<Held>);
+
+#[derive(Debug)]
+struct Held {
+    origin: Origin,
+    index: u64,
+    deadline_us: u64,
+    response: KeyspaceResponse,
+}
+
+impl CatalogWaiters {
+    /// The entry that was just applied has created or dropped a keyspace for `origin`.
+    #[cold]
+    #[inline(never)]
+    pub fn hold<M: PageMap>(&mut self, cx: &mut Context<M>, origin: Origin) {
+        let index = cx.engine.applied_index();
+        let created = cx.engine.keyspaces().find(|keyspace| keyspace.created_index == index);
+        let response = match created {
+            Some(keyspace) => KeyspaceResponse::Created(Box::new(keyspace.info())),
+            None => KeyspaceResponse::Dropped,
+        };
+        if HELD_MAX <= self.0.len() {
+            return cx.respond(origin, Outcome::Keyspace(response));
+        }
+        self.0.push_back(Held { origin, index, deadline_us: cx.request_deadline_us(), response });
+    }
+
+    /// Sends the responses that are overdue, or that the catalog of index `published` covers.
+    pub fn release<M: PageMap>(&mut self, cx: &mut Context<M>, published: Option<u64>) {
+        let is_due = |held: &&Held| Some(held.index) <= published || held.deadline_us <= cx.now_us;
+        let due_count = self.0.iter().take_while(is_due).count();
+        for held in self.0.drain(..due_count) {
+            cx.respond(held.origin, Outcome::Keyspace(held.response));
+        }
+    }
+}
