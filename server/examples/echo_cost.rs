@@ -188,6 +188,7 @@ fn driven(mode: &str, mesh: Arc<Mesh>, cpu: usize, started: impl Fn(SocketAddr) 
         acceptor: Some(Acceptor::new(vec![listener], vec![CoreId(0)])),
         segments: Some(WalDirectory::open(&directory, None).expect("a directory").worker(None)),
         pages: None,
+        groups_directory: None,
         peer_tls: None,
         password_cost: 4,
         token_keys: None,

@@ -26,9 +26,9 @@ use crate::driver::clock::Clock;
 use crate::driver::mesh::Mesh;
 use crate::driver::metered::{ShardProgram, metrics_renderer};
 use crate::driver::net::listener::{Acceptor, ListenSocket};
-use crate::driver::pages::page_file;
 use crate::driver::pages::page_file::PageFileMap;
 use crate::driver::pages::space_reserve::SpaceReserve;
+use crate::driver::pages::{hosted, page_file};
 use crate::driver::uring::Rings;
 use crate::driver::wal::faults::WalFaults;
 use crate::driver::wal::files::{Access, WalDirectory};
@@ -118,11 +118,13 @@ pub fn run_core(
         acceptor: listeners.map(|listeners| Acceptor::new(listeners, config.serving_cores())),
         segments: None,
         pages: None,
-        space_reserve: None,
+        groups_directory: (!config.follows_default())
+            .then(|| plan.keyspaces[0].page_path.with_file_name(hosted::files::DIRECTORY_NAME)),
+        space_reserve: Some(Arc::clone(&plan.space_reserve)),
         wal_faults: plan.wal_faults.clone(),
         peer_tls: plan.peer_tls.clone(),
         password_cost: plan.password_cost,
-        token_keys: plan.token_keys.clone().filter(|_| own.is_some()),
+        token_keys: plan.token_keys.clone(),
         render_metrics: metrics_renderer(
             config.member_id,
             config.server_version.clone(),
@@ -209,9 +211,8 @@ fn open_owner(
     }
     let reserve = Some(Arc::clone(&plan.space_reserve));
     let (map, worker, meta) =
-        page_file::open(page_path, reserve.clone()).map_err(system("open the page file"))?;
+        page_file::open(page_path, reserve).map_err(system("open the page file"))?;
     parts.segments = Some(wal.worker(wal_reserve));
-    parts.space_reserve = reserve;
     parts.pages = Some(worker);
     let (client_urls, binary_urls) = (client_urls.clone(), binary_urls.clone());
     let config = Config { client_urls, binary_urls, ..config };

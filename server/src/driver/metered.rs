@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use api::keyspace::HostedId;
 use shard::effect::Effects;
 use shard::input::Input;
 use shard::metrics::counters::Counters;
@@ -35,6 +36,14 @@ impl Program for ShardProgram {
 
     fn observe(&self, histogram: Histogram, took: Duration) {
         self.shard.metrics().observe(histogram, took.as_micros() as u64);
+    }
+
+    fn on_store_opened(&mut self, group: HostedId, map: PageFileMap, meta: [Option<Vec<u8>>; 2]) {
+        self.shard.on_store_opened(group, map, meta);
+    }
+
+    fn hosted_page_map(&mut self, group: HostedId) -> Option<&mut PageFileMap> {
+        self.shard.hosted_page_map_mut(group)
     }
 }
 

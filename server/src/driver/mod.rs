@@ -26,12 +26,15 @@ pub mod waker;
 pub mod wal;
 pub mod workers;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::keyspace::HostedId;
 use clock::Clock;
 use mesh::Mesh;
 use net::listener::Acceptor;
+use pages::page_file::PageFileMap;
 use pages::page_worker::PageWorker;
 use pages::space_reserve::SpaceReserve;
 use rustls::ClientConfig;
@@ -53,6 +56,20 @@ pub trait Program {
     fn counters(&self) -> &Counters;
     /// Records a duration that the driver measured.
     fn observe(&self, _histogram: Histogram, _took: Duration) {}
+    /// Takes the page file that an `Effect::StoreOpen` asked for, with its two meta pages.
+    fn on_store_opened(&mut self, _group: HostedId, _map: PageFileMap, _: [Option<Vec<u8>>; 2]) {}
+    /// The map of a hosted group, if the program still has it.
+    fn hosted_page_map(&mut self, _group: HostedId) -> Option<&mut PageFileMap> {
+        None
+    }
+}
+
+/// Addresses a completion to a hosted group. `None` is the core's own replica.
+fn of_group(group: Option<HostedId>, input: Input) -> Input {
+    match group {
+        Some(group) => Input::OfGroup { group, input: Box::new(input) },
+        None => input,
+    }
 }
 
 /// Renders the text of `/metrics` from a copy of each core's counters.
@@ -75,9 +92,11 @@ pub struct CoreParts {
     pub segments: Option<SegmentWorker>,
     /// The worker for the page file, if this core has one.
     pub pages: Option<PageWorker>,
+    /// The directory for the page files of hosted groups, if this core runs such groups.
+    pub groups_directory: Option<PathBuf>,
     /// The TLS configuration for dialing peers with https URLs.
     pub peer_tls: Option<Arc<ClientConfig>>,
-    /// The space reserve on the page file's file system, if this core has a page file.
+    /// The space reserve on the page files' file system, if this core may have page files.
     pub space_reserve: Option<Arc<SpaceReserve>>,
     /// Faults to inject into WAL writes, for tests.
     pub wal_faults: Option<WalFaults>,

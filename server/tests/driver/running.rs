@@ -154,6 +154,7 @@ impl Running {
                 acceptor: Some(Acceptor::new(vec![listener, peers], vec![CoreId(0)])),
                 segments: Some(wal.worker(None)),
                 pages: Some(worker),
+                groups_directory: None,
                 peer_tls: None,
                 password_cost: 4,
                 token_keys: None,

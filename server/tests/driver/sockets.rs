@@ -361,6 +361,7 @@ fn connections_are_spread(driver: Driver) {
                 acceptor,
                 segments: Some(WalDirectory::open(&path, None).unwrap().worker(None)),
                 pages: None,
+                groups_directory: None,
                 peer_tls: None,
                 password_cost: 4,
                 token_keys: None,

@@ -79,6 +79,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             &mut self.inputs,
         )?;
         let now_us = self.context.clock.now_us();
+        self.collect_store_events(now_us)?;
         for verdict in self.address_checks.finished(now_us) {
             self.on_address_checked(verdict, now_us);
         }

@@ -9,6 +9,7 @@
 //! - After a fatal error, the loop starts no further I/O.
 
 mod gather;
+mod hosted;
 mod submit;
 mod wait;
 mod workers;
@@ -33,6 +34,7 @@ use super::net::dialer::Dialer;
 use super::net::fair_polling::FairPolling;
 use super::net::listener::Acceptor;
 use super::net::rejections::RejectionLog;
+use super::pages::hosted::HostedStores;
 use super::pages::major_faults::MajorFaults;
 use super::pages::page_worker::PageWorker;
 use super::pages::reads::PageReads;
@@ -101,6 +103,8 @@ struct Core<P, W> {
     address_checks: AddressChecks,
     dialer: Dialer,
     workers: Workers,
+    /// Present if the core runs hosted groups.
+    stores: Option<HostedStores>,
     reads: PageReads,
     major_faults: MajorFaults,
     inputs: Vec<Input>,
@@ -149,7 +153,13 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         let dialer = Dialer::new(waker.clone(), parts.peer_tls.clone());
         let page_file = parts.pages.as_ref().map(PageWorker::shared);
         let major_faults = MajorFaults::new(page_file.is_some());
+        let read_ring =
+            read_ring.filter(|_| page_file.is_some() || parts.groups_directory.is_some());
         let reads = PageReads::new(page_file, read_ring, &waker)?;
+        let stores = parts.groups_directory.take().map(|directory| {
+            let (reserve, slots) = (parts.space_reserve.clone(), parts.mesh.client_slots().clone());
+            HostedStores::new(directory, reserve, slots, waker.clone(), parts.logger.clone())
+        });
         let workers = Workers::start(&mut parts, &waker)?;
         Ok(Core {
             program,
@@ -163,6 +173,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             rejections: RejectionLog::default(),
             dialer,
             workers,
+            stores,
             reads,
             major_faults,
             inputs: Vec::new(),
@@ -212,7 +223,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             if let Some(acceptor) = &mut self.context.acceptor {
                 acceptor.close();
             }
-            if self.wal.is_idle() && self.workers.is_file_io_idle() {
+            let are_stores_idle = self.stores.as_ref().is_none_or(HostedStores::is_idle);
+            if self.wal.is_idle() && self.workers.is_file_io_idle() && are_stores_idle {
                 return Next::Stopped;
             }
         }
@@ -226,7 +238,9 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         }
         let accepting = self.context.acceptor.as_ref().and_then(Acceptor::deadline_us);
         let (closing, dialing) = (self.connections.deadline_us(), self.dialer.deadline_us());
-        let times = [self.effects.wake_at_us, closing, dialing, accepting, self.wal.deadline_us()];
+        let (writing, opening) = (self.wal.deadline_us(), self.stores.as_ref());
+        let opening = opening.and_then(HostedStores::deadline_us);
+        let times = [self.effects.wake_at_us, closing, dialing, accepting, writing, opening];
         Next::Wait(times.into_iter().flatten().min())
     }
 }

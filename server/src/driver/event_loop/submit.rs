@@ -12,8 +12,6 @@ use shard::io_policy::IoHint;
 
 use super::Core;
 use crate::driver::Program;
-use crate::driver::pages::page_worker::PageJob;
-use crate::driver::pages::reads::read::Purpose;
 use crate::driver::wal::files::SegmentJob;
 use crate::driver::wal::writer::WalWriter;
 use crate::error::Fault;
@@ -28,6 +26,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         self.effects.list = list;
         self.forward();
         self.workers.end_step(now_us);
+        self.stores.as_mut().map_or(Ok(()), |stores| stores.end_step(now_us))?;
         for buffer in self.effects.spent_inputs.drain(..) {
             self.connections.recycle_receive_buffer(buffer);
         }
@@ -117,44 +116,30 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 self.close_segment(segment);
                 self.workers.submit_segment_job(SegmentJob::Delete { segment });
             }
-            Effect::PageFetch { first, count, is_background } => {
-                self.reads.queue(Purpose::Fetch { is_background }, first, count);
-            }
-            Effect::PageRead { id, first, count } => {
-                self.reads.queue(Purpose::Copy(id), first, count);
-            }
-            Effect::PageWrite { first, bytes } => {
-                self.workers.write_pages(first, bytes);
-            }
-            Effect::PageSync { interval } => {
-                self.workers.submit_page_job(PageJob::Sync { interval })
-            }
-            Effect::MetaWrite { interval, slot, bytes } => {
-                self.workers.submit_page_job(PageJob::Meta { interval, slot, bytes });
-            }
-            Effect::PunchHole { first, pages } => {
-                self.workers.submit_page_job(PageJob::Punch { runs: vec![(first, pages)] });
-            }
             Effect::Dial { dial, url } => {
                 if let Some(connected) = self.dialer.dial(&self.epoll, dial, &url, now_us) {
                     self.connections.adopt_dialed(&self.epoll, connected);
                 }
             }
-            Effect::StagingWrite { first, bytes, is_urgent } => {
-                self.workers.submit_page_job(PageJob::StagingWrite { first, bytes, is_urgent });
+            Effect::PageFetch { .. }
+            | Effect::PageRead { .. }
+            | Effect::PageWrite { .. }
+            | Effect::PageSync { .. }
+            | Effect::MetaWrite { .. }
+            | Effect::PunchHole { .. }
+            | Effect::StagingWrite { .. }
+            | Effect::StagingSync { .. }
+            | Effect::CheckInstallSpace { .. }
+            | Effect::PagesInstall { .. }
+            | Effect::StagingDiscard
+            | Effect::Password { .. }
+            | Effect::Token { .. } => self.submit_for_replica(None, effect)?,
+            Effect::OfGroup { group, effect } => self.submit_for_replica(Some(group), *effect)?,
+            Effect::StoreOpen { group, install } => self.stores().open(group, install),
+            Effect::StoreRemove { group } => {
+                self.reads.remove_group(group);
+                self.stores().remove(group);
             }
-            Effect::StagingSync { number } => {
-                self.workers.submit_page_job(PageJob::StagingSync { number })
-            }
-            Effect::CheckInstallSpace { runs, checkpoint_pages: snapshot_pages } => {
-                self.workers.submit_page_job(PageJob::CheckSpace { runs, snapshot_pages });
-            }
-            Effect::PagesInstall { runs, checkpoint_pages: snapshot_pages } => {
-                self.workers.submit_page_job(PageJob::Install { runs, snapshot_pages });
-            }
-            Effect::StagingDiscard => self.workers.submit_page_job(PageJob::StagingDiscard),
-            Effect::Password { number, job } => self.workers.submit_password_job(number, job)?,
-            Effect::Token { number, job } => self.workers.submit_token_job(number, job),
             Effect::Log { level, message, fields, caller } => {
                 self.context.logger.log_from(caller, level, &message, &fields);
             }
@@ -163,9 +148,6 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                     &self.context.mesh.copy_counters(&self.context.keyspace_cores),
                 );
                 self.metrics_responses.push(Input::MetricsRead { token, text });
-            }
-            Effect::StoreOpen { .. } | Effect::StoreRemove { .. } | Effect::OfGroup { .. } => {
-                unreachable!("no log entry creates a keyspace")
             }
             Effect::Serve => {
                 if let Some(acceptor) = &mut self.context.acceptor {

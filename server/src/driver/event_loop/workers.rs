@@ -5,8 +5,10 @@
 //! - Jobs on the page file reach their thread in the order in which the state machine requested
 //!   them. Consecutive page writes from one call of the state machine are sent as one job.
 
+use std::collections::VecDeque;
 use std::io;
 
+use api::keyspace::HostedId;
 use engine::page::checkpoint::PageBytes;
 use serde_json::json;
 use shard::effect::{PasswordJob, TokenJob};
@@ -19,9 +21,9 @@ use crate::driver::waker::Waker;
 use crate::driver::wal::files::{SegmentJob, SegmentWorker};
 use crate::driver::wal::writer::WalWriter;
 use crate::driver::workers::password::PasswordWorker;
-use crate::driver::workers::thread::WorkerThread;
+use crate::driver::workers::thread::{Worker, WorkerThread};
 use crate::driver::workers::token::TokenWorker;
-use crate::driver::{CoreParts, Program};
+use crate::driver::{CoreParts, Program, of_group};
 use crate::error::Fault;
 use crate::log::Logger;
 
@@ -31,34 +33,28 @@ pub(super) struct Workers {
     segments: Option<WorkerThread<SegmentWorker>>,
     /// Present if the core has a page file.
     pages: Option<WorkerThread<PageWorker>>,
-    /// Started by the first password job.
-    passwords: Option<WorkerThread<PasswordWorker>>,
-    /// Present if auth tokens are signed.
-    tokens: Option<WorkerThread<TokenWorker>>,
+    passwords: AuthWorker<PasswordWorker>,
+    tokens: AuthWorker<TokenWorker>,
     /// The page writes of this step that have not been submitted yet.
     page_batch: Vec<(u64, PageBytes)>,
     reserve: ReserveMonitor,
-    password_cost: u32,
     waker: Waker,
 }
 
 impl Workers {
-    /// Takes the workers out of `parts` and starts a thread for each.
+    /// Takes the workers out of `parts` and starts the threads for files.
     pub fn start(parts: &mut CoreParts, waker: &Waker) -> io::Result<Workers> {
         let start = |worker| WorkerThread::start(worker, waker.clone());
         let segments = parts.segments.take().map(start).transpose()?;
         let start = |worker| WorkerThread::start(worker, waker.clone());
         let pages = parts.pages.take().map(start).transpose()?;
-        let start = |keys| WorkerThread::start(TokenWorker(keys), waker.clone());
-        let tokens = parts.token_keys.take().map(start).transpose()?;
         Ok(Workers {
             segments,
             pages,
-            passwords: None,
-            tokens,
+            passwords: AuthWorker::new(Some(PasswordWorker::new(parts.password_cost))),
+            tokens: AuthWorker::new(parts.token_keys.take().map(TokenWorker)),
             page_batch: Vec::new(),
             reserve: ReserveMonitor::new(parts.space_reserve.take()),
-            password_cost: parts.password_cost,
             waker: waker.clone(),
         })
     }
@@ -98,37 +94,14 @@ impl Workers {
         }
         if let Some(pages) = &mut self.pages {
             while let Some(report) = pages.report()? {
-                inputs.push(match report {
-                    PageReport::Synced { interval } => Input::PagesSynced { interval },
-                    PageReport::MetaSynced { interval, commit_took } => {
-                        program.observe(Histogram::BackendCommit, commit_took);
-                        Input::MetaSynced { interval }
-                    }
-                    PageReport::StagingSynced { number, took } => {
-                        program.observe(Histogram::SnapshotSync, took);
-                        Input::StagingSynced { number }
-                    }
-                    PageReport::StagingOutOfSpace { number } => Input::StagingOutOfSpace { number },
-                    PageReport::Installed => Input::PagesInstalled,
-                    PageReport::PunchFailed { error } => {
-                        let fields = [("error", json!(error))];
-                        let message = "cannot return the disk space of free pages to the file \
-                                       system; no data is affected, and the pages will be reused";
-                        logger.warn(message, &fields);
-                        continue;
-                    }
-                });
+                inputs.extend(completion_of(report, program, logger));
             }
         }
-        if let Some(passwords) = &mut self.passwords {
-            while let Some((number, outcome)) = passwords.report()? {
-                inputs.push(Input::PasswordDone { number, outcome });
-            }
+        while let Some((group, (number, outcome))) = self.passwords.report()? {
+            inputs.push(of_group(group, Input::PasswordDone { number, outcome }));
         }
-        if let Some(tokens) = &mut self.tokens {
-            while let Some((number, outcome)) = tokens.report()? {
-                inputs.push(Input::TokenDone { number, outcome });
-            }
+        while let Some((group, (number, outcome))) = self.tokens.report()? {
+            inputs.push(of_group(group, Input::TokenDone { number, outcome }));
         }
         Ok(())
     }
@@ -148,28 +121,30 @@ impl Workers {
         self.page_thread().submit(job);
     }
 
-    pub fn submit_password_job(&mut self, number: u64, job: PasswordJob) -> Result<(), Fault> {
-        let passwords = match &mut self.passwords {
-            Some(passwords) => passwords,
-            None => {
-                let worker = PasswordWorker::new(self.password_cost);
-                let thread = WorkerThread::start(worker, self.waker.clone());
-                self.passwords.insert(thread.map_err(Fault::EventLoop)?)
-            }
-        };
-        passwords.submit((number, job));
-        Ok(())
+    pub fn submit_password_job(
+        &mut self,
+        group: Option<HostedId>,
+        number: u64,
+        job: PasswordJob,
+    ) -> Result<(), Fault> {
+        self.passwords.submit(group, (number, job), &self.waker)
     }
 
-    pub fn submit_token_job(&mut self, number: u64, job: TokenJob) {
-        self.tokens.as_mut().expect("token jobs require signing keys").submit((number, job));
+    pub fn submit_token_job(
+        &mut self,
+        group: Option<HostedId>,
+        number: u64,
+        job: TokenJob,
+    ) -> Result<(), Fault> {
+        self.tokens.submit(group, (number, job), &self.waker)
     }
 
     /// Submits the step's remaining page writes, and a restore of the space reserve if one is due.
+    /// A core without a page file of its own leaves that to the others.
     #[inline]
     pub fn end_step(&mut self, now_us: u64) {
         self.submit_page_batch();
-        if self.reserve.wants_restore(now_us) {
+        if self.reserve.wants_restore(now_us) && self.pages.is_some() {
             self.submit_page_job(PageJob::RestoreReserve);
         }
     }
@@ -184,5 +159,62 @@ impl Workers {
 
     fn page_thread(&mut self) -> &mut WorkerThread<PageWorker> {
         self.pages.as_mut().expect("only a program with a page file writes pages")
+    }
+}
+
+/// The input that tells the program of a finished job on a page file, if it needs one.
+pub(super) fn completion_of(
+    report: PageReport,
+    program: &impl Program,
+    logger: &Logger,
+) -> Option<Input> {
+    Some(match report {
+        PageReport::Synced { interval } => Input::PagesSynced { interval },
+        PageReport::MetaSynced { interval, commit_took } => {
+            program.observe(Histogram::BackendCommit, commit_took);
+            Input::MetaSynced { interval }
+        }
+        PageReport::StagingSynced { number, took } => {
+            program.observe(Histogram::SnapshotSync, took);
+            Input::StagingSynced { number }
+        }
+        PageReport::StagingOutOfSpace { number } => Input::StagingOutOfSpace { number },
+        PageReport::Installed => Input::PagesInstalled,
+        PageReport::PunchFailed { error } => {
+            let message = "cannot return the disk space of free pages to the file system; no data \
+                           is affected, and the pages will be reused";
+            logger.warn(message, &[("error", json!(error))]);
+            return None;
+        }
+    })
+}
+
+/// A worker for all replicas of a core, each of whose jobs has exactly one report. The first job
+/// starts its thread.
+struct AuthWorker<W: Worker> {
+    unstarted: Option<W>,
+    thread: Option<WorkerThread<W>>,
+    /// The hosted group of each unreported job, in order. `None` is the core's own replica.
+    groups: VecDeque<Option<HostedId>>,
+}
+
+impl<W: Worker> AuthWorker<W> {
+    fn new(worker: Option<W>) -> AuthWorker<W> {
+        AuthWorker { unstarted: worker, thread: None, groups: VecDeque::new() }
+    }
+
+    fn submit(&mut self, group: Option<HostedId>, job: W::Job, waker: &Waker) -> Result<(), Fault> {
+        if let Some(worker) = self.unstarted.take() {
+            let thread = WorkerThread::start(worker, waker.clone());
+            self.thread = Some(thread.map_err(Fault::EventLoop)?);
+        }
+        self.thread.as_mut().expect("token jobs require signing keys").submit(job);
+        self.groups.push_back(group);
+        Ok(())
+    }
+
+    fn report(&mut self) -> Result<Option<(Option<HostedId>, W::Report)>, Fault> {
+        let report = self.thread.as_mut().map_or(Ok(None), WorkerThread::report)?;
+        Ok(report.map(|report| (self.groups.pop_front().expect("it has a job"), report)))
     }
 }

@@ -3,10 +3,12 @@
 //!
 //! Failing to open a WAL segment ends the process, and failing to connect to a peer costs that
 //! peer's vote. Each client connection must therefore hold one of a fixed number of slots, and
-//! there are fewer slots than file descriptors. Peer connections need no slot.
+//! there are fewer slots than file descriptors. Peer connections need no slot. The page file of
+//! a keyspace that was created at run time takes two, one of them for its staging file.
 //!
 //! Invariants:
 //! - A slot is freed when its connection's socket is closed, on whichever thread that happens.
+//! - Page files take at most three quarters of the slots, so an operator can always connect.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,16 +20,25 @@ use crate::machine;
 pub struct ClientSlots {
     count: u64,
     taken: AtomicU64,
+    taken_by_stores: AtomicU64,
 }
 
 /// One taken slot. Dropping it frees the slot.
 #[derive(Debug)]
 pub struct ClientSlot(Arc<ClientSlots>);
 
+/// The slots of one hosted group's files. Dropping this frees them.
+#[derive(Debug)]
+pub struct StoreSlots([ClientSlot; FILES_PER_STORE as usize]);
+
 impl ClientSlots {
     /// Creates `count` free slots.
     pub fn new(count: u64) -> Arc<ClientSlots> {
-        Arc::new(ClientSlots { count, taken: AtomicU64::new(0) })
+        Arc::new(ClientSlots {
+            count,
+            taken: AtomicU64::new(0),
+            taken_by_stores: AtomicU64::new(0),
+        })
     }
 
     /// Creates as many slots as the open-file limit leaves after reserving descriptors for `cores`
@@ -52,6 +63,15 @@ impl ClientSlots {
         self.take_up_to(self.count.saturating_add(PROBES_MAX))
     }
 
+    /// Takes the slots for the files of a hosted group, if they are free.
+    pub fn take_for_store(self: &Arc<ClientSlots>) -> Option<StoreSlots> {
+        let slots = [self.take()?, self.take()?];
+        let taken = self.taken_by_stores.fetch_add(FILES_PER_STORE, Ordering::Relaxed);
+        // If the stores have their share, dropping this value undoes the increments.
+        let slots = StoreSlots(slots);
+        (taken + FILES_PER_STORE <= self.count / 4 * 3).then_some(slots)
+    }
+
     fn take_up_to(self: &Arc<ClientSlots>, count: u64) -> Option<ClientSlot> {
         let taken = self.taken.fetch_add(1, Ordering::Relaxed);
         // If no slot is free, dropping this value undoes the increment.
@@ -66,6 +86,12 @@ impl Drop for ClientSlot {
     }
 }
 
+impl Drop for StoreSlots {
+    fn drop(&mut self) {
+        self.0[0].0.taken_by_stores.fetch_sub(FILES_PER_STORE, Ordering::Relaxed);
+    }
+}
+
 /// How many clients can connect to a member with this open-file limit and this many cores.
 pub fn slots_within(files_max: u64, cores: u64) -> u64 {
     let reserved = FILES_RESERVED.max(cores * FILES_PER_CORE);
@@ -77,6 +103,8 @@ pub fn slots_within(files_max: u64, cores: u64) -> u64 {
 const FILES_RESERVED: u64 = 150;
 /// How many of the reserved descriptors probes may use.
 const PROBES_MAX: u64 = 16;
+/// The descriptors of a hosted group: its page file, and its staging file or a direct read.
+const FILES_PER_STORE: u64 = 2;
 /// Descriptors that a core which owns a keyspace needs for its files, listeners and peer
 /// connections.
 const FILES_PER_CORE: u64 = 32;
@@ -98,6 +126,19 @@ mod tests {
         assert!(third.is_some() && slots.take().is_none());
         let probes: Vec<_> = (0..PROBES_MAX).map(|_| slots.take_for_probe()).collect();
         assert!(probes.iter().all(Option::is_some) && slots.take_for_probe().is_none());
+    }
+
+    #[test]
+    fn stores_leave_a_quarter_of_the_slots_to_clients() {
+        let slots = ClientSlots::new(16);
+        let mut stores: Vec<_> = std::iter::from_fn(|| slots.take_for_store()).collect();
+        let clients: Vec<_> = std::iter::from_fn(|| slots.take()).collect();
+        assert_eq!((stores.len(), clients.len()), (6, 4));
+        stores.pop();
+        let client = slots.take();
+        assert!(client.is_some() && slots.take_for_store().is_none());
+        drop(client);
+        assert!(slots.take_for_store().is_some());
     }
 
     #[test]

@@ -17,12 +17,13 @@ use engine::page::map::PAGE_SIZE_BYTES;
 /// The start address and size of each registered map. A start of 0 marks a free entry.
 static MAPS: [[AtomicUsize; 2]; MAPS_MAX] =
     [const { [AtomicUsize::new(0), AtomicUsize::new(0)] }; MAPS_MAX];
-/// More than the number of keyspaces. A fault in any further map is logged without a page number.
-const MAPS_MAX: usize = 128;
+/// Two for each store, because a replaced map lives on for a while. A fault in any further map is
+/// logged without a page number.
+const MAPS_MAX: usize = 2 * (api::keyspace::GROUPS_MAX as usize + 128);
 
 /// Registers a map, so that a fault in it is logged with its page number, and installs the handler.
 pub fn register_map(base: *const u8, size_bytes: usize) {
-    for [begin, size] in &MAPS {
+    for [begin, size] in MAPS.iter().filter(|[begin, _]| begin.load(Ordering::Relaxed) == 0) {
         let order = Ordering::SeqCst;
         if begin.compare_exchange(0, base.addr(), order, order).is_ok() {
             size.store(size_bytes, order);
@@ -40,11 +41,10 @@ pub fn register_map(base: *const u8, size_bytes: usize) {
 
 /// Unregisters a map before it is unmapped.
 pub fn unregister_map(base: *const u8) {
-    for [begin, size] in &MAPS {
-        if begin.load(Ordering::SeqCst) == base.addr() {
-            size.store(0, Ordering::SeqCst);
-            begin.store(0, Ordering::SeqCst);
-        }
+    let is_found = |[begin, _]: &&[AtomicUsize; 2]| begin.load(Ordering::SeqCst) == base.addr();
+    if let Some([begin, size]) = MAPS.iter().find(is_found) {
+        size.store(0, Ordering::SeqCst);
+        begin.store(0, Ordering::SeqCst);
     }
 }
 

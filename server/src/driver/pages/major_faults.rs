@@ -2,7 +2,7 @@
 //! has dropped pages that the state machine takes for resident.
 //!
 //! Invariants:
-//! - Faults from before the thread began to serve clients are not reported.
+//! - Faults from before the thread began to serve clients or host groups are not reported.
 //! - The count is read at most four times a second, and never wakes a sleeping thread.
 //!
 //! Source: getrusage(2).
@@ -20,7 +20,7 @@ pub struct MajorFaults {
 }
 
 impl MajorFaults {
-    /// A thread without a page file reports nothing.
+    /// A thread without a page file reports nothing until it hosts a group.
     pub fn new(has_page_file: bool) -> MajorFaults {
         MajorFaults { has_page_file, reported: 0, next_check_us: u64::MAX }
     }
@@ -28,6 +28,13 @@ impl MajorFaults {
     /// Begins to count.
     pub fn begin(&mut self, now_us: u64) {
         if self.has_page_file {
+            self.take_count(now_us);
+        }
+    }
+
+    /// Begins to count, unless that has begun, because the thread has opened a hosted group's file.
+    pub fn begin_for_hosted(&mut self, now_us: u64) {
+        if self.next_check_us == u64::MAX {
             self.take_count(now_us);
         }
     }

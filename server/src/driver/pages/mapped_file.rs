@@ -5,8 +5,8 @@
 //! way, because unmapping and closing a large file is slow and may wait for the disk.
 //!
 //! Invariants:
-//! - Each file is mapped once. The mapping is far larger than the file, so the file can grow
-//!   without remapping.
+//! - A core's own file is mapped once, with far more address space than it needs. The thousands of
+//!   hosted files would not fit that way, so each gets a larger map whenever it outgrows its own.
 //! - Only the event-loop thread switches to a new file, and it never closes an old one.
 //! - No file is closed, and no other I/O is done, under the lock that the threads share.
 //!
@@ -14,8 +14,8 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -23,6 +23,7 @@ use engine::page::map::PAGE_SIZE_BYTES;
 use memmap2::{MmapOptions, MmapRaw};
 use rustix::fs::{Advice, fadvise};
 
+use super::fault_signal;
 use crate::driver::wal::files::refuses_direct_io;
 
 /// The state that a page file's worker shares with its readers.
@@ -41,8 +42,10 @@ struct Files {
     current: Arc<MappedFile>,
     /// Its replacement, for the map to take.
     incoming: Option<MappedFile>,
-    /// Its predecessor, for the worker to drop.
-    retired: Option<Arc<MappedFile>>,
+    /// A larger map of the same file, for the map to take.
+    larger: Option<MappedFile>,
+    /// Its predecessors, for the worker to drop.
+    retired: Vec<Arc<MappedFile>>,
 }
 
 impl SharedFile {
@@ -50,7 +53,7 @@ impl SharedFile {
         SharedFile {
             length_pages: AtomicU64::new(current.length_pages),
             may_be_dirty: AtomicBool::new(false),
-            files: Mutex::new(Files { current, incoming: None, retired: None }),
+            files: Mutex::new(Files { current, incoming: None, larger: None, retired: Vec::new() }),
         }
     }
 
@@ -62,24 +65,47 @@ impl SharedFile {
     /// Leaves a replacement for the map to take. For the worker.
     pub(super) fn offer(&self, new: MappedFile) {
         let mut files = self.files();
-        let unused = (files.incoming.replace(new), files.retired.take());
+        let unused = (files.incoming.replace(new), files.larger.take());
         drop(files);
         drop(unused);
     }
 
-    /// If a replacement is waiting, shows it to `before`, and then puts it in `mapped`.
-    pub(super) fn switch(&self, mapped: &mut Arc<MappedFile>, before: impl FnOnce(&MappedFile)) {
+    /// Leaves a larger map of the worker's file for the map to take. For the worker.
+    pub(super) fn offer_larger(&self, new: MappedFile) {
         let mut files = self.files();
-        let Some(new) = files.incoming.take() else { return };
-        before(&new);
-        self.length_pages.store(new.length_pages, Ordering::Release);
-        *mapped = Arc::new(new);
-        files.retired = Some(std::mem::replace(&mut files.current, Arc::clone(mapped)));
+        let unused = match files.incoming.is_some() {
+            true => files.incoming.replace(new),
+            false => files.larger.replace(new),
+        };
+        drop(files);
+        drop(unused);
     }
 
-    /// Lets go of the replaced file. For the worker.
+    /// Whether the file has outgrown its map, and `PageFileMap::switch_to_larger` is due.
+    pub fn has_larger_map(&self) -> bool {
+        self.files().larger.is_some()
+    }
+
+    /// If a replacement is waiting, puts it in `mapped`.
+    pub(super) fn switch(&self, mapped: &mut Arc<MappedFile>) {
+        let mut files = self.files();
+        if let Some(new) = files.incoming.take() {
+            self.length_pages.store(new.length_pages, Ordering::Release);
+            files.replace_current(mapped, new);
+        }
+    }
+
+    /// If a larger map is waiting, puts it in `mapped`.
+    pub(super) fn switch_to_larger(&self, mapped: &mut Arc<MappedFile>) {
+        let mut files = self.files();
+        if let Some(new) = files.larger.take() {
+            files.replace_current(mapped, new);
+        }
+    }
+
+    /// Lets go of the replaced files. For the worker.
     pub(super) fn drop_retired(&self) {
-        let retired = self.files().retired.take();
+        let retired = std::mem::take(&mut self.files().retired);
         drop(retired);
     }
 
@@ -88,15 +114,42 @@ impl SharedFile {
     }
 }
 
+impl Files {
+    fn replace_current(&mut self, mapped: &mut Arc<MappedFile>, new: MappedFile) {
+        *mapped = Arc::new(new);
+        self.retired.push(std::mem::replace(&mut self.current, Arc::clone(mapped)));
+    }
+}
+
+/// Whose page file it is, which decides how much address space and how many descriptors it takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Usage {
+    /// That of a core's own keyspace: one map for life, and a second descriptor for direct I/O.
+    Own,
+    /// That of a hosted group: a map a few times its size, and one descriptor.
+    Hosted,
+}
+
+/// How to read a file past the page cache.
+#[derive(Debug)]
+pub enum DirectAccess {
+    /// Through this descriptor.
+    Open(File),
+    /// By opening this path for each read.
+    ByPath(PathBuf),
+    /// The file system refuses direct I/O.
+    Refused,
+}
+
 /// A page file and its map.
 #[derive(Debug)]
 pub struct MappedFile {
-    /// A read-only map that extends far beyond the end of the file.
+    /// A read-only map that extends beyond the end of the file.
     pub map: MmapRaw,
     /// The file.
-    pub file: File,
-    /// The file opened for direct I/O, unless the file system refuses that.
-    pub direct: Option<File>,
+    pub file: Arc<File>,
+    /// The file, for direct I/O.
+    pub direct: DirectAccess,
     /// The file's length in pages when it was mapped.
     pub length_pages: u64,
 }
@@ -106,34 +159,69 @@ impl MappedFile {
     ///
     /// # Errors
     /// Too little address space is available, or the file cannot be opened a second time.
-    pub fn new(file: File, path: &Path) -> io::Result<MappedFile> {
-        let mut reserved_bytes = RESERVED_BYTES;
-        let map = loop {
-            match map(&file, reserved_bytes) {
-                Ok(map) => break map,
-                // Address space may be limited, so retry with half the size.
-                Err(_) if RESERVED_BYTES_MIN < reserved_bytes => reserved_bytes /= 2,
-                Err(error) => return Err(error),
+    pub fn new(file: Arc<File>, path: &Path, usage: Usage) -> io::Result<MappedFile> {
+        let length_bytes = file.metadata()?.len();
+        let (direct, size_bytes_min, size_bytes_max) = match usage {
+            Usage::Own => {
+                let direct = match open_direct(path) {
+                    Err(error) if refuses_direct_io(&error) => DirectAccess::Refused,
+                    opened => DirectAccess::Open(opened?),
+                };
+                (direct, RESERVED_BYTES_MIN, RESERVED_BYTES)
+            }
+            Usage::Hosted => {
+                let least = (length_bytes as usize).max(HOSTED_BYTES_MIN).next_power_of_two();
+                (DirectAccess::ByPath(path.to_path_buf()), least, least * HOSTED_GROWTH)
             }
         };
-        let length_pages = file.metadata()?.len() / PAGE_SIZE_BYTES as u64;
+        let map = map(&file, size_bytes_min, size_bytes_max)?;
         // A failure only makes reads larger than necessary.
         let _ = map.advise(memmap2::Advice::Random);
         let _ = fadvise(&file, 0, None, Advice::Random);
-        let direct = match File::options().read(true).custom_flags(libc::O_DIRECT).open(path) {
-            Err(error) if refuses_direct_io(&error) => None,
-            opened => Some(opened?),
-        };
-        Ok(MappedFile { map, file, direct, length_pages })
+        fault_signal::register_map(map.as_ptr(), map.len());
+        Ok(MappedFile { map, file, direct, length_pages: length_bytes / PAGE_SIZE_BYTES as u64 })
+    }
+
+    /// Opens `path` for direct I/O, unless that fails or a snapshot has put another file there.
+    pub(super) fn reopen_direct(&self, path: &Path) -> Option<File> {
+        let (direct, own) = (open_direct(path).ok()?, self.file.metadata().ok()?);
+        (direct.metadata().ok()?.ino() == own.ino()).then_some(direct)
     }
 }
 
-/// Maps `size_bytes` of the file read-only. `PageFileMap::is_within` keeps reads inside the file's
-/// actual length.
-fn map(file: &File, size_bytes: usize) -> io::Result<MmapRaw> {
-    MmapOptions::new().len(size_bytes).no_reserve_swap().map_raw_read_only(file)
+impl Drop for MappedFile {
+    fn drop(&mut self) {
+        fault_signal::unregister_map(self.map.as_ptr());
+    }
 }
 
-/// The address space to reserve, which limits how large a page file can grow.
+fn open_direct(path: &Path) -> io::Result<File> {
+    File::options().read(true).custom_flags(libc::O_DIRECT).open(path)
+}
+
+/// Maps as much of the file, read-only, as the address space allows between the two sizes.
+/// `PageFileMap::is_within` keeps reads inside the file's actual length.
+fn map(file: &File, size_bytes_min: usize, mut size_bytes: usize) -> io::Result<MmapRaw> {
+    loop {
+        match MmapOptions::new().len(size_bytes).no_reserve_swap().map_raw_read_only(file) {
+            Err(_) if size_bytes_min < size_bytes => size_bytes /= 2,
+            Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
+                let message = format!(
+                    "no {} MiB of address space are left to map the file (see ulimit -v and \
+                     vm.max_map_count)",
+                    size_bytes >> 20
+                );
+                return Err(io::Error::new(error.kind(), message));
+            }
+            mapped => return mapped,
+        }
+    }
+}
+
+/// The address space to reserve for a core's own file, which limits how large it can grow.
 const RESERVED_BYTES: usize = 1 << 40;
 const RESERVED_BYTES_MIN: usize = 1 << 32;
+/// A hosted file's map is this many times its length, or times the minimum, rounded up to a power of
+/// two.
+const HOSTED_GROWTH: usize = 4;
+const HOSTED_BYTES_MIN: usize = 1 << 20;

@@ -1,6 +1,6 @@
 //! File I/O for the page file, which holds a store's B+tree pages. The event-loop thread reads
 //! pages through a memory map, `reads` loads them from the disk, and a worker thread writes and
-//! syncs them.
+//! syncs them. `hosted` has the page files of the keyspaces that were created at run time.
 //!
 //! This module also manages two related files:
 //! - The *staging file* collects pages received from peers.
@@ -8,6 +8,7 @@
 
 pub(crate) mod checked_read;
 pub(crate) mod fault_signal;
+pub mod hosted;
 pub(crate) mod major_faults;
 pub mod mapped_file;
 pub(crate) mod page_cache;

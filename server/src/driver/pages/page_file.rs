@@ -9,9 +9,9 @@
 //!    with their step, and writes are submitted after the step. Later steps do not read that part
 //!    during the write: either no tree root reaches the page, or readers use an in-memory copy
 //!    until the write is synced (`PagesSynced`).
-//! 3. The file never shrinks while it is mapped. The map is far larger than the file, and only
-//!    pages within the file's length are accessed. Installing a snapshot may replace the file and
-//!    its map together, which happens under an exclusive borrow.
+//! 3. The file never shrinks while it is mapped. Only pages within both the map and the file's
+//!    length are accessed. Installing a snapshot may replace the file and its map together, and a
+//!    hosted file that grows gets a larger map. Both happen under an exclusive borrow.
 //! 4. Only this process uses the file, because the data directory is locked.
 //! 5. The file is written with pwrite through the page cache, never with direct I/O or through the
 //!    map, so the map shows what was written.
@@ -29,7 +29,7 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -41,11 +41,12 @@ use engine::wal::record::Install;
 use rustix::fs::{Advice, fadvise};
 
 use super::checked_read::checksum_mapped;
-use super::mapped_file::{MappedFile, SharedFile};
+use super::mapped_file::{MappedFile, SharedFile, Usage};
+use super::page_cache;
 use super::page_worker::PageWorker;
 use super::space_reserve::{SpaceReserve, retry_if_full};
 use super::staging_file::StagingFile;
-use super::{fault_signal, page_cache};
+use super::write_back::start_write_back;
 use crate::error::Fault;
 
 /// A page file's map, its worker, and its two meta pages. A meta page is empty if it lies beyond
@@ -75,33 +76,71 @@ fn open_or_create(path: &Path) -> io::Result<File> {
 
 /// Opens the page file and reads its two meta pages.
 pub fn open(path: &Path, reserve: Option<Arc<SpaceReserve>>) -> io::Result<Opened> {
-    let file = retry_if_full(reserve.as_ref(), || open_or_create(path))?;
+    let file = Unsynced::open(path, reserve)?;
     if let Some(parent) = path.parent() {
         crate::data_directory::sync_directory(parent)?;
     }
-    let meta = [0, 1].map(|slot: u64| {
-        let mut bytes = vec![0; PAGE_SIZE_BYTES];
-        match file.read_exact_at(&mut bytes, slot * PAGE_SIZE_BYTES as u64) {
-            Ok(()) => Some(bytes),
-            Err(error) => (error.kind() == io::ErrorKind::UnexpectedEof).then(Vec::new),
-        }
-    });
-    // Rewrite and sync the newest meta page. After a failed sync it may exist only in the page
-    // cache, yet the next checkpoint will overwrite pages that the older meta page needs.
-    let [slot_0, slot_1] = [0, 1].map(|slot| meta[slot].as_deref().unwrap_or_default());
-    // If neither meta page is valid, the engine reports that later.
-    if let Ok(Some(newest)) = choose_meta(slot_0, slot_1) {
-        let bytes = meta[newest.slot() as usize].as_ref().expect("the chosen meta page was read");
-        let offset = newest.slot() * PAGE_SIZE_BYTES as u64;
-        retry_if_full(reserve.as_ref(), || file.write_all_at(bytes, offset))?;
-    }
-    file.sync_data()?;
-    let mapped = Arc::new(MappedFile::new(file.try_clone()?, path)?);
-    let shared = Arc::new(SharedFile::new(Arc::clone(&mapped)));
-    let worker = PageWorker::new(file, path, Arc::clone(&shared), reserve);
-    fault_signal::register_map(mapped.map.as_ptr(), mapped.map.len());
-    Ok((PageFileMap { mapped, shared }, worker, meta))
+    file.finish(Usage::Own)
 }
+
+/// A page file that is open, but may not be durable yet.
+pub(super) struct Unsynced {
+    file: File,
+    path: PathBuf,
+    meta: [Option<Vec<u8>>; 2],
+    length_bytes: u64,
+    reserve: Option<Arc<SpaceReserve>>,
+}
+
+impl Unsynced {
+    /// Opens or creates the file. The caller must sync its directory.
+    pub fn open(path: &Path, reserve: Option<Arc<SpaceReserve>>) -> io::Result<Unsynced> {
+        let file = retry_if_full(reserve.as_ref(), || open_or_create(path))?;
+        let length_bytes = file.metadata()?.len();
+        // A failure of either call only costs time.
+        let _ = fadvise(&file, 0, None, Advice::Random);
+        if length_bytes <= SMALL_FILE_BYTES {
+            let _ = fadvise(&file, 0, None, Advice::WillNeed);
+        }
+        let meta = [0, 1].map(|slot: u64| {
+            let mut bytes = vec![0; PAGE_SIZE_BYTES];
+            match file.read_exact_at(&mut bytes, slot * PAGE_SIZE_BYTES as u64) {
+                Ok(()) => Some(bytes),
+                Err(error) => (error.kind() == io::ErrorKind::UnexpectedEof).then(Vec::new),
+            }
+        });
+        // Rewrite and sync the newest meta page. After a failed sync it may exist only in the page
+        // cache, yet the next checkpoint will overwrite pages that the older meta page needs.
+        let [slot_0, slot_1] = [0, 1].map(|slot| meta[slot].as_deref().unwrap_or_default());
+        // If neither meta page is valid, the engine reports that later.
+        if let Ok(Some(newest)) = choose_meta(slot_0, slot_1) {
+            let bytes = meta[newest.slot() as usize].as_ref().expect("the chosen page was read");
+            let offset = newest.slot() * PAGE_SIZE_BYTES as u64;
+            retry_if_full(reserve.as_ref(), || file.write_all_at(bytes, offset))?;
+        }
+        Ok(Unsynced { file, path: path.to_path_buf(), meta, length_bytes, reserve })
+    }
+
+    /// Starts the writes that [`Unsynced::finish`] waits for.
+    pub fn start_io(&self) -> io::Result<()> {
+        start_write_back(&self.file)
+    }
+
+    /// Syncs and maps the file.
+    pub fn finish(self, usage: Usage) -> io::Result<Opened> {
+        let Unsynced { file, path, meta, length_bytes, reserve } = self;
+        if 0 < length_bytes {
+            file.sync_data()?;
+        }
+        let mapped = Arc::new(MappedFile::new(Arc::new(file), &path, usage)?);
+        let shared = Arc::new(SharedFile::new(Arc::clone(&mapped)));
+        let worker = PageWorker::new(&path, usage, Arc::clone(&shared), reserve);
+        Ok((PageFileMap { mapped, shared }, worker, meta))
+    }
+}
+
+/// A file up to this size is read whole when it is opened, since its store will need most of it.
+const SMALL_FILE_BYTES: u64 = 128 << 10;
 
 /// The engine's read access to the page file.
 #[derive(Debug)]
@@ -111,6 +150,17 @@ pub struct PageFileMap {
 }
 
 impl PageFileMap {
+    /// The state that the map shares with the file's worker and readers.
+    pub fn shared(&self) -> Arc<SharedFile> {
+        Arc::clone(&self.shared)
+    }
+
+    /// Takes the larger map that the worker has made for a hosted file, if there is one.
+    pub fn switch_to_larger(&mut self) {
+        // No reference into the old map exists, because `self` is borrowed exclusively.
+        self.shared.switch_to_larger(&mut self.mapped);
+    }
+
     /// Lets the kernel read ahead, for a command that scans the file and may wait for the disk.
     pub fn allow_read_ahead(&self) {
         // A failure only costs time.
@@ -195,17 +245,7 @@ impl PageMap for PageFileMap {
 
     fn refresh(&mut self) {
         // No reference into the old map exists, because `self` is borrowed exclusively.
-        let old = self.mapped.map.as_ptr();
-        self.shared.switch(&mut self.mapped, |new| {
-            fault_signal::unregister_map(old);
-            fault_signal::register_map(new.map.as_ptr(), new.map.len());
-        });
-    }
-}
-
-impl Drop for PageFileMap {
-    fn drop(&mut self) {
-        fault_signal::unregister_map(self.mapped.map.as_ptr());
+        self.shared.switch(&mut self.mapped);
     }
 }
 

@@ -137,7 +137,7 @@ fn punched_pages_take_no_space_and_keep_the_length() {
 fn a_failed_hole_punch_is_reported_once_and_is_not_fatal() {
     let mut file = opened();
     // A read-only descriptor makes the hole punch fail, as a full disk can.
-    file.worker.file = File::open(&file.path).unwrap();
+    file.worker.file = Arc::new(File::open(&file.path).unwrap());
     let punch = || PageJob::Punch { runs: vec![(16, 32), (64, 32)] };
     let report = file.worker.work(punch()).unwrap();
     assert!(matches!(report, Some(PageReport::PunchFailed { .. })), "{report:?}");

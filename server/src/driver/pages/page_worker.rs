@@ -3,6 +3,7 @@
 //!
 //! Invariants:
 //! - Jobs run in order, so a sync covers the writes submitted before it.
+//! - Before a hosted file's sync or install is reported, a map of the whole file is on offer.
 //! - Outside a job, the write-back of every written page has at least begun.
 //!
 //! Source: docs/design/storage.md.
@@ -18,7 +19,7 @@ use std::time::{Duration, Instant};
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::PAGE_SIZE_BYTES;
 
-use super::mapped_file::{MappedFile, SharedFile};
+use super::mapped_file::{MappedFile, SharedFile, Usage};
 use super::space_reserve::{SpaceReserve, retry_if_full};
 use super::staging_file::{InstallOutcome, StagedPages, StagingFile};
 use super::write_back::WriteBack;
@@ -127,8 +128,11 @@ pub enum PageReport {
 /// Performs all writes to the page file and its staging file, on the page thread.
 #[derive(Debug)]
 pub struct PageWorker {
-    pub(super) file: File,
+    pub(super) file: Arc<File>,
     path: PathBuf,
+    usage: Usage,
+    /// The size of the file's newest map.
+    mapped_bytes: usize,
     shared: Arc<SharedFile>,
     staging: StagingFile,
     reserve: Option<Arc<SpaceReserve>>,
@@ -141,14 +145,17 @@ pub struct PageWorker {
 
 impl PageWorker {
     pub(super) fn new(
-        file: File,
         path: &Path,
+        usage: Usage,
         shared: Arc<SharedFile>,
         reserve: Option<Arc<SpaceReserve>>,
     ) -> PageWorker {
+        let mapped = shared.current();
         PageWorker {
-            file,
+            file: Arc::clone(&mapped.file),
             path: path.to_path_buf(),
+            usage,
+            mapped_bytes: mapped.map.len(),
             shared,
             staging: StagingFile::for_page_file(path).with_reserve(reserve.clone()),
             reserve,
@@ -173,6 +180,7 @@ impl PageWorker {
             PageJob::Sync { interval } => {
                 self.sync(2)?;
                 self.sync_took = started.elapsed();
+                self.enlarge_map()?;
                 Some(PageReport::Synced { interval })
             }
             PageJob::Meta { interval, slot, bytes } => {
@@ -286,19 +294,34 @@ impl PageWorker {
             InstallOutcome::Copied { end } if staged.runs.is_empty() => assert!(end == 2),
             InstallOutcome::Copied { end } => {
                 self.shared.length_pages.fetch_max(end, Ordering::Release);
+                self.enlarge_map()?;
             }
             InstallOutcome::Renamed(file) => {
-                let mapped = file.try_clone().and_then(|file| MappedFile::new(file, &self.path));
-                let mapped = mapped.map_err(|error| {
-                    let what = "map the installed snapshot";
-                    Fault::Pages { what, first: 2, error }
-                })?;
-                self.file = file;
+                self.file = Arc::new(file);
+                let mapped = self.map("map the installed snapshot")?;
                 // The map switches to the new file when the store is reopened.
                 self.shared.offer(mapped);
             }
         }
         Ok(())
+    }
+
+    /// Offers a larger map if a hosted file has outgrown its own.
+    fn enlarge_map(&mut self) -> Result<(), Fault> {
+        let length_bytes =
+            self.shared.length_pages.load(Ordering::Acquire) * PAGE_SIZE_BYTES as u64;
+        if self.usage == Usage::Hosted && (self.mapped_bytes as u64) < length_bytes {
+            let mapped = self.map("map the grown file")?;
+            self.shared.offer_larger(mapped);
+        }
+        Ok(())
+    }
+
+    fn map(&mut self, what: &'static str) -> Result<MappedFile, Fault> {
+        let mapped = MappedFile::new(Arc::clone(&self.file), &self.path, self.usage);
+        let mapped = mapped.map_err(|error| Fault::Pages { what, first: 2, error })?;
+        self.mapped_bytes = mapped.map.len();
+        Ok(mapped)
     }
 
     /// Punches holes for free pages. A failure only costs disk space, and is not fatal: a full file
@@ -339,15 +362,9 @@ impl Worker for PageWorker {
         }
     }
 
-    /// Returns free heap memory to the operating system. The page arena is freed after a
-    /// checkpoint, and an idle store will not need it soon.
     fn on_idle(&mut self) {
         self.shared.drop_retired();
-        #[cfg(target_env = "gnu")]
-        // SAFETY: the call has no precondition and touches free memory only.
-        unsafe {
-            libc::malloc_trim(0);
-        }
+        trim_heap();
     }
 
     fn work(&mut self, job: PageJob) -> Result<Option<PageReport>, Fault> {
@@ -358,6 +375,16 @@ impl Worker for PageWorker {
         let report = self.run(job)?;
         self.shared.may_be_dirty.store(false, Ordering::SeqCst);
         Ok(report)
+    }
+}
+
+/// Returns free heap memory to the operating system. The page arena is freed after a checkpoint, and
+/// an idle store will not need it soon.
+pub(super) fn trim_heap() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call has no precondition and touches free memory only.
+    unsafe {
+        libc::malloc_trim(0);
     }
 }
 

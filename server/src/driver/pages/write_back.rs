@@ -87,7 +87,7 @@ impl DropBehind {
 }
 
 /// Waits for the file's write-back in progress, then starts it for all remaining dirty pages.
-fn start_write_back(file: &File) -> io::Result<()> {
+pub(super) fn start_write_back(file: &File) -> io::Result<()> {
     let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
     // SAFETY: the call touches no memory of this process, and the descriptor is open as long as
     // `file` is borrowed.

@@ -5,7 +5,7 @@
 //! cannot finish in one operation, and all reads of the portable driver.
 //!
 //! Invariants:
-//! - Each read is reported exactly once, unless the event loop stops first.
+//! - Each read is reported exactly once, unless the event loop stops or its group is dropped first.
 //! - A client's fetch starts in the step that asks for it, ahead of background reads. A few of
 //!   those may always be in flight, so they do not starve.
 //! - A read uses the file that the engine's map shows when the read starts.
@@ -15,10 +15,11 @@
 mod pool;
 pub mod read;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
+use api::keyspace::HostedId;
 use pool::ReadPool;
 use read::{Finished, Purpose, Read, Request};
 use shard::input::Input;
@@ -31,13 +32,15 @@ use crate::driver::waker::Waker;
 const BACKGROUND_IN_FLIGHT_MAX: usize = 16;
 /// The same limit while a client waits for a fetch.
 const BACKGROUND_BESIDE_CLIENTS_MAX: usize = 4;
-/// The most reads that are queued or in flight. The shard's own limits are far lower.
+/// The most reads that are queued or in flight, per file. The shard's own limits are far lower.
 const UNFINISHED_MAX: usize = 1 << 16;
 
 /// The page reads of one core.
 pub struct PageReads {
-    /// Present if the core has a page file.
-    file: Option<Arc<SharedFile>>,
+    /// The page file of each hosted group. `None` is that of the core's own keyspace.
+    files: BTreeMap<Option<HostedId>, Arc<SharedFile>>,
+    /// The most files that the core has had.
+    files_max: usize,
     ring: Option<ReadRing>,
     pool: ReadPool,
     queued_for_clients: Vec<Request>,
@@ -49,7 +52,7 @@ pub struct PageReads {
 }
 
 impl PageReads {
-    /// Prepares to read `file`. Finished reads wake the core through `waker`.
+    /// Prepares to read `file`, the core's own. Finished reads wake the core through `waker`.
     ///
     /// # Errors
     /// The kernel refuses to connect the ring to the waker.
@@ -58,10 +61,10 @@ impl PageReads {
         ring: Option<ReadRing>,
         waker: &Waker,
     ) -> io::Result<PageReads> {
-        let ring = ring.filter(|_| file.is_some());
         ring.as_ref().map_or(Ok(()), |ring| ring.wake_through(waker))?;
         Ok(PageReads {
-            file,
+            files: file.into_iter().map(|file| (None, file)).collect(),
+            files_max: 1,
             ring,
             pool: ReadPool::new(waker.clone()),
             queued_for_clients: Vec::new(),
@@ -72,11 +75,32 @@ impl PageReads {
         })
     }
 
-    /// Queues a read of `count` pages.
-    pub fn queue(&mut self, purpose: Purpose, first: u64, count: u32) {
-        assert!(self.unfinished < UNFINISHED_MAX);
+    /// Prepares to read the file of a hosted group.
+    pub fn add_group(&mut self, group: HostedId, file: Arc<SharedFile>) {
+        self.files.insert(Some(group), file);
+        self.files_max = self.files_max.max(self.files.len());
+    }
+
+    /// Lets go of a dropped group's file, and discards its reads that have not started.
+    pub fn remove_group(&mut self, group: HostedId) {
+        self.files.remove(&Some(group));
+        let queued = |reads: &Self| reads.queued_for_clients.len() + reads.queued_background.len();
+        self.unfinished -= queued(self);
+        self.queued_for_clients.retain(|request| request.group != Some(group));
+        self.queued_background.retain(|request| request.group != Some(group));
+        self.unfinished += queued(self);
+    }
+
+    /// The file of a hosted group, or the core's own.
+    pub fn file_of(&self, group: Option<HostedId>) -> Option<&Arc<SharedFile>> {
+        self.files.get(&group)
+    }
+
+    /// Queues a read of `count` pages from the file of a hosted group, or from the core's own.
+    pub fn queue(&mut self, group: Option<HostedId>, purpose: Purpose, first: u64, count: u32) {
+        assert!(self.unfinished < UNFINISHED_MAX * self.files_max);
         self.unfinished += 1;
-        let request = Request { purpose, first, count };
+        let request = Request { group, purpose, first, count };
         if purpose.is_background() {
             self.queued_background.push_back(request);
         } else {
@@ -106,10 +130,10 @@ impl PageReads {
         if self.queued_for_clients.is_empty() && background == 0 {
             return Ok(());
         }
-        let file = self.file.as_ref().expect("only a program with a page file reads").current();
         let background = self.queued_background.drain(..background);
         for request in self.queued_for_clients.drain(..).chain(background) {
-            let read = Read::new(request, Arc::clone(&file));
+            let file = self.files.get(&request.group).expect("only an open page file is read");
+            let read = Read::new(request, file.current());
             let refused = match &mut self.ring {
                 Some(ring) => ring.push(read),
                 None => Some(read),
@@ -134,8 +158,9 @@ impl PageReads {
             ring.post_completions()?;
         }
         while let Some((read, is_whole)) = self.ring.as_mut().and_then(ReadRing::pop) {
-            // The last read of a replaced file closes it, which must not happen on the core.
-            let is_current = self.file.as_ref().is_some_and(|file| read.is_of(&file.current()));
+            // The last read of a replaced or deleted file closes it, which must not happen on the core.
+            let is_current =
+                self.file_of(read.group()).is_some_and(|file| read.is_of(&file.current()));
             if is_whole && is_current {
                 self.report(read.finish(true), inputs);
             } else {

@@ -11,12 +11,14 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
+use api::keyspace::HostedId;
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::PAGE_SIZE_BYTES;
 use shard::effect::ReadId;
 use shard::input::Input;
 
-use crate::driver::pages::mapped_file::MappedFile;
+use crate::driver::of_group;
+use crate::driver::pages::mapped_file::{DirectAccess, MappedFile};
 use crate::driver::pages::page_cache::{drop_cached, runs_where};
 use crate::driver::wal::files::refuses_direct_io;
 
@@ -44,6 +46,8 @@ impl Purpose {
 /// A read that has not started, and so holds no buffer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Request {
+    /// `None` is the core's own keyspace.
+    pub group: Option<HostedId>,
     pub purpose: Purpose,
     pub first: u64,
     pub count: u32,
@@ -83,6 +87,10 @@ impl Read {
         Read { request, file, buffer, padding }
     }
 
+    pub(super) fn group(&self) -> Option<HostedId> {
+        self.request.group
+    }
+
     pub(super) fn is_of(&self, file: &Arc<MappedFile>) -> bool {
         Arc::ptr_eq(&self.file, file)
     }
@@ -105,9 +113,10 @@ impl Read {
     /// The file, offset and buffer of a single system call that does the whole read, if one can.
     pub fn as_one_call(&mut self) -> Option<(&File, u64, &mut [u8])> {
         let (offset, size_bytes) = (self.offset()?, self.size_bytes());
-        let file = match self.request.purpose {
-            Purpose::Fetch { .. } => &self.file.file,
-            Purpose::Copy(_) => self.file.direct.as_ref()?,
+        let file = match (self.request.purpose, &self.file.direct) {
+            (Purpose::Fetch { .. }, _) => &*self.file.file,
+            (Purpose::Copy(_), DirectAccess::Open(direct)) => direct,
+            (Purpose::Copy(_), _) => return None,
         };
         Some((file, offset, self.buffer[self.padding..].get_mut(..size_bytes)?))
     }
@@ -131,8 +140,14 @@ impl Read {
 
     fn copy(&mut self, offset: u64) -> io::Result<()> {
         let bytes = &mut self.buffer[self.padding..];
+        let mut read = |direct: &File| direct.read_exact_at(bytes, offset);
+        let outcome = match &self.file.direct {
+            DirectAccess::Open(direct) => Some(read(direct)),
+            DirectAccess::ByPath(path) => self.file.reopen_direct(path).as_ref().map(read),
+            DirectAccess::Refused => None,
+        };
         // A file system may accept the flag and still refuse the read, for its alignment.
-        match self.file.direct.as_ref().map(|direct| direct.read_exact_at(bytes, offset)) {
+        match outcome {
             Some(Err(error)) if refuses_direct_io(&error) => {}
             Some(outcome) => return outcome,
             None => {}
@@ -145,7 +160,7 @@ impl Read {
     }
 
     pub(super) fn finish(self, is_read: bool) -> Finished {
-        let Request { purpose, first, count } = self.request;
+        let Request { group, purpose, first, count } = self.request;
         let input = match purpose {
             Purpose::Fetch { .. } => Input::PageFetched { first, count, is_read },
             Purpose::Copy(id) => {
@@ -153,7 +168,7 @@ impl Read {
                 Input::PageRead { id, bytes }
             }
         };
-        Finished { is_background: purpose.is_background(), input }
+        Finished { is_background: purpose.is_background(), input: of_group(group, input) }
     }
 }
 
@@ -162,6 +177,7 @@ mod tests {
     use shard::effect::PageReader;
 
     use super::*;
+    use crate::driver::pages::mapped_file::Usage;
 
     #[test]
     fn a_copy_without_direct_io_leaves_the_cache_as_it_was() {
@@ -169,15 +185,18 @@ mod tests {
         let written: Vec<u8> = (0..64 * PAGE_SIZE_BYTES).map(|at| (at / 1000) as u8).collect();
         named.as_file().write_all_at(&written, 0).unwrap();
         named.as_file().sync_all().unwrap();
-        let mapped = MappedFile::new(named.reopen().unwrap(), named.path()).unwrap();
-        let file = Arc::new(MappedFile { direct: None, ..mapped });
+        let file = Arc::new(named.reopen().unwrap());
+        let mut mapped = MappedFile::new(file, named.path(), Usage::Own).unwrap();
+        mapped.direct = DirectAccess::Refused;
+        let file = Arc::new(mapped);
         drop_cached(&file.file, 0..64);
-        let fetch =
-            Request { purpose: Purpose::Fetch { is_background: false }, first: 16, count: 16 };
+        let purpose = Purpose::Fetch { is_background: false };
+        let fetch = Request { group: None, purpose, first: 16, count: 16 };
         Read::new(fetch, Arc::clone(&file)).perform();
         let before = runs_where(&file, 0..64, true);
         let purpose = Purpose::Copy(ReadId { reader: PageReader::Scrub, number: 1 });
-        let copy = Read::new(Request { purpose, first: 0, count: 64 }, Arc::clone(&file)).perform();
+        let copy = Request { group: None, purpose, first: 0, count: 64 };
+        let copy = Read::new(copy, Arc::clone(&file)).perform();
         assert!(
             matches!(copy.input, Input::PageRead { bytes: Some(bytes), .. } if bytes == written)
         );
