@@ -1,17 +1,20 @@
 //! Starts one of a member's event-loop threads, which are called cores.
 //!
-//! A cluster can hold several independent stores (keyspaces), and within a member each is owned by
-//! one core. A core opens the files of its keyspace, if it owns one. It then creates its
-//! deterministic state machine (the shard) and runs it on the chosen I/O driver.
+//! A cluster can hold several independent stores (keyspaces). The default one and each fixed one is
+//! owned by one core, which opens its files. Core 0 also reads the WALs of the *hosts*, the cores that
+//! run the groups of all other keyspaces. Each core then creates its deterministic state machine (the
+//! shard) and runs it on the chosen I/O driver.
 //!
 //! Invariants:
-//! - A keyspace stays on one core for the life of the process, and has its own WAL and page file.
-//! - A problem with those files is found before the shard runs, and ends the process.
+//! - A Raft group stays on one core for the life of the process.
+//! - A problem with a WAL, or with the page file of an owned keyspace, is found before the shard runs,
+//!   and ends the process.
 //!
 //! Source: docs/design/runtime.md, docs/design/keyspaces.md.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, OnceLock};
 
 use rustls::ClientConfig;
 use serde_json::json;
@@ -19,9 +22,10 @@ use shard::config::Config;
 use shard::effect::LogLevel;
 use shard::input::CoreId;
 use shard::shared_budget::SharedBudget;
-use shard::{Shard, pending_install};
+use shard::{HostOptions, RecoveredWal, Shard, pending_install};
 
 use crate::config::IoDriver;
+use crate::data_directory::hosted::HostedFiles;
 use crate::driver::clock::Clock;
 use crate::driver::mesh::Mesh;
 use crate::driver::metered::{ShardProgram, metrics_renderer};
@@ -35,6 +39,7 @@ use crate::driver::wal::files::{Access, WalDirectory};
 use crate::driver::workers::token::TokenKeys;
 use crate::driver::{CoreParts, portable};
 use crate::error::{Fault, StartError, system};
+use crate::host_wals::{HostWal, HostWalReader};
 use crate::log::Logger;
 use crate::machine;
 use crate::rendezvous::Rendezvous;
@@ -53,6 +58,12 @@ pub struct Plan {
     pub config: Config,
     /// The keyspaces in the order of their owning cores, starting with the default keyspace.
     pub keyspaces: Vec<KeyspacePlan>,
+    /// Where the files of the hosted groups are.
+    pub hosted_files: HostedFiles,
+    /// The advertised client and binary URLs of the hosted keyspaces that have ports, by name.
+    pub hosted_urls: BTreeMap<String, (Vec<String>, Vec<String>)>,
+    /// Core 0 leaves the WAL of each host here.
+    pub(crate) host_wals: OnceLock<Mutex<BTreeMap<CoreId, HostWal>>>,
     /// Set if this start changes the member's identity file.
     pub rendezvous: Option<Arc<Rendezvous>>,
     /// The clock of the process.
@@ -107,7 +118,6 @@ pub fn run_core(
         Some(keyspace) if config.follows_default() => plan.logger.for_keyspace(&keyspace.name),
         _ => plan.logger.clone(),
     };
-    let rings = maybe_make_rings(plan.io_driver, cpu, &logger).map_err(CoreError::Start)?;
     let (is_default, serve_logger) = (!config.follows_default(), logger.clone());
     let mut forced = plan.rendezvous.clone().filter(|_| config.raft.is_force_new_cluster);
     let mut parts = CoreParts {
@@ -138,16 +148,21 @@ pub fn run_core(
         }),
         logger,
     };
-    let shard = match own {
+    let mut shard = match own {
         Some(keyspace) => {
-            let mut shard =
-                open_owner(plan, keyspace, config, &mut parts).map_err(CoreError::Start)?;
-            shard.share_budget(plan.budget.clone());
-            change_identity(plan, is_default).map_err(CoreError::Start)?;
-            shard
+            open_owner(plan, keyspace, config, &mut parts).map_err(CoreError::Start)?
         }
-        None => Shard::without_groups(config),
+        None => {
+            let (recovered, options) = take_host_wal(plan, &mut parts);
+            Shard::host(config, recovered, options)
+        }
     };
+    shard.share_budget(plan.budget.clone());
+    // This pins the thread. The threads that read the WALs would have inherited that.
+    let rings = maybe_make_rings(plan.io_driver, cpu, &parts.logger).map_err(CoreError::Start)?;
+    if own.is_some() {
+        change_identity(plan, is_default).map_err(CoreError::Start)?;
+    }
     let program = ShardProgram { shard, clock: plan.clock };
     let ended = match rings {
         Some(rings) => rings.run(program, parts),
@@ -211,13 +226,42 @@ fn open_owner(
     }
     let reserve = Some(Arc::clone(&plan.space_reserve));
     let (map, worker, meta) =
+<<<<<<< Updated upstream
         page_file::open(page_path, reserve).map_err(system("open the page file"))?;
     parts.segments = Some(wal.worker(wal_reserve));
+=======
+        page_file::open(page_path, reserve.clone()).map_err(system("open the page file"))?;
+    parts.space_reserve = reserve;
+>>>>>>> Stashed changes
     parts.pages = Some(worker);
     let (client_urls, binary_urls) = (client_urls.clone(), binary_urls.clone());
     let config = Config { client_urls, binary_urls, ..config };
-    Shard::open(config, &wal, map, &meta, plan.clock.now_us())
-        .map_err(|error| StartError::Shard(error.with_remedy()))
+    let refused = |error: shard::StartError| StartError::Shard(error.with_remedy());
+    let recovered = if config.follows_default() {
+        parts.segments = Some(wal.worker(wal_reserve));
+        (RecoveredWal::read(&config, &wal, Some(&meta)).map_err(refused)?, HostOptions::default())
+    } else {
+        let reader = HostWalReader {
+            config: &config,
+            files: &plan.hosted_files,
+            space_reserve: &plan.space_reserve,
+            default_wal: &wal,
+            meta_pages: &meta,
+            logger: &plan.logger,
+        };
+        let wals = config.hosting_cores().into_iter().zip(reader.open()?).collect();
+        plan.host_wals.get_or_init(|| Mutex::new(wals));
+        take_host_wal(plan, parts)
+    };
+    Shard::open_with(config, recovered, map, &meta, plan.clock.now_us()).map_err(refused)
+}
+
+/// Waits until core 0 has read the WAL of this host. If it cannot, it ends the process.
+fn take_host_wal(plan: &Plan, parts: &mut CoreParts) -> (RecoveredWal, HostOptions) {
+    let wal = plan.host_wals.wait().lock().expect("a panic ends the process").remove(&parts.core);
+    let HostWal { recovered, stored_groups, segments } = wal.expect("every host has a WAL");
+    parts.segments = Some(segments);
+    (recovered, HostOptions { urls: plan.hosted_urls.clone(), stored_groups })
 }
 
 /// Waits until every keyspace has opened its files and any identity change is durable.

@@ -2,7 +2,8 @@
 //! `corestone.json`, which records the member and cluster IDs.
 //!
 //! The directory holds a WAL and a page file for each keyspace (an independent store within the
-//! cluster). The file `reserve` keeps space for when the disk is full.
+//! cluster); `hosted` describes the files of those that were created at run time. The file `reserve`
+//! keeps space for when the disk is full.
 //!
 //! Invariants:
 //! - Other programs' files are left as they are. A directory with etcd's data, or with a member's
@@ -16,12 +17,14 @@
 //! Source: docs/format/directory.md.
 
 pub mod contents;
+pub mod hosted;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use hosted::HostedFiles;
 use rustix::fs::{FlockOperation, flock};
 pub use shard::keyspace::DEFAULT_NAME as DEFAULT_KEYSPACE;
 
@@ -85,6 +88,7 @@ impl DataDirectory {
                 if !path.join(FIRST_START_NAME).exists() {
                     check_default_log(path, wal_base)?;
                 }
+                HostedFiles::new(path, wal_base).hosts_with_wals()?;
                 let wal_lock = wal_base::take(wal_base, path, identity.birth_id)?;
                 (identity, wal_lock)
             }
@@ -169,6 +173,11 @@ impl DataDirectory {
     /// The page file of a keyspace.
     pub fn page_file(&self, keyspace: &str) -> PathBuf {
         self.path.join(page_file_name(keyspace))
+    }
+
+    /// Where the files of the hosted groups are.
+    pub fn hosted_files(&self) -> HostedFiles {
+        HostedFiles::new(&self.path, &self.wal_base)
     }
 
     /// The path of the data directory.

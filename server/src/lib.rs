@@ -6,7 +6,8 @@
 //! - `bootstrap` and `identity` determine and record the member and cluster IDs. `data_directory`
 //!   and `wal_base` open and lock the member's directories.
 //! - `cores` starts the event-loop threads, each with one instance of the `shard` crate's state
-//!   machine. `driver` is the event loop, which performs the state machine's I/O.
+//!   machine, and `host_wals` reads their WALs. `driver` is the event loop, which performs the state
+//!   machine's I/O.
 //! - `ctl` is the command-line client, `inspect` examines a member's files, and `backup` restores a
 //!   member from a backup. `doctor` checks whether a host suits a member.
 //! - `grpc_client` calls etcd's gRPC API, and `generate` writes man pages and shell completions.
@@ -24,6 +25,7 @@ pub mod driver;
 pub mod error;
 pub mod generate;
 pub mod grpc_client;
+mod host_wals;
 pub mod identity;
 pub mod inspect;
 mod listeners;

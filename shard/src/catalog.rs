@@ -131,6 +131,11 @@ impl Publisher {
         Some(self.reports()?.iter().flat_map(|report| report.holders.clone()).collect())
     }
 
+    /// Whether every hosted group has begun to serve, apart from those that cannot be opened.
+    pub fn are_groups_serving(&self) -> bool {
+        !self.has_work() && self.reports().is_some_and(|all| all.iter().all(|it| it.is_serving))
+    }
+
     /// Whether no hosted group needs this member any more.
     pub fn have_groups_left(&self) -> bool {
         let is_current = self.recording.is_none();

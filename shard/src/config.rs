@@ -22,6 +22,10 @@ pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 pub const EPOCH_HEADER: &str = "X-Corestone-Epoch";
 /// The HTTP header of `/members` that is present if the cluster checks peer addresses.
 pub const ADDRESS_CHECK_HEADER: &str = "X-Corestone-Peer-Address-Check";
+/// The HTTP header of `/members` that lists the catalog's names, with commas, unless it is empty.
+pub const KEYSPACES_HEADER: &str = "X-Corestone-Keyspaces";
+/// The value of that header while the member has not read its catalog.
+pub const KEYSPACES_UNKNOWN: &str = "*";
 
 /// The automatic compaction mode, as in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

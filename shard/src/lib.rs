@@ -27,6 +27,7 @@ pub mod log_limiter;
 pub mod metrics;
 mod peers;
 pub mod placement;
+pub mod relocation;
 mod replica;
 mod session;
 mod shard;

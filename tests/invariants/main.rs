@@ -32,6 +32,7 @@ mod proposals;
 mod quota;
 mod reads;
 mod reconfiguration;
+mod relocation;
 mod reseed;
 mod runtime;
 mod scripted;

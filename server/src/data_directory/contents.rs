@@ -16,6 +16,7 @@ use std::path::Path;
 use serde_json::json;
 use shard::keyspace::is_valid_name;
 
+use super::hosted::{host_of_wal, is_hosted_entry};
 use super::{
     CERTIFICATES_NAME, DEFAULT_KEYSPACE, FIRST_START_NAME, IDENTITY_NAME, LOCK_NAME, failed,
 };
@@ -37,7 +38,8 @@ pub(crate) fn check(path: &Path) -> Result<(), DirectoryError> {
     if names.iter().any(|name| name == RESTORE_NAME) {
         return Err(DirectoryError::RestoreUnfinished(path));
     }
-    if let Some(entry) = names.iter().find(|name| is_member_file(name)).cloned() {
+    let is_of_member = |name: &&String| is_member_file(name) || is_hosted_entry(&path, name);
+    if let Some(entry) = names.iter().find(is_of_member).cloned() {
         return Err(DirectoryError::IdentityMissing { path, entry });
     }
     // etcd's data under another name may be a copy that a launcher has set aside, such as
@@ -113,9 +115,9 @@ fn holds_store(directory: &Path) -> bool {
     names.iter().any(|name| directory.join(name).exists())
 }
 
-/// Whether `name` is the name of a keyspace's WAL directory.
+/// Whether `name` is the name of a WAL directory.
 pub(crate) fn is_wal_name(name: &str) -> bool {
-    name.strip_prefix("wal-").is_some_and(|keyspace| keyspace == "0" || is_valid_name(keyspace))
+    host_of_wal(name).is_some() || name.strip_prefix("wal-").is_some_and(is_valid_name)
 }
 
 /// Whether `name` is the name of one of etcd's WAL segments: two 64-bit numbers in hexadecimal.
@@ -183,7 +185,8 @@ mod tests {
 
     #[test]
     fn names_that_only_resemble_a_store_are_accepted() {
-        let names = ["member_id", "wal-0.tar", "My Notes.pages", "snap/x", "wal/x", "1-2.wal"];
+        let names =
+            ["member_id", "wal-0.tar", "My Notes.pages", "snap/x", "wal/x", "1-2.wal", "groups/x"];
         check(directory_with(&names).path()).unwrap();
     }
 
@@ -207,6 +210,9 @@ mod tests {
             ("m1.etcd/member/snap/db", "/m1.etcd holds etcd's data"),
             ("wal-0/x", "\"wal-0\" but no corestone.json"),
             ("wal-events/x", "\"wal-events\" but no"),
+            ("wal-3/x", "\"wal-3\" but no"),
+            ("wal-3.begun", "\"wal-3.begun\" but no"),
+            ("groups/4000000000009001.pages", "\"groups\" but no"),
             ("default.pages", "\"default.pages\" but no"),
             ("events.pages.side", "\"events.pages.side\" but no"),
             ("reserve", "\"reserve\" but no"),

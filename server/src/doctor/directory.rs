@@ -15,6 +15,7 @@ use super::host::{entries, name_of, text_of};
 use super::probe::ProbeError;
 use super::units::size;
 use crate::data_directory::contents::{self, RESERVE_NAME};
+use crate::data_directory::hosted::{GROUPS_NAME, HostedFiles};
 use crate::data_directory::{DEFAULT_KEYSPACE, IDENTITY_NAME, LOCK_NAME, read_identity};
 use crate::driver::pages::space_reserve;
 use crate::identity::{KnownMember, StoredOrigin};
@@ -61,7 +62,8 @@ pub(super) fn conflict(data: &Path, wal: Option<&Path>, etcd: Option<&Path>) -> 
     let wal = wal.unwrap_or(data);
     let checked = etcd.map_or(Ok(()), |etcd| contents::check_etcd_default(etcd, data));
     let checked = checked.and_then(|()| match data.join(IDENTITY_NAME).try_exists() {
-        Ok(true) => wal_base::check_logs(wal, data, [DEFAULT_KEYSPACE].into_iter()),
+        Ok(true) => wal_base::check_logs(wal, data, [DEFAULT_KEYSPACE].into_iter())
+            .and_then(|()| HostedFiles::new(data, wal).hosts_with_wals().map(drop)),
         Ok(false) => wal_base::check_unused(wal, data),
         // The data directory's own finding reports this.
         Err(_) => Ok(()),
@@ -235,7 +237,7 @@ impl Space {
     fn read(existing: &Path, path: &Path) -> Option<Space> {
         let disk = statvfs(existing).ok().filter(|disk| 0 < disk.f_blocks)?;
         let length = |file: &Path| file.metadata().map_or(0, |metadata| metadata.len());
-        let mut page_files = entries(path);
+        let mut page_files = [entries(path), entries(&path.join(GROUPS_NAME))].concat();
         page_files.retain(|file| file.extension().is_some_and(|it| it == "pages"));
         let wals = entries(path).into_iter().filter(|it| contents::is_wal_name(&name_of(it)));
         Some(Space {

@@ -27,6 +27,7 @@ use super::{Replica, messages, repair};
 use crate::call::{
     Call, CallResponse, Need, Origin, Outcome, REMOTE_CORE, Unavailable, WatchNoticeKind,
 };
+use crate::catalog::Publisher;
 use crate::effect::Effects;
 use crate::input::{ConnectionId, CoreId, PasswordOutcome, TokenOutcome};
 use crate::peers::{GroupPeers, PeerEvent};
@@ -274,9 +275,10 @@ impl<M: PageMap> Replica<M> {
         self.cx.members.set_keyspace_holders(core, ids);
     }
 
-    /// The members that hold the hosted groups' data have changed, or are unknown.
-    pub fn on_hosted_holders(&mut self, holders: Option<Vec<Vec<u64>>>) {
-        self.cx.members.hosted_holders = holders;
+    /// The hosted groups, or what their cores report about them, may have changed.
+    pub fn on_host_reports(&mut self, publisher: &Publisher) {
+        self.cx.members.hosted_holders = publisher.holders();
+        self.cx.members.are_hosted_groups_serving = publisher.are_groups_serving();
     }
 
     /// A catalog is due, and was `published` with this index, or not yet.

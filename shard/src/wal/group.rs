@@ -26,7 +26,7 @@ use crate::limits::PEER_RECORDS_MAX;
 
 /// The most records about peers that the hosted groups of a core keep. Each group may also have two
 /// records about itself.
-const HOSTED_PEER_RECORDS_MAX: usize =
+pub(crate) const HOSTED_PEER_RECORDS_MAX: usize =
     METADATA_RECORDS_MAX - (PEER_RECORDS_MAX + 8) - 2 * GROUPS_MAX as usize;
 
 /// What one group has appended to the WAL.

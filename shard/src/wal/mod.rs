@@ -21,8 +21,11 @@ use std::cmp::Ordering;
 use engine::wal::buffer::WalBuffer;
 use engine::wal::position::{GroupId, SegmentId, WalPosition};
 use engine::wal::writer::{Start, WalWrite, Writer};
-pub(crate) use group::{GroupLog, GroupWal};
-pub(crate) use records::{Metadata, interrupted_replacement, kind_from_number, metadata_by_group};
+pub(crate) use group::{GroupLog, GroupWal, HOSTED_PEER_RECORDS_MAX};
+pub(crate) use records::{
+    Metadata, REPLACING_KEY, interrupted_replacement, kind_from_number, metadata_by_group,
+    wrapped_key, wrapped_value,
+};
 use segments::Segments;
 
 use crate::config::Config;

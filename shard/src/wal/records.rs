@@ -21,17 +21,17 @@ pub(crate) type Metadata = BTreeMap<u64, Vec<u8>>;
 
 /// The metadata key for the range of entries being replaced. Other keys are member IDs, which are
 /// never 0.
-pub(super) const REPLACING_KEY: u64 = 0;
+pub(crate) const REPLACING_KEY: u64 = 0;
 /// The longest value of a group's metadata record.
 pub(super) const VALUE_BYTES_MAX: usize = METADATA_VALUE_BYTES_MAX - 3 * size_of::<u64>();
 
 /// The key under which the WAL stores a hosted group's record.
-pub(super) fn wrapped_key(group: GroupId, key: u64) -> u64 {
+pub(crate) fn wrapped_key(group: GroupId, key: u64) -> u64 {
     xxh3_64_with_seed(&key.to_le_bytes(), group.0)
 }
 
 /// The value that the WAL stores for a hosted group's record. An empty one deletes the record.
-pub(super) fn wrapped_value(group: GroupId, key: u64, value: &[u8]) -> Vec<u8> {
+pub(crate) fn wrapped_value(group: GroupId, key: u64, value: &[u8]) -> Vec<u8> {
     if value.is_empty() {
         return Vec::new();
     }

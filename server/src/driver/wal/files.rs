@@ -13,8 +13,8 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::Path;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,6 +27,7 @@ use rustix::io::{Errno, retry_on_intr};
 use shard::effect::SegmentOrigin;
 
 use super::open_segments::OpenSegment;
+use crate::data_directory::hosted::write_marker;
 use crate::data_directory::sync_directory;
 use crate::driver::pages::space_reserve::{SpaceReserve, retry_if_full};
 use crate::driver::workers::thread::Worker;
@@ -66,6 +67,17 @@ impl WalDirectory {
         Ok(directory)
     }
 
+    /// Like [`WalDirectory::open`], for a directory that [`SegmentWorker::of_host`] creates on demand.
+    pub fn open_if_exists(
+        path: &Path,
+        reserve: Option<&Arc<SpaceReserve>>,
+    ) -> io::Result<WalDirectory> {
+        match path.try_exists()? {
+            true => WalDirectory::open(path, reserve),
+            false => Ok(WalDirectory { files: SegmentFiles::new(path), access: Access::Buffered }),
+        }
+    }
+
     /// Whether segments use direct or buffered I/O.
     pub fn access(&self) -> Access {
         self.access
@@ -79,6 +91,7 @@ impl WalDirectory {
             reserve,
             has_leftovers: true,
             last_requested: None,
+            marker: None,
         }
     }
 
@@ -201,6 +214,8 @@ pub struct SegmentWorker {
     has_leftovers: bool,
     /// When the previous segment was requested.
     last_requested: Option<Instant>,
+    /// The file that will record that this WAL exists, until the first segment is prepared.
+    marker: Option<PathBuf>,
 }
 
 impl Worker for SegmentWorker {
@@ -237,6 +252,23 @@ impl Worker for SegmentWorker {
 }
 
 impl SegmentWorker {
+    /// Makes this the worker of a WAL that exists only once a hosted group needs it. It creates the
+    /// directory before the first segment, and the file `marker` after it.
+    #[must_use]
+    pub fn of_host(self, marker: PathBuf) -> SegmentWorker {
+        SegmentWorker { marker: Some(marker), ..self }
+    }
+
+    /// Creates the directory if necessary, and tests it for direct I/O.
+    fn create_directory(&mut self) -> io::Result<()> {
+        let (path, reserve) = (self.directory.files.directory(), self.reserve.as_ref());
+        let create = || std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+        retry_if_full(reserve, create)?;
+        sync_directory(path.parent().expect("a WAL directory has a parent"))?;
+        self.directory.access = probe_access(path, reserve)?;
+        Ok(())
+    }
+
     fn prepare(
         &mut self,
         segment: SegmentId,
@@ -244,6 +276,9 @@ impl SegmentWorker {
         origin: SegmentOrigin,
     ) -> io::Result<File> {
         assert!(size_bytes.is_multiple_of(engine::wal::limits::BLOCK_SIZE_BYTES as u64));
+        if self.marker.is_some() {
+            self.create_directory()?;
+        }
         if std::mem::take(&mut self.has_leftovers) {
             self.directory.clear_leftovers()?;
         }
@@ -270,6 +305,9 @@ impl SegmentWorker {
             }
         };
         sync_directory(self.directory.files.directory())?;
+        if let Some(marker) = self.marker.take() {
+            retry_if_full(self.reserve.as_ref(), || write_marker(&marker))?;
+        }
         Ok(file)
     }
 
@@ -389,6 +427,18 @@ mod tests {
         assert!(directory.segments().is_empty());
         prepare(&directory, 3, 4096, SegmentOrigin::Fresh).unwrap();
         assert_eq!(names(base.path()), ["0000000000000003.wal"]);
+    }
+
+    #[test]
+    fn the_wal_of_a_host_is_created_with_its_first_segment() {
+        let base = tempfile::tempdir().unwrap();
+        let directory = WalDirectory::open_if_exists(&base.path().join("wal-1"), None).unwrap();
+        let mut worker = directory.worker(None).of_host(base.path().join("wal-1.begun"));
+        assert!(names(base.path()).is_empty());
+        let (segment, origin) = (SegmentId(1), SegmentOrigin::Fresh);
+        worker.work(SegmentJob::Prepare { segment, size_bytes: 4096, origin }).unwrap();
+        assert_eq!(names(base.path()), ["wal-1", "wal-1.begun"]);
+        assert_eq!(directory.segments().len(), 1);
     }
 
     #[test]

@@ -10,6 +10,8 @@
 //! - New log entries remove the other members. Their term is far above any that the old cluster can
 //!   reach.
 //! - Clients are served only after a checkpoint has made the new member list durable.
+//! - The default keyspace serves only after all hosted groups do. The operator may then restart without
+//!   the flag, and a group that still had other members would never elect a leader.
 //!
 //! Source: docs/disaster-recovery.md.
 
@@ -88,6 +90,8 @@ pub(crate) fn advance<M: PageMap>(
         return;
     } else if cx.durable.last().index < cx.engine.applied_index() {
         Command::Checkpoint
+    } else if !config.follows_default() && !cx.members.are_hosted_groups_serving {
+        return;
     } else {
         cx.members.is_forcing = false;
         cx.needs_step = true;

@@ -27,6 +27,8 @@ pub(crate) struct Members {
     /// In the default keyspace: the distinct lists of members that hold a hosted group's data, or
     /// `None` while a core has not reported them for the newest catalog.
     pub hosted_holders: Option<Vec<Vec<u64>>>,
+    /// In the default keyspace: every hosted group of the current catalog serves, or has failed.
+    pub are_hosted_groups_serving: bool,
     /// `--force-new-cluster` is removing the other members. Until it is done, only this one votes.
     pub is_forcing: bool,
     /// The peer connections have not been given the current list.

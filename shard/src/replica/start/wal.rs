@@ -98,8 +98,13 @@ impl<'a, S: SegmentSource> WalFiles<'a, S> {
         let mut start = Start { sizes, ..recovered.start(RunNumber(recovered.run.0 + 1)) };
         // Recovery did not see files of less than a block. Like unused segments, they are deleted.
         start.unused.extend(cut.iter().filter(|file| file.size_bytes < BLOCK_BYTES));
+        // A segment's head lists every group, so only a loss in the last segment can hide one.
+        let last_head = WalPosition::new(recovered.end.segment(), 0);
+        let may_hide_groups =
+            recovered.gaps.iter().any(|gap| !gap.has_directory && last_head < gap.to);
         Ok(RecoveredWal {
             start,
+            may_hide_groups,
             groups: recovered.groups,
             metadata,
             is_metadata_lost: recovered.has_lost_metadata,
@@ -140,6 +145,8 @@ pub struct RecoveredWal {
     pub(crate) metadata: BTreeMap<GroupId, Metadata>,
     /// Some metadata records were in an unreadable part of the WAL.
     pub(crate) is_metadata_lost: bool,
+    /// Frames are lost entirely, and a group may have had all its records in them.
+    pub(crate) may_hide_groups: bool,
     /// The first block that the disk could not read.
     pub(crate) unreadable: Option<WalPosition>,
 }
@@ -153,6 +160,7 @@ impl RecoveredWal {
             groups: BTreeMap::new(),
             metadata: BTreeMap::new(),
             is_metadata_lost: false,
+            may_hide_groups: false,
             unreadable: None,
         }
     }
