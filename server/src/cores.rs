@@ -226,13 +226,7 @@ fn open_owner(
     }
     let reserve = Some(Arc::clone(&plan.space_reserve));
     let (map, worker, meta) =
-<<<<<<< Updated upstream
         page_file::open(page_path, reserve).map_err(system("open the page file"))?;
-    parts.segments = Some(wal.worker(wal_reserve));
-=======
-        page_file::open(page_path, reserve.clone()).map_err(system("open the page file"))?;
-    parts.space_reserve = reserve;
->>>>>>> Stashed changes
     parts.pages = Some(worker);
     let (client_urls, binary_urls) = (client_urls.clone(), binary_urls.clone());
     let config = Config { client_urls, binary_urls, ..config };

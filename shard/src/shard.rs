@@ -623,13 +623,9 @@ impl<M: PageMap> Shard<M> {
         };
         let mut wal = GroupWal { wal: &mut self.wal, log };
         let catalog = publisher.run(&mut wal, |index_min| replica.catalog(index_min));
-<<<<<<< Updated upstream
-        replica.on_hosted_holders(publisher.holders());
+        replica.on_host_reports(publisher);
         // The responses leave through the outbox, and so after the catalog.
         replica.on_catalog_due(catalog.as_ref().map(|catalog| catalog.index));
-=======
-        replica.on_host_reports(publisher);
->>>>>>> Stashed changes
         let Some(catalog) = catalog.map(Arc::new) else { return };
         for to in self.sessions.context.config.hosting_cores().into_iter().skip(1) {
             fx.push(Effect::Forward { to, message: Box::new(Message::Catalog(catalog.clone())) });

@@ -18,11 +18,10 @@ use engine::wal::source::SegmentSource;
 
 use super::contents::names_in;
 use super::{failed, sync_directory};
+use crate::driver::pages::hosted::files::{DIRECTORY_NAME, page_path, stored_groups};
 use crate::error::DirectoryError;
 use crate::segment_files::SegmentFiles;
 
-/// The directory with the hosted groups' page files.
-pub const GROUPS_NAME: &str = "groups";
 const MARKER_SUFFIX: &str = ".begun";
 /// The suffix of a WAL directory that is being deleted.
 const REMOVED_SUFFIX: &str = ".removed";
@@ -57,12 +56,12 @@ impl HostedFiles {
 
     /// The directory of the page files, which need not exist.
     pub fn groups_directory(&self) -> PathBuf {
-        self.data.join(GROUPS_NAME)
+        self.data.join(DIRECTORY_NAME)
     }
 
     /// A group's page file.
     pub fn page_file(&self, group: HostedId) -> PathBuf {
-        self.groups_directory().join(format!("{:016x}.pages", group.group()))
+        page_path(&self.groups_directory(), group)
     }
 
     /// The groups that have a page file or a staging file, in ascending order.
@@ -70,9 +69,8 @@ impl HostedFiles {
     /// # Errors
     /// The directory cannot be read.
     pub fn stored_groups(&self) -> Result<Vec<HostedId>, DirectoryError> {
-        let names = names_if_any(&self.groups_directory())?;
-        let groups: BTreeSet<_> = names.iter().filter_map(|name| group_of(name)).collect();
-        Ok(groups.into_iter().collect())
+        let directory = self.groups_directory();
+        stored_groups(&directory).map_err(failed(&directory, "read the directory"))
     }
 
     /// The hosts other than 0 whose WALs have segments. Writes nothing.
@@ -136,10 +134,9 @@ pub(super) fn host_of_wal(name: &str) -> Option<u16> {
 
 /// Whether the entry `name` of the data directory `path` is a marker, or holds groups' files.
 pub(super) fn is_hosted_entry(path: &Path, name: &str) -> bool {
-    let has_groups =
-        || names_in(&path.join(name)).is_ok_and(|all| all.iter().any(|it| group_of(it).is_some()));
+    let has_groups = || stored_groups(&path.join(name)).is_ok_and(|all| !all.is_empty());
     name.strip_suffix(MARKER_SUFFIX).and_then(host_of_wal).is_some()
-        || (name == GROUPS_NAME && has_groups())
+        || (name == DIRECTORY_NAME && has_groups())
 }
 
 /// The hosts other than 0 for which `directory` has an entry `wal-<host><suffix>`.
@@ -159,13 +156,6 @@ fn names_if_any(directory: &Path) -> Result<Vec<String>, DirectoryError> {
         }
         names => names.map_err(failed(directory, "read the directory")),
     }
-}
-
-/// The group whose page file or staging file has this name.
-fn group_of(name: &str) -> Option<HostedId> {
-    let digits = name.strip_suffix(".side").unwrap_or(name).strip_suffix(".pages")?;
-    let number = u64::from_str_radix(digits, 16).ok()?;
-    HostedId::from_group(number).filter(|_| format!("{number:016x}") == digits)
 }
 
 #[cfg(test)]

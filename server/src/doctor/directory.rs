@@ -15,9 +15,9 @@ use super::host::{entries, name_of, text_of};
 use super::probe::ProbeError;
 use super::units::size;
 use crate::data_directory::contents::{self, RESERVE_NAME};
-use crate::data_directory::hosted::{GROUPS_NAME, HostedFiles};
+use crate::data_directory::hosted::HostedFiles;
 use crate::data_directory::{DEFAULT_KEYSPACE, IDENTITY_NAME, LOCK_NAME, read_identity};
-use crate::driver::pages::space_reserve;
+use crate::driver::pages::{hosted, space_reserve};
 use crate::identity::{KnownMember, StoredOrigin};
 use crate::inspect::{KeyspacePaths, recorded_members};
 use crate::wal_base;
@@ -237,7 +237,8 @@ impl Space {
     fn read(existing: &Path, path: &Path) -> Option<Space> {
         let disk = statvfs(existing).ok().filter(|disk| 0 < disk.f_blocks)?;
         let length = |file: &Path| file.metadata().map_or(0, |metadata| metadata.len());
-        let mut page_files = [entries(path), entries(&path.join(GROUPS_NAME))].concat();
+        let mut page_files =
+            [entries(path), entries(&path.join(hosted::files::DIRECTORY_NAME))].concat();
         page_files.retain(|file| file.extension().is_some_and(|it| it == "pages"));
         let wals = entries(path).into_iter().filter(|it| contents::is_wal_name(&name_of(it)));
         Some(Space {
