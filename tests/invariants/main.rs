@@ -10,6 +10,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod auth;
+mod binary_shards;
 mod cold_reads;
 mod cold_writes;
 mod connections;

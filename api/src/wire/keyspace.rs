@@ -15,7 +15,7 @@ use super::hello::FEATURE_KEYSPACES;
 use super::opcode::Opcode;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text};
 use super::response::WireResponseHeader;
-use crate::keyspace::{KeyspaceOptions, Retention, SHARDS_MAX};
+use crate::keyspace::{KeyspaceInfo, KeyspaceKind, KeyspaceOptions, Retention, SHARDS_MAX};
 
 /// A request whose response is the [`KeyspaceAnswer`] of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,30 +60,6 @@ pub struct ShardMap {
     pub id: u64,
     /// For each shard, the number of the core that runs it on this member. Never empty.
     pub cores: Vec<u16>,
-}
-
-/// How a keyspace came to exist.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyspaceKind {
-    /// Every cluster has it.
-    Default,
-    /// A flag named it when the cluster was bootstrapped. It cannot be dropped.
-    Fixed,
-    /// It was created at run time.
-    Hosted,
-}
-
-/// A keyspace as the list of keyspaces shows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyspaceInfo {
-    /// Its name.
-    pub name: String,
-    /// The ID of its Raft group, or of the group of shard 0.
-    pub id: u64,
-    /// How it came to exist.
-    pub kind: KeyspaceKind,
-    /// Its settings. Unless it is hosted, they are the defaults, which stand for the members' flags.
-    pub options: KeyspaceOptions,
 }
 
 /// The body of the response to a [`KeyspaceRequest`].

@@ -32,6 +32,7 @@ mod txn;
 mod versions;
 mod watch;
 
+pub use crate::keyspace::{KeyspaceInfo, KeyspaceKind};
 pub use client::{ClientRequest, ClientSession, Message, RequestTooLarge};
 pub use cluster::ClusterRequest;
 pub use error::Malformed;
@@ -40,7 +41,7 @@ pub use hello::{
     ClientHello, FEATURE_KEYSPACES, FEATURE_RECONNECT, FEATURE_VERSIONS, FEATURES, MAGIC,
     ServerHello, ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
 };
-pub use keyspace::{KeyspaceAnswer, KeyspaceInfo, KeyspaceKind, KeyspaceRequest, ShardMap};
+pub use keyspace::{KeyspaceAnswer, KeyspaceRequest, ShardMap};
 pub use opcode::Opcode;
 pub use outbox::{Delivery, Outbox, events_cost_bytes, refusal};
 pub use request::{Password, Request};

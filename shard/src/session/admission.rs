@@ -39,15 +39,6 @@ pub(super) fn put(context: &mut Context, request: &PutRequest<'_>) -> Result<Cal
     Ok(Call::Propose { command, class })
 }
 
-/// Like [`send_put`], for the core's own keyspace.
-pub(super) fn call_put(
-    context: &mut Context,
-    request_id: (ConnectionId, u64),
-    request: &PutRequest<'_>,
-) -> Result<(), Status> {
-    send_put(context, Route::OWN, request_id, request)
-}
-
 /// Validates a put and its shard, and queues its call. Puts are the most common call, so this builds
 /// the call directly in the queue instead of returning it.
 pub(super) fn send_put(

@@ -60,7 +60,7 @@ pub(super) struct Session {
     pub is_touched: bool,
     /// A call of the connection has been routed, so it no longer moves to another core unasked.
     pub is_settled: bool,
-    is_paused: bool,
+    pub is_paused: bool,
     pub is_closing: bool,
     pub is_close_sent: bool,
 }
@@ -234,7 +234,7 @@ impl Codec {
                 Codec::Http(Box::new(HttpSession::new(client.clone(), context)))
             }
             (Protocol::Binary, ListenerKind::Binary) => {
-                Codec::Binary(Box::new(BinarySession::new(client.caller.clone(), context)))
+                Codec::Binary(Box::new(BinarySession::new(client, context)))
             }
             (_, port) => {
                 Codec::Refused(protocol::refuse_connection((connection, port), protocol, context))
@@ -257,7 +257,8 @@ impl Codec {
     /// Lets the requests that depend on the catalog look at it, and at the time.
     pub fn review_keyspaces(&mut self, connection: ConnectionId, context: &mut Context) {
         match self {
-            Codec::Unknown(_) | Codec::Refused(_) | Codec::Binary(_) => {}
+            Codec::Unknown(_) | Codec::Refused(_) => {}
+            Codec::Binary(binary) => binary.review_keyspace(connection, context),
             Codec::Grpc(grpc) => grpc.review_keyspaces(connection, context),
             Codec::Http(http) => http.review_keyspace(connection, context),
         }
@@ -266,7 +267,8 @@ impl Codec {
     /// What the connection counts for on its core, or `None` if it cannot leave the core now.
     pub fn footprint(&self) -> Option<Footprint> {
         match self {
-            Codec::Unknown(_) | Codec::Refused(_) | Codec::Binary(_) => None,
+            Codec::Unknown(_) | Codec::Refused(_) => None,
+            Codec::Binary(binary) => Some(binary.footprint()),
             Codec::Grpc(grpc) => grpc.footprint(),
             Codec::Http(http) => http.footprint(),
         }
@@ -275,7 +277,8 @@ impl Codec {
     /// The connection has moved to another core, where it has a new ID.
     pub fn on_moved(&mut self, connection: ConnectionId) {
         match self {
-            Codec::Unknown(_) | Codec::Refused(_) | Codec::Binary(_) => {}
+            Codec::Unknown(_) | Codec::Refused(_) => {}
+            Codec::Binary(binary) => binary.on_moved(connection),
             Codec::Grpc(grpc) => grpc.on_moved(connection),
             Codec::Http(http) => http.on_moved(connection),
         }

@@ -109,17 +109,6 @@ impl Context {
         }
     }
 
-    /// Queues a call to the owner of this core's keyspace.
-    #[inline]
-    pub fn call(&mut self, connection: ConnectionId, stream: u64, call: Call) {
-        self.send(Route::OWN, (connection, stream), call);
-    }
-
-    /// Queues a call with the caller's credentials.
-    pub fn call_as(&mut self, connection: ConnectionId, stream: u64, claim: &Claim, call: Call) {
-        self.send_as(Route::OWN, (connection, stream), claim, call);
-    }
-
     /// Queues a call to the group of `route`.
     #[inline]
     pub fn send(&mut self, route: Route, (connection, stream): (ConnectionId, u64), call: Call) {

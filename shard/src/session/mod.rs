@@ -443,6 +443,8 @@ impl SessionLayer {
                 session.is_closing = true;
             } else if let Codec::Binary(_) | Codec::Unknown(_) = session.codec
                 && !session.is_closing
+                // A session that waited for its keyspace may have output now.
+                && !session.is_paused
             {
                 continue;
             }

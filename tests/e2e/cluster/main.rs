@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
+mod binary_shards;
 #[path = "../etcd/client.rs"]
 #[allow(dead_code, reason = "shared with the target that uses all of it")]
 mod client;

@@ -133,6 +133,7 @@ fn binary_protocol() -> Seeds {
     for text in [
         include_str!("../../../api/testdata/wire-v1.txt"),
         include_str!("../../../api/testdata/wire-v1-versions.txt"),
+        include_str!("../../../api/testdata/wire-v1-keyspaces.txt"),
     ] {
         // Each frame follows the hello of its direction, both alone and in the whole exchange.
         let (mut hello, mut exchange) = (Vec::new(), Vec::new());

@@ -1,8 +1,9 @@
 //! Fuzzes the server and client sides of corestone's own binary client protocol.
 //!
 //! Input: a byte that selects how the stream is split into reads, then a list of frames. A frame is
-//! an opcode, flags, a request id and a length-prefixed body. The target adds the size and the
-//! checksums. With opcode 255, the body is sent as raw bytes, without a frame around it.
+//! an opcode, flags, a request id and a length-prefixed body. The upper half of the flags is the
+//! header's shard field. The target adds the size and the checksums.
+//! With opcode 255, the body is sent as raw bytes, without a frame around it.
 //!
 //! Invariants:
 //! - Each side decodes the same messages however the bytes are split.
@@ -12,7 +13,7 @@
 
 use api::status::TOO_MANY_OPS;
 use api::wire::{
-    Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, Flow, Message, Outbox,
+    Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, Flow, KeyspaceAnswer, KeyspaceRequest, Message, Outbox,
     Request, ServerIdentity, ServerLimits, WireApplication, WireSession,
 };
 use corestone_fuzz::{Input, chunks, seal_frame};
@@ -36,7 +37,7 @@ fn frames(mut input: Input<'_>) -> Vec<u8> {
         }
         bytes.extend([0; 16]);
         bytes.extend((32 + body.len() as u32).to_le_bytes());
-        bytes.extend([opcode, flags, 0, 0]);
+        bytes.extend([opcode, flags & 0xf, flags >> 4, 0]);
         bytes.extend(u64::from(id).to_le_bytes());
         bytes.extend(body);
         seal_frame(&mut bytes[start..]);
@@ -65,6 +66,7 @@ fn receive(bytes: &[u8], pattern: u8) -> Vec<String> {
     let mut record = |message: Message<'_>| match message {
         Message::Response { opcode, body, .. } => {
             messages.push(format!("{:?}", Answer::decode(opcode, body)));
+            messages.push(format!("{:?}", KeyspaceAnswer::decode(opcode, body)));
         }
         other => messages.push(format!("{other:?}")),
     };
@@ -102,6 +104,12 @@ impl WireApplication for Recorder {
     }
 
     fn on_cluster_request(&mut self, out: &mut Outbox, id: u64, it: ClusterRequest<'_>) -> Flow {
+        self.record(&it);
+        out.error(id, &TOO_MANY_OPS);
+        Flow::Continue
+    }
+
+    fn on_keyspace_request(&mut self, out: &mut Outbox, id: u64, it: KeyspaceRequest<'_>) -> Flow {
         self.record(&it);
         out.error(id, &TOO_MANY_OPS);
         Flow::Continue

@@ -1,11 +1,13 @@
-//! Keeps a record of each request in progress on a binary-protocol connection, for the log lines
-//! about slow requests and failed logins.
+//! Keeps each request in progress on a binary-protocol connection, other than watches: the shard that
+//! it went to, and a record for the log lines about slow requests and failed logins.
 //!
-//! Request IDs increase and most responses come in order, so the records are in a queue.
+//! Request IDs increase and are usually consecutive, so the requests are in a queue in which an ID
+//! gives a position. The shards of a keyspace respond in any order.
 //!
 //! Invariants:
 //! - The queue is sorted by request ID.
-//! - At most half of its entries are gaps, which requests leave when they end out of order.
+//! - Requests that end out of order leave gaps. These are at most half of the entries, or at most
+//!   [`GAPS_KEPT_MAX`].
 
 use std::collections::VecDeque;
 
@@ -15,51 +17,90 @@ use net::etcd::method::Method;
 use crate::input::ConnectionId;
 use crate::session::call_record::{Api, CallRecord};
 
+/// This many gaps are left in place, because removing them makes every later request a search.
+const GAPS_KEPT_MAX: usize = 1024;
+
+/// A request that waits for a replica.
+pub(super) struct Pending {
+    /// The shard's number on the connection.
+    pub shard: u16,
+    pub kind: Kind,
+}
+
+/// What else a response needs to know about its request.
+#[expect(clippy::large_enum_variant, reason = "most requests are logged, without an allocation")]
+pub(super) enum Kind {
+    Logged(CallRecord),
+    Unlogged,
+    /// Only the leader is taken from the replica's status.
+    Leader,
+    Import,
+}
+
 /// The requests in progress on one connection, by ID.
 #[derive(Default)]
 pub(super) struct InFlight {
-    records: VecDeque<(u64, Option<CallRecord>)>,
+    requests: VecDeque<(u64, Option<Pending>)>,
     gaps: usize,
 }
 
 impl InFlight {
     /// Adds a request, whose ID must be higher than all earlier ones.
     #[inline]
-    pub fn begin(&mut self, id: u64, record: CallRecord) {
-        self.records.push_back((id, Some(record)));
+    pub fn begin(&mut self, id: u64, shard: u16, kind: Kind) {
+        self.requests.push_back((id, Some(Pending { shard, kind })));
     }
 
-    /// Removes a request. Does nothing if it was not added, and otherwise calls `on_end` first.
+    /// Removes a request. Does nothing if it has ended already, and otherwise calls `on_end` first.
     #[inline]
-    pub fn end(&mut self, id: u64, on_end: impl FnOnce(&mut CallRecord)) {
-        let position = match self.records.front() {
-            Some((first, _)) if *first == id => Ok(0),
-            _ => self.records.binary_search_by_key(&id, |(id, _)| *id),
+    pub fn end(&mut self, id: u64, on_end: impl FnOnce(&mut Pending)) {
+        let Some((first, _)) = self.requests.front() else { return };
+        let guess = id.wrapping_sub(*first) as usize;
+        let position = match self.requests.get(guess) {
+            Some((found, _)) if *found == id => Ok(guess),
+            _ => self.requests.binary_search_by_key(&id, |(id, _)| *id),
         };
         let Ok(position) = position else { return };
-        let slot = &mut self.records[position].1;
-        let Some(record) = slot else { return };
-        on_end(record);
+        let slot = &mut self.requests[position].1;
+        let Some(pending) = slot else { return };
+        on_end(pending);
         *slot = None;
         self.gaps += 1;
-        while let Some((_, None)) = self.records.front() {
-            self.records.pop_front();
+        while let Some((_, None)) = self.requests.front() {
+            self.requests.pop_front();
             self.gaps -= 1;
         }
-        if self.records.len() < 2 * self.gaps {
-            self.records.retain(|(_, record)| record.is_some());
-            self.gaps = 0;
+        if GAPS_KEPT_MAX < self.gaps && self.requests.len() < 2 * self.gaps {
+            self.remove_gaps();
         }
+    }
+
+    fn remove_gaps(&mut self) {
+        self.requests.retain(|(_, pending)| pending.is_some());
+        self.gaps = 0;
     }
 
     /// Frees the memory that a burst of requests has left, so that idle connections hold none.
     pub fn shrink(&mut self) {
-        self.records.shrink_to(2 * self.records.len());
+        if self.requests.len() < 2 * self.gaps {
+            self.remove_gaps();
+        }
+        self.requests.shrink_to(2 * self.requests.len());
     }
 
-    /// The requests that have not ended.
-    pub fn iter(&self) -> impl Iterator<Item = &CallRecord> {
-        self.records.iter().filter_map(|(_, record)| record.as_ref())
+    /// The connection has a new ID.
+    pub fn on_moved(&mut self, connection: ConnectionId) {
+        for (_, pending) in &mut self.requests {
+            if let Some(Pending { kind: Kind::Logged(record), .. }) = pending {
+                record.connection = connection;
+            }
+        }
+    }
+
+    /// Removes all requests, and returns them with their IDs.
+    pub fn take_all(&mut self) -> impl Iterator<Item = (u64, Pending)> + use<> {
+        let requests = std::mem::take(self).requests.into_iter();
+        requests.filter_map(|(id, pending)| Some((id, pending?)))
     }
 }
 
@@ -118,25 +159,24 @@ mod tests {
     #[test]
     fn requests_end_in_any_order_and_a_slow_one_does_not_make_the_queue_grow() {
         let mut in_flight = InFlight::default();
-        let begin = |in_flight: &mut InFlight, id| {
-            in_flight.begin(id, CallRecord::new(Api::Binary, ConnectionId(1), Method::Put, id));
-        };
+        let begin = |in_flight: &mut InFlight, id| in_flight.begin(id, id as u16, Kind::Unlogged);
         let end = |in_flight: &mut InFlight, id| {
-            let mut begun_us = None;
-            in_flight.end(id, |record| begun_us = Some(record.begun_us));
-            begun_us
+            let mut shard = None;
+            in_flight.end(id, |pending| shard = Some(u64::from(pending.shard)));
+            shard
         };
         begin(&mut in_flight, 1);
-        for id in (10..1_000).step_by(10) {
+        for id in (2..10_000).step_by(3) {
             begin(&mut in_flight, id);
-            begin(&mut in_flight, id + 5);
-            let ended = [id + 5, id + 5, id + 1, id].map(|id| end(&mut in_flight, id));
-            assert_eq!(ended, [Some(id + 5), None, None, Some(id)]);
-            assert!(in_flight.records.len() <= 2);
+            begin(&mut in_flight, id + 2);
+            let ended = [id + 2, id + 2, id + 1, id].map(|id| end(&mut in_flight, id));
+            assert_eq!(ended, [Some(id + 2), None, None, Some(id)]);
+            assert!(in_flight.requests.len() <= GAPS_KEPT_MAX + 1);
         }
-        assert_eq!(in_flight.iter().count(), 1);
+        in_flight.shrink();
+        assert_eq!(in_flight.requests.len(), 1);
         assert_eq!(end(&mut in_flight, 1), Some(1));
         in_flight.shrink();
-        assert_eq!(in_flight.records.capacity(), 0);
+        assert_eq!(in_flight.requests.capacity(), 0);
     }
 }

@@ -20,10 +20,12 @@ use crate::call::{Call, WatchNotice, WatchNoticeKind};
 use crate::input::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::Context;
+use crate::session::route::Route;
 
 /// One watch and its unsent items.
-#[derive(Default)]
 pub(super) struct Watch {
+    /// The shard that serves the watch.
+    pub route: Route,
     pub backlog: VecDeque<Backlog>,
 }
 
@@ -81,6 +83,10 @@ impl Backlog {
 }
 
 impl Watch {
+    pub fn new(route: Route) -> Watch {
+        Watch { route, backlog: VecDeque::new() }
+    }
+
     /// The size of the events in the backlog.
     pub fn backlog_bytes(&self) -> usize {
         let size_bytes = |item: &Backlog| match item {
@@ -121,7 +127,7 @@ impl Watch {
                         return WatchState::Backlogged;
                     }
                     let size_bytes = *credit_bytes;
-                    context.call(connection, id, Call::WatchCredit { size_bytes });
+                    context.send(self.route, (connection, id), Call::WatchCredit { size_bytes });
                 }
                 Backlog::Progress(header) => outbox.watch_progress(id, *header),
                 Backlog::Canceled { header, compact_revision, reason } => {
@@ -129,7 +135,7 @@ impl Watch {
                     let canceled = WatchCanceled { compact_revision, reason };
                     outbox.watch_canceled(id, *header, canceled);
                     context.metrics.subtract(Scalar::WatchStreams, 1);
-                    context.call(connection, id, Call::WatchStreamClosed);
+                    context.send(self.route, (connection, id), Call::WatchStreamClosed);
                     return WatchState::Ended;
                 }
             }
@@ -148,7 +154,7 @@ mod tests {
     #[test]
     fn consecutive_progress_notices_are_merged() {
         let progress = |revision| Backlog::Progress(WireResponseHeader { revision, raft_term: 1 });
-        let mut watch = Watch::default();
+        let mut watch = Watch::new(Route::OWN);
         (1..100).for_each(|revision| watch.enqueue(progress(revision)));
         let header = WireResponseHeader { revision: 100, raft_term: 1 };
         let events = Arc::default();

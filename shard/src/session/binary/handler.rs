@@ -1,0 +1,387 @@
+//! Turns the requests of a binary-protocol connection into calls to the replicas of its keyspace, and
+//! ends them if the keyspace is dropped.
+//!
+//! Invariants:
+//! - Every call that awaits a response is in `in_flight` or in `watches`, and its shard is in the
+//!   selection.
+//! - No request is decoded while the selection waits for its keyspace.
+//! - Every call about a watch goes to the shard that it was created on.
+//!
+//! Source: docs/format/wire.md.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::PutRequest;
+use api::routing::UNKNOWN_KEYSPACE;
+use api::status::{self, Status};
+use api::wire::{
+    ClusterRequest, Flow, KeyspaceAnswer, KeyspaceRequest, Outbox, Request, VersionRequest,
+    WatchCreateRequest, WatchFilter, WireApplication, WireResponse,
+};
+use net::etcd::method::Method;
+
+use super::in_flight::{self, InFlight, Kind};
+use super::response::versions;
+use super::selection::{Bound, Choice, Selection};
+use super::watch::{Watch, WatchState};
+use crate::call::{AuthCall, Call, Claim, KeyspaceCall, MemberChange, WatchCreate};
+use crate::input::ConnectionId;
+use crate::metrics::Scalar;
+use crate::session::call_record::{Api, CallRecord};
+use crate::session::route::Route;
+use crate::session::{Context, admission};
+
+/// What a connection has asked of its keyspace.
+pub(super) struct Calls {
+    pub selection: Selection,
+    pub in_flight: InFlight,
+    pub watches: BTreeMap<u64, Watch>,
+    /// Watches that wait for client credit or output capacity.
+    pub backlogged: BTreeSet<u64>,
+}
+
+/// Handles the requests of one connection during one step.
+pub(super) struct Handler<'a> {
+    pub connection: ConnectionId,
+    pub calls: &'a mut Calls,
+    pub context: &'a mut Context,
+}
+
+impl WireApplication for Handler<'_> {
+    fn on_request(&mut self, outbox: &mut Outbox, id: u64, request: Request<'_>) -> Flow {
+        let called = match request {
+            Request::Put(put) => self.put(id, &put, outbox),
+            request => self.call(id, request, outbox),
+        };
+        self.finish(id, called, outbox)
+    }
+
+    fn on_cluster_request(
+        &mut self,
+        outbox: &mut Outbox,
+        id: u64,
+        request: ClusterRequest<'_>,
+    ) -> Flow {
+        let called = self.call_cluster(id, request, outbox);
+        self.finish(id, called, outbox)
+    }
+
+    fn on_version_request(&mut self, outbox: &mut Outbox, id: u64, request: VersionRequest) {
+        match request {
+            VersionRequest::Get => {
+                let versions = versions(self.context.cluster_version);
+                let response = WireResponse::Versions(request, &versions);
+                outbox.respond(id, self.context.raft_term, response);
+            }
+            VersionRequest::Upgrade => {
+                let shard = outbox.request_shard().unwrap_or(0);
+                let called = (self.check_running())
+                    .and_then(|()| self.send(id, shard, Call::ClusterUpgrade, Kind::Unlogged));
+                self.finish(id, called, outbox);
+            }
+        }
+    }
+
+    fn on_keyspace_request(
+        &mut self,
+        outbox: &mut Outbox,
+        id: u64,
+        request: KeyspaceRequest<'_>,
+    ) -> Flow {
+        let called = self.call_keyspace(id, request, outbox);
+        self.finish(id, called, outbox)
+    }
+
+    fn on_watch_credit(&mut self, outbox: &mut Outbox, id: u64, _credit_bytes: i64) {
+        self.drain(id, outbox);
+    }
+}
+
+impl Handler<'_> {
+    /// Sends as much of a watch's backlog as possible, and records whether any remains.
+    pub fn drain(&mut self, id: u64, outbox: &mut Outbox) {
+        let Calls { watches, backlogged, .. } = self.calls;
+        let Some(watch) = watches.get_mut(&id) else { return };
+        let state = watch.drain(self.connection, id, outbox, self.context);
+        match state {
+            WatchState::Backlogged => backlogged.insert(id),
+            WatchState::Drained | WatchState::Ended => backlogged.remove(&id),
+        };
+        if state == WatchState::Ended {
+            watches.remove(&id);
+        }
+    }
+
+    /// Brings the selection up to date with the catalog and the time.
+    pub fn review(&mut self, outbox: &mut Outbox) {
+        if self.calls.selection.is_dropped(self.context) {
+            self.on_dropped(outbox);
+        }
+        match self.calls.selection.settle(self.context) {
+            Some((id, Ok(bound))) => self.on_selected(id, bound, outbox),
+            Some((id, Err(refusal))) => outbox.error(id, &refusal),
+            None => {}
+        }
+        outbox.hold_input(self.calls.selection.is_waiting());
+    }
+
+    fn on_selected(&mut self, id: u64, Bound { map, home }: Bound, outbox: &mut Outbox) {
+        let answer = &KeyspaceAnswer::Select(map);
+        outbox.respond(id, 0, WireResponse::Keyspace { revision: 0, answer });
+        // A queued call closes a watch, which its replica knows by this core and connection.
+        if !self.context.calls.iter().any(|(origin, _)| origin.connection == self.connection) {
+            self.context.move_to(self.connection, home);
+        }
+    }
+
+    /// Ends all requests and watches, because the groups of a dropped keyspace respond to nothing.
+    #[cold]
+    fn on_dropped(&mut self, outbox: &mut Outbox) {
+        let Calls { selection, in_flight, watches, backlogged } = self.calls;
+        for (id, pending) in in_flight.take_all() {
+            outbox.error(id, &UNKNOWN_KEYSPACE);
+            if let Kind::Logged(record) = &pending.kind {
+                let caller = &selection.in_use(pending.shard).caller;
+                self.context.log_call(record, caller, &UNKNOWN_KEYSPACE);
+            }
+        }
+        backlogged.clear();
+        for id in std::mem::take(watches).into_keys() {
+            self.context.metrics.subtract(Scalar::WatchStreams, 1);
+            outbox.error(id, &UNKNOWN_KEYSPACE);
+        }
+        selection.leave(UNKNOWN_KEYSPACE);
+    }
+
+    /// Sends the error of a request that was refused, and decides whether the step has room for more.
+    #[inline]
+    fn finish(&mut self, id: u64, called: Result<(), Status>, outbox: &mut Outbox) -> Flow {
+        if let Err(status) = called {
+            outbox.error(id, &status);
+        }
+        if self.context.calls.len() < crate::limits::STEP_CALLS_MAX {
+            Flow::Continue
+        } else {
+            Flow::Pause
+        }
+    }
+
+    fn check_running(&self) -> Result<(), Status> {
+        if self.context.is_stopping { Err(status::STOPPED) } else { Ok(()) }
+    }
+
+    fn check_learner(&self, call: &Call) -> Result<(), Status> {
+        let is_refused = self.context.is_learner && !call.is_served_by_learners();
+        if is_refused { Err(status::NOT_SUPPORTED_FOR_LEARNER) } else { Ok(()) }
+    }
+
+    /// The record of the request that is being handled.
+    #[inline]
+    fn record(&self, method: Method, outbox: &Outbox) -> CallRecord {
+        let mut record = CallRecord::new(Api::Binary, self.connection, method, self.context.now_us);
+        record.request_bytes = outbox.request_size_bytes();
+        record
+    }
+
+    /// Queues a call that gets one response, as the user of its shard.
+    #[inline]
+    fn send(&mut self, id: u64, shard: u16, call: Call, kind: Kind) -> Result<(), Status> {
+        let target = self.calls.selection.target(shard)?;
+        let caller = if matches!(kind, Kind::Leader) { &Claim::Member } else { &target.caller };
+        self.context.send_as(target.route, (self.connection, id), caller, call);
+        self.calls.in_flight.begin(id, shard, kind);
+        Ok(())
+    }
+
+    /// Most requests are anonymous puts, so they have a fast path.
+    #[inline]
+    fn put(&mut self, id: u64, put: &PutRequest<'_>, outbox: &Outbox) -> Result<(), Status> {
+        let shard = self.calls.selection.number_for_data(outbox.request_shard())?;
+        let target = self.calls.selection.target(shard)?;
+        if self.context.is_learner || self.context.is_stopping || !target.caller.is_anonymous() {
+            return self.call(id, Request::Put(*put), outbox);
+        }
+        admission::send_put(self.context, target.route, (self.connection, id), put)?;
+        let mut record = self.record(Method::Put, outbox);
+        record.on_put(put);
+        self.calls.in_flight.begin(id, shard, Kind::Logged(record));
+        Ok(())
+    }
+
+    /// Converts a request to a call and queues it.
+    fn call(&mut self, id: u64, request: Request<'_>, outbox: &Outbox) -> Result<(), Status> {
+        let shard = match request {
+            // These are served during a shutdown too, because the replica may be about to confirm
+            // the watch's creation.
+            Request::WatchCancel => return self.tell_watch(id, Call::WatchCancel { watch_id: 0 }),
+            Request::WatchProgress => {
+                return self.tell_watch(id, Call::WatchProgress { waits: true });
+            }
+            Request::Status => outbox.request_shard().unwrap_or(0),
+            _ => self.calls.selection.number_for_data(outbox.request_shard())?,
+        };
+        self.check_running()?;
+        let route = self.calls.selection.target(shard)?.route;
+        let record = in_flight::record_of(&request, self.connection, self.context.now_us);
+        let call = call_of(request, route, self.context)?;
+        self.check_learner(&call)?;
+        let kind = match record {
+            Some(mut record) => {
+                record.request_bytes = outbox.request_size_bytes();
+                Kind::Logged(record)
+            }
+            None if call.has_response() => Kind::Unlogged,
+            None => {
+                self.begin_watch(id, shard, call);
+                return Ok(());
+            }
+        };
+        self.send(id, shard, call, kind)
+    }
+
+    #[inline(never)]
+    fn begin_watch(&mut self, id: u64, shard: u16, create: Call) {
+        let target = self.calls.selection.in_use(shard);
+        let known = self.calls.watches.insert(id, Watch::new(target.route));
+        assert!(known.is_none(), "request IDs are never reused");
+        self.context.metrics.add(Scalar::WatchStreams, 1);
+        self.context.send_as(target.route, (self.connection, id), &target.caller, create);
+    }
+
+    /// Queues a call about an open watch. Such a call needs no credentials.
+    fn tell_watch(&mut self, id: u64, call: Call) -> Result<(), Status> {
+        if let Some(watch) = self.calls.watches.get(&id) {
+            self.context.send(watch.route, (self.connection, id), call);
+        }
+        Ok(())
+    }
+
+    fn call_cluster(
+        &mut self,
+        id: u64,
+        request: ClusterRequest<'_>,
+        outbox: &Outbox,
+    ) -> Result<(), Status> {
+        self.check_running()?;
+        let named = outbox.request_shard();
+        let shard = match request {
+            ClusterRequest::MoveLeader { .. } => self.calls.selection.number_for_data(named)?,
+            _ => named.unwrap_or(0),
+        };
+        let record = self.record(in_flight::method_of(&request), outbox);
+        self.send(id, shard, cluster_call(request)?, Kind::Logged(record))
+    }
+
+    fn call_keyspace(
+        &mut self,
+        id: u64,
+        request: KeyspaceRequest<'_>,
+        outbox: &mut Outbox,
+    ) -> Result<(), Status> {
+        self.check_running()?;
+        let shard = outbox.request_shard().unwrap_or(0);
+        let administer = |call| (Call::Keyspace(call), Kind::Unlogged);
+        let (call, kind) = match request {
+            KeyspaceRequest::Select { name, id: keyspace_id } => {
+                let name = (!name.is_empty()).then(|| name.into());
+                let choice = Choice { request_id: Some(id), name, id: keyspace_id, shard };
+                self.calls.selection.choose(choice, self.context.now_us);
+                self.review(outbox);
+                return Ok(());
+            }
+            KeyspaceRequest::Leader => (Call::Status, Kind::Leader),
+            KeyspaceRequest::Create { name, options } => {
+                administer(KeyspaceCall::Create { name: name.to_owned(), options })
+            }
+            KeyspaceRequest::List => administer(KeyspaceCall::List),
+            KeyspaceRequest::Drop { name } => {
+                administer(KeyspaceCall::Drop { name: name.to_owned() })
+            }
+            KeyspaceRequest::Import { .. } => {
+                self.calls.selection.number_for_data(outbox.request_shard())?;
+                return Err(Status::fixed(status::Code::Unimplemented, "wire: no imports"));
+            }
+        };
+        self.check_learner(&call)?;
+        self.send(id, shard, call, kind)
+    }
+}
+
+/// Validates a request for the shard of `route`.
+fn call_of(request: Request<'_>, route: Route, context: &mut Context) -> Result<Call, Status> {
+    match request {
+        Request::Range(range) => {
+            route.check_key(range.key, range.range_end)?;
+            admission::range(&range)
+        }
+        Request::Put(put) => {
+            route.check_key(put.key, b"")?;
+            admission::put(context, &put)
+        }
+        Request::DeleteRange(delete) => {
+            route.check_key(delete.key, delete.range_end)?;
+            admission::delete_range(context, &delete)
+        }
+        Request::Txn(txn) => {
+            route.check_txn(&txn)?;
+            admission::txn(context, txn)
+        }
+        Request::WatchCreate(create) => {
+            route.check_key(create.key, create.range_end)?;
+            Ok(watch_call(&create))
+        }
+        Request::Authenticate { name, password } => {
+            let (name, password) = (name.to_owned(), password.0.to_owned());
+            Ok(Call::Auth(AuthCall::Login { name, password }))
+        }
+        Request::Compact { revision, physical } => admission::compact(context, revision, physical),
+        Request::LeaseGrant { id, ttl_s } => admission::lease_grant(context, id, ttl_s),
+        Request::LeaseRevoke { id } => admission::lease_revoke(context, id),
+        Request::LeaseKeepAlive { id } => Ok(Call::LeaseKeepAlive { id }),
+        Request::LeaseTimeToLive { id, keys } => Ok(Call::LeaseTimeToLive { id, keys }),
+        Request::Leases => Ok(Call::LeaseLeases),
+        Request::Status => Ok(Call::Status),
+        Request::WatchCancel | Request::WatchProgress => {
+            unreachable!("a message about a watch goes to the watch's own shard")
+        }
+    }
+}
+
+#[inline(never)]
+fn watch_call(create: &WatchCreateRequest<'_>) -> Call {
+    let key = if create.key.is_empty() { vec![0] } else { create.key.to_vec() };
+    Call::WatchCreate(WatchCreate {
+        key,
+        range_end: create.range_end.to_vec(),
+        start_revision: create.start_revision,
+        watch_id: 0,
+        progress_notify: create.progress_notify,
+        no_put: matches!(create.filter, WatchFilter::NoPut | WatchFilter::Nothing),
+        no_delete: matches!(create.filter, WatchFilter::NoDelete | WatchFilter::Nothing),
+        prev_kv: create.prev_kv,
+        fragment: false,
+        shares_events: false,
+    })
+}
+
+fn cluster_call(request: ClusterRequest<'_>) -> Result<Call, Status> {
+    let owned = |urls: Vec<&str>| {
+        crate::session::grpc::request::check_urls(urls.into_iter().map(str::to_string).collect())
+    };
+    Ok(Call::MemberChange(match request {
+        ClusterRequest::MemberList { is_linearizable } => {
+            return Ok(Call::MemberList { serializable: !is_linearizable });
+        }
+        ClusterRequest::MoveLeader { target_id } => {
+            return Ok(Call::MoveLeader { target: target_id });
+        }
+        ClusterRequest::MemberAdd { is_learner, peer_urls } => {
+            MemberChange::Add { peer_urls: owned(peer_urls)?, is_learner }
+        }
+        ClusterRequest::MemberRemove { id } => MemberChange::Remove { id },
+        ClusterRequest::MemberUpdate { id, peer_urls } => {
+            MemberChange::Update { id, peer_urls: owned(peer_urls)? }
+        }
+        ClusterRequest::MemberPromote { id } => MemberChange::Promote { id },
+    }))
+}

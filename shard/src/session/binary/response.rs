@@ -1,0 +1,136 @@
+//! Encodes a replica's response to a call as the response of corestone's binary client protocol.
+//!
+//! Invariants:
+//! - Every outcome sends exactly one response or error.
+//!
+//! Source: docs/format/wire.md.
+
+use api::wire::{
+    KeyspaceAnswer, LeaseTimeToLive, MemberStatus, Outbox, VersionRequest, Versions, WireResponse,
+};
+use api::{ClusterVersion, Response, status};
+
+use super::in_flight::Kind;
+use crate::call::{AuthResponse, CallResponse, KeyspaceResponse, MemberChangeKind, Outcome};
+use crate::session::Context;
+use crate::session::errors::status_of;
+
+/// Sends the response to a request of this `kind`. Large parts are taken out of `response`.
+#[inline(never)]
+pub(super) fn send(
+    response: &mut CallResponse,
+    kind: &Kind,
+    outbox: &mut Outbox,
+    context: &Context,
+) {
+    let (id, term) = (response.origin.stream, response.raft_term);
+    match &mut response.outcome {
+        Outcome::Applied(Response::Done { revision }) if matches!(kind, Kind::Import) => {
+            let answer = &KeyspaceAnswer::Import;
+            outbox.respond(id, term, WireResponse::Keyspace { revision: *revision, answer });
+        }
+        Outcome::Applied(applied) => outbox.respond_with_applied(id, term, applied),
+        Outcome::Range(Ok(range)) => outbox.respond(id, term, WireResponse::Range(range)),
+        Outcome::ReadTxn(Ok(txn)) => outbox.respond(id, term, WireResponse::Txn(txn)),
+        Outcome::Range(Err(reject))
+        | Outcome::ReadTxn(Err(reject))
+        | Outcome::HashKv(Err(reject)) => outbox.error(id, &status::from_reject(*reject)),
+        Outcome::LeaseKeepAlive { revision, id: lease, ttl_s } => {
+            let (revision, ttl_s) = (*revision, *ttl_s);
+            outbox.respond(id, term, WireResponse::LeaseKeepAlive { revision, id: *lease, ttl_s });
+        }
+        Outcome::LeaseTimeToLive(lease) => {
+            let time_to_live = LeaseTimeToLive {
+                id: lease.id,
+                ttl_s: lease.ttl_s,
+                granted_ttl_s: lease.granted_ttl_s,
+                keys: std::mem::take(&mut lease.keys),
+            };
+            let revision = lease.revision;
+            outbox.respond(
+                id,
+                term,
+                WireResponse::LeaseTimeToLive { revision, lease: &time_to_live },
+            );
+        }
+        Outcome::LeaseLeases { revision, ids } => {
+            outbox.respond(id, term, WireResponse::Leases { revision: *revision, ids });
+        }
+        Outcome::Status(status) if matches!(kind, Kind::Leader) => {
+            // The caller may not have logged in, so it does not learn the revision.
+            let answer = &KeyspaceAnswer::Leader(status.leader);
+            outbox.respond(id, term, WireResponse::Keyspace { revision: 0, answer });
+        }
+        Outcome::Status(status) => {
+            let revision = status.revision;
+            let status = member_status(status, context);
+            outbox.respond(id, term, WireResponse::Status { revision, status: &status });
+        }
+        Outcome::Failed(why) => outbox.error(id, &status_of(*why)),
+        Outcome::MemberList(members) => {
+            outbox.respond(id, term, WireResponse::MemberList { members });
+        }
+        Outcome::MembersChanged { kind, members } => {
+            let members = &members[..];
+            let changed = match *kind {
+                MemberChangeKind::Added { id } => WireResponse::MemberAdd { id, members },
+                MemberChangeKind::Removed => WireResponse::MemberRemove { members },
+                MemberChangeKind::Updated => WireResponse::MemberUpdate { members },
+                MemberChangeKind::Promoted => WireResponse::MemberPromote { members },
+            };
+            outbox.respond(id, term, changed);
+        }
+        Outcome::Upgraded(version) => {
+            outbox.respond(
+                id,
+                term,
+                WireResponse::Versions(VersionRequest::Upgrade, &versions(*version)),
+            );
+        }
+        Outcome::Done => outbox.respond(id, term, WireResponse::MoveLeader),
+        Outcome::Keyspace(done) => {
+            let answer = &match std::mem::replace(done, KeyspaceResponse::Dropped) {
+                KeyspaceResponse::Created(keyspace) => KeyspaceAnswer::Create(*keyspace),
+                KeyspaceResponse::Dropped => KeyspaceAnswer::Drop,
+                KeyspaceResponse::List(keyspaces) => KeyspaceAnswer::List(keyspaces),
+            };
+            outbox.respond(id, term, WireResponse::Keyspace { revision: 0, answer });
+        }
+        Outcome::Refused(reject) => outbox.error(id, &status::from_reject(*reject)),
+        Outcome::Auth(AuthResponse::LoggedIn { revision, .. }) => {
+            outbox.respond(id, term, WireResponse::Authenticate { revision: *revision });
+        }
+        Outcome::Auth(_)
+        | Outcome::Hash { .. }
+        | Outcome::HashKv(Ok(_))
+        | Outcome::Backup(_)
+        | Outcome::AlarmList { .. }
+        | Outcome::NoDowngrade
+        | Outcome::Health(_) => {
+            unreachable!("the binary protocol has no request with this outcome")
+        }
+    }
+}
+
+pub(super) fn versions(in_effect: ClusterVersion) -> Versions {
+    Versions::new(crate::config::RELEASE, in_effect.number(), ClusterVersion::NEWEST.number())
+}
+
+fn member_status(status: &crate::call::Status, context: &Context) -> MemberStatus {
+    let mut errors = Vec::new();
+    if status.leader == 0 {
+        errors.push(status::NO_LEADER.message.to_string());
+    }
+    MemberStatus {
+        version: context.config.server_version.clone(),
+        storage_version: crate::metrics::cluster_version(&context.config.server_version),
+        db_size_bytes: status.db_size_bytes,
+        db_size_in_use_bytes: status.db_size_in_use_bytes,
+        db_size_quota_bytes: status.db_size_quota_bytes,
+        leader: status.leader,
+        raft_index: status.raft_index,
+        raft_applied_index: status.raft_applied_index,
+        is_learner: status.is_learner,
+        errors,
+    }
+}
