@@ -8,14 +8,9 @@
 //! Source: `docs/design/keyspaces.md`.
 
 use crate::keyspace::{shard_of, tag_of};
+pub use crate::status::KEYSPACE_NOT_FOUND as UNKNOWN_KEYSPACE;
 use crate::status::{Code, Status};
 use crate::{RequestOp, TxnRequest};
-
-/// The keyspace was never created, or has been dropped.
-pub const UNKNOWN_KEYSPACE: Status = Status::fixed(
-    Code::NotFound,
-    "corestone: the keyspace does not exist; `corestone ctl keyspace list` shows those that do",
-);
 
 /// A shard was sent a key, or a transaction, of another shard.
 pub const WRONG_SHARD: Status = Status::fixed(

@@ -17,7 +17,7 @@ use net::url::Url;
 use super::route::Route;
 use crate::catalog::Catalog;
 use crate::config::Config;
-use crate::keyspace::{DEFAULT_GROUP, DEFAULT_NAME, Keyspace, is_valid_name};
+use crate::keyspace::{DEFAULT_NAME, is_valid_name};
 
 /// How long a request waits for a keyspace that this core does not know. It may just have been
 /// created through another member.
@@ -108,10 +108,10 @@ impl Selected<'_> {
 
 /// The keyspaces that one core knows of.
 pub(crate) struct Directory {
-    /// The group of the core's own keyspace.
-    own_group: u64,
-    /// The groups of the keyspaces that have a core to themselves.
-    fixed_groups: Vec<u64>,
+    /// The name of the core's own keyspace.
+    own: String,
+    /// The names of the keyspaces that have a core to themselves.
+    fixed: Vec<String>,
     catalog: Option<Arc<Catalog>>,
     /// The creation indexes of the catalog's keyspaces, in ascending order.
     created: Vec<u64>,
@@ -119,8 +119,10 @@ pub(crate) struct Directory {
 
 impl Directory {
     pub fn new(config: &Config) -> Directory {
-        let fixed_groups = config.keyspaces.iter().map(|keyspace| keyspace.group).collect();
-        Directory { own_group: config.group, fixed_groups, catalog: None, created: Vec::new() }
+        let own = config.keyspaces.iter().find(|keyspace| keyspace.group == config.group);
+        let own = own.expect("a core serves one of the member's keyspaces").name.clone();
+        let fixed = config.keyspaces.iter().map(|keyspace| keyspace.name.clone()).collect();
+        Directory { own, fixed, catalog: None, created: Vec::new() }
     }
 
     /// The newest catalog, once this core has been sent one.
@@ -152,17 +154,12 @@ impl Directory {
             return Err(OTHER_KEYSPACE_PORT);
         }
         let record = self.catalog.as_ref().and_then(|catalog| catalog.find(name));
-        if record.is_none() {
-            let is_default = name == DEFAULT_NAME;
-            let group = if is_default { DEFAULT_GROUP } else { Keyspace::named(name, 0).group };
-            match group {
-                _ if group == self.own_group => {}
-                _ if self.own_group != DEFAULT_GROUP => return Err(OTHER_KEYSPACE_PORT),
-                _ if self.catalog.is_some() && self.fixed_groups.contains(&group) => {
-                    return Err(FIXED_KEYSPACE);
-                }
-                _ => return Ok(None),
-            }
+        if record.is_none() && name != self.own {
+            return match self.catalog {
+                _ if self.own != DEFAULT_NAME => Err(OTHER_KEYSPACE_PORT),
+                Some(_) if self.fixed.iter().any(|fixed| fixed == name) => Err(FIXED_KEYSPACE),
+                _ => Ok(None),
+            };
         }
         if let Some(shard) = shard {
             Route::to_shard(record.map(Arc::as_ref), shard)?;

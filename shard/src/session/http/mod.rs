@@ -25,7 +25,7 @@ use super::moving::Footprint;
 use super::route::Route;
 use super::waiting::Destination;
 use crate::call::{CallResponse, WatchBatch, WatchDelivery, WatchNotice};
-use crate::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER};
+use crate::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER, KEYSPACES_HEADER, KEYSPACES_UNKNOWN};
 use crate::input::{ConnectionId, ListenerKind};
 
 /// The memory that a request may hold without drawing on the core's input budget.
@@ -260,6 +260,13 @@ impl HttpSession {
             self.http.set_header(EPOCH_HEADER, context.config.epoch.to_string());
             if context.config.checks_peer_addresses {
                 self.http.set_header(ADDRESS_CHECK_HEADER, "true".to_owned());
+            }
+            // A starting member must not make a fixed keyspace for a name in the catalog.
+            let names = context.directory.catalog().map_or(KEYSPACES_UNKNOWN.to_owned(), |it| {
+                Vec::from_iter(it.keyspaces.iter().map(|record| record.name.as_str())).join(",")
+            });
+            if self.client.port == ListenerKind::Peer && !names.is_empty() {
+                self.http.set_header(KEYSPACES_HEADER, names);
             }
         }
         self.pending = None;
