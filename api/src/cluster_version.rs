@@ -56,6 +56,7 @@ impl Command<'_> {
     pub fn first_version(&self) -> ClusterVersion {
         match self {
             Command::AsUser { command, .. } => command.first_version(),
+            Command::ImportBegin | Command::Import { .. } => ClusterVersion::V3,
             Command::Genesis { .. }
             | Command::Put(_)
             | Command::DeleteRange(_)

@@ -377,6 +377,14 @@ pub enum Command<'a> {
     /// Makes this member the only one, as a voter, even if it was removed before. Since cluster
     /// version 2; proposed only by `--force-new-cluster`.
     MembersReset(BootstrapMember<'a>),
+    /// Makes a new group wait for the contents of a backup, and refuse other writes until it has
+    /// them. Since cluster version 3.
+    ImportBegin,
+    /// A part of a backup, as a client encoded it. It is validated when it is applied. Since cluster
+    /// version 3.
+    Import {
+        batch: &'a [u8],
+    },
     /// Raises the cluster version. A version that is not higher changes nothing.
     ClusterUpgrade(ClusterVersion),
     /// Advances the lease clock, by at most `LEASE_TICK_MS_MAX`. Since cluster version 2.
@@ -446,6 +454,12 @@ pub enum Reject {
     NoSpace,
     /// The CORRUPT alarm is active.
     Corrupt,
+    /// The keyspace does not have all of its backup yet.
+    Restoring,
+    /// The keyspace takes no import batches, or takes those of another import.
+    NotRestoring,
+    /// An import batch is malformed, or does not follow the previous one.
+    ImportInvalid,
     MemberNotFound,
     MemberExists,
     /// The ID belongs to a member that was removed.

@@ -144,6 +144,9 @@ pub fn from_reject(reject: Reject) -> Status {
         Reject::LeaseTtlTooLarge => LEASE_TTL_TOO_LARGE,
         Reject::NoSpace => NO_SPACE,
         Reject::Corrupt => CORRUPT_CLUSTER,
+        Reject::Restoring => RESTORING,
+        Reject::NotRestoring => NOT_RESTORING,
+        Reject::ImportInvalid => IMPORT_INVALID,
         Reject::MemberNotFound | Reject::MemberRemoved => MEMBER_NOT_FOUND,
         Reject::MemberExists => MEMBER_EXISTS,
         Reject::PeerUrlExists => PEER_URL_EXISTS,
@@ -289,6 +292,11 @@ statuses! {
     LEADER_FIELD_MISSING = Unknown, "\"leader\" field must be provided";
     RANGE_STREAM_SORT = Unimplemented, "RangeStream does not support custom sort orders";
     RANGE_STREAM_FILTER = Unimplemented, "RangeStream does not support revision filters";
+    RESTORING = FailedPrecondition,
+        "corestone: the keyspace is being restored; if the restore was interrupted, drop the \
+         keyspace and restore it again";
+    NOT_RESTORING = FailedPrecondition, "corestone: the keyspace is not waiting for this backup";
+    IMPORT_INVALID = InvalidArgument, "corestone: a part of the backup is malformed or out of order";
     GATEWAY_NOT_FOUND = NotFound, "Not Found";
     GATEWAY_METHOD_NOT_ALLOWED = Unimplemented, "Method Not Allowed";
     HEALTH_UNKNOWN_SERVICE = NotFound, "unknown service";

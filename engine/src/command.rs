@@ -15,6 +15,7 @@
 mod auth;
 mod decode;
 mod encode;
+pub mod import;
 pub(crate) mod keyspace;
 mod kind;
 mod operation;

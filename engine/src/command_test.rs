@@ -94,6 +94,8 @@ fn samples() -> Vec<Command<'static>> {
             name: "m1",
             peer_urls: vec!["http://a:1"],
         }),
+        Command::ImportBegin,
+        Command::Import { batch: b"opaque" },
         Command::ClusterUpgrade(api::ClusterVersion::V2),
         Command::LeaseTick { elapsed_ms: 1_001 },
         Command::LeaseRenew { ids: vec![8, -1] },

@@ -16,6 +16,7 @@
 mod apply;
 mod changed_ranges;
 mod error;
+mod import;
 mod load;
 mod outcome;
 mod preflight;
@@ -25,7 +26,7 @@ mod read;
 use api::{AlarmType, ClusterVersion};
 use apply::LongEntry;
 pub use error::{ApplyError, OpenError};
-pub use outcome::{Applied, EventsState, Outcome};
+pub use outcome::{Applied, EventsState, Imported, Outcome};
 
 use crate::auth::Auth;
 use crate::catalog::Catalog;
@@ -59,6 +60,8 @@ pub struct Engine<M> {
     alarms: Vec<(u64, AlarmType)>,
     auth: Auth,
     catalog: Catalog,
+    /// Present in a group that was created for a backup. Mirrored from the system tree.
+    import: Option<import::Progress>,
     /// Bytes of entries applied since the interval began.
     interval_bytes: u64,
     /// A `Checkpoint` entry has requested the end of the interval.
@@ -96,6 +99,7 @@ impl<M: PageMap> Engine<M> {
         let mut engine = Engine::new(trees, state, meta.applied_index, alarms);
         engine.auth = auth;
         engine.load_catalog()?;
+        engine.load_import()?;
         Ok(engine)
     }
 
@@ -143,6 +147,7 @@ impl<M: PageMap> Engine<M> {
         self.interval_bytes = 0;
         self.checkpoint_requested = false;
         self.long_entry = None;
+        self.load_import()?;
         Ok(self.load_catalog()?)
     }
 
@@ -175,6 +180,7 @@ impl<M: PageMap> Engine<M> {
             alarms,
             auth: Auth::default(),
             catalog: Catalog::default(),
+            import: None,
             interval_bytes: 0,
             checkpoint_requested: false,
             local_proposer: None,

@@ -234,6 +234,7 @@ impl Auth {
                 }
                 refused => refused,
             },
+            Command::Import { .. } => self.check_root(caller),
             Command::LeaseGrant { .. } => self.check_authenticated(caller),
             Command::LeaseRevoke { id, cause: RevokeCause::Client } => under_lease(*id)?,
             Command::Auth(AuthChange::Authenticate { .. }) => Ok(()),
@@ -245,6 +246,7 @@ impl Auth {
             // The rest are internal commands, or are checked before they are proposed.
             Command::LeaseRevoke { cause: RevokeCause::Expired, .. }
             | Command::Genesis { .. }
+            | Command::ImportBegin
             | Command::CompactStep { .. }
             | Command::MembersBootstrap { .. }
             | Command::MemberPublish { .. }

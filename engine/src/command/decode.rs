@@ -90,6 +90,8 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
             member_id: reader.u64()?,
             peer_urls: reader.texts("peer_urls")?,
         },
+        KIND_IMPORT_BEGIN => Command::ImportBegin,
+        KIND_IMPORT => Command::Import { batch: reader.bytes()? },
         KIND_CHECKPOINT => Command::Checkpoint,
         KIND_MEMBERS_RESET => Command::MembersReset(take_bootstrap_member(reader)?),
         KIND_CLUSTER_UPGRADE => {

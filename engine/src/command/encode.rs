@@ -77,6 +77,8 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             put_size(initial_members.len(), out);
             initial_members.iter().for_each(|member| put_bootstrap_member(member, out));
         }
+        Command::ImportBegin => {}
+        Command::Import { batch } => put_bytes(batch, out),
         Command::MembersReset(member) => put_bootstrap_member(member, out),
         Command::ClusterUpgrade(version) => out.extend_from_slice(&version.number().to_le_bytes()),
         Command::LeaseTick { elapsed_ms } => out.extend_from_slice(&elapsed_ms.to_le_bytes()),
@@ -194,6 +196,8 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::MemberPromote { .. } => KIND_MEMBER_PROMOTE,
         Command::MemberUpdate { .. } => KIND_MEMBER_UPDATE,
         Command::Checkpoint => KIND_CHECKPOINT,
+        Command::ImportBegin => KIND_IMPORT_BEGIN,
+        Command::Import { .. } => KIND_IMPORT,
         Command::MembersReset(_) => KIND_MEMBERS_RESET,
         Command::ClusterUpgrade(_) => KIND_CLUSTER_UPGRADE,
         Command::LeaseTick { .. } => KIND_LEASE_TICK,

@@ -46,6 +46,10 @@ pub(super) const KIND_MEMBERS_RESET: u8 = 27;
 pub(super) const KIND_KEYSPACE_CREATE: u8 = 28;
 pub(super) const KIND_KEYSPACE_DROP: u8 = 29;
 
+// Cluster version 3: restoring a backup into a running group.
+pub(super) const KIND_IMPORT_BEGIN: u8 = 30;
+pub(super) const KIND_IMPORT: u8 = 31;
+
 pub(super) const OP_RANGE: u8 = 1;
 pub(super) const OP_PUT: u8 = 2;
 pub(super) const OP_DELETE_RANGE: u8 = 3;

@@ -16,6 +16,7 @@ use api::{
 };
 
 use super::changed_ranges::changed_ranges;
+use super::import::is_refused_during_import;
 use super::{Applied, ApplyError, Engine, EventsState, Genesis, Outcome};
 use crate::command;
 use crate::lease::{self, Lease, LeaseChange};
@@ -291,6 +292,7 @@ impl<M: PageMap> Engine<M> {
             open: None,
             memory: Ok(Charge::default()),
             lease_change: None,
+            imported: None,
             alarms_changed: false,
             auth_changed: false,
             members_changed: false,
@@ -333,6 +335,10 @@ impl<M: PageMap> Engine<M> {
         // its effects.
         if self.cluster_version < command.first_version() {
             outcome.response = self.done();
+            return Ok(None);
+        }
+        if self.is_importing() && is_refused_during_import(command) {
+            outcome.response = self.rejected(Reject::Restoring);
             return Ok(None);
         }
         if let Some(reject) = self.alarm_reject(command) {
@@ -385,6 +391,14 @@ impl<M: PageMap> Engine<M> {
                 outcome.alarms_changed = true;
                 self.apply_alarm(*action, *member_id, *alarm)?
             }
+            Command::ImportBegin => self.begin_import().map(|()| self.done())?,
+            Command::Import { batch } => match self.apply_import(batch, budget)? {
+                Ok(imported) => {
+                    outcome.imported = imported;
+                    self.done()
+                }
+                Err(reject) => self.rejected(reject),
+            },
             Command::ClusterUpgrade(version) => {
                 self.cluster_version = self.cluster_version.max(*version);
                 self.done()
@@ -469,6 +483,7 @@ impl<M: PageMap> Engine<M> {
             return None;
         }
         let takes_space = match command {
+            Command::Import { .. } => true,
             Command::Put(_) | Command::LeaseGrant { .. } | Command::KeyspaceCreate { .. } => true,
             Command::Txn(txn) => has_put(txn),
             Command::DeleteRange(_)
@@ -477,6 +492,7 @@ impl<M: PageMap> Engine<M> {
             | Command::KeyspaceDrop { .. } => false,
             // No alarm forbids these.
             Command::Genesis { .. }
+            | Command::ImportBegin
             | Command::CompactStep { .. }
             | Command::Alarm { .. }
             | Command::MembersBootstrap { .. }

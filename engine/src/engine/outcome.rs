@@ -38,6 +38,8 @@ pub struct Outcome {
     pub memory: Result<Charge, OverBudget>,
     /// The lease that the entry granted or revoked.
     pub lease_change: Option<LeaseChange>,
+    /// What the entry imported. It has no events and no `lease_change` for that.
+    pub imported: Option<Imported>,
     /// Whether the authentication state may have changed.
     pub auth_changed: bool,
     /// Whether alarms may have changed.
@@ -46,6 +48,15 @@ pub struct Outcome {
     pub members_changed: bool,
     /// Whether the list of keyspaces may have changed, or authentication was turned on or off.
     pub catalog_changed: bool,
+}
+
+/// How much of a backup the store has after an import batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Imported {
+    /// More batches follow.
+    Part,
+    /// The import is finished.
+    All,
 }
 
 /// Whether a caller's list holds all events of an entry.

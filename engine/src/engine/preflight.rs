@@ -49,6 +49,9 @@ impl<M: PageMap> Engine<M> {
             compaction::preflight(&self.trees, self.compact_mark, true, budget)?;
             return Ok(true);
         }
+        if let Command::Import { batch } = command {
+            return self.check_import(batch).map(|()| true);
+        }
         let range_tombstone_keys_min = self.range_tombstone_keys_min();
         let context = PreflightContext { revision: self.revision, range_tombstone_keys_min };
         preflight.step(&self.trees, command, context, budget)
@@ -125,6 +128,8 @@ impl<M: PageMap> Engine<M> {
                     compaction::plan(trees, self.compact_mark)?;
                 }
             }
+            Command::ImportBegin => self.check_import(&[])?,
+            Command::Import { batch } => self.check_import(batch)?,
             Command::Alarm { .. } => system::preflight_alarms(&trees.store, &trees.system)?,
             Command::MembersBootstrap { .. }
             | Command::MembersReset(_)

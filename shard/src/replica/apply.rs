@@ -10,11 +10,12 @@
 
 use api::{Reject, Response, ResponseOp, TxnResponse};
 use engine::command::{self, Operation};
-use engine::engine::{Applied, ApplyError, EventsState, Outcome as EntryOutcome};
+use engine::engine::{Applied, ApplyError, EventsState, Imported, Outcome as EntryOutcome};
 use engine::lease::LeaseChange;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageError, PageMap};
 use raft::{Entry, EntryKind, Index};
+use serde_json::json;
 
 use super::Replica;
 use super::context::Stage;
@@ -268,6 +269,9 @@ impl<M: PageMap> Replica<M> {
             self.cx.raft.broadcast_commit();
             self.cx.needs_step = true;
         }
+        if let Some(imported) = outcome.imported {
+            self.on_imported(imported, fx);
+        }
         self.record_entry(&outcome, metrics, fx);
         self.writes.quota.on_applied(takes_space(&outcome.response));
         if outcome.members_changed && is_done(&outcome.response) {
@@ -293,6 +297,25 @@ impl<M: PageMap> Replica<M> {
             Some(Waiter::Call { origin, class }) => self.respond_to_write(origin, class, outcome),
             Some(waiter) => self.on_own_applied(waiter, &outcome.response, metrics),
             None => {}
+        }
+    }
+
+    /// A part of a backup was applied, which skips revisions and reports no events or leases.
+    #[cold]
+    #[inline(never)]
+    fn on_imported(&mut self, imported: Imported, fx: &mut Effects) {
+        self.watches.reset(&self.cx);
+        if imported == Imported::Part {
+            return;
+        }
+        // Root's password may have changed, and the other members should serve without a delay.
+        let revision = self.cx.engine.revision();
+        self.auth.on_rules_changed(&mut self.cx, &Response::Done { revision });
+        self.restart_leases();
+        if self.cx.stage != Stage::Starting {
+            let keys = self.cx.engine.keys_count();
+            let fields = vec![("revision", json!(revision)), ("keys", json!(keys))];
+            fx.info("the keyspace is restored from its backup, and serves clients", fields);
         }
     }
 

@@ -135,6 +135,13 @@ pub(super) fn lease_revoke(context: &Context, id: i64) -> Result<Call, Status> {
     encode(context, &command, ProposalClass::Other)
 }
 
+/// A part of a backup. The store validates it, so that all members decide alike.
+#[inline(never)]
+pub(super) fn import(context: &Context, batch: &[u8]) -> Result<Call, Status> {
+    let class = ProposalClass::Write { cost_bytes: batch.len() as u64 };
+    encode(context, &Command::Import { batch }, class)
+}
+
 #[inline(never)]
 pub(super) fn alarm_change(
     context: &Context,

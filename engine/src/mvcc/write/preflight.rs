@@ -67,8 +67,10 @@ impl Preflight {
             }
             Command::Txn(txn) => walk.txn(txn),
             Command::LeaseRevoke { id, .. } => walk.lease(*id),
-            // A compaction step has a preflight of its own.
+            // A compaction step and an import batch have preflights of their own.
             Command::CompactStep { .. }
+            | Command::Import { .. }
+            | Command::ImportBegin
             | Command::Genesis { .. }
             | Command::Compact { .. }
             | Command::LeaseGrant { .. }

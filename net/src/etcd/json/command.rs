@@ -46,6 +46,8 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         }),
         Command::AsUser { command, .. } => return write_command(out, command),
         Command::Genesis { .. }
+        | Command::ImportBegin
+        | Command::Import { .. }
         | Command::CompactStep { .. }
         | Command::Alarm { .. }
         | Command::MembersBootstrap { .. }

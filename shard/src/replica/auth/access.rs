@@ -72,6 +72,9 @@ pub(crate) fn authorize<M: PageMap>(
     identity: &Identity,
     call: &Call,
 ) -> Result<Result<(), Reject>, PageError> {
+    if cx.engine.is_importing() && needs_contents(call) {
+        return Ok(Err(Reject::Restoring));
+    }
     if !is_restricted(cx, identity) || call.properties().credentials != Credentials::Required {
         return Ok(Ok(()));
     }
@@ -121,6 +124,18 @@ pub(crate) fn authorize<M: PageMap>(
         | Call::Abandon
         | Call::AbandonAll => Ok(()),
     })
+}
+
+/// Whether a call must wait for the end of a restore. Logins and the calls about the group's health
+/// need not. Writes are refused when they are applied.
+#[cold]
+fn needs_contents(call: &Call) -> bool {
+    match call {
+        Call::Claimed(_, call) => needs_contents(call),
+        Call::Status | Call::AlarmList { .. } | Call::MemberList { .. } => false,
+        Call::MoveLeader { .. } | Call::Propose { .. } => false,
+        call => call.properties().credentials == Credentials::Required,
+    }
 }
 
 /// Checks that the caller may read a key or a range of keys.

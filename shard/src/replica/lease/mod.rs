@@ -217,6 +217,10 @@ impl Leases {
             // The alarm forbids all changes. The leases expire when it is disarmed.
             return;
         }
+        if cx.engine.is_importing() {
+            // The deadlines are loaded again when the restore is finished.
+            return;
+        }
         let count_max = EXPIRIES_IN_FLIGHT_MAX.saturating_sub(self.clock.revoking_count());
         for lease in self.clock.take_expired(cx.now_us, count_max) {
             let revoke = Command::LeaseRevoke { id: lease, cause: RevokeCause::Expired };

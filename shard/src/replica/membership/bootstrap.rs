@@ -94,6 +94,10 @@ pub(super) fn propose_first_entry<M: PageMap>(
     if let Some(change) = seed.and_then(|hash| next_auth_change(cx.engine.auth(), hash)) {
         return proposals.propose_task(cx, &Command::Auth(change));
     }
+    let is_restored = config.hosted.as_ref().is_some_and(|it| it.keyspace.options.is_restored);
+    if is_restored && !cx.engine.has_begun_import() {
+        return proposals.propose_task(cx, &Command::ImportBegin);
+    }
     let mut members = match config.origin {
         // The other members were lost before this one received anything.
         _ if config.raft.is_force_new_cluster => {
