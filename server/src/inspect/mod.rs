@@ -11,6 +11,7 @@
 //!
 //! Source: docs/format/wal.md, docs/format/page.md and docs/format/command.md.
 
+mod hosted;
 mod log;
 mod members;
 mod meta;
@@ -27,6 +28,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+pub(crate) use hosted::find_record;
 pub(crate) use members::recorded_members;
 pub(crate) use page_reader::{CopiedPages, PageReader, Slot};
 pub(crate) use paths::KeyspacePaths;
@@ -63,7 +65,7 @@ struct Target {
     /// The WAL directory, if the member was started with --wal-dir
     #[arg(long)]
     wal_dir: Option<PathBuf>,
-    /// The keyspace to inspect
+    /// The keyspace to inspect: NAME, NAME/SHARD, or the ID of a page file in groups/
     #[arg(long, default_value = DEFAULT_KEYSPACE)]
     keyspace: String,
 }
@@ -96,6 +98,9 @@ pub(crate) enum InspectError {
     /// The member has no keyspace of this name.
     #[error("the member has no keyspace {0}")]
     NoKeyspace(String),
+    /// The name does not select one shard of the keyspace.
+    #[error("name one shard of the keyspace, from {keyspace}/0 to {keyspace}/{last}")]
+    NoShard { keyspace: String, last: u16 },
     /// A file cannot be opened or listed.
     #[error("{0} cannot be read: {1}")]
     Unreadable(PathBuf, io::Error),

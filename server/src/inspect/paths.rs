@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use engine::wal::position::GroupId;
 use shard::keyspace::{Keyspace, is_valid_name};
 
-use super::InspectError;
+use super::{InspectError, hosted};
+use crate::data_directory::hosted::HostedFiles;
 use crate::data_directory::{DEFAULT_KEYSPACE, IDENTITY_NAME, page_file_name, wal_name};
 
 /// The paths of one keyspace's page file and WAL.
@@ -31,7 +32,22 @@ impl KeyspacePaths {
         if !data_dir.join(IDENTITY_NAME).is_file() {
             return Err(InspectError::NoMember(data_dir.to_path_buf()));
         }
-        // A keyspace's group ID depends only on its name, so any cluster ID will do.
+        if keyspace != DEFAULT_KEYSPACE {
+            let default = KeyspacePaths::open(data_dir, wal_dir, DEFAULT_KEYSPACE)?;
+            if let Some(group) = hosted::group_of(keyspace, &default)? {
+                let files = HostedFiles::new(data_dir, wal_dir.unwrap_or(data_dir));
+                let wal = files.wal_directory(hosted::host_of(group, &files));
+                let wal_name = wal.file_name().unwrap_or_default().display().to_string();
+                let page_file = files.page_file(group);
+                return Ok(KeyspacePaths {
+                    group: GroupId(group.group()),
+                    page_file,
+                    wal_name,
+                    wal,
+                });
+            }
+        }
+        // The other keyspaces' group IDs depend only on their names, so any cluster ID will do.
         let group = match keyspace {
             DEFAULT_KEYSPACE => Keyspace::default_of(0).group,
             name if is_valid_name(name) => Keyspace::named(name, 0).group,

@@ -51,7 +51,7 @@ pub(super) struct SalvageArguments {
     /// The WAL directory, if the member was started with --wal-dir
     #[arg(long)]
     wal_dir: Option<PathBuf>,
-    /// The keyspace to save
+    /// The keyspace to save: NAME, NAME/SHARD, or the ID of a page file in groups/
     #[arg(long, default_value = DEFAULT_KEYSPACE)]
     keyspace: String,
 }
@@ -231,6 +231,9 @@ impl Salvage<'_> {
             // Raise the revision: a watch that started at this one would miss its deletions.
             engine.load_revision(engine.revision() + 1);
             report.note_raised_revision(engine.revision());
+        }
+        if engine.is_importing() {
+            report.lose("the rest of the keyspace: its restore was not finished".to_owned());
         }
         report.add_losses(losses, engine.auth().is_enabled());
         report.summarize(engine, self.output.path())?;
