@@ -13,12 +13,13 @@ use api::{
 use tokio::time::timeout;
 
 use crate::connection::Body;
+use crate::dial::Purpose;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::options::Options;
 use crate::response::{Granted, MemberAdded, Response, ResponseHeader};
-use crate::shared::{Handle, Shared};
-use crate::tasks::maintain_connection;
+use crate::sharded::router::Router;
+use crate::shared::Handle;
 use crate::txn::Txn;
 use crate::watch::WatchRequest;
 use crate::watch_stream::WatchStream;
@@ -43,6 +44,8 @@ use crate::watch_stream::WatchStream;
 #[derive(Clone)]
 pub struct Client {
     handle: Arc<Handle>,
+    /// Set for a shard of a [`ShardedClient`](crate::ShardedClient), whose calls go to its leader.
+    route: Option<(Arc<Router>, u16)>,
 }
 
 /// Unwraps the response variant that matches the request. Any other variant is a protocol error.
@@ -73,6 +76,7 @@ impl Client {
     /// - [`Error::InvalidEndpoint`] if an endpoint cannot be parsed or the list is empty.
     /// - [`Error::Unreachable`] if no endpoint accepts a connection.
     /// - [`Error::LoginRefused`] if the server rejects the credentials.
+    /// - [`Error::Status`] if [`Options::keyspace`] does not exist, or is sharded.
     pub async fn connect_with(options: Options) -> Result<Client, Error> {
         let client = Client::lazy(options)?;
         client.handle.wait_for_first_connection().await?;
@@ -89,17 +93,17 @@ impl Client {
     /// # Panics
     /// If called outside a tokio runtime.
     pub fn lazy(options: Options) -> Result<Client, Error> {
-        let addresses = options
-            .endpoints
-            .iter()
-            .map(|endpoint| Endpoint::parse(endpoint, &options))
-            .collect::<Result<Vec<_>, Error>>()?;
-        if addresses.is_empty() {
-            return Err(Error::InvalidEndpoint { endpoint: String::new() });
-        }
-        let shared = Arc::new(Shared::new(options, addresses));
-        tokio::spawn(maintain_connection(Arc::clone(&shared)));
-        Ok(Client { handle: Arc::new(Handle::new(shared)) })
+        let endpoints = Endpoint::parse_all(&options)?;
+        let handle = Arc::new(Handle::start(options, endpoints, Purpose::Unsharded));
+        Ok(Client { handle, route: None })
+    }
+
+    pub(crate) fn routed(router: &Arc<Router>, shard: u16) -> Client {
+        Client { handle: Arc::clone(router.seed()), route: Some((Arc::clone(router), shard)) }
+    }
+
+    pub(crate) fn options(&self) -> &Options {
+        &self.handle.options
     }
 
     /// Sets `key` to `value` and detaches it from any lease.
@@ -206,7 +210,8 @@ impl Client {
     /// [`Client`](Client#errors).
     pub async fn watch(&self, request: WatchRequest) -> Result<WatchStream, Error> {
         let shared = &self.handle;
-        let (key, messages, created) = shared.open_watch(request);
+        let shard = self.route.as_ref().map(|(_, shard)| *shard);
+        let (key, messages, created) = shared.open_watch(shard, request);
         // Create the stream first: dropping it cancels the watch if this future is dropped while it
         // waits.
         let mut stream = WatchStream::new(Arc::clone(shared), key, messages);
@@ -392,14 +397,18 @@ impl Client {
     async fn version_call(&self, request: VersionRequest) -> Result<Response<Versions>, Error> {
         match self.call(request).await? {
             (header, Body::Versions(body)) => Ok(Response { header, body }),
-            (_, Body::Common(_)) => Err(Error::Protocol(Malformed::Opcode)),
+            _ => Err(Error::Protocol(Malformed::Opcode)),
         }
     }
 
-    async fn call(
+    pub(crate) async fn call(
         &self,
         request: impl ClientRequest + Sync,
     ) -> Result<(ResponseHeader, Body), Error> {
-        self.handle.call(&request).await
+        match &self.route {
+            None => self.handle.call(None, &request).await,
+            // The box keeps the future of an ordinary call small.
+            Some((router, shard)) => Box::pin(router.call(*shard, &request)).await,
+        }
     }
 }

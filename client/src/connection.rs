@@ -11,16 +11,18 @@ use std::sync::Arc;
 
 use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, USER_EMPTY};
 use api::wire::{
-    Answer, ClientRequest, ClientSession, Malformed, Message, Opcode, Request, Versions,
-    WireResponseHeader,
+    Answer, ClientRequest, ClientSession, KeyspaceAnswer, Malformed, Message, Opcode, Request,
+    Versions, WireResponseHeader,
 };
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::Instant;
 
 use crate::endpoint::Endpoint;
 use crate::error::Error;
+use crate::logins::{Login, Logins};
+use crate::options::Credentials;
 use crate::response::ResponseHeader;
-use crate::watch_table::WatchTable;
+use crate::watch_table::{Opened, WatchTable};
 
 /// The result of one attempt at a call.
 pub(crate) type Outcome = Result<(ResponseHeader, Body), Failure>;
@@ -31,6 +33,7 @@ pub(crate) type Outcome = Result<(ResponseHeader, Body), Failure>;
 pub(crate) enum Body {
     Common(Answer),
     Versions(Versions),
+    Keyspace(KeyspaceAnswer),
 }
 
 impl Body {
@@ -39,6 +42,12 @@ impl Body {
             Opcode::VersionsReply | Opcode::ClusterUpgradeReply => {
                 Versions::decode(bytes).map(|(header, versions)| (header, Body::Versions(versions)))
             }
+            Opcode::KeyspaceLeaderReply
+            | Opcode::KeyspaceCreateReply
+            | Opcode::KeyspaceListReply
+            | Opcode::KeyspaceDropReply
+            | Opcode::KeyspaceImportReply => KeyspaceAnswer::decode(opcode, bytes)
+                .map(|(header, answer)| (header, Body::Keyspace(answer))),
             _ => Answer::decode(opcode, bytes)
                 .map(|(header, response)| (header, Body::Common(response))),
         }
@@ -78,6 +87,8 @@ pub(crate) enum Notice {
     GoAway,
     /// The server no longer accepts the connection's authentication.
     LoginExpired,
+    /// The server has responded to the login to a shard, with an error's code and text if it failed.
+    Login { shard: u16, error: Option<(u32, String)> },
     /// The server closes the connection with this error.
     Refused(Error),
 }
@@ -85,8 +96,7 @@ pub(crate) enum Notice {
 pub(crate) struct Connection {
     pub(crate) generation: u64,
     pub(crate) endpoint: Endpoint,
-    /// Whether the client sent credentials on this connection.
-    has_login: bool,
+    pub(crate) logins: Logins,
     pub(crate) session: ClientSession,
     /// Wakes the task that writes to the socket.
     pub(crate) outgoing: Arc<Notify>,
@@ -109,13 +119,13 @@ impl Connection {
         generation: u64,
         endpoint: Endpoint,
         session: ClientSession,
-        has_login: bool,
+        credentials: Option<Credentials>,
     ) -> Connection {
         let server = session.server().expect("dialing completes the handshake");
         Connection {
             generation,
             endpoint,
-            has_login,
+            logins: Logins::new(credentials),
             outgoing: Arc::new(Notify::new()),
             received_at: Instant::now(),
             pinged_at: None,
@@ -130,10 +140,27 @@ impl Connection {
         }
     }
 
+    /// Logs in to a shard if that is necessary and not under way. `refusals` is as for
+    /// [`Logins::require`].
+    pub(crate) fn log_in(&mut self, shard: Option<u16>, refusals: u64) -> Login {
+        let Some(shard) = shard else { return Login::Done };
+        self.logins.require(shard, refusals, |request| {
+            let id = self.session.request_to(Some(shard), request);
+            self.opened_id_last = id.expect("two truncated strings fit in a frame");
+            self.outgoing.notify_one();
+            self.opened_id_last
+        })
+    }
+
     /// Queues a call's request. Returns `None` if it exceeds the server's frame size.
-    pub(crate) fn submit(&mut self, request: &impl ClientRequest, waiter: Waiter) -> Option<()> {
+    pub(crate) fn submit(
+        &mut self,
+        shard: Option<u16>,
+        request: &impl ClientRequest,
+        waiter: Waiter,
+    ) -> Option<()> {
         assert!(!self.retired);
-        let id = self.session.request(request).ok()?;
+        let id = self.session.request_to(shard, request).ok()?;
         self.opened_id_last = id;
         let before = self.waiters.insert(id, waiter);
         assert!(before.is_none());
@@ -141,20 +168,21 @@ impl Connection {
         Some(())
     }
 
-    /// Queues the creation of a watch and returns the watch's ID on this connection, or `None` if
-    /// the request is too large.
-    fn open_watch(&mut self, request: &Request<'_>, key: u64) -> Option<u64> {
-        let id = self.session.request(request).ok()?;
+    /// Queues the creation of a watch, or the login that must precede it.
+    fn open_watch(&mut self, shard: Option<u16>, request: &Request<'_>, key: u64) -> Opened {
+        // A refusal ends the watches that wait for it, so this one is newer than any.
+        let Login::Done = self.log_in(shard, u64::MAX) else { return Opened::NotYet };
+        let Ok(id) = self.session.request_to(shard, request) else { return Opened::TooLarge };
         self.opened_id_last = id;
         self.watch_keys.insert(id, key);
         self.outgoing.notify_one();
-        Some(id)
+        Opened::WithId(id)
     }
 
     /// Creates every detached watch on this connection.
     pub(crate) fn attach_watches(&mut self, watches: &mut WatchTable, window_bytes: i64) {
-        watches.attach_all(self.generation, window_bytes, |request, key| {
-            self.open_watch(request, key)
+        watches.attach_all(self.generation, window_bytes, |shard, request, key| {
+            self.open_watch(shard, request, key)
         });
     }
 
@@ -196,7 +224,7 @@ impl Connection {
         let mut executed_id_last = None;
         let generation = self.generation;
         let (waiters, watch_keys) = (&mut self.waiters, &mut self.watch_keys);
-        let (cluster_id, member_id, has_login) = (self.cluster_id, self.member_id, self.has_login);
+        let (cluster_id, member_id, logins) = (self.cluster_id, self.member_id, &mut self.logins);
         let header_of = |header: WireResponseHeader| ResponseHeader {
             cluster_id,
             member_id,
@@ -212,6 +240,10 @@ impl Connection {
         };
         self.session.feed(bytes, &mut |message| match message {
             Message::Response { opcode: Opcode::PingReply, .. } | Message::Hello(_) => {}
+            Message::Response { request_id, opcode: Opcode::AuthenticateReply, .. } => {
+                let shard = logins.take_shard_of(request_id);
+                notices.extend(shard.map(|shard| Notice::Login { shard, error: None }));
+            }
             Message::Response { request_id, opcode, body } => {
                 let outcome = Body::decode(opcode, body)
                     .map(|(header, response)| (header_of(header), response))
@@ -224,6 +256,9 @@ impl Connection {
             }
             Message::Error { request_id, code, message } => {
                 let message = message.to_owned();
+                if let Some(shard) = logins.take_shard_of(request_id) {
+                    return notices.push(Notice::Login { shard, error: Some((code, message)) });
+                }
                 match watch_keys.remove(&request_id) {
                     Some(key) => watches.on_error(key, code, message),
                     None => complete(waiters, request_id, Err(Failure::Status { code, message })),
@@ -246,7 +281,7 @@ impl Connection {
             }
             Message::WatchCanceled { watch_id, canceled, .. } => {
                 let Some(key) = watch_keys.remove(&watch_id) else { return };
-                if has_login && is_login_expired(canceled.reason) {
+                if logins.has_credentials() && is_login_expired(canceled.reason) {
                     watches.detach(key, generation, watch_id);
                     notices.push(Notice::LoginExpired);
                 } else {

@@ -1,18 +1,43 @@
-//! Opens connections: the socket, optional TLS, the protocol handshake and optional authentication.
+//! Opens connections: the socket, optional TLS, the protocol handshake, the choice of a keyspace and
+//! optional authentication.
+//!
+//! Invariants:
+//! - A connection that is meant for one member sends nothing but its hello to any other.
+//! - A client that has reached a keyspace never reaches a newer one of the same name.
 
 use std::io;
 
 use api::status::AUTH_NOT_ENABLED;
-use api::wire::{ClientHello, ClientSession, Message, Opcode, Password, Request};
+use api::wire::{
+    ClientHello, ClientSession, FEATURE_KEYSPACES, KeyspaceAnswer, KeyspaceRequest, Malformed,
+    Message, Opcode, Password, Request, ShardMap,
+};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::endpoint::Endpoint;
-use crate::error::{
-    DEADLINE_EXCEEDED, Error, FAILED_PRECONDITION, RESOURCE_EXHAUSTED, UNAVAILABLE,
-};
+use crate::error::{Error, FAILED_PRECONDITION, is_temporary};
 use crate::options::{Credentials, Options};
+
+/// What a connection is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// The requests of an ordinary client, which name no shard.
+    Unsharded,
+    /// Requests to any shard, through any member.
+    AnyShard,
+    /// Requests to the shards that one member runs on the same core as `shard`.
+    Core { cluster_id: u64, member_id: u64, keyspace_id: u64, shard: u16 },
+}
+
+/// A connection that is ready for requests.
+pub(crate) struct Dialed {
+    pub(crate) stream: Box<dyn Stream>,
+    pub(crate) session: ClientSession,
+    /// Set if the connection has selected a keyspace.
+    pub(crate) shard_map: Option<ShardMap>,
+}
 
 /// A failed attempt to connect.
 pub(crate) struct DialError {
@@ -62,21 +87,85 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// Connects, completes the handshake, and authenticates if `options` has credentials.
+/// Connects, completes the handshake, and selects the keyspace, which must have the ID `keyspace_id`
+/// unless that is 0. An unsharded connection also authenticates if `options` has credentials; the
+/// others do so for each shard when they first use it.
 pub(crate) async fn dial(
     endpoint: &Endpoint,
     options: &Options,
-) -> Result<(Box<dyn Stream>, ClientSession), DialError> {
+    purpose: Purpose,
+    keyspace_id: u64,
+) -> Result<Dialed, DialError> {
     let timed_out = |_elapsed| endpoint.unreachable("timed out");
     let opened = timeout(options.connect_timeout, open(endpoint, options));
     let (mut stream, mut session) = opened.await.map_err(timed_out)??;
-    if let Some(credentials) = &options.credentials {
+    let (mut id, mut home, mut shard_map) = (keyspace_id, None, None);
+    if let Purpose::Core { cluster_id, member_id, keyspace_id, shard } = purpose {
+        let found = session.server().map(|it| (it.identity.cluster_id, it.identity.member_id));
+        if found != Some((cluster_id, member_id)) {
+            return Err(DialError::mismatch(endpoint, "this is another member"));
+        }
+        (id, home) = (keyspace_id, Some(shard));
+    }
+    if options.keyspace.is_some() || purpose != Purpose::Unsharded {
+        let name = options.keyspace.as_deref().unwrap_or_default();
+        let selected = select(&mut stream, &mut session, endpoint, name, id, home);
+        let map = timeout(options.request_timeout, selected).await.map_err(timed_out)??;
+        if purpose == Purpose::Unsharded && 1 < map.shards() {
+            return Err(sharded(name, map.shards()).into());
+        }
+        shard_map = Some(map);
+    }
+    if let (Some(credentials), Purpose::Unsharded) = (&options.credentials, purpose) {
         // Checking a password is slow and the server may have others queued, so this uses the
         // longer timeout.
         let login = log_in(&mut stream, &mut session, endpoint, credentials);
         timeout(options.request_timeout, login).await.map_err(timed_out)??;
     }
-    Ok((stream, session))
+    Ok(Dialed { stream, session, shard_map })
+}
+
+fn sharded(name: &str, shards: u16) -> Error {
+    let message = format!(
+        "the keyspace {name} has {shards} shards; name one of them, from {name}/0 to {name}/{}, or \
+         use a ShardedClient",
+        shards - 1
+    );
+    Error::Status { code: FAILED_PRECONDITION, message }
+}
+
+/// Binds the connection to a keyspace, and moves it to the core that runs the shard `home`.
+pub(crate) async fn select(
+    stream: &mut impl Stream,
+    session: &mut ClientSession,
+    endpoint: &Endpoint,
+    name: &str,
+    id: u64,
+    home: Option<u16>,
+) -> Result<ShardMap, DialError> {
+    if session.server().is_none_or(|server| server.features & FEATURE_KEYSPACES == 0) {
+        let reason = "this member runs an older release, which cannot select a keyspace";
+        return Err(DialError::mismatch(endpoint, reason));
+    }
+    let request = KeyspaceRequest::Select { name, id };
+    let sent_id = session.request_to(home, &request).expect("a truncated string fits in a frame");
+    let find_response = |message: &Message<'_>| match *message {
+        Message::Response { request_id, opcode, body } if request_id == sent_id => {
+            Some(match KeyspaceAnswer::decode(opcode, body) {
+                Ok((_, KeyspaceAnswer::Select(map))) => Ok(map),
+                Ok(_) => Err(endpoint.unreachable(Malformed::Opcode)),
+                Err(malformed) => Err(endpoint.unreachable(malformed)),
+            })
+        }
+        Message::Error { request_id, code, message } if request_id == sent_id => {
+            Some(Err(match is_temporary(code) {
+                true => endpoint.unreachable(message),
+                false => Error::Status { code, message: message.to_owned() },
+            }))
+        }
+        _ => None,
+    };
+    Ok(exchange(stream, session, endpoint, find_response).await??)
 }
 
 async fn open(
@@ -190,11 +279,9 @@ async fn log_in(
             Some(Ok(()))
         }
         Message::Error { request_id, code, message } if *request_id == id => {
-            Some(Err(match *code {
-                DEADLINE_EXCEEDED | RESOURCE_EXHAUSTED | UNAVAILABLE => {
-                    endpoint.unreachable(message)
-                }
-                _ => Error::LoginRefused { message: (*message).to_owned() },
+            Some(Err(match is_temporary(*code) {
+                true => endpoint.unreachable(message),
+                false => Error::LoginRefused { message: (*message).to_owned() },
             }))
         }
         _ => None,

@@ -51,6 +51,14 @@ impl Endpoint {
         Ok(Endpoint { address, is_unix: false, uses_tls })
     }
 
+    /// Parses the endpoints in `options`, of which there must be at least one.
+    pub(crate) fn parse_all(options: &Options) -> Result<Vec<Endpoint>, Error> {
+        if options.endpoints.is_empty() {
+            return Err(Error::InvalidEndpoint { endpoint: String::new() });
+        }
+        options.endpoints.iter().map(|endpoint| Endpoint::parse(endpoint, options)).collect()
+    }
+
     /// The name that the server's certificate must have. For a Unix socket, it is the file's name
     /// without a port, as in etcd's client.
     #[cfg(feature = "tls")]

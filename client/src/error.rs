@@ -1,5 +1,6 @@
 //! The client's error type, and what each error implies about whether a write took effect.
 
+use api::status::Status;
 use api::wire::Malformed;
 
 /// Why a request, a watch or a lease renewal failed.
@@ -87,17 +88,32 @@ impl Error {
             | Error::Closed => false,
         }
     }
+
+    pub(crate) fn from_status(status: &Status) -> Error {
+        Error::Status { code: status.code as u32, message: status.message.to_string() }
+    }
 }
 
 /// The error that the server would return for an oversized request.
 pub(crate) fn request_too_large() -> Error {
-    Error::Status { code: 3, message: "etcdserver: request is too large".to_owned() }
+    invalid_argument("etcdserver: request is too large")
+}
+
+/// The error for a request that the client refuses without sending it.
+pub(crate) fn invalid_argument(message: impl Into<String>) -> Error {
+    Error::Status { code: INVALID_ARGUMENT, message: message.into() }
+}
+
+/// Whether a server that returns this code may accept the same request later.
+pub(crate) fn is_temporary(code: u32) -> bool {
+    matches!(code, DEADLINE_EXCEEDED | RESOURCE_EXHAUSTED | UNAVAILABLE)
 }
 
 // gRPC status codes.
 const CANCELED: u32 = 1;
-const UNKNOWN: u32 = 2;
-pub(crate) const DEADLINE_EXCEEDED: u32 = 4;
-pub(crate) const RESOURCE_EXHAUSTED: u32 = 8;
+pub(crate) const UNKNOWN: u32 = 2;
+const INVALID_ARGUMENT: u32 = 3;
+const DEADLINE_EXCEEDED: u32 = 4;
+const RESOURCE_EXHAUSTED: u32 = 8;
 pub(crate) const FAILED_PRECONDITION: u32 = 9;
 pub(crate) const UNAVAILABLE: u32 = 14;

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::response::{Granted, Response};
 
 /// The state of a lease, as last observed by its [`LeaseKeeper`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,14 +46,26 @@ impl Client {
     /// # Panics
     /// If called outside a tokio runtime.
     pub fn keep_lease(&self, id: i64, ttl_s: i64) -> LeaseKeeper {
-        LeaseKeeper::start(self.clone(), id, ttl_s)
+        let client = self.clone();
+        LeaseKeeper::start(id, ttl_s, move || {
+            let client = client.clone();
+            async move { client.lease_keep_alive(id).await }
+        })
     }
 }
 
 impl LeaseKeeper {
-    fn start(client: Client, id: i64, ttl_s: i64) -> LeaseKeeper {
+    /// Starts a task that calls `renew` for each renewal.
+    pub(crate) fn start<F>(
+        id: i64,
+        ttl_s: i64,
+        renew: impl Fn() -> F + Send + 'static,
+    ) -> LeaseKeeper
+    where
+        F: Future<Output = Result<Response<Granted>, Error>> + Send + 'static,
+    {
         let (sender, state) = watch::channel(LeaseState::Alive { ttl_s });
-        let task = tokio::spawn(renew_until_expired(client, id, ttl_s, sender));
+        let task = tokio::spawn(renew_until_expired(renew, ttl_s, sender));
         LeaseKeeper { task, state, id }
     }
 
@@ -88,9 +101,8 @@ impl Drop for LeaseKeeper {
     }
 }
 
-async fn renew_until_expired(
-    client: Client,
-    id: i64,
+async fn renew_until_expired<F: Future<Output = Result<Response<Granted>, Error>>>(
+    renew: impl Fn() -> F,
     mut ttl_s: i64,
     state: watch::Sender<LeaseState>,
 ) {
@@ -98,7 +110,7 @@ async fn renew_until_expired(
     loop {
         let sent_at = Instant::now();
         let next = tokio::select! {
-            response = client.lease_keep_alive(id) => match response {
+            response = renew() => match response {
                 Ok(granted) if 0 < granted.ttl_s => {
                     ttl_s = granted.ttl_s;
                     expires_at = sent_at + seconds(ttl_s);

@@ -29,8 +29,9 @@
 //! # }
 //! ```
 //!
-//! Start with [`Client`]. For load generators, [`Pipeline`] is a single connection that the caller
-//! drives without background tasks. The repository's docs/rust-client.md has more examples.
+//! Start with [`Client`], or with [`ShardedClient`] for a sharded keyspace. For load generators,
+//! [`Pipeline`] is a single connection that the caller drives without background tasks. The
+//! repository's docs/rust-client.md has more examples.
 //!
 //! # Connections and retries
 //! All requests and watches of a client share one connection. Concurrent requests are batched into
@@ -56,9 +57,12 @@ mod dial;
 mod endpoint;
 mod error;
 mod keeper;
+mod keyspaces;
+mod logins;
 mod options;
 mod pipeline;
 mod response;
+mod sharded;
 mod shared;
 mod tasks;
 mod txn;
@@ -69,9 +73,10 @@ mod watch_table;
 // The request and response types are re-exported so that users need no other corestone crate.
 /// One comparison of a transaction, as plain fields. [`Compare`] builds the common ones.
 pub use api::Compare as Guard;
+pub use api::keyspace::{KeyspaceOptions, Retention};
 pub use api::wire::{
-    Answer, ClusterRequest, LeaseTimeToLive, MemberStatus, Password, Request, ServerHello,
-    Versions, WatchFilter,
+    Answer, ClusterRequest, KeyspaceInfo, KeyspaceKind, LeaseTimeToLive, MemberStatus, Password,
+    Request, ServerHello, ShardMap, Versions, WatchFilter,
 };
 pub use api::{
     CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Event, EventList,
@@ -82,9 +87,11 @@ pub use api::{
 pub use client::Client;
 pub use error::Error;
 pub use keeper::{LeaseKeeper, LeaseState};
+pub use keyspaces::shard_count;
 pub use options::{Credentials, Options};
 pub use pipeline::{Completion, Pipeline, SubmitError};
 pub use response::{Granted, MemberAdded, Response, ResponseHeader};
+pub use sharded::{Cursor, InvalidCursor, Merged, ShardedClient, ShardedWatch};
 pub use txn::{Compare, CompareColumn, Txn, prefix_end};
 pub use watch::{WatchMessage, WatchRequest};
 pub use watch_stream::WatchStream;

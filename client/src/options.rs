@@ -30,6 +30,10 @@ pub struct Options {
     /// `unixs://path`. The port defaults to 2378. `https` and `unixs` need a TLS configuration; if
     /// there is one, `unix` and endpoints without a scheme use TLS too.
     pub endpoints: Vec<String>,
+    /// The keyspace to use: `NAME`, or `NAME/3` for one shard of a sharded keyspace. Default: none,
+    /// which means the keyspace that the port or the TLS server name stands for, or else the
+    /// default keyspace.
+    pub keyspace: Option<String>,
     /// The user to authenticate as. Each new connection authenticates once, which may take up to
     /// `request_timeout`. Default: none.
     pub credentials: Option<Credentials>,
@@ -68,6 +72,7 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             endpoints: Vec::new(),
+            keyspace: None,
             credentials: None,
             #[cfg(feature = "tls")]
             tls: None,

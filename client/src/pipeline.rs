@@ -11,13 +11,14 @@
 use std::collections::VecDeque;
 use std::io::ErrorKind;
 
-use api::wire::{Answer, ClientSession, Message, Opcode, Request, ServerHello};
+use api::keyspace::SHARDS_MAX;
+use api::wire::{Answer, ClientSession, Message, Opcode, Request, ServerHello, ShardMap};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 
-use crate::dial::dial_plain;
+use crate::dial::{dial_plain, select};
 use crate::endpoint::Endpoint;
-use crate::error::Error;
+use crate::error::{Error, invalid_argument};
 use crate::options::Options;
 use crate::response::ResponseHeader;
 
@@ -112,6 +113,28 @@ impl Pipeline {
         })
     }
 
+    /// Like [`Pipeline::connect`], but selects a keyspace, and moves the connection to the core that
+    /// runs its shard `shard`. The shard map tells which other shards that core runs.
+    ///
+    /// # Errors
+    /// [`Error::Status`] if the keyspace or the shard does not exist. See also
+    /// [`Pipeline::connect`].
+    pub async fn connect_to_shard(
+        endpoint: &str,
+        keyspace: &str,
+        shard: u16,
+    ) -> Result<(Pipeline, ShardMap), Error> {
+        if SHARDS_MAX <= shard {
+            return Err(invalid_argument(format!("no keyspace has a shard {shard}")));
+        }
+        let parsed = Endpoint::parse(endpoint, &Options::default())?;
+        let mut pipeline = Pipeline::connect(endpoint).await?;
+        let Pipeline { socket, session, .. } = &mut pipeline;
+        let selected = select(socket, session, &parsed, keyspace, 0, Some(shard)).await;
+        pipeline.oldest_id += 1;
+        Ok((pipeline, selected.map_err(|failure| failure.error)?))
+    }
+
     /// The server's identity and limits, from the handshake.
     pub fn server(&self) -> &ServerHello {
         self.session.server().expect("dialing completes the handshake")
@@ -125,6 +148,23 @@ impl Pipeline {
     /// # Panics
     /// If `request` is one of the watch requests.
     pub fn submit(&mut self, request: &Request<'_>, token: u64) -> Result<(), SubmitError> {
+        self.submit_to(None, request, token)
+    }
+
+    /// Like [`Pipeline::submit`], for one shard of the keyspace that
+    /// [`Pipeline::connect_to_shard`] selected. Each shard needs its own [`Request::Authenticate`].
+    ///
+    /// # Errors
+    /// [`SubmitError`] if the request was not queued.
+    ///
+    /// # Panics
+    /// If `request` is one of the watch requests, or no keyspace can have the shard.
+    pub fn submit_to(
+        &mut self,
+        shard: Option<u16>,
+        request: &Request<'_>,
+        token: u64,
+    ) -> Result<(), SubmitError> {
         assert!(request.opcode().opens_request() && request.opcode() != Opcode::WatchCreate);
         let full = self.in_flight_max <= self.in_flight
             || WINDOW_MAX <= self.tokens.len()
@@ -132,7 +172,7 @@ impl Pipeline {
         if full {
             return Err(SubmitError::Full);
         }
-        let id = self.session.request(request).map_err(|_large| SubmitError::TooLarge)?;
+        let id = self.session.request_to(shard, request).map_err(|_large| SubmitError::TooLarge)?;
         assert_eq!(id, self.oldest_id + self.tokens.len() as u64);
         self.tokens.push_back(Some(token));
         self.in_flight += 1;

@@ -16,24 +16,27 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use api::status::Code;
-use api::wire::{ClientRequest, ClientSession, Malformed};
+use api::wire::{ClientRequest, ClientSession, Malformed, Opcode, ShardMap};
 use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::connection::{
     Body, Connection, ConnectionState, Failure, Notice, Outcome, is_login_expired,
 };
-use crate::dial::DialError;
+use crate::dial::{DialError, Purpose};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, request_too_large};
+use crate::logins::Login;
 use crate::options::Options;
 use crate::response::ResponseHeader;
+use crate::tasks::maintain_connection;
 use crate::watch::WatchRequest;
 use crate::watch_table::{OpenedWatch, WatchTable};
 
 pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) endpoints: Vec<Endpoint>,
+    pub(crate) purpose: Purpose,
     state: Mutex<State>,
     /// Signalled when a connection opens or closes, an attempt to connect fails, or the output
     /// buffer is drained.
@@ -49,7 +52,10 @@ pub(crate) struct Shared {
 pub(crate) struct Handle(Arc<Shared>);
 
 impl Handle {
-    pub(crate) fn new(shared: Arc<Shared>) -> Handle {
+    /// Starts to connect in the background.
+    pub(crate) fn start(options: Options, endpoints: Vec<Endpoint>, purpose: Purpose) -> Handle {
+        let shared = Arc::new(Shared::new(options, endpoints, purpose));
+        tokio::spawn(maintain_connection(Arc::clone(&shared)));
         Handle(shared)
     }
 }
@@ -73,15 +79,17 @@ struct State {
     retired: Vec<Connection>,
     generation_last: u64,
     watches: WatchTable,
+    /// The shard map of the latest connection, if it selected a keyspace.
+    shard_map: Option<ShardMap>,
     /// The endpoint that the server asked the client to move to.
     redirect: Option<Endpoint>,
-    /// The last failure that ends waiting calls: a refused login, or a mismatch at every endpoint.
-    /// `refusals` counts them, so that a call fails only for one that happened after it began.
+    /// The last failure that ends waiting calls: a refused login or keyspace, or a mismatch at every
+    /// endpoint. `refusals` counts them, so that a call fails only for one after it began.
     refusal: Option<Error>,
     refusals: u64,
-    /// Authentication failed and no call has started since. The client does not retry until one
-    /// does, because each attempt costs the server about 100 ms.
-    is_login_refused: bool,
+    /// The server refused the login or the keyspace, and no call has started since. The client does
+    /// not retry until one does, because each login costs the server about 100 ms.
+    is_refused: bool,
     attempts_failed: usize,
     /// How many attempts in a row reached the wrong port or other TLS settings.
     mismatches: usize,
@@ -97,6 +105,17 @@ pub(crate) enum Outgoing {
     End,
 }
 
+/// Whether a connection to one core can take the requests of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Readiness {
+    Ready,
+    /// The first round of attempts to connect has not ended.
+    Connecting,
+    Down,
+    /// The member runs the shard on another core.
+    OtherCore,
+}
+
 enum Submitted {
     /// The request was queued on the connection with this generation.
     Waiting(oneshot::Receiver<Outcome>, u64),
@@ -105,7 +124,7 @@ enum Submitted {
 }
 
 impl Shared {
-    pub(crate) fn new(options: Options, endpoints: Vec<Endpoint>) -> Shared {
+    fn new(options: Options, endpoints: Vec<Endpoint>, purpose: Purpose) -> Shared {
         assert!(!endpoints.is_empty());
         let permits = Semaphore::new(options.requests_in_flight_max);
         let state = State {
@@ -113,10 +132,11 @@ impl Shared {
             retired: Vec::new(),
             generation_last: 0,
             watches: WatchTable::default(),
+            shard_map: None,
             redirect: None,
             refusal: None,
             refusals: 0,
-            is_login_refused: false,
+            is_refused: false,
             attempts_failed: 0,
             mismatches: 0,
             error_last: None,
@@ -125,6 +145,7 @@ impl Shared {
         Shared {
             options,
             endpoints,
+            purpose,
             state: Mutex::new(state),
             changed: Notify::new(),
             connect_needed: Notify::new(),
@@ -141,19 +162,23 @@ impl Shared {
     /// changed anything.
     pub(crate) async fn call(
         &self,
+        shard: Option<u16>,
         request: &(impl ClientRequest + Sync),
     ) -> Result<(ResponseHeader, Body), Error> {
         let deadline = Instant::now() + self.options.request_timeout;
         let mut sent = false;
-        match timeout_at(deadline, self.call_without_deadline(request, &mut sent)).await {
+        match timeout_at(deadline, self.call_without_deadline(shard, request, &mut sent)).await {
             Ok(outcome) => outcome,
             Err(_elapsed) if sent => Err(Error::Timeout),
             Err(_elapsed) => Err(self.unreachable()),
         }
     }
 
-    async fn call_without_deadline(
+    /// Sets `sent` while the server may have executed the request. Fails with
+    /// [`Error::Unreachable`] only if a write has not been sent.
+    pub(crate) async fn call_without_deadline(
         &self,
+        shard: Option<u16>,
         request: &(impl ClientRequest + Sync),
         sent: &mut bool,
     ) -> Result<(ResponseHeader, Body), Error> {
@@ -161,7 +186,7 @@ impl Shared {
         let mut may_log_in = self.options.credentials.is_some();
         loop {
             let permit = self.permits.acquire().await.map_err(|_closed| Error::Closed)?;
-            let (receiver, generation) = self.submit(request, refusals).await?;
+            let (receiver, generation) = self.submit(shard, request, refusals).await?;
             // The permit is returned when the response arrives, even if the caller has stopped
             // waiting.
             permit.forget();
@@ -187,13 +212,14 @@ impl Shared {
 
     async fn submit(
         &self,
+        shard: Option<u16>,
         request: &(impl ClientRequest + Sync),
         refusals: u64,
     ) -> Result<(oneshot::Receiver<Outcome>, u64), Error> {
         loop {
             let mut changed = pin!(self.changed.notified());
             changed.as_mut().enable();
-            match self.maybe_submit(request, refusals) {
+            match self.maybe_submit(shard, request, refusals) {
                 Submitted::Waiting(receiver, generation) => return Ok((receiver, generation)),
                 Submitted::Failed(error) => return Err(error),
                 Submitted::NotNow => changed.await,
@@ -203,12 +229,21 @@ impl Shared {
 
     /// Queues the request if a connection can take it. `refusals` is the value of
     /// `State::refusals` when the call began.
-    fn maybe_submit(&self, request: &impl ClientRequest, refusals: u64) -> Submitted {
+    fn maybe_submit(
+        &self,
+        shard: Option<u16>,
+        request: &impl ClientRequest,
+        refusals: u64,
+    ) -> Submitted {
         let mut state = self.lock();
         if state.closed {
             return Submitted::Failed(Error::Closed);
         }
         let Some(connection) = &mut state.current else {
+            if self.is_for_one_core() {
+                // The caller has another way to the shard.
+                return Submitted::Failed(Error::Unreachable { reason: "not connected".into() });
+            }
             let refusal = state.refusal.clone().filter(|_| refusals < state.refusals);
             return refusal.map_or(Submitted::NotNow, Submitted::Failed);
         };
@@ -220,14 +255,49 @@ impl Shared {
             let message = "the server's release does not support this request".to_owned();
             return Submitted::Failed(Error::Status { code: Code::Unimplemented as u32, message });
         }
+        match connection
+            .log_in(shard.filter(|_| request.opcode() != Opcode::KeyspaceLeader), refusals)
+        {
+            Login::Done => {}
+            Login::Pending => return Submitted::NotNow,
+            Login::Refused(error) => return Submitted::Failed(error),
+        }
         let (waiter, receiver) = oneshot::channel();
-        match connection.submit(request, waiter) {
+        match connection.submit(shard, request, waiter) {
             Some(()) => Submitted::Waiting(receiver, connection.generation),
             None => Submitted::Failed(request_too_large()),
         }
     }
 
-    fn unreachable(&self) -> Error {
+    fn is_for_one_core(&self) -> bool {
+        matches!(self.purpose, Purpose::Core { .. })
+    }
+
+    /// Whether this connection to one core can take a shard's requests. Until it knows the member's
+    /// shard map, it assumes `likely`.
+    pub(crate) fn readiness(&self, shard: u16, likely: &ShardMap) -> Readiness {
+        let state = self.lock();
+        let cores = &state.shard_map.as_ref().unwrap_or(likely).cores;
+        if let Purpose::Core { shard: home, .. } = self.purpose
+            && cores.get(usize::from(home)) != cores.get(usize::from(shard))
+        {
+            Readiness::OtherCore
+        } else if state.current.is_some() {
+            Readiness::Ready
+        } else if state.generation_last == 0 && state.attempts_failed < self.endpoints.len() {
+            Readiness::Connecting
+        } else {
+            Readiness::Down
+        }
+    }
+
+    /// The shard map of the latest connection, if it selected a keyspace.
+    pub(crate) fn shard_map(&self) -> Option<ShardMap> {
+        self.lock().shard_map.clone()
+    }
+
+    /// The error for a request that could not be sent in time.
+    pub(crate) fn unreachable(&self) -> Error {
         let state = self.lock();
         if state.current.is_some() {
             return Error::Unreachable {
@@ -238,7 +308,7 @@ impl Shared {
         error.unwrap_or_else(|| Error::Unreachable { reason: "context deadline exceeded".into() })
     }
 
-    /// Waits until a connection is open, every endpoint has failed, or authentication has failed.
+    /// Waits until a connection is open, every endpoint has failed, or the server has refused.
     pub(crate) async fn wait_for_first_connection(&self) -> Result<(), Error> {
         loop {
             let mut changed = pin!(self.changed.notified());
@@ -249,7 +319,7 @@ impl Shared {
                     return Ok(());
                 }
                 if let Some(error) = &state.error_last
-                    && (self.endpoints.len() <= state.attempts_failed || state.is_login_refused)
+                    && (self.endpoints.len() <= state.attempts_failed || state.is_refused)
                 {
                     return Err(error.clone());
                 }
@@ -258,9 +328,27 @@ impl Shared {
         }
     }
 
+    /// Waits for a connection for as long as a call would.
+    pub(crate) async fn wait_for_connection(&self) -> Result<(), Error> {
+        let waiting = async {
+            loop {
+                let mut changed = pin!(self.changed.notified());
+                changed.as_mut().enable();
+                match &*self.lock() {
+                    State { generation_last: 1.., .. } => return Ok(()),
+                    State { refusal: Some(error), .. } => return Err(error.clone()),
+                    _ => {}
+                }
+                changed.await;
+            }
+        };
+        let waited = timeout(self.options.request_timeout, waiting).await;
+        waited.unwrap_or_else(|_elapsed| Err(self.unreachable()))
+    }
+
     /// Allows another attempt to authenticate, and returns the number of failures so far.
     fn begin_call(&self, state: &mut State) -> u64 {
-        if std::mem::take(&mut state.is_login_refused) {
+        if std::mem::take(&mut state.is_refused) {
             self.connect_needed.notify_one();
         }
         state.refusals
@@ -280,7 +368,7 @@ impl Shared {
                 if let Some(endpoint) = state.redirect.take() {
                     return Some(Some(endpoint));
                 }
-                if state.current.is_none() && !state.is_login_refused {
+                if state.current.is_none() && !state.is_refused {
                     return Some(None);
                 }
             }
@@ -295,9 +383,11 @@ impl Shared {
         // Endpoints that have worked before are right, so a mismatch there may pass.
         let is_misconfigured =
             state.generation_last == 0 && self.endpoints.len() <= state.mismatches;
-        let is_login_refused = matches!(error, Error::LoginRefused { .. });
-        if (is_login_refused || is_misconfigured) && state.current.is_none() {
-            (state.refusal, state.is_login_refused) = (Some(error.clone()), is_login_refused);
+        // A connection to one core has no calls that would start the next attempt.
+        let is_refused = !self.is_for_one_core()
+            && matches!(error, Error::LoginRefused { .. } | Error::Status { .. });
+        if (is_refused || is_misconfigured) && state.current.is_none() {
+            (state.refusal, state.is_refused) = (Some(error.clone()), is_refused);
             state.refusals += 1;
             state.watches.end_all(&error);
         }
@@ -312,6 +402,7 @@ impl Shared {
         &self,
         endpoint: Endpoint,
         session: ClientSession,
+        shard_map: Option<ShardMap>,
     ) -> Option<(u64, Arc<Notify>)> {
         let mut state = self.lock();
         let state = &mut *state;
@@ -319,18 +410,19 @@ impl Shared {
             return None;
         }
         state.generation_last += 1;
-        let has_login = self.options.credentials.is_some();
-        let mut connection = Connection::new(state.generation_last, endpoint, session, has_login);
+        state.shard_map = shard_map;
+        let credentials = self.options.credentials.clone();
+        let connection = Connection::new(state.generation_last, endpoint, session, credentials);
         let before = state.current.take();
         for mut retired in before.into_iter().chain(std::mem::take(&mut state.retired)) {
             retired.retired = true;
             retired.detach_watches(&mut state.watches);
             state.retired.push(retired);
         }
-        connection.attach_watches(&mut state.watches, self.watch_window_bytes());
         let handles = (connection.generation, Arc::clone(&connection.outgoing));
         state.current = Some(connection);
-        state.error_last = None;
+        self.attach_watches(state);
+        (state.error_last, state.refusal) = (None, None);
         self.changed.notify_waiters();
         Some(handles)
     }
@@ -393,6 +485,17 @@ impl Shared {
                 }
                 self.connect_needed.notify_one();
             }
+            Notice::Login { shard, error } => {
+                let refusals = state.refusals + 1;
+                let connection = state.current.as_mut().filter(|it| it.generation == generation);
+                let refusal = connection.and_then(|it| it.logins.finish(shard, error, refusals));
+                if let Some(error) = refusal {
+                    state.refusals = refusals;
+                    state.watches.end_detached(shard, &error);
+                }
+                self.attach_watches(state);
+                self.changed.notify_waiters();
+            }
             Notice::GoAway | Notice::LoginExpired => self.retire(state, generation),
         }
         Ok(())
@@ -405,12 +508,13 @@ impl Shared {
         {
             connection.retired = true;
             state.retired.push(connection);
+            self.changed.notify_waiters();
         }
         self.connect_needed.notify_one();
     }
 
     /// Pings a silent server, and returns an error if an earlier ping has timed out. Also retries
-    /// watches that are attached to no connection.
+    /// postponed logins, and watches that are attached to no connection.
     pub(crate) fn on_tick(&self, generation: u64) -> Result<(), Error> {
         let mut state = self.lock();
         let now = Instant::now();
@@ -427,6 +531,9 @@ impl Shared {
                 connection.ping(now)
             }
             _ => {}
+        }
+        if connection.logins.retry_postponed() {
+            self.changed.notify_waiters();
         }
         self.attach_watches(&mut state);
         Ok(())
@@ -470,10 +577,10 @@ impl Shared {
         self.connect_needed.notify_one();
     }
 
-    pub(crate) fn open_watch(&self, request: WatchRequest) -> OpenedWatch {
+    pub(crate) fn open_watch(&self, shard: Option<u16>, request: WatchRequest) -> OpenedWatch {
         let mut state = self.lock();
         self.begin_call(&mut state);
-        let opened = state.watches.open(request);
+        let opened = state.watches.open(shard, request);
         self.attach_watches(&mut state);
         opened
     }
@@ -511,12 +618,12 @@ impl Shared {
 
     fn attach_watches(&self, state: &mut State) {
         if let Some(connection) = &mut state.current {
-            connection.attach_watches(&mut state.watches, self.watch_window_bytes());
+            // A watch over all shards has one window, of which each shard gets a part.
+            let shards = state.shard_map.as_ref().map_or(1, |map| map.cores.len());
+            let window_bytes = self.options.watch_window_bytes.div_ceil(shards);
+            let window_bytes = i64::try_from(window_bytes).unwrap_or(i64::MAX);
+            connection.attach_watches(&mut state.watches, window_bytes);
         }
-    }
-
-    fn watch_window_bytes(&self) -> i64 {
-        i64::try_from(self.options.watch_window_bytes).unwrap_or(i64::MAX)
     }
 }
 

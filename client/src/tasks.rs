@@ -10,7 +10,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use crate::backoff::Backoff;
 use crate::connection::ConnectionState;
-use crate::dial::{Stream, dial};
+use crate::dial::{Dialed, Stream, dial};
 use crate::error::Error;
 use crate::shared::{Outgoing, Shared};
 
@@ -19,6 +19,7 @@ pub(crate) async fn maintain_connection(shared: Arc<Shared>) {
     let options = &shared.options;
     let mut backoff = Backoff::new(options.backoff_min, options.backoff_max);
     let mut slot = 0;
+    let mut keyspace_id = 0;
     let mut installed_at: Option<Instant> = None;
     while let Some(redirect) = shared.wait_until_connect_needed().await {
         match installed_at.take() {
@@ -32,9 +33,11 @@ pub(crate) async fn maintain_connection(shared: Arc<Shared>) {
         }
         let endpoint =
             redirect.unwrap_or_else(|| shared.endpoints[slot % shared.endpoints.len()].clone());
-        let error = match dial(&endpoint, options).await {
-            Ok((stream, session)) => {
-                let Some((generation, outgoing)) = shared.install(endpoint, session) else {
+        let error = match dial(&endpoint, options, shared.purpose, keyspace_id).await {
+            Ok(Dialed { stream, session, shard_map }) => {
+                keyspace_id = shard_map.as_ref().map_or(0, |map| map.id);
+                let Some((generation, outgoing)) = shared.install(endpoint, session, shard_map)
+                else {
                     return;
                 };
                 tokio::spawn(run_connection(Arc::clone(&shared), generation, stream, outgoing));

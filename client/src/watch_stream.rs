@@ -3,7 +3,9 @@
 //! A watch is flow-controlled like an HTTP/2 stream. When the user reads events, the server may
 //! send more: the size of those events is added back to the watch's window.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use api::wire::events_cost_bytes;
 use tokio::sync::mpsc;
@@ -47,13 +49,20 @@ impl WatchStream {
     ///
     /// An error, such as [`Error::Compacted`], ends the watch. Later calls return `None`.
     pub async fn next(&mut self) -> Option<Result<WatchMessage, Error>> {
-        let message = self.messages.recv().await;
+        poll_fn(|context| self.poll_next(context)).await
+    }
+
+    pub(crate) fn poll_next(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<WatchMessage, Error>>> {
+        let message = ready!(self.messages.poll_recv(context));
         if let Some(Ok(message)) = &message
             && !message.is_progress()
         {
             self.shared.on_watch_read(self.key, events_cost_bytes(&message.events));
         }
-        message
+        Poll::Ready(message)
     }
 
     /// Requests a progress notification, which arrives through [`WatchStream::next`] once the watch

@@ -22,6 +22,7 @@ use crate::watch::{WatchMessage, WatchRequest};
 /// The state of one watch. It outlives connections.
 pub(crate) struct WatchEntry {
     request: WatchRequest,
+    shard: Option<u16>,
     /// The first revision that has not been delivered. For a watch without a start revision it is 0
     /// until the server has created the watch.
     next_revision: i64,
@@ -47,8 +48,16 @@ pub(crate) type OpenedWatch = (
     oneshot::Receiver<Result<ResponseHeader, Error>>,
 );
 
+/// The result of queueing the creation of a watch on a connection.
+pub(crate) enum Opened {
+    WithId(u64),
+    /// The connection has not logged in to the watch's shard yet.
+    NotYet,
+    TooLarge,
+}
+
 impl WatchTable {
-    pub(crate) fn open(&mut self, request: WatchRequest) -> OpenedWatch {
+    pub(crate) fn open(&mut self, shard: Option<u16>, request: WatchRequest) -> OpenedWatch {
         // The channel needs no bound, because credit limits the events that the server sends.
         let (messages, messages_receiver) = mpsc::unbounded_channel();
         let (created, created_receiver) = oneshot::channel();
@@ -56,6 +65,7 @@ impl WatchTable {
         let entry = WatchEntry {
             next_revision: request.start_revision,
             request,
+            shard,
             messages,
             created: Some(created),
             attachment: None,
@@ -65,13 +75,13 @@ impl WatchTable {
         (self.key_last, messages_receiver, created_receiver)
     }
 
-    /// Creates every detached watch on the connection with this generation. `open` queues the
-    /// request for a watch's key and returns its ID, or `None` if it is too large.
+    /// Creates every detached watch on the connection with this generation. `open` gets a watch's
+    /// shard, its request and its key.
     pub(crate) fn attach_all(
         &mut self,
         generation: u64,
         window_bytes: i64,
-        mut open: impl FnMut(&Request<'_>, u64) -> Option<u64>,
+        mut open: impl FnMut(Option<u16>, &Request<'_>, u64) -> Opened,
     ) {
         let mut too_large = Vec::new();
         for (key, entry) in &mut self.entries {
@@ -87,9 +97,10 @@ impl WatchTable {
                 prev_kv: entry.request.prev_kv,
                 filter: entry.request.filter,
             });
-            match open(&request, *key) {
-                Some(id) => entry.attachment = Some((generation, id)),
-                None => too_large.push(*key),
+            match open(entry.shard, &request, *key) {
+                Opened::WithId(id) => entry.attachment = Some((generation, id)),
+                Opened::NotYet => {}
+                Opened::TooLarge => too_large.push(*key),
             }
         }
         for key in too_large {
@@ -109,6 +120,15 @@ impl WatchTable {
     /// Ends every watch with `error`.
     pub(crate) fn end_all(&mut self, error: &Error) {
         for key in self.entries.keys().copied().collect::<Vec<_>>() {
+            self.end(key, error.clone());
+        }
+    }
+
+    /// Ends the watches of one shard that wait for a connection.
+    pub(crate) fn end_detached(&mut self, shard: u16, error: &Error) {
+        let is_affected = |it: &WatchEntry| it.shard == Some(shard) && it.attachment.is_none();
+        let affected = self.entries.iter().filter(|(_, entry)| is_affected(entry));
+        for key in affected.map(|(key, _)| *key).collect::<Vec<_>>() {
             self.end(key, error.clone());
         }
     }

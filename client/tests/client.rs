@@ -4,6 +4,7 @@
 // Test helpers may panic, like the tests themselves.
 #![allow(clippy::unwrap_used)]
 
+#[allow(dead_code, reason = "shared with the tests of the sharded client")]
 mod fake;
 
 use std::sync::Arc;

@@ -3,6 +3,8 @@
 //!
 //! Tests can hold back or reorder its responses and cut its connections.
 
+pub mod cluster;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -29,6 +31,10 @@ pub struct ServerState {
     /// Every put in order. The first has revision 2.
     pub history: Vec<(Vec<u8>, Vec<u8>)>,
     pub compact_revision: i64,
+    /// The Raft term is 7 plus this.
+    pub elections: u64,
+    /// Every request that would change the store fails with this status.
+    pub write_error: Option<Status>,
     /// Requests are executed, but their responses are held back.
     pub hold: bool,
     /// Each batch of responses is sent in reverse order.
@@ -112,6 +118,10 @@ impl ServerState {
         1 + self.history.len() as i64
     }
 
+    pub fn term(&self) -> u64 {
+        7 + self.elections
+    }
+
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> i64 {
         self.history.push((key.to_vec(), value.to_vec()));
         self.revision()
@@ -146,6 +156,7 @@ enum PendingResponse {
     Failed(Status),
 }
 
+#[derive(Default)]
 struct App {
     state: Arc<Mutex<ServerState>>,
     /// The password with which this connection authenticated.
@@ -162,7 +173,7 @@ impl WireApplication for App {
         self.batch += 1;
         state.requests += 1;
         state.batch_max = state.batch_max.max(self.batch);
-        let header = WireResponseHeader { revision: state.revision(), raft_term: 7 };
+        let header = WireResponseHeader { revision: state.revision(), raft_term: state.term() };
         let is_known = state.password.is_none() || state.password == self.password;
         match request {
             Request::Authenticate { password, .. } => {
@@ -278,6 +289,9 @@ fn execute_cluster_request(
 }
 
 fn execute(state: &mut ServerState, request: Request<'_>) -> PendingResponse {
+    if let Some(status) = state.write_error.clone().filter(|_| request.is_write()) {
+        return PendingResponse::Failed(status);
+    }
     match request {
         Request::Put(put) if put.key == b"fail" => PendingResponse::Failed(STOPPED),
         Request::Put(put) => {
@@ -390,7 +404,7 @@ impl App {
                     continue;
                 }
             };
-            outbox.respond(*id, 7, reply);
+            outbox.respond(*id, state.term(), reply);
         }
     }
 
@@ -398,7 +412,7 @@ impl App {
     fn send_events(&mut self, outbox: &mut Outbox) {
         let mut state = self.state.lock().unwrap();
         let revision = state.revision();
-        let header = WireResponseHeader { revision, raft_term: 7 };
+        let header = WireResponseHeader { revision, raft_term: state.term() };
         let mut no_credit = 0;
         for (id, watched) in &mut self.watches {
             while watched.next_revision <= revision {
@@ -430,14 +444,7 @@ async fn serve(
 ) {
     let identity = ServerIdentity { cluster_id: 44, member_id, server_version: "fake".to_owned() };
     let mut session = WireSession::new(identity, ServerLimits::default());
-    let app_state = Arc::clone(&state);
-    let mut app = App {
-        state: app_state,
-        password: None,
-        watches: BTreeMap::new(),
-        responses: Vec::new(),
-        batch: 0,
-    };
+    let mut app = App { state: Arc::clone(&state), ..App::default() };
     let cuts = {
         let mut state = state.lock().unwrap();
         state.connections += 1;

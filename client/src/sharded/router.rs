@@ -1,0 +1,212 @@
+//! Sends each call of a sharded client to the core that leads its shard, and follows the leaders in
+//! a background task.
+//!
+//! The *seed* is a connection to any member, which moves to another when it fails. It carries the
+//! watches and the questions about leaders. It also carries the calls of a shard whose leader is
+//! unknown or cannot be reached, which the member then forwards. A route that is out of date
+//! therefore costs a hop, and never a wrong result.
+//!
+//! Invariant: a write is tried again only if it has certainly not been sent.
+
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use api::wire::{Answer, ClientRequest, ClusterRequest};
+use futures_util::future::join_all;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::routes::Routes;
+use crate::connection::Body;
+use crate::error::{Error, UNAVAILABLE};
+use crate::keyspaces::{connect_to_shards, leader_of};
+use crate::options::Options;
+use crate::response::ResponseHeader;
+use crate::shared::{Handle, Readiness};
+
+/// Dropping the router ends its background task.
+pub(crate) struct Router {
+    tracker: Arc<Tracker>,
+    task: JoinHandle<()>,
+}
+
+/// The state that the calls share with the background task.
+struct Tracker {
+    seed: Arc<Handle>,
+    routes: Mutex<Routes>,
+    /// Wakes the background task.
+    doubted: Notify,
+    /// For each shard, signalled when it gets another leader.
+    moved: Vec<Notify>,
+}
+
+impl Router {
+    pub(super) async fn connect(options: Options) -> Result<Arc<Router>, Error> {
+        let (seed, map) = connect_to_shards(options).await?;
+        let tracker = Arc::new(Tracker {
+            seed: Arc::new(seed),
+            moved: map.cores.iter().map(|_| Notify::new()).collect(),
+            routes: Mutex::new(Routes::new(map)),
+            doubted: Notify::new(),
+        });
+        let (first_round, ended) = oneshot::channel();
+        let task = tokio::spawn(Arc::clone(&tracker).follow_leaders(first_round));
+        let router = Arc::new(Router { tracker, task });
+        // Calls do not depend on the answers, so a shard that gives none delays them only briefly.
+        let _ = timeout(PATIENCE, ended).await;
+        Ok(router)
+    }
+
+    pub(super) fn shard_count(&self) -> u16 {
+        self.tracker.moved.len() as u16
+    }
+
+    pub(crate) fn seed(&self) -> &Arc<Handle> {
+        &self.tracker.seed
+    }
+
+    /// Runs a call within the request timeout.
+    pub(crate) async fn call(
+        &self,
+        shard: u16,
+        request: &(impl ClientRequest + Sync),
+    ) -> Result<(ResponseHeader, Body), Error> {
+        let (tracker, now) = (&*self.tracker, Instant::now());
+        let (mut sent, mut error_last) = (false, Error::Timeout);
+        let attempts = async {
+            loop {
+                let error = match tracker.attempt(shard, request, now, &mut sent).await {
+                    Ok((header, body)) => {
+                        if tracker.routes().on_response(shard, header.raft_term) {
+                            tracker.doubt(shard);
+                        }
+                        return Ok((header, body));
+                    }
+                    Err(error) => error,
+                };
+                if error.is_outcome_unknown() {
+                    tracker.doubt(shard);
+                } else {
+                    tracker.routes().on_response(shard, 0);
+                }
+                if request.is_write() || !matches!(error, Error::Status { code: UNAVAILABLE, .. }) {
+                    return Err(error);
+                }
+                error_last = error;
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        match timeout_at(now + tracker.seed.options.request_timeout, attempts).await {
+            Ok(outcome) => outcome,
+            Err(_elapsed) if sent => Err(error_last),
+            Err(_elapsed) => Err(tracker.seed.unreachable()),
+        }
+    }
+}
+
+impl Drop for Router {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Tracker {
+    fn routes(&self) -> MutexGuard<'_, Routes> {
+        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn doubt(&self, shard: u16) {
+        self.routes().doubt(shard);
+        self.doubted.notify_one();
+    }
+
+    /// Sends a request to the shard's leader if it can, and otherwise through the seed.
+    async fn attempt(
+        &self,
+        shard: u16,
+        request: &(impl ClientRequest + Sync),
+        now: Instant,
+        sent: &mut bool,
+    ) -> Result<(ResponseHeader, Body), Error> {
+        loop {
+            let moved = pin!(self.moved[usize::from(shard)].notified());
+            let Some(lane) = self.ready_lane(shard, now).await else { break };
+            let outcome = tokio::select! {
+                biased;
+                outcome = lane.call_without_deadline(Some(shard), request, sent) => outcome,
+                // The old leader may be cut off, and never respond.
+                () = moved, if !request.is_write() => continue,
+            };
+            match outcome {
+                Err(Error::Unreachable { .. }) => break,
+                outcome => return outcome,
+            }
+        }
+        self.doubt(shard);
+        self.seed.call_without_deadline(Some(shard), request, sent).await
+    }
+
+    /// Returns the connection to the shard's leader. Waits briefly for one that is new.
+    async fn ready_lane(&self, shard: u16, now: Instant) -> Option<Arc<Handle>> {
+        loop {
+            let (lane, readiness) = self.routes().lane(shard, &self.seed, now)?;
+            match readiness {
+                Readiness::Ready => return Some(lane.connection),
+                Readiness::Connecting => {
+                    let connected = lane.connection.wait_for_first_connection();
+                    timeout_at(lane.opened_at + PATIENCE, connected).await.ok()?.ok()?;
+                }
+                Readiness::Down | Readiness::OtherCore => return None,
+            }
+        }
+    }
+
+    /// Looks up the leaders that are in doubt, for ever. Signals `first_round` after the first time.
+    async fn follow_leaders(self: Arc<Tracker>, first_round: oneshot::Sender<()>) {
+        let mut first_round = Some(first_round);
+        let mut members_due_at = Instant::now();
+        loop {
+            let doubted = self.routes().take_doubted(PATIENCE, self.seed.options.request_timeout);
+            let needs_members = !doubted.is_empty() && members_due_at <= Instant::now();
+            let leaders = join_all(doubted.into_iter().map(|shard| self.look_up_leader(shard)));
+            if needs_members {
+                tokio::join!(leaders, self.look_up_members());
+                members_due_at = Instant::now() + MEMBERS_INTERVAL;
+            } else {
+                leaders.await;
+            }
+            drop(first_round.take());
+            sleep(RETRY_DELAY).await;
+            // Without a doubt, the time limit starts the next check for silent shards.
+            let _ = timeout(PATIENCE, self.doubted.notified()).await;
+        }
+    }
+
+    /// A failure changes nothing: the next call that takes a detour raises the doubt again.
+    async fn look_up_leader(&self, shard: u16) {
+        if let Ok(answer) = leader_of(&self.seed, shard).await
+            && self.routes().on_leader(shard, &answer)
+        {
+            self.moved[usize::from(shard)].notify_waiters();
+        }
+    }
+
+    async fn look_up_members(&self) {
+        let request = ClusterRequest::MemberList { is_linearizable: false };
+        if let Ok((_, Body::Common(Answer::MemberList(members)))) =
+            self.seed.call(Some(0), &request).await
+        {
+            self.routes().on_members(members);
+        }
+    }
+}
+
+/// How long a call waits for a direct route before it takes the seed, and how long a leader may be
+/// silent before it is in doubt.
+const PATIENCE: Duration = Duration::from_millis(500);
+/// The shortest time between two attempts at a read, and between two lookups of a leader.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The shortest time between two lookups of the members' URLs.
+const MEMBERS_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,0 +1,152 @@
+//! What a sharded client knows about each shard's leader, and the connections to the leaders.
+//!
+//! A *lane* is a connection to one core of one member. The shards that this member leads on that
+//! core share it. A lane opens when a shard first needs it, and closes when none uses it any more.
+//!
+//! Invariants:
+//! - A shard's leader is never replaced by that of an earlier term.
+//! - A client that was given TLS endpoints opens no lane without TLS.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::Member;
+use api::wire::ShardMap;
+use tokio::time::Instant;
+
+use crate::dial::Purpose;
+use crate::endpoint::Endpoint;
+use crate::options::Options;
+use crate::response::Response;
+use crate::shared::{Handle, Readiness, Shared};
+
+pub(super) struct Routes {
+    /// The shard map of the first member that the client reached. The others' are usually the same.
+    map: ShardMap,
+    shards: Vec<Route>,
+    members: Vec<Member>,
+    cluster_id: u64,
+}
+
+#[derive(Clone, Default)]
+struct Route {
+    /// 0 until a leader is known.
+    leader: u64,
+    term: u64,
+    lane: Option<Lane>,
+    /// Something suggests that the leader has changed.
+    is_doubted: bool,
+    /// When the first call since the shard's last response began.
+    waiting_since: Option<Instant>,
+}
+
+#[derive(Clone)]
+pub(super) struct Lane {
+    pub(super) connection: Arc<Handle>,
+    pub(super) opened_at: Instant,
+}
+
+impl Routes {
+    /// Starts without leaders, so all are in doubt.
+    pub(super) fn new(map: ShardMap) -> Routes {
+        let shards = vec![Route { is_doubted: true, ..Route::default() }; map.cores.len()];
+        Routes { map, shards, members: Vec::new(), cluster_id: 0 }
+    }
+
+    /// Returns the lane for a call that begins at `now`, or `None` if no leader is known.
+    pub(super) fn lane(
+        &mut self,
+        shard: u16,
+        seed: &Shared,
+        now: Instant,
+    ) -> Option<(Lane, Readiness)> {
+        let route = &mut self.shards[usize::from(shard)];
+        route.waiting_since.get_or_insert(now);
+        let leader = Some(route.leader).filter(|leader| *leader != 0)?;
+        let check = |lane: &Option<Lane>| {
+            let lane = lane.as_ref()?;
+            let readiness = lane.connection.readiness(shard, &self.map);
+            (readiness != Readiness::OtherCore).then(|| (lane.clone(), readiness))
+        };
+        if let Some(found) = check(&route.lane) {
+            return Some(found);
+        }
+        let mut siblings = self.shards.iter().filter(|route| route.leader == leader);
+        let found = siblings.find_map(|route| check(&route.lane));
+        let found =
+            found.unwrap_or_else(|| (self.open(leader, shard, seed), Readiness::Connecting));
+        self.shards[usize::from(shard)].lane = Some(found.0.clone());
+        Some(found)
+    }
+
+    /// Looks for the member among the client's own endpoints, and then at the URLs that it
+    /// advertises, which may be unreachable from here or name its loopback address.
+    fn open(&self, member_id: u64, shard: u16, seed: &Shared) -> Lane {
+        let needs_tls = seed.endpoints.iter().any(|endpoint| endpoint.uses_tls);
+        let advertised = urls_of(&self.members, member_id)
+            .iter()
+            .filter_map(|url| Endpoint::parse(url, &seed.options).ok())
+            .filter(|it| (it.uses_tls || !needs_tls) && !seed.endpoints.contains(it));
+        let endpoints = seed.endpoints.iter().cloned().chain(advertised).collect();
+        let backoff_max = seed.options.backoff_max.max(LANE_BACKOFF_MAX);
+        let options = Options { backoff_max, ..seed.options.clone() };
+        let (cluster_id, keyspace_id) = (self.cluster_id, self.map.id);
+        let purpose = Purpose::Core { cluster_id, member_id, keyspace_id, shard };
+        let connection = Arc::new(Handle::start(options, endpoints, purpose));
+        Lane { connection, opened_at: Instant::now() }
+    }
+
+    /// Records a response. Returns whether its term puts the leader in doubt.
+    pub(super) fn on_response(&mut self, shard: u16, term: u64) -> bool {
+        let route = &mut self.shards[usize::from(shard)];
+        route.waiting_since = None;
+        route.term < term
+    }
+
+    pub(super) fn doubt(&mut self, shard: u16) {
+        self.shards[usize::from(shard)].is_doubted = true;
+    }
+
+    /// Returns the shards whose leader should be looked up: those in doubt, and those that have been
+    /// silent for `silence` although a call may still be waiting.
+    pub(super) fn take_doubted(&mut self, silence: Duration, call_limit: Duration) -> Vec<u16> {
+        let mut doubted = Vec::new();
+        for (route, shard) in self.shards.iter_mut().zip(0..) {
+            let waited = route.waiting_since.map(|since| since.elapsed());
+            route.waiting_since.take_if(|_| Some(call_limit) < waited);
+            if std::mem::take(&mut route.is_doubted) || Some(silence) <= waited {
+                doubted.push(shard);
+            }
+        }
+        doubted
+    }
+
+    /// Records a member's answer about a shard's leader. Returns whether the leader has changed.
+    pub(super) fn on_leader(&mut self, shard: u16, answer: &Response<u64>) -> bool {
+        self.cluster_id = answer.header.cluster_id;
+        let route = &mut self.shards[usize::from(shard)];
+        // A member that knows of no leader may be the one that is cut off.
+        if answer.body == 0 || answer.header.raft_term < route.term {
+            return false;
+        }
+        route.term = answer.header.raft_term;
+        let has_changed = std::mem::replace(&mut route.leader, answer.body) != answer.body;
+        route.lane.take_if(|_| has_changed);
+        has_changed
+    }
+
+    /// Records the members, and gives up the lanes to those whose URLs have changed.
+    pub(super) fn on_members(&mut self, members: Vec<Member>) {
+        for Route { leader, lane, .. } in &mut self.shards {
+            lane.take_if(|_| urls_of(&members, *leader) != urls_of(&self.members, *leader));
+        }
+        self.members = members;
+    }
+}
+
+fn urls_of(members: &[Member], id: u64) -> &[String] {
+    members.iter().find(|member| member.id == id).map_or(&[], |member| &member.binary_urls)
+}
+
+/// A lane that cannot connect delays no call, so it can try less often than the client does.
+const LANE_BACKOFF_MAX: Duration = Duration::from_secs(5);
