@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+use corestone_client::Cursor;
 
 use super::admin::AdminCommand;
 use super::concurrency::elect::ElectArguments;
 use super::concurrency::lock::LockArguments;
+use super::keyspace::KeyspaceCommand;
 use super::security::SecurityArguments;
 
 /// A command-line client with etcdctl's commands, flags and output.
@@ -22,6 +24,10 @@ pub struct CtlArguments {
     /// Comma-separated addresses of the members' binary ports (not their etcd client ports)
     #[arg(long, global = true, value_delimiter = ',', default_value = "127.0.0.1:2378")]
     pub(super) endpoints: Vec<String>,
+    /// The keyspace to use, or NAME/SHARD for one of its shards [default: $CORESTONE_KEYSPACE, or
+    /// else the keyspace of the port]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(super) keyspace: Option<String>,
     /// Output format: simple, json or fields; some commands also have table or protobuf
     #[arg(long, short = 'w', global = true, default_value = "simple")]
     pub(super) write_out: String,
@@ -113,6 +119,9 @@ pub(super) enum CtlCommand {
     /// Manage the cluster version
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Create, list and drop keyspaces
+    #[command(subcommand)]
+    Keyspace(KeyspaceCommand),
     #[command(flatten)]
     Admin(AdminCommand),
     /// Hold a named lock while a program runs, or until this command is stopped
@@ -172,6 +181,9 @@ pub(super) struct GetArguments {
     /// Read as of this revision; 0 means the newest
     #[arg(long, default_value_t = 0)]
     pub(super) rev: i64,
+    /// Read a sharded keyspace as of this cursor, which has one revision per shard
+    #[arg(long, conflicts_with = "rev")]
+    pub(super) cursor: Option<Cursor>,
     /// Leave out the values
     #[arg(long)]
     pub(super) keys_only: bool,
@@ -232,6 +244,9 @@ pub(super) struct WatchArguments {
     /// Start at this revision; 0 means the next change
     #[arg(long, default_value_t = 0)]
     pub(super) rev: i64,
+    /// In a sharded keyspace, start after this cursor, which has one revision per shard
+    #[arg(long, conflicts_with = "rev")]
+    pub(super) cursor: Option<Cursor>,
     /// Also print each key's previous key-value pair
     #[arg(long)]
     pub(super) prev_kv: bool,
@@ -239,7 +254,7 @@ pub(super) struct WatchArguments {
     #[arg(long)]
     pub(super) progress_notify: bool,
     /// A command to run for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
-    /// ETCD_WATCH_KEY and ETCD_WATCH_VALUE set
+    /// ETCD_WATCH_KEY and ETCD_WATCH_VALUE set, and in a sharded keyspace CORESTONE_WATCH_CURSOR
     #[arg(last = true, value_name = "COMMAND")]
     pub(super) exec: Vec<OsString>,
 }
@@ -282,7 +297,7 @@ pub(super) enum LeaseCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct CompactionArguments {
-    /// The oldest revision to keep
+    /// The oldest revision to keep; for a sharded keyspace, a cursor
     #[arg(num_args = 0.., value_name = "REVISION")]
     pub(super) words: Vec<String>,
     /// Wait until the old revisions have been removed from the store

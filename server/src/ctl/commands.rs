@@ -5,17 +5,19 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-use corestone_client::{Options, Txn};
+use corestone_client::{Cursor, InvalidCursor, Options, Txn};
 
 use super::arguments::{
     ClusterCommand, CompactionArguments, CtlArguments, CtlCommand, GetArguments, MemberCommand,
     TxnArguments,
 };
 use super::concurrency::{elect, lock};
-use super::connection::connect;
+use super::connection::{connect, without_keyspace};
+use super::keyspace::{self, KeyspaceCommand};
 use super::printable::Printable;
 use super::printer::{Format, Printer};
 use super::requests::{OwnedDelete, OwnedPut, OwnedRange};
+use super::store::Store;
 use super::txn_text::TxnText;
 use super::{
     EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, EXIT_ERROR, Failure, admin, lease, member, status, watch,
@@ -30,17 +32,18 @@ pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(),
     match arguments.command {
         CtlCommand::Put(put) => {
             let put = OwnedPut::from_arguments(put, Some(&mut io::stdin()))?;
-            let response = connect(options)?.put_with(put.request()).await?;
+            let response = Store::connect(options).await?.put(put.request()).await?;
             printer.show(&response.header, &Printable::Put(&response.body))?;
         }
         CtlCommand::Get(get) => run_get(get, options, &mut printer).await?,
         CtlCommand::Del(del) => {
             let del = OwnedDelete::from_arguments(del)?;
-            let response = connect(options)?.delete_range(del.request()).await?;
-            printer.show(&response.header, &Printable::Del(&response.body))?;
+            let store = Store::connect(options).await?;
+            let (response, cursor) = store.delete_range(del.request()).await?;
+            printer.show_at(&response.header, &Printable::Del(&response.body), cursor.as_ref())?;
         }
         CtlCommand::Txn(txn) => run_txn(&txn, options, &mut printer).await?,
-        CtlCommand::Watch(watch) => watch::run(watch, connect(options)?, &mut printer).await?,
+        CtlCommand::Watch(watch) => watch::run(watch, options, &mut printer).await?,
         CtlCommand::Lease(command) => lease::run(command, options, &mut printer).await?,
         CtlCommand::Compaction(compaction) => {
             run_compaction(compaction, options, &mut printer).await?
@@ -49,17 +52,18 @@ pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(),
         CtlCommand::Endpoint(endpoint) => status::run(endpoint, options, &mut printer).await?,
         CtlCommand::Member(command) => member::run(command, options, &mut printer).await?,
         CtlCommand::Cluster(ClusterCommand::Upgrade) => {
-            let response = connect(options)?.cluster_upgrade().await?;
+            let response = connect(without_keyspace(&options))?.cluster_upgrade().await?;
             printer.show(&response.header, &Printable::Upgraded(&response.body))?;
         }
+        CtlCommand::Keyspace(command) => keyspace::run(command, &options, &mut printer).await?,
         CtlCommand::MoveLeader { words } => {
             member::move_leader(&words, options, &mut printer).await?;
         }
         CtlCommand::Admin(command) => {
             admin::run(command, options, arguments.command_timeout, &mut printer).await?;
         }
-        CtlCommand::Lock(lock) => lock::run(lock, connect(options)?, &mut printer).await?,
-        CtlCommand::Elect(elect) => elect::run(elect, connect(options)?, &mut printer).await?,
+        CtlCommand::Lock(lock) => lock::run(lock, options, &mut printer).await?,
+        CtlCommand::Elect(elect) => elect::run(elect, options, &mut printer).await?,
     }
     Ok(())
 }
@@ -70,6 +74,8 @@ fn check_format(format: Format, command: &CtlCommand) -> Result<(), Failure> {
     let is_supported = match (format, command) {
         (Format::Simple | Format::Json, _) => true,
         (_, CtlCommand::Admin(command)) => command.supports(format),
+        (Format::Table, CtlCommand::Keyspace(KeyspaceCommand::List)) => true,
+        (_, CtlCommand::Keyspace(_)) => false,
         (_, CtlCommand::Lock(lock)) if lock.has_program() => true,
         (Format::Protobuf, _) => false,
         (_, CtlCommand::Member(MemberCommand::List { .. })) => true,
@@ -87,6 +93,7 @@ fn check_format(format: Format, command: &CtlCommand) -> Result<(), Failure> {
 fn options(arguments: &CtlArguments) -> Result<Options, Failure> {
     let mut options = Options {
         endpoints: arguments.endpoints.clone(),
+        keyspace: selected_keyspace(arguments)?,
         request_timeout: arguments.command_timeout.unwrap_or(COMMAND_TIMEOUT_DEFAULT),
         connect_timeout: arguments.dial_timeout,
         keep_alive_interval: arguments.keepalive_time.max(KEEP_ALIVE_MIN),
@@ -98,8 +105,19 @@ fn options(arguments: &CtlArguments) -> Result<Options, Failure> {
     Ok(options)
 }
 
+/// The keyspace that the flag names, or else the environment. An empty name selects none.
+fn selected_keyspace(arguments: &CtlArguments) -> Result<Option<String>, Failure> {
+    let inherited = || Some(std::env::var_os(KEYSPACE_VARIABLE)?.to_string_lossy().into_owned());
+    match arguments.keyspace.clone().or_else(inherited).filter(|name| !name.is_empty()) {
+        Some(name) if !name.bytes().all(|byte| byte.is_ascii_graphic()) => {
+            Err(Failure::new(EXIT_BAD_ARGUMENTS, format!("invalid keyspace {name:?}")))
+        }
+        name => Ok(name),
+    }
+}
+
 async fn run_get<W: Write>(
-    get: GetArguments,
+    mut get: GetArguments,
     options: Options,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
@@ -114,9 +132,11 @@ async fn run_get<W: Write>(
         }
         printer.show_values_only();
     }
+    let cursor = get.cursor.take();
     let range = OwnedRange::from_arguments(get)?;
-    let response = connect(options)?.range(range.request()).await?;
-    Ok(printer.show(&response.header, &Printable::Get(&response.body))?)
+    let store = Store::connect(options).await?;
+    let (response, cursor) = store.range(range.request(), cursor.as_ref()).await?;
+    Ok(printer.show_at(&response.header, &Printable::Get(&response.body), cursor.as_ref())?)
 }
 
 async fn run_txn<W: Write>(
@@ -127,7 +147,7 @@ async fn run_txn<W: Write>(
     let mut prompts = io::stdout();
     let prompts: Option<&mut dyn Write> = if txn.interactive { Some(&mut prompts) } else { None };
     let text = TxnText::read(&mut io::stdin().lock(), prompts)?;
-    let response = connect(options)?.txn(&Txn::from(text.request())).await?;
+    let response = Store::connect(options).await?.txn(&Txn::from(text.request())).await?;
     Ok(printer.show(&response.header, &Printable::Txn(&response.body))?)
 }
 
@@ -139,10 +159,23 @@ async fn run_compaction<W: Write>(
     let [revision] = &compaction.words[..] else {
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, "compaction command needs 1 argument"));
     };
+    let client = match Store::connect(options).await? {
+        Store::Unsharded(client) => client,
+        Store::Sharded(client) => {
+            let cursor: Cursor = revision.parse().map_err(|error: InvalidCursor| {
+                Failure::new(EXIT_BAD_ARGUMENTS, error.to_string())
+            })?;
+            if compaction.physical {
+                client.compact_physical(&cursor).await?;
+            } else {
+                client.compact(&cursor).await?;
+            }
+            return Ok(printer.show_line(&format!("compacted revisions {cursor}"))?);
+        }
+    };
     let revision: i64 = revision.parse().map_err(|_not_a_number| {
         Failure::new(EXIT_ERROR, format!("parsing {revision:?}: invalid syntax"))
     })?;
-    let client = connect(options)?;
     if compaction.physical {
         client.compact_physical(revision).await?;
     } else {
@@ -151,6 +184,7 @@ async fn run_compaction<W: Write>(
     Ok(printer.show_line(&format!("compacted revision {revision}"))?)
 }
 
+const KEYSPACE_VARIABLE: &str = "CORESTONE_KEYSPACE";
 const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// The lower bound for the keep-alive interval and timeout; shorter ones would fail on healthy
 /// connections.

@@ -1,6 +1,6 @@
 //! Creates the clients through which `corestone ctl` commands reach the cluster.
 
-use corestone_client::{Client, Options};
+use corestone_client::{Client, Error, Options, shard_count};
 
 use super::{EXIT_BAD_ARGUMENTS, Failure};
 
@@ -12,4 +12,32 @@ pub(super) fn connect(options: Options) -> Result<Client, Failure> {
 /// Returns a copy of `options` that connects only to `endpoint`.
 pub(super) fn with_endpoint(options: &Options, endpoint: &str) -> Options {
     Options { endpoints: vec![endpoint.to_owned()], ..options.clone() }
+}
+
+/// Returns a copy of `options` for a command about the whole cluster, which the default keyspace
+/// serves.
+pub(super) fn without_keyspace(options: &Options) -> Options {
+    Options { keyspace: None, ..options.clone() }
+}
+
+/// Returns a copy of `options` that selects one shard of their keyspace, if `shard` names one.
+pub(super) fn with_shard(options: &Options, shard: Option<u16>) -> Options {
+    let keyspace = match (&options.keyspace, shard) {
+        (Some(name), Some(shard)) => Some(format!("{name}/{shard}")),
+        (keyspace, _) => keyspace.clone(),
+    };
+    Options { keyspace, ..options.clone() }
+}
+
+/// Lists the shards of the selected keyspace, or only `None` if it is not sharded. Without a
+/// selected keyspace, it makes no request.
+pub(super) async fn shards_of(options: &Options) -> Result<Vec<Option<u16>>, Error> {
+    let is_whole = options.keyspace.as_ref().is_some_and(|name| !name.contains('/'));
+    let count = if is_whole { shard_count(options).await? } else { 1 };
+    Ok((0..count).map(|shard| (1 < count).then_some(shard)).collect())
+}
+
+/// Creates a client of the selected keyspace's first shard, for a question that any can answer.
+pub(super) async fn connect_to_first_shard(options: &Options) -> Result<Client, Failure> {
+    connect(with_shard(options, shards_of(options).await?[0]))
 }

@@ -6,13 +6,18 @@ use corestone_client::ClusterMember;
 
 use super::arguments::CtlArguments;
 use super::fake::FakeServer;
+use super::fake::cluster::FakeCluster;
 use super::{
     EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_BAD_FEATURE, EXIT_ERROR, EXIT_INTERRUPTED,
     Failure, commands, exit_code_of,
 };
 
 async fn run(server: &FakeServer, words: &[&str]) -> Result<String, Failure> {
-    let endpoint = format!("--endpoints={}", server.address);
+    run_at(&server.address, words).await
+}
+
+async fn run_at(address: &str, words: &[&str]) -> Result<String, Failure> {
+    let endpoint = format!("--endpoints={address}");
     let words = ["ctl", &endpoint].into_iter().chain(words.iter().copied());
     let arguments = CtlArguments::try_parse_from(words).unwrap();
     let mut out = Vec::new();
@@ -28,6 +33,32 @@ async fn prints(server: &FakeServer, words: &[&str], expected: &str) {
 async fn fails(server: &FakeServer, words: &[&str], code: u8, message: &str) {
     let failure = run(server, words).await.unwrap_err();
     assert_eq!(failure, Failure::new(code, message), "{words:?}");
+}
+
+#[tokio::test]
+async fn commands_cover_all_shards_of_a_keyspace() {
+    let cluster = FakeCluster::start().await;
+    let run = async |line: &str| {
+        let words: Vec<_> = line.split(' ').chain(["--keyspace=jobs"]).collect();
+        run_at(&cluster.addresses[0], &words).await
+    };
+    for key in ["d", "b", "a", "c"] {
+        run(&format!("put {key} 1")).await.unwrap();
+    }
+    assert_eq!(run("get a z --limit=3").await.unwrap(), "a\n1\nb\n1\nc\n1\n");
+    let revisions: Vec<_> =
+        (0..4).map(|it| cluster.shard(it, |it| it.revision().to_string())).collect();
+    let cursor = revisions.join(",");
+    let json: serde_json::Value = run("get a z -w json").await.unwrap().parse().unwrap();
+    assert_eq!((&json["cursor"], &json["count"]), (&cursor[..].into(), &4.into()));
+    let fields = run("get a z -w fields").await.unwrap();
+    assert!(fields.ends_with(&format!("\"Cursor\" : \"{cursor}\"\n")), "{fields}");
+    assert!(run("compaction 2").await.unwrap_err().message.contains("needs 4 revisions"));
+    assert_eq!(run("compaction 1,1,1,1").await.unwrap(), "compacted revisions 1,1,1,1\n");
+    run("lease grant 60").await.unwrap();
+    assert!((0..4).all(|shard| cluster.shard(shard, |store| store.leases.len()) == 1));
+    let status = run("status").await.unwrap();
+    assert!(status.lines().nth(3).unwrap().contains(" shard 3, "), "{status}");
 }
 
 #[tokio::test]

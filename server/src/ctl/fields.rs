@@ -58,6 +58,7 @@ pub(super) fn show(
         Printable::Statuses(statuses) => statuses.iter().try_for_each(|one| {
             fields.header(&one.header)?;
             fields.status(&one.header, &one.endpoint, &one.status)?;
+            one.shard.iter().try_for_each(|shard| fields.field("Shard", shard))?;
             fields.versions(&one.versions)?;
             writeln!(fields.out)
         }),

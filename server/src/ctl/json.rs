@@ -417,7 +417,12 @@ impl<'a> Health<'a> {
 impl<'a> Endpoint<'a> {
     fn of(one: &'a EndpointStatus) -> Endpoint<'a> {
         let status = Status::of(Header::of(&one.header), &one.status);
-        Endpoint { endpoint: &one.endpoint, status, corestone: Versions::of(&one.versions) }
+        Endpoint {
+            endpoint: &one.endpoint,
+            shard: one.shard,
+            status,
+            corestone: Versions::of(&one.versions),
+        }
     }
 }
 
@@ -425,6 +430,8 @@ impl<'a> Endpoint<'a> {
 struct Endpoint<'a> {
     #[serde(rename = "Endpoint")]
     endpoint: &'a str,
+    #[serde(rename = "Shard", skip_serializing_if = "Option::is_none")]
+    shard: Option<u16>,
     #[serde(rename = "Status")]
     status: Status<'a>,
     corestone: Versions<'a>,

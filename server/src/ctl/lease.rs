@@ -3,14 +3,14 @@
 use std::io::Write;
 use std::time::Duration;
 
-use corestone_client::{Client, Options};
+use corestone_client::Options;
 use tokio::time::sleep;
 
 use super::arguments::LeaseCommand;
-use super::connection::connect;
 use super::printable::Printable;
 use super::printer::Printer;
 use super::requests::parse_lease_id;
+use super::store::Store;
 use super::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
 
 pub(super) async fn run<W: Write>(
@@ -25,34 +25,30 @@ pub(super) async fn run<W: Write>(
                 let message = format!("bad TTL (parsing {ttl:?}: invalid syntax)");
                 Failure::new(EXIT_BAD_ARGUMENTS, message)
             })?;
-            let granted = connect(options)?.lease_grant(ttl_s).await?;
+            let granted = Store::connect(options).await?.lease_grant(ttl_s).await?;
             printer.show(&granted.header, &Printable::LeaseGrant(granted.body))?;
         }
         LeaseCommand::Revoke { words } => {
             let id = lease_id(&words, "lease revoke command needs 1 argument")?;
-            let revoked = connect(options)?.lease_revoke(id).await.map_err(|error| {
-                let message = format!("failed to revoke lease ({error})");
-                Failure::new(super::EXIT_ERROR, message)
-            })?;
+            let revoked =
+                Store::connect(options).await?.lease_revoke(id).await.map_err(|error| {
+                    let message = format!("failed to revoke lease ({error})");
+                    Failure::new(super::EXIT_ERROR, message)
+                })?;
             printer.show(&revoked.header, &Printable::LeaseRevoke { id })?;
         }
         LeaseCommand::Timetolive { words, keys } => {
             let id = lease_id(&words, "lease timetolive command needs lease ID as argument")?;
-            let client = connect(options)?;
-            let lease = if keys {
-                client.lease_keys(id).await?
-            } else {
-                client.lease_time_to_live(id).await?
-            };
+            let lease = Store::connect(options).await?.lease_time_to_live(id, keys).await?;
             printer
                 .show(&lease.header, &Printable::LeaseTimeToLive { lease: &lease.body, keys })?;
         }
         LeaseCommand::KeepAlive { words, once } => {
             let id = lease_id(&words, "lease keep-alive command needs lease ID as argument")?;
-            keep_alive(id, once, &connect(options)?, printer).await?;
+            keep_alive(id, once, &Store::connect(options).await?, printer).await?;
         }
         LeaseCommand::List => {
-            let leases = connect(options)?.leases().await?;
+            let leases = Store::connect(options).await?.leases().await?;
             printer.show(&leases.header, &Printable::Leases(&leases.body))?;
         }
     }
@@ -63,11 +59,11 @@ pub(super) async fn run<W: Write>(
 async fn keep_alive<W: Write>(
     id: i64,
     once: bool,
-    client: &Client,
+    store: &Store,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     loop {
-        let renewed = client.lease_keep_alive(id).await?;
+        let renewed = store.lease_keep_alive(id).await?;
         if renewed.ttl_s <= 0 {
             if once {
                 let message = "etcdserver: requested lease not found";

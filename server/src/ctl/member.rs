@@ -5,7 +5,7 @@ use std::io::Write;
 use corestone_client::{MemberAdded, Options};
 
 use super::arguments::MemberCommand;
-use super::connection::{connect, with_endpoint};
+use super::connection::{connect, connect_to_first_shard, with_endpoint, without_keyspace};
 use super::printable::{MemberChange, Printable};
 use super::printer::{Format, Printer};
 use super::quoted::quote;
@@ -17,6 +17,7 @@ pub(super) async fn run<W: Write>(
     options: Options,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
+    let (selected, options) = (&options, without_keyspace(&options));
     match command {
         MemberCommand::List { consistency } => {
             let is_linearizable = match &consistency[..] {
@@ -27,7 +28,8 @@ pub(super) async fn run<W: Write>(
                     return Err(Failure::new(EXIT_BAD_FEATURE, message));
                 }
             };
-            let members = connect(options)?.member_list_with(is_linearizable).await?;
+            let client = connect_to_first_shard(selected).await?;
+            let members = client.member_list_with(is_linearizable).await?;
             printer.show(&members.header, &Printable::Members(&members.body))?;
         }
         MemberCommand::Add { words, peer_urls, learner } => {

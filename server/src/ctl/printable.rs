@@ -11,6 +11,8 @@ use corestone_client::{
 #[derive(Debug)]
 pub(super) struct EndpointStatus {
     pub(super) endpoint: String,
+    /// Set if the keyspace is sharded.
+    pub(super) shard: Option<u16>,
     pub(super) header: ResponseHeader,
     pub(super) status: MemberStatus,
     pub(super) versions: Versions,

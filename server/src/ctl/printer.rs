@@ -2,7 +2,8 @@
 
 use std::io::{self, Write};
 
-use corestone_client::ResponseHeader;
+use corestone_client::{Cursor, ResponseHeader};
+use serde::Serialize;
 
 use super::printable::{Printable, Style};
 use super::{EXIT_BAD_FEATURE, Failure, fields, json, simple, table};
@@ -68,6 +69,17 @@ impl<W: Write> Printer<W> {
         header: &ResponseHeader,
         printable: &Printable<'_>,
     ) -> io::Result<()> {
+        self.show_at(header, printable, None)
+    }
+
+    /// Like [`Printer::show`]. The `json` and `fields` formats also print the cursor, if the response
+    /// is from a sharded keyspace.
+    pub(super) fn show_at(
+        &mut self,
+        header: &ResponseHeader,
+        printable: &Printable<'_>,
+        cursor: Option<&Cursor>,
+    ) -> io::Result<()> {
         let mut text = Vec::new();
         match self.format {
             Format::Simple => simple::show(&mut text, header, printable, self.style)?,
@@ -76,7 +88,21 @@ impl<W: Write> Printer<W> {
             Format::Fields => fields::show(&mut text, header, printable, self.style)?,
             Format::Protobuf => unreachable!("check_format refuses this format for the command"),
         }
+        match (self.format, cursor) {
+            (Format::Json, Some(cursor)) => {
+                let members = text.strip_suffix(b"}\n").expect("such a response is an object");
+                text.truncate(members.len());
+                writeln!(text, ",\"cursor\":\"{cursor}\"}}")?;
+            }
+            (Format::Fields, Some(cursor)) => writeln!(text, "\"Cursor\" : \"{cursor}\"")?,
+            _ => {}
+        }
         self.show_bytes(&text)
+    }
+
+    /// Prints a value as one line of JSON, whatever the output format.
+    pub(super) fn show_json(&mut self, value: &impl Serialize) -> io::Result<()> {
+        self.show_line(&serde_json::to_string(value)?)
     }
 
     /// Prints bytes verbatim, whatever the output format.

@@ -197,6 +197,7 @@ fn leases() {
 
 fn status() -> EndpointStatus {
     EndpointStatus {
+        shard: None,
         endpoint: "127.0.0.1:33791".to_owned(),
         header: HEADER,
         status: MemberStatus {

@@ -87,6 +87,9 @@ pub(super) struct OwnedRange {
 impl OwnedRange {
     pub(super) fn from_arguments(mut get: GetArguments) -> Result<OwnedRange, Failure> {
         let bad_feature = |message: String| Failure::new(EXIT_BAD_FEATURE, message);
+        if get.cursor.is_some() {
+            return Err(bad_feature("a transaction cannot use --cursor; use --rev".to_owned()));
+        }
         let words = std::mem::take(&mut get.words);
         let needs = "get command needs one argument as key and an optional argument as range_end";
         let (key, range_end) = key_range(words, get.prefix, get.from_key, needs)?;

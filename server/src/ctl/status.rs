@@ -4,10 +4,12 @@
 use std::io::{self, Write};
 use std::time::Instant;
 
-use corestone_client::{Client, Error, MemberStatus, Options, Response, ResponseHeader, Versions};
+use corestone_client::{
+    Client, Error, MemberStatus, Options, RangeRequest, Response, ResponseHeader, Versions,
+};
 
 use super::arguments::{EndpointArguments, EndpointCommand};
-use super::connection::{connect, with_endpoint};
+use super::connection::{connect, connect_to_first_shard, shards_of, with_endpoint, with_shard};
 use super::printable::{EndpointHealth, EndpointStatus, Printable};
 use super::printer::{Format, Printer};
 use super::security::enable_tls_for_https;
@@ -41,7 +43,8 @@ pub(super) async fn run<W: Write>(
 /// Fetches the member list. Returns all binary URLs, and the names of started members that have
 /// none. Client URLs cannot be used instead, because they serve only the etcd API.
 async fn endpoints_of_cluster(options: &Options) -> Result<(Vec<String>, Vec<String>), Failure> {
-    let members = connect(options.clone())?.member_list().await.map_err(|error| {
+    let client = connect_to_first_shard(options).await?;
+    let members = client.member_list().await.map_err(|error| {
         let message = format!("failed to fetch endpoints from etcd cluster member list: {error}");
         Failure::new(EXIT_ERROR, message)
     })?;
@@ -74,8 +77,11 @@ pub(super) async fn run_status<W: Write>(
     let mut failed = 0;
     let mut statuses = Vec::new();
     for endpoint in &options.endpoints {
-        match status_of(endpoint, &connect(with_endpoint(&options, endpoint))?).await {
-            Ok(status) => statuses.push(status),
+        let ask = async |shard, client: Client| {
+            status_of(endpoint, shard, &client).await.map(|status| statuses.push(status))
+        };
+        match for_each_shard(&with_endpoint(&options, endpoint), ask).await? {
+            Ok(()) => {}
             Err(error) => {
                 failed += 1;
                 let line = format!("Failed to get the status of endpoint {endpoint} ({error})");
@@ -91,7 +97,30 @@ pub(super) async fn run_status<W: Write>(
     }
 }
 
-async fn status_of(endpoint: &str, client: &Client) -> Result<EndpointStatus, Error> {
+/// Passes `check` a client of each shard, or of the keyspace if it is not sharded. The inner result
+/// describes the first error.
+async fn for_each_shard(
+    options: &Options,
+    mut check: impl AsyncFnMut(Option<u16>, Client) -> Result<(), Error>,
+) -> Result<Result<(), String>, Failure> {
+    let shards = match shards_of(options).await {
+        Ok(shards) => shards,
+        Err(error) => return Ok(Err(error.to_string())),
+    };
+    for shard in shards {
+        if let Err(error) = check(shard, connect(with_shard(options, shard))?).await {
+            let place = shard.map(|shard| format!("shard {shard}: ")).unwrap_or_default();
+            return Ok(Err(format!("{place}{error}")));
+        }
+    }
+    Ok(Ok(()))
+}
+
+async fn status_of(
+    endpoint: &str,
+    shard: Option<u16>,
+    client: &Client,
+) -> Result<EndpointStatus, Error> {
     let Response { header, body: status } = client.status().await?;
     let versions = match client.versions().await {
         Ok(response) => response.body,
@@ -99,20 +128,24 @@ async fn status_of(endpoint: &str, client: &Client) -> Result<EndpointStatus, Er
         Err(Error::Status { code: UNIMPLEMENTED, .. }) => Versions::new("0.1.0", 1, 1),
         Err(error) => return Err(error),
     };
-    Ok(EndpointStatus { endpoint: endpoint.to_owned(), header, status, versions })
+    Ok(EndpointStatus { endpoint: endpoint.to_owned(), shard, header, status, versions })
 }
 
-/// Checks each endpoint with a linearizable read. The key does not have to exist.
+/// Checks each endpoint with a linearizable read of each shard. The key does not have to exist.
 async fn run_health<W: Write>(options: Options, printer: &mut Printer<W>) -> Result<(), Failure> {
+    // A shard refuses a single key that belongs to another, but not a range.
+    let range_end: &[u8] = if options.keyspace.is_some() { b"health\x01" } else { b"" };
+    let range = RangeRequest { key: b"health", range_end, ..RangeRequest::default() };
+    let read = async |_shard, client: Client| match client.range(range).await {
+        Ok(_) | Err(Error::Status { code: PERMISSION_DENIED, .. }) => Ok(()),
+        Err(error) => Err(error),
+    };
     let mut healths = Vec::new();
     for endpoint in &options.endpoints {
         let started_at = Instant::now();
-        let response = connect(with_endpoint(&options, endpoint))?.get("health").await;
+        let response = for_each_shard(&with_endpoint(&options, endpoint), read).await?;
         let took = started_at.elapsed();
-        let error = match response {
-            Ok(_) | Err(Error::Status { code: PERMISSION_DENIED, .. }) => String::new(),
-            Err(error) => error.to_string(),
-        };
+        let error = response.err().unwrap_or_default();
         if !error.is_empty() && printer.format() == Format::Simple {
             let line = format!("{endpoint} is unhealthy: failed to commit proposal: {error}");
             // If the message cannot be written, the exit code still reports the failure.

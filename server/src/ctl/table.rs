@@ -46,7 +46,7 @@ pub(super) fn member_row(member: &ClusterMember) -> [String; 6] {
 
 /// Returns an endpoint status's value for each column.
 pub(super) fn status_row(one: &EndpointStatus) -> [String; 19] {
-    let EndpointStatus { endpoint, header, status, versions } = one;
+    let EndpointStatus { endpoint, shard, header, status, versions } = one;
     let (size, in_use) = (status.db_size_bytes, status.db_size_in_use_bytes);
     let not_in_use_percent = if size <= 0 { 0 } else { 100 - in_use.saturating_mul(100) / size };
     let quota = match status.db_size_quota_bytes {
@@ -54,7 +54,7 @@ pub(super) fn status_row(one: &EndpointStatus) -> [String; 19] {
         _ => String::new(),
     };
     [
-        endpoint.to_owned(),
+        shard.map_or_else(|| endpoint.clone(), |shard| format!("{endpoint} shard {shard}")),
         format!("{:x}", header.member_id),
         status.version.clone(),
         status.storage_version.clone(),

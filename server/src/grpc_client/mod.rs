@@ -52,6 +52,7 @@ pub struct Options {
 pub struct Connection {
     grpc: Grpc<Channel>,
     token: Option<AsciiMetadataValue>,
+    keyspace: Option<AsciiMetadataValue>,
 }
 
 impl Connection {
@@ -62,7 +63,19 @@ impl Connection {
     pub async fn open(endpoint: &Endpoint, options: &Options) -> Result<Connection, Status> {
         let channel = transport::connect(endpoint, options).await.map_err(Status::unavailable)?;
         let grpc = Grpc::new(channel).max_decoding_message_size(options.response_bytes_max);
-        Ok(Connection { grpc, token: None })
+        Ok(Connection { grpc, token: None, keyspace: None })
+    }
+
+    /// Names the keyspace of later calls. This ends the login, because each keyspace has its own
+    /// users.
+    ///
+    /// # Errors
+    /// The name is not valid in a header.
+    pub fn select_keyspace(&mut self, name: Option<&str>) -> Result<(), Status> {
+        let invalid = |_| Status::invalid_argument("the keyspace's name is not valid in a header");
+        self.keyspace = name.map(str::parse).transpose().map_err(invalid)?;
+        self.token = None;
+        Ok(())
     }
 
     /// Logs in, so that later calls are made as this user. It also succeeds if the server has
@@ -128,6 +141,9 @@ impl Connection {
         let mut request = Request::new(message);
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
+        }
+        if let Some(keyspace) = &self.keyspace {
+            request.metadata_mut().insert("corestone-keyspace", keyspace.clone());
         }
         request
     }

@@ -15,6 +15,7 @@ use super::client::AdminClient;
 use super::exactly;
 use super::report::{Done, Report};
 use super::role::ROOT;
+use super::shards::Shards;
 use crate::ctl::Failure;
 use crate::ctl::printer::Printer;
 
@@ -45,7 +46,7 @@ pub(super) async fn run<W: Write>(
     match command {
         AuthCommand::Enable { words } => {
             let [] = exactly(words, "auth enable command does not accept any arguments")?;
-            enable(&mut AdminClient::connect(options).await?).await?;
+            Shards::connect(options).await?.change(enable, |_| false).await?;
             Ok(printer.show_line("Authentication Enabled")?)
         }
         AuthCommand::Disable { words } => {
@@ -55,9 +56,9 @@ pub(super) async fn run<W: Write>(
         }
         AuthCommand::Status { words } => {
             let [] = exactly(words, "auth status command does not accept any arguments")?;
-            let mut client = AdminClient::connect(options).await?;
-            let status: AuthStatusResponse =
-                client.call(Method::AuthStatus, AuthStatusRequest {}).await?;
+            let mut shards = Shards::connect(options).await?;
+            let content = |status: &AuthStatusResponse| status.enabled;
+            let status = shards.read(Method::AuthStatus, AuthStatusRequest {}, content).await?;
             Report::of(&status, status.header)
                 .line(format!("Authentication Status: {}", status.enabled))
                 .line(format!("AuthRevision: {}", status.auth_revision))

@@ -15,7 +15,7 @@ use prost::Message;
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status, Streaming};
 
-use crate::ctl::connection::connect;
+use crate::ctl::connection::{connect, without_keyspace};
 use crate::ctl::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
 use crate::grpc_client::{self, Connection, Endpoint};
 
@@ -29,8 +29,18 @@ pub(super) struct AdminClient {
 impl AdminClient {
     /// Connects to the first endpoint that responds, waiting up to the command timeout for one.
     pub(super) async fn connect(options: &Options) -> Result<AdminClient, Failure> {
+        AdminClient::over(find_member(options).await?, options).await
+    }
+
+    /// Returns a client on the same connection for the keyspace or shard that `options` select.
+    pub(super) async fn for_keyspace(&self, options: &Options) -> Result<AdminClient, Failure> {
+        AdminClient::over(self.connection.clone(), options).await
+    }
+
+    async fn over(mut connection: Connection, options: &Options) -> Result<AdminClient, Failure> {
+        connection.select_keyspace(options.keyspace.as_deref())?;
         let mut client = AdminClient {
-            connection: find_member(options).await?,
+            connection,
             credentials: options.credentials.clone(),
             request_timeout: options.request_timeout,
         };
@@ -89,7 +99,8 @@ async fn find_member(options: &Options) -> Result<Connection, Failure> {
         Err(status) if time_left().is_zero() => return Err(status.into()),
         Err(status) => status,
     };
-    let anonymous = Options { credentials: None, request_timeout: time_left(), ..options.clone() };
+    let anonymous =
+        Options { credentials: None, request_timeout: time_left(), ..without_keyspace(options) };
     let Ok(binary_client) = connect(anonymous) else { return Err(first_error.into()) };
     let binary_response = binary_client.versions().await;
     let status = match within(time_left(), open_any(&endpoints, options)).await {

@@ -10,8 +10,9 @@ use net::etcd::proto::etcdserverpb::{DefragmentRequest, MemberListRequest, Membe
 
 use super::client::AdminClient;
 use super::report::Done;
+use super::shards::Shards;
 use crate::config::secrets::redact;
-use crate::ctl::connection::with_endpoint;
+use crate::ctl::connection::{with_endpoint, with_shard};
 use crate::ctl::printer::Printer;
 use crate::ctl::security::enable_tls_for_https;
 use crate::ctl::{EXIT_ERROR, Failure};
@@ -28,19 +29,26 @@ pub(super) async fn run<W: Write>(
     mut options: Options,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
+    let shards = Shards::list(&options).await?;
     if arguments.cluster {
-        options.endpoints =
-            client_urls(&options).await.map_err(|Failure { message, .. }| {
+        options.endpoints = client_urls(&with_shard(&options, shards[0])).await.map_err(
+            |Failure { message, .. }| {
                 let context = "failed to fetch endpoints from etcd cluster member list";
                 Failure::new(EXIT_ERROR, format!("{context}: {message}"))
-            })?;
+            },
+        )?;
         enable_tls_for_https(&mut options)?;
     }
     let mut outcome = Ok(());
     for endpoint in &options.endpoints {
         let started_at = Instant::now();
         let options = with_endpoint(&options, endpoint);
-        let done = Done::call(&options, Method::Defragment, DefragmentRequest {}).await;
+        let done = match Shards::connect_to(&options, &shards).await {
+            Ok(mut all) => {
+                Done::call_each(&mut all, Method::Defragment, DefragmentRequest {}).await
+            }
+            Err(failure) => Err(failure),
+        };
         let member = format!("etcd member[{endpoint}]. took {:?}", started_at.elapsed());
         match done {
             Ok(_) => printer.show_line(&format!("Finished defragmenting {member}"))?,

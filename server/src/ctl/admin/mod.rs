@@ -10,6 +10,7 @@ mod client;
 mod defrag;
 mod report;
 mod role;
+mod shards;
 mod snapshot;
 mod user;
 

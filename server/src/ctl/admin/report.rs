@@ -11,6 +11,7 @@ use prost::Message;
 use serde::Serialize;
 
 use super::client::AdminClient;
+use super::shards::{Shards, is_done};
 use crate::ctl::printer::{Format, Printer};
 use crate::ctl::{Failure, fields, json};
 
@@ -93,13 +94,22 @@ pub(super) struct Done {
 }
 
 impl Done {
-    /// Connects and makes one call.
+    /// Connects, and makes one call in every shard.
     pub(super) async fn call(
         options: &Options,
         method: Method,
         request: impl Message + Clone + 'static,
     ) -> Result<Done, Failure> {
-        AdminClient::connect(options).await?.call(method, request).await
+        Done::call_each(&mut Shards::connect(options).await?, method, request).await
+    }
+
+    pub(super) async fn call_each(
+        shards: &mut Shards,
+        method: Method,
+        request: impl Message + Clone + 'static,
+    ) -> Result<Done, Failure> {
+        let call = async |client: &mut AdminClient| client.call(method, request.clone()).await;
+        shards.change(call, |failure| is_done(method, failure)).await
     }
 
     /// Prints the response. `line` is its text in the `simple` format.

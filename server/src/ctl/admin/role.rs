@@ -17,8 +17,8 @@ use net::etcd::proto::etcdserverpb::{
 };
 use serde::Serialize;
 
-use super::client::AdminClient;
 use super::report::{Done, Report};
+use super::shards::Shards;
 use super::{exactly, refuse};
 use crate::ctl::Failure;
 use crate::ctl::json::{base64, is_zero};
@@ -103,11 +103,11 @@ pub(super) async fn run<W: Write>(
         }
         RoleCommand::Get { words } => {
             let [name] = exactly(words, "role get command requires role name as its argument")?;
-            get(&name, &mut AdminClient::connect(options).await?, printer).await
+            get(&name, &mut Shards::connect(options).await?, printer).await
         }
         RoleCommand::List { words } => {
             let [] = exactly(words, "role list command requires no arguments")?;
-            list(&mut AdminClient::connect(options).await?, printer).await
+            list(&mut Shards::connect(options).await?, printer).await
         }
         RoleCommand::GrantPermission { words, range } => {
             let request = grant_request(&words, &range)?;
@@ -169,8 +169,9 @@ impl RangeFlags {
     }
 }
 
-async fn list<W: Write>(client: &mut AdminClient, printer: &mut Printer<W>) -> Result<(), Failure> {
-    let list: AuthRoleListResponse = client.call(Method::RoleList, AuthRoleListRequest {}).await?;
+async fn list<W: Write>(shards: &mut Shards, printer: &mut Printer<W>) -> Result<(), Failure> {
+    let content = |list: &AuthRoleListResponse| list.roles.clone();
+    let list = shards.read(Method::RoleList, AuthRoleListRequest {}, content).await?;
     let mut report = Report::of(&list, list.header);
     let mut quoted = String::new();
     for name in &list.roles {
@@ -183,11 +184,12 @@ async fn list<W: Write>(client: &mut AdminClient, printer: &mut Printer<W>) -> R
 /// Prints the permissions of the role `name`.
 pub(super) async fn get<W: Write>(
     name: &str,
-    client: &mut AdminClient,
+    shards: &mut Shards,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let request = AuthRoleGetRequest { role: name.to_owned() };
-    let role: AuthRoleGetResponse = client.call(Method::RoleGet, request).await?;
+    let content = |role: &AuthRoleGetResponse| role.perm.clone();
+    let role = shards.read(Method::RoleGet, request, content).await?;
     let mut report = Report::of(&role, role.header);
     report.line(format!("Role {name}"));
     for (title, access) in [("KV Read:", Type::Read), ("KV Write:", Type::Write)] {

@@ -12,8 +12,8 @@ use net::etcd::proto::etcdserverpb::{
     AuthUserRevokeRoleRequest,
 };
 
-use super::client::AdminClient;
 use super::report::{Done, Report};
+use super::shards::Shards;
 use super::{exactly, refuse, role};
 use crate::ctl::arguments::go_bool;
 use crate::ctl::printer::Printer;
@@ -108,13 +108,13 @@ pub(super) async fn run<W: Write>(
         }
         UserCommand::Get { words, detail } => {
             let [name] = exactly(words, "user get command requires user name as its argument")?;
-            get(&name, detail, &mut AdminClient::connect(options).await?, printer).await
+            get(&name, detail, &mut Shards::connect(options).await?, printer).await
         }
         UserCommand::List { words } => {
             let [] = exactly(words, "user list command requires no arguments")?;
-            let mut client = AdminClient::connect(options).await?;
-            let list: AuthUserListResponse =
-                client.call(Method::UserList, AuthUserListRequest {}).await?;
+            let mut shards = Shards::connect(options).await?;
+            let content = |list: &AuthUserListResponse| list.users.clone();
+            let list = shards.read(Method::UserList, AuthUserListRequest {}, content).await?;
             let mut report = Report::of(&list, list.header);
             for name in &list.users {
                 report.line(name);
@@ -148,17 +148,18 @@ pub(super) async fn run<W: Write>(
 async fn get<W: Write>(
     name: &str,
     with_permissions: bool,
-    client: &mut AdminClient,
+    shards: &mut Shards,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let request = AuthUserGetRequest { name: name.to_owned() };
-    let user: AuthUserGetResponse = client.call(Method::UserGet, request).await?;
+    let content = |user: &AuthUserGetResponse| user.roles.clone();
+    let user = shards.read(Method::UserGet, request, content).await?;
     let title = format!("User: {name}");
     if with_permissions {
         printer.show_line(&title)?;
         for role in &user.roles {
             printer.show_line("")?;
-            role::get(role, client, printer).await?;
+            role::get(role, shards, printer).await?;
         }
         return Ok(());
     }

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
 use corestone_client::{
-    Client, Error, EventType, KeyValue, RangeResponse, ResponseHeader, SortOrder, WatchRequest,
+    Error, EventType, KeyValue, Options, RangeResponse, ResponseHeader, SortOrder, WatchRequest,
 };
 use tokio::time::sleep;
 
@@ -28,13 +28,15 @@ pub(in crate::ctl) struct ElectArguments {
 
 pub(in crate::ctl) async fn run<W: Write>(
     arguments: ElectArguments,
-    client: Client,
+    options: Options,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let message = match (&arguments.words[..], arguments.listen) {
-        ([name], true) => return observe(Queue::new(client, name.as_bytes()), printer).await,
+        ([name], true) => {
+            return observe(Queue::connect(options, name.as_bytes()).await?, printer).await;
+        }
         ([name, proposal], false) => {
-            let queue = Queue::new(client, name.as_bytes());
+            let queue = Queue::connect(options, name.as_bytes()).await?;
             return campaign(queue, proposal.as_bytes(), printer).await;
         }
         ([_], false) => "no proposal argument but -l not set",

@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::Stdio;
 
 use clap::Args;
-use corestone_client::Client;
+use corestone_client::Options;
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use rustix::termios::tcgetpgrp;
 use tokio::process::Command;
@@ -41,7 +41,7 @@ impl LockArguments {
 
 pub(in crate::ctl) async fn run<W: Write>(
     arguments: LockArguments,
-    client: Client,
+    options: Options,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let Some((name, command)) = arguments.words.split_first() else {
@@ -49,7 +49,7 @@ pub(in crate::ctl) async fn run<W: Write>(
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
     };
     let ttl_s = if arguments.ttl <= 0 { TTL_S_DEFAULT } else { arguments.ttl };
-    let queue = Queue::new(client, name.as_bytes());
+    let queue = Queue::connect(options, name.as_bytes()).await?;
     let mut holder = Participant::new(queue, ttl_s, "session expired").await?;
     let held = async {
         let own = holder.wait_for_turn(b"").await?;

@@ -14,15 +14,17 @@ pub(super) mod lock;
 
 use std::time::Duration;
 
+use api::keyspace::tag_of;
 use corestone_client::{
-    Client, Compare, Error, EventType, LeaseKeeper, LeaseState, PutRequest, RangeRequest,
+    Client, Compare, Error, EventType, LeaseKeeper, LeaseState, Options, PutRequest, RangeRequest,
     RangeResponse, RequestOp, Response, ResponseOp, SortOrder, SortTarget, Txn, WatchRequest,
     prefix_end,
 };
 use tokio::time::sleep;
 
 use super::signals::StopSignals;
-use super::{EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
+use super::store::Store;
+use super::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
 
 /// The keys of one lock or election.
 struct Queue {
@@ -31,8 +33,19 @@ struct Queue {
 }
 
 impl Queue {
-    fn new(client: Client, name: &[u8]) -> Queue {
-        Queue { client, prefix: [name, b"/"].concat() }
+    /// In a sharded keyspace, all keys must be in one shard, so a name without a tag becomes one.
+    async fn connect(options: Options, name: &[u8]) -> Result<Queue, Failure> {
+        let shards = match Store::connect(options).await? {
+            Store::Unsharded(client) => return Ok(Queue { client, prefix: [name, b"/"].concat() }),
+            Store::Sharded(shards) => shards,
+        };
+        let prefixes = [[name, b"/"].concat(), [b"{", name, b"}/"].concat()];
+        let prefix =
+            prefixes.into_iter().find(|prefix| tag_of(prefix).is_some()).ok_or_else(|| {
+                let message = "in a sharded keyspace, the name must not be empty or begin with }";
+                Failure::new(EXIT_BAD_ARGUMENTS, message)
+            })?;
+        Ok(Queue { client: shards.shard(shards.shard_of(&prefix)).clone(), prefix })
     }
 
     /// Reads the first key in the given order of creation. A `max_create_revision` other than 0

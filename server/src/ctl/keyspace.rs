@@ -1,0 +1,282 @@
+//! The `corestone ctl keyspace` commands, which create, list and drop keyspaces.
+//!
+//! Invariant: nothing is dropped unless `--yes` was given, or its name was typed at a terminal.
+
+use std::io::{self, BufRead, IsTerminal, Write};
+
+use clap::{Args, Subcommand, ValueEnum};
+use corestone_client::{
+    KeyspaceInfo, KeyspaceKind, KeyspaceOptions, Options, ResponseHeader, Retention,
+};
+use serde::Serialize;
+
+use super::connection::{connect, without_keyspace};
+use super::printer::{Format, Printer};
+use super::size::human_size;
+use super::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, json, table};
+use crate::config::duration;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum KeyspaceCommand {
+    /// Create a keyspace, and wait until it serves
+    Create {
+        /// The new keyspace's name
+        name: String,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// Print each keyspace's name and settings
+    List,
+    /// Delete a keyspace with all its keys, leases and users; this cannot be undone
+    Drop {
+        /// The keyspace's name
+        name: String,
+        /// Do not ask for confirmation; required without a terminal
+        #[arg(long, short = 'y')]
+        yes: bool,
+    },
+}
+
+/// The settings of a new keyspace. The flags have the meaning of the member's flags.
+#[derive(Debug, Args)]
+pub(super) struct Settings {
+    /// Spread the keys over this many Raft groups; etcd's clients cannot use more than one
+    #[arg(long, default_value_t = 1)]
+    shards: u16,
+    /// Storage quota of each shard; 0 means the members' setting, and a negative value none
+    #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_name = "BYTES")]
+    quota_backend_bytes: i64,
+    /// Whether the retention is a time or a number of revisions [default: periodic]
+    #[arg(long, requires = "auto_compaction_retention", value_name = "MODE")]
+    auto_compaction_mode: Option<CompactionMode>,
+    /// History to keep: hours or a duration such as 10m, or revisions; 0 keeps all of it [default:
+    /// the members' setting]
+    #[arg(long, value_name = "AMOUNT")]
+    auto_compaction_retention: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum CompactionMode {
+    Periodic,
+    Revision,
+}
+
+impl Settings {
+    fn options(&self) -> Result<KeyspaceOptions, Failure> {
+        let (shards, quota_bytes) = (self.shards, self.quota_backend_bytes);
+        let retention = self.retention()?;
+        Ok(KeyspaceOptions { shards, quota_bytes, retention, ..KeyspaceOptions::default() })
+    }
+
+    fn retention(&self) -> Result<Retention, Failure> {
+        let Some(text) = &self.auto_compaction_retention else { return Ok(Retention::Inherited) };
+        let count: Option<u64> = text.parse().ok();
+        let (retention, expected) = if self.auto_compaction_mode == Some(CompactionMode::Revision) {
+            (count.map(Retention::Revisions), "a number of revisions")
+        } else {
+            let seconds = match count {
+                Some(hours) => hours.checked_mul(3600),
+                None => duration::parse_ns(text)
+                    .and_then(|ns| u64::try_from(ns).ok())
+                    .map(|ns| ns.div_ceil(1_000_000_000)),
+            };
+            (seconds.map(Retention::Seconds), "a number of hours, or a duration such as 10m")
+        };
+        match retention {
+            Some(Retention::Seconds(0) | Retention::Revisions(0)) => Ok(Retention::Unlimited),
+            Some(retention) => Ok(retention),
+            None => {
+                let message = format!("--auto-compaction-retention needs {expected}, not {text:?}");
+                Err(Failure::new(EXIT_BAD_ARGUMENTS, message))
+            }
+        }
+    }
+}
+
+pub(super) async fn run<W: Write>(
+    command: KeyspaceCommand,
+    options: &Options,
+    printer: &mut Printer<W>,
+) -> Result<(), Failure> {
+    let options = without_keyspace(options);
+    match command {
+        KeyspaceCommand::Create { name, settings } => {
+            let settings = settings.options()?;
+            let created = connect(options)?.keyspace_create(&name, settings).await?;
+            show_change(&created.header, &name, "created", printer)
+        }
+        KeyspaceCommand::List => {
+            let list = connect(options)?.keyspace_list().await?;
+            show_list(&list.header, &list.body, printer)
+        }
+        KeyspaceCommand::Drop { name, yes } => {
+            if !yes {
+                let terminal = Some(io::stdin()).filter(IsTerminal::is_terminal);
+                confirm_drop(&name, terminal.map(|stdin| stdin.lock()), io::stderr())?;
+            }
+            let dropped = connect(options)?.keyspace_drop(&name).await?;
+            show_change(&dropped.header, &name, "dropped", printer)
+        }
+    }
+}
+
+fn confirm_drop(
+    name: &str,
+    terminal: Option<impl BufRead>,
+    mut prompts: impl Write,
+) -> Result<(), Failure> {
+    let warning = format!("dropping the keyspace {name:?} deletes all its data for good");
+    let Some(mut terminal) = terminal else {
+        return Err(Failure::new(EXIT_BAD_ARGUMENTS, format!("{warning}; confirm with --yes")));
+    };
+    write!(prompts, "Warning: {warning}.\nType its name to confirm: ")?;
+    let mut line = String::new();
+    terminal.read_line(&mut line)?;
+    if line.trim() != name {
+        return Err(Failure::new(EXIT_ERROR, "that is not its name; nothing was dropped"));
+    }
+    Ok(())
+}
+
+fn show_change<W: Write>(
+    header: &ResponseHeader,
+    name: &str,
+    done: &str,
+    printer: &mut Printer<W>,
+) -> Result<(), Failure> {
+    #[derive(Serialize)]
+    struct Change<'a> {
+        header: json::Header,
+        name: &'a str,
+    }
+    Ok(match printer.format() {
+        Format::Json => printer.show_json(&Change { header: json::Header::of(header), name }),
+        _ => printer.show_line(&format!("Keyspace {name} {done}")),
+    }?)
+}
+
+fn show_list<W: Write>(
+    header: &ResponseHeader,
+    keyspaces: &[KeyspaceInfo],
+    printer: &mut Printer<W>,
+) -> Result<(), Failure> {
+    #[derive(Serialize)]
+    struct List<'a> {
+        header: json::Header,
+        keyspaces: Vec<JsonKeyspace<'a>>,
+    }
+    let rows: Vec<_> = keyspaces.iter().map(row).collect();
+    match printer.format() {
+        Format::Json => {
+            let keyspaces = keyspaces.iter().map(JsonKeyspace::of).collect();
+            printer.show_json(&List { header: json::Header::of(header), keyspaces })?;
+        }
+        Format::Table => {
+            let mut text = Vec::new();
+            table::draw(&mut text, &COLUMNS, &rows)?;
+            printer.show_bytes(&text)?;
+        }
+        _ => rows.iter().try_for_each(|row| printer.show_line(&row.join(", ")))?,
+    }
+    Ok(())
+}
+
+const COLUMNS: [&str; 5] = ["NAME", "SHARDS", "QUOTA PER SHARD", "RETENTION", "CREATED"];
+
+fn row(KeyspaceInfo { name, kind, options, .. }: &KeyspaceInfo) -> Vec<String> {
+    let quota = match options.quota_bytes {
+        0 => "inherited".to_owned(),
+        ..0 => "unlimited".to_owned(),
+        bytes => human_size(bytes),
+    };
+    let retention = match options.retention {
+        Retention::Inherited => "inherited".to_owned(),
+        Retention::Unlimited => "unlimited".to_owned(),
+        Retention::Seconds(seconds) => duration::format_us(seconds.saturating_mul(1_000_000)),
+        Retention::Revisions(revisions) => format!("{revisions} revisions"),
+    };
+    let created = match kind {
+        KeyspaceKind::Default | KeyspaceKind::Fixed => "at bootstrap",
+        KeyspaceKind::Hosted if options.is_restored => "from a backup",
+        KeyspaceKind::Hosted => "at run time",
+    };
+    let name = name.escape_debug().to_string();
+    vec![name, options.shards.to_string(), quota, retention, created.to_owned()]
+}
+
+/// A keyspace with the flags that would create it. A setting that it inherits is left out.
+#[derive(Serialize)]
+struct JsonKeyspace<'a> {
+    name: &'a str,
+    id: u64,
+    droppable: bool,
+    shards: u16,
+    #[serde(skip_serializing_if = "json::is_zero")]
+    quota_backend_bytes: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auto_compaction_mode: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auto_compaction_retention: Option<String>,
+    restored: bool,
+}
+
+impl<'a> JsonKeyspace<'a> {
+    fn of(KeyspaceInfo { name, id, kind, options }: &'a KeyspaceInfo) -> JsonKeyspace<'a> {
+        let (auto_compaction_mode, auto_compaction_retention) = match options.retention {
+            Retention::Inherited => None,
+            Retention::Unlimited => Some(("periodic", "0".to_owned())),
+            Retention::Seconds(seconds) => Some(("periodic", format!("{seconds}s"))),
+            Retention::Revisions(revisions) => Some(("revision", revisions.to_string())),
+        }
+        .unzip();
+        JsonKeyspace {
+            name,
+            id: *id,
+            droppable: *kind == KeyspaceKind::Hosted,
+            shards: options.shards,
+            quota_backend_bytes: options.quota_bytes,
+            auto_compaction_mode,
+            auto_compaction_retention,
+            restored: options.is_restored,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drop_needs_the_name_from_a_terminal() {
+        let code = |typed: Option<&str>| {
+            confirm_drop("jobs", typed.map(str::as_bytes), io::sink()).map_err(|it| it.code)
+        };
+        assert_eq!(code(Some("jobs\n")), Ok(()));
+        for typed in ["", "y\n", "job\n"] {
+            assert_eq!(code(Some(typed)), Err(EXIT_ERROR));
+        }
+        assert_eq!(code(None), Err(EXIT_BAD_ARGUMENTS));
+    }
+
+    #[test]
+    fn retention_is_read_as_the_member_reads_it() {
+        let retention = |auto_compaction_mode, text: &str| {
+            let auto_compaction_retention = Some(text.to_owned());
+            let (shards, quota_backend_bytes) = (1, 0);
+            Settings {
+                shards,
+                quota_backend_bytes,
+                auto_compaction_mode,
+                auto_compaction_retention,
+            }
+            .retention()
+            .ok()
+        };
+        let revision = Some(CompactionMode::Revision);
+        assert_eq!(retention(None, "2"), Some(Retention::Seconds(7200)));
+        assert_eq!(retention(None, "1m500ms"), Some(Retention::Seconds(61)));
+        assert_eq!(retention(None, "0"), Some(Retention::Unlimited));
+        assert_eq!(retention(revision, "2"), Some(Retention::Revisions(2)));
+        assert_eq!([retention(revision, "5m"), retention(None, "-1s")], [None, None]);
+    }
+}
