@@ -329,6 +329,11 @@ impl RaftLog {
         self.base = EntryId { index: up_to, term };
     }
 
+    /// Frees the room that compacted entries took.
+    pub(crate) fn shrink(&mut self) {
+        self.entries.shrink_to_fit();
+    }
+
     /// Replaces the whole log with a snapshot that ends at `last`.
     pub(crate) fn restore(&mut self, last: EntryId) {
         assert!(self.commit < last.index);

@@ -211,11 +211,17 @@ pub struct StorageOptions {
 }
 
 /// Bounds on the uses of memory that grow with the load. Each is a fraction of the keyspace's share
-/// of the budget, but large enough to work with.
+/// of the budget, but large enough to work with. The groups that divide a share also divide its
+/// bounds on checkpoints and retained logs.
 impl StorageOptions {
     /// Beyond this size, the log is kept only from the newest checkpoint on.
     pub fn retained_log_bytes_max(&self) -> usize {
         self.fraction(6, 16 << 20, 128 << 20) as usize
+    }
+
+    /// The same bound for the logs of all groups that divide this share.
+    pub fn retained_logs_bytes_max(&self) -> u64 {
+        self.fraction(6, 16 << 20, u64::MAX)
     }
 
     /// Up to this size, the log is kept for a follower that is fetching a snapshot.

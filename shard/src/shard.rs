@@ -33,6 +33,7 @@ use crate::input::{ConnectionId, CoreId, Input, ListenerKind};
 use crate::io_policy::{Coalescing, IoHint};
 use crate::limits::MEMORY_POLL_US;
 use crate::log_fields;
+use crate::metrics::hosted::GroupMetrics;
 use crate::metrics::method::MethodLabels;
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::{Diverted, GroupPeers, HandshakeContext, Peers};
@@ -179,8 +180,12 @@ impl<M: PageMap> Shard<M> {
         }
     }
 
-    /// Lets this core's keyspace lend and borrow memory. Without this, it has just its own share.
+    /// Lets this core's groups share memory with those of the other cores. Without this, its keyspace
+    /// has a whole share of the budget, and its hosted groups together have another.
     pub fn share_budget(&mut self, shared: SharedBudget) {
+        if let Some(hosted) = &mut self.hosted {
+            hosted.share_budget(shared.clone());
+        }
         if let Some(local) = &mut self.local {
             local.replica.share_budget(shared);
         }
@@ -256,7 +261,7 @@ impl<M: PageMap> Shard<M> {
         }
         let mut is_write_first = false;
         if let Some(hosted) = self.hosted.as_mut().filter(|hosted| hosted.is_in_use()) {
-            is_write_first = hosted.run(wal, memory, fx);
+            is_write_first = hosted.run(wal, memory, metrics, fx);
             hosted.clean(wal, self.local.as_mut().map(|it| (&mut it.replica, &mut it.log)));
         }
         if let Some(local) = &mut self.local {
@@ -284,7 +289,13 @@ impl<M: PageMap> Shard<M> {
         self.hosted.iter().flat_map(|hosted| hosted.replicas())
     }
 
-    /// A hosted group's page map, for a simulator that keeps the pages on the heap.
+    /// The metrics of this core's hosted groups, if one has started or stopped since the last call.
+    #[inline]
+    pub fn take_hosted_metrics(&mut self) -> Option<Vec<GroupMetrics>> {
+        self.hosted.as_mut()?.take_metrics()
+    }
+
+    /// A hosted group's page map, for the driver and the simulator.
     pub fn hosted_page_map_mut(&mut self, group: HostedId) -> Option<&mut M> {
         self.hosted.as_mut()?.page_map_mut(group)
     }
@@ -347,7 +358,10 @@ impl<M: PageMap> Shard<M> {
                     wal.release(fx);
                 }
                 (Input::WalSegmentReady { segment }, _) => wal.on_segment_ready(*segment),
-                (Input::PagesFaulted { .. }, Some(hosted)) => hosted.on_pages_faulted(),
+                (Input::PagesFaulted { count }, Some(hosted)) => {
+                    hosted.on_pages_faulted();
+                    metrics.add(Scalar::PageFaults, if local.is_none() { *count } else { 0 });
+                }
                 (Input::DiskSpaceLow { is_low }, Some(hosted)) => hosted.on_disk_space(*is_low),
                 (input, _) if !input.is_disk_event() => return true,
                 _ => {}

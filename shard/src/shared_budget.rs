@@ -1,38 +1,58 @@
-//! Lets the keyspaces of a member lend each other memory. Each keyspace is entitled to an equal
-//! share of the member's memory budget. What one does not need goes, in equal parts, to those whose
-//! stores do not fit in their shares.
+//! Lets the keyspaces of a member lend each other memory. Each keyspace that owns a core is entitled
+//! to an equal share of the member's memory budget. What one does not need goes, in equal parts, to
+//! those whose stores do not fit in their shares.
+//!
+//! The hosted groups, which own no core, divide the default keyspace's share with it (`pool.rs`).
 //!
 //! Invariant: a keyspace gets at least its own share, as soon as it asks. A borrower gives the
 //! memory back when it next asks.
+
+mod pool;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use pool::Pool;
+pub(crate) use pool::{Load, Tenant};
+
 use crate::input::CoreId;
 
-/// The memory that each keyspace could use, indexed by its core. Clones share the values.
+/// The shares of a member's budget, indexed by the core of their keyspace. Clones share the values.
 #[derive(Clone, Debug)]
-pub struct SharedBudget(Arc<[AtomicU64]>);
+pub struct SharedBudget(Arc<[Share]>);
+
+#[derive(Debug)]
+struct Share {
+    /// The memory that its tenants could use.
+    wanted_bytes: AtomicU64,
+    pool: Pool,
+}
 
 impl SharedBudget {
     /// Creates the budget of `keyspaces` keyspaces. None lends anything before it has asked once.
     pub fn new(keyspaces: usize) -> SharedBudget {
-        SharedBudget((0..keyspaces).map(|_| AtomicU64::new(u64::MAX)).collect())
+        let share = |_| Share { wanted_bytes: AtomicU64::new(u64::MAX), pool: Pool::default() };
+        SharedBudget((0..keyspaces).map(share).collect())
+    }
+
+    fn pool(&self, core: CoreId) -> &Pool {
+        &self.0[usize::from(core.0)].pool
     }
 
     /// Records that the keyspace of `core` could use `wanted_bytes`, and returns its budget.
-    pub(crate) fn claim(&self, core: CoreId, share_bytes: u64, wanted_bytes: u64) -> u64 {
-        self.0[usize::from(core.0)].store(wanted_bytes, Relaxed);
+    fn claim(&self, core: CoreId, share_bytes: u64, wanted_bytes: u64) -> u64 {
+        self.0[usize::from(core.0)].wanted_bytes.store(wanted_bytes, Relaxed);
         if wanted_bytes <= share_bytes {
             return share_bytes;
         }
         let (mut unused_bytes, mut borrowers) = (0, 0);
-        for wanted_bytes in self.0.iter().map(|wanted| wanted.load(Relaxed)) {
+        for wanted_bytes in self.0.iter().map(|share| share.wanted_bytes.load(Relaxed)) {
             unused_bytes += share_bytes.saturating_sub(wanted_bytes);
             borrowers += u64::from(share_bytes < wanted_bytes);
         }
-        share_bytes + unused_bytes / borrowers
+        // Another core may have stored a lower value for this share meanwhile.
+        share_bytes + unused_bytes / borrowers.max(1)
     }
 }
 

@@ -3,10 +3,14 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::sync::Arc;
 
 use api::AlarmType;
+use api::keyspace::{KeyspaceOptions, KeyspaceRecord};
 use engine::command::Operation;
+use shard::config::HostedShard;
 use shard::method_labels;
+use shard::metrics::hosted::{self, GroupMetrics};
 use shard::metrics::process::ProcessUsage;
 use shard::metrics::{Identity, Metrics, Series, render};
 
@@ -21,8 +25,9 @@ the URLs given in `--listen-metrics-urls`.
 curl http://127.0.0.1:2379/metrics
 ```
 
-- Values are per member and per keyspace, combined over the cores that serve the keyspace. A named
-  keyspace serves its own metrics on its own client URLs.
+- Values are per member and per keyspace, combined over the cores that serve the keyspace. A keyspace
+  with a core of its own serves its own metrics on its own client URLs. The default keyspace's
+  include those of the [keyspaces that were created at run time](#keyspaces).
 - Counters start at zero when the member starts.
 - Metrics that etcd also has keep etcd's names, types, labels and buckets, so its dashboards and
   alerts work. Some of them end in `_total` but are not counters. The last section lists the
@@ -84,6 +89,7 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
             "etcd_network_client_",
             "corestone_binary_",
             "corestone_connections",
+            "corestone_cross_core_",
         ],
         "The `grpc_server_` metrics cover gRPC and the JSON gateway, but not the binary protocol. A\n\
          histogram or a client version appears after its first RPC.",
@@ -161,6 +167,14 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
         &["etcd_server_", "etcd_debugging_server_", "corestone_thrifty_"],
         "The label `op` has etcd's name for the request, such as `Put`, `Txn`, `Compaction` or\n`AuthUserAdd`.",
     ),
+    (
+        "Keyspaces",
+        &["corestone_hosted_", "corestone_keyspace_"],
+        "A keyspace that was created at run time has one *hosted group* per shard, and each has these\n\
+         series. The member's other metrics include these groups where they describe its work: clients,\n\
+         peers, the WAL, checkpoints, memory, corruption, failed proposals and all durations. Those about\n\
+         keys, leases, watches, alarms and leaders describe the default keyspace alone.",
+    ),
     ("Event loop", &["corestone_step", "corestone_io_"], ""),
     ("Process", &["process_", "os_"], "These cover the entire process, with all its keyspaces."),
 ];
@@ -209,7 +223,17 @@ fn served_text() -> String {
         process: &process,
         clock_origin_s: 0.0,
     };
-    render(&[metrics.counters().snapshot()], &identity)
+    let keyspace = Arc::new(KeyspaceRecord {
+        name: "example".to_owned(),
+        options: KeyspaceOptions::default(),
+        created_index: 1,
+        first_slot: 1,
+        initial_members: vec![1],
+        root_password_hash: None,
+    });
+    let (mut of_group, group) = GroupMetrics::new(HostedShard { keyspace, shard: 0 }, &metrics);
+    of_group.set_alarms(&[(1, AlarmType::NoSpace), (1, AlarmType::Corrupt)]);
+    render(&[metrics.counters().snapshot()], &identity) + &hosted::render(&[group])
 }
 
 fn parse(text: &str) -> Vec<Family<'_>> {

@@ -502,6 +502,11 @@ impl<M: PageMap> Pager<M> {
         has_more
     }
 
+    /// Frees the verified copies.
+    pub(super) fn release_copies(&mut self) {
+        self.verified.release();
+    }
+
     /// Bytes of resident pages.
     pub fn resident_bytes(&self) -> u64 {
         self.residency.borrow().resident_count() * PAGE_SIZE_BYTES as u64

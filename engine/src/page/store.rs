@@ -482,6 +482,12 @@ impl<M: PageMap> Store<M> {
         self.arena.limit_spare(size_bytes_max as usize / PAGE_SIZE_BYTES);
     }
 
+    /// Frees the buffers and copies that only make the store faster. Call this when it is idle.
+    pub fn release_spare_memory(&mut self) {
+        self.arena.keep_spare(0);
+        self.pager.release_copies();
+    }
+
     /// The memory of the freelist.
     pub fn freelist_bytes(&self) -> u64 {
         let Freelist { bitmaps, pending, pending_before, .. } = &self.freelist;

@@ -9,12 +9,14 @@
 //! Invariants:
 //! - The checksum is verified on the copy, not on the mapped page from which it was made.
 //! - There are at most `SLOTS` copies (16 MiB).
+//! - Slots are allocated in chunks at their first use, so a small or idle store pays for few.
 
 use std::cell::{Cell, OnceCell, RefCell};
 
 use super::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum};
 
 const SLOTS: usize = 4_096;
+const CHUNK_SLOTS: usize = 64;
 /// Consecutive reads of a slot that must miss on the same page before that page is copied. Scans and
 /// uniformly random reads stay below this and do not churn the cache. So does a put of a cold key,
 /// whose checks read its leaf several times.
@@ -23,7 +25,7 @@ const ADMISSION_MISSES: u8 = 8;
 /// A direct-mapped cache of single pages.
 #[derive(Debug)]
 pub(super) struct VerifiedPages {
-    slots: Box<[Slot]>,
+    chunks: [OnceCell<Box<[Slot; CHUNK_SLOTS]>>; SLOTS / CHUNK_SLOTS],
     /// Slots that hold a copy.
     filled: RefCell<Vec<usize>>,
     /// Slots whose copy is in the way of a hotter page. Readers may still borrow it, so it stays until
@@ -51,9 +53,8 @@ struct PageCopy {
 
 impl VerifiedPages {
     pub fn new() -> VerifiedPages {
-        let slots = (0..SLOTS).map(|_| Slot::default()).collect();
         VerifiedPages {
-            slots,
+            chunks: [const { OnceCell::new() }; SLOTS / CHUNK_SLOTS],
             filled: RefCell::default(),
             displaced: RefCell::default(),
             #[cfg(test)]
@@ -61,10 +62,28 @@ impl VerifiedPages {
         }
     }
 
+    /// The slot of `page`, if it has been used.
+    #[inline(always)]
+    fn slot_of(&self, page: PageNumber) -> Option<&Slot> {
+        let number = page.0 as usize % SLOTS;
+        self.chunks[number / CHUNK_SLOTS].get().map(|chunk| &chunk[number % CHUNK_SLOTS])
+    }
+
+    #[inline(always)]
+    fn slot(&self, number: usize) -> &Slot {
+        let new_chunk = || Box::new(std::array::from_fn(|_| Slot::default()));
+        &self.chunks[number / CHUNK_SLOTS].get_or_init(new_chunk)[number % CHUNK_SLOTS]
+    }
+
+    fn used_slot_mut(&mut self, number: usize) -> &mut Slot {
+        let chunk = self.chunks[number / CHUNK_SLOTS].get_mut().expect("the slot has been used");
+        &mut chunk[number % CHUNK_SLOTS]
+    }
+
     /// The page's copy, if there is one.
     #[inline]
     pub fn get(&self, page: PageNumber, expected: Checksum) -> Option<&[u8]> {
-        let slot = &self.slots[page.0 as usize % SLOTS];
+        let slot = self.slot_of(page)?;
         let copy = slot.copy.get().filter(|copy| (copy.page, copy.checksum) == (page, expected))?;
         slot.candidate.take();
         Some(&copy.bytes)
@@ -72,7 +91,7 @@ impl VerifiedPages {
 
     /// Whether there is a copy of some content of this page.
     pub fn has(&self, page: PageNumber) -> bool {
-        self.slots[page.0 as usize % SLOTS].copy.get().is_some_and(|copy| copy.page == page)
+        self.slot_of(page).and_then(|slot| slot.copy.get()).is_some_and(|copy| copy.page == page)
     }
 
     /// Bytes of all copies, at most.
@@ -89,7 +108,7 @@ impl VerifiedPages {
         expected: Checksum,
     ) -> Result<&'a [u8], PageError> {
         let number = page.0 as usize % SLOTS;
-        let slot = &self.slots[number];
+        let slot = self.slot(number);
         let bytes = map.pages(page, 1, expected)?;
         let (candidate, misses) = slot.candidate.get();
         let misses = if candidate == page { misses.saturating_add(1) } else { 1 };
@@ -106,7 +125,7 @@ impl VerifiedPages {
         if self.is_disabled {
             return;
         }
-        let slot = &self.slots[number];
+        let slot = self.slot(number);
         if slot.copy.get().is_some() {
             if !slot.is_displaced.replace(true) {
                 self.displaced.borrow_mut().push(number);
@@ -127,7 +146,7 @@ impl VerifiedPages {
     #[inline]
     pub fn evict(&mut self) {
         while let Some(number) = self.displaced.get_mut().pop() {
-            let slot = &mut self.slots[number];
+            let slot = self.used_slot_mut(number);
             slot.copy.take();
             slot.is_displaced.set(false);
         }
@@ -136,9 +155,15 @@ impl VerifiedPages {
     /// Drops all copies.
     pub fn clear(&mut self) {
         self.displaced.get_mut().clear();
-        for number in self.filled.get_mut().drain(..) {
-            self.slots[number] = Slot::default();
+        while let Some(number) = self.filled.get_mut().pop() {
+            *self.used_slot_mut(number) = Slot::default();
         }
+    }
+
+    /// Drops all copies, and frees the slots.
+    pub fn release(&mut self) {
+        self.chunks.iter_mut().for_each(|chunk| drop(chunk.take()));
+        (self.filled, self.displaced) = Default::default();
     }
 }
 
@@ -195,6 +220,19 @@ mod tests {
         heat(&cache, &map, page, old);
         let new = write(&mut map, page, 2);
         assert_eq!(cache.read(&map, page, new).map(checksum), Ok(new));
+    }
+
+    #[test]
+    fn only_the_slots_in_use_take_memory() {
+        let (mut map, mut cache) = (HeapPages::new(), VerifiedPages::new());
+        let chunks = |cache: &VerifiedPages| cache.chunks.iter().filter_map(OnceCell::get).count();
+        let page = PageNumber(200);
+        let sum = write(&mut map, page, 1);
+        assert!(cache.get(page, sum).is_none() && chunks(&cache) == 0);
+        heat(&cache, &map, page, sum);
+        assert!(cache.has(page) && chunks(&cache) == 1);
+        cache.release();
+        assert_eq!((cache.has(page), chunks(&cache), cache.size_bytes()), (false, 0, 0));
     }
 
     #[test]

@@ -347,6 +347,11 @@ impl RaftNode {
         self.log.compact(up_to.min(self.log.unstable.persisted()));
     }
 
+    /// Frees the room that the log keeps for further entries. This suits an idle group.
+    pub fn shrink_log(&mut self) {
+        self.log.shrink();
+    }
+
     /// The size of the entries in memory, so that the caller can decide when to compact.
     pub fn log_size_bytes(&self) -> usize {
         self.log.size_bytes()

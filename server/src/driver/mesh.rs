@@ -12,12 +12,13 @@
 //!   Likewise, a client's connection that cannot move stays where it is.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use crossbeam::queue::ArrayQueue;
 use shard::call::Message;
 use shard::input::{CoreId, Input};
 use shard::metrics::counters::Counters;
+use shard::metrics::hosted::GroupMetrics;
 
 use super::net::connection::{Arrival, MovedClient, MovedConnection};
 use super::net::slots::ClientSlots;
@@ -45,6 +46,8 @@ struct Mailbox {
     departures: AtomicU64,
     /// The metrics of this core's shard.
     counters: OnceLock<Counters>,
+    /// The metrics of this core's hosted groups.
+    groups: Mutex<Arc<[GroupMetrics]>>,
 }
 
 impl Mesh {
@@ -69,6 +72,7 @@ impl Mesh {
                 moved_clients: ArrayQueue::new(ARRIVALS_MAX),
                 departures: AtomicU64::new(0),
                 counters: OnceLock::new(),
+                groups: Mutex::default(),
             })
             .collect();
         Arc::new(Mesh { cores, client_slots, shutdown: AtomicBool::new(false) })
@@ -183,6 +187,19 @@ impl Mesh {
     pub fn copy_counters(&self, cores: &[CoreId]) -> Vec<Vec<u64>> {
         let published = cores.iter().filter_map(|core| self.mailbox(*core).counters.get());
         published.map(Counters::snapshot).collect()
+    }
+
+    /// Makes the metrics of a core's hosted groups readable by all cores, in place of earlier ones.
+    pub fn publish_groups(&self, core: CoreId, groups: Vec<GroupMetrics>) {
+        *self.mailbox(core).groups.lock().expect("a panic ends the process") = groups.into();
+    }
+
+    /// The metrics of the hosted groups of `cores`.
+    pub fn groups_of(&self, cores: &[CoreId]) -> Vec<GroupMetrics> {
+        let of_core = |core: &CoreId| {
+            Arc::clone(&self.mailbox(*core).groups.lock().expect("a panic ends the process"))
+        };
+        cores.iter().map(of_core).collect::<Vec<_>>().concat()
     }
 
     /// Requests a clean shutdown of all cores.

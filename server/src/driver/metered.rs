@@ -8,6 +8,7 @@ use api::keyspace::HostedId;
 use shard::effect::Effects;
 use shard::input::Input;
 use shard::metrics::counters::Counters;
+use shard::metrics::hosted::GroupMetrics;
 use shard::metrics::{Histogram, Identity, render};
 use shard::{Shard, method_labels};
 
@@ -40,6 +41,10 @@ impl Program for ShardProgram {
 
     fn on_store_opened(&mut self, group: HostedId, map: PageFileMap, meta: [Option<Vec<u8>>; 2]) {
         self.shard.on_store_opened(group, map, meta);
+    }
+
+    fn take_hosted_metrics(&mut self) -> Option<Vec<GroupMetrics>> {
+        self.shard.take_hosted_metrics()
     }
 
     fn hosted_page_map(&mut self, group: HostedId) -> Option<&mut PageFileMap> {

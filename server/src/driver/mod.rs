@@ -42,6 +42,7 @@ use shard::effect::Effects;
 use shard::input::{CoreId, Input};
 use shard::metrics::Histogram;
 use shard::metrics::counters::Counters;
+use shard::metrics::hosted::GroupMetrics;
 use wal::faults::WalFaults;
 use wal::files::SegmentWorker;
 use workers::token::TokenKeys;
@@ -58,6 +59,10 @@ pub trait Program {
     fn observe(&self, _histogram: Histogram, _took: Duration) {}
     /// Takes the page file that an `Effect::StoreOpen` asked for, with its two meta pages.
     fn on_store_opened(&mut self, _group: HostedId, _map: PageFileMap, _: [Option<Vec<u8>>; 2]) {}
+    /// The metrics of the program's hosted groups, if one has started or stopped since the last call.
+    fn take_hosted_metrics(&mut self) -> Option<Vec<GroupMetrics>> {
+        None
+    }
     /// The map of a hosted group, if the program still has it.
     fn hosted_page_map(&mut self, _group: HostedId) -> Option<&mut PageFileMap> {
         None

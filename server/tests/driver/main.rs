@@ -21,6 +21,7 @@ macro_rules! on_both_drivers {
 }
 
 mod dials;
+mod hosted;
 mod messages;
 mod overload;
 mod page_reads;

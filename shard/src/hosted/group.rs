@@ -13,6 +13,7 @@ use crate::config::HostedShard;
 use crate::effect::{Effect, Effects};
 use crate::input::Input;
 use crate::metrics::Metrics;
+use crate::metrics::hosted::GroupMetrics;
 use crate::peers::shared::{Attachments, LinkChange, SharedPeers};
 use crate::peers::{GroupPeers, PeerEvent};
 use crate::replica::Replica;
@@ -25,6 +26,8 @@ pub(super) struct Group<M> {
     pub log: GroupLog,
     pub attachments: Attachments,
     pub metrics: Metrics,
+    /// The view of them that other threads read.
+    pub published: GroupMetrics,
     /// What the replica has been told about the core's disk.
     pub disk: DiskState,
     /// The replica has applied its first entries and found a leader.
@@ -137,6 +140,7 @@ impl<M: PageMap> Group<M> {
         if replica.waits_for_memory() {
             fx.wake_at(now_us + crate::limits::MEMORY_POLL_US);
         }
+        self.published.set_quiescent(replica.is_quiescent());
         self.has_left = replica.has_left(fx);
         self.adapt(first, fx);
         let wake_us = std::mem::replace(&mut fx.wake_at_us, outer_wake_us);

@@ -11,15 +11,18 @@
 //!
 //! Source: docs/design/keyspaces.md.
 
+mod accounts;
 mod cleaning;
 mod group;
 mod held;
+mod log_gate;
 mod running;
 mod stopped;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use accounts::Accounts;
 use api::MemoryBudget;
 use api::keyspace::{HostedId, host_of};
 use cleaning::{BATCH_BYTES, Cleaning};
@@ -28,6 +31,7 @@ use engine::page::store::Store;
 use engine::wal::limits::GROUPS_MAX as WAL_GROUPS_MAX;
 use group::{DiskState, Group, log_fields};
 use held::{HeldCalls, refusal};
+use log_gate::LogGate;
 use running::Running;
 use serde_json::json;
 use stopped::{Stage, Stopped, StoppedGroup};
@@ -39,12 +43,14 @@ use crate::effect::Effects;
 use crate::input::{CoreId, Input};
 use crate::limits::REQUEST_TIMEOUT_BASE_US;
 use crate::metrics::Metrics;
+use crate::metrics::hosted::GroupMetrics;
 use crate::peers::shared::{Attachments, SharedEvent, SharedPeers};
 use crate::peers::{GroupPeers, PeerEvent};
 use crate::replica::{
     CheckpointChoice, RecoveredGroup, RecoveredWal, Replica, STEP_WORK_UNITS, StartError,
     choose_checkpoint, respond_to_peer,
 };
+use crate::shared_budget::SharedBudget;
 use crate::wal::{GroupLog, GroupWal, ShardWal};
 
 /// No further group is stepped once the core's step has done this much of their work.
@@ -116,6 +122,8 @@ pub(crate) struct HostedGroups<M> {
     uncommitted: BTreeSet<u16>,
     cleaning: Cleaning,
     disk: DiskState,
+    accounts: Accounts,
+    log_gate: LogGate,
     /// The last report to core 0, and whether the next may differ.
     report: HostReport,
     is_report_due: bool,
@@ -146,6 +154,8 @@ impl<M: PageMap> HostedGroups<M> {
             uncommitted: BTreeSet::new(),
             cleaning: Cleaning::default(),
             disk: DiskState::default(),
+            accounts: Accounts::new(SharedBudget::new(config.keyspaces.len()), config),
+            log_gate: LogGate::default(),
             report: HostReport::default(),
             is_report_due: false,
             is_stopping: false,
@@ -185,6 +195,18 @@ impl<M: PageMap> HostedGroups<M> {
         })
     }
 
+    /// Lets the groups draw on the member's memory budget. Call this before any of them starts.
+    pub fn share_budget(&mut self, shared: SharedBudget) {
+        self.accounts = Accounts::new(shared, &self.config);
+    }
+
+    /// The metrics of all running groups, if one has started or stopped since the last call.
+    #[inline]
+    pub fn take_metrics(&mut self) -> Option<Vec<GroupMetrics>> {
+        let have_changed = std::mem::take(&mut self.accounts.have_groups_changed);
+        have_changed.then(|| self.running.iter().map(|group| group.published.clone()).collect())
+    }
+
     pub fn page_map_mut(&mut self, id: HostedId) -> Option<&mut M> {
         let group = self.running.get_mut(id.slot()).filter(|group| group.id == id)?;
         Some(group.replica.page_map_mut())
@@ -203,6 +225,7 @@ impl<M: PageMap> HostedGroups<M> {
             |id: &HostedId| id.created_index() <= catalog.index && !self.listed.contains_key(id);
         for id in known.filter(is_dropped).collect::<Vec<_>>() {
             self.peers.forget(id, fx);
+            self.accounts.have_groups_changed = true;
             self.opened.retain(|(opened, ..)| *opened != id);
             let log = self.running.remove(id).map(|group| group.log);
             self.stopped.remove(id, log, fx);
@@ -217,6 +240,7 @@ impl<M: PageMap> HostedGroups<M> {
         }
         if !self.listed.is_empty() {
             self.peers.set_urls(&catalog.members);
+            self.accounts.on_members(&catalog.members, self.config.member_id);
         }
         self.is_report_due = !catalog.keyspaces.is_empty();
     }
@@ -242,15 +266,23 @@ impl<M: PageMap> HostedGroups<M> {
     }
 
     #[cold]
-    fn start_opened(&mut self, wal: &mut ShardWal, memory: &MemoryBudget, fx: &mut Effects) {
+    fn start_opened(
+        &mut self,
+        wal: &mut ShardWal,
+        memory: &MemoryBudget,
+        metrics: &Metrics,
+        fx: &mut Effects,
+    ) {
         let count = self.opened.len().min(STARTS_PER_STEP_MAX);
         for store in self.opened.drain(..count).collect::<Vec<_>>() {
             let id = store.0;
             let Some(stopped) = self.stopped.take_opened(id) else { continue };
-            match self.recover(store, &stopped, wal) {
+            match self.recover(store, &stopped, wal, metrics) {
                 Ok(mut group) => {
                     wal.start();
                     group.replica.limit_responses(memory);
+                    group.replica.share_budget(self.accounts.budget.clone());
+                    self.accounts.have_groups_changed = true;
                     follow_catalog(&mut group.replica, &self.catalog);
                     if self.is_stopping {
                         group.replica.on_shutdown();
@@ -278,6 +310,7 @@ impl<M: PageMap> HostedGroups<M> {
         (id, map, meta_pages): OpenedStore<M>,
         stopped: &StoppedGroup,
         wal: &mut ShardWal,
+        core_metrics: &Metrics,
     ) -> Result<Box<Group<M>>, StartError> {
         let (hosted, chosen) = (self.listed[&id].clone(), choose_checkpoint(&meta_pages));
         if stopped.recovered.is_none() && !matches!(chosen, CheckpointChoice::NoneYet) {
@@ -300,9 +333,20 @@ impl<M: PageMap> HostedGroups<M> {
         }
         let attachments = Attachments::new(id, &self.peers, &wal);
         let disk = DiskState { is_space_low: false, ..self.disk };
-        let (metrics, is_serving, has_left) = (Metrics::new(0), false, false);
-        let group =
-            Group { id, hosted, replica, log, attachments, metrics, disk, is_serving, has_left };
+        let (metrics, published) = GroupMetrics::new(hosted.clone(), core_metrics);
+        let (is_serving, has_left) = (false, false);
+        let group = Group {
+            id,
+            hosted,
+            replica,
+            log,
+            attachments,
+            metrics,
+            published,
+            disk,
+            is_serving,
+            has_left,
+        };
         Ok(Box::new(group))
     }
 
@@ -390,9 +434,15 @@ impl<M: PageMap> HostedGroups<M> {
 
     /// Steps the groups that have work. Returns whether one wants the WAL written first.
     #[inline(never)]
-    pub fn run(&mut self, wal: &mut ShardWal, memory: &MemoryBudget, fx: &mut Effects) -> bool {
+    pub fn run(
+        &mut self,
+        wal: &mut ShardWal,
+        memory: &MemoryBudget,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) -> bool {
         if !self.opened.is_empty() {
-            self.start_opened(wal, memory, fx);
+            self.start_opened(wal, memory, metrics, fx);
         }
         if !self.peers.is_unused() {
             self.run_peers(fx);
@@ -402,7 +452,7 @@ impl<M: PageMap> HostedGroups<M> {
             if WORK_UNITS_MAX <= work_units {
                 break;
             }
-            let (units, wants_write) = self.step_next(wal, fx);
+            let (units, wants_write) = self.step_next(wal, metrics, fx);
             (work_units, is_write_first) = (work_units + units, is_write_first || wants_write);
         }
         if wal.is_cover_due(self.now_us) {
@@ -412,6 +462,7 @@ impl<M: PageMap> HostedGroups<M> {
             self.outbox
                 .extend(refusal(origin, call, Unavailable::NoLeader).map(|it| (origin.core, it)));
         }
+        self.accounts.sample((wal, &mut self.peers), self.now_us, metrics);
         if self.is_report_due {
             self.send_report();
         }
@@ -447,12 +498,20 @@ impl<M: PageMap> HostedGroups<M> {
 
     /// Steps the first group in the queue. Returns its work, and whether it wants the WAL written
     /// first.
-    fn step_next(&mut self, wal: &mut ShardWal, fx: &mut Effects) -> (u32, bool) {
+    fn step_next(
+        &mut self,
+        wal: &mut ShardWal,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) -> (u32, bool) {
         let now_us = self.now_us;
         let group = self.running.pop().expect("the queue was counted");
         let before = (group.is_serving, group.has_left);
         group.replica.set_time(now_us);
+        let first = fx.list.len();
         let wake_us = group.step(wal, &mut self.peers, (self.disk, now_us), fx);
+        self.log_gate.apply(group.id.slot(), &mut fx.list[first..], now_us);
+        metrics.take_work_of(&mut group.metrics);
         let after = (group.is_serving, group.has_left);
         let Group { id, replica, log, attachments, .. } = group;
         for (core, message) in replica.outbox().drain(..) {

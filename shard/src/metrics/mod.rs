@@ -16,6 +16,7 @@ pub mod counters;
 mod distribution;
 mod health;
 pub(crate) mod histogram;
+pub mod hosted;
 pub mod method;
 pub mod peer;
 pub mod process;
@@ -162,7 +163,7 @@ scalars! {
     LeasesRenewed, Counter, "etcd_debugging_lease_renewed_total", "Lease renewals.";
     LeasesExpired, Counter, "etcd_debugging_server_lease_expired_total",
         "Leases revoked because their TTL ran out.";
-    WalWriteBytes, OwnerGauge, "etcd_disk_wal_write_bytes_total",
+    WalWriteBytes, Gauge, "etcd_disk_wal_write_bytes_total",
         "Bytes written to the WAL since this member started.";
     Defragmenting, OwnerGauge, "etcd_disk_defrag_inflight",
         "1 while a defragmentation runs, otherwise 0. Requests are served meanwhile.";
@@ -210,6 +211,8 @@ scalars! {
     MemoryRequests, Gauge, "corestone_memory_used_bytes{kind=\"requests\"}", MEMORY_USED;
     MemoryResponses, OwnerGauge, "corestone_memory_used_bytes{kind=\"responses\"}", MEMORY_USED;
     MemoryBuffers, OwnerGauge, "corestone_memory_used_bytes{kind=\"buffers\"}", MEMORY_USED;
+    MemoryHostedBuffers, Gauge, "corestone_memory_used_bytes{kind=\"shared_buffers\"}",
+        MEMORY_USED;
     MemoryClients, OwnerGauge, "corestone_memory_used_bytes{kind=\"clients\"}", MEMORY_USED;
     MemoryPageTables, OwnerGauge, "corestone_memory_used_bytes{kind=\"page_tables\"}",
         MEMORY_USED;
@@ -241,15 +244,18 @@ scalars! {
         "When the scrub last completed a pass, in seconds since the Unix epoch, or 0 if none \
          has since this member started.";
     StoreCorrupt, Gauge, "corestone_store_corrupt",
-        "1 if this member's store for the keyspace is corrupt, otherwise 0.";
+        "1 if this member's store for the keyspace, or for a hosted group, is corrupt, otherwise 0.";
     Reseeds, Counter, "corestone_store_reseeds_total",
         "Times that this member discarded its store to fetch a snapshot from another member.";
 }
 
-/// The metrics of one core.
+/// The metrics of one core, or of one of its hosted groups.
 #[derive(Debug)]
 pub struct Metrics {
+    /// The core's values.
     counters: Counters,
+    /// The scalars that describe one store. They are the core's, except in a hosted group.
+    of_store: Counters,
     /// Buffered counts for the most recently used gRPC method.
     tally: Tally,
     step_work: StepWork,
@@ -266,7 +272,36 @@ impl Metrics {
     /// Creates zeroed metrics for `methods` gRPC methods.
     pub fn new(methods: usize) -> Metrics {
         let counters = Counters::new(METHODS_AT + methods * PER_METHOD);
-        Metrics { counters, tally: Tally::default(), step_work: StepWork::default() }
+        let (of_store, tally, step_work) =
+            (counters.clone(), Tally::default(), StepWork::default());
+        Metrics { counters, of_store, tally, step_work }
+    }
+
+    /// Creates the metrics of a hosted group on this core. Its histograms and its counts of work for
+    /// the member go straight to the core's.
+    pub(crate) fn for_hosted(&self) -> Metrics {
+        let (counters, of_store) = (self.counters.clone(), Counters::new(hosted::COUNTERS));
+        Metrics { counters, of_store, tally: Tally::default(), step_work: StepWork::default() }
+    }
+
+    fn is_hosted(&self) -> bool {
+        self.of_store.count() == hosted::COUNTERS
+    }
+
+    /// The array that holds `scalar`.
+    #[inline(always)]
+    fn home_of(&self, scalar: Scalar) -> &Counters {
+        if hosted::is_counted_for_member(scalar) { &self.counters } else { &self.of_store }
+    }
+
+    /// Takes over the work that a hosted group has finished in this step.
+    #[inline]
+    pub(crate) fn take_work_of(&mut self, hosted: &mut Metrics) {
+        for Group { series, earlier_us, count } in hosted.step_work.drain() {
+            if !self.step_work.add(series, earlier_us, count) {
+                series.observe(&self.counters, HISTOGRAMS_AT, earlier_us, count);
+            }
+        }
     }
 
     /// The raw values, for other threads to read.
@@ -275,8 +310,9 @@ impl Metrics {
     }
 
     /// Adds `n` to a counter or gauge.
+    #[inline]
     pub fn add(&mut self, scalar: Scalar, n: u64) {
-        self.counters.add(scalar as usize, n);
+        self.home_of(scalar).add(scalar as usize, n);
     }
 
     /// Subtracts `n` from a gauge.
@@ -284,18 +320,19 @@ impl Metrics {
         assert!(SCALARS[scalar as usize].0 != Kind::Counter);
         let value = self.value(scalar);
         assert!(n <= value);
-        self.counters.set(scalar as usize, value - n);
+        self.of_store.set(scalar as usize, value - n);
     }
 
     /// Sets a gauge.
     pub fn set(&mut self, scalar: Scalar, value: u64) {
         assert!(SCALARS[scalar as usize].0 != Kind::Counter);
-        self.counters.set(scalar as usize, value);
+        self.of_store.set(scalar as usize, value);
     }
 
     /// The current value of a counter or gauge.
+    #[inline]
     pub fn value(&self, scalar: Scalar) -> u64 {
-        self.counters.get(scalar as usize)
+        self.home_of(scalar).get(scalar as usize)
     }
 
     /// Sets the peers for which metrics are kept. `members` must be sorted.
@@ -308,9 +345,11 @@ impl Metrics {
         self.peers().add(member, scalar, n);
     }
 
-    /// Sets a peer's gauge.
+    /// Sets a peer's gauge. Those describe the core's own keyspace only.
     pub fn set_for_peer(&mut self, member: u64, scalar: PeerScalar, value: u64) {
-        self.peers().set(member, scalar, value);
+        if !self.is_hosted() {
+            self.peers().set(member, scalar, value);
+        }
     }
 
     /// Records a duration in a peer's histogram.
@@ -331,7 +370,7 @@ impl Metrics {
     /// one. [`Metrics::end_step`] adds the duration of this step.
     #[inline]
     pub fn observe_work(&mut self, series: Series, earlier_us: u64) {
-        if !self.step_work.add(series, earlier_us) {
+        if !self.step_work.add(series, earlier_us, 1) {
             series.observe(&self.counters, HISTOGRAMS_AT, earlier_us, 1);
         }
     }
@@ -352,7 +391,10 @@ impl Metrics {
 
     /// Sets the active alarms, each with the member that raised it.
     pub fn set_alarms(&mut self, alarms: &[(u64, AlarmType)]) {
-        health::set_alarms(&self.counters, HEALTH_AT, alarms);
+        match self.is_hosted() {
+            true => hosted::set_alarms(&self.of_store, alarms),
+            false => health::set_alarms(&self.counters, HEALTH_AT, alarms),
+        }
     }
 
     /// Counts a gRPC call. `minor` is the minor version of the etcd API that the client reported.
@@ -447,8 +489,7 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
     let tables = |at: usize| cores.iter().map(|counters| &counters[at..]).collect::<Vec<_>>();
     distribution::render(&mut text, &tables(HISTOGRAMS_AT));
     health::render(&mut text, &tables(HEALTH_AT));
-    // Only the keyspace's owner has connections to peers.
-    peer::render(&mut text, &cores[0][PEERS_AT..CLIENTS_AT], identity.member_id);
+    peer::render(&mut text, &peer::sum(&tables(PEERS_AT)), identity.member_id);
     client::render(&mut text, &tables(CLIENTS_AT));
     method::render(&mut text, &tables(METHODS_AT), identity.methods);
     render_identity(&mut text, identity);

@@ -250,7 +250,19 @@ impl<'a> PeerTable<'a> {
     }
 }
 
-/// Appends the peer metrics to `text`, from the table of the core that owns the keyspace.
+/// Adds up the tables of all cores, for the peers in the first, which is the keyspace's owner's.
+pub(crate) fn sum(tables: &[&[u64]]) -> Vec<u64> {
+    let mut total = tables[0][..COUNTERS].to_vec();
+    let slots = tables[1..].iter().flat_map(|table| table[..COUNTERS].chunks_exact(PER_SLOT));
+    for slot in slots.filter(|slot| slot[0] != 0) {
+        if let Some(same) = total.chunks_exact_mut(PER_SLOT).find(|same| same[0] == slot[0]) {
+            same.iter_mut().zip(slot).skip(1).for_each(|(sum, n)| *sum = sum.wrapping_add(*n));
+        }
+    }
+    total
+}
+
+/// Appends the peer metrics in a table to `text`.
 pub(crate) fn render(text: &mut String, counters: &[u64], own_id: u64) {
     assert!(counters.len() == COUNTERS);
     let slots: Vec<_> = counters.chunks_exact(PER_SLOT).filter(|slot| slot[0] != 0).collect();

@@ -28,14 +28,14 @@ pub(super) struct StepWork {
 }
 
 impl StepWork {
-    /// Adds one piece of work. Returns false if the step holds too many groups to take it.
+    /// Adds `count` pieces of work. Returns false if the step holds too many groups to take them.
     #[inline]
-    pub fn add(&mut self, series: Series, earlier_us: u64) -> bool {
+    pub fn add(&mut self, series: Series, earlier_us: u64, count: u64) -> bool {
         let is_same = |group: &&mut Group| group.series == series && group.earlier_us == earlier_us;
         if let Some(group) = self.groups.iter_mut().find(is_same) {
-            group.count += 1;
+            group.count += count;
         } else if self.groups.len() < GROUPS_MAX {
-            self.groups.push(Group { series, earlier_us, count: 1 });
+            self.groups.push(Group { series, earlier_us, count });
         } else {
             return false;
         }

@@ -255,7 +255,7 @@ impl<M: PageMap> Replica<M> {
             cx.needs_step = true;
         }
         if index.is_multiple_of(LOG_TRIM_STRIDE) {
-            cx.durable.trim_log(&mut cx.raft, index, &cx.config);
+            cx.durable.trim_log(&mut cx.raft, index, &cx.config, &cx.tenant);
         }
     }
 

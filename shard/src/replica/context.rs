@@ -26,6 +26,7 @@ use crate::call::{Message, Origin, Outcome, Unavailable};
 use crate::config::Config;
 use crate::input::CoreId;
 use crate::limits::REQUEST_TIMEOUT_BASE_US;
+use crate::shared_budget::Tenant;
 
 /// The responses, events and notices that a replica produced in a step, each with its core.
 pub(crate) type Outbox = Vec<(CoreId, Message)>;
@@ -71,6 +72,8 @@ pub(crate) struct Context<M> {
     pub counters: PendingCounters,
     /// When the gauges are next updated.
     pub next_gauges_us: u64,
+    /// The replica's part in the member's memory budget and scrub rate.
+    pub tenant: Tenant,
 }
 
 impl<M: PageMap> Context<M> {

@@ -90,7 +90,7 @@ use crate::input::Input;
 use crate::io_policy::{Overlap, Thrifty};
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::GroupPeers;
-use crate::shared_budget::SharedBudget;
+use crate::shared_budget::{SharedBudget, Tenant};
 use crate::wal::GroupWal;
 
 /// Units of engine work in a step. A unit is about one tree descent, and a step about a millisecond.
@@ -197,7 +197,7 @@ impl<M: PageMap> Replica<M> {
 
     /// Lends memory to the member's other keyspaces, and borrows from them.
     pub fn share_budget(&mut self, shared: SharedBudget) {
-        self.budget.share(shared);
+        self.cx.tenant = Tenant::new(shared, &self.cx.config);
     }
 
     /// The WAL is durable up to the Ready with this number.
@@ -582,6 +582,9 @@ impl<M: PageMap> Replica<M> {
         self.event_log.report(cx, fx);
         cx.counters.flush(&cx.raft, cx.now_us, metrics);
         if cx.next_gauges_us <= cx.now_us {
+            if self.hosting.as_ref().is_some_and(|hosting| hosting.release_idle_memory(cx)) {
+                self.consensus.ready = None;
+            }
             let (pending, rollback) = (self.writes.proposals.len(), &self.consensus.rollback);
             gauges::publish(cx, &self.checkpoints, pending, rollback.is_recovering(), metrics);
             let components = ComponentBytes {

@@ -203,6 +203,9 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         self.effects.begin_step();
         self.program.step(now_us, &mut self.inputs, &mut self.effects);
         self.inputs.clear();
+        if let Some(groups) = self.program.take_hosted_metrics() {
+            self.context.mesh.publish_groups(self.context.core, groups);
+        }
         self.submit(now_us)?;
         Ok(self.next())
     }

@@ -144,9 +144,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 self.context.logger.log_from(caller, level, &message, &fields);
             }
             Effect::ReadMetrics { token } => {
-                let text = (self.context.render_metrics)(
-                    &self.context.mesh.copy_counters(&self.context.keyspace_cores),
-                );
+                let text = self.render_metrics();
                 self.metrics_responses.push(Input::MetricsRead { token, text });
             }
             Effect::Serve => {

@@ -29,6 +29,7 @@ use super::{HandshakeContext, PeerEvent, Peers};
 use crate::config::Config;
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, DialId, Input};
+use crate::metrics::Metrics;
 
 /// The most sets of connections. A member has at most 64 hosts, and the rest are for hellos that
 /// assume the wrong number.
@@ -321,6 +322,21 @@ impl SharedPeers {
         if let Some(peers) = self.peers_mut(connection).filter(|it| it.is_snapshot_link(connection))
         {
             peers.close(connection, fx);
+        }
+    }
+
+    /// The bytes that wait to be sent, here and in the driver.
+    pub fn unsent_bytes(&self) -> u64 {
+        self.channels.iter().map(|channel| channel.peers.unsent_bytes()).sum()
+    }
+
+    /// Adds the traffic since the last call to the metrics.
+    pub fn publish(&mut self, metrics: &mut Metrics) {
+        let peers = self.channels.iter_mut().flat_map(|channel| &mut channel.peers.peers);
+        for (member, peer) in peers {
+            // These two describe the default keyspace's connection.
+            (peer.traffic.disconnects, peer.traffic.round_trip_us) = (0, None);
+            peer.traffic.publish(*member, metrics);
         }
     }
 

@@ -11,6 +11,7 @@ use engine::wal::record::EntryId;
 use raft::{Configuration, Index, RaftNode};
 
 use crate::config::Config;
+use crate::shared_budget::Tenant;
 
 #[derive(Debug, Default)]
 pub(crate) struct Durable {
@@ -89,13 +90,30 @@ impl Durable {
     /// Drops the entries that no follower will need. A tail is kept so that a follower that lags a
     /// little needs no snapshot.
     #[inline(never)]
-    pub fn trim_log(&mut self, raft: &mut RaftNode, applied: u64, config: &Config) {
+    pub fn trim_log(
+        &mut self,
+        raft: &mut RaftNode,
+        applied: u64,
+        config: &Config,
+        tenant: &Tenant,
+    ) {
+        self.trim_log_to_tail(raft, (applied, config.storage.log_tail_entries), config, tenant);
+    }
+
+    /// Like [`Durable::trim_log`], with a tail of `tail_entries`.
+    pub fn trim_log_to_tail(
+        &mut self,
+        raft: &mut RaftNode,
+        (applied, tail_entries): (u64, u64),
+        config: &Config,
+        tenant: &Tenant,
+    ) {
         let mut up_to = applied;
         // A single member needs none: what it replays after a crash is in the WAL.
         if 1 < raft.configuration().members_count() || self.is_log_kept {
             let size_bytes = raft.log_size_bytes();
-            let tail = applied.saturating_sub(config.storage.log_tail_entries);
-            let is_large = config.storage.retained_log_bytes_max() < size_bytes;
+            let tail = applied.saturating_sub(tail_entries);
+            let is_large = tenant.load_max.log_bytes < size_bytes as u64;
             up_to = up_to.min(if is_large { self.last.index } else { self.older_index.min(tail) });
             if size_bytes <= config.storage.snapshot_log_bytes_max()
                 && let Some(needed) = raft.first_index_needed_after_snapshot()

@@ -112,7 +112,7 @@ pub(super) fn used_permille<M: PageMap>(cx: &Context<M>) -> u64 {
 fn memory_uses<M: PageMap>(cx: &Context<M>) -> [(u64, u64); 2] {
     let dirty_bytes = cx.engine.store().dirty_pages() * PAGE_SIZE_BYTES as u64;
     [
-        (dirty_bytes, cx.config.storage.checkpoint_dirty_bytes()),
-        (cx.engine.interval_bytes(), cx.config.storage.checkpoint_log_bytes()),
+        (dirty_bytes, cx.tenant.load_max.dirty_bytes),
+        (cx.engine.interval_bytes(), cx.tenant.load_max.interval_bytes),
     ]
 }

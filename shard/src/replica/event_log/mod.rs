@@ -5,6 +5,8 @@
 //! Invariants:
 //! - A change is logged when it is applied. An entry that was already in the WAL at the start is
 //!   most likely being applied for the second time, so it is logged only at level debug.
+//! - A hosted group logs its start, its elections and its members at level debug, because a member has
+//!   thousands of groups and the default keyspace logs the same events.
 //! - Clients can cause only a bounded rate of lines.
 //! - No line has a password, a password hash or a token.
 //!
@@ -54,6 +56,17 @@ impl Line {
     }
 }
 
+/// The level of a line about an event that all groups of a member see at about the same time.
+fn routine_level<M>(cx: &Context<M>) -> LogLevel {
+    if cx.config.hosted.is_some() { LogLevel::Debug } else { LogLevel::Info }
+}
+
+/// The lines about how the members have changed from `before` to `after`.
+fn member_lines<M>(cx: &Context<M>, before: &[Member], after: &[Member]) -> Vec<Line> {
+    let lines = changes::of_members(&cx.config, before, after).into_iter();
+    lines.map(|line| Line { level: routine_level(cx), ..line }).collect()
+}
+
 /// What the replica remembers in order to log its events.
 #[derive(Debug)]
 pub(super) struct EventLog {
@@ -88,7 +101,7 @@ impl EventLog {
             ("auth-enabled", json!(cx.engine.auth().is_enabled())),
             ("members", json!(members)),
         ];
-        fx.info("published this member and its addresses", fields);
+        fx.log(routine_level(cx), "published this member and its addresses".to_owned(), fields);
         for alarm in cx.engine.alarms() {
             fx.warn("an alarm is still raised", changes::raised_alarm_fields(*alarm));
         }
@@ -104,7 +117,7 @@ impl EventLog {
         let (own, term) = (cx.config.member_id, soft.term.0);
         let mut fields = vec![("member-id", hex_id(own)), ("term", json!(term))];
         let role = ("role", json!(format!("{:?}", soft.role)));
-        fx.info("role changed", [&fields[..], &[role]].concat());
+        fx.log(routine_level(cx), "role changed".to_owned(), [&fields[..], &[role]].concat());
         let leader = soft.leader.map(|leader| leader.0);
         let (change, named) = match (std::mem::replace(&mut self.leader, leader), leader) {
             (None, Some(new)) => (format!("elected leader {new:x}"), new),
@@ -118,9 +131,13 @@ impl EventLog {
         let member = cx.members.list().iter().find(|member| member.id == named);
         fields.extend(member.map(|member| ("leader-name", json!(member.name))));
         if leader == Some(own) {
-            fx.info(&format!("{own:x} became leader at term {term}"), fields.clone());
+            fx.log(
+                routine_level(cx),
+                format!("{own:x} became leader at term {term}"),
+                fields.clone(),
+            );
         }
-        fx.info(&format!("raft.node: {own:x} {change} at term {term}"), fields);
+        fx.log(routine_level(cx), format!("raft.node: {own:x} {change} at term {term}"), fields);
     }
 
     /// Logs what the entry with `data` changed, if that is of interest. Call it right after the
@@ -165,7 +182,7 @@ impl EventLog {
             (Command::Alarm { .. }, _) => self.take_alarm_changes(cx),
             _ => {
                 let members = cx.engine.members().expect("the member records were verified");
-                changes::of_members(&cx.config, cx.members.list(), &members)
+                member_lines(cx, cx.members.list(), &members)
             }
         };
         let (index, term) = (cx.engine.applied_index(), cx.engine.applied_term());
@@ -192,7 +209,7 @@ impl EventLog {
         let mut lines = self.take_alarm_changes(cx);
         // A member that had no list has missed no change.
         if !before.is_empty() {
-            lines.extend(changes::of_members(&cx.config, before, cx.members.list()));
+            lines.extend(member_lines(cx, before, cx.members.list()));
         }
         for mut line in lines {
             line.fields.push(("snapshot-index", json!(cx.engine.applied_index())));

@@ -22,6 +22,10 @@ const REST_US_MAX: u64 = 5_000_000;
 /// this, so that the core wakes once for many replicas.
 const REST_US_SHORT: u64 = crate::limits::EXPIRY_SCAN_US;
 
+/// A quiescent replica frees its spare memory after this long without an input. A member that restarts
+/// is back sooner, and so still finds the entries that it has missed.
+const RELEASE_AFTER_US: u64 = 30_000_000;
+
 #[derive(Debug, Default)]
 pub(super) struct Hosting {
     pub quiescence: Quiescence,
@@ -61,6 +65,25 @@ impl Hosting {
             self.quiescence.wake();
         }
         self.quiescence.on_tick(cx, are_writes_idle, peers)
+    }
+
+    /// Frees the memory that only serves a busy replica, if this one has been idle for long. Returns
+    /// whether it has.
+    pub fn release_idle_memory<M: PageMap>(&self, cx: &mut Context<M>) -> bool {
+        let is_idle = self.quiescence.is_quiescent()
+            && self.input_us + RELEASE_AFTER_US <= cx.now_us
+            && cx.store.is_open()
+            && !cx.is_out_of_raft()
+            && !cx.engine.is_applying();
+        if is_idle {
+            let tail = (cx.engine.applied_index(), 0);
+            cx.durable.trim_log_to_tail(&mut cx.raft, tail, &cx.config, &cx.tenant);
+            cx.raft.shrink_log();
+            cx.engine.store_mut().release_spare_memory();
+            cx.committed.shrink_to_fit();
+            cx.outbox.shrink_to_fit();
+        }
+        is_idle
     }
 
     /// When a quiescent replica is stepped again, in place of its next tick. The rest is as long as

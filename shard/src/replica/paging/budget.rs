@@ -1,10 +1,13 @@
-//! Divides a keyspace's memory budget. It adds up the large uses of memory, and lets the resident
-//! pages of the store have the rest.
+//! Keeps a replica within the memory budget. It adds up the large uses of memory, and lets the
+//! resident pages of the store have what the budget's other tenants leave.
 //!
 //! The uses are sampled on a timer, so counting costs a request nothing. Those that grow with the
 //! load have their own bounds, which `StorageOptions` derives from the budget.
 //!
-//! Invariant: resident pages get at least `resident_bytes_min`, whatever the other uses take.
+//! Invariants:
+//! - The resident pages of a core's own keyspace get at least `resident_bytes_min`, whatever the other
+//!   uses take. Hosted groups get that much together.
+//! - A hosted group counts only its own memory. The default keyspace pays for what it shares.
 //!
 //! Source: docs/memory.md.
 
@@ -14,12 +17,16 @@ use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use crate::config::Config;
 use crate::metrics::{Metrics, Scalar};
 use crate::replica::context::Context;
-use crate::shared_budget::SharedBudget;
+use crate::shared_budget::Load;
 
 /// The program, its threads and its libraries. The default keyspace pays for them.
 const PROCESS_BYTES: u64 = 16 << 20;
 /// The rings, receive buffers and metrics of one core.
 const CORE_BYTES: u64 = 4 << 20;
+/// The state of a hosted replica that has no work.
+const GROUP_BYTES: u64 = 64 << 10;
+/// A hosted store may always keep the pages of a few requests.
+const HOSTED_RESIDENT_BYTES_MIN: u64 = 128 << 10;
 /// The protocol state and input buffer of a client connection. Its output counts as responses.
 const CONNECTION_BYTES: u64 = 16 << 10;
 /// A watch in the registry and in its stream.
@@ -51,8 +58,7 @@ pub(in crate::replica) struct ComponentBytes {
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Budget {
     responses: MemoryBudget,
-    shared: Option<SharedBudget>,
-    /// The cores that serve this keyspace.
+    /// The cores that this replica pays for.
     cores: u64,
     /// The largest size of the heap in the current period, and in the one before.
     heap_peak_bytes: [u64; 2],
@@ -63,15 +69,14 @@ pub(in crate::replica) struct Budget {
 
 impl Budget {
     pub fn new(config: &Config) -> Budget {
-        Budget { cores: config.serving_cores().len() as u64, ..Budget::default() }
+        let cores = if config.hosted.is_some() { 0 } else { config.serving_cores().len() as u64 };
+        Budget { cores, ..Budget::default() }
     }
 
     pub fn count_responses(&mut self, responses: MemoryBudget) {
-        self.responses = responses;
-    }
-
-    pub fn share(&mut self, shared: SharedBudget) {
-        self.shared = Some(shared);
+        if 0 < self.cores {
+            self.responses = responses;
+        }
     }
 
     /// Sets the number of pages that may be resident, and publishes the uses as metrics.
@@ -83,24 +88,35 @@ impl Budget {
         metrics: &mut Metrics,
     ) {
         let used_bytes = self.count_uses(cx, components, metrics);
+        let load = Load {
+            dirty_bytes: cx.engine.store().dirty_pages() * PAGE_SIZE_BYTES as u64,
+            interval_bytes: cx.engine.interval_bytes(),
+            log_bytes: cx.raft.log_size_bytes() as u64,
+        };
+        cx.tenant.set_load(load, &cx.config);
         let (options, store) = (&cx.config.storage, cx.engine.store_mut());
         let resident_bytes = store.pager().resident_bytes();
-        let budget_bytes = self.shared.as_ref().map_or(options.memory_budget_bytes, |shared| {
-            // A store is loaded as a whole only if there is memory to spare.
-            let store_bytes = store.pages_in_use() * PAGE_SIZE_BYTES as u64 / 4 * 5;
-            let wanted_bytes = used_bytes + store_bytes.max(resident_bytes);
-            shared.claim(cx.config.core, options.memory_budget_bytes, wanted_bytes)
+        // A store is loaded as a whole only if there is memory to spare.
+        let store_bytes = store.pages_in_use() * PAGE_SIZE_BYTES as u64 / 4 * 5;
+        cx.tenant.set_uses(used_bytes, store_bytes.max(resident_bytes));
+        let grant = cx.tenant.claim(options.memory_budget_bytes, options.resident_bytes_min);
+        let left_bytes = grant.resident_bytes.max(match cx.config.hosted {
+            Some(_) => options.resident_bytes_min.min(HOSTED_RESIDENT_BYTES_MIN),
+            None => options.resident_bytes_min,
         });
-        let left_bytes = budget_bytes.saturating_sub(used_bytes).max(options.resident_bytes_min);
         self.excess_since_us =
             (left_bytes < resident_bytes).then(|| self.excess_since_us.unwrap_or(cx.now_us));
         let is_brief = self.excess_since_us.is_none_or(|since| cx.now_us < since + EXCESS_US_MAX);
         let is_tolerant = store.pager().is_complete() && is_brief;
-        let excess_bytes = if is_tolerant { budget_bytes / EXCESS_SHARE } else { 0 };
+        // The excesses of all hosted groups together must be as small as that of one keyspace.
+        let own_bytes =
+            if self.cores == 0 { used_bytes.saturating_add(left_bytes) } else { u64::MAX };
+        let excess_bytes =
+            if is_tolerant { own_bytes.min(grant.budget_bytes) / EXCESS_SHARE } else { 0 };
         let capacity_bytes = left_bytes.saturating_add(excess_bytes);
         store.pager_mut().set_capacity(capacity_bytes / PAGE_SIZE_BYTES as u64);
-        store.limit_spare_bytes(options.spare_bytes_max());
-        metrics.set(Scalar::MemoryBudget, budget_bytes);
+        store.limit_spare_bytes(options.spare_bytes_max().min(cx.tenant.load_max.dirty_bytes));
+        metrics.set(Scalar::MemoryBudget, grant.budget_bytes);
         metrics.set(Scalar::MemoryResidentPages, resident_bytes);
     }
 
@@ -122,7 +138,11 @@ impl Budget {
         let cache_nodes =
             (store.pages() / CACHE_NODE_PAGES).min(pager.resident_bytes() / PAGE_SIZE_BYTES as u64);
         let kernel_bytes = store.pages() * PAGE_TABLE_ENTRY_BYTES + cache_nodes * CACHE_NODE_BYTES;
-        let process_bytes = if cx.config.follows_default() { 0 } else { PROCESS_BYTES };
+        let base_bytes = match (&cx.config.hosted, cx.config.follows_default()) {
+            (Some(_), _) => GROUP_BYTES,
+            (None, true) => self.cores * CORE_BYTES,
+            (None, false) => self.cores * CORE_BYTES + PROCESS_BYTES,
+        };
         let mut publish = |uses: &[(Scalar, u64)]| {
             uses.iter().for_each(|(scalar, bytes)| metrics.set(*scalar, *bytes));
             uses.iter().map(|(_, bytes)| bytes).sum::<u64>()
@@ -142,7 +162,7 @@ impl Budget {
                 (Scalar::MemoryFreed, self.heap_peak_bytes(heap_bytes, cx.now_us) - heap_bytes),
                 (Scalar::MemoryCheckpoint, components.checkpoint),
                 (Scalar::MemoryKernel, kernel_bytes),
-                (Scalar::MemoryBase, process_bytes + self.cores * CORE_BYTES),
+                (Scalar::MemoryBase, base_bytes),
             ])
     }
 

@@ -10,7 +10,8 @@
 //! protects writes: it reads the pages that a write needs before the write is proposed.
 //!
 //! Invariants:
-//! - One batch of reads is in flight at a time, and batches begin at a bounded rate.
+//! - One batch of reads is in flight at a time, and batches begin at a bounded rate, which all
+//!   groups of the member share.
 //! - A repaired page counts as intact only after it has been read back from the disk.
 //! - A pass goes on past a page that cannot be repaired, but then does not count as complete.
 
@@ -193,7 +194,8 @@ fn advance<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effe
             }
             pass.pages_read += pages;
             // A step over modified pages reads nothing, but takes time too.
-            scrub.duration_us(&cx.config, pages.max(1))
+            let duration_us = scrub.duration_us(&cx.config, pages.max(1));
+            cx.tenant.book_scrub(scrub.is_verifying, cx.now_us, duration_us) - cx.now_us
         }
         // The interval ends first, because a repair would hold it up.
         ScrubStep::Corrupt(_) if cx.engine.interval_is_full() => RETRY_US,
@@ -287,7 +289,7 @@ fn end_pass<M: PageMap>(cx: &mut Context<M>, pass: &Pass, metrics: &mut Metrics,
     metrics.set(Scalar::LastScrub, cx.now_us);
     let (message, fields) =
         ("the scrub verified all pages", vec![("pages", json!(pass.progress.pages()))]);
-    match std::mem::take(&mut scrub.is_verifying) {
+    match std::mem::take(&mut scrub.is_verifying) && cx.config.hosted.is_none() {
         true => fx.info(message, fields),
         false => fx.debug(message, fields),
     }

@@ -39,6 +39,7 @@ use super::repair::pages::PageRepair;
 use super::repair::scrub::PageScrub;
 use super::store_state::StoreState;
 use crate::config::{Config, MemberOrigin};
+use crate::shared_budget::{SharedBudget, Tenant};
 use crate::wal::{GroupWal, kind_from_number};
 
 /// The longest Raft tick.
@@ -257,6 +258,7 @@ pub(super) fn open<M: PageMap>(
     };
     let scrub = PageScrub::new(&config, meta.is_none(), now_us);
     Ok(Context {
+        tenant: Tenant::new(SharedBudget::new(config.keyspaces.len()), &config),
         config,
         now_us,
         stage: Stage::Starting,
