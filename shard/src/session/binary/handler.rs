@@ -297,9 +297,9 @@ impl Handler<'_> {
             KeyspaceRequest::Drop { name } => {
                 administer(KeyspaceCall::Drop { name: name.to_owned() })
             }
-            KeyspaceRequest::Import { .. } => {
+            KeyspaceRequest::Import { batch } => {
                 self.calls.selection.number_for_data(outbox.request_shard())?;
-                return Err(Status::fixed(status::Code::Unimplemented, "wire: no imports"));
+                (admission::import(self.context, batch)?, Kind::Import)
             }
         };
         self.check_learner(&call)?;
