@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use api::status::{ROOT_ROLE_MISSING, ROOT_USER_MISSING};
 use api::{Access, AuthChange, Command, Response};
 use engine::auth::{ROOT, is_valid_range};
 use engine::engine::ApplyError;
@@ -33,11 +34,14 @@ pub(super) struct Accounts {
 
 /// The user or role that an error or warning is about.
 #[derive(Clone, Copy, Debug)]
-struct Subject<'a> {
+pub(super) struct Subject<'a> {
     backup: &'a BackupFile,
     kind: &'static str,
     name: &'a [u8],
 }
+
+/// Changes to users and roles, each with what it is about.
+type Changes<'a> = Vec<(Subject<'a>, AuthChange<'a>)>;
 
 impl Accounts {
     pub(super) fn read(backup: &BackupFile) -> Result<Accounts, SnapshotError> {
@@ -69,6 +73,61 @@ impl Accounts {
         Ok(accounts)
     }
 
+    pub(super) fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    pub(super) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The password hash of the user `root`, if authentication is on.
+    pub(super) fn root_password_hash<'a>(
+        &'a self,
+        backup: &'a BackupFile,
+    ) -> Result<Option<&'a str>, SnapshotError> {
+        if !self.is_enabled {
+            return Ok(None);
+        }
+        let subject = Subject { backup, kind: "user", name: ROOT.as_bytes() };
+        match self.users.iter().find(|user| user.name == subject.name) {
+            None => Err(subject.refuse(ROOT_USER_MISSING.message)),
+            Some(root) if !root.roles.iter().any(|role| role == ROOT) => {
+                Err(subject.refuse(ROOT_ROLE_MISSING.message))
+            }
+            Some(root) => password_hash_of(root, subject).map(Some),
+        }
+    }
+
+    /// The changes that create the roles and users. They leave authentication off.
+    pub(super) fn changes<'a>(
+        &'a self,
+        backup: &'a BackupFile,
+        warnings: &mut Vec<String>,
+    ) -> Result<Changes<'a>, SnapshotError> {
+        let mut changes = Vec::new();
+        for role in &self.roles {
+            let subject = Subject { backup, kind: "role", name: &role.name };
+            add_role(role, subject, &mut changes, warnings)?;
+        }
+        for user in &self.users {
+            let subject = Subject { backup, kind: "user", name: &user.name };
+            let (name, password_hash) = (subject.text()?, password_hash_of(user, subject)?);
+            changes.push((subject, AuthChange::UserAdd { name, password_hash }));
+            for role in &user.roles {
+                let found = self.roles.binary_search_by(|it| it.name[..].cmp(role.as_bytes()));
+                if role == ROOT || found.is_ok() {
+                    changes.push((subject, AuthChange::UserGrantRole { name, role }));
+                } else {
+                    let role = Quoted(role.as_bytes());
+                    let warning = "is left out, because it does not exist";
+                    warnings.push(format!("{subject}: role {role} {warning}"));
+                }
+            }
+        }
+        Ok(changes)
+    }
+
     /// Adds the accounts to `store`. Call it last: with authentication on, every later command
     /// needs a caller.
     pub(super) fn restore(
@@ -77,13 +136,8 @@ impl Accounts {
         store: &mut NewStore,
         warnings: &mut Vec<String>,
     ) -> Result<(), SnapshotError> {
-        for role in &self.roles {
-            let subject = Subject { backup, kind: "role", name: &role.name };
-            restore_role(role, subject, store, warnings)?;
-        }
-        for user in &self.users {
-            let subject = Subject { backup, kind: "user", name: &user.name };
-            restore_user(user, subject, store, warnings)?;
+        for (subject, change) in self.changes(backup, warnings)? {
+            subject.change(store, change)?;
         }
         if self.is_enabled {
             let root = Subject { backup, kind: "user", name: ROOT.as_bytes() };
@@ -93,14 +147,14 @@ impl Accounts {
     }
 }
 
-fn restore_role(
-    record: &Role,
-    subject: Subject<'_>,
-    store: &mut NewStore,
+fn add_role<'a>(
+    record: &'a Role,
+    subject: Subject<'a>,
+    changes: &mut Changes<'a>,
     warnings: &mut Vec<String>,
 ) -> Result<(), SnapshotError> {
     let role = subject.text()?;
-    subject.change(store, AuthChange::RoleAdd { role })?;
+    changes.push((subject, AuthChange::RoleAdd { role }));
     // etcd may store several permissions for one range, and grants their union.
     let mut merged: BTreeMap<(&[u8], &[u8]), Access> = BTreeMap::new();
     for permission in &record.key_permission {
@@ -121,33 +175,17 @@ fn restore_role(
         }
     }
     for ((key, range_end), access) in merged {
-        subject.change(store, AuthChange::RoleGrantPermission { role, access, key, range_end })?;
+        changes.push((subject, AuthChange::RoleGrantPermission { role, access, key, range_end }));
     }
     Ok(())
 }
 
-fn restore_user(
-    record: &User,
-    subject: Subject<'_>,
-    store: &mut NewStore,
-    warnings: &mut Vec<String>,
-) -> Result<(), SnapshotError> {
-    let name = subject.text()?;
-    let password_hash = match record.options {
-        Some(options) if options.no_password => "",
-        _ => str::from_utf8(&record.password)
-            .map_err(|_| subject.refuse("its password hash is not a bcrypt hash"))?,
-    };
-    subject.change(store, AuthChange::UserAdd { name, password_hash })?;
-    for role in &record.roles {
-        if role == ROOT || store.engine.auth().roles().contains_key(role) {
-            subject.change(store, AuthChange::UserGrantRole { name, role })?;
-        } else {
-            let role = Quoted(role.as_bytes());
-            warnings.push(format!("{subject}: role {role} is left out, because it does not exist"));
-        }
+fn password_hash_of<'a>(user: &'a User, subject: Subject<'_>) -> Result<&'a str, SnapshotError> {
+    match user.options {
+        Some(options) if options.no_password => Ok(""),
+        _ => str::from_utf8(&user.password)
+            .map_err(|_| subject.refuse("its password hash is not a bcrypt hash")),
     }
-    Ok(())
 }
 
 impl<'a> Subject<'a> {
@@ -160,11 +198,13 @@ impl<'a> Subject<'a> {
             Ok(Response::Rejected { reject, .. }) => {
                 Err(self.refuse(api::status::from_reject(reject).message))
             }
-            Err(SnapshotError::Store(ApplyError::Malformed(_))) => {
-                Err(self.refuse("its name, password hash or one of its permissions is too long"))
-            }
+            Err(SnapshotError::Store(ApplyError::Malformed(_))) => Err(self.refuse_size()),
             applied => applied.map(drop),
         }
+    }
+
+    pub(super) fn refuse_size(&self) -> SnapshotError {
+        self.refuse("its name, password hash or one of its permissions is too long")
     }
 
     fn refuse(&self, reason: impl fmt::Display) -> SnapshotError {

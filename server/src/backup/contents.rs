@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
+pub(super) use engine::command::import::REVISION_MAX;
 use engine::limits::LEASE_TTL_S_MAX;
 use net::etcd::backup::record::{self, RevisionKey};
 
@@ -12,10 +13,6 @@ use super::accounts::Accounts;
 use super::file::BackupFile;
 use super::quoted::Quoted;
 use crate::ctl::progress;
-
-/// The largest revision or key version that can be restored. The values above it are left for new
-/// writes.
-pub(super) const REVISION_MAX: i64 = i64::MAX - (1 << 48);
 
 /// The values that `etcdutl snapshot status` prints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -123,6 +120,23 @@ impl Contents {
             leases: read_leases(backup)?,
             accounts: Accounts::read(backup)?,
         })
+    }
+
+    /// The revision and the compact revision of a store that is restored at `revision` or above. A
+    /// `revision` above the backup's is marked as compacted.
+    pub(super) fn revisions(&self, revision: i64, warnings: &mut Vec<String>) -> (i64, i64) {
+        let mut compact_revision = self.compact_revision;
+        if self.revision < revision {
+            compact_revision = revision;
+        } else if self.may_lack_deletions {
+            warnings.push(format!(
+                "an earlier release wrote this backup without the deletions of revision \
+                 {compact_revision}; the store is compacted at the next revision, so that no watch \
+                 misses them unnoticed"
+            ));
+            compact_revision += 1;
+        }
+        (revision.max(compact_revision), compact_revision)
     }
 }
 

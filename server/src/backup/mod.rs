@@ -14,6 +14,7 @@
 //! Source: etcd's `etcdutl/snapshot/v3_snapshot.go`.
 
 mod accounts;
+mod batches;
 mod contents;
 mod destination;
 mod file;
@@ -24,6 +25,7 @@ mod restore;
 #[cfg(test)]
 mod restore_test;
 mod salvage;
+mod shards;
 mod status;
 mod versions;
 
@@ -32,6 +34,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+pub(crate) use batches::{KeyspaceBackup, ShardBatch};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use contents::{Contents, REVISION_MAX};
 use destination::Destination;
@@ -39,6 +42,7 @@ use engine::engine::ApplyError;
 use engine::page::map::PageError;
 use file::BackupFile;
 pub(crate) use part_file::PartFile;
+pub(crate) use shards::PartDirectory;
 
 use crate::config::{self, ConfigError, Invocation, Settings};
 use crate::error::{Fault, StartError};

@@ -89,20 +89,15 @@ pub(super) fn fill(
     for (id, ttl_s) in &contents.leases {
         store.apply(&Command::LeaseGrant { id: *id, ttl_s: *ttl_s })?;
     }
-    versions::restore(backup, contents.versions_count, store)?;
+    let bar = progress::percent("Restoring", contents.versions_count);
+    versions::for_each(backup, &bar, |at, kv, is_deletion| {
+        store.engine.load(at, kv, is_deletion)?;
+        store.checkpoint_if_full()
+    })?;
+    drop(bar);
     let _spinner = progress::spinner("Compacting");
-    let mut compact_revision = contents.compact_revision;
-    if contents.revision < revision {
-        compact_revision = revision;
-    } else if contents.may_lack_deletions {
-        warnings.push(format!(
-            "an earlier release wrote this backup without the deletions of revision \
-             {compact_revision}; the store is compacted at the next revision, so that no watch \
-             misses them unnoticed"
-        ));
-        compact_revision += 1;
-    }
-    store.engine.load_revision(revision.max(compact_revision));
+    let (revision, compact_revision) = contents.revisions(revision, &mut warnings);
+    store.engine.load_revision(revision);
     store.compact(compact_revision)?;
     contents.accounts.restore(backup, store, &mut warnings)?;
     Ok(Restored { revision: store.engine.revision(), warnings })

@@ -1,4 +1,4 @@
-//! Loads a backup's keys, with their values and revisions, into a new store.
+//! Reads and validates a backup's keys, with their values and revisions.
 //!
 //! Invariants:
 //! - An invalid record in the backup causes an error that names its key, never a panic. The store's
@@ -6,29 +6,24 @@
 //!   conditions first.
 
 use api::KeyValue;
+use engine::command::import::CHANGES_MAX;
 use engine::limits::PUT_KEY_SIZE_BYTES_MAX;
 use engine::mvcc::version::Position;
 use engine::page::limits::VALUE_SIZE_BYTES_MAX;
+use indicatif::ProgressBar;
 use net::etcd::backup::record::{self, RevisionKey};
 
 use super::SnapshotError;
 use super::contents::REVISION_MAX;
 use super::file::BackupFile;
-use super::new_store::NewStore;
 use super::quoted::Quoted;
-use crate::ctl::progress;
 
-/// The limit on changes in one revision. It is well below `u32::MAX`, because compaction counts
-/// past the last change.
-const CHANGES_MAX: u32 = 1 << 31;
-
-/// Loads every version of `backup`, of which there are `count`, into `store`.
-pub(super) fn restore(
+/// Visits every version of `backup`, oldest first, with whether it is a deletion.
+pub(super) fn for_each(
     backup: &BackupFile,
-    count: u64,
-    store: &mut NewStore,
+    bar: &ProgressBar,
+    mut visit: impl FnMut(Position, KeyValue<'_>, bool) -> Result<(), SnapshotError>,
 ) -> Result<(), SnapshotError> {
-    let bar = progress::percent("Restoring", count);
     let mut previous = None;
     backup.for_each(record::KEYS, |place, value| {
         bar.inc(1);
@@ -50,8 +45,7 @@ pub(super) fn restore(
             ))
         })?;
         previous = Some(at);
-        store.engine.load(at, kv, is_deletion)?;
-        store.checkpoint_if_full()
+        visit(at, kv, is_deletion)
     })?;
     Ok(())
 }

@@ -22,6 +22,7 @@ mod printer;
 pub(crate) mod progress;
 mod quoted;
 mod requests;
+mod restore;
 mod security;
 mod signals;
 mod simple;

@@ -1,4 +1,5 @@
 //! The `corestone ctl snapshot save` command, which downloads a backup from a running member.
+//! A sharded keyspace is saved shard by shard, into a directory.
 //!
 //! Invariants:
 //! - The file gets its name only after its SHA-256 checksum is verified and it is durable. Until
@@ -17,19 +18,28 @@ use net::etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 
 use super::client::{AdminClient, within};
 use super::exactly;
-use crate::backup::PartFile;
+use crate::backup::{PartDirectory, PartFile};
+use crate::ctl::connection::{connect, shards_of, with_shard, without_keyspace};
 use crate::ctl::printer::Printer;
 use crate::ctl::signals::StopSignals;
 use crate::ctl::{EXIT_INTERRUPTED, Failure, progress};
+use crate::data_directory::DEFAULT_KEYSPACE;
+
+/// How long the list of keyspaces may take. It only serves a note.
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most keyspaces that the note names.
+const NAMES_SHOWN_MAX: usize = 10;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::ctl) enum SnapshotCommand {
     /// Download a backup from one member, verify its checksum, and write it to a file
     ///
-    /// The download has no time limit unless --command-timeout is given. To examine or restore a
-    /// backup, use `corestone snapshot`.
+    /// The backup holds one keyspace: the default one, or that of --keyspace. The download has no
+    /// time limit unless --command-timeout is given. To examine or restore a backup, use `corestone
+    /// snapshot` or `corestone ctl keyspace restore`.
     Save {
-        /// The file to write; an existing file is replaced once the backup is complete
+        /// The file to write; an existing file is replaced once the backup is complete. For a
+        /// sharded keyspace, the directory to create
         #[arg(value_name = "FILE")]
         words: Vec<PathBuf>,
     },
@@ -50,7 +60,7 @@ pub(super) async fn run<W: Write>(
     }
     let mut signals = StopSignals::catch()?;
     let version = tokio::select! {
-        saved = within(time_limit.unwrap_or(Duration::MAX), save(&path, options)) => {
+        saved = within(time_limit.unwrap_or(Duration::MAX), save_keyspace(&path, options)) => {
             saved.map_err(|Failure { message, .. }| failure(message))?
         }
         _ = signals.next() => return Err(failure("interrupted by a signal; no backup was saved")),
@@ -59,13 +69,60 @@ pub(super) async fn run<W: Write>(
     if !version.is_empty() {
         printer.show_line(&format!("Server version {version}"))?;
     }
+    if let Some(others) = other_keyspaces(options).await {
+        note(&format!("the backup holds one keyspace; use --keyspace to save {others}"));
+    }
     Ok(())
 }
 
-/// Saves a backup, and returns the storage version that the member reported.
+/// Saves the selected keyspace, and returns the storage version that the member reported.
+async fn save_keyspace(path: &Path, options: &Options) -> Result<String, Failure> {
+    let Some(name) = &options.keyspace else { return save(path, options).await };
+    let shards = shards_of(options).await?.len() as u16;
+    if shards == 1 {
+        return save(path, options).await;
+    }
+    let unwritable = |error| unwritable(path, &error);
+    let directory = PartDirectory::create(path).map_err(unwritable)?;
+    let mut version = String::new();
+    for shard in 0..shards {
+        version = save(&directory.file_of(shard), &with_shard(options, Some(shard))).await?;
+    }
+    directory.commit(name, shards).map_err(unwritable)?;
+    note(&format!(
+        "the {shards} shards were saved one after another, so the backup is not of one instant \
+         unless writes were stopped"
+    ));
+    Ok(version)
+}
+
+/// Names the keyspaces that the backup leaves out, if there are any and the caller may list them.
+async fn other_keyspaces(options: &Options) -> Option<String> {
+    let saved = options.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
+    let saved = saved.split_once('/').map_or(saved, |(name, _)| name);
+    let cluster = Options { request_timeout: LIST_TIMEOUT, ..without_keyspace(options) };
+    let keyspaces = connect(cluster).ok()?.keyspace_list().await.ok()?;
+    let others = keyspaces.iter().filter(|keyspace| keyspace.name != saved);
+    let mut names: Vec<_> = others.map(|it| it.name.escape_default().to_string()).collect();
+    if NAMES_SHOWN_MAX < names.len() {
+        let rest = names.drain(NAMES_SHOWN_MAX..).count();
+        names.push(format!("and {rest} more"));
+    }
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+fn note(text: &str) {
+    // The backup is saved even if this cannot be written.
+    let _ = writeln!(io::stderr(), "Note: {text}");
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> Failure {
+    failure(format!("cannot write {}: {error}", path.display()))
+}
+
+/// Saves one Raft group's backup, and returns the storage version that the member reported.
 async fn save(path: &Path, options: &Options) -> Result<String, Failure> {
-    let unwritable =
-        |error: io::Error| failure(format!("cannot write {}: {error}", path.display()));
+    let unwritable = |error| unwritable(path, &error);
     let mut file = PartFile::create(path).map_err(unwritable)?;
     let client = AdminClient::connect(options).await?;
     let waiting = progress::spinner("Waiting for the backup");
