@@ -1,8 +1,9 @@
-//! The `corestone ctl keyspace` commands, which create, list and drop keyspaces.
+//! The `corestone ctl keyspace` commands, which create, restore, list and drop keyspaces.
 //!
 //! Invariant: nothing is dropped unless `--yes` was given, or its name was typed at a terminal.
 
 use std::io::{self, BufRead, IsTerminal, Write};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use corestone_client::{
@@ -13,7 +14,7 @@ use serde::Serialize;
 use super::connection::{connect, without_keyspace};
 use super::printer::{Format, Printer};
 use super::size::human_size;
-use super::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, json, table};
+use super::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, json, restore, table};
 use crate::config::duration;
 
 #[derive(Debug, Subcommand)]
@@ -22,6 +23,16 @@ pub(super) enum KeyspaceCommand {
     Create {
         /// The new keyspace's name
         name: String,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// Create a keyspace from a backup; with --shards, a backup file is split among the shards
+    Restore {
+        /// The new keyspace's name
+        name: String,
+        /// A backup of corestone or etcd, or the directory of a sharded keyspace's backup
+        #[arg(value_name = "FILE|DIR")]
+        source: PathBuf,
         #[command(flatten)]
         settings: Settings,
     },
@@ -104,6 +115,10 @@ pub(super) async fn run<W: Write>(
             let settings = settings.options()?;
             let created = connect(options)?.keyspace_create(&name, settings).await?;
             show_change(&created.header, &name, "created", printer)
+        }
+        KeyspaceCommand::Restore { name, source, settings } => {
+            let header = restore::run(&name, &source, settings.options()?, &options).await?;
+            show_change(&header, &name, "restored", printer)
         }
         KeyspaceCommand::List => {
             let list = connect(options)?.keyspace_list().await?;
