@@ -148,6 +148,15 @@ impl DataDirectory {
         }
     }
 
+    /// Records which names in the flags stand for keyspaces that were created at run time.
+    pub fn set_hosted_keyspaces(&mut self, names: &[&str]) {
+        let before = self.identity.clone();
+        self.identity.keyspaces.retain(|fixed| !names.contains(&fixed.as_str()));
+        self.identity.hosted_keyspaces = names.iter().map(|name| (*name).to_owned()).collect();
+        self.identity.hosted_keyspaces.sort();
+        self.is_changed |= self.identity != before;
+    }
+
     /// The change that this start makes to an existing member's identity, if any.
     pub fn pending_change(&self) -> Option<IdentityChange> {
         let is_changed = self.is_changed && !self.is_new;
@@ -337,6 +346,7 @@ mod tests {
             name: "m".to_owned(),
             cores: 1,
             keyspaces: Vec::new(),
+            hosted_keyspaces: Vec::new(),
             epoch: 0,
             birth: None,
             checks_peer_addresses: true,

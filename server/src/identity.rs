@@ -3,7 +3,7 @@
 //!
 //! The file is written at the member's first start. It is rewritten in only two cases:
 //! - `--force-new-cluster` increments the *epoch*, which counts the uses of that flag.
-//! - A keyspace (an independent store within the cluster) is added.
+//! - `--listen-keyspace-urls` names other keyspaces (independent stores within the cluster).
 //!
 //! Invariants:
 //! - The IDs and the origin never change.
@@ -37,9 +37,13 @@ pub struct Identity {
     pub name: String,
     /// The number of cores at bootstrap.
     pub cores: u16,
-    /// The names of the keyspaces other than the default one, sorted.
+    /// The names of the fixed keyspaces, which have a core each, sorted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keyspaces: Vec<String>,
+    /// The names in `--listen-keyspace-urls` that were found among the keyspaces created at run time,
+    /// sorted. The flag never makes one of `keyspaces` for them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosted_keyspaces: Vec<String>,
     /// How many times `--force-new-cluster` has been applied to this directory.
     #[serde(default)]
     pub epoch: u64,
@@ -182,6 +186,7 @@ mod tests {
             name: "m".to_owned(),
             cores: 1,
             keyspaces: vec!["events".to_owned()],
+            hosted_keyspaces: vec!["jobs".to_owned()],
             epoch: 3,
             checks_peer_addresses: true,
             birth,

@@ -28,6 +28,7 @@ pub mod grpc_client;
 mod host_wals;
 pub mod identity;
 pub mod inspect;
+mod keyspace_flags;
 mod listeners;
 pub mod log;
 pub mod log_file;

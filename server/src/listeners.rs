@@ -5,6 +5,7 @@
 //! - A member never advertises the binary protocol on a port that it did not bind.
 //! - Every listener that accepts plaintext beside the TLS flags is named in a warning.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use serde_json::{Value, json};
@@ -96,7 +97,7 @@ pub(crate) fn bind_remaining(
     Ok(listeners)
 }
 
-/// Binds the listeners of each keyspace other than the default one, in the order of their cores.
+/// Binds the listeners of each fixed keyspace, in the order of their cores.
 pub(crate) fn bind_keyspaces(
     settings: &Settings,
     identity: &Identity,
@@ -104,13 +105,46 @@ pub(crate) fn bind_keyspaces(
 ) -> Result<Vec<Vec<ListenSocket>>, StartError> {
     let bind_one = |name: &String| {
         let named = settings.keyspaces.iter().find(|named| named.name == *name);
-        let listeners = named.into_iter().flat_map(endpoints_of).map(|(address, kind)| {
-            let failed = |error| StartError::Listen { address: address.to_string(), error };
-            ListenSocket::bind(address, kind, options).map_err(failed)
-        });
-        listeners.collect()
+        named.into_iter().flat_map(endpoints_of).map(|endpoint| bind(endpoint, options)).collect()
     };
     identity.keyspaces.iter().map(bind_one).collect()
+}
+
+/// Binds the listeners of the keyspaces that are not fixed. Core 0 accepts their connections.
+pub(crate) fn bind_hosted(
+    settings: &Settings,
+    identity: &Identity,
+    options: &ListenOptions,
+) -> Result<Vec<ListenSocket>, StartError> {
+    let listeners = hosted(settings, identity).flat_map(|keyspace| {
+        endpoints_of(keyspace)
+            .map(|endpoint| Ok(bind(endpoint, options)?.dedicated_to(&keyspace.name)))
+    });
+    listeners.collect()
+}
+
+/// The advertised client and binary URLs of the keyspaces that are not fixed, by name.
+pub(crate) fn hosted_urls(
+    settings: &Settings,
+    identity: &Identity,
+) -> BTreeMap<String, (Vec<String>, Vec<String>)> {
+    let keyspaces = hosted(settings, identity).cloned();
+    keyspaces.map(|it| (it.name, (it.client_urls, it.binary_urls))).collect()
+}
+
+fn hosted<'a>(
+    settings: &'a Settings,
+    identity: &'a Identity,
+) -> impl Iterator<Item = &'a KeyspaceSettings> {
+    settings.keyspaces.iter().filter(|keyspace| !identity.keyspaces.contains(&keyspace.name))
+}
+
+fn bind(
+    (address, kind): (&ListenAddress, ListenerKind),
+    options: &ListenOptions,
+) -> Result<ListenSocket, StartError> {
+    let failed = |error| StartError::Listen { address: address.to_string(), error };
+    ListenSocket::bind(address, kind, options).map_err(failed)
 }
 
 fn endpoints_of(

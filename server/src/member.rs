@@ -27,8 +27,7 @@ use shard::shared_budget::SharedBudget;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::bootstrap;
-use crate::config::{ConfigError, IoDriver, Settings, member_id};
+use crate::config::{IoDriver, Settings, member_id};
 use crate::cores::{CoreError, KeyspacePlan, Plan, run_core};
 use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory, contents};
 use crate::driver::affinity::CpuPlacement;
@@ -40,13 +39,16 @@ use crate::driver::uring;
 use crate::driver::waker::Waker;
 use crate::driver::workers::token::TokenKeys;
 use crate::error::{Fault, StartError, system};
-use crate::identity::{Identity, StoredOrigin};
-use crate::listeners::{EarlyPorts, as_bound, bind_keyspaces, bind_remaining, listen_options};
+use crate::identity::StoredOrigin;
+use crate::listeners::{
+    EarlyPorts, as_bound, bind_hosted, bind_keyspaces, bind_remaining, hosted_urls, listen_options,
+};
 use crate::log::Logger;
 use crate::machine::{self, Cpus};
 use crate::rendezvous::Rendezvous;
 use crate::shard_config::shard_config;
 use crate::tls::TlsFiles;
+use crate::{bootstrap, keyspace_flags};
 
 /// The etcd version whose API is served.
 pub const ETCD_VERSION: &str = "3.7.1";
@@ -132,6 +134,7 @@ impl Member {
             bind_remaining(settings, early, [&client_options, &peer_options], &origin, logger)?;
         let settings = &as_bound(settings, &listeners);
         let mut listeners_by_core = vec![listeners];
+        listeners_by_core[0].extend(bind_hosted(settings, &directory.identity, &client_options)?);
         listeners_by_core.extend(bind_keyspaces(settings, &directory.identity, &client_options)?);
         directory.commit_new_identity()?;
         let keyspaces = keyspace_plans(settings, &directory, logger)?;
@@ -158,7 +161,7 @@ impl Member {
             budget: SharedBudget::new(keyspaces.len()),
             keyspaces,
             hosted_files: directory.hosted_files(),
-            hosted_urls: Default::default(),
+            hosted_urls: hosted_urls(settings, &directory.identity),
             host_wals: Default::default(),
             rendezvous,
             clock: Clock::start(),
@@ -273,28 +276,11 @@ fn open_directory(
             &[],
         );
     }
-    directory.add_keyspaces(settings.keyspaces.iter().map(|keyspace| keyspace.name.as_str()));
-    check_keyspaces(settings, &directory.identity)?;
+    keyspace_flags::apply(settings, &mut directory, logger)?;
     if settings.is_force_new_cluster && !directory.is_new {
         directory.raise_epoch();
     }
     Ok(directory)
-}
-
-/// Refuses a keyspace in the flags that could not be added to the identity. A cluster with several
-/// initial members has only the keyspaces that it was bootstrapped with.
-fn check_keyspaces(settings: &Settings, identity: &Identity) -> Result<(), StartError> {
-    let known = &identity.keyspaces;
-    let Some(new) = settings.keyspaces.iter().find(|named| !known.contains(&named.name)) else {
-        return Ok(());
-    };
-    let known = if known.is_empty() { "only the default".into() } else { known.join(", ") };
-    Err(ConfigError::Invalid(format!(
-        "--listen-keyspace-urls names {}, but a cluster bootstrapped with several members cannot \
-         add keyspaces; remove it from the flag (existing keyspaces: {known})",
-        new.name
-    ))
-    .into())
 }
 
 /// The files and URLs of each keyspace, starting with the default one.

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use net::url::Url;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde::Deserialize;
-use shard::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER};
+use shard::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER, KEYSPACES_HEADER, KEYSPACES_UNKNOWN};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::config::initial_cluster::{Unresolved, addresses_of};
@@ -31,6 +31,8 @@ pub struct RemoteCluster {
     pub epoch: u64,
     /// Whether the cluster refuses peers whose certificates do not match their addresses.
     pub checks_peer_addresses: bool,
+    /// The keyspaces that were created at run time, or `None` if the member does not know them yet.
+    pub keyspaces: Option<Vec<String>>,
     /// All members, including those that have not started yet.
     pub members: Vec<RemoteMember>,
 }
@@ -268,7 +270,10 @@ fn parse_cluster(
         return Err(invalid("the response lists a member twice"));
     }
     let checks_peer_addresses = header(response, ADDRESS_CHECK_HEADER).as_deref() == Some("true");
-    Ok(RemoteCluster { id, epoch, checks_peer_addresses, members })
+    let names = header(response, KEYSPACES_HEADER).unwrap_or_default();
+    let keyspaces = (names != KEYSPACES_UNKNOWN)
+        .then(|| names.split_terminator(',').map(str::to_owned).collect());
+    Ok(RemoteCluster { id, epoch, checks_peer_addresses, keyspaces, members })
 }
 
 fn header<'a>(response: &httparse::Response<'_, 'a>, name: &str) -> Option<Cow<'a, str>> {

@@ -134,6 +134,7 @@ fn identity(
         name: settings.name.clone(),
         cores,
         keyspaces: settings.keyspaces.iter().map(|keyspace| keyspace.name.clone()).collect(),
+        hosted_keyspaces: Vec::new(),
         epoch: inherited.epoch,
         birth: Some(birth),
         checks_peer_addresses: inherited.checks_peer_addresses,

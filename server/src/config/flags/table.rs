@@ -140,8 +140,8 @@ const DISCOVERY: &[Flag] = &[
 #[rustfmt::skip]
 const KEYSPACES: &[Flag] = &[
     text("listen-keyspace-urls", "",
-        "Additional independent stores and their client URLs, as `NAME=URL,NAME=URL`. Give every \
-         member the same names."),
+        "Client ports that serve one keyspace each, as `NAME=URL,NAME=URL`. A name that does not \
+         exist yet makes a fixed keyspace where that is possible; give every member such a name."),
     text("listen-keyspace-binary-urls", "",
         "The keyspaces' URLs for the binary protocol, as `NAME=URL,NAME=URL`."),
     text("advertise-keyspace-urls", "",
@@ -313,7 +313,7 @@ const LOGGING: &[Flag] = &[
 const RUNTIME: &[Flag] = &[
     integer("cores", "0",
         "The number of threads that serve requests, at most 64. 0 means one per available CPU, at \
-         most 4. It is raised if needed to give each keyspace its own."),
+         most 4. It is raised if needed to give each fixed keyspace its own."),
     switch("pin", "true", "Pin each of those threads to one CPU."),
     text("io-driver", "auto",
         "`uring` requires io_uring, `portable` uses epoll and threads, and `auto` uses io_uring \
