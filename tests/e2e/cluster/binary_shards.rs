@@ -98,10 +98,9 @@ fn a_sharded_keyspace_is_created_used_and_dropped() {
     let map = user.select(1);
     assert_eq!((map.id, &map.cores[..]), (created.id, &[1, 0, 1, 0][..]));
     for shard in 0..SHARDS {
-        let keys = (0..=u8::MAX).map(|byte| [byte]);
-        let key = keys.into_iter().find(|key| shard_of(key, SHARDS) == shard).unwrap();
+        let mut keys = (0..=u8::MAX).map(|byte| [byte]);
+        let key = keys.find(|key| shard_of(key, SHARDS) == shard).unwrap();
         let put = Request::Put(PutRequest { key: &key, ..PutRequest::default() });
-        // Leaders move for a while after the creation, as the members share them out.
         let begin = Instant::now();
         while user.ask(Some(shard), KeyspaceRequest::Leader) == KeyspaceAnswer::Leader(0) {
             assert!(begin.elapsed() < TIMEOUT, "shard {shard} has no leader");
