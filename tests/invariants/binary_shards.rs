@@ -9,7 +9,7 @@ use api::keyspace::{GroupKey, KeyspaceOptions, KeyspaceRecord, shard_of};
 use api::routing::{CROSS_SHARD_TXN, UNKNOWN_KEYSPACE, WRONG_SHARD};
 use api::status::{Code, Status};
 use api::wire::{
-    self, ClientHello, ClientRequest, ClientSession, KeyspaceAnswer, KeyspaceRequest, Password,
+    self, ClientHello, ClientRequest, ClientSession, KeyspaceReply, KeyspaceRequest, Password,
     Request, ShardMap, WatchCreateRequest,
 };
 use api::{DeleteRangeRequest, Event, EventList, EventType, PutRequest, RangeRequest, RequestOp};
@@ -72,7 +72,7 @@ fn watch_all() -> Request<'static> {
 /// What the client has received.
 #[derive(Debug, PartialEq, Eq)]
 enum Received {
-    Keyspace(u64, KeyspaceAnswer),
+    Keyspace(u64, KeyspaceReply),
     Error(u64, u32, String),
     /// Any other message about this request or watch.
     Other(u64),
@@ -109,7 +109,8 @@ impl Fixture {
             calls: Vec::new(),
             moves: Vec::new(),
         };
-        fixture.tell(Message::Leader(LeaderState { has_leader: true, ..LeaderState::default() }));
+        fixture
+            .deliver(Message::Leader(LeaderState { has_leader: true, ..LeaderState::default() }));
         fixture.publish(10, vec![keyspace("one", 6), keyspace("wide", 5)]);
         let accepted = Input::Accepted { connection, listener: ListenerKind::Binary };
         let named = name.map(|name| Input::Named { connection, name });
@@ -161,12 +162,16 @@ impl Fixture {
         None
     }
 
-    fn tell(&mut self, message: Message) {
+    fn deliver(&mut self, message: Message) {
         self.step(vec![Input::Forwarded { from: CoreId(0), message: Box::new(message) }]);
     }
 
     fn publish(&mut self, index: u64, keyspaces: Vec<Arc<KeyspaceRecord>>) {
-        self.tell(Message::Catalog(Arc::new(Catalog { index, keyspaces, ..Catalog::default() })));
+        self.deliver(Message::Catalog(Arc::new(Catalog {
+            index,
+            keyspaces,
+            ..Catalog::default()
+        })));
     }
 
     fn advance(&mut self, us: u64) {
@@ -215,11 +220,11 @@ impl Fixture {
     }
 
     fn acknowledge(&mut self, origin: Origin) {
-        self.tell(Message::Put(PutAck { origin, raft_term: 1, revision: 2 }));
+        self.deliver(Message::Put(PutAck { origin, raft_term: 1, revision: 2 }));
     }
 
     fn notify(&mut self, origin: Origin, kind: WatchNoticeKind) {
-        self.tell(Message::Watch(WatchNotice {
+        self.deliver(Message::Watch(WatchNotice {
             origin,
             watch_id: 0,
             raft_term: 1,
@@ -233,8 +238,8 @@ fn decode(message: wire::Message<'_>) -> Option<Received> {
     use wire::Message::*;
     Some(match message {
         Hello(_) | Reconnect { .. } | GoAway { .. } => return None,
-        Response { request_id, opcode, body } => match KeyspaceAnswer::decode(opcode, body) {
-            Ok((_, answer)) => Received::Keyspace(request_id, answer),
+        Response { request_id, opcode, body } => match KeyspaceReply::decode(opcode, body) {
+            Ok((_, reply)) => Received::Keyspace(request_id, reply),
             Err(_) => Received::Other(request_id),
         },
         Error { request_id, code, message } => Received::Error(request_id, code, message.into()),
@@ -252,7 +257,7 @@ fn requests_behind_a_selection_move_with_it_and_go_to_their_shards() {
     let ids = [1, 2, 0].map(|shard| fixture.queue(Some(shard), &put(&key_of(shard))));
     fixture.flush();
     let map = ShardMap { id: keyspace("wide", 5).group(0).group(), cores: vec![1, 2, 3] };
-    assert_eq!(fixture.take_received(), [Received::Keyspace(1, KeyspaceAnswer::Select(map))]);
+    assert_eq!(fixture.take_received(), [Received::Keyspace(1, KeyspaceReply::Select(map))]);
     assert_eq!(fixture.moves, [CoreId(3)]);
     let origins: Vec<_> = fixture.calls.drain(..).map(|(origin, _)| origin).collect();
     assert_eq!(origins.iter().map(|it| it.group).collect::<Vec<_>>(), [1, 2, 0].map(wide));
@@ -342,7 +347,7 @@ fn requests_wait_for_an_unknown_keyspace_and_never_reach_the_default_one() {
 }
 
 #[test]
-fn an_id_tells_a_dropped_keyspace_from_one_that_is_still_to_come() {
+fn an_id_distinguishes_a_dropped_keyspace_from_one_that_is_still_to_come() {
     let created_at = |index| KeyspaceRequest::Select {
         name: "one",
         id: keyspace("one", index).group(0).group(),
@@ -377,7 +382,7 @@ fn a_drop_ends_every_request_and_watch_exactly_once() {
     assert_eq!(fixture.shard.metrics().value(Scalar::WatchStreams), 0);
     fixture.acknowledge(written);
     let outcome = Outcome::LeaseKeepAlive { revision: 1, id: 7, ttl_s: 5 };
-    fixture.tell(Message::response(renewed, 1, outcome));
+    fixture.deliver(Message::response(renewed, 1, outcome));
     fixture.notify(requested, WatchNoticeKind::Created);
     fixture.notify(created, WatchNoticeKind::Canceled);
     assert_eq!(fixture.refusal(Some(0), &put(&key_of(0))).1, UNKNOWN_KEYSPACE.message);
@@ -390,7 +395,7 @@ fn a_login_holds_for_one_shard_until_the_next_selection() {
         fixture.call(Some(1), &Request::Authenticate { name: "ann", password: Password("pw") });
     let login = Arc::new(Login { name: "ann".into(), password_hash: "hash".into() });
     let outcome = Outcome::Auth(AuthResponse::LoggedIn { revision: 1, login: login.clone() });
-    fixture.tell(Message::response(origin, 1, outcome));
+    fixture.deliver(Message::response(origin, 1, outcome));
     let claim_of = |fixture: &mut Fixture, shard| {
         let (origin, call) = fixture.call(Some(shard), &put(&key_of(shard)));
         fixture.acknowledge(origin);
@@ -424,7 +429,7 @@ fn credit_cancellation_and_closing_reach_the_right_shard() {
     };
     let (events, slots, deliveries) = (Arc::new(events), vec![0], vec![delivery]);
     let batch = WatchBatch { events, slots, deliveries, ..WatchBatch::default() };
-    fixture.tell(Message::Events(Box::new(batch)));
+    fixture.deliver(Message::Events(Box::new(batch)));
     fixture.client.watch_credit(first.stream, 100);
     fixture.client.watch_progress(first.stream);
     fixture.client.watch_cancel(first.stream);

@@ -30,7 +30,7 @@ pub enum Message<'a> {
     /// The response to the hello. The connection is now open.
     Hello(&'a ServerHello),
     /// The response to a request. Decode `body` with [`super::Answer::decode`], or for a keyspace
-    /// request with [`super::KeyspaceAnswer::decode`].
+    /// request with [`super::KeyspaceReply::decode`].
     Response {
         /// The ID of the request.
         request_id: u64,

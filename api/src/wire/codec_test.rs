@@ -170,7 +170,7 @@ proptest! {
             let _ = ClusterRequest::decode(*opcode, &body);
             let _ = Answer::decode(*opcode, &body);
             let _ = super::KeyspaceRequest::decode(*opcode, &body);
-            let _ = super::KeyspaceAnswer::decode(*opcode, &body);
+            let _ = super::KeyspaceReply::decode(*opcode, &body);
         }
         for (opcode, body, _, _) in sample_responses(&mut sample) {
             let _ = Answer::decode(opcode, &mutate(body));

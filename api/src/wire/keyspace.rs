@@ -17,7 +17,7 @@ use super::reader::{Reader, check_flags, check_reserved, flag, push_text};
 use super::response::WireResponseHeader;
 use crate::keyspace::{KeyspaceInfo, KeyspaceKind, KeyspaceOptions, Retention, SHARDS_MAX};
 
-/// A request whose response is the [`KeyspaceAnswer`] of the same name.
+/// A request whose response is the [`KeyspaceReply`] of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyspaceRequest<'a> {
     /// Binds the connection to a keyspace, and moves it to the core of the request's shard. It
@@ -64,7 +64,7 @@ pub struct ShardMap {
 
 /// The body of the response to a [`KeyspaceRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyspaceAnswer {
+pub enum KeyspaceReply {
     /// The connection is bound to the keyspace.
     Select(ShardMap),
     /// The ID of the leader in the header's term, or 0 if the member knows of none.
@@ -157,29 +157,29 @@ impl ClientRequest for KeyspaceRequest<'_> {
     }
 }
 
-impl KeyspaceAnswer {
+impl KeyspaceReply {
     pub(super) fn opcode(&self) -> Opcode {
         match self {
-            KeyspaceAnswer::Select(_) => Opcode::KeyspaceSelectReply,
-            KeyspaceAnswer::Leader(_) => Opcode::KeyspaceLeaderReply,
-            KeyspaceAnswer::Create(_) => Opcode::KeyspaceCreateReply,
-            KeyspaceAnswer::List(_) => Opcode::KeyspaceListReply,
-            KeyspaceAnswer::Drop => Opcode::KeyspaceDropReply,
-            KeyspaceAnswer::Import => Opcode::KeyspaceImportReply,
+            KeyspaceReply::Select(_) => Opcode::KeyspaceSelectReply,
+            KeyspaceReply::Leader(_) => Opcode::KeyspaceLeaderReply,
+            KeyspaceReply::Create(_) => Opcode::KeyspaceCreateReply,
+            KeyspaceReply::List(_) => Opcode::KeyspaceListReply,
+            KeyspaceReply::Drop => Opcode::KeyspaceDropReply,
+            KeyspaceReply::Import => Opcode::KeyspaceImportReply,
         }
     }
 
     pub(super) fn encode(&self, output: &mut Vec<u8>) {
         match self {
-            KeyspaceAnswer::Select(map) => {
+            KeyspaceReply::Select(map) => {
                 output.extend_from_slice(&map.id.to_le_bytes());
                 output.extend_from_slice(&map.shards().to_le_bytes());
                 output.extend(map.cores.iter().flat_map(|core| core.to_le_bytes()));
             }
-            KeyspaceAnswer::Leader(id) => output.extend_from_slice(&id.to_le_bytes()),
-            KeyspaceAnswer::Create(keyspace) => encode_info(keyspace, output),
-            KeyspaceAnswer::List(all) => all.iter().for_each(|it| encode_info(it, output)),
-            KeyspaceAnswer::Drop | KeyspaceAnswer::Import => {}
+            KeyspaceReply::Leader(id) => output.extend_from_slice(&id.to_le_bytes()),
+            KeyspaceReply::Create(keyspace) => encode_info(keyspace, output),
+            KeyspaceReply::List(all) => all.iter().for_each(|it| encode_info(it, output)),
+            KeyspaceReply::Drop | KeyspaceReply::Import => {}
         }
     }
 
@@ -190,20 +190,20 @@ impl KeyspaceAnswer {
     pub fn decode(
         opcode: Opcode,
         body: &[u8],
-    ) -> Result<(WireResponseHeader, KeyspaceAnswer), Malformed> {
+    ) -> Result<(WireResponseHeader, KeyspaceReply), Malformed> {
         let mut reader = Reader::new(body);
         let header = WireResponseHeader::decode(&mut reader)?;
-        let answer = match opcode {
-            Opcode::KeyspaceSelectReply => KeyspaceAnswer::Select(ShardMap::decode(&mut reader)?),
-            Opcode::KeyspaceLeaderReply => KeyspaceAnswer::Leader(reader.fixed::<U64>()?.get()),
-            Opcode::KeyspaceCreateReply => KeyspaceAnswer::Create(decode_info(&mut reader)?),
-            Opcode::KeyspaceListReply => KeyspaceAnswer::List(decode_list(&mut reader)?),
-            Opcode::KeyspaceDropReply => KeyspaceAnswer::Drop,
-            Opcode::KeyspaceImportReply => KeyspaceAnswer::Import,
+        let reply = match opcode {
+            Opcode::KeyspaceSelectReply => KeyspaceReply::Select(ShardMap::decode(&mut reader)?),
+            Opcode::KeyspaceLeaderReply => KeyspaceReply::Leader(reader.fixed::<U64>()?.get()),
+            Opcode::KeyspaceCreateReply => KeyspaceReply::Create(decode_info(&mut reader)?),
+            Opcode::KeyspaceListReply => KeyspaceReply::List(decode_list(&mut reader)?),
+            Opcode::KeyspaceDropReply => KeyspaceReply::Drop,
+            Opcode::KeyspaceImportReply => KeyspaceReply::Import,
             _ => return Err(Malformed::Opcode),
         };
         reader.finish()?;
-        Ok((header, answer))
+        Ok((header, reply))
     }
 }
 

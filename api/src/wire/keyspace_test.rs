@@ -31,7 +31,7 @@ const OPTIONS: KeyspaceOptions = KeyspaceOptions {
 };
 
 /// One request of each kind, with its shard and its response.
-fn exchanges() -> Vec<(Option<u16>, KeyspaceRequest<'static>, KeyspaceAnswer)> {
+fn exchanges() -> Vec<(Option<u16>, KeyspaceRequest<'static>, KeyspaceReply)> {
     let info = |name: &str, id, kind, retention| KeyspaceInfo {
         name: name.to_owned(),
         id,
@@ -43,15 +43,15 @@ fn exchanges() -> Vec<(Option<u16>, KeyspaceRequest<'static>, KeyspaceAnswer)> {
         info("a", 9, KeyspaceKind::Hosted, Retention::Unlimited),
         info("b", 12, KeyspaceKind::Fixed, Retention::Revisions(100)),
     ];
-    let created = KeyspaceAnswer::Create(KeyspaceInfo { options: OPTIONS, ..list[1].clone() });
+    let created = KeyspaceReply::Create(KeyspaceInfo { options: OPTIONS, ..list[1].clone() });
     let map = ShardMap { id: 9, cores: vec![1, 0, 1] };
     vec![
-        (Some(2), KeyspaceRequest::Select { name: "a", id: 9 }, KeyspaceAnswer::Select(map)),
-        (Some(0), KeyspaceRequest::Leader, KeyspaceAnswer::Leader(0x1f)),
+        (Some(2), KeyspaceRequest::Select { name: "a", id: 9 }, KeyspaceReply::Select(map)),
+        (Some(0), KeyspaceRequest::Leader, KeyspaceReply::Leader(0x1f)),
         (None, KeyspaceRequest::Create { name: "a", options: OPTIONS }, created),
-        (None, KeyspaceRequest::List, KeyspaceAnswer::List(list)),
-        (None, KeyspaceRequest::Drop { name: "a" }, KeyspaceAnswer::Drop),
-        (Some(SHARDS_MAX - 1), KeyspaceRequest::Import { batch: b"\0b" }, KeyspaceAnswer::Import),
+        (None, KeyspaceRequest::List, KeyspaceReply::List(list)),
+        (None, KeyspaceRequest::Drop { name: "a" }, KeyspaceReply::Drop),
+        (Some(SHARDS_MAX - 1), KeyspaceRequest::Import { batch: b"\0b" }, KeyspaceReply::Import),
     ]
 }
 
@@ -72,13 +72,13 @@ pub(super) fn checked_conversation() -> Vec<u8> {
     assert_eq!(recorder.0, expected);
 
     let (mut expected, mut decoded) = (Vec::new(), Vec::new());
-    for ((_, _, answer), id) in exchanges().into_iter().zip(1..) {
-        server.outbox().respond(id, 2, WireResponse::Keyspace { revision: 8, answer: &answer });
-        expected.push((WireResponseHeader { revision: 8, raft_term: 2 }, answer));
+    for ((_, _, reply), id) in exchanges().into_iter().zip(1..) {
+        server.outbox().respond(id, 2, WireResponse::Keyspace { revision: 8, reply: &reply });
+        expected.push((WireResponseHeader { revision: 8, raft_term: 2 }, reply));
     }
     let mut on_message = |message: Message<'_>| {
         if let Message::Response { opcode, body, .. } = message {
-            decoded.push(KeyspaceAnswer::decode(opcode, body).unwrap());
+            decoded.push(KeyspaceReply::decode(opcode, body).unwrap());
         }
     };
     client.feed(server.outbox().output(), &mut on_message).unwrap();
@@ -88,20 +88,20 @@ pub(super) fn checked_conversation() -> Vec<u8> {
 
 #[test]
 fn a_body_of_the_wrong_size_is_refused() {
-    for (_, request, answer) in exchanges() {
-        let (mut asked, mut answered) = (Vec::new(), vec![0; 16]);
+    for (_, request, reply) in exchanges() {
+        let (mut asked, mut replied) = (Vec::new(), vec![0; 16]);
         request.encode(&mut asked);
-        answer.encode(&mut answered);
+        reply.encode(&mut replied);
         let decodes = |body| KeyspaceRequest::decode(request.opcode(), body).unwrap().is_ok();
         if !matches!(request, KeyspaceRequest::Import { .. }) {
             assert!((0..asked.len()).all(|size| !decodes(&asked[..size])), "{request:?}");
             let longer = [&asked[..], &[0]].concat();
             assert!(!decodes(&longer), "{request:?}");
         }
-        let decoded = |body| KeyspaceAnswer::decode(answer.opcode(), body).map(|(_, it)| it);
-        assert!((0..answered.len()).all(|size| decoded(&answered[..size]) != Ok(answer.clone())));
-        let longer = [&answered[..], &[0]].concat();
-        assert!(decoded(&longer).is_err(), "{answer:?}");
+        let decoded = |body| KeyspaceReply::decode(reply.opcode(), body).map(|(_, it)| it);
+        assert!((0..replied.len()).all(|size| decoded(&replied[..size]) != Ok(reply.clone())));
+        let longer = [&replied[..], &[0]].concat();
+        assert!(decoded(&longer).is_err(), "{reply:?}");
     }
 }
 
@@ -122,8 +122,8 @@ fn invalid_options_and_shard_maps_are_refused() {
     }
     for shards in [0, usize::from(SHARDS_MAX) + 1] {
         let mut body = vec![0; 16];
-        KeyspaceAnswer::Select(ShardMap { id: 1, cores: vec![0; shards] }).encode(&mut body);
-        let decoded = KeyspaceAnswer::decode(Opcode::KeyspaceSelectReply, &body);
+        KeyspaceReply::Select(ShardMap { id: 1, cores: vec![0; shards] }).encode(&mut body);
+        let decoded = KeyspaceReply::decode(Opcode::KeyspaceSelectReply, &body);
         assert_eq!(decoded, Err(Malformed::Field("number of shards")));
     }
 }

@@ -11,7 +11,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::cluster::{decode_members, encode_members};
 use super::error::Malformed;
-use super::keyspace::KeyspaceAnswer;
+use super::keyspace::KeyspaceReply;
 use super::opcode::Opcode;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_field};
 use super::txn;
@@ -90,7 +90,7 @@ pub enum WireResponse<'a> {
     MemberPromote { members: &'a [Member] },
     MoveLeader,
     Versions(VersionRequest, &'a Versions),
-    Keyspace { revision: i64, answer: &'a KeyspaceAnswer },
+    Keyspace { revision: i64, reply: &'a KeyspaceReply },
 }
 
 impl<'a> WireResponse<'a> {
@@ -136,7 +136,7 @@ impl<'a> WireResponse<'a> {
             WireResponse::MemberPromote { .. } => Opcode::MemberPromoteReply,
             WireResponse::MoveLeader => Opcode::MoveLeaderReply,
             WireResponse::Versions(request, _) => request.response_opcode(),
-            WireResponse::Keyspace { answer, .. } => answer.opcode(),
+            WireResponse::Keyspace { reply, .. } => reply.opcode(),
         }
     }
 
@@ -198,7 +198,7 @@ impl<'a> WireResponse<'a> {
             | WireResponse::MemberPromote { members } => encode_members(members, output),
             WireResponse::MoveLeader => {}
             WireResponse::Versions(_, versions) => versions.encode(output),
-            WireResponse::Keyspace { answer, .. } => answer.encode(output),
+            WireResponse::Keyspace { reply, .. } => reply.encode(output),
         }
     }
 }

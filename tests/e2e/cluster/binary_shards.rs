@@ -9,7 +9,7 @@ use ::tests::process::{Cluster, Member};
 use api::keyspace::{KeyspaceOptions, shard_of};
 use api::routing::UNKNOWN_KEYSPACE;
 use api::wire::{
-    Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, KeyspaceAnswer,
+    Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, KeyspaceReply,
     KeyspaceRequest, Message, Opcode, Password, Request, ShardMap, WatchCreateRequest,
 };
 use api::{PutRequest, status};
@@ -57,9 +57,9 @@ impl Connection {
         reply.unwrap()
     }
 
-    fn ask(&mut self, shard: Option<u16>, request: KeyspaceRequest<'_>) -> KeyspaceAnswer {
+    fn ask(&mut self, shard: Option<u16>, request: KeyspaceRequest<'_>) -> KeyspaceReply {
         let (opcode, body) = self.call(shard, &request).unwrap();
-        KeyspaceAnswer::decode(opcode, &body).unwrap().1
+        KeyspaceReply::decode(opcode, &body).unwrap().1
     }
 
     fn log_in(&mut self, shard: Option<u16>) {
@@ -69,7 +69,7 @@ impl Connection {
 
     fn select(&mut self, shard: u16) -> ShardMap {
         match self.ask(Some(shard), KeyspaceRequest::Select { name: "wide", id: 0 }) {
-            KeyspaceAnswer::Select(map) => map,
+            KeyspaceReply::Select(map) => map,
             other => panic!("{other:?}"),
         }
     }
@@ -90,8 +90,8 @@ fn a_sharded_keyspace_is_created_used_and_dropped() {
     let create = KeyspaceRequest::Create { name: "wide", options };
     assert_eq!(admin.call(None, &create), no_user);
     admin.log_in(None);
-    let KeyspaceAnswer::Create(created) = admin.ask(None, create) else { panic!("not created") };
-    let KeyspaceAnswer::List(list) = admin.ask(None, KeyspaceRequest::List) else { panic!() };
+    let KeyspaceReply::Create(created) = admin.ask(None, create) else { panic!("not created") };
+    let KeyspaceReply::List(list) = admin.ask(None, KeyspaceRequest::List) else { panic!() };
     assert_eq!((&*list[0].name, &list[1..]), ("default", std::slice::from_ref(&created)));
 
     let mut user = Connection::open(&cluster.members()[1]);
@@ -102,7 +102,7 @@ fn a_sharded_keyspace_is_created_used_and_dropped() {
         let key = keys.find(|key| shard_of(key, SHARDS) == shard).unwrap();
         let put = Request::Put(PutRequest { key: &key, ..PutRequest::default() });
         let begin = Instant::now();
-        while user.ask(Some(shard), KeyspaceRequest::Leader) == KeyspaceAnswer::Leader(0) {
+        while user.ask(Some(shard), KeyspaceRequest::Leader) == KeyspaceReply::Leader(0) {
             assert!(begin.elapsed() < TIMEOUT, "shard {shard} has no leader");
             std::thread::sleep(RETRY_INTERVAL);
         }
@@ -122,7 +122,7 @@ fn a_sharded_keyspace_is_created_used_and_dropped() {
 
     let watch = WatchCreateRequest { key: b"\0", range_end: b"\0", ..Default::default() };
     assert_eq!(user.call(Some(2), &Request::WatchCreate(watch)).unwrap().0, Opcode::WatchCreated);
-    assert_eq!(admin.ask(None, drop), KeyspaceAnswer::Drop);
+    assert_eq!(admin.ask(None, drop), KeyspaceReply::Drop);
     let unknown = Err(UNKNOWN_KEYSPACE.message.into_owned());
     assert_eq!(user.receive(), unknown);
     assert_eq!(user.call(Some(0), &Request::Leases), unknown);

@@ -13,7 +13,7 @@
 
 use api::status::TOO_MANY_OPS;
 use api::wire::{
-    Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, Flow, KeyspaceAnswer, KeyspaceRequest, Message, Outbox,
+    Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, Flow, KeyspaceReply, KeyspaceRequest, Message, Outbox,
     Request, ServerIdentity, ServerLimits, WireApplication, WireSession,
 };
 use corestone_fuzz::{Input, chunks, seal_frame};
@@ -66,7 +66,7 @@ fn receive(bytes: &[u8], pattern: u8) -> Vec<String> {
     let mut record = |message: Message<'_>| match message {
         Message::Response { opcode, body, .. } => {
             messages.push(format!("{:?}", Answer::decode(opcode, body)));
-            messages.push(format!("{:?}", KeyspaceAnswer::decode(opcode, body)));
+            messages.push(format!("{:?}", KeyspaceReply::decode(opcode, body)));
         }
         other => messages.push(format!("{other:?}")),
     };

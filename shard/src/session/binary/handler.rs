@@ -15,7 +15,7 @@ use api::PutRequest;
 use api::routing::UNKNOWN_KEYSPACE;
 use api::status::{self, Status};
 use api::wire::{
-    ClusterRequest, Flow, KeyspaceAnswer, KeyspaceRequest, Outbox, Request, VersionRequest,
+    ClusterRequest, Flow, KeyspaceReply, KeyspaceRequest, Outbox, Request, VersionRequest,
     WatchCreateRequest, WatchFilter, WireApplication, WireResponse,
 };
 use net::etcd::method::Method;
@@ -126,8 +126,8 @@ impl Handler<'_> {
     }
 
     fn on_selected(&mut self, id: u64, Bound { map, home }: Bound, outbox: &mut Outbox) {
-        let answer = &KeyspaceAnswer::Select(map);
-        outbox.respond(id, 0, WireResponse::Keyspace { revision: 0, answer });
+        let reply = &KeyspaceReply::Select(map);
+        outbox.respond(id, 0, WireResponse::Keyspace { revision: 0, reply });
         // A queued call closes a watch, which its replica knows by this core and connection.
         if !self.context.calls.iter().any(|(origin, _)| origin.connection == self.connection) {
             self.context.move_to(self.connection, home);
@@ -153,7 +153,7 @@ impl Handler<'_> {
         selection.leave(UNKNOWN_KEYSPACE);
     }
 
-    /// Sends the error of a request that was refused, and decides whether the step has room for more.
+    /// Sends the error of a request that was refused, and decides whether the step can take more.
     #[inline]
     fn finish(&mut self, id: u64, called: Result<(), Status>, outbox: &mut Outbox) -> Flow {
         if let Err(status) = called {
@@ -213,9 +213,9 @@ impl Handler<'_> {
         let shard = match request {
             // These are served during a shutdown too, because the replica may be about to confirm
             // the watch's creation.
-            Request::WatchCancel => return self.tell_watch(id, Call::WatchCancel { watch_id: 0 }),
+            Request::WatchCancel => return self.call_watch(id, Call::WatchCancel { watch_id: 0 }),
             Request::WatchProgress => {
-                return self.tell_watch(id, Call::WatchProgress { waits: true });
+                return self.call_watch(id, Call::WatchProgress { waits: true });
             }
             Request::Status => outbox.request_shard().unwrap_or(0),
             _ => self.calls.selection.number_for_data(outbox.request_shard())?,
@@ -249,7 +249,7 @@ impl Handler<'_> {
     }
 
     /// Queues a call about an open watch. Such a call needs no credentials.
-    fn tell_watch(&mut self, id: u64, call: Call) -> Result<(), Status> {
+    fn call_watch(&mut self, id: u64, call: Call) -> Result<(), Status> {
         if let Some(watch) = self.calls.watches.get(&id) {
             self.context.send(watch.route, (self.connection, id), call);
         }

@@ -6,7 +6,7 @@
 //! Source: docs/format/wire.md.
 
 use api::wire::{
-    KeyspaceAnswer, LeaseTimeToLive, MemberStatus, Outbox, VersionRequest, Versions, WireResponse,
+    KeyspaceReply, LeaseTimeToLive, MemberStatus, Outbox, VersionRequest, Versions, WireResponse,
 };
 use api::{ClusterVersion, Response, status};
 
@@ -26,8 +26,8 @@ pub(super) fn send(
     let (id, term) = (response.origin.stream, response.raft_term);
     match &mut response.outcome {
         Outcome::Applied(Response::Done { revision }) if matches!(kind, Kind::Import) => {
-            let answer = &KeyspaceAnswer::Import;
-            outbox.respond(id, term, WireResponse::Keyspace { revision: *revision, answer });
+            let reply = &KeyspaceReply::Import;
+            outbox.respond(id, term, WireResponse::Keyspace { revision: *revision, reply });
         }
         Outcome::Applied(applied) => outbox.respond_with_applied(id, term, applied),
         Outcome::Range(Ok(range)) => outbox.respond(id, term, WireResponse::Range(range)),
@@ -58,8 +58,8 @@ pub(super) fn send(
         }
         Outcome::Status(status) if matches!(kind, Kind::Leader) => {
             // The caller may not have logged in, so it does not learn the revision.
-            let answer = &KeyspaceAnswer::Leader(status.leader);
-            outbox.respond(id, term, WireResponse::Keyspace { revision: 0, answer });
+            let reply = &KeyspaceReply::Leader(status.leader);
+            outbox.respond(id, term, WireResponse::Keyspace { revision: 0, reply });
         }
         Outcome::Status(status) => {
             let revision = status.revision;
@@ -89,12 +89,12 @@ pub(super) fn send(
         }
         Outcome::Done => outbox.respond(id, term, WireResponse::MoveLeader),
         Outcome::Keyspace(done) => {
-            let answer = &match std::mem::replace(done, KeyspaceResponse::Dropped) {
-                KeyspaceResponse::Created(keyspace) => KeyspaceAnswer::Create(*keyspace),
-                KeyspaceResponse::Dropped => KeyspaceAnswer::Drop,
-                KeyspaceResponse::List(keyspaces) => KeyspaceAnswer::List(keyspaces),
+            let reply = &match std::mem::replace(done, KeyspaceResponse::Dropped) {
+                KeyspaceResponse::Created(keyspace) => KeyspaceReply::Create(*keyspace),
+                KeyspaceResponse::Dropped => KeyspaceReply::Drop,
+                KeyspaceResponse::List(keyspaces) => KeyspaceReply::List(keyspaces),
             };
-            outbox.respond(id, term, WireResponse::Keyspace { revision: 0, answer });
+            outbox.respond(id, term, WireResponse::Keyspace { revision: 0, reply });
         }
         Outcome::Refused(reject) => outbox.error(id, &status::from_reject(*reject)),
         Outcome::Auth(AuthResponse::LoggedIn { revision, .. }) => {
