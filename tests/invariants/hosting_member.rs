@@ -37,6 +37,8 @@ pub struct HostingMember {
     next_connection: u64,
     /// The queues between the cores take no connection.
     pub refuses_moves: bool,
+    /// The log lines that name a keyspace, each as its message and that name.
+    pub log: Vec<String>,
 }
 
 struct Socket {
@@ -48,7 +50,8 @@ struct Socket {
 impl HostingMember {
     pub fn start() -> HostingMember {
         let client_urls = vec![format!("https://{OWN_HOST}:2379")];
-        let config = Config { cores: CORES, client_urls, ..config() };
+        let mut config = Config { cores: CORES, client_urls, ..config() };
+        config.clients.slow_call_us = 0;
         let Storage { wal, pages, .. } = Storage::default();
         let (meta_pages, now_us) = (pages.meta_slots().map(Some), 1_000_000);
         let first = Shard::open(config.clone(), &wal, pages, &meta_pages, now_us).unwrap();
@@ -62,6 +65,7 @@ impl HostingMember {
             sockets: BTreeMap::new(),
             next_connection: 1,
             refuses_moves: false,
+            log: Vec::new(),
         };
         member.run_for(2_000_000);
         member
@@ -214,6 +218,10 @@ impl HostingMember {
                 self.push(to, Input::SessionMoved { connection: id, session });
             }
             Effect::Close { connection } => return Some(Input::Closed { connection }),
+            Effect::Log { message, fields, .. } => {
+                let (_, keyspace) = fields.iter().find(|(name, _)| *name == "keyspace")?;
+                self.log.push(format!("{message}: {}", keyspace.as_str()?));
+            }
             Effect::Fail { reason } => panic!("{reason}"),
             _ => {}
         }

@@ -384,6 +384,17 @@ fn a_keyspace_with_its_own_core_is_served_only_on_its_own_port() {
 }
 
 #[test]
+fn a_slow_request_is_logged_with_its_keyspace() {
+    let member = &mut member();
+    let (mut client, gateway) = (Grpc::connect(member, 2, &[]), member.connect(2, &[]));
+    member.log.clear();
+    client.keys(member, "wide/1");
+    client.keys(member, "");
+    member.exchange(gateway, &[&http("/v3/kv/range", "a", KEY_K)]);
+    assert_eq!(member.log, ["request stats: wide", "request stats: a"]);
+}
+
+#[test]
 fn a_shard_admits_only_its_own_keys() {
     let member = &mut member();
     let mut client = Grpc::connect(member, 1, &[]);

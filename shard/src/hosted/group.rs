@@ -197,7 +197,7 @@ impl<M: PageMap> Group<M> {
 const ATTACH_RETRY_US: u64 = 10_000;
 
 /// The fields by which a log line names a hosted group.
-pub(super) fn log_fields(hosted: &HostedShard) -> Vec<(&'static str, serde_json::Value)> {
+pub(crate) fn log_fields(hosted: &HostedShard) -> Vec<(&'static str, serde_json::Value)> {
     let shard = (1 < hosted.keyspace.options.shards).then(|| ("shard", json!(hosted.shard)));
     [("keyspace", json!(hosted.keyspace.name))].into_iter().chain(shard).collect()
 }

@@ -8,6 +8,7 @@
 
 use std::fmt::Write;
 
+use api::keyspace::GroupKey;
 use api::{PutRequest, RequestOp, Response, TxnRequest};
 use net::etcd::method::Method;
 use serde_json::json;
@@ -31,6 +32,8 @@ pub(crate) enum Api {
 pub(crate) struct CallRecord {
     pub connection: ConnectionId,
     pub method: Method,
+    /// The group that the request was sent to.
+    pub group: GroupKey,
     pub begun_us: u64,
     /// The size of the encoded request.
     pub request_bytes: usize,
@@ -55,6 +58,7 @@ impl CallRecord {
         CallRecord {
             connection,
             method,
+            group: GroupKey::OWN,
             begun_us: now_us,
             request_bytes: 0,
             response_bytes: 0,

@@ -6,7 +6,9 @@
 //! - Each kind of line has a rate limit of its own, and the next line says how many were left out.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use api::keyspace::GroupKey;
 use api::status::{AUTH_FAILED, NO_PASSWORD_USER, PASSWORD_TOO_LONG, Status};
 use net::etcd::method::Kind;
 use serde_json::json;
@@ -15,6 +17,8 @@ use super::by_connection::ByConnection;
 use super::call_record::CallRecord;
 use super::method::properties;
 use crate::call::{Claim, SlowCall};
+use crate::catalog::Catalog;
+use crate::config::HostedShard;
 use crate::effect::Effects;
 use crate::input::ConnectionId;
 use crate::log_limiter::LogLimiter;
@@ -57,7 +61,14 @@ impl ClientLog {
     /// Queues etcd's "request stats" line, unless the method is expected to take long.
     #[cold]
     #[inline(never)]
-    pub fn on_slow_call(&mut self, call: &CallRecord, claim: &Claim, status: &Status, now_us: u64) {
+    pub fn on_slow_call(
+        &mut self,
+        call: &CallRecord,
+        claim: &Claim,
+        status: &Status,
+        catalog: Option<&Arc<Catalog>>,
+        now_us: u64,
+    ) {
         if properties(call.method).may_block || call.method.kind() != Kind::Unary {
             return;
         }
@@ -69,24 +80,37 @@ impl ClientLog {
             ("api", json!(call.api_name())),
             ("code", json!(status.code as u32)),
         ];
+        fields.extend(keyspace_fields(call.group, catalog));
         fields.extend(call.fields());
         let fields = self.complete(fields, call.connection, left_out);
-        self.slow_calls.push(SlowCall { claim: claim.clone(), fields });
+        let claim = match claim {
+            // The user of a token is looked up in the core's own keyspace.
+            Claim::Token(_) if call.group != GroupKey::OWN => Claim::Anonymous,
+            claim => claim.clone(),
+        };
+        self.slow_calls.push(SlowCall { claim, fields });
     }
 
     /// Queues a line if a login ended because its credentials are wrong.
     #[cold]
     #[inline(never)]
-    pub fn on_login_ended(&mut self, call: &CallRecord, status: &Status, now_us: u64) {
+    pub fn on_login_ended(
+        &mut self,
+        call: &CallRecord,
+        status: &Status,
+        catalog: Option<&Arc<Catalog>>,
+        now_us: u64,
+    ) {
         if ![AUTH_FAILED, NO_PASSWORD_USER, PASSWORD_TOO_LONG].contains(status) {
             return;
         }
         let Some(left_out) = self.login_limiter.take(now_us) else { return };
-        let fields = vec![
+        let mut fields = vec![
             ("user", json!(call.login_user())),
             ("api", json!(call.api_name())),
             ("error", json!(status.message)),
         ];
+        fields.extend(keyspace_fields(call.group, catalog));
         let fields = self.complete(fields, call.connection, left_out);
         self.warnings.push(("invalid authentication was requested", fields));
     }
@@ -141,6 +165,13 @@ impl ClientLog {
     }
 }
 
+/// The fields that name a hosted group, unless it has been dropped.
+fn keyspace_fields(group: GroupKey, catalog: Option<&Arc<Catalog>>) -> Fields {
+    let found = catalog.and_then(|catalog| catalog.groups().find(|(id, ..)| id.key() == group));
+    let Some((_, keyspace, shard)) = found else { return Vec::new() };
+    crate::hosted::log_fields(&HostedShard { keyspace: Arc::clone(keyspace), shard })
+}
+
 #[cfg(test)]
 mod tests {
     use net::etcd::method::Method;
@@ -154,7 +185,7 @@ mod tests {
         let mut log = ClientLog::default();
         for method in [Method::Put, Method::Lock, Method::Watch] {
             let call = CallRecord::new(Api::Grpc, ConnectionId(1), method, 1_000);
-            log.on_slow_call(&call, &Claim::Anonymous, &OK, 301_020);
+            log.on_slow_call(&call, &Claim::Anonymous, &OK, None, 301_020);
         }
         let [slow] = &log.slow_calls[..] else { panic!("{:?}", log.slow_calls) };
         assert!(slow.fields.contains(&("time spent", json!("300.020ms"))));

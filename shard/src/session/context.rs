@@ -210,10 +210,10 @@ impl Context {
     #[inline]
     pub fn log_call(&mut self, call: &CallRecord, claim: &Claim, status: &Status) {
         if self.config.clients.slow_call_us <= self.now_us - call.begun_us {
-            self.log.on_slow_call(call, claim, status, self.now_us);
+            self.log.on_slow_call(call, claim, status, self.directory.catalog(), self.now_us);
         }
         if call.method == Method::Authenticate {
-            self.log.on_login_ended(call, status, self.now_us);
+            self.log.on_login_ended(call, status, self.directory.catalog(), self.now_us);
         }
     }
 

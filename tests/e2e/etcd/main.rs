@@ -21,6 +21,7 @@ mod load;
 mod normalize;
 mod restored;
 mod script;
+mod server_names;
 mod shutdown;
 mod tls;
 mod websocket;
@@ -180,6 +181,11 @@ fn large_values_are_replicated_repaired_and_sent_in_snapshots() {
 #[test]
 fn a_backup_is_restored_onto_a_mount_point() {
     backup::check_mounted();
+}
+
+#[test]
+fn a_tls_server_name_chooses_a_keyspace() {
+    server_names::check(&portable());
 }
 
 #[test]

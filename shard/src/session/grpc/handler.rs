@@ -87,6 +87,7 @@ impl Handler<'_> {
                 return;
             }
         };
+        stream.record.group = route.group();
         let request_id = (self.connection, u64::from(id.0));
         if method.kind() != Kind::BidiStream && 0 < stream.pending_responses {
             return self.refuse(transmit, id, &SECOND_MESSAGE);

@@ -281,6 +281,7 @@ impl GatewayCall {
         context.metrics.grpc_received(self.method.id() as usize - 1);
         self.pending_responses += 1;
         let (route, request_id) = (self.route(), (self.connection, self.number));
+        self.record.group = route.group();
         match request::action_of(route, message, &mut self.record, context) {
             Ok(Action::Call(call)) => {
                 context.send_as(route, request_id, &self.claim, call);

@@ -1,0 +1,102 @@
+//! Tests that an unchanged etcdctl reaches a keyspace through its TLS server name, and that its
+//! connection moves to the keyspace's core with its TLS state.
+//!
+//! etcdctl takes the server name from the file name of a Unix socket, so links to one socket stand in
+//! for DNS.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::process::{Command, Output, Stdio};
+
+use ::tests::process::{Member, Program, corestone_binary};
+use rcgen::ExtendedKeyUsagePurpose;
+
+use crate::TIMEOUT;
+use crate::ca::CertificateAuthority;
+use crate::etcdctl::etcdctl_binary;
+
+/// The hosts of two keyspaces on different cores, of a sharded one, and of the default keyspace.
+const HOSTS: [&str; 4] = ["a.keyspace.test", "b.keyspace.test", "wide.keyspace.test", "a.test"];
+
+pub fn check(program: &Program) {
+    let Some(tool) = etcdctl_binary("3.7") else {
+        return println!("skipped: no etcdctl 3.7 on the path, nor in CORESTONE_TEST_ETCDCTL");
+    };
+    let ca = CertificateAuthority::new();
+    let purposes = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    ca.sign_for_hosts("server", purposes, &["*.keyspace.test", "a.test"]);
+    let mut member = Member::unstarted(program, &[]);
+    let urls = format!("{},unixs://{}", member.client_url(), ca.path("socket").display());
+    member.add_flag(&format!("--listen-client-urls={urls}"));
+    member.add_flag(&format!("--cert-file={}", ca.path("server.pem").display()));
+    member.add_flag(&format!("--key-file={}", ca.path("server.key").display()));
+    member.add_flag("--cores=2");
+    member.spawn();
+    member.wait_until_ready().unwrap();
+    for host in HOSTS {
+        std::os::unix::fs::symlink(ca.path("socket"), ca.path(&format!("{host}:1"))).unwrap();
+    }
+    let etcdctl = |host: &str, arguments: &[&str]| {
+        let mut command = Command::new(&tool);
+        command.current_dir(ca.path("")).arg(format!("--endpoints=unixs://{host}:1"));
+        command.args(["--cacert=ca.pem", "--dial-timeout=30s", "--command-timeout=30s"]);
+        command.args(arguments);
+        command
+    };
+    let run = |host: &str, arguments: &[&str]| etcdctl(host, arguments).output().unwrap();
+    for arguments in [&["a"][..], &["b"], &["wide", "--shards=2"]] {
+        keyspace_command(&member, &[&["create"], arguments].concat());
+    }
+
+    let (a, b, wide, default) = HOSTS.into();
+    let crossed = metric(&member, "corestone_cross_core_calls_total");
+    let moved = metric(&member, "corestone_connections_moved_total");
+    let large = "x".repeat(100_000);
+    for (host, value) in [(a, &*large), (b, "in b"), (default, "in default")] {
+        assert_eq!(printed(run(host, &["put", "k", value])), "OK\n");
+    }
+    for (host, value) in [(a, &*large), (b, "in b"), (default, "in default")] {
+        assert_eq!(printed(run(host, &["get", "k"])), format!("k\n{value}\n"), "{host}");
+    }
+    assert_eq!(metric(&member, "corestone_cross_core_calls_total"), crossed);
+    assert_eq!(metric(&member, "corestone_connections_moved_total"), moved + 2);
+    assert_failed(run(wide, &["get", "k"]), "the keyspace is sharded");
+
+    let mut watch = etcdctl(b, &["watch", "k", "--rev=1"]);
+    let mut watch = watch.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut events = BufReader::new(watch.stdout.take().unwrap()).lines();
+    assert_eq!(events.nth(2).unwrap().unwrap(), "in b");
+    keyspace_command(&member, &["drop", "b", "--yes"]);
+    let unknown = &api::routing::UNKNOWN_KEYSPACE.message;
+    assert_failed(watch.wait_with_output().unwrap(), unknown);
+    assert_failed(run(b, &["get", "k"]), unknown);
+}
+
+fn keyspace_command(member: &Member, arguments: &[&str]) {
+    let (host, port) = member.binary_address();
+    let mut command = Command::new(corestone_binary());
+    command.args(["ctl", &format!("--endpoints=http://{host}:{port}"), "keyspace"]);
+    printed(command.args(arguments).output().unwrap());
+}
+
+#[track_caller]
+fn printed(output: Output) -> String {
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[track_caller]
+fn assert_failed(output: Output, reason: &str) {
+    let has_reason = String::from_utf8_lossy(&output.stderr).contains(reason);
+    assert!(has_reason && !output.status.success(), "{output:?}");
+}
+
+fn metric(member: &Member, name: &str) -> u64 {
+    let mut stream = TcpStream::connect(member.client_url().trim_start_matches("http://")).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    let mut text = String::new();
+    stream.read_to_string(&mut text).unwrap();
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.unwrap().parse().unwrap()
+}
