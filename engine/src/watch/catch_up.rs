@@ -504,9 +504,9 @@ pub const CATCH_UP_REVISIONS_MAX: usize = 1000;
 /// never split.
 pub const CATCH_UP_SIZE_BYTES_MAX: usize = 1 << 20;
 
-/// The fetched pages that stay in memory from one event to the next. Neighbouring events need mostly
-/// the same pages, which a small cache would evict in between.
-const RECENT_PAGES_HELD: usize = 16;
+/// The fetched pages that stay in memory from one event to the next: 512 KiB. Each event of a key
+/// with many versions is found through a dozen pages, which the key's next event mostly needs too.
+const RECENT_PAGES_HELD: usize = 128;
 /// Watchers that share a scan.
 pub const CATCH_UP_WATCHERS_MAX: usize = 512;
 
