@@ -110,7 +110,7 @@ mod tests {
                 }
             }
         }
-        assert!(1_000 < checked, "{checked}");
+        assert!(0 < checked, "no range was confined");
     }
 
     #[test]

@@ -102,7 +102,7 @@ pub(super) fn depart(
 
 impl MovedSession {
     /// Queues the session's calls on its new core, and returns it with its unprocessed input. If the
-    /// core has no room for it, the session closes and its calls have no effect.
+    /// core lacks the capacity, the session closes and its calls have no effect.
     pub(super) fn arrive(
         self,
         connection: ConnectionId,
