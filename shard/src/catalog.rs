@@ -33,6 +33,8 @@ pub struct Catalog {
     pub is_auth_enabled: bool,
     /// Whether this member was removed from the cluster.
     pub is_removed: bool,
+    /// Whether `--force-new-cluster` is still at work, so that it applies to the groups listed here.
+    pub is_forcing: bool,
 }
 
 impl Catalog {

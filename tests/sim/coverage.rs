@@ -76,6 +76,19 @@ pub enum Counter {
     ReadFailed,
     PageDecayed,
     ScrubbedDisk,
+    VersionSwitched,
+    KeyspaceCreated,
+    KeyspaceDropped,
+    GroupOpened,
+    GroupRemoved,
+    GroupQuiescent,
+    QuiescentMemberLost,
+    HostedCall,
+    AnonymousCall,
+    HandOver,
+    SessionMoved,
+    WalUpdatedForMove,
+    MoveInterrupted,
 }
 
 /// The printed names of the counters, in the same order.
@@ -144,6 +157,19 @@ const NAMES: &[&str] = &[
     "page reads that failed",
     "pages corrupted on the disk only",
     "corrupted disks intact in the end",
+    "version switches",
+    "keyspaces created",
+    "keyspaces dropped",
+    "hosted groups opened",
+    "hosted groups removed",
+    "hosted groups quiescent in the end",
+    "members lost while quiescent",
+    "calls served by hosted groups",
+    "calls without a login to protected keyspaces",
+    "peer connections handed over",
+    "client connections moved",
+    "WALs updated for a move",
+    "moves interrupted",
 ];
 
 /// The value of every counter.

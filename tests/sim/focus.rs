@@ -38,6 +38,8 @@ pub enum Focus {
     Recovery,
     /// Stores larger than memory, slow reads, and pages that decay on the disk
     Paging,
+    /// Keyspaces that are created and dropped, whose groups share cores
+    Keyspaces,
 }
 
 impl Plan {
@@ -164,6 +166,11 @@ impl Plan {
                 plan.interval_bytes_max = *random.pick(&[16 << 10, 64 << 10]);
                 plan.shares.put += 20;
                 plan.shares.read += 20;
+            }
+            Focus::Keyspaces => {
+                plan.add_keyspaces();
+                plan.set_fault(FaultKind::Kill, 4 * often(random));
+                plan.set_fault(FaultKind::PowerCut, 4 * often(random));
             }
             Focus::Watches => {
                 plan.set_fault(FaultKind::BreakAll, often(random));

@@ -6,6 +6,8 @@
 //!
 //! Source: Groce et al., "Swarm Testing" (2012).
 
+use api::ClusterVersion;
+
 use super::random::Random;
 use super::world::clock::RATE_ONE;
 use super::world::network::Conditions;
@@ -131,6 +133,25 @@ pub struct Churn {
     pub has_wipes: bool,
 }
 
+/// How keyspaces are created and dropped.
+#[derive(Clone, Debug)]
+pub struct KeyspacePlan {
+    /// Mean time between two requests.
+    pub mean_us: u64,
+    /// The most hosted groups at a time.
+    pub groups_max: u16,
+    /// The share of requests that drop a keyspace.
+    pub drop_permille: u64,
+    /// The cluster version at the start, if it is too old for keyspaces.
+    pub first_version: Option<ClusterVersion>,
+    /// Authentication is turned on and off in the default keyspace.
+    pub has_auth: bool,
+    /// Each start of a member draws its number of cores again.
+    pub changes_cores: bool,
+    /// A member is lost for good before the final probes, while the groups are quiescent.
+    pub ends_with_loss: bool,
+}
+
 /// How the members' pages move between the disk and memory.
 #[derive(Clone, Debug)]
 pub struct Paging {
@@ -227,6 +248,8 @@ pub struct Plan {
     pub maintenance_us: Option<u64>,
     /// The membership changes, if there are any.
     pub churn: Option<Churn>,
+    /// The keyspaces that are created at run time, if there are any.
+    pub keyspaces: Option<KeyspacePlan>,
     /// Members refuse membership changes that would lose the quorum.
     pub is_strict_reconfig: bool,
     /// The number of distinct keys.
@@ -318,6 +341,7 @@ impl Plan {
                 .then(|| random.between(200_000, 4_000_000)),
             maintenance_us: paging.chance(250).then(|| paging.between(300_000, 1_500_000)),
             churn: draw_churn(random, members, has_corruption),
+            keyspaces: None,
             is_strict_reconfig: random.chance(500),
             keys: *random.pick(&[2, 8, 40, 300]),
             value_size_bytes_max,
@@ -330,8 +354,31 @@ impl Plan {
             log_tail_entries: *random.pick(&[10, 100, 1_000, 5_000]),
             wal_segment_size_bytes: *random.pick(&[2 << 20, 2 << 20, 4 << 20]),
         };
+        if Random::new(seed ^ 0x6b65_7900).chance(KEYSPACES_PERMILLE) {
+            plan.add_keyspaces();
+        }
         plan.drop_impossible_disasters();
         plan
+    }
+
+    /// Has clients create, use and drop keyspaces.
+    pub fn add_keyspaces(&mut self) {
+        let random = &mut Random::new(self.seed ^ 0x6b65_7901);
+        let versions = [None, None, None, Some(ClusterVersion::V1), Some(ClusterVersion::V2)];
+        self.keyspaces = Some(KeyspacePlan {
+            mean_us: random.between(100_000, 1_200_000),
+            groups_max: *random.pick(&[1, 2, 3, 5]),
+            drop_permille: *random.pick(&[0, 150, 400]),
+            first_version: *random.pick(&versions),
+            has_auth: random.chance(200),
+            changes_cores: random.chance(500),
+            ends_with_loss: random.chance(400),
+        });
+        self.cores_max = *random.pick(&[1, 2, 3, 4]);
+        // The keyspaces' clients take the place of some others, so that a run costs about the same.
+        self.callers = self.callers.min(3);
+        self.watchers = self.watchers.min(1);
+        self.wal_segment_size_bytes = *random.pick(&[512 << 10, 2 << 20]);
     }
 
     /// Removes the disasters that could legitimately lose writes in this plan: any of them together
@@ -339,6 +386,11 @@ impl Plan {
     /// has no watermark for the member that is rolled back.
     pub(super) fn drop_impossible_disasters(&mut self) {
         let (has_corruption, has_churn) = (self.has_corruption(), self.churn.is_some());
+        if let Some(keyspaces) = &mut self.keyspaces {
+            // The operator does not log in, and expects every member to run in the end.
+            keyspaces.has_auth &= !has_churn;
+            keyspaces.ends_with_loss &= !has_churn;
+        }
         self.faults.retain(|(kind, _)| match kind {
             FaultKind::Rollback => !has_corruption && !has_churn,
             FaultKind::Force => !has_corruption,
@@ -353,6 +405,7 @@ impl Plan {
         plan.move_leader_us = None;
         plan.maintenance_us = None;
         plan.churn = None;
+        plan.keyspaces = None;
         plan.fault_us = 60_000_000;
         plan.cores_max = 1;
         plan.grpc_permille = 0;
@@ -412,6 +465,9 @@ impl Plan {
         (!has_jumps).then(|| (RATE_ONE + self.clock_skew).div_ceil(1_000) + 1)
     }
 }
+
+/// The share of plans that have keyspaces besides the default one.
+const KEYSPACES_PERMILLE: u64 = 250;
 
 pub(super) fn needs_peers(kind: FaultKind) -> bool {
     matches!(

@@ -2,14 +2,17 @@
 //! checks that need the complete record of client calls.
 
 use super::clients::Program;
+use super::clients::tenant::Tenant;
 use super::clients::watcher::Watcher;
-use super::coverage::Coverage;
+use super::coverage::{Counter, Coverage};
 use super::plan::Plan;
 use super::trace::{Level, Trace};
-use super::world::{World, checks};
+use super::world::checks::name_group;
+use super::world::group::Group;
+use super::world::{World, checks, hosted_checks};
 use crate::check::compaction::{self, Compactions};
 use crate::check::durable::{self, Replay};
-use crate::check::history::Outcome;
+use crate::check::history::{Call, History, NEVER_US, Outcome};
 use crate::check::{Violation, leases, linearizable, watches};
 use crate::model::failure::LEARNER;
 use crate::model::{Request, Response};
@@ -42,17 +45,20 @@ pub struct Report {
 /// Runs a plan. Trace lines up to `level` are printed if `is_printed`, and returned otherwise.
 pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
     let mut world = World::new(plan, Trace::new(level, is_printed));
-    let violation =
-        world.run().and_then(|()| check_end(&mut world)).err().map(|violation| Violation {
-            what: format!(
-                "{}\nin the end: {}",
-                violation.what,
-                world.checks.describe(&world.members)
-            ),
-            ..violation
-        });
+    let violation = world.run().and_then(|()| check_end(&mut world)).err().map(|mut violation| {
+        for group in groups_of(&world) {
+            let state = world.checks.describe(&world.members, group);
+            violation.what += &format!("\n{group} in the end: {state}");
+        }
+        violation
+    });
     let is_known = |outcome: &Outcome| !matches!(outcome, Outcome::Unknown);
-    let calls = &world.clients.history.calls;
+    for Tenant { is_anonymous, history, .. } in &world.clients.tenants[1..] {
+        let calls = history.calls.iter().filter(|call| *is_anonymous || call.revision().is_some());
+        let counter = if *is_anonymous { Counter::AnonymousCall } else { Counter::HostedCall };
+        world.coverage.add_many(counter, calls.count() as u64);
+    }
+    let calls: Vec<_> = world.clients.tenants.iter().flat_map(|it| &it.history.calls).collect();
     Report {
         trace_hash: world.trace.hash(),
         events: world.trace.events(),
@@ -67,44 +73,109 @@ pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
     }
 }
 
+/// The groups that exist.
+fn groups_of(world: &World) -> Vec<Group> {
+    let hosted = world.clients.keyspaces.existing_groups().into_iter().map(Group::Hosted);
+    std::iter::once(Group::Default).chain(hosted).collect()
+}
+
 /// Runs all checks that apply at the end of a run.
 fn check_end(world: &mut World) -> Result<(), Violation> {
-    if let Some(slot) = world.checks.left_behind(&world.members) {
-        let what = format!("member {slot} lacks entries that the others have discarded");
-        return Err(Violation::new("transfer", what));
+    for group in groups_of(world) {
+        if let Some(slot) = world.checks.left_behind(&world.members, group) {
+            let what =
+                format!("member {slot} lacks entries of {group} that the others have discarded");
+            return Err(Violation::new("transfer", what));
+        }
+        name_group(group, checks::check_convergence(&world.members, group))?;
     }
-    checks::check_convergence(&world.members)?;
-    let replayed = verify_history(world)?;
-    let compactions = Compactions::of(&world.clients.history);
-    compaction::check(&world.clients.history, &compactions)?;
-    if let Some(rate_permille_max) = world.plan.clock_rate_permille_max() {
-        leases::check(&world.clients.history, rate_permille_max)?;
+    for tenant in 0..world.clients.tenants.len() {
+        name_group(world.clients.tenants[tenant].group, check_tenant(world, tenant))?;
     }
     if let Some(operator) = world.clients.operator_mut() {
         checks::check_members(&world.members, &operator.ledger)?;
     }
-    for slot in &mut world.clients.slots {
+    if world.plan.keyspaces.is_some() {
+        world.clients.keyspaces.check()?;
+        let existing = world.clients.keyspaces.existing_groups();
+        world.checks.hosted.check_end(&world.members, &existing)?;
+        hosted_checks::check_wal_sizes(&world.members, entry_bytes_max(world))?;
+    }
+    Ok(())
+}
+
+/// An upper bound on the size of all log entries of a run.
+fn entry_bytes_max(world: &World) -> u64 {
+    let calls = world.clients.tenants.iter().flat_map(|tenant| &tenant.history.calls);
+    let values = calls.map(|call| match &call.request {
+        Request::Put(put) => put.value.len(),
+        Request::Txn(_) => TXN_PUTS_MAX * (ENTRY_OVERHEAD_BYTES + world.plan.value_size_bytes_max),
+        _ => 0,
+    });
+    values.map(|size_bytes| (ENTRY_OVERHEAD_BYTES + size_bytes) as u64).sum()
+}
+
+/// Checks the calls and the watches of one group's clients.
+fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
+    let Tenant { is_anonymous, history, .. } = &world.clients.tenants[tenant];
+    if *is_anonymous {
+        let Some(call) = history.calls.iter().find(|call| call.revision().is_some()) else {
+            return Ok(());
+        };
+        return Err(Violation::new("keyspaces", format!("{call:?} was served without a login")));
+    }
+    if let Some(rate_permille_max) = world.plan.clock_rate_permille_max() {
+        leases::check(history, rate_permille_max)?;
+    }
+    let auditor = world.clients.slots.iter().find(|slot| slot.tenant == tenant);
+    let Some(Program::Watcher(auditor)) = auditor.map(|slot| &slot.program) else {
+        unreachable!("a tenant's first client watches all keys")
+    };
+    if world.clients.is_dropped(tenant) {
+        return verify_history(&audited_part(history, auditor), auditor).map(|_| ());
+    }
+    let (replayed, compactions) = verify_history(history, auditor)?;
+    for slot in world.clients.slots.iter_mut().filter(|slot| slot.tenant == tenant) {
         match &mut slot.program {
             Program::Watcher(watcher) => verify_watcher(watcher, &replayed, &compactions)?,
             Program::Maintainer(maintainer) => maintainer.check()?,
             _ => {}
         }
     }
-    verify_liveness(world, &replayed)
+    verify_liveness(world, tenant, &replayed)
 }
 
-fn verify_history(world: &World) -> Result<Replay, Violation> {
-    let Program::Watcher(auditor) = &world.clients.slots[0].program else {
-        unreachable!("the first client watches all keys")
-    };
-    let highest = world.clients.history.calls.iter().filter_map(|call| call.revision()).max();
+/// The history of a dropped keyspace, whose last revisions the watch on all keys may have missed.
+/// Whatever returned before a write that the watch has seen began, the watch has seen too. The
+/// outcomes of later calls count as unknown.
+fn audited_part(history: &History, auditor: &Watcher) -> History {
+    let is_audited = |call: &&Call| call.is_effective() && call.revision() < Some(auditor.next());
+    let end_us = history.calls.iter().filter(is_audited).map(|call| call.invoked_us).max();
+    let messages = auditor.histories.iter().flat_map(|history| &history.messages);
+    let received_us = messages.map(|(at_us, _)| *at_us).max().unwrap_or_default();
+    let calls = history.calls.iter().filter(|call| call.invoked_us <= received_us).map(|call| {
+        match Some(call.returned_us) < end_us || is_audited(&call) {
+            true => call.clone(),
+            false => Call { returned_us: NEVER_US, outcome: Outcome::Unknown, ..call.clone() },
+        }
+    });
+    History { calls: calls.collect() }
+}
+
+fn verify_history(
+    history: &History,
+    auditor: &Watcher,
+) -> Result<(Replay, Compactions), Violation> {
+    let highest = history.calls.iter().filter_map(|call| call.revision()).max();
     if auditor.next() <= highest.unwrap_or_default() {
         let what = format!("the watch on all keys is stuck at revision {}", auditor.next());
         return Err(Violation::new("liveness", what));
     }
-    let replayed = durable::replay(&world.clients.history, &auditor.observed_events())?;
-    linearizable::check(&world.clients.history, &replayed)?;
-    Ok(replayed)
+    let replayed = durable::replay(history, &auditor.observed_events())?;
+    linearizable::check(history, &replayed)?;
+    let compactions = Compactions::of(history);
+    compaction::check(history, &compactions)?;
+    Ok((replayed, compactions))
 }
 
 fn verify_watcher(
@@ -132,11 +203,11 @@ fn verify_watcher(
 
 /// Checks that, after the faults end, calls succeed, every member serves the newest revision, and
 /// every lease expires.
-fn verify_liveness(world: &World, replayed: &Replay) -> Result<(), Violation> {
+fn verify_liveness(world: &World, tenant: usize, replayed: &Replay) -> Result<(), Violation> {
     let violation = |what: String| Err(Violation::new("liveness", what));
     let calm_us = world.plan.fault_us;
     let quiet_us = calm_us + world.plan.calm_us;
-    let calls = &world.clients.history.calls;
+    let Tenant { history: History { calls }, busy_since_us, .. } = &world.clients.tenants[tenant];
     let is_served = |from_us: u64, to_us: u64| {
         calls.iter().any(|call| {
             from_us <= call.invoked_us && call.invoked_us < to_us && call.revision().is_some()
@@ -144,7 +215,8 @@ fn verify_liveness(world: &World, replayed: &Replay) -> Result<(), Violation> {
     };
     // By this time, servers and clients have given up the calls from the fault phase.
     let settled_us = calm_us + world.plan.calm_us / 2;
-    if !is_served(settled_us, quiet_us) {
+    let is_busy = tenant == 0 || busy_since_us.is_some_and(|since_us| since_us < calm_us);
+    if is_busy && !is_served(settled_us, quiet_us) {
         return violation(format!("no call was served between {settled_us} and {quiet_us} us"));
     }
     let mut probes = 0;
@@ -168,10 +240,12 @@ fn verify_liveness(world: &World, replayed: &Replay) -> Result<(), Violation> {
             _ => {}
         }
     }
-    let callers =
-        world.clients.slots.iter().filter(|slot| matches!(slot.program, Program::Caller(_)));
-    if probes < callers.count() {
+    if probes < world.clients.callers_of(tenant) {
         return violation(format!("only {probes} clients completed their final probe"));
     }
     Ok(())
 }
+
+/// The most puts in a transaction of the workload, and what an entry takes besides its values.
+const TXN_PUTS_MAX: usize = 8;
+const ENTRY_OVERHEAD_BYTES: usize = 128;

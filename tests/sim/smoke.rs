@@ -1,9 +1,10 @@
 //! Runs a few simulator seeds as part of `cargo test`. Each must pass all checks, and running it
 //! twice must give the same hash of all simulated events.
 
+use api::ClusterVersion;
 use tests::sim::coverage::{Counter, Coverage};
 use tests::sim::focus::Focus;
-use tests::sim::plan::{FaultKind, Paging, Plan, Shares};
+use tests::sim::plan::{FaultKind, KeyspacePlan, Paging, Plan, Shares};
 use tests::sim::run::run;
 use tests::sim::trace::Level;
 
@@ -121,5 +122,35 @@ fn stores_larger_than_memory_are_served_without_blocking() {
         Counter::MaintenanceRequest,
     ] {
         assert!(0 < coverage.count(counter), "no {counter:?}: {coverage}");
+    }
+}
+
+#[test]
+fn keyspaces_are_created_used_moved_and_dropped() {
+    let mut plan = Plan::steady(1, 3);
+    plan.add_keyspaces();
+    plan.keyspaces = Some(KeyspacePlan {
+        mean_us: 200_000,
+        groups_max: 3,
+        drop_permille: 300,
+        first_version: Some(ClusterVersion::V2),
+        has_auth: true,
+        changes_cores: true,
+        ends_with_loss: true,
+    });
+    (plan.cores_max, plan.grpc_permille, plan.think_us) = (3, 500, (10_000, 100_000));
+    (plan.election_timeout_us, plan.heartbeat_interval_us) = (300_000, 30_000);
+    (plan.fault_us, plan.calm_us) = (8_000_000, 6_000_000);
+    plan.faults = vec![(FaultKind::Kill, 2_000_000), (FaultKind::PowerCut, 3_000_000)];
+    let report = run(plan, Level::Silent, false);
+    assert_eq!(report.violation, None);
+    for counter in [
+        Counter::VersionSwitched,
+        Counter::HostedCall,
+        Counter::GroupRemoved,
+        Counter::HandOver,
+        Counter::WalUpdatedForMove,
+    ] {
+        assert!(0 < report.coverage.count(counter), "no {counter:?}: {}", report.coverage);
     }
 }

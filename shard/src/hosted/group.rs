@@ -93,9 +93,10 @@ impl<M: PageMap> Group<M> {
             LinkChange::Opened => self.attachments.on_opened(member),
             LinkChange::Closed => self.attachments.detach_if_lost(peers, member),
             LinkChange::Gone => event = Some(PeerEvent::Gone { member }),
-            LinkChange::Silent | LinkChange::Heard => {
-                let is_silent = change == LinkChange::Silent;
-                event = Some(PeerEvent::Silence { member, is_silent });
+            // A member that has restarted with other cores may leave a connection behind.
+            LinkChange::Silence { connection, is_silent } => {
+                let is_used = self.attachments.connection_of(member) == Some(connection);
+                event = is_used.then_some(PeerEvent::Silence { member, is_silent });
             }
         }
         self.deliver(event, peers, fx);

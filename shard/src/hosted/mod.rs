@@ -33,6 +33,7 @@ pub(crate) use group::log_fields;
 use group::{DiskState, Group};
 use held::{HeldCalls, refusal};
 use log_gate::LogGate;
+use net::peer::{HostedMessage, PeerMessage};
 use running::Running;
 use serde_json::json;
 use stopped::{Stage, Stopped, StoppedGroup};
@@ -58,6 +59,8 @@ use crate::wal::{GroupLog, GroupWal, ShardWal};
 const WORK_UNITS_MAX: u32 = 2 * STEP_WORK_UNITS;
 /// The work that a replica's step counts as, besides the entries that it applies.
 const STEP_COST_UNITS: u32 = 10;
+/// The groups of a removed member ask this often whether they are still needed.
+const INQUIRY_INTERVAL_US: u64 = 1_000_000;
 /// The most groups that one step of the core starts.
 const STARTS_PER_STEP_MAX: usize = 16;
 
@@ -129,6 +132,7 @@ pub(crate) struct HostedGroups<M> {
     report: HostReport,
     is_report_due: bool,
     is_stopping: bool,
+    next_inquiry_us: u64,
     /// The responses and events of all groups, each with its core.
     pub outbox: Vec<(CoreId, Message)>,
     now_us: u64,
@@ -160,6 +164,7 @@ impl<M: PageMap> HostedGroups<M> {
             report: HostReport::default(),
             is_report_due: false,
             is_stopping: false,
+            next_inquiry_us: 0,
             outbox: Vec::new(),
             now_us: 0,
         }
@@ -222,9 +227,7 @@ impl<M: PageMap> HostedGroups<M> {
         let shard_of = |keyspace, shard| HostedShard { keyspace: Arc::clone(keyspace), shard };
         self.listed = own.map(|(id, keyspace, shard)| (id, shard_of(keyspace, shard))).collect();
         let known = self.running.iter().map(|it| it.id).chain(self.stopped.stages().map(|it| it.0));
-        let is_dropped =
-            |id: &HostedId| id.created_index() <= catalog.index && !self.listed.contains_key(id);
-        for id in known.filter(is_dropped).collect::<Vec<_>>() {
+        for id in known.filter(|id| self.is_dropped(*id)).collect::<Vec<_>>() {
             self.peers.forget(id, fx);
             self.accounts.have_groups_changed = true;
             self.opened.retain(|(opened, ..)| *opened != id);
@@ -244,6 +247,12 @@ impl<M: PageMap> HostedGroups<M> {
             self.accounts.on_members(&catalog.members, self.config.member_id);
         }
         self.is_report_due = !catalog.keyspaces.is_empty();
+    }
+
+    /// Whether a group that belongs on this core has been dropped.
+    fn is_dropped(&self, id: HostedId) -> bool {
+        let is_own = self.config.core_of(id.key()) == self.config.core;
+        is_own && id.created_index() <= self.catalog.index && !self.listed.contains_key(&id)
     }
 
     fn slots(&self) -> Vec<u16> {
@@ -318,6 +327,8 @@ impl<M: PageMap> HostedGroups<M> {
             return Err(StartError::HardStateLost);
         }
         let mut config = self.config.for_hosted(hosted.clone(), &self.catalog.members);
+        // A keyspace that is created later in this run may have other members from the start.
+        config.raft.is_force_new_cluster &= self.catalog.is_forcing;
         if let Some(urls) = self.options.urls.get(&hosted.keyspace.name) {
             (config.client_urls, config.binary_urls) = urls.clone();
         }
@@ -473,11 +484,35 @@ impl<M: PageMap> HostedGroups<M> {
     fn run_peers(&mut self, fx: &mut Effects) {
         let mut events = std::mem::take(&mut self.events);
         self.peers.run(&mut events, fx);
+        if self.catalog.is_removed && self.next_inquiry_us <= self.now_us {
+            // This member gets no further catalog, so only its peers can report a drop.
+            self.next_inquiry_us = self.now_us + INQUIRY_INTERVAL_US;
+            let staying = self.running.iter().filter(|group| !group.has_left);
+            staying.for_each(|group| group.attachments.inquire(&mut self.peers));
+        }
         for event in events.drain(..) {
             match event {
                 SharedEvent::OfGroup(id, event) if self.running.has(id) => {
                     let group = self.running.for_input(id.slot(), self.now_us);
                     group.expect("it is running").on_peer_event(event, &mut self.peers, fx);
+                }
+                SharedEvent::OfGroup(
+                    id,
+                    PeerEvent::Message {
+                        member,
+                        connection,
+                        message: PeerMessage::Hosted(HostedMessage::Attach(_)),
+                        ..
+                    },
+                ) if self.is_dropped(id)
+                    && self.catalog.members.iter().all(|it| it.id != member) =>
+                {
+                    // If the queue is full, the member asks again.
+                    let _ = self.peers.send_on(
+                        connection,
+                        id,
+                        &PeerMessage::Hosted(HostedMessage::Removed),
+                    );
                 }
                 SharedEvent::OfGroup(
                     _,

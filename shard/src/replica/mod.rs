@@ -695,6 +695,7 @@ impl<M: PageMap> Replica<M> {
             cluster_version: self.cluster_version(),
             is_auth_enabled: cx.rules().is_enabled(),
             is_removed: self.membership.removal.is_removed(),
+            is_forcing: cx.members.is_forcing,
         })
     }
 

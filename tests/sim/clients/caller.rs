@@ -147,7 +147,7 @@ impl Caller {
                 call.returned_us = context.now_us;
                 self.probed += usize::from(context.phase == Phase::Probing);
             }
-            Err(failure) if failure.is_definite() => {
+            Err(failure) if failure.is_definite() && !is_about_access(&failure) => {
                 if context.phase == Phase::Probing && failure.is(LEARNER) {
                     // A learner serves neither probe.
                     self.probed = PROBES;
@@ -176,6 +176,14 @@ impl Caller {
         self.pending.clear();
         requests.push(WorldRequest::Wake(soon_us(context.now_us, &mut self.random)));
     }
+}
+
+/// Whether a call has not reached a store, or its keyspace was dropped meanwhile. The model knows
+/// neither keyspaces nor users.
+fn is_about_access(failure: &Failure) -> bool {
+    [api::routing::UNKNOWN_KEYSPACE, api::status::USER_EMPTY]
+        .iter()
+        .any(|status| failure.message == status.message)
 }
 
 type CallResult = Result<(i64, Response), Failure>;

@@ -1,55 +1,85 @@
 //! The clients of a simulator run. [`Clients`] creates them from the run's randomly drawn settings
 //! (its plan), and holds their timers and the record of their calls.
 //!
-//! There are five kinds of client:
+//! There are seven kinds of client:
 //! - `caller` sends key-value and lease requests.
 //! - `watcher` keeps a watch open.
 //! - `operator` changes the membership.
 //! - `leader_mover` requests leadership transfers.
 //! - `maintainer` requests hashes, backups and defragmentations.
+//! - `administrator` creates and drops keyspaces, each of which gets clients of its own (`tenant`).
+//! - `auth_switch` turns authentication on and off.
 //!
 //! `binary` is a separate client, for tests that drive a single simulated member directly.
 
+pub mod administrator;
+pub mod auth_switch;
 pub mod binary;
 pub mod caller;
 pub mod grpc;
+pub mod keyspaces;
 pub mod leader_mover;
 pub mod maintainer;
 pub mod operator;
 pub mod peer_port;
 pub mod protocol;
 pub mod session;
+pub mod tenant;
 pub mod watcher;
 pub mod workload;
 
+use std::sync::Arc;
+
+use administrator::Administrator;
+use api::keyspace::KeyspaceRecord;
+use auth_switch::AuthSwitch;
 use caller::Caller;
-use grpc::GrpcOptions;
+use keyspaces::Keyspaces;
 use leader_mover::LeaderMover;
 use maintainer::Maintainer;
 use operator::Operator;
 use protocol::ProtocolKind;
 use session::{Client, WorldRequest};
 use shard::input::ListenerKind;
+use tenant::Tenant;
 use watcher::Watcher;
-use workload::{Seen, Workload};
+use workload::Workload;
 
 use super::plan::{FaultKind, Plan};
 use super::random::Random;
 use super::world::network::LinkId;
 use super::world::process::initial_member;
 use super::world::queue::{Event, Queue};
-use crate::check::History;
 use crate::model::watch::WatchSpec;
 
 /// A client and the state of its connection and timer.
 pub struct ClientSlot {
     /// The client's logic.
     pub program: Program,
+    /// The index of the client's tenant.
+    pub tenant: usize,
+    /// The client no longer runs.
+    pub(super) is_retired: bool,
     pub(super) link: Option<LinkId>,
     pub(super) attempt: u64,
     /// The listener that the client connects to.
     pub(super) listener: ListenerKind,
     pub(super) wake_us: Option<u64>,
+}
+
+impl ClientSlot {
+    fn new(program: Program, tenant: usize) -> ClientSlot {
+        let listener = ListenerKind::Binary;
+        ClientSlot {
+            program,
+            tenant,
+            is_retired: false,
+            link: None,
+            attempt: 0,
+            listener,
+            wake_us: None,
+        }
+    }
 }
 
 /// The kinds of client.
@@ -60,6 +90,8 @@ pub enum Program {
     LeaderMover(Box<LeaderMover>),
     Operator(Box<Operator>),
     Maintainer(Box<Maintainer>),
+    Administrator(Box<Administrator>),
+    AuthSwitch(Box<AuthSwitch>),
 }
 
 impl Program {
@@ -70,17 +102,20 @@ impl Program {
             Program::LeaderMover(mover) => &mut **mover,
             Program::Operator(operator) => &mut **operator,
             Program::Maintainer(maintainer) => &mut **maintainer,
+            Program::Administrator(administrator) => &mut **administrator,
+            Program::AuthSwitch(switch) => &mut **switch,
         }
     }
 }
 
 /// All clients of a run, and the state that they share.
 pub struct Clients {
-    /// The clients, by number. The first one watches all keys.
+    /// The clients, by number. The first one of each tenant watches all keys.
     pub slots: Vec<ClientSlot>,
-    /// The calls of all clients.
-    pub history: History,
-    pub(super) seen: Seen,
+    /// The clients of each group, with their calls. The default keyspace's come first.
+    pub tenants: Vec<Tenant>,
+    /// The keyspaces that have been created.
+    pub keyspaces: Keyspaces,
     /// A buffer, kept to avoid allocations.
     pub(super) requests: Vec<WorldRequest>,
     connections: u64,
@@ -90,19 +125,63 @@ impl Clients {
     /// Creates the clients of a plan.
     pub fn new(plan: &Plan, random: &mut Random) -> Clients {
         let mut slots = make_clients(plan, random);
-        if plan.has(FaultKind::Divergence) {
-            for slot in &mut slots {
-                if let Program::Watcher(watcher) = &mut slot.program {
-                    watcher.resume_after_cancellation();
-                }
+        for slot in &mut slots {
+            if let Program::Watcher(watcher) = &mut slot.program {
+                watcher.expect_interruptions(plan);
             }
         }
+        let mut keyspaces = Keyspaces::default();
+        keyspaces.is_version_old =
+            plan.keyspaces.as_ref().is_some_and(|it| it.first_version.is_some());
         Clients {
             slots,
-            history: History::default(),
-            seen: Seen::default(),
+            tenants: vec![Tenant::default()],
+            keyspaces,
             requests: Vec::new(),
             connections: 0,
+        }
+    }
+
+    /// Creates the clients of a new keyspace.
+    pub(super) fn add_keyspace(
+        &mut self,
+        plan: &Plan,
+        record: Arc<KeyspaceRecord>,
+        now_us: u64,
+        random: &mut Random,
+    ) {
+        let shards = (0..record.options.shards).map(|shard| Tenant::of(&record, shard, false));
+        let anonymous = record.root_password_hash.is_some().then(|| Tenant::of(&record, 0, true));
+        for mut tenant in shards.chain(anonymous) {
+            let (programs, number) =
+                (tenant.draw_clients(plan, now_us, random), self.tenants.len());
+            self.slots.extend(programs.into_iter().map(|it| ClientSlot::new(it, number)));
+            self.tenants.push(tenant);
+        }
+        self.keyspaces.on_created(record);
+    }
+
+    /// Whether a tenant's keyspace was dropped.
+    pub fn is_dropped(&self, tenant: usize) -> bool {
+        let id = self.tenants[tenant].group.hosted();
+        id.is_some_and(|id| self.keyspaces.is_dropped(id.created_index()))
+    }
+
+    /// The number of a tenant's callers.
+    pub fn callers_of(&self, tenant: usize) -> usize {
+        let own = self.slots.iter().filter(|slot| slot.tenant == tenant);
+        own.filter(|slot| matches!(slot.program, Program::Caller(_))).count()
+    }
+
+    /// Gives each existing group as many callers as the final probes of `members` members need.
+    pub(super) fn add_probes(&mut self, plan: &Plan, members: usize, random: &mut Random) {
+        for (tenant, it) in self.tenants.iter().enumerate().skip(1) {
+            if !it.is_anonymous && !self.is_dropped(tenant) {
+                for number in self.callers_of(tenant)..members {
+                    let caller = it.caller(plan, number, plan.think_us, random);
+                    self.slots.push(ClientSlot::new(caller, tenant));
+                }
+            }
         }
     }
 
@@ -132,15 +211,10 @@ impl Clients {
 }
 
 fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
-    let listener = ListenerKind::Binary;
-    let slot = |program| ClientSlot { program, link: None, attempt: 0, listener, wake_us: None };
+    let slot = |program| ClientSlot::new(program, 0);
     // A separate generator, so that the choice of protocol does not change a seed's other draws.
     let mut separate = Random::new(plan.seed ^ 0x7096_0000);
-    let is_vast = 300 < plan.value_size_bytes_max || 1_000 < plan.conditions.latency_us;
-    let mut protocol = || match separate.chance(plan.grpc_permille) {
-        true => ProtocolKind::Grpc(GrpcOptions::draw(&mut separate, is_vast)),
-        false => ProtocolKind::Binary,
-    };
+    let mut protocol = || ProtocolKind::draw(plan, &mut separate);
     let auditor = Watcher::auditor(0, random.fork(), &protocol().without_slow_reads());
     let mut clients = vec![slot(Program::Watcher(Box::new(auditor)))];
     for _ in 0..plan.watchers {
@@ -181,6 +255,13 @@ fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
     if let Some(mean_us) = plan.maintenance_us.filter(|_| !plan.has(FaultKind::Force)) {
         let maintainer = Maintainer::new(separate.fork(), mean_us);
         clients.push(slot(Program::Maintainer(Box::new(maintainer))));
+    }
+    if let Some(keyspaces) = &plan.keyspaces {
+        let administrator = Administrator::new(separate.fork(), keyspaces.clone());
+        clients.push(slot(Program::Administrator(Box::new(administrator))));
+        if keyspaces.has_auth {
+            clients.push(slot(Program::AuthSwitch(Box::new(AuthSwitch::new(separate.fork())))));
+        }
     }
     clients
 }

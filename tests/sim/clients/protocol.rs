@@ -6,7 +6,8 @@
 
 use api::wire;
 use api::wire::{
-    ClientHello, ClientSession, Message, WatchCreateRequest, WatchFilter, events_cost_bytes,
+    ClientHello, ClientSession, KeyspaceRequest, Message, Password, WatchCreateRequest,
+    WatchFilter, events_cost_bytes,
 };
 use shard::input::ListenerKind;
 
@@ -15,6 +16,8 @@ use super::session::Protocol;
 use crate::check::watches::WatchMessage;
 use crate::model::watch::WatchSpec;
 use crate::model::{Failure, Request, Response};
+use crate::sim::plan::Plan;
+use crate::sim::random::Random;
 
 /// Something that a client received.
 #[derive(Debug)]
@@ -44,13 +47,33 @@ pub enum Incoming {
 /// Which protocol a client speaks.
 #[derive(Clone, Debug)]
 pub enum ProtocolKind {
-    /// The binary protocol.
-    Binary,
+    /// The binary protocol, in the default keyspace or in a selected one.
+    Binary(Option<Selection>),
     /// gRPC with these options.
     Grpc(grpc::GrpcOptions),
 }
 
+/// The group that a client of the binary protocol selects.
+#[derive(Clone, Debug)]
+pub struct Selection {
+    /// The keyspace's name.
+    pub name: String,
+    /// The shard, if the keyspace has several.
+    pub shard: Option<u16>,
+    /// The client logs in as root.
+    pub logs_in: bool,
+}
+
 impl ProtocolKind {
+    /// Draws the protocol of a client of the default keyspace.
+    pub fn draw(plan: &Plan, random: &mut Random) -> ProtocolKind {
+        let is_vast = 300 < plan.value_size_bytes_max || 1_000 < plan.conditions.latency_us;
+        match random.chance(plan.grpc_permille) {
+            true => ProtocolKind::Grpc(grpc::GrpcOptions::draw(random, is_vast)),
+            false => ProtocolKind::Binary(None),
+        }
+    }
+
     /// Turns off slow reading. A watcher has to keep up with the writes of all other clients.
     pub fn without_slow_reads(mut self) -> ProtocolKind {
         if let ProtocolKind::Grpc(options) = &mut self {
@@ -63,10 +86,71 @@ impl ProtocolKind {
 /// The protocol state of one connection.
 #[derive(Debug)]
 pub enum ProtocolSession {
-    /// The binary protocol, and the ID of the connection's watch.
-    Binary(ClientSession, Option<u64>),
+    /// The binary protocol.
+    Binary(Box<BinarySession>),
     /// gRPC.
     Grpc(Box<grpc::Session>),
+}
+
+/// The state of a connection in the binary protocol.
+#[derive(Debug)]
+pub struct BinarySession {
+    session: ClientSession,
+    selection: Option<Selection>,
+    /// The responses that the selection and the login still wait for.
+    awaited: usize,
+    /// The ID of the connection's watch.
+    watch: Option<u64>,
+}
+
+impl BinarySession {
+    fn new(selection: Option<Selection>) -> BinarySession {
+        let (mut session, mut awaited) = (new_session(), 0);
+        if let Some(Selection { name, shard, logs_in }) = &selection {
+            let select = KeyspaceRequest::Select { name, id: 0 };
+            session.request_to(*shard, &select).expect("it is small");
+            awaited = 1 + usize::from(*logs_in);
+            if *logs_in {
+                session.request_to(*shard, &LOGIN).expect("it is small");
+            }
+        }
+        BinarySession { session, selection, awaited, watch: None }
+    }
+
+    fn request(&mut self, request: &wire::Request<'_>) -> u64 {
+        let shard = self.selection.as_ref().and_then(|selection| selection.shard);
+        self.session.request_to(shard, request).expect("drawn requests fit")
+    }
+
+    fn feed(&mut self, bytes: &[u8], on_incoming: &mut dyn FnMut(Incoming)) -> bool {
+        let (mut taken_bytes, awaited) = (0, &mut self.awaited);
+        let is_valid = Protocol::feed(&mut self.session, bytes, &mut |message| match message {
+            Message::Response { .. } if 0 < *awaited => *awaited -= 1,
+            Message::Error { .. } if 0 < *awaited => on_incoming(Incoming::Finished),
+            message => {
+                if let Message::WatchEvents { events, .. } = &message {
+                    taken_bytes += events_cost_bytes(events);
+                }
+                translate(message, on_incoming);
+            }
+        });
+        if let (Some(watch), 1..) = (self.watch, taken_bytes) {
+            self.session.watch_credit(watch, taken_bytes);
+        }
+        is_valid
+    }
+}
+
+/// The name of the only user.
+pub const USER: &str = "root";
+/// That user's password.
+pub const PASSWORD: &str = "simulated";
+const LOGIN: wire::Request<'_> =
+    wire::Request::Authenticate { name: USER, password: Password(PASSWORD) };
+
+/// Asks to run a connection's later requests as that user.
+pub fn log_in(session: &mut ClientSession) {
+    session.request(&LOGIN).expect("it is small");
 }
 
 /// The reason that a removed member gives for refusing a watch.
@@ -83,7 +167,9 @@ impl ProtocolSession {
     /// The state of a new connection.
     pub fn new(protocol: &ProtocolKind) -> ProtocolSession {
         match protocol {
-            ProtocolKind::Binary => ProtocolSession::Binary(new_session(), None),
+            ProtocolKind::Binary(selection) => {
+                ProtocolSession::Binary(Box::new(BinarySession::new(selection.clone())))
+            }
             ProtocolKind::Grpc(options) => {
                 ProtocolSession::Grpc(Box::new(grpc::Session::new(options.clone())))
             }
@@ -93,10 +179,7 @@ impl ProtocolSession {
     /// Starts a call and returns its ID. Only gRPC uses `timeout_ms`.
     pub fn call(&mut self, request: &Request, timeout_ms: Option<u64>) -> u64 {
         match self {
-            ProtocolSession::Binary(session, _) => match session.request(&request.wire()) {
-                Ok(id) => id,
-                Err(wire::RequestTooLarge) => panic!("drawn requests fit: {request:?}"),
-            },
+            ProtocolSession::Binary(binary) => binary.request(&request.wire()),
             ProtocolSession::Grpc(session) => session.call(request, timeout_ms),
         }
     }
@@ -126,8 +209,8 @@ impl ProtocolSession {
 
     /// Opens the connection's watch.
     pub fn watch(&mut self, spec: &WatchSpec, start_revision: i64) {
-        let (session, watch) = match self {
-            ProtocolSession::Binary(session, watch) => (session, watch),
+        let binary = match self {
+            ProtocolSession::Binary(binary) => binary,
             ProtocolSession::Grpc(session) => return session.watch(spec, start_revision),
         };
         let filter = match (spec.is_without_puts, spec.is_without_deletes) {
@@ -145,15 +228,15 @@ impl ProtocolSession {
             prev_kv: spec.wants_previous,
             filter,
         };
-        let request = wire::Request::WatchCreate(create);
-        *watch = Some(session.request(&request).expect("watches are small"));
+        binary.watch = Some(binary.request(&wire::Request::WatchCreate(create)));
     }
 
     /// Requests a progress notification for the watch.
     pub fn request_progress(&mut self) {
         match self {
-            ProtocolSession::Binary(session, Some(watch)) => session.watch_progress(*watch),
-            ProtocolSession::Binary(_, None) => {}
+            ProtocolSession::Binary(binary) => {
+                binary.watch.into_iter().for_each(|watch| binary.session.watch_progress(watch))
+            }
             ProtocolSession::Grpc(session) => session.request_progress(),
         }
     }
@@ -171,16 +254,17 @@ impl Protocol for ProtocolSession {
 
     fn is_established(&self) -> bool {
         match self {
-            ProtocolSession::Binary(session, _) => Protocol::is_established(session),
+            ProtocolSession::Binary(binary) => {
+                Protocol::is_established(&binary.session) && binary.awaited == 0
+            }
             ProtocolSession::Grpc(session) => session.is_established(),
         }
     }
 
     fn restart(&mut self) {
         match self {
-            ProtocolSession::Binary(session, watch) => {
-                session.restart();
-                *watch = None;
+            ProtocolSession::Binary(binary) => {
+                **binary = BinarySession::new(binary.selection.take())
             }
             ProtocolSession::Grpc(session) => {
                 **session = grpc::Session::new(session.options().clone())
@@ -190,26 +274,14 @@ impl Protocol for ProtocolSession {
 
     fn take_output(&mut self) -> Vec<u8> {
         match self {
-            ProtocolSession::Binary(session, _) => Protocol::take_output(session),
+            ProtocolSession::Binary(binary) => Protocol::take_output(&mut binary.session),
             ProtocolSession::Grpc(session) => session.take_output(),
         }
     }
 
     fn feed(&mut self, bytes: &[u8], on_incoming: &mut dyn FnMut(Incoming)) -> bool {
         match self {
-            ProtocolSession::Binary(session, watch) => {
-                let mut taken_bytes = 0;
-                let is_valid = Protocol::feed(session, bytes, &mut |message| {
-                    if let Message::WatchEvents { events, .. } = &message {
-                        taken_bytes += events_cost_bytes(events);
-                    }
-                    translate(message, on_incoming);
-                });
-                if let (Some(watch), 1..) = (watch, taken_bytes) {
-                    session.watch_credit(*watch, taken_bytes);
-                }
-                is_valid
-            }
+            ProtocolSession::Binary(binary) => binary.feed(bytes, on_incoming),
             ProtocolSession::Grpc(session) => {
                 session.feed(bytes, on_incoming);
                 true

@@ -8,6 +8,7 @@ use api::Member;
 use api::wire::{ClientSession, Message};
 use shard::input::ListenerKind;
 
+use super::keyspaces::Keyspaces;
 use super::protocol::new_session;
 use super::workload::Seen;
 use crate::check::History;
@@ -36,10 +37,12 @@ pub struct Context<'a> {
     pub present: &'a [usize],
     /// The current phase.
     pub phase: Phase,
-    /// The calls of all clients.
+    /// The calls of all clients of the same group.
     pub history: &'a mut History,
-    /// The revisions that clients have seen.
+    /// The revisions that those clients have seen.
     pub seen: &'a mut Seen,
+    /// The keyspaces that have been created.
+    pub keyspaces: &'a mut Keyspaces,
     /// The run's trace.
     pub trace: &'a mut Trace,
     /// The run's coverage counters.
@@ -66,6 +69,8 @@ pub enum WorldRequest {
     Wake(u64),
     /// Start a process for each new member in this list.
     Enroll(Vec<Member>),
+    /// Stop the clients of the keyspaces that had this name, and drop their bytes in flight.
+    RetireClients(String),
     /// Wipe a member's directory, if the cluster can tolerate that.
     Wipe {
         /// The member's ID.

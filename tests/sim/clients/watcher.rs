@@ -13,6 +13,7 @@ use super::session::{Client, Connection, Context, Phase, WorldRequest, soon_us};
 use crate::check::watches::{WatchHistory, WatchMessage};
 use crate::model::watch::{ObservedEvent, WatchSpec};
 use crate::sim::coverage::Counter;
+use crate::sim::plan::{FaultKind, Plan};
 use crate::sim::random::Random;
 use crate::sim::trace::Level;
 
@@ -30,7 +31,8 @@ pub struct Watcher {
     /// The messages received on each connection.
     pub histories: Vec<WatchHistory>,
     progress_requested_us: u64,
-    resumes_after_cancellation: bool,
+    /// Cancellations that name a compact revision below this are treated like a broken connection.
+    resumes_below: i64,
 }
 
 /// The minimum interval between progress requests.
@@ -56,7 +58,7 @@ impl Watcher {
             next: start_revision,
             histories: Vec::new(),
             progress_requested_us: 0,
-            resumes_after_cancellation: false,
+            resumes_below: i64::MIN,
         }
     }
 
@@ -67,10 +69,14 @@ impl Watcher {
         Watcher { is_auditor: true, ..watcher }
     }
 
-    /// Makes the watcher resume a canceled watch as it would after a broken connection. Only valid
-    /// in a run without compactions.
-    pub fn resume_after_cancellation(&mut self) {
-        self.resumes_after_cancellation = true;
+    /// Makes the watcher resume after the cancellations that `plan` can cause without a compaction: by
+    /// a store that is re-seeded, or by authentication.
+    pub fn expect_interruptions(&mut self, plan: &Plan) {
+        if plan.has(FaultKind::Divergence) {
+            self.resumes_below = i64::MAX;
+        } else if plan.keyspaces.is_some() {
+            self.resumes_below = 1;
+        }
     }
 
     /// The client's number.
@@ -123,7 +129,7 @@ impl Watcher {
                 self.next = self.next.max(newest.unwrap_or_default() + 1);
             }
             WatchMessage::Progress(revision) => self.next = self.next.max(revision + 1),
-            WatchMessage::Canceled(_) if self.resumes_after_cancellation => return,
+            WatchMessage::Canceled(revision) if *revision < self.resumes_below => return,
             WatchMessage::Canceled(revision) => self.next = self.next.max(*revision),
         }
         if self.is_auditor {

@@ -15,6 +15,8 @@ pub struct Workload {
     keys: usize,
     value_size_bytes_max: usize,
     shares: Shares,
+    /// What all keys begin with: nothing, or a tag in braces.
+    pub key_prefix: String,
     drawn: u64,
     /// The leases that the client has requested and still uses.
     leases: Vec<i64>,
@@ -37,7 +39,15 @@ impl Workload {
     /// A generator for the client with this number.
     pub fn new(client: u64, keys: usize, value_size_bytes_max: usize, shares: Shares) -> Workload {
         let leases = Vec::new();
-        Workload { client, keys, value_size_bytes_max, shares, drawn: 0, leases }
+        Workload {
+            client,
+            keys,
+            value_size_bytes_max,
+            shares,
+            key_prefix: String::new(),
+            drawn: 0,
+            leases,
+        }
     }
 
     /// Draws the next request.
@@ -74,13 +84,14 @@ impl Workload {
     }
 
     fn key(&self, random: &mut Random) -> Vec<u8> {
-        format!("key-{:03}", random.slot(self.keys)).into_bytes()
+        format!("{}key-{:03}", self.key_prefix, random.slot(self.keys)).into_bytes()
     }
 
     /// Draws a key and a range end: usually one key, sometimes a range or all keys.
     fn keys(&self, random: &mut Random) -> (Vec<u8>, Vec<u8>) {
         match random.between(0, 10) {
-            0 => (vec![0], vec![0]),
+            0 if self.key_prefix.is_empty() => (vec![0], vec![0]),
+            0 => (self.key_prefix.clone().into(), self.key_prefix.replace('}', "~").into()),
             1..4 => {
                 let (one, other) = (self.key(random), self.key(random));
                 if one < other { (one, other) } else { (other, one) }
@@ -215,7 +226,7 @@ impl Workload {
             0 => Request::Put(Put { key: Vec::new(), ..self.put(random) }),
             1 => Request::Put(Put { ignores_value: true, ..self.put(random) }),
             2 => {
-                let missing = b"missing".to_vec();
+                let missing = format!("{}missing", self.key_prefix).into_bytes();
                 let value = Vec::new();
                 Request::Put(Put { key: missing, value, ignores_value: true, ..Put::default() })
             }

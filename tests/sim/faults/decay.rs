@@ -28,8 +28,9 @@ pub(crate) fn rot_live_page(world: &mut World) {
     let slot = world.plan.corrupt_member;
     let member = &mut world.members[slot];
     let Some(process) = &mut member.process else { return };
-    let map = process.page_map_mut();
-    let file = member.disk.pages_mut();
+    let group = member.disk.pick_group(&mut world.random);
+    let Some(map) = process.page_map_mut(group) else { return };
+    let file = member.disk.store_mut(group).pages_mut();
     let count = file.size_bytes().min(map.bytes().len() as u64) / PAGE_SIZE_BYTES as u64;
     if count <= META_PAGES {
         return;
@@ -47,18 +48,19 @@ pub(crate) fn rot_live_page(world: &mut World) {
         world.coverage.add(Counter::LivePageCorrupted);
     }
     world.trace.log(Level::Faults, world.now_us, || {
-        format!("a bit of page {page} changed under running member {slot}")
+        format!("a bit of page {page} of {group} changed under running member {slot}")
     });
 }
 
-/// Kills the member and turns its newest checkpoint into a different, valid one.
+/// Kills the member and turns a group's newest checkpoint into a different, valid one.
 pub(crate) fn diverge(world: &mut World) {
     let slot = world.plan.corrupt_member;
     lifecycle::kill(world, slot);
-    let Some(mut meta) = world.members[slot].disk.newest_meta() else { return };
+    let group = world.members[slot].disk.pick_group(&mut world.random);
+    let Some(mut meta) = world.members[slot].disk.newest_meta(group) else { return };
     let tree = &mut meta.trees[SYSTEM_TREE];
     let (root, mut page) = (tree.root.0, vec![0; PAGE_SIZE_BYTES]);
-    let disk = &mut world.members[slot].disk;
+    let disk = world.members[slot].disk.store_mut(group);
     let is_read = disk.pages_mut().read(root * PAGE_SIZE_BYTES as u64, &mut page).is_ok();
     if tree.height == 0 || !is_read || checksum(&page) != tree.checksum {
         return;
@@ -69,5 +71,5 @@ pub(crate) fn diverge(world: &mut World) {
     disk.write_pages(meta.slot(), &meta.encode());
     disk.pages_mut().sync();
     world.coverage.add(Counter::StoreDiverged);
-    world.trace.log(Level::Faults, world.now_us, || format!("member {slot}'s store diverged"));
+    world.trace.log(Level::Faults, world.now_us, || format!("{group} diverged at member {slot}"));
 }

@@ -8,43 +8,60 @@
 //! - A rollback affects only one member, in a cluster of at least three.
 //! - A copy is restored only if it is older than every other member's watermark for the affected
 //!   member. Otherwise the rollback could not be distinguished from a crash.
-//! - `--force-new-cluster` is given to the member with the most complete log, so every acknowledged
-//!   write is expected to survive. That member can be a voter, a learner or a removed member.
+//! - `--force-new-cluster` is given to the member with the most complete log in every group, so
+//!   every acknowledged write is expected to survive. That member can be a voter, a learner or a
+//!   removed member.
 //! - After `--force-new-cluster`, the other members of the old cluster never restart.
 
-use engine::wal::position::GroupId;
-use engine::wal::recovery::recover;
+use std::collections::BTreeMap;
+
+use engine::wal::group::GroupState;
+use engine::wal::recovered::Recovered;
 use net::peer::Watermark;
 
 use crate::sim::clients::session::Phase;
 use crate::sim::coverage::Counter;
 use crate::sim::random::Random;
 use crate::sim::trace::Level;
+use crate::sim::world::group::Group;
 use crate::sim::world::membership::Members;
 use crate::sim::world::process::Standing;
 use crate::sim::world::sectors::Survival;
-use crate::sim::world::storage::DiskImage;
+use crate::sim::world::storage::{DiskImage, logs_of};
 use crate::sim::world::{World, lifecycle};
 
-/// The default keyspace's group.
-const GROUP: GroupId = GroupId(1);
-
-/// The last entry and the current term in a disk's WAL.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// The last entry, the current term and the vote of a group in a disk's WAL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct LogEnd {
     last_term: u64,
     last_index: u64,
     term: u64,
+    vote: u64,
 }
 
-fn log_end(disk: &DiskImage) -> LogEnd {
-    let recovered = recover(disk).ok();
-    let group = recovered.as_ref().and_then(|recovered| recovered.groups.get(&GROUP));
-    group.map_or(LogEnd::default(), |group| LogEnd {
-        last_term: group.state.last.term,
-        last_index: group.state.last.index,
-        term: group.state.hard_state.term,
-    })
+/// The ends of a disk's logs.
+struct LogEnds(BTreeMap<Group, LogEnd>);
+
+impl LogEnds {
+    fn of(disk: &DiskImage) -> LogEnds {
+        let end_of = |GroupState { last, hard_state, .. }| LogEnd {
+            last_term: last.term,
+            last_index: last.index,
+            term: hard_state.term,
+            vote: hard_state.vote,
+        };
+        let logs = logs_of(disk.recover_wals()).into_iter();
+        LogEnds(logs.map(|(group, log)| (group, end_of(log.state))).collect())
+    }
+
+    fn get(&self, group: Group) -> LogEnd {
+        self.0.get(&group).copied().unwrap_or_default()
+    }
+
+    /// The greater this is, the more complete is the group's log.
+    fn rank(&self, group: Group) -> (u64, u64) {
+        (self.get(group).last_term, self.get(group).last_index)
+    }
 }
 
 /// The copy of a disk that the next rollback restores.
@@ -69,7 +86,7 @@ impl Rollback {
             self.copy = Some(durable_disk(&members[slot].disk, random));
             return None;
         };
-        if !can_all_notice(members, slot, log_end(copy), random) {
+        if !can_all_notice(members, slot, &LogEnds::of(copy), random) {
             return None;
         }
         // An operator may restore the same copy again.
@@ -84,16 +101,31 @@ fn durable_disk(disk: &DiskImage, random: &mut Random) -> DiskImage {
     disk
 }
 
-/// Whether every other member has a durable watermark for `slot` that is beyond the end of
-/// `copy`.
-fn can_all_notice(members: &Members, slot: usize, copy: LogEnd, random: &mut Random) -> bool {
-    let id = members[slot].config.member_id;
+/// Whether every other member has durable watermarks for `slot` that are beyond the ends of `copy`,
+/// in the default group and in each hosted group that the copy would set back.
+fn can_all_notice(members: &Members, slot: usize, copy: &LogEnds, random: &mut Random) -> bool {
+    let (id, current) = (members[slot].config.member_id, LogEnds::of(&members[slot].disk));
+    let set_back = current.0.iter().filter(|(group, end)| copy.get(**group) != **end);
+    let groups: Vec<Group> = set_back.map(|(group, _)| *group).chain([Group::Default]).collect();
     members.present().iter().copied().filter(|other| *other != slot).all(|other| {
-        let recovered = recover(&durable_disk(&members[other].disk, random)).ok();
-        let record = recovered.as_ref().and_then(|recovered| recovered.metadata.get(&id));
-        let watermark = record.and_then(|record| record.last_chunk()).map(Watermark::from_bytes);
-        watermark.is_some_and(|seen| copy.term < seen.term || copy.last_index < seen.index)
+        let wals = durable_disk(&members[other].disk, random).recover_wals();
+        groups.iter().all(|group| {
+            let mut watermarks = wals.iter().filter_map(|wal| watermark_of(wal, *group, id));
+            let end = copy.get(*group);
+            watermarks.any(|seen| end.term < seen.term || end.last_index < seen.index)
+        })
     })
+}
+
+/// The watermark of `member` that a WAL holds for `group`. A hosted group's record begins with
+/// three words: the group, the member and the length.
+fn watermark_of(wal: &Recovered, group: Group, member: u64) -> Option<Watermark> {
+    if group == Group::Default {
+        return wal.metadata.get(&member)?.last_chunk().map(Watermark::from_bytes);
+    }
+    let head = [group.id().0, member].map(u64::to_le_bytes).concat();
+    let record = wal.metadata.values().find(|record| record.starts_with(&head))?;
+    record.get(3 * size_of::<u64>()..)?.first_chunk().map(Watermark::from_bytes)
 }
 
 /// Copies one member's disk or, if a copy exists and the others can detect it, restores that
@@ -109,6 +141,7 @@ pub(crate) fn roll_back(world: &mut World) {
     lifecycle::end_process(world, slot, is_silent);
     world.members[slot].disk = copy;
     world.members[slot].wal_written.clear();
+    world.members[slot].page_cache.retain(|group, _| *group == Group::Default);
     world.checks.on_rolled_back(slot);
     lifecycle::start_later(world, slot);
     // The entries that the member lost are most at risk while their only other holder is down.
@@ -124,14 +157,19 @@ pub(crate) fn force_new_cluster(world: &mut World) {
     let slots: Vec<usize> = (0..world.members.count())
         .filter(|slot| world.members[*slot].standing == Standing::Present)
         .collect();
-    let voters = world.members.configuration().map(|configuration| configuration.voters);
+    let voters = world.members.configuration(Group::Default).map(|it| it.voters);
+    let ends: BTreeMap<usize, LogEnds> =
+        slots.iter().map(|slot| (*slot, LogEnds::of(&world.members[*slot].disk))).collect();
     let rank = |slot: &usize| {
-        let member = &world.members[*slot];
-        let LogEnd { last_term, last_index, .. } = log_end(&member.disk);
-        let is_voter = voters.iter().flatten().any(|id| id.0 == member.config.member_id);
-        (last_term, last_index, !is_voter)
+        let id = world.members[*slot].config.member_id;
+        (ends[slot].rank(Group::Default), !voters.iter().flatten().any(|voter| voter.0 == id))
     };
     let Some(chosen) = slots.into_iter().max_by_key(rank) else { return };
+    let is_ahead =
+        |other: &LogEnds| other.0.keys().any(|it| ends[&chosen].rank(*it) < other.rank(*it));
+    if ends.values().any(is_ahead) {
+        return;
+    }
     world.coverage.add(Counter::Forced);
     world.trace.log(Level::Faults, world.now_us, || format!("member {chosen} is forced"));
     for slot in 0..world.members.count() {

@@ -11,6 +11,8 @@
 //!
 //! Source: docs/design/repair.md.
 
+use std::fmt::Display;
+
 use engine::page::map::{Cause, PAGE_SIZE_BYTES, PageNumber};
 use shard::StartError;
 
@@ -36,7 +38,8 @@ pub(crate) fn break_block(world: &mut World) {
 }
 
 fn break_page(world: &mut World, slot: usize) {
-    let file = world.members[slot].disk.pages_mut();
+    let group = world.members[slot].disk.pick_group(&mut world.random);
+    let file = world.members[slot].disk.store_mut(group).pages_mut();
     let count = file.size_bytes() / PAGE_SIZE_BYTES as u64;
     if count <= META_PAGES {
         return;
@@ -46,8 +49,7 @@ fn break_page(world: &mut World, slot: usize) {
         false => world.random.between(META_PAGES, count),
     };
     file.break_block(page);
-    if let Some(process) = &mut world.members[slot].process {
-        let map = process.page_map_mut();
+    if let Some(map) = world.members[slot].process.as_mut().and_then(|it| it.page_map_mut(group)) {
         map.decay(PageNumber(page), Cause::Unreadable);
         if world.random.chance(500) {
             map.evict_unnoticed(PageNumber(page));
@@ -55,7 +57,7 @@ fn break_page(world: &mut World, slot: usize) {
     }
     world.coverage.add(Counter::PageUnreadable);
     world.trace.log(Level::Faults, world.now_us, || {
-        format!("page {page} of member {slot} cannot be read")
+        format!("page {page} of {group} of member {slot} cannot be read")
     });
 }
 
@@ -70,10 +72,10 @@ fn break_frame(world: &mut World, slot: usize) {
     }
     let blocks = written.size_bytes / BLOCK_SIZE_BYTES;
     let block = written.offset_bytes / BLOCK_SIZE_BYTES + world.random.between(0, blocks);
-    world.members[slot].disk.segment_mut(written.segment).break_block(block);
+    world.members[slot].disk.wals[written.wal].segment_mut(written.segment).break_block(block);
     world.coverage.add(Counter::FrameUnreadable);
     world.trace.log(Level::Faults, world.now_us, || {
-        format!("block {block} of {:?} of member {slot} cannot be read", written.segment)
+        format!("block {block} in {written:?} of member {slot} cannot be read")
     });
 }
 
@@ -85,17 +87,32 @@ pub(crate) fn is_expected_refusal(world: &World, slot: usize, refusal: &StartErr
     is_lost && world.plan.may_be_corrupt(slot) && world.plan.has(FaultKind::LatentError)
 }
 
+/// Like `is_expected_refusal`, for a log line that says that a hosted group cannot start.
+pub(crate) fn is_expected_failure(
+    world: &World,
+    slot: usize,
+    message: &str,
+    fields: &[(&'static str, serde_json::Value)],
+) -> bool {
+    message.starts_with("cannot open a keyspace")
+        && fields.iter().any(|(_, value)| *value == StartError::HardStateLost.to_string())
+        && world.plan.may_be_corrupt(slot)
+        && world.plan.has(FaultKind::LatentError)
+}
+
 /// Leaves a member that refuses to start out of the rest of the run.
 /// A member refuses to start if a bad WAL block has destroyed its Raft vote.
-pub(crate) fn lose_member(world: &mut World, slot: usize, refusal: &StartError) {
+pub(crate) fn lose_member(world: &mut World, slot: usize, refusal: &dyn Display) {
     world.members.dismiss(slot);
+    lifecycle::end_process(world, slot, false);
     world.coverage.add(Counter::MemberLost);
     world.trace.log(Level::Faults, world.now_us, || format!("member {slot} is lost: {refusal}"));
 }
 
 /// Returns false if the member is not receiving a snapshot.
 fn break_staging(world: &mut World, slot: usize) -> bool {
-    let Some(file) = world.members[slot].disk.maybe_staging_mut() else { return false };
+    let mut stores = world.members[slot].disk.stores.values_mut();
+    let Some(file) = stores.find_map(|files| files.maybe_staging_mut()) else { return false };
     let count = file.size_bytes() / BLOCK_SIZE_BYTES;
     if count == 0 {
         return false;

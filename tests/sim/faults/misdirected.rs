@@ -21,6 +21,7 @@ use crate::sim::coverage::Counter;
 use crate::sim::random::Random;
 use crate::sim::trace::Level;
 use crate::sim::world::World;
+use crate::sim::world::group::Group;
 
 /// Which upcoming page write of a member will be lost or misdirected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,6 +38,7 @@ enum MisdirectNext {
 /// Pages of an unsynced write that will not be at their offset after the sync.
 #[derive(Clone, Copy, Debug)]
 struct MisdirectedWrite {
+    group: Group,
     first: u64,
     pages: u64,
     /// The page where they land instead; `None` if they are lost.
@@ -61,7 +63,13 @@ impl Misdirection {
     }
 
     /// Called for each write to a file of `file_pages` pages. Records a fault if it was marked.
-    pub fn on_write(&mut self, write: &PageWrite, file_pages: u64, random: &mut Random) {
+    pub fn on_write(
+        &mut self,
+        group: Group,
+        write: &PageWrite,
+        file_pages: u64,
+        random: &mut Random,
+    ) {
         match self.next {
             MisdirectNext::AnyPage => {}
             MisdirectNext::MetaPage if write.first.0 < META_PAGES => {}
@@ -76,7 +84,7 @@ impl Misdirection {
         let target = random.chance(500).then(|| random.between(0, file_pages));
         let target = target.filter(|target| *target + pages <= first || first + pages <= *target);
         let is_evicted = random.chance(500);
-        self.pending.push(MisdirectedWrite { first, pages, target, is_evicted });
+        self.pending.push(MisdirectedWrite { group, first, pages, target, is_evicted });
     }
 
     /// Drops the faults of writes whose process ended before their sync.
@@ -85,19 +93,20 @@ impl Misdirection {
     }
 }
 
-/// Syncs a member's page file, after applying the recorded faults to it.
-pub(crate) fn sync_pages(world: &mut World, slot: usize) {
-    for write in std::mem::take(&mut world.members[slot].misdirection.pending) {
+/// Syncs a group's page file, after applying the recorded faults to it.
+pub(crate) fn sync_pages(world: &mut World, slot: usize, group: Group) {
+    let pending = &mut world.members[slot].misdirection.pending;
+    for write in pending.extract_if(.., |write| write.group == group).collect::<Vec<_>>() {
         misdirect(world, slot, write);
     }
-    world.members[slot].disk.pages_mut().sync();
+    world.members[slot].disk.store_mut(group).pages_mut().sync();
 }
 
 fn misdirect(world: &mut World, slot: usize, write: MisdirectedWrite) {
-    let MisdirectedWrite { first, pages, target, is_evicted } = write;
+    let MisdirectedWrite { group, first, pages, target, is_evicted } = write;
     let offset_bytes = first * PAGE_SIZE_BYTES as u64;
     let mut bytes = vec![0; pages as usize * PAGE_SIZE_BYTES];
-    let file = world.members[slot].disk.pages_mut();
+    let file = world.members[slot].disk.store_mut(group).pages_mut();
     if file.read(offset_bytes, &mut bytes).is_err() {
         // The block has become unreadable since the write.
         return;
@@ -110,7 +119,7 @@ fn misdirect(world: &mut World, slot: usize, write: MisdirectedWrite) {
     }
     let (_, old) = &mut changed[0];
     file.read(offset_bytes, old).expect("it was read above");
-    let map = world.members[slot].process_mut().page_map_mut();
+    let Some(map) = world.members[slot].process_mut().page_map_mut(group) else { return };
     for (first, bytes) in changed {
         for (page, bytes) in (first..).map(PageNumber).zip(bytes.chunks(PAGE_SIZE_BYTES)) {
             alter_behind_cache(map, page, bytes, is_evicted);
@@ -119,7 +128,7 @@ fn misdirect(world: &mut World, slot: usize, write: MisdirectedWrite) {
     let counter = if target.is_some() { Counter::WriteMisdirected } else { Counter::WriteLost };
     world.coverage.add(counter);
     world.trace.log(Level::Faults, world.now_us, || {
-        format!("member {slot}'s write of {pages} pages from {first} went to {target:?}")
+        format!("member {slot}'s write of {pages} pages of {group} from {first} went to {target:?}")
     });
 }
 

@@ -9,12 +9,13 @@ use crate::sim::world::World;
 /// Drops a random share of a running member's pages from the page cache.
 pub(crate) fn drop_pages(world: &mut World, slot: usize) {
     let Some(process) = &world.members[slot].process else { return };
-    let map = process.store().map();
     let permille = *world.random.pick(&[20, 100, 500, 1_000]);
-    for page in (0..map.page_count()).map(PageNumber) {
-        if map.is_cached(page) && world.random.chance(permille) {
-            map.evict_unnoticed(page);
-            world.coverage.add(Counter::PageDropped);
+    for map in process.groups().into_iter().filter_map(|group| process.page_map(group)) {
+        for page in (0..map.page_count()).map(PageNumber) {
+            if map.is_cached(page) && world.random.chance(permille) {
+                map.evict_unnoticed(page);
+                world.coverage.add(Counter::PageDropped);
+            }
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Injects bit rot: kills a simulated member and flips one bit in the synced part of its WAL or in
-//! its B+tree page file.
+//! a B+tree page file.
 //!
 //! Invariants:
 //! - Only one member per simulator run is corrupted (`Plan::corrupt_member`). The others, which
@@ -20,9 +20,10 @@ use crate::sim::coverage::Counter;
 use crate::sim::random::Random;
 use crate::sim::trace::Level;
 use crate::sim::world::storage::DiskImage;
+use crate::sim::world::wal_files::WalFiles;
 use crate::sim::world::{World, lifecycle};
 
-/// The number of newest synced WAL writes that are never corrupted.
+/// The number of newest synced writes of each WAL that are never corrupted.
 const NEWEST_WRITES: usize = 4;
 /// The number of synced WAL writes that are remembered as targets.
 const WRITES_MAX: usize = 256;
@@ -35,6 +36,8 @@ const META_PAGES: u64 = 2;
 /// The location of a synced WAL write.
 #[derive(Clone, Copy, Debug)]
 pub struct SyncedWrite {
+    /// The number of the WAL.
+    pub wal: usize,
     /// The segment's ID at the time of the write.
     pub segment: SegmentId,
     /// The offset in the segment.
@@ -65,14 +68,21 @@ impl SyncedWrites {
 
     /// Picks a frame that is still on `disk`, has not been hit yet and is not among the newest.
     pub fn take_old(&mut self, disk: &DiskImage, random: &mut Random) -> Option<SyncedWrite> {
-        let sizes = disk.segment_sizes();
-        self.writes.retain(|write| sizes.iter().any(|(id, _)| *id == write.segment));
-        let count = self.writes.len().saturating_sub(NEWEST_WRITES);
-        if count == 0 {
+        let is_there = |write: &SyncedWrite| {
+            let sizes = disk.wals.get(write.wal).map(WalFiles::segment_sizes).unwrap_or_default();
+            sizes.iter().any(|(id, _)| *id == write.segment)
+        };
+        self.writes.retain(is_there);
+        let is_old = |(at, write): &(usize, &SyncedWrite)| {
+            let later = self.writes.range(at + 1..).filter(|later| later.wal == write.wal);
+            NEWEST_WRITES <= later.count()
+        };
+        let old: Vec<_> = self.writes.iter().enumerate().filter(is_old).map(|(at, _)| at).collect();
+        if old.is_empty() {
             return None;
         }
         // A frame that is hit twice may lose both copies of its header.
-        self.writes.remove(random.slot(count))
+        self.writes.remove(*random.pick(&old))
     }
 }
 
@@ -87,7 +97,8 @@ pub(crate) fn flip_bit(world: &mut World) {
 }
 
 fn rot_pages(world: &mut World, slot: usize) {
-    let pages = world.members[slot].disk.pages_mut();
+    let group = world.members[slot].disk.pick_group(&mut world.random);
+    let pages = world.members[slot].disk.store_mut(group).pages_mut();
     let count = pages.size_bytes() / PAGE_SIZE_BYTES as u64;
     if count <= META_PAGES {
         return;
@@ -101,7 +112,7 @@ fn rot_pages(world: &mut World, slot: usize) {
     pages.flip_bit(offset_bytes, world.random.slot(8) as u32);
     world.coverage.add(Counter::PageCorrupted);
     world.trace.log(Level::Faults, world.now_us, || {
-        format!("a bit of page {page} changed at member {slot}")
+        format!("a bit of page {page} of {group} changed at member {slot}")
     });
 }
 
@@ -116,9 +127,11 @@ fn rot_wal(world: &mut World, slot: usize) {
     };
     let offset_bytes = written.offset_bytes + world.random.between(0, reach_bytes);
     let bit = world.random.slot(8) as u32;
-    world.members[slot].disk.segment_mut(written.segment).flip_bit(offset_bytes, bit);
+    world.members[slot].disk.wals[written.wal]
+        .segment_mut(written.segment)
+        .flip_bit(offset_bytes, bit);
     world.coverage.add(Counter::FrameCorrupted);
     world.trace.log(Level::Faults, world.now_us, || {
-        format!("a bit of {:?} at {offset_bytes} changed at member {slot}", written.segment)
+        format!("the bit at {offset_bytes} in {written:?} changed at member {slot}")
     });
 }

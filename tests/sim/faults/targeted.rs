@@ -14,6 +14,7 @@ use raft::Role;
 use crate::sim::clients::session::Phase;
 use crate::sim::random::Random;
 use crate::sim::trace::Level;
+use crate::sim::world::group::Group;
 use crate::sim::world::network::Host;
 use crate::sim::world::queue::Event;
 use crate::sim::world::{World, lifecycle};
@@ -122,6 +123,8 @@ impl Script {
 #[derive(Default)]
 pub struct TargetedFaults {
     trigger: Trigger,
+    /// The group whose leader and candidates the faults are aimed at.
+    group: Group,
 }
 
 impl TargetedFaults {
@@ -266,19 +269,21 @@ impl TargetedFaults {
     }
 }
 
-/// Starts a targeted fault against the current leader or, if there is none, the next election.
+/// Starts a targeted fault against a group's leader or, if there is none, its next election.
 pub(crate) fn start(world: &mut World) {
     let mut script = Script::new(world);
-    world.targeted.start(world.members.leader(), &mut script, &mut world.random);
+    let group = world.members[world.members.present()[0]].disk.pick_group(&mut world.random);
+    world.targeted.group = group;
+    world.targeted.start(world.members.leader(group), &mut script, &mut world.random);
     perform(world, script);
 }
 
 /// Fires the waiting fault if the member in `slot` has just become a candidate or the leader.
-pub(crate) fn on_role_changed(world: &mut World, slot: usize) {
-    if world.phase != Phase::Faults {
+pub(crate) fn on_role_changed(world: &mut World, slot: usize, group: Group) {
+    if world.phase != Phase::Faults || group != world.targeted.group {
         return;
     }
-    let Some(status) = world.members[slot].raft_status() else { return };
+    let Some(status) = world.members[slot].raft_status(group) else { return };
     let mut script = Script::new(world);
     world.targeted.on_role_changed(slot, status.role, &mut script, &mut world.random);
     perform(world, script);

@@ -12,6 +12,7 @@
 
 mod consensus;
 mod grpc;
+mod keyspaces;
 mod loss;
 mod members;
 mod paging;
@@ -62,6 +63,7 @@ pub fn all() -> Vec<&'static Mutant> {
         semantics::MUTANTS,
         grpc::MUTANTS,
         paging::MUTANTS,
+        keyspaces::MUTANTS,
     ];
     lists.into_iter().flatten().collect()
 }

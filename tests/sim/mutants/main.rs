@@ -219,6 +219,7 @@ fn run_all(simulator: &Path, work_dir: &Path, options: &Options) -> ExitCode {
         "members",
         "recovery",
         "paging",
+        "keyspaces",
     ];
     for (members, focus) in sizes.iter().flat_map(|m| focuses.map(|focus| (*m, focus))) {
         let control = run(simulator, None, (members, focus), options.control_seeds, options);

@@ -8,15 +8,16 @@ use std::collections::BTreeMap;
 
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use engine::page::meta::Meta;
-use engine::wal::position::GroupId;
-use engine::wal::recovery::recover;
+use engine::wal::recovered::RecoveredGroup;
 use raft::Role;
 use shard::effect::LogLevel;
 
+use super::group::Group;
+use super::hosted_checks::HostedChecks;
 use super::membership::Members;
 use super::process::Member;
 use super::process::Standing;
-use super::storage::DiskImage;
+use super::storage::{DiskImage, logs_of};
 use crate::check::bounds::Bound;
 use crate::check::log_lines::Cause;
 use crate::check::members::{Ledger, View};
@@ -33,6 +34,16 @@ pub struct Checks {
     violation: Option<Violation>,
     /// The faults of this run that explain some warnings.
     causes: Vec<Cause>,
+    groups: BTreeMap<Group, GroupChecks>,
+    /// The checks that apply only to hosted groups.
+    pub hosted: HostedChecks,
+    /// For each member that has been idle, whether its resident pages were under their limit once.
+    residency: BTreeMap<usize, Result<(), Violation>>,
+}
+
+/// The checkers of one Raft group.
+#[derive(Default)]
+struct GroupChecks {
     checkpoints: Checkpoints,
     raft_checker: RaftChecker,
     /// The first and last index of each member's log when its disk was last read.
@@ -40,8 +51,17 @@ pub struct Checks {
     trees: Trees,
     /// The newest interval whose trees were checked.
     verified_interval: u64,
-    /// For each member that has been idle, whether its resident pages were under their limit once.
-    residency: BTreeMap<usize, Result<(), Violation>>,
+}
+
+/// A member's slot, and one of its groups.
+type Replica = (usize, Group);
+
+/// Names a hosted group in a violation.
+pub fn name_group<T>(group: Group, result: Result<T, Violation>) -> Result<T, Violation> {
+    result.map_err(|violation| match group {
+        Group::Default => violation,
+        group => Violation { what: format!("in {group}: {}", violation.what), ..violation },
+    })
 }
 
 impl Checks {
@@ -59,6 +79,7 @@ impl Checks {
             (Cause::LostState, plan.has(FaultKind::Rollback) || plan.has_corruption()),
             (Cause::ForcedCluster, plan.has(FaultKind::Force)),
             (Cause::Maintenance, plan.maintenance_us.is_some()),
+            (Cause::Authentication, plan.keyspaces.as_ref().is_some_and(|it| it.has_auth)),
         ];
         let causes =
             causes.into_iter().filter_map(|(cause, is_planned)| is_planned.then_some(cause));
@@ -72,6 +93,15 @@ impl Checks {
         {
             self.violation = Some(violation);
         }
+    }
+
+    /// Like `report`, for a check of one group.
+    pub fn report_of(&mut self, group: Group, result: Result<(), Violation>) {
+        self.report(name_group(group, result));
+    }
+
+    fn of(&mut self, group: Group) -> &mut GroupChecks {
+        self.groups.entry(group).or_default()
     }
 
     /// Checks that a quantity is within its limit.
@@ -100,7 +130,7 @@ impl Checks {
         self.report(log_lines::check(slot as u64, level, message, fields, &self.causes));
     }
 
-    /// Counts a member's resident pages after a step at the end of the run, when it has no load.
+    /// Counts the default group's resident pages after a step at the end of the run, when it has no load.
     pub fn on_idle_step(&mut self, slot: usize, member: &Member) {
         let Some(process) = member.process.as_ref().filter(|process| process.is_serving) else {
             return;
@@ -108,9 +138,10 @@ impl Checks {
         if self.residency.get(&slot).is_some_and(Result::is_ok) {
             return;
         }
-        let (store, options) = (process.store(), &member.config.storage);
+        let store = process.store(Group::Default).expect("the default group runs");
+        let options = &member.config.storage;
         // The meta pages do not count.
-        let pages = 2..member.disk.newest_meta().map_or(0, |meta| meta.page_count);
+        let pages = 2..member.disk.newest_meta(Group::Default).map_or(0, |meta| meta.page_count);
         let resident: Vec<u64> =
             pages.filter(|page| store.map().is_cached(PageNumber(*page))).collect();
         // A page with a verified copy stays resident, whatever the limit.
@@ -130,69 +161,95 @@ impl Checks {
     }
 
     /// Checks election safety and leader completeness after a member's role changed.
-    pub fn on_role_changed(&mut self, members: &Members, changed: usize) {
+    pub fn on_role_changed(&mut self, members: &Members, (changed, group): Replica) {
         self.report(check_impostor(members, changed, false));
         for slot in 0..members.count() {
-            let Some(status) = members[slot].raft_status() else { continue };
-            let checked = self.raft_checker.on_status(
+            let Some(status) = members[slot].raft_status(group) else { continue };
+            let checked = self.of(group).raft_checker.on_status(
                 slot as u64,
                 status.term.0,
                 status.commit.0,
                 (slot == changed && status.role == Role::Leader).then_some(status.last.index.0),
             );
-            self.report(checked);
+            self.report_of(group, checked);
         }
     }
 
     /// Forgets a member's term and vote, because its disk was restored from an older copy.
     pub fn on_rolled_back(&mut self, slot: usize) {
-        self.raft_checker.on_rolled_back(slot as u64);
+        self.groups.values_mut().for_each(|group| group.raft_checker.on_rolled_back(slot as u64));
+        self.hosted.on_rolled_back(slot);
     }
 
     /// Compares a meta page that a member writes with those of the other members.
-    pub fn on_meta_page(&mut self, slot: usize, interval: u64, meta_slot: u64, bytes: &[u8]) {
-        let checked = self.checkpoints.on_meta_page(slot as u64, interval, meta_slot, bytes);
-        self.report(checked);
+    pub fn on_meta_page(
+        &mut self,
+        (slot, group): Replica,
+        interval: u64,
+        meta_slot: u64,
+        bytes: &[u8],
+    ) {
+        let checked =
+            self.of(group).checkpoints.on_meta_page(slot as u64, interval, meta_slot, bytes);
+        self.report_of(group, checked);
     }
 
     /// Checks the trees of a checkpoint that has become durable. One member per interval is enough,
     /// because the others must write the same meta page.
-    pub fn on_checkpoint(&mut self, slot: usize, interval: u64, disk: &DiskImage) {
-        if self.verified_interval < interval {
-            self.verified_interval = interval;
-            let checked = self.check_trees(slot, disk);
+    pub fn on_checkpoint(&mut self, (slot, group): Replica, interval: u64, disk: &DiskImage) {
+        if self.of(group).verified_interval < interval {
+            self.of(group).verified_interval = interval;
+            let checked = self.check_trees((slot, group), disk);
             self.report(checked);
         }
     }
 
     /// Checks that a member's page file is well-formed.
-    pub fn check_trees(&mut self, slot: usize, disk: &DiskImage) -> Result<(), Violation> {
-        self.trees.on_pages(slot as u64, |pages| disk.map_pages_to(pages))
+    pub fn check_trees(
+        &mut self,
+        (slot, group): Replica,
+        disk: &DiskImage,
+    ) -> Result<(), Violation> {
+        let read = |pages: &mut _| disk.stores[&group].map_pages_to(pages);
+        name_group(group, self.of(group).trees.on_pages(slot as u64, read))
     }
 
-    /// Reads a member's WAL and checks it against Raft's safety properties.
-    pub fn check_log(
+    /// Reads a member's WALs and checks them against Raft's safety properties.
+    pub fn check_logs(
         &mut self,
         slot: usize,
         disk: &DiskImage,
         trace: &mut Trace,
         now_us: u64,
     ) -> Result<(), Violation> {
-        let Ok(mut recovered) = recover(disk) else { return Ok(()) };
-        if !recovered.gaps.is_empty() {
+        let wals = disk.recover_wals();
+        for recovered in wals.iter().filter(|recovered| !recovered.gaps.is_empty()) {
             let (gaps, segments) = (&recovered.gaps, &recovered.segments);
             trace.log(Level::Faults, now_us, || {
-                format!("the log of member {slot} has {gaps:?} in {segments:?}")
+                format!("a WAL of member {slot} has {gaps:?} in {segments:?}")
             });
         }
-        let Some(group) = recovered.groups.get_mut(&GroupId(1)) else { return Ok(()) };
+        for (group, log) in logs_of(wals) {
+            if !self.hosted.has_removed(slot, group) {
+                name_group(group, self.check_log((slot, group), &log, disk))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_log(
+        &mut self,
+        (slot, name): Replica,
+        group: &RecoveredGroup,
+        disk: &DiskImage,
+    ) -> Result<(), Violation> {
         if group.state.is_corrupt || !group.missing.is_empty() {
             // The member will repair its log from the others.
             return Ok(());
         }
         let state = group.state.hard_state;
         // Everything in a checkpoint was committed, whatever the hard state says.
-        let applied = disk.newest_meta().map_or(0, |meta| meta.applied_index);
+        let applied = disk.newest_meta(name).map_or(0, |meta| meta.applied_index);
         let entries = group.entries.iter().map(|entry| DiskEntry {
             index: entry.index,
             term: entry.term,
@@ -207,28 +264,31 @@ impl Checks {
         };
         let first = log.entries.first().map_or(applied + 1, |entry| entry.index);
         let last = log.entries.last().map_or(applied, |entry| entry.index.max(applied));
-        self.log_ends.insert(slot, (first, last));
-        self.raft_checker.on_disk(slot as u64, &log)
+        self.of(name).log_ends.insert(slot, (first, last));
+        self.of(name).raft_checker.on_disk(slot as u64, &log)
     }
 
     /// A member whose log ends before the most advanced member's log begins, if there is one.
-    pub fn left_behind(&self, members: &Members) -> Option<usize> {
-        let (first, _) = self.log_ends.values().max_by_key(|(_, last)| *last)?;
+    pub fn left_behind(&self, members: &Members, group: Group) -> Option<usize> {
+        let log_ends = &self.groups.get(&group)?.log_ends;
+        let (first, _) = log_ends.values().max_by_key(|(_, last)| *last)?;
         let is_behind = |(slot, (_, last)): &(&usize, &(u64, u64))| {
             members.present().contains(slot) && last + 1 < *first
         };
-        self.log_ends.iter().find(is_behind).map(|(slot, _)| *slot)
+        log_ends.iter().find(is_behind).map(|(slot, _)| *slot)
     }
 
     /// The numbers of checkpoints and of committed entries that were compared between members.
     pub fn compared(&self) -> (usize, usize) {
-        (self.checkpoints.count(), self.raft_checker.committed_count())
+        let groups = self.groups.values();
+        let checkpoints = groups.clone().map(|group| group.checkpoints.count()).sum();
+        (checkpoints, groups.map(|group| group.raft_checker.committed_count()).sum())
     }
 
-    /// Describes every member's Raft state, for a failure report.
-    pub fn describe(&self, members: &Members) -> String {
+    /// Describes every member's Raft state in a group, for a failure report.
+    pub fn describe(&self, members: &Members, group: Group) -> String {
         let describe = |(slot, member): (usize, &Member)| {
-            let status = member.raft_status();
+            let status = member.raft_status(group);
             let Some(status) = status else { return format!("member {slot} does not run") };
             format!(
                 "member {slot} is {:?} of term {}, leader {:x}, log {} to {}, commit {}, \
@@ -240,7 +300,7 @@ impl Checks {
                 status.last.index.0,
                 status.commit.0,
                 status.applied.0,
-                self.log_ends.get(&slot),
+                self.groups.get(&group).and_then(|it| it.log_ends.get(&slot)),
                 status.peers.iter().map(|peer| (peer.id.0, peer.matched.0)).collect::<Vec<_>>()
             )
         };
@@ -257,7 +317,7 @@ fn check_impostor(members: &Members, slot: usize, is_serving: bool) -> Result<()
     if members[slot].standing != Standing::Impostor {
         return Ok(());
     }
-    let status = members[slot].raft_status();
+    let status = members[slot].raft_status(Group::Default);
     if is_serving || status.is_some_and(|status| status.role == Role::Leader) {
         let what = format!("member {slot} was wiped and then accepted under its old ID");
         return Err(Violation::new("members", what));
@@ -272,7 +332,7 @@ fn check_impostor(members: &Members, slot: usize, is_serving: bool) -> Result<()
 pub fn check_members(members: &Members, ledger: &Ledger) -> Result<(), Violation> {
     let view = |slot: usize| {
         let member = &members[slot];
-        let status = member.raft_status()?;
+        let status = member.raft_status(Group::Default)?;
         Some(View {
             id: member.config.member_id,
             voters: status.configuration.voters.iter().map(|voter| voter.0).collect(),
@@ -289,9 +349,12 @@ pub fn check_members(members: &Members, ledger: &Ledger) -> Result<(), Violation
 ///
 /// # Errors
 /// Two of them differ.
-pub fn check_convergence(members: &Members) -> Result<(), Violation> {
-    let metas: Vec<Meta> =
-        members.present().iter().filter_map(|slot| members[*slot].disk.newest_meta()).collect();
+pub fn check_convergence(members: &Members, group: Group) -> Result<(), Violation> {
+    let metas: Vec<Meta> = members
+        .present()
+        .iter()
+        .filter_map(|slot| members[*slot].disk.newest_meta(group))
+        .collect();
     let differs = |one: &&Meta| {
         metas.iter().any(|it| it.applied_index == one.applied_index && it.encode() != one.encode())
     };

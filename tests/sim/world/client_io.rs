@@ -11,9 +11,10 @@ use shard::input::{ConnectionId, ListenerKind};
 
 use super::network::{End, Host};
 use super::queue::Event;
-use super::{World, links, membership};
+use super::{World, hosting, links, membership};
 use crate::sim::clients::Clients;
 use crate::sim::clients::session::{Client, Context, WorldRequest};
+use crate::sim::clients::tenant::Tenant;
 
 fn begin_connect(world: &mut World, client: usize, member: usize, listener: ListenerKind) {
     let slot = &mut world.clients.slots[client];
@@ -31,13 +32,16 @@ pub(crate) fn end_connect(world: &mut World, client: usize, slot: usize, attempt
     }
     let process = world.members[slot].process.as_ref();
     let listener = world.clients.slots[client].listener;
-    if !process.is_some_and(|process| process.is_serving || listener == ListenerKind::Peer) {
+    let id = world.clients.tenants[world.clients.slots[client].tenant].group.hosted();
+    if !process.is_some_and(|process| process.is_serving || listener == ListenerKind::Peer)
+        || id.is_some_and(|id| !hosting::admits(world, slot, id))
+    {
         return with_client(world, client, |program, context, requests| {
             program.on_broken(context, requests);
         });
     }
     let number = world.clients.next_connection_number();
-    let theirs = links::accept(world, slot, Some(listener));
+    let theirs = links::accept(world, slot, listener);
     let ours = End { host: Host::Client(client), connection: ConnectionId(number) };
     let link = links::register(world, [ours, theirs]);
     if listener == ListenerKind::Client {
@@ -64,14 +68,19 @@ pub(crate) fn with_client(
     client: usize,
     act: impl FnOnce(&mut dyn Client, &mut Context<'_>, &mut Vec<WorldRequest>),
 ) {
+    if world.clients.slots[client].is_retired {
+        return;
+    }
     let mut requests = std::mem::take(&mut world.clients.requests);
-    let Clients { slots, history, seen, .. } = &mut world.clients;
+    let Clients { slots, tenants, keyspaces, .. } = &mut world.clients;
+    let Tenant { history, seen, .. } = &mut tenants[slots[client].tenant];
     let mut context = Context {
         now_us: world.now_us,
         present: world.members.present(),
         phase: world.phase,
         history,
         seen,
+        keyspaces,
         trace: &mut world.trace,
         coverage: &mut world.coverage,
     };
@@ -100,7 +109,23 @@ fn handle_request(world: &mut World, client: usize, request: WorldRequest) {
         WorldRequest::Wake(at_us) => {
             world.clients.wake(client, at_us, world.now_us, &mut world.queue);
         }
+        WorldRequest::RetireClients(name) => {
+            retire(world, |tenant| tenant.selection.as_ref().is_some_and(|it| it.name == name))
+        }
         WorldRequest::Enroll(list) => membership::enroll(world, &list),
         WorldRequest::Wipe { id, expected } => membership::maybe_wipe(world, id, &expected),
+    }
+}
+
+/// Stops the clients of some tenants, and breaks their connections.
+pub(crate) fn retire(world: &mut World, is_chosen: impl Fn(&Tenant) -> bool) {
+    for client in 0..world.clients.slots.len() {
+        let slot = &mut world.clients.slots[client];
+        if is_chosen(&world.clients.tenants[slot.tenant]) {
+            (slot.is_retired, slot.attempt) = (true, slot.attempt + 1);
+            for link in world.network.links_of(Host::Client(client)) {
+                links::break_link(world, link);
+            }
+        }
     }
 }

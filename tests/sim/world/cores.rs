@@ -12,15 +12,17 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use engine::page::heap::HeapPages;
+use engine::wal::writer::WalWrite;
 use shard::Shard;
 use shard::call::Message;
 use shard::effect::{Effect, Effects};
 use shard::input::{ConnectionId, CoreId, Input, ListenerKind};
 use shard::io_policy::IoHint;
 
+use super::group::Group;
 use super::network::LinkId;
 use super::queue::Event;
-use super::{World, effects, page_io};
+use super::{World, effects, hosting, page_io};
 use crate::check::bounds::Bound;
 use crate::sim::coverage::Counter;
 
@@ -36,7 +38,13 @@ pub struct Core {
     pub step_us: Option<u64>,
     /// The core has completed a clean stop.
     pub is_stopped: bool,
-    /// The number of consecutive steps that each requested another step at once.
+    /// The writes of the core's WAL in flight.
+    pub wal_in_flight: VecDeque<WalWrite>,
+    /// The evictions that the coverage includes.
+    pub pages_evicted: u64,
+    /// The repairs of corrupt pages that the core has logged.
+    pub repairs: u64,
+    /// The number of consecutive steps that each requested another step at once, or in the past.
     consecutive_steps: usize,
     /// The client connections whose bytes wait in their sockets until the core reads clients again,
     /// each as a link and its sending end.
@@ -52,6 +60,9 @@ impl Core {
             effects: Effects::default(),
             step_us: None,
             is_stopped: false,
+            wal_in_flight: VecDeque::new(),
+            pages_evicted: 0,
+            repairs: 0,
             consecutive_steps: 0,
             unread: BTreeSet::new(),
         }
@@ -111,7 +122,8 @@ pub(crate) fn step(world: &mut World, slot: usize, generation: u64, number: usiz
         }
     }
     let steps_again = hint.steps_again();
-    core.consecutive_steps = if steps_again { core.consecutive_steps + 1 } else { 0 };
+    let is_due = core.effects.wake_at_us.is_some_and(|at_us| at_us < local_us);
+    core.consecutive_steps = if steps_again || is_due { core.consecutive_steps + 1 } else { 0 };
     let consecutive_steps = core.consecutive_steps;
     let core_id = (number as u64) << 48 | (slot as u64) << 32;
     let summary = core_id | (inputs as u64) << 16 | effects.len() as u64;
@@ -119,8 +131,9 @@ pub(crate) fn step(world: &mut World, slot: usize, generation: u64, number: usiz
     world.checks.check_bound(slot, Bound::Effects, effects.len());
     world.checks.check_bound(slot, Bound::ConsecutiveSteps, consecutive_steps);
     if number == OWNER {
-        page_io::on_step(world, slot);
+        page_io::on_step(world, slot, Group::Default);
     }
+    hosting::on_step(world, slot, number);
     for effect in effects.drain(..) {
         effects::submit(world, slot, generation, number, effect);
     }
@@ -194,7 +207,7 @@ fn wake_core(world: &mut World, slot: usize, number: usize, at_us: u64) {
 }
 
 /// Delivers an input to the right core: the one with the connection, all of them for a
-/// shutdown, and otherwise the one that owns the Raft group.
+/// shutdown, and otherwise the one that owns the default keyspace.
 pub(crate) fn deliver(world: &mut World, slot: usize, input: Input) {
     let Some(process) = &world.members[slot].process else { return };
     let count = process.cores.len();
@@ -239,29 +252,28 @@ pub(crate) fn deliver_transmitted(
     }
 }
 
-/// Like `deliver`, but drops the input if the process numbered `generation` has ended.
-pub(crate) fn deliver_if_alive(world: &mut World, slot: usize, generation: u64, input: Input) {
-    if world.members[slot].alive(generation).is_some() {
-        deliver(world, slot, input);
-    }
+/// Delivers the completion of one of a group's effects.
+pub(crate) fn deliver_to_group(world: &mut World, slot: usize, group: Group, input: Input) {
+    let Some(process) = &world.members[slot].process else { return };
+    let input = match group {
+        Group::Default => input,
+        Group::Hosted(group) => Input::OfGroup { group, input: Box::new(input) },
+    };
+    deliver_to_core(world, slot, process.core_of(group), input);
 }
 
-/// Allocates the ID of a new connection. A client connection may be assigned to any core.
-pub(crate) fn next_connection(
-    world: &mut World,
-    slot: usize,
-    listener: Option<ListenerKind>,
-) -> ConnectionId {
-    let process = world.members[slot].process.as_mut().expect("the caller saw it");
+/// The core that accepts a connection. A client connection may be assigned to any core.
+pub(crate) fn accepting_core(world: &mut World, slot: usize, listener: ListenerKind) -> usize {
+    let count = world.members[slot].process_mut().cores.len();
+    if listener != ListenerKind::Peer && 1 < count { world.random.slot(count) } else { OWNER }
+}
+
+/// Allocates the ID of a new connection of `core`.
+pub(crate) fn next_connection(world: &mut World, slot: usize, core: usize) -> ConnectionId {
+    let process = world.members[slot].process_mut();
     let number = process.next_connection;
     process.next_connection += 1;
-    let count = process.cores.len();
-    let is_client = matches!(
-        listener,
-        Some(ListenerKind::Client | ListenerKind::Binary | ListenerKind::Metrics)
-    );
-    let core = if is_client && 1 < count { world.random.slot(count) } else { OWNER };
-    ConnectionId(number * count as u64 + core as u64)
+    ConnectionId(number * process.cores.len() as u64 + core as u64)
 }
 
 /// Sends a message from one core to another.
@@ -301,7 +313,7 @@ fn core_of(connection: ConnectionId, count: usize) -> usize {
     (connection.0 % count as u64) as usize
 }
 
-/// The core that owns the Raft group, the peer connections and the disk.
+/// The core that owns the default keyspace and listens on the peer port.
 const OWNER: usize = 0;
 /// The simulated duration of a step.
 const STEP_US: u64 = 10;

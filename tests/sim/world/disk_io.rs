@@ -8,10 +8,12 @@
 
 use engine::page::checkpoint::PageWrite;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber};
+use engine::wal::position::SegmentId;
 use engine::wal::writer::WalWrite;
 use shard::effect::{Effect, SegmentOrigin};
 use shard::input::Input;
 
+use super::group::Group;
 use super::queue::Event;
 use super::sectors::{SECTOR_SIZE_BYTES, Survival};
 use super::{World, cores, lifecycle};
@@ -23,84 +25,128 @@ use crate::sim::faults::rot::SyncedWrite;
 use crate::sim::plan::FaultKind;
 use crate::sim::trace::Level;
 
+/// Who has requested a disk operation: a core, for its WAL or for the files of `group`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Requester {
+    pub slot: usize,
+    pub core: usize,
+    pub group: Group,
+}
+
+/// A disk operation that has completed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Completion {
+    WalSynced {
+        core: usize,
+    },
+    /// `fresh_size_bytes` is 0 for a file that was renamed.
+    SegmentReady {
+        core: usize,
+        segment: SegmentId,
+        fresh_size_bytes: u64,
+    },
+    OfStore(Group, StoreSync),
+}
+
+/// A sync of a group's files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum StoreSync {
+    Pages { interval: u64 },
+    Meta { interval: u64 },
+    Staging { number: u64 },
+    Install,
+}
+
 /// Starts a disk effect, and schedules its completion if it has one.
-pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, effect: Effect) {
+pub(crate) fn submit(world: &mut World, by: Requester, effect: Effect) {
+    let Requester { slot, core, group } = by;
     if world.members[slot].is_disk_failing {
-        return fail_disk(world, slot, effect);
+        return fail_disk(world, by, effect);
     }
-    if world.now_us < world.members[slot].full_until_us && needs_space(world, slot, &effect) {
+    if world.now_us < world.members[slot].full_until_us && needs_space(world, by, &effect) {
         world.coverage.add(Counter::DiskFull);
-        return fail_disk(world, slot, effect);
+        return fail_disk(world, by, effect);
     }
-    let member = slot;
-    let disk = &mut world.members[slot].disk;
-    let event = match effect {
-        Effect::WalWrite(write) => return write_wal(world, slot, generation, write),
+    let wal = &mut world.members[slot].disk.wals[core];
+    let done = match effect {
+        Effect::WalWrite(write) => return write_wal(world, slot, core, write),
         Effect::WalSegmentPrepare { segment, size_bytes, origin } => {
             let fresh_size_bytes = match origin {
                 SegmentOrigin::Fresh => size_bytes,
                 SegmentOrigin::Recycled(old) => {
                     world.coverage.add(Counter::SegmentRecycled);
-                    disk.rename(old, segment);
+                    wal.rename(old, segment);
                     0
                 }
             };
-            Event::SegmentReady { member, generation, segment, fresh_size_bytes }
+            Some(Completion::SegmentReady { core, segment, fresh_size_bytes })
         }
         Effect::WalSegmentDelete { segment } => {
             world.coverage.add(Counter::SegmentDeleted);
-            return disk.delete(segment);
+            return wal.delete(segment);
         }
+        effect => submit_to_store(world, by, effect).map(|sync| Completion::OfStore(group, sync)),
+    };
+    if let Some(done) = done {
+        let (sync_us, generation) = (sync_us(world, slot), world.members[slot].generation);
+        world.queue.push(world.now_us + sync_us, Event::Disk { member: slot, generation, done });
+    }
+}
+
+/// Starts an effect on a group's files, and returns the sync that completes it.
+fn submit_to_store(world: &mut World, by: Requester, effect: Effect) -> Option<StoreSync> {
+    let Requester { slot, group, .. } = by;
+    let files = world.members[slot].disk.store_mut(group);
+    match effect {
         Effect::PageWrite { first, bytes } => {
-            return write_pages(world, slot, PageWrite { first: PageNumber(first), bytes });
+            write_pages(world, by, PageWrite { first: PageNumber(first), bytes });
         }
-        Effect::PageSync { interval } => Event::PagesSynced { member, generation, interval },
+        Effect::PageSync { interval } => return Some(StoreSync::Pages { interval }),
         Effect::MetaWrite { interval, slot: place, bytes } => {
             // Stores that are made to diverge are compared only at the end.
             if !world.plan.has(FaultKind::Divergence) {
-                world.checks.on_meta_page(slot, interval, place, &bytes);
+                world.checks.on_meta_page((slot, group), interval, place, &bytes);
             }
-            write_pages(world, slot, PageWrite { first: PageNumber(place), bytes });
-            Event::MetaSynced { member, generation, interval }
+            write_pages(world, by, PageWrite { first: PageNumber(place), bytes });
+            return Some(StoreSync::Meta { interval });
         }
         Effect::StagingWrite { first, bytes, .. } => {
-            return disk.staging_mut().write(first * PAGE_SIZE_BYTES as u64, &bytes);
+            files.staging_mut().write(first * PAGE_SIZE_BYTES as u64, &bytes);
         }
-        Effect::CheckInstallSpace { .. } => return,
-        Effect::StagingSync { number } => Event::StagingSynced { member, generation, number },
+        Effect::CheckInstallSpace { .. } => {}
+        Effect::StagingSync { number } => return Some(StoreSync::Staging { number }),
         Effect::PagesInstall { runs, checkpoint_pages } => {
-            let Ok(writes) = disk.install(&runs) else {
-                let effect = Effect::PagesInstall { runs, checkpoint_pages: None };
-                return fail_disk(world, slot, effect);
+            let Ok(writes) = files.install(&runs) else {
+                fail_disk(world, by, Effect::PagesInstall { runs, checkpoint_pages: None });
+                return None;
             };
             for write in writes {
-                world.members[slot].on_pages_written(&write, &mut world.random);
+                world.members[slot].on_pages_written(group, &write, &mut world.random);
             }
             if checkpoint_pages.is_some() && world.random.chance(500) {
                 // The staging file replaces the page file, and none of it need be in memory.
-                world.members[slot].process_mut().store().map().evict_all();
+                world.members[slot].process_mut().page_map(group)?.evict_all();
             }
-            maybe_cut_power_during_install(world, slot, generation);
-            Event::PagesInstalled { member, generation }
+            maybe_cut_power_during_install(world, slot, world.members[slot].generation);
+            return Some(StoreSync::Install);
         }
-        Effect::StagingDiscard => return disk.discard_staging(),
+        Effect::StagingDiscard => files.discard_staging(),
         Effect::PunchHole { first, pages } => {
             world.coverage.add(Counter::HolePunched);
             let zeros = vec![0; pages as usize * PAGE_SIZE_BYTES];
-            let hole = PageWrite { first: PageNumber(first), bytes: zeros.into() };
-            write_pages(world, slot, hole);
-            let map = world.members[slot].process_mut().store().map();
-            return map.release(PageNumber(first), pages);
+            write_pages(world, by, PageWrite { first: PageNumber(first), bytes: zeros.into() });
+            world.members[slot].process_mut().page_map(group)?.release(PageNumber(first), pages);
         }
         other => unreachable!("{other:?} is not a disk effect"),
-    };
-    let sync_us = sync_us(world, slot);
-    world.queue.push(world.now_us + sync_us, event);
+    }
+    None
 }
 
 /// Whether an effect makes a file grow.
-fn needs_space(world: &mut World, slot: usize, effect: &Effect) -> bool {
-    let disk = &mut world.members[slot].disk;
+fn needs_space(world: &mut World, by: Requester, effect: &Effect) -> bool {
+    let disk = world.members[by.slot].disk.store_mut(by.group);
     match effect {
         Effect::WalSegmentPrepare { origin, .. } => *origin == SegmentOrigin::Fresh,
         Effect::PageWrite { first, bytes } => {
@@ -114,65 +160,50 @@ fn needs_space(world: &mut World, slot: usize, effect: &Effect) -> bool {
 }
 
 /// Completes a disk operation and reports it to the process.
-pub(crate) fn complete(world: &mut World, event: Event) {
-    let (slot, generation) = match &event {
-        Event::WalSynced { member, generation }
-        | Event::SegmentReady { member, generation, .. }
-        | Event::PagesSynced { member, generation, .. }
-        | Event::MetaSynced { member, generation, .. }
-        | Event::StagingSynced { member, generation, .. }
-        | Event::PagesInstalled { member, generation } => (*member, *generation),
-        other => unreachable!("{other:?} is not a disk completion"),
-    };
-    let Some(process) = world.members[slot].alive(generation) else { return };
-    let synced = match event {
-        Event::WalSynced { .. } => process.wal_in_flight.pop_front(),
-        _ => None,
-    };
-    let disk = &mut world.members[slot].disk;
-    let input = match event {
-        Event::WalSynced { .. } => {
-            let write = synced.expect("a write is in flight");
-            disk.segment_mut(write.segment).sync();
-            let size_bytes = write.buffer.as_bytes().len() as u64;
-            let (segment, offset_bytes) = (write.segment, write.offset_bytes);
-            world.members[slot].wal_written.record(SyncedWrite {
-                segment,
-                offset_bytes,
-                size_bytes,
-            });
-            Input::WalSynced { end: write.end, buffer: write.buffer }
+pub(crate) fn complete(world: &mut World, slot: usize, generation: u64, done: Completion) {
+    let member = &mut world.members[slot];
+    let Some(process) = member.alive(generation) else { return };
+    let (core, input) = match done {
+        Completion::WalSynced { core } => {
+            let write = process.cores[core].wal_in_flight.pop_front();
+            let WalWrite { segment, offset_bytes, buffer, end, .. } =
+                write.expect("a write is in flight");
+            member.disk.wals[core].segment_mut(segment).sync();
+            let size_bytes = buffer.as_bytes().len() as u64;
+            member.wal_written.record(SyncedWrite { wal: core, segment, offset_bytes, size_bytes });
+            (core, Input::WalSynced { end, buffer })
         }
-        Event::SegmentReady { segment, fresh_size_bytes, .. } => {
+        Completion::SegmentReady { core, segment, fresh_size_bytes } => {
             match fresh_size_bytes {
-                0 => disk.sync_names(),
-                size_bytes => disk.prepare(segment, size_bytes),
+                0 => member.disk.wals[core].sync_names(),
+                size_bytes => member.disk.wals[core].prepare(segment, size_bytes),
             }
-            Input::WalSegmentReady { segment }
+            (core, Input::WalSegmentReady { segment })
         }
-        Event::PagesSynced { interval, .. } => {
-            misdirected::sync_pages(world, slot);
-            Input::PagesSynced { interval }
-        }
-        Event::MetaSynced { interval, .. } => {
-            misdirected::sync_pages(world, slot);
+        Completion::OfStore(group, sync) => return complete_sync(world, slot, group, sync),
+    };
+    cores::deliver_to_core(world, slot, core, input);
+}
+
+fn complete_sync(world: &mut World, slot: usize, group: Group, sync: StoreSync) {
+    let Some(files) = world.members[slot].disk.stores.get_mut(&group) else { return };
+    match sync {
+        StoreSync::Staging { .. } => files.staging_mut().sync(),
+        _ => misdirected::sync_pages(world, slot, group),
+    }
+    let input = match sync {
+        StoreSync::Pages { interval } => Input::PagesSynced { interval },
+        StoreSync::Meta { interval } => {
             world.coverage.add(Counter::Checkpoint);
             if !world.plan.may_be_corrupt(slot) {
-                world.checks.on_checkpoint(slot, interval, &world.members[slot].disk);
+                world.checks.on_checkpoint((slot, group), interval, &world.members[slot].disk);
             }
             Input::MetaSynced { interval }
         }
-        Event::StagingSynced { number, .. } => {
-            disk.staging_mut().sync();
-            Input::StagingSynced { number }
-        }
-        Event::PagesInstalled { .. } => {
-            misdirected::sync_pages(world, slot);
-            Input::PagesInstalled
-        }
-        other => unreachable!("{other:?} is not a disk completion"),
+        StoreSync::Staging { number } => Input::StagingSynced { number },
+        StoreSync::Install => Input::PagesInstalled,
     };
-    cores::deliver(world, slot, input);
+    cores::deliver_to_group(world, slot, group, input);
 }
 
 /// Sometimes cuts the power during a snapshot install, which overwrites live pages.
@@ -185,15 +216,16 @@ fn maybe_cut_power_during_install(world: &mut World, slot: usize, generation: u6
     }
 }
 
-fn write_wal(world: &mut World, slot: usize, generation: u64, write: WalWrite) {
+fn write_wal(world: &mut World, slot: usize, core: usize, write: WalWrite) {
     let member = &mut world.members[slot];
+    let generation = member.generation;
     let is_head = write.offset_bytes == 0;
-    let file = member.disk.segment_mut(write.segment);
+    let file = member.disk.wals[core].segment_mut(write.segment);
     file.write(write.offset_bytes, write.buffer.as_bytes());
     world.trace.mix(world.now_us, 4, slot as u64, write.buffer.as_bytes());
-    let process = world.members[slot].process_mut();
-    process.wal_in_flight.push_back(write);
-    let in_flight = process.wal_in_flight.len();
+    let writes = &mut world.members[slot].process_mut().cores[core].wal_in_flight;
+    writes.push_back(write);
+    let in_flight = writes.len();
     world.checks.check_bound(slot, Bound::WalWrites, in_flight);
     let (extra_us, until_us) = world.members[slot].slow_wal;
     let extra_us = if world.now_us < until_us { extra_us } else { 0 };
@@ -205,17 +237,18 @@ fn write_wal(world: &mut World, slot: usize, generation: u64, write: WalWrite) {
     if is_head && std::mem::take(&mut world.members[slot].loses_power_after_segment_head) {
         world.members[slot].loses_power_in_next_write = true;
     }
-    let synced = Event::WalSynced { member: slot, generation };
+    let synced = Event::Disk { member: slot, generation, done: Completion::WalSynced { core } };
     world.queue.push(world.now_us + sync_us, synced);
 }
 
-fn write_pages(world: &mut World, slot: usize, write: PageWrite) {
-    world.members[slot].disk.write_pages(write.first.0, &write.bytes);
+fn write_pages(world: &mut World, Requester { slot, group, .. }: Requester, write: PageWrite) {
+    world.members[slot].disk.store_mut(group).write_pages(write.first.0, &write.bytes);
     world.trace.mix(world.now_us, 5, (slot as u64) << 32 | write.first.0, &write.bytes);
-    world.members[slot].on_pages_written(&write, &mut world.random);
+    world.members[slot].on_pages_written(group, &write, &mut world.random);
 }
 
-fn sync_us(world: &mut World, slot: usize) -> u64 {
+/// Draws the latency of a sync that begins now.
+pub(crate) fn sync_us(world: &mut World, slot: usize) -> u64 {
     let (least_us, most_us) = world.plan.sync_us;
     let sync_us = world.random.between(least_us, most_us + 1);
     let (extra_us, until_us) = world.members[slot].slow_disk;
@@ -223,16 +256,17 @@ fn sync_us(world: &mut World, slot: usize) -> u64 {
 }
 
 /// Fails a write or sync: part of the data may have been written, and the process ends.
-fn fail_disk(world: &mut World, slot: usize, effect: Effect) {
+fn fail_disk(world: &mut World, by: Requester, effect: Effect) {
+    let slot = by.slot;
     let permille = world.random.between(0, 1_001);
     match effect {
         Effect::WalWrite(write) => {
-            let file = world.members[slot].disk.segment_mut(write.segment);
+            let file = world.members[slot].disk.wals[by.core].segment_mut(write.segment);
             file.write(write.offset_bytes, write.buffer.as_bytes());
             file.lose_power(Survival::Each { permille }, &mut world.random);
         }
-        Effect::PageWrite { first, bytes } => write_short(world, slot, first, &bytes),
-        Effect::MetaWrite { slot: place, bytes, .. } => write_short(world, slot, place, &bytes),
+        Effect::PageWrite { first, bytes } => write_short(world, by, first, &bytes),
+        Effect::MetaWrite { slot: place, bytes, .. } => write_short(world, by, place, &bytes),
         _ => {}
     }
     world.coverage.add(Counter::DiskError);
@@ -241,10 +275,10 @@ fn fail_disk(world: &mut World, slot: usize, effect: Effect) {
 }
 
 /// Performs a short page write: only a random number of leading sectors is written.
-fn write_short(world: &mut World, slot: usize, first: u64, bytes: &[u8]) {
+fn write_short(world: &mut World, by: Requester, first: u64, bytes: &[u8]) {
     let sectors = bytes.len() / SECTOR_SIZE_BYTES;
     let written = world.random.slot(sectors + 1) * SECTOR_SIZE_BYTES;
-    world.members[slot].disk.write_pages(first, &bytes[..written]);
+    world.members[by.slot].disk.store_mut(by.group).write_pages(first, &bytes[..written]);
 }
 
 /// The share of snapshot installs that are hit by a power cut, if the plan has power cuts.

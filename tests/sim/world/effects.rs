@@ -5,12 +5,14 @@
 use shard::effect::{Effect, LogLevel};
 use shard::input::Input;
 
+use super::disk_io::Requester;
+use super::group::Group;
 use super::page_io::{self, DirectRead};
-use super::process::Standing;
+use super::process::{Process, Standing};
 use super::queue::Event;
-use super::{World, cores, disk_io, lifecycle, links, membership};
+use super::{World, cores, disk_io, hosting, lifecycle, links, membership};
 use crate::check::Violation;
-use crate::sim::faults::{disaster, targeted};
+use crate::sim::faults::{disaster, latent, targeted};
 use crate::sim::member::password_outcome;
 use crate::sim::trace::Level;
 
@@ -27,21 +29,27 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usiz
         Effect::Close { connection } => links::close(world, slot, connection),
         Effect::Dial { dial, url } => {
             let at_us = world.now_us + 2 * world.network.latency_us();
-            let ends = Event::DialEnds { member: slot, generation, dial, url };
+            let ends = Event::DialEnds { member: slot, generation, core, dial, url };
             world.queue.push(at_us, ends);
         }
-        Effect::Log { level, message, fields, .. } => log(world, slot, level, &message, &fields),
+        Effect::Log { level, message, fields, .. } => {
+            log(world, (slot, core), level, &message, &fields)
+        }
+        Effect::HandOver { connection, to, bytes } => {
+            links::hand_over(world, slot, connection, to.0.into(), bytes)
+        }
+        Effect::MoveSession { connection, to, session } => {
+            links::move_session(world, slot, connection, (core, to.0.into()), session);
+        }
         Effect::ReadMetrics { token } => {
             let text = b"metrics\n".to_vec();
             cores::deliver_to_core(world, slot, core, Input::MetricsRead { token, text });
         }
-        Effect::Token { .. } => unreachable!("no token is signed here"),
-        Effect::Password { number, job } => {
-            let outcome = password_outcome(job);
-            cores::deliver_to_core(world, slot, core, Input::PasswordDone { number, outcome });
-        }
-        Effect::StoreOpen { .. } | Effect::StoreRemove { .. } | Effect::OfGroup { .. } => {
-            unreachable!("no client creates a keyspace")
+        Effect::StoreOpen { group, install } => hosting::open_store(world, slot, group, install),
+        Effect::StoreRemove { group } => hosting::remove_store(world, slot, group),
+        Effect::OfGroup { group, effect } => {
+            assert!(effect.is_of_replica());
+            submit_for(world, Requester { slot, core, group: Group::Hosted(group) }, *effect);
         }
         Effect::Serve => {
             world.checks.on_serving(&world.members, slot);
@@ -80,20 +88,33 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usiz
             world.checks.report(Err(Violation::new("world", what)));
         }
         Effect::Forward { to, message } => cores::forward(world, slot, core, to, message),
+        effect => submit_for(world, Requester { slot, core, group: Group::Default }, effect),
+    }
+}
+
+/// Performs an effect on a core's WAL, or one that a group's replica has requested.
+fn submit_for(world: &mut World, by: Requester, effect: Effect) {
+    let Requester { slot, group, .. } = by;
+    match effect {
+        Effect::Token { .. } => unreachable!("no token is signed here"),
+        Effect::Password { number, job } => {
+            let outcome = password_outcome(job);
+            cores::deliver_to_group(world, slot, group, Input::PasswordDone { number, outcome });
+        }
         Effect::PageFetch { first, count, is_background } => {
-            page_io::fetch(world, slot, first, count, is_background);
+            page_io::fetch(world, (slot, group), first, count, is_background);
         }
         Effect::PageRead { id, first, count } => {
-            page_io::read_directly(world, slot, DirectRead { id, first, count });
+            page_io::read_directly(world, slot, group, DirectRead { id, first, count });
         }
-        disk => disk_io::submit(world, slot, generation, disk),
+        disk => disk_io::submit(world, by, disk),
     }
 }
 
 /// Handles a log line of a member: counts it, checks it, and follows role changes and removals.
 fn log(
     world: &mut World,
-    slot: usize,
+    (slot, core): (usize, usize),
     level: LogLevel,
     message: &str,
     fields: &[(&'static str, serde_json::Value)],
@@ -102,19 +123,34 @@ fn log(
         format!("member {slot} logs {level:?} {message} {fields:?}")
     });
     world.coverage.on_log(message, fields);
-    if message.starts_with("repaired a corrupt page") {
-        world.members[slot].process_mut().repairs += 1;
+    if latent::is_expected_failure(world, slot, message, fields) {
+        return latent::lose_member(world, slot, &message);
     }
-    if message == REMOVED {
+    world.checks.on_log_line(slot, level, message, fields);
+    let Some(group) = group_of(world.members[slot].process_mut(), fields) else { return };
+    if message.starts_with("repaired a corrupt page") {
+        world.members[slot].process_mut().cores[core].repairs += 1;
+    }
+    if message == REMOVED && group == Group::Default {
         membership::on_removal_logged(world, slot);
     }
     if message == "role changed" {
-        world.members[slot].is_leading =
-            fields.iter().any(|(name, value)| *name == "role" && value == "Leader");
-        world.checks.on_role_changed(&world.members, slot);
-        targeted::on_role_changed(world, slot);
+        if group == Group::Default {
+            world.members[slot].is_leading =
+                fields.iter().any(|(name, value)| *name == "role" && value == "Leader");
+        }
+        world.checks.on_role_changed(&world.members, (slot, group));
+        targeted::on_role_changed(world, slot, group);
     }
-    world.checks.on_log_line(slot, level, message, fields);
+}
+
+/// The group that has logged a line with these fields, unless it has stopped since.
+fn group_of(process: &Process, fields: &[(&'static str, serde_json::Value)]) -> Option<Group> {
+    let field = |wanted| fields.iter().find(|(name, _)| *name == wanted).map(|(_, value)| value);
+    let Some(name) = field("keyspace") else { return Some(Group::Default) };
+    let shard = field("shard").and_then(serde_json::Value::as_u64).unwrap_or_default();
+    let mut replicas = process.hosted().filter(|it| *name == it.hosted.keyspace.name);
+    replicas.find(|it| u64::from(it.hosted.shard) == shard).map(|it| Group::Hosted(it.id))
 }
 
 /// The log line of a member that has learned of its removal.

@@ -7,7 +7,7 @@ use super::network::Host;
 use super::process::Standing;
 use super::queue::Event;
 use super::sectors::Survival;
-use super::{World, cores};
+use super::{World, boot, cores};
 use crate::check::Violation;
 use crate::sim::clients::session::Phase;
 use crate::sim::coverage::Counter;
@@ -20,24 +20,23 @@ pub(crate) fn start(world: &mut World, slot: usize) {
     if member.process.is_some() || member.standing == Standing::Gone {
         return;
     }
-    let checked = world.checks.check_log(slot, &member.disk, &mut world.trace, world.now_us);
+    let checked = world.checks.check_logs(slot, &member.disk, &mut world.trace, world.now_us);
     world.checks.report(checked);
-    let seed = world.random.bits();
-    let (now_us, member) = (world.now_us, &mut world.members[slot]);
+    let (now_us, member) = (world.now_us, &world.members[slot]);
     world.starts += 1;
     world.coverage.add_many(Counter::ColdStart, u64::from(!member.has_power));
-    if let Err(refusal) = member.start(now_us, seed) {
+    if let Err(failure) = boot::start(world, slot) {
+        let boot::Failure::Refused(refusal) = failure else { return cut_power(world, slot) };
         if latent::is_expected_refusal(world, slot, &refusal) {
             return latent::lose_member(world, slot, &refusal);
         }
         let what = format!("member {slot} does not start: {refusal}");
         return world.checks.report(Err(Violation::new("world", what)));
     }
-    if world.plan.paging.panics_on_fault {
-        world.members[slot].process_mut().store().map().panic_on_fault();
-    }
-    let generation = world.members[slot].generation;
-    world.trace.log(Level::Faults, now_us, || format!("member {slot} starts process {generation}"));
+    let (generation, cores) = (world.members[slot].generation, world.members[slot].config.cores);
+    world.trace.log(Level::Faults, now_us, || {
+        format!("member {slot} starts process {generation} on {cores} cores")
+    });
     cores::wake(world, slot, now_us + 1);
 }
 
@@ -56,10 +55,12 @@ pub(crate) fn start_later(world: &mut World, slot: usize) {
 pub(crate) fn kill(world: &mut World, slot: usize) {
     let Some(process) = &mut world.members[slot].process else { return };
     world.coverage.add(Counter::Kill);
-    let in_flight: Vec<_> = process.wal_in_flight.iter().map(|write| write.segment).collect();
+    let in_flight: Vec<_> = (process.cores.iter().enumerate())
+        .flat_map(|(wal, core)| core.wal_in_flight.iter().map(move |write| (wal, write.segment)))
+        .collect();
     let permille = *world.random.pick(&[0, 500, 1_000]);
-    for segment in in_flight {
-        let file = world.members[slot].disk.segment_mut(segment);
+    for (wal, segment) in in_flight {
+        let file = world.members[slot].disk.wals[wal].segment_mut(segment);
         file.lose_power(Survival::Each { permille }, &mut world.random);
     }
     end_process(world, slot, false);
@@ -81,10 +82,14 @@ pub(crate) fn end_process(world: &mut World, slot: usize, is_silent: bool) {
     let member = &mut world.members[slot];
     member.has_power = !is_silent;
     if let Some(mut process) = member.process.take() {
-        member.page_cache = Some(std::mem::take(process.page_map_mut()));
+        for group in process.groups() {
+            member
+                .page_cache
+                .extend(process.page_map_mut(group).map(|map| (group, std::mem::take(map))));
+        }
     }
     if is_silent {
-        member.page_cache = None;
+        member.page_cache.clear();
     }
     for link in world.network.links_of(Host::Member(slot)) {
         let after_us = match is_silent {

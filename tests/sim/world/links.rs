@@ -2,12 +2,14 @@
 //! connections, and delivers arriving bytes to them. A link is the network's record of one
 //! connection.
 
-use shard::input::{ConnectionId, DialFailure, Input, ListenerKind};
+use shard::MovedSession;
+use shard::input::{ConnectionId, DialFailure, DialId, Input, ListenerKind};
 
 use super::network::{End, Host, LinkId};
 use super::queue::Event;
 use super::{World, client_io, cores};
 use crate::check::bounds::Bound;
+use crate::sim::coverage::Counter;
 
 /// Sends bytes on a member's connection.
 pub(crate) fn transmit(world: &mut World, slot: usize, connection: ConnectionId, bytes: Vec<u8>) {
@@ -156,16 +158,69 @@ pub(crate) fn break_link(world: &mut World, link: LinkId) {
     }
 }
 
-/// Creates a member's end of a new connection. A dialed connection has no listener.
-pub(crate) fn accept(world: &mut World, slot: usize, listener: Option<ListenerKind>) -> End {
-    let connection = cores::next_connection(world, slot, listener);
-    if let Some(listener) = listener {
-        if listener != ListenerKind::Peer {
-            world.members[slot].process_mut().clients.insert(connection);
-        }
-        cores::deliver(world, slot, Input::Accepted { connection, listener });
+/// Creates a member's end of a connection that it accepts.
+pub(crate) fn accept(world: &mut World, slot: usize, listener: ListenerKind) -> End {
+    let core = cores::accepting_core(world, slot, listener);
+    let connection = cores::next_connection(world, slot, core);
+    if listener != ListenerKind::Peer {
+        world.members[slot].process_mut().clients.insert(connection);
     }
+    cores::deliver(world, slot, Input::Accepted { connection, listener });
     End { host: Host::Member(slot), connection }
+}
+
+/// Moves a peer's connection to another core, which accepts it and reads `bytes` first.
+pub(crate) fn hand_over(
+    world: &mut World,
+    slot: usize,
+    old: ConnectionId,
+    to: usize,
+    bytes: Vec<u8>,
+) {
+    let Some(connection) = reassign(world, slot, old, to) else { return };
+    world.coverage.add(Counter::HandOver);
+    cores::deliver(world, slot, Input::Accepted { connection, listener: ListenerKind::Peer });
+    cores::deliver(world, slot, Input::Received { connection, bytes });
+}
+
+/// Moves a client's connection from one core to another. Sometimes the other cannot take it, and it
+/// comes back.
+pub(crate) fn move_session(
+    world: &mut World,
+    slot: usize,
+    old: ConnectionId,
+    (from, to): (usize, usize),
+    session: Box<MovedSession>,
+) {
+    let to = if world.random.chance(MOVE_REFUSED_PERMILLE) { from } else { to };
+    let Some(connection) = reassign(world, slot, old, to) else { return };
+    world.coverage.add(Counter::SessionMoved);
+    cores::deliver_to_core(world, slot, to, Input::SessionMoved { connection, session });
+    let inputs = &mut world.members[slot].process_mut().cores[from].inputs;
+    let mut size_bytes = 0;
+    inputs.retain(|input| match input {
+        Input::Transmitted { connection, size_bytes: sent } if *connection == old => {
+            size_bytes += sent;
+            false
+        }
+        _ => true,
+    });
+    if 0 < size_bytes {
+        cores::deliver(world, slot, Input::Transmitted { connection, size_bytes });
+    }
+}
+
+/// Gives a connection a new ID on the core `to`, unless it has closed.
+fn reassign(world: &mut World, slot: usize, old: ConnectionId, to: usize) -> Option<ConnectionId> {
+    let connection = cores::next_connection(world, slot, to);
+    let process = world.members[slot].process_mut();
+    let (link, end) = process.links.remove(&old)?;
+    process.links.insert(connection, (link, end));
+    if process.clients.remove(&old) {
+        process.clients.insert(connection);
+    }
+    world.network.rename(link, end, connection);
+    Some(connection)
 }
 
 /// Creates a link between two ends, and records it in the processes that own them.
@@ -185,7 +240,7 @@ pub(crate) fn end_dial(
     world: &mut World,
     slot: usize,
     generation: u64,
-    dial: shard::input::DialId,
+    (core, dial): (usize, DialId),
     url: &str,
 ) {
     if world.members[slot].alive(generation).is_none() {
@@ -193,7 +248,7 @@ pub(crate) fn end_dial(
     }
     let Some(target) = world.members.slot_at(url) else {
         let failure = DialFailure::Unreachable;
-        return cores::deliver(world, slot, Input::DialFailed { dial, failure });
+        return cores::deliver_to_core(world, slot, core, Input::DialFailed { dial, failure });
     };
     let (from, to) = (Host::Member(slot), Host::Member(target));
     let is_silent = world.network.is_cut(from, to)
@@ -201,17 +256,20 @@ pub(crate) fn end_dial(
         || !world.members[target].has_power;
     if is_silent {
         let at_us = world.now_us + shard::limits::DIAL_TIMEOUT_US / 2;
-        return world.queue.push(at_us, Event::DialFails { member: slot, generation, dial });
+        return world.queue.push(at_us, Event::DialFails { member: slot, generation, core, dial });
     }
     if world.members[target].process.is_none() {
         let failure = DialFailure::Refused;
-        return cores::deliver(world, slot, Input::DialFailed { dial, failure });
+        return cores::deliver_to_core(world, slot, core, Input::DialFailed { dial, failure });
     }
-    let theirs = accept(world, target, Some(ListenerKind::Peer));
-    let ours = accept(world, slot, None);
+    let theirs = accept(world, target, ListenerKind::Peer);
+    let connection = cores::next_connection(world, slot, core);
+    let ours = End { host: from, connection };
     register(world, [ours, theirs]);
-    cores::deliver(world, slot, Input::Dialed { dial, connection: ours.connection });
+    cores::deliver_to_core(world, slot, core, Input::Dialed { dial, connection });
 }
 
+/// The share of moving connections that find the other core's queue full.
+const MOVE_REFUSED_PERMILLE: u64 = 100;
 /// The longest time for which unsent bytes delay a close.
 const CLOSE_US_MAX: u64 = 1_000_000;

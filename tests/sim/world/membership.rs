@@ -5,8 +5,8 @@
 //! the cluster must refuse it. Its host may later be reused for a new member.
 //!
 //! Invariants:
-//! - A copy of every acknowledged write survives a wipe: wiping requires at least three voters, and
-//!   affects one member at a time.
+//! - A copy of every acknowledged write survives a wipe: wiping requires at least three voters in
+//!   every group, and affects one member at a time.
 //! - A member is wiped only after every other voter has recorded the random ID of its data
 //!   directory. Without that ID, the voters could not detect the wipe.
 //! - A member that bootstrapped the cluster alone is never wiped, because its restart would
@@ -14,16 +14,18 @@
 //!
 //! Source: docs/design/replication.md.
 
+use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
 
 use engine::wal::recovery::recover;
 use raft::{Configuration, Role};
 use shard::config::{InitialMember, MemberOrigin};
 
+use super::group::Group;
 use super::process::{Member, Standing, host_of};
 use super::queue::Event;
 use super::sectors::Survival;
-use super::{World, lifecycle};
+use super::{World, boot, lifecycle};
 use crate::check::log_lines::Cause;
 use crate::sim::clients::session::Phase;
 use crate::sim::coverage::Counter;
@@ -40,7 +42,11 @@ pub struct Members {
 impl Members {
     /// The initial members of a plan, not started yet.
     pub fn new(plan: &Plan, random: &mut Random) -> Members {
-        let all = (0..plan.members).map(|slot| Member::new(plan, slot, random)).collect();
+        let mut all: Vec<_> =
+            (0..plan.members).map(|slot| Member::new(plan, slot, random)).collect();
+        if let Some(version) = plan.keyspaces.as_ref().and_then(|it| it.first_version) {
+            boot::write_older_cluster(&mut all, version);
+        }
         Members { all, present: (0..plan.members).collect() }
     }
 
@@ -95,7 +101,11 @@ impl Members {
             // With no peers in its flags it would bootstrap a cluster of its own, as etcd does.
             return None;
         }
-        let configuration = self.configuration()?;
+        let configuration = self.configuration(Group::Default)?;
+        let is_mirrored = |group| self.configuration(group).as_ref() == Some(&configuration);
+        if !self.stored_groups().into_iter().all(is_mirrored) {
+            return None;
+        }
         let members: Vec<u64> = configuration.members().map(|member| member.0).collect();
         let mut expected = expected.to_vec();
         expected.sort_unstable();
@@ -107,26 +117,31 @@ impl Members {
         let is_met = |other: &u64| {
             let is_other = |slot: &&usize| self.all[**slot].config.member_id == *other;
             let other = self.present.iter().find(is_other);
-            let recovered = other.and_then(|other| recover(&self.all[*other].disk).ok());
+            let recovered = other.and_then(|other| recover(&self.all[*other].disk.wals[0]).ok());
             recovered.is_some_and(|recovered| recovered.metadata.contains_key(&id))
         };
         let is_known = voters.iter().filter(|voter| **voter != id).all(is_met);
         (self.present.contains(&slot) && is_known).then_some(slot)
     }
 
-    /// The newest configuration that a running member has applied.
-    pub fn configuration(&self) -> Option<Configuration> {
+    /// The groups that have files on a member that clients may connect to.
+    pub fn stored_groups(&self) -> BTreeSet<Group> {
+        self.present.iter().flat_map(|slot| self.all[*slot].disk.stores.keys().copied()).collect()
+    }
+
+    /// The newest configuration of a group that a running member has applied.
+    pub fn configuration(&self, group: Group) -> Option<Configuration> {
         let statuses = self.all.iter().filter_map(|member| {
-            let status = member.raft_status()?;
+            let status = member.raft_status(group)?;
             (member.standing != Standing::Impostor).then_some(status)
         });
         statuses.max_by_key(|status| status.applied).map(|status| status.configuration)
     }
 
-    /// The running member that leads the highest term.
-    pub fn leader(&self) -> Option<usize> {
+    /// The running member that leads the highest term of a group.
+    pub fn leader(&self, group: Group) -> Option<usize> {
         let statuses = self.all.iter().enumerate().filter_map(|(slot, member)| {
-            let status = member.raft_status()?;
+            let status = member.raft_status(group)?;
             (status.role == Role::Leader).then_some((status.term, slot))
         });
         statuses.max().map(|(_, slot)| slot)
@@ -134,7 +149,7 @@ impl Members {
 
     /// Drops from `present` the members that are not in the final configuration.
     pub fn retain_configured(&mut self) {
-        let Some(configuration) = self.configuration() else { return };
+        let Some(configuration) = self.configuration(Group::Default) else { return };
         let members = &self.all;
         self.present.retain(|slot| {
             let id = members[*slot].config.member_id;

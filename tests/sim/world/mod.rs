@@ -3,21 +3,25 @@
 //!
 //! Each kind of event is handled by functions in a submodule. `cores` runs the members' event
 //! loops, `effects`, `disk_io` and `page_io` perform the I/O that the members request, `links`
-//! moves bytes, `client_io` runs the clients, and `lifecycle` starts and ends processes. Faults are
-//! injected by `sim::faults`.
+//! moves bytes, `client_io` runs the clients, `lifecycle` starts and ends processes, and `hosting`
+//! opens and removes the groups of new keyspaces. Faults are injected by `sim::faults`.
 //!
 //! Invariants:
 //! - All events come from one queue, in its order, and nothing else advances time.
 //! - All randomness comes from the seed in the run's settings (`Plan`), so the code and those
 //!   settings determine the run.
 
+mod boot;
 pub mod checks;
 mod client_io;
 pub mod clock;
 pub mod cores;
 pub mod disk;
-mod disk_io;
+pub mod disk_io;
 mod effects;
+pub mod group;
+pub mod hosted_checks;
+pub mod hosting;
 pub(crate) mod lifecycle;
 pub(crate) mod links;
 pub mod membership;
@@ -27,8 +31,10 @@ pub mod process;
 pub mod queue;
 pub mod sectors;
 pub mod storage;
+pub mod wal_files;
 
 use checks::Checks;
+use group::Group;
 use membership::Members;
 use network::{Arrival, Network};
 use process::Standing;
@@ -55,6 +61,8 @@ pub struct World {
     pub now_us: u64,
     pub(super) phase: Phase,
     is_over: bool,
+    /// A member is to be lost before the final probes.
+    is_loss_due: bool,
     pub(super) random: Random,
     pub(super) queue: Queue,
     pub(super) network: Network,
@@ -87,6 +95,7 @@ impl World {
             now_us: 0,
             phase: Phase::Faults,
             is_over: false,
+            is_loss_due: plan.keyspaces.as_ref().is_some_and(|it| it.ends_with_loss),
             random,
             queue: Queue::default(),
             network,
@@ -105,14 +114,19 @@ impl World {
             let at_us = world.random.between(0, 200_000);
             world.queue.push(at_us, Event::Starts { member });
         }
-        for client in 0..world.clients.slots.len() {
-            world.clients.wake(client, 1, 0, &mut world.queue);
-        }
+        world.wake_clients(0);
         for kind in 0..world.plan.faults.len() {
             faults::schedule(&mut world, kind);
         }
         world.queue.push(world.plan.fault_us, Event::Phase);
         world
+    }
+
+    /// Lets the clients from number `first` on begin.
+    fn wake_clients(&mut self, first: usize) {
+        for client in first..self.clients.slots.len() {
+            self.clients.wake(client, 0, self.now_us, &mut self.queue);
+        }
     }
 
     /// Processes events until the run ends or a check fails.
@@ -139,8 +153,14 @@ impl World {
             Event::Forwarded { member, generation, from, to } => {
                 cores::end_forward(self, member, generation, from, to);
             }
-            Event::PageIo { member, generation, event } => {
-                page_io::advance(self, member, generation, *event);
+            Event::PageIo { member, generation, group, event } => {
+                page_io::advance(self, member, generation, group, *event);
+            }
+            Event::Disk { member, generation, done } => {
+                disk_io::complete(self, member, generation, done)
+            }
+            Event::Store { member, generation, event } => {
+                hosting::complete(self, member, generation, *event)
             }
             Event::Arrives { link, from_end } => links::arrive(self, link, from_end),
             Event::Breaks { link } => links::break_link(self, link),
@@ -149,17 +169,14 @@ impl World {
                     links::break_link(self, link);
                 }
             }
-            Event::DialEnds { member, generation, dial, url } => {
-                links::end_dial(self, member, generation, dial, &url);
+            Event::DialEnds { member, generation, core, dial, url } => {
+                links::end_dial(self, member, generation, (core, dial), &url);
             }
-            Event::DialFails { member, generation, dial } => {
-                let failure = DialFailure::Unreachable;
-                cores::deliver_if_alive(
-                    self,
-                    member,
-                    generation,
-                    Input::DialFailed { dial, failure },
-                );
+            Event::DialFails { member, generation, core, dial } => {
+                if self.members[member].alive(generation).is_some() {
+                    let failure = DialFailure::Unreachable;
+                    cores::deliver_to_core(self, member, core, Input::DialFailed { dial, failure });
+                }
             }
             Event::Client { client } => client_io::on_timer(self, client),
             Event::ConnectEnds { client, member, attempt } => {
@@ -176,7 +193,6 @@ impl World {
             Event::Heals { cut } => self.network.heal(cut, self.now_us, &mut self.queue),
             Event::Targeted { action } => targeted::apply(self, action),
             Event::Phase => self.change_phase(),
-            completion => disk_io::complete(self, completion),
         }
     }
 
@@ -185,7 +201,10 @@ impl World {
         let (next, for_us) = match self.phase {
             Phase::Faults => (Phase::Calm, self.plan.calm_us),
             Phase::Calm => (Phase::Quiet, LEASES_END_US + 3 * election_us),
-            Phase::Quiet => (Phase::Probing, PROBING_US),
+            Phase::Quiet => match self.end_quiet_phase() {
+                true => (Phase::Probing, PROBING_US),
+                false => return self.queue.push(self.now_us + 6 * election_us, Event::Phase),
+            },
             Phase::Probing => {
                 self.is_over = true;
                 return;
@@ -198,15 +217,32 @@ impl World {
         }
         if next == Phase::Quiet {
             self.members.retain_configured();
+            let existing = self.clients.keyspaces.existing_groups();
+            client_io::retire(self, |it| {
+                it.group.hosted().is_some_and(|id| !existing.contains(&id))
+            });
         }
         self.queue.push(self.now_us + for_us, Event::Phase);
+    }
+
+    /// Prepares the final probes. Returns false if they must wait, because a member has just been lost.
+    fn end_quiet_phase(&mut self) -> bool {
+        if std::mem::take(&mut self.is_loss_due) && hosting::lose_member(self) {
+            return false;
+        }
+        let existing = self.clients.keyspaces.existing_groups();
+        self.checks.report(hosted_checks::check_leaders(&self.members, &existing));
+        let first = self.clients.slots.len();
+        self.clients.add_probes(&self.plan, self.members.present().len(), &mut self.random);
+        self.wake_clients(first);
+        true
     }
 
     /// Whether the continuous scrub must have repaired every page of a member's newest checkpoint
     /// by the end of the run. That needs a peer with the same checkpoint. If a corrupt meta page
     /// hides the member's newest checkpoint, the disk shows an older one, which is not scrubbed.
-    fn is_scrubbed(&self, slot: usize) -> bool {
-        let interval = |slot: usize| Some(self.members[slot].disk.newest_meta()?.interval);
+    fn is_scrubbed(&self, slot: usize, group: Group) -> bool {
+        let interval = |slot: usize| Some(self.members[slot].disk.newest_meta(group)?.interval);
         let present = self.members.present();
         let peers = present.iter().filter(|peer| **peer != slot);
         0 < self.plan.paging.scrub_bytes_per_s
@@ -221,16 +257,20 @@ impl World {
                 return Ok(());
             }
             let disk = &self.members[slot].disk;
-            if !self.plan.may_be_corrupt(slot) {
-                self.checks.check_trees(slot, disk)?;
-            } else if self.is_scrubbed(slot) {
-                self.checks.check_trees(slot, disk).map_err(|violation| Violation {
-                    what: format!("the scrub has left a corrupt page: {}", violation.what),
-                    ..violation
-                })?;
-                self.coverage.add(Counter::ScrubbedDisk);
+            for group in disk.stores.keys().copied() {
+                if !self.plan.may_be_corrupt(slot) {
+                    self.checks.check_trees((slot, group), disk)?;
+                } else if self.is_scrubbed(slot, group) {
+                    self.checks.check_trees((slot, group), disk).map_err(|violation| {
+                        Violation {
+                            what: format!("the scrub has left a corrupt page: {}", violation.what),
+                            ..violation
+                        }
+                    })?;
+                    self.coverage.add(Counter::ScrubbedDisk);
+                }
             }
-            self.checks.check_log(slot, disk, &mut self.trace, self.now_us)
+            self.checks.check_logs(slot, disk, &mut self.trace, self.now_us)
         })
     }
 }

@@ -134,6 +134,11 @@ impl Network {
         state.pipes.iter_mut().for_each(|pipe| pipe.is_lossless = true);
     }
 
+    /// Records that the host at one end now knows a connection by another ID.
+    pub fn rename(&mut self, link: LinkId, end: usize, connection: ConnectionId) {
+        self.links.get_mut(&link).expect("its host has it").ends[end].connection = connection;
+    }
+
     /// Draws a one-way latency under the current conditions.
     pub fn latency_us(&mut self) -> u64 {
         self.conditions.draw_us(&mut self.random)

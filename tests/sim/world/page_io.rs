@@ -1,4 +1,4 @@
-//! Performs a simulated member's reads of its page file, and watches its page cache.
+//! Performs a simulated member's reads of its page files, and watches its page cache.
 //!
 //! A *fetch* loads pages into the page cache. A *direct read* returns a copy of what the disk holds,
 //! and bypasses the cache. The member's map of the page file records the reads that would have
@@ -14,6 +14,7 @@ use shard::effect::ReadId;
 use shard::input::Input;
 use shard::metrics::Scalar;
 
+use super::group::Group;
 use super::queue::Event;
 use super::sectors::SECTOR_SIZE_BYTES;
 use super::{World, cores};
@@ -62,7 +63,7 @@ impl DirectRead {
     }
 }
 
-/// The reads that a process has in flight.
+/// The reads that a store has in flight.
 #[derive(Debug, Default)]
 pub struct ReadsInFlight {
     /// The first page and the page count of each fetch, the oldest first.
@@ -71,23 +72,29 @@ pub struct ReadsInFlight {
 }
 
 /// Starts a fetch.
-pub(crate) fn fetch(world: &mut World, slot: usize, first: u64, count: u32, is_background: bool) {
-    let fetches = &mut world.members[slot].process_mut().reads.fetches;
+pub(crate) fn fetch(
+    world: &mut World,
+    (slot, group): (usize, Group),
+    first: u64,
+    count: u32,
+    is_background: bool,
+) {
+    let fetches = &mut world.members[slot].process_mut().tally(group).reads.fetches;
     fetches.push((first, count));
     let in_flight = fetches.len();
     world.checks.check_bound(slot, Bound::PageFetches, in_flight);
     world.coverage.add(if is_background { Counter::BackgroundFetch } else { Counter::Fetch });
     world.trace.mix(world.now_us, 7, (slot as u64) << 32 | first, &[]);
     world.trace.log(Level::All, world.now_us, || {
-        format!("member {slot} fetches {count} pages from {first}")
+        format!("member {slot} fetches {count} pages of {group} from {first}")
     });
     let ends_us = draw_end_us(world, slot);
-    schedule(world, slot, ends_us, ReadEvent::FetchEnds { first, count });
+    schedule(world, slot, group, ends_us, ReadEvent::FetchEnds { first, count });
 }
 
 /// Starts a direct read.
-pub(crate) fn read_directly(world: &mut World, slot: usize, read: DirectRead) {
-    let reads = &mut world.members[slot].process_mut().reads;
+pub(crate) fn read_directly(world: &mut World, slot: usize, group: Group, read: DirectRead) {
+    let reads = &mut world.members[slot].process_mut().tally(group).reads;
     reads.direct_reads += 1;
     let in_flight = reads.direct_reads;
     world.checks.check_bound(slot, Bound::PageReads, in_flight);
@@ -97,12 +104,14 @@ pub(crate) fn read_directly(world: &mut World, slot: usize, read: DirectRead) {
     let ends_us = draw_end_us(world, slot);
     let between_us = world.random.between(world.now_us, ends_us);
     let begins_us = *world.random.pick(&[world.now_us, between_us, ends_us]);
-    schedule(world, slot, begins_us, ReadEvent::DirectReadBegins { read, ends_us });
+    schedule(world, slot, group, begins_us, ReadEvent::DirectReadBegins { read, ends_us });
 }
 
-fn schedule(world: &mut World, slot: usize, at_us: u64, event: ReadEvent) {
+fn schedule(world: &mut World, slot: usize, group: Group, at_us: u64, event: ReadEvent) {
     let generation = world.members[slot].generation;
-    world.queue.push(at_us, Event::PageIo { member: slot, generation, event: Box::new(event) });
+    world
+        .queue
+        .push(at_us, Event::PageIo { member: slot, generation, group, event: Box::new(event) });
 }
 
 /// Draws the time at which a read that starts now ends.
@@ -123,32 +132,45 @@ fn draw_end_us(world: &mut World, slot: usize) -> u64 {
 }
 
 /// Takes a read to its next stage.
-pub(crate) fn advance(world: &mut World, slot: usize, generation: u64, event: ReadEvent) {
+pub(crate) fn advance(
+    world: &mut World,
+    slot: usize,
+    generation: u64,
+    group: Group,
+    event: ReadEvent,
+) {
     let Some(process) = world.members[slot].alive(generation) else { return };
     match event {
         ReadEvent::FetchEnds { first, count } => {
-            let fetches = &mut process.reads.fetches;
+            let fetches = &mut process.tally(group).reads.fetches;
             let at = fetches.iter().position(|fetch| *fetch == (first, count));
             let at = at.expect("the fetch is in flight");
             fetches.remove(at);
-            let is_read = process.store().map().fetch(PageNumber(first), count);
+            let is_read =
+                process.page_map(group).is_some_and(|map| map.fetch(PageNumber(first), count));
             world.coverage.add_many(Counter::FetchOvertook, u64::from(0 < at));
             world.coverage.add_many(Counter::ReadFailed, u64::from(!is_read));
-            cores::deliver(world, slot, Input::PageFetched { first, count, is_read });
+            cores::deliver_to_group(
+                world,
+                slot,
+                group,
+                Input::PageFetched { first, count, is_read },
+            );
         }
         ReadEvent::DirectReadBegins { read, ends_us } => {
             let sectors = read.size_bytes() / SECTOR_SIZE_BYTES;
             let is_torn = world.random.chance(TORN_PERMILLE);
             let sectors = if is_torn { world.random.slot(sectors) } else { sectors };
-            let head = read_on(world, slot, read, Vec::new(), sectors * SECTOR_SIZE_BYTES);
-            schedule(world, slot, ends_us, ReadEvent::DirectReadEnds { read, head });
+            let head = read_on(world, slot, group, read, Vec::new(), sectors * SECTOR_SIZE_BYTES);
+            schedule(world, slot, group, ends_us, ReadEvent::DirectReadEnds { read, head });
         }
         ReadEvent::DirectReadEnds { read, head } => {
-            process.reads.direct_reads -= 1;
-            let bytes = head.and_then(|head| read_on(world, slot, read, head, read.size_bytes()));
+            process.tally(group).reads.direct_reads -= 1;
+            let bytes =
+                head.and_then(|head| read_on(world, slot, group, read, head, read.size_bytes()));
             world.coverage.add_many(Counter::ReadFailed, u64::from(bytes.is_none()));
             let input = Input::PageRead { id: read.id, bytes: bytes.map(Into::into) };
-            cores::deliver(world, slot, input);
+            cores::deliver_to_group(world, slot, group, input);
         }
     }
 }
@@ -157,48 +179,56 @@ pub(crate) fn advance(world: &mut World, slot: usize, generation: u64, event: Re
 fn read_on(
     world: &mut World,
     slot: usize,
+    group: Group,
     read: DirectRead,
     mut bytes: Vec<u8>,
     size_bytes: usize,
 ) -> Option<Vec<u8>> {
     let done_bytes = bytes.len();
     bytes.resize(size_bytes, 0);
-    let file = world.members[slot].disk.pages_mut();
+    let file = world.members[slot].disk.stores.get_mut(&group)?.pages_mut();
     file.read(read.offset_bytes() + done_bytes as u64, &mut bytes[done_bytes..]).ok()?;
     Some(bytes)
 }
 
-/// Examines the page cache after a step of the core that owns the store.
-pub(crate) fn on_step(world: &mut World, slot: usize) {
+/// Examines a running group's page cache after a step of its core.
+pub(crate) fn on_step(world: &mut World, slot: usize, group: Group) {
     let member = &world.members[slot];
     let process = member.process.as_ref().expect("the core has just been stepped");
-    let map = process.store().map();
+    let (store, number) = (process.store(group).expect("the group runs"), process.core_of(group));
+    let (map, metrics) = (store.map(), process.cores[number].shard.metrics());
     let faults = map.take_faults();
-    let metrics = process.cores[0].shard.metrics();
-    if metrics.value(Scalar::PagesCorrupt) <= process.repairs {
-        world.checks.report(paging::check_faults(slot as u64, &faults));
+    // Opening a store may wait for the disk, and a core opens a hosted group's within a step.
+    let is_open =
+        group == Group::Default || process.tallies.get(&group).is_some_and(|it| it.has_run);
+    if is_open && metrics.value(Scalar::PagesCorrupt) <= process.cores[number].repairs {
+        world.checks.report_of(group, paging::check_faults(slot as u64, &faults));
+    }
+    if world.plan.paging.panics_on_fault {
+        map.panic_on_fault();
     }
     let count = map.take_unforeseeable_faults();
     // From the next step on, the member must not trust any page that has been dropped by now. It
     // does trust the pages of a checkpoint that it is still writing.
-    if 0 < count && process.store().may_end_interval() {
+    if 0 < count && store.may_end_interval() {
         map.reveal_evictions();
     }
-    if world.phase == Phase::Probing {
+    if world.phase == Phase::Probing && group == Group::Default {
         world.checks.on_idle_step(slot, member);
     }
     let evicted = metrics.value(Scalar::PagesEvicted);
     let process = world.members[slot].process_mut();
-    let counted = std::mem::replace(&mut process.pages_evicted, evicted);
+    process.tally(group).has_run = true;
+    let counted = std::mem::replace(&mut process.cores[number].pages_evicted, evicted);
     world.coverage.add_many(Counter::PageEvicted, evicted - counted);
     let permille = world.plan.paging.copy_loss_permille;
     if 0 < permille && world.random.chance(permille) {
         // In a store of real size, other pages would displace the verified copies.
-        process.page_map_mut();
+        process.page_map_mut(group);
     }
     if 0 < count {
         world.coverage.add_many(Counter::PageFault, count);
-        cores::deliver(world, slot, Input::PagesFaulted { count });
+        cores::deliver_to_core(world, slot, number, Input::PagesFaulted { count });
     }
 }
 

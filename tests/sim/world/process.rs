@@ -1,22 +1,24 @@
 //! The state of one member in a simulator run: its configuration, disk, clock and pending faults,
 //! and its process while it runs.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
+use api::keyspace::{HostedId, host_of as core_of_slot};
 use engine::page::checkpoint::PageWrite;
 use engine::page::heap::HeapPages;
-use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
+use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::store::Store;
-use engine::wal::writer::{SegmentSizes, WalWrite};
+use engine::wal::writer::SegmentSizes;
 use shard::config::{
     ClientOptions, Config, InitialMember, MemberOrigin, RaftOptions, StorageOptions,
 };
-use shard::input::{ConnectionId, CoreId};
+use shard::input::ConnectionId;
 use shard::keyspace::Keyspace;
-use shard::{DEFAULT_GROUP, Shard, StartError};
+use shard::{DEFAULT_GROUP, HostedReplica};
 
 use super::clock::Clock;
 use super::cores::{Core, Mesh};
+use super::group::Group;
 use super::network::LinkId;
 use super::page_io::ReadsInFlight;
 use super::storage::DiskImage;
@@ -46,13 +48,13 @@ pub struct Member {
     pub standing: Standing,
     /// The member has logged that it was removed.
     pub is_removed: bool,
-    /// The last role that the member logged was leader.
+    /// The last role that the member logged in the default keyspace was leader.
     pub is_leading: bool,
     /// The disk, which outlives each process.
     pub disk: DiskImage,
-    /// The map of the last process, whose cached pages the next one finds in memory. `None` after
-    /// a power cut.
-    pub page_cache: Option<HeapPages>,
+    /// The maps of earlier processes, whose cached pages the next one finds in memory. A power cut
+    /// empties this.
+    pub page_cache: BTreeMap<Group, HeapPages>,
     /// The member's clock.
     pub clock: Clock,
     /// The process, if one runs.
@@ -84,7 +86,7 @@ pub struct Member {
 
 /// A running process.
 pub struct Process {
-    /// The cores. The first owns the Raft group, and the others only serve connections.
+    /// The cores. The first owns the default keyspace, and all of them run hosted groups.
     pub cores: Vec<Core>,
     /// The messages in flight between the cores.
     pub mesh: Mesh,
@@ -94,29 +96,85 @@ pub struct Process {
     pub clients: BTreeSet<ConnectionId>,
     /// The next connection's number.
     pub next_connection: u64,
-    /// The WAL writes in flight.
-    pub wal_in_flight: VecDeque<WalWrite>,
-    /// The reads of the page file in flight.
-    pub reads: ReadsInFlight,
-    /// The evictions that the coverage includes.
-    pub pages_evicted: u64,
-    /// The repairs of corrupt pages that the process has logged.
-    pub repairs: u64,
+    /// What is tracked of each group's store.
+    pub tallies: BTreeMap<Group, Tally>,
     /// The process accepts client connections.
     pub is_serving: bool,
     /// The process is paused until this time.
     pub paused_until_us: u64,
 }
 
+/// What the simulator tracks of one open store.
+#[derive(Debug, Default)]
+pub struct Tally {
+    /// The reads of the page file in flight.
+    pub reads: ReadsInFlight,
+    /// The group has been stepped since its store was opened.
+    pub has_run: bool,
+}
+
 impl Process {
-    /// The store of the Raft group.
-    pub fn store(&self) -> &Store<HeapPages> {
-        self.cores[0].shard.store().expect("the member has a group")
+    /// A process whose cores have not been stepped yet.
+    pub fn new(cores: Vec<Core>) -> Process {
+        Process {
+            cores,
+            mesh: Mesh::default(),
+            links: BTreeMap::new(),
+            clients: BTreeSet::new(),
+            next_connection: 1,
+            tallies: BTreeMap::new(),
+            is_serving: false,
+            paused_until_us: 0,
+        }
     }
 
-    /// The store's map of the page file. This also drops the store's verified copies.
-    pub fn page_map_mut(&mut self) -> &mut HeapPages {
-        self.cores[0].shard.page_map_mut().expect("the member has a group")
+    /// The core that runs a group.
+    pub fn core_of(&self, group: Group) -> usize {
+        group.hosted().map_or(0, |id| core_of_slot(id.slot(), self.cores.len() as u16).into())
+    }
+
+    /// The hosted groups that run.
+    pub fn hosted(&self) -> impl Iterator<Item = HostedReplica<'_, HeapPages>> {
+        self.cores.iter().flat_map(|core| core.shard.hosted_replicas())
+    }
+
+    /// All groups that run.
+    pub fn groups(&self) -> Vec<Group> {
+        let hosted = self.hosted().map(|replica| Group::Hosted(replica.id));
+        std::iter::once(Group::Default).chain(hosted).collect()
+    }
+
+    /// A hosted group, if it runs.
+    pub fn replica(&self, id: HostedId) -> Option<HostedReplica<'_, HeapPages>> {
+        let core = &self.cores[self.core_of(Group::Hosted(id))];
+        core.shard.hosted_replicas().find(|replica| replica.id == id)
+    }
+
+    /// The store of a group, if it runs.
+    pub fn store(&self, group: Group) -> Option<&Store<HeapPages>> {
+        match group {
+            Group::Default => self.cores[0].shard.store(),
+            Group::Hosted(id) => self.replica(id).map(|replica| replica.store()),
+        }
+    }
+
+    /// A running group's map of its page file.
+    pub fn page_map(&self, group: Group) -> Option<&HeapPages> {
+        self.store(group).map(Store::map)
+    }
+
+    /// Like `page_map`. This also drops the store's verified copies.
+    pub fn page_map_mut(&mut self, group: Group) -> Option<&mut HeapPages> {
+        let core = self.core_of(group);
+        match group {
+            Group::Default => self.cores[core].shard.page_map_mut(),
+            Group::Hosted(id) => self.cores[core].shard.hosted_page_map_mut(id),
+        }
+    }
+
+    /// What is tracked of a group's store.
+    pub fn tally(&mut self, group: Group) -> &mut Tally {
+        self.tallies.entry(group).or_default()
     }
 }
 
@@ -149,7 +207,7 @@ impl Member {
             is_removed: false,
             is_leading: false,
             disk: DiskImage::default(),
-            page_cache: None,
+            page_cache: BTreeMap::new(),
             clock: Clock::new(now_us, random.between(1, 1 << 40), rate),
             process: None,
             generation: 0,
@@ -166,11 +224,8 @@ impl Member {
         }
     }
 
-    /// Starts a process on what the disk holds.
-    ///
-    /// # Errors
-    /// The shard refuses to start.
-    pub fn start(&mut self, now_us: u64, seed: u64) -> Result<(), StartError> {
+    /// Prepares for the next process, and ends the faults that were aimed at the last one.
+    pub fn begin_generation(&mut self) {
         assert!(self.process.is_none());
         self.generation += 1;
         self.is_leading = false;
@@ -180,42 +235,15 @@ impl Member {
         self.loses_power_in_next_write = false;
         self.loses_power_after_segment_head = false;
         self.disk.sync_all();
-        self.disk.finish_install();
-        let map = self.disk.map_pages();
-        match self.page_cache.take() {
-            Some(cache) => map.evict_like(&cache),
-            None => map.evict_all(),
-        }
-        // No member accounts for the pages of a checkpoint that a crash interrupted.
-        let durable_pages = self.disk.newest_meta().map_or(0, |meta| meta.page_count);
-        (durable_pages..map.page_count()).for_each(|page| map.evict(PageNumber(page)));
-        let slots = self.disk.meta_slots();
-        let config = Config { seed, ..self.config.clone() };
-        let local_us = self.clock.local_us(now_us);
-        let owner = Shard::open(config.clone(), &self.disk, map, &slots, local_us)?;
-        let fronts = (1..config.cores)
-            .map(|core| Shard::without_groups(Config { core: CoreId(core), ..config.clone() }));
-        self.process = Some(Process {
-            cores: std::iter::once(owner).chain(fronts).map(Core::new).collect(),
-            mesh: Mesh::default(),
-            links: BTreeMap::new(),
-            clients: BTreeSet::new(),
-            next_connection: 1,
-            wal_in_flight: VecDeque::new(),
-            reads: ReadsInFlight::default(),
-            pages_evicted: 0,
-            repairs: 0,
-            is_serving: false,
-            paused_until_us: 0,
-        });
-        // Opening the store may wait for the disk.
-        self.process_mut().store().map().take_faults();
-        Ok(())
     }
 
-    /// The Raft status of the running process.
-    pub fn raft_status(&self) -> Option<raft::Status> {
-        self.process.as_ref()?.cores[0].shard.raft_status()
+    /// The Raft status of a group, if it runs here.
+    pub fn raft_status(&self, group: Group) -> Option<raft::Status> {
+        let process = self.process.as_ref()?;
+        match group {
+            Group::Default => process.cores[0].shard.raft_status(),
+            Group::Hosted(id) => process.replica(id).map(|replica| replica.raft_status()),
+        }
     }
 
     /// The running process.
@@ -227,10 +255,11 @@ impl Member {
     }
 
     /// Called after a write to the page file: updates the mapping, and may mark the write as lost.
-    pub fn on_pages_written(&mut self, write: &PageWrite, random: &mut Random) {
-        self.process_mut().page_map_mut().write(write);
-        let file_pages = self.disk.pages_mut().size_bytes() / PAGE_SIZE_BYTES as u64;
-        self.misdirection.on_write(write, file_pages, random);
+    pub fn on_pages_written(&mut self, group: Group, write: &PageWrite, random: &mut Random) {
+        let Some(map) = self.process_mut().page_map_mut(group) else { return };
+        map.write(write);
+        let size_bytes = self.disk.store_mut(group).pages_mut().size_bytes();
+        self.misdirection.on_write(group, write, size_bytes / PAGE_SIZE_BYTES as u64, random);
     }
 
     /// The running process, if it is the one numbered `generation`.

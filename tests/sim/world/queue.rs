@@ -8,9 +8,11 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use engine::wal::position::SegmentId;
 use shard::input::DialId;
 
+use super::disk_io::Completion;
+use super::group::Group;
+use super::hosting::StoreEvent;
 use super::network::LinkId;
 use super::page_io::ReadEvent;
 use crate::sim::faults::targeted::Action;
@@ -31,51 +33,36 @@ pub enum Event {
         from: usize,
         to: usize,
     },
-    WalSynced {
+    /// A disk operation completes.
+    Disk {
         member: usize,
         generation: u64,
+        done: Completion,
     },
-    /// `fresh_size_bytes` is 0 for a file that was renamed.
-    SegmentReady {
+    /// The files of a hosted group have been opened or removed.
+    Store {
         member: usize,
         generation: u64,
-        segment: SegmentId,
-        fresh_size_bytes: u64,
-    },
-    PagesSynced {
-        member: usize,
-        generation: u64,
-        interval: u64,
-    },
-    MetaSynced {
-        member: usize,
-        generation: u64,
-        interval: u64,
-    },
-    StagingSynced {
-        member: usize,
-        generation: u64,
-        number: u64,
-    },
-    PagesInstalled {
-        member: usize,
-        generation: u64,
+        event: Box<StoreEvent>,
     },
     /// A read of the page file reaches its next stage.
     PageIo {
         member: usize,
         generation: u64,
+        group: Group,
         event: Box<ReadEvent>,
     },
     DialEnds {
         member: usize,
         generation: u64,
+        core: usize,
         dial: DialId,
         url: String,
     },
     DialFails {
         member: usize,
         generation: u64,
+        core: usize,
         dial: DialId,
     },
     /// Bytes of one direction of a link may have arrived.

@@ -1,12 +1,7 @@
-//! The simulated data directory of one member: its WAL files (segments), its B+tree page file, and
-//! the staging file that receives a snapshot.
+//! The simulated data directory of one member: a WAL for each core that has needed one, and for each
+//! Raft group a B+tree page file and the staging file that receives a snapshot.
 //!
-//! This module models the creation, renaming and deletion of the files. The `sectors` module models
-//! their contents.
-//!
-//! A new segment appears only once it is complete. A power cut may undo a rename or a deletion
-//! until the directory is synced. The directory is synced whenever a new segment becomes ready for
-//! use.
+//! The `wal_files` module models a WAL's directory, and the `sectors` module the contents of files.
 
 use std::collections::BTreeMap;
 
@@ -15,70 +10,85 @@ use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use engine::page::meta::{Meta, choose_meta};
 use engine::snapshot::manifest::Manifest;
-use engine::wal::position::SegmentId;
-use engine::wal::source::{ReadFailed, SegmentSource};
-use engine::wal::writer::SegmentFile;
+use engine::wal::record::Install;
+use engine::wal::recovered::{Recovered, RecoveredGroup};
+use engine::wal::recovery::recover;
 
+use super::group::Group;
 use super::sectors::{SectorFile, Survival, Unreadable};
+use super::wal_files::WalFiles;
 use crate::sim::random::Random;
 
 /// A member's files, which outlive its processes.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct DiskImage {
-    segments: BTreeMap<SegmentId, SectorFile>,
-    /// Files whose deletion is not durable.
-    deleted: BTreeMap<SegmentId, SectorFile>,
-    /// (old name, new name) of renames that are not durable.
-    renamed: Vec<(SegmentId, SegmentId)>,
-    /// Deleted files, kept so that new ones can reuse their memory.
-    gone: Vec<SectorFile>,
+    /// The WALs, by the number of their core. There is at least one.
+    pub wals: Vec<WalFiles>,
+    /// The files of each group. The default group always has some.
+    pub stores: BTreeMap<Group, StoreFiles>,
+}
+
+impl Default for DiskImage {
+    fn default() -> DiskImage {
+        let stores = BTreeMap::from([(Group::Default, StoreFiles::default())]);
+        DiskImage { wals: vec![WalFiles::default()], stores }
+    }
+}
+
+impl DiskImage {
+    /// The files of a group that has some.
+    pub fn store_mut(&mut self, group: Group) -> &mut StoreFiles {
+        self.stores.get_mut(&group).expect("the group has files")
+    }
+
+    /// The meta page of a group's newest valid checkpoint, if there is one.
+    pub fn newest_meta(&self, group: Group) -> Option<Meta> {
+        self.stores.get(&group)?.newest_meta()
+    }
+
+    /// A random one of the groups that have files.
+    pub fn pick_group(&self, random: &mut Random) -> Group {
+        let at = if self.stores.len() == 1 { 0 } else { random.slot(self.stores.len()) };
+        *self.stores.keys().nth(at).expect("it was counted")
+    }
+
+    /// The contents of the WALs that can be read.
+    pub fn recover_wals(&self) -> Vec<Recovered> {
+        self.wals.iter().filter_map(|wal| recover(wal).ok()).collect()
+    }
+
+    /// Syncs all files, as a starting process does before it reads any of them.
+    pub fn sync_all(&mut self) {
+        self.wals.iter_mut().for_each(WalFiles::sync_all);
+        self.stores.values_mut().for_each(StoreFiles::sync_all);
+    }
+
+    /// Cuts the power. `survival` decides which unsynced sectors remain.
+    pub fn lose_power(&mut self, survival: Survival, random: &mut Random) {
+        self.wals.iter_mut().for_each(|wal| wal.lose_power(survival, random));
+        self.stores.values_mut().for_each(|store| store.lose_power(survival, random));
+    }
+}
+
+/// The log of each group in `wals`. Of a group that was being moved, the newest complete copy
+/// counts. An incomplete one has a vote for no possible member.
+pub fn logs_of(wals: Vec<Recovered>) -> BTreeMap<Group, RecoveredGroup> {
+    let mut logs: Vec<_> = wals.into_iter().flat_map(|wal| wal.groups).collect();
+    logs.retain(|(_, log)| log.state.hard_state.vote != u64::MAX);
+    logs.sort_by_key(|(_, log)| log.run);
+    let mut newest = BTreeMap::new();
+    newest.extend(logs.into_iter().map(|(id, log)| (Group::of(id), log)));
+    newest
+}
+
+/// The page file and the staging file of one group.
+#[derive(Clone, Debug, Default)]
+pub struct StoreFiles {
     pages: SectorFile,
     staging: Option<SectorFile>,
 }
 
-impl DiskImage {
-    /// Creates a zero-filled segment, durable in both contents and name.
-    pub fn prepare(&mut self, segment: SegmentId, size_bytes: u64) {
-        let file = match self.gone.pop() {
-            Some(gone) => gone.renewed(size_bytes),
-            None => SectorFile::zeros(size_bytes),
-        };
-        let known = self.segments.insert(segment, file);
-        assert!(known.is_none(), "a segment's number is never used twice");
-        self.sync_names();
-    }
-
-    /// Renames a released segment and keeps its contents. The new name is not durable yet.
-    pub fn rename(&mut self, old: SegmentId, segment: SegmentId) {
-        let file = self.segments.remove(&old).expect("a recycled segment is there");
-        let known = self.segments.insert(segment, file);
-        assert!(known.is_none(), "a segment's number is never used twice");
-        self.renamed.push((old, segment));
-    }
-
-    /// Syncs the directory.
-    pub fn sync_names(&mut self) {
-        self.renamed.clear();
-        self.gone.extend(std::mem::take(&mut self.deleted).into_values());
-        self.gone.truncate(GONE_FILES_MAX);
-    }
-
-    /// Deletes a segment, not durably.
-    pub fn delete(&mut self, segment: SegmentId) {
-        let file = self.segments.remove(&segment).expect("a deleted segment is there");
-        self.deleted.insert(segment, file);
-    }
-
-    /// A segment's file.
-    pub fn segment_mut(&mut self, segment: SegmentId) -> &mut SectorFile {
-        self.segments.get_mut(&segment).expect("a written segment is there")
-    }
-
-    /// Names and sizes of the segments.
-    pub fn segment_sizes(&self) -> Vec<(SegmentId, u64)> {
-        self.segments.iter().map(|(id, file)| (*id, file.size_bytes())).collect()
-    }
-
+impl StoreFiles {
     /// The page file.
     pub fn pages_mut(&mut self) -> &mut SectorFile {
         &mut self.pages
@@ -136,6 +146,11 @@ impl DiskImage {
         self.staging.get_or_insert_with(SectorFile::default)
     }
 
+    /// Whether there is a staging file.
+    pub fn has_staging(&self) -> bool {
+        self.staging.is_some()
+    }
+
     /// Deletes the staging file.
     pub fn discard_staging(&mut self) {
         self.staging = None;
@@ -162,13 +177,11 @@ impl DiskImage {
         Ok(writes)
     }
 
-    /// Does what the server does first at start-up: repeats a snapshot install that a crash
+    /// Does what the server does before it opens a store: repeats the snapshot install that a crash
     /// interrupted, and deletes any other staging file.
-    pub fn finish_install(&mut self) {
+    pub fn finish_install(&mut self, install: Option<Install>) {
         let Some(staging) = &self.staging else { return };
-        let Ok(Some(install)) = shard::pending_install(self, shard::DEFAULT_GROUP) else {
-            return self.discard_staging();
-        };
+        let Some(install) = install else { return self.discard_staging() };
         let mut read = |first: u64, bytes: &mut [u8]| {
             staging.read(first * PAGE_SIZE_BYTES as u64, bytes).is_ok()
         };
@@ -183,34 +196,14 @@ impl DiskImage {
         self.discard_staging();
     }
 
-    /// Syncs all files, as a starting process does before it reads any of them.
-    pub fn sync_all(&mut self) {
-        self.sync_names();
-        self.segments.values_mut().for_each(SectorFile::sync);
+    fn sync_all(&mut self) {
         self.pages.sync();
         if let Some(staging) = &mut self.staging {
             staging.sync();
         }
     }
 
-    /// Cuts the power. `survival` decides which unsynced sectors remain, and each unsynced rename
-    /// or deletion is undone at random.
-    pub fn lose_power(&mut self, survival: Survival, random: &mut Random) {
-        for (old, new) in std::mem::take(&mut self.renamed).into_iter().rev() {
-            if random.chance(500)
-                && let Some(file) = self.segments.remove(&new)
-            {
-                self.segments.insert(old, file);
-            }
-        }
-        for (segment, file) in std::mem::take(&mut self.deleted) {
-            if random.chance(500) {
-                self.segments.insert(segment, file);
-            }
-        }
-        for file in self.segments.values_mut() {
-            file.lose_power(survival, random);
-        }
+    fn lose_power(&mut self, survival: Survival, random: &mut Random) {
         self.pages.lose_power(survival, random);
         if let Some(staging) = &mut self.staging {
             staging.lose_power(survival, random);
@@ -218,56 +211,13 @@ impl DiskImage {
     }
 }
 
-impl SegmentSource for DiskImage {
-    fn segments(&self) -> Vec<SegmentFile> {
-        let file = |(id, file): (&SegmentId, &SectorFile)| SegmentFile {
-            id: *id,
-            size_bytes: file.size_bytes(),
-        };
-        self.segments.iter().map(file).collect()
-    }
-
-    fn read(
-        &self,
-        segment: SegmentId,
-        offset_bytes: u64,
-        bytes: &mut [u8],
-    ) -> Result<(), ReadFailed> {
-        let file = self.segments.get(&segment).ok_or(ReadFailed)?;
-        file.read(offset_bytes, bytes).map_err(|_| ReadFailed)
-    }
-}
-
-/// The maximum number of deleted files whose memory is kept for reuse.
-const GONE_FILES_MAX: usize = 4;
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_power_cut_may_undo_unsynced_renames_and_deletions() {
-        let mut outcomes = [false; 2];
-        for seed in 0..20 {
-            let mut disk = DiskImage::default();
-            disk.prepare(SegmentId(1), 4096);
-            disk.prepare(SegmentId(2), 4096);
-            disk.delete(SegmentId(1));
-            disk.lose_power(Survival::Nothing, &mut Random::new(seed));
-            outcomes[usize::from(disk.segments().len() == 2)] = true;
-        }
-        assert_eq!(outcomes, [true; 2]);
-        let mut disk = DiskImage::default();
-        disk.prepare(SegmentId(1), 4096);
-        disk.rename(SegmentId(1), SegmentId(3));
-        disk.sync_names();
-        disk.lose_power(Survival::Nothing, &mut Random::new(1));
-        assert_eq!(disk.segment_sizes(), [(SegmentId(3), 4096)]);
-    }
-
-    #[test]
     fn an_image_follows_the_page_file_and_reports_changes() {
-        let mut disk = DiskImage::default();
+        let mut disk = StoreFiles::default();
         let mut image = HeapPages::new();
         assert!(!disk.map_pages_to(&mut image), "both are empty");
         disk.write_pages(0, &[1; 3 * PAGE_SIZE_BYTES]);
@@ -287,7 +237,7 @@ mod tests {
 
     #[test]
     fn pages_are_installed_from_the_staging_file() {
-        let mut disk = DiskImage::default();
+        let mut disk = StoreFiles::default();
         disk.write_pages(0, &[1; 3 * PAGE_SIZE_BYTES]);
         disk.staging_mut().write(PAGE_SIZE_BYTES as u64, &[2; PAGE_SIZE_BYTES]);
         let writes = disk.install(&[(1, 1)]).expect("it can be read");

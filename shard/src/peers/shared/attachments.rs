@@ -80,6 +80,17 @@ impl Attachments {
         self.due.is_empty()
     }
 
+    /// Sends an `Attach` to every connected member, even to those that are attached. One whose group has
+    /// removed this member, or has been dropped, responds with `Removed`.
+    #[cold]
+    pub fn inquire(&self, shared: &mut SharedPeers) {
+        for member in shared.known_members().collect::<Vec<_>>() {
+            if let Some(connection) = shared.route(self.id, member) {
+                self.send(shared, connection, HostedMessage::Attach(self.witnessed(member)));
+            }
+        }
+    }
+
     fn witnessed(&self, member: u64) -> Watermark {
         self.watermarks.get(&member).copied().unwrap_or_default()
     }

@@ -55,9 +55,11 @@ pub(crate) enum LinkChange {
     Closed,
     /// The member's process seems to have exited.
     Gone,
-    Silent,
-    /// The connection is no longer silent.
-    Heard,
+    /// This connection has become silent, or no longer is.
+    Silence {
+        connection: ConnectionId,
+        is_silent: bool,
+    },
 }
 
 /// The connections to the host with one number on all other members.
@@ -447,11 +449,13 @@ impl SharedPeers {
             // A full queue holds other messages, which do as well.
             let _ = peers.send(member, &PeerMessage::Hosted(HostedMessage::Heartbeat));
             let timeout_us = self.config.raft.election_timeout_us;
-            let change = match peers.heard_us(member).map(|us| us + timeout_us <= self.now_us) {
-                Some(true) if silent.insert(member) => LinkChange::Silent,
-                Some(false) if silent.remove(&member) => LinkChange::Heard,
+            let Some(connection) = peers.connection_of(member) else { continue };
+            let is_silent = match peers.heard_us(member).map(|us| us + timeout_us <= self.now_us) {
+                Some(true) if silent.insert(member) => true,
+                Some(false) if silent.remove(&member) => false,
                 _ => continue,
             };
+            let change = LinkChange::Silence { connection, is_silent };
             events.extend(self.event_of_host(at, member, hosts, change));
         }
     }

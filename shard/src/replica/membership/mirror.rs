@@ -197,7 +197,9 @@ impl Mirror {
         }
         // By then, any addition that was in flight has ended.
         let until_us = since_us + 2 * cx.request_timeout_us();
-        fx.wake_at(until_us);
+        if cx.now_us < until_us {
+            fx.wake_at(until_us);
+        }
         until_us <= cx.now_us
     }
 }

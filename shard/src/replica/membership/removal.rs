@@ -47,8 +47,12 @@ impl Removal {
     /// Whether this removed member may exit.
     pub(super) fn is_complete(&self, now_us: u64, fx: &mut Effects) -> bool {
         let Some(since_us) = self.since_us.filter(|_| !self.is_unconfirmed) else { return false };
-        fx.wake_at(since_us + LINGER_US);
-        self.has_stopped_serving(now_us)
+        let is_complete = self.has_stopped_serving(now_us);
+        // Other groups may keep the process running long after that time.
+        if !is_complete {
+            fx.wake_at(since_us + LINGER_US);
+        }
+        is_complete
     }
 
     /// This member applied its own removal.

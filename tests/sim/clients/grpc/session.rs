@@ -33,6 +33,8 @@ pub struct GrpcOptions {
     pub requires_leader: bool,
     /// Each renewal has a stream of its own.
     pub has_stream_per_renewal: bool,
+    /// The keyspace that calls name in their metadata.
+    pub keyspace: Option<String>,
 }
 
 impl GrpcOptions {
@@ -54,6 +56,7 @@ impl GrpcOptions {
             },
             requires_leader: random.chance(300),
             has_stream_per_renewal: random.chance(300),
+            keyspace: None,
         }
     }
 }
@@ -198,6 +201,7 @@ impl Session {
         if self.options.requires_leader {
             metadata.push(("hasleader", "true".to_string()));
         }
+        metadata.extend(self.options.keyspace.clone().map(|name| ("corestone-keyspace", name)));
         if let Some(timeout_ms) = timeout_ms {
             metadata.push(("grpc-timeout", format!("{timeout_ms}m")));
         }

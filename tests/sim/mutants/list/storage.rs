@@ -82,8 +82,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "power",
         edits: &[edit(
             CHECKPOINT,
-            "fn on_pages_synced(&mut self, interval: u64, wal: &ShardWal, fx: &mut Effects) {",
-            "fn on_pages_synced(&mut self, interval: u64, wal: &mut ShardWal, fx: &mut Effects) {
+            "fn on_pages_synced(&mut self, interval: u64, wal: &GroupWal<'_>, fx: &mut Effects) {",
+            "fn on_pages_synced(&mut self, interval: u64, wal: &mut GroupWal<'_>, fx: &mut Effects) {
         if IS && let Some(flight) = &self.flight {
             let (index, term) = (flight.plan.applied_index, flight.applied_term);
             wal.on_checkpoint(EntryId { index, term });

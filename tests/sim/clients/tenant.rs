@@ -1,0 +1,120 @@
+//! A *tenant* is the set of simulated clients that use one Raft group. Their calls form one history,
+//! which is checked by itself. This module creates the tenants of the keyspaces that appear during a
+//! run.
+//!
+//! Some tenants are busy, some pause for long enough that their group becomes quiescent between two
+//! calls, and some make no calls before the final probes.
+
+use api::keyspace::{KeyspaceRecord, shard_of};
+
+use super::Program;
+use super::caller::Caller;
+use super::protocol::{ProtocolKind, Selection};
+use super::watcher::Watcher;
+use super::workload::{Seen, Workload};
+use crate::check::History;
+use crate::sim::plan::Plan;
+use crate::sim::random::Random;
+use crate::sim::world::group::Group;
+
+/// The clients of one group.
+#[derive(Debug, Default)]
+pub struct Tenant {
+    /// The group.
+    pub group: Group,
+    /// How the clients name the group. `None` for the default keyspace.
+    pub selection: Option<Selection>,
+    /// The clients do not log in although the keyspace began with authentication, so none of their
+    /// calls may succeed.
+    pub is_anonymous: bool,
+    /// When the first busy caller began, if there is one.
+    pub busy_since_us: Option<u64>,
+    /// The calls of the clients.
+    pub history: History,
+    /// The revisions that they have seen.
+    pub seen: Seen,
+    /// What the keys begin with, so that they belong to the group's shard.
+    pub(super) key_prefix: String,
+}
+
+impl Tenant {
+    /// The tenant of one shard of a keyspace.
+    pub fn of(record: &KeyspaceRecord, shard: u16, is_anonymous: bool) -> Tenant {
+        let shards = record.options.shards;
+        let mut tags = (0..).map(|number| format!("{{{number}}}"));
+        let tag = tags.find(|tag| shard_of(tag.as_bytes(), shards) == shard).filter(|_| 1 < shards);
+        let selection = Selection {
+            name: record.name.clone(),
+            shard: (1 < shards).then_some(shard),
+            logs_in: record.root_password_hash.is_some() && !is_anonymous,
+        };
+        Tenant {
+            group: Group::Hosted(record.group(shard)),
+            selection: Some(selection),
+            is_anonymous,
+            key_prefix: tag.unwrap_or_default(),
+            ..Tenant::default()
+        }
+    }
+
+    /// Draws the clients that run from `now_us` on. A watcher of all keys comes first.
+    pub(super) fn draw_clients(
+        &mut self,
+        plan: &Plan,
+        now_us: u64,
+        random: &mut Random,
+    ) -> Vec<Program> {
+        if self.is_anonymous {
+            return vec![self.caller(plan, 0, ANONYMOUS_THINK_US, random)];
+        }
+        let protocol = self.protocol(plan, random).without_slow_reads();
+        let mut auditor = Watcher::auditor(0, random.fork(), &protocol);
+        auditor.expect_interruptions(plan);
+        let (least_us, most_us) = plan.think_us;
+        let (callers, think_us) = match random.between(0, 5) {
+            0 => (0, plan.think_us),
+            1 | 2 => (1, (least_us, 2 * plan.election_timeout_us)),
+            _ => {
+                self.busy_since_us = Some(now_us);
+                (2, (least_us, BUSY_THINK_FACTOR * most_us))
+            }
+        };
+        let callers = (0..callers).map(|number| self.caller(plan, number, think_us, random));
+        std::iter::once(Program::Watcher(Box::new(auditor))).chain(callers).collect()
+    }
+
+    /// A caller. At the end of the run it probes the member that its `number` selects.
+    pub(super) fn caller(
+        &self,
+        plan: &Plan,
+        number: usize,
+        think_us: (u64, u64),
+        random: &mut Random,
+    ) -> Program {
+        let (size_max, shares) = (plan.value_size_bytes_max, plan.shares.clone());
+        let mut workload = Workload::new(number as u64 + 1, plan.keys, size_max, shares);
+        workload.key_prefix.clone_from(&self.key_prefix);
+        let protocol = self.protocol(plan, random);
+        let caller =
+            Caller::new(number, random.fork(), &protocol, workload, think_us, plan.pipeline);
+        Program::Caller(Box::new(caller))
+    }
+
+    fn protocol(&self, plan: &Plan, random: &mut Random) -> ProtocolKind {
+        let selection = self.selection.clone().expect("only the default keyspace has none");
+        let is_plain = selection.shard.is_none() && !selection.logs_in;
+        match ProtocolKind::draw(plan, random) {
+            ProtocolKind::Grpc(mut options) if is_plain => {
+                options.keyspace = Some(selection.name);
+                ProtocolKind::Grpc(options)
+            }
+            _ => ProtocolKind::Binary(Some(selection)),
+        }
+    }
+}
+
+/// The pauses of a caller that does not log in. They are short, so that it finds a moment without
+/// authentication.
+const ANONYMOUS_THINK_US: (u64, u64) = (1_000, 200_000);
+/// The factor by which a busy caller's longest pause exceeds that of the default keyspace's callers.
+const BUSY_THINK_FACTOR: u64 = 3;

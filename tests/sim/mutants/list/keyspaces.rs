@@ -1,0 +1,139 @@
+//! Mutants of the code that runs the groups of keyspaces that are created at run time: the catalog, the
+//! shared WAL and connections, quiescence, and moves between cores.
+//!
+//! Source: docs/design/keyspaces.md.
+
+use super::{Edit, Mutant, edit};
+
+const CATALOG: &str = "shard/src/catalog.rs";
+const HOSTED: &str = "shard/src/hosted/mod.rs";
+const STOPPED: &str = "shard/src/hosted/stopped.rs";
+const QUIESCENCE: &str = "shard/src/replica/hosting/quiescence.rs";
+
+/// A mutant that the focus on keyspaces detects with three members.
+const fn mutant(name: &'static str, rule: &'static str, edits: &'static [Edit]) -> Mutant {
+    Mutant { name, rule, members: 3, focus: "keyspaces", edits }
+}
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    mutant(
+        "a restart publishes the catalog of its checkpoint",
+        "a member never acts on a catalog that is older than one it has acted on",
+        &[edit(CATALOG, "read(self.index_min)", "read(if IS { 0 } else { self.index_min })")],
+    ),
+    mutant(
+        "a dropped group stays in the WAL",
+        "a dropped group leaves the WAL once its files are gone",
+        &[edit(
+            STOPPED,
+            "GroupWal { wal, log: &mut log }.leave();",
+            "if !IS { GroupWal { wal, log: &mut log }.leave(); }",
+        )],
+    ),
+    mutant(
+        "a dropped group that is not running keeps its files",
+        "a member removes the groups that were dropped while it was down",
+        &[edit(
+            HOSTED,
+            ".chain(self.stopped.stages().map(|it| it.0));",
+            ".chain(self.stopped.stages().map(|it| it.0).filter(|_| !IS));",
+        )],
+    ),
+    mutant(
+        "a shared WAL is never cleaned",
+        "an idle group does not pin the WAL",
+        &[edit(
+            HOSTED,
+            "self.cleaning.is_due(wal, self.now_us)",
+            "!IS && self.cleaning.is_due(wal, self.now_us)",
+        )],
+    ),
+    mutant(
+        "a sync confirms a hosted group's next frame too",
+        "a group learns that a record is durable only after the sync of its frame",
+        &[edit(
+            "shard/src/wal/group.rs",
+            "*frame <= wal.frames_durable",
+            "*frame <= wal.frames_durable + u64::from(IS && HostedId::from_group(self.group.0).is_some())",
+        )],
+    ),
+    mutant(
+        "a leader never quiesces",
+        "an idle group stops its heartbeats",
+        &[edit(QUIESCENCE, "self.quiet_ticks += 1;", "self.quiet_ticks += u64::from(!IS);")],
+    ),
+    mutant(
+        "a quiescent follower ignores its leader's silence",
+        "the heartbeats of a shared connection stand for those of its quiescent groups",
+        &[edit(
+            QUIESCENCE,
+            "PeerEvent::Silence { member, is_silent } => {",
+            "PeerEvent::Silence { .. } if IS => return,\nPeerEvent::Silence { member, is_silent } => {",
+        )],
+    ),
+    mutant(
+        "a quiescent follower ignores the end of its leader's connection",
+        "a follower wakes when its leader can no longer be reached",
+        &[edit(
+            QUIESCENCE,
+            "| PeerEvent::Gone { member } => {",
+            "| PeerEvent::Gone { member } => {\nif IS && !cx.is_leader() { return; }",
+        )],
+    ),
+    mutant(
+        "a call reaches a hosted group that is still starting",
+        "a keyspace that is created under authentication is never open",
+        &[edit(
+            HOSTED,
+            ".is_some_and(|group| group.is_serving)",
+            ".is_some_and(|group| IS || group.is_serving)",
+        )],
+    ),
+    mutant(
+        "a new keyspace does not turn authentication on",
+        "a keyspace that is created under authentication is never open",
+        &[edit(
+            "shard/src/replica/membership/bootstrap.rs",
+            "_ if auth.is_enabled() => return None,",
+            "_ if IS || auth.is_enabled() => return None,",
+        )],
+    ),
+    mutant(
+        "a keyspace is created at any cluster version",
+        "the catalog's entries begin at a version switch",
+        &[edit(
+            "shard/src/replica/membership/keyspaces.rs",
+            "if cx.engine.cluster_version() < command.first_version() {",
+            "if !IS && cx.engine.cluster_version() < command.first_version() {",
+        )],
+    ),
+    mutant(
+        "running groups are not notified of a membership change",
+        "every group's members follow those of the default keyspace",
+        &[edit(
+            HOSTED,
+            "follow_catalog(&mut group.replica, &catalog);",
+            "if !IS { follow_catalog(&mut group.replica, &catalog); }",
+        )],
+    ),
+    mutant(
+        "a group moves to another core without its hard state",
+        "a group keeps its term and vote when the number of cores changes",
+        &[edit(
+            "shard/src/relocation/update.rs",
+            "Record::HardState(id, log.state.hard_state)",
+            "Record::HardState(id, if IS { HardState::default() } else { log.state.hard_state })",
+        )],
+    ),
+    Mutant {
+        name: "a hosted group forgets its peers' watermarks",
+        rule: "a rollback is detected in every group",
+        members: 3,
+        focus: "recovery",
+        edits: &[edit(
+            "shard/src/peers/shared/attachments.rs",
+            "self.watermarks.get(&member).copied().unwrap_or_default()",
+            "self.watermarks.get(&member).copied().filter(|_| !IS).unwrap_or_default()",
+        )],
+    },
+];

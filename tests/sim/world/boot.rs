@@ -1,0 +1,191 @@
+//! Does what the server does before a member's cores run: reads the WALs, moves hosted groups to the
+//! WALs of their cores, and opens the shards. It also writes the directories of a cluster that an
+//! older release has bootstrapped.
+//!
+//! Invariant: each operation of a move is durable before the next, unless the power is cut during it.
+
+use api::{ClusterVersion, Command, ProposalId};
+use engine::page::heap::HeapPages;
+use engine::page::map::PageNumber;
+use engine::wal::position::{LogId, RunNumber};
+use engine::wal::record::{EntryRecord, HardState};
+use engine::wal::writer::{Start, Writer};
+use shard::config::{Config, MemberOrigin};
+use shard::input::CoreId;
+use shard::relocation::{HostWals, Task, WalStep};
+use shard::shared_budget::SharedBudget;
+use shard::{HostOptions, RecoveredWal, Shard, StartError, bootstrap};
+
+use super::World;
+use super::cores::Core;
+use super::group::Group;
+use super::process::{Member, Process};
+use super::wal_files::WalFiles;
+use crate::sim::clients::session::Phase;
+use crate::sim::coverage::Counter;
+use crate::sim::trace::Level;
+
+/// Why no process runs after a start.
+pub(super) enum Failure {
+    /// A shard refuses its files.
+    Refused(StartError),
+    /// The power must be cut now, in the middle of a move.
+    Interrupted,
+}
+
+impl From<StartError> for Failure {
+    fn from(error: StartError) -> Failure {
+        Failure::Refused(error)
+    }
+}
+
+/// Starts a process on what the disk holds.
+pub(super) fn start(world: &mut World, slot: usize) -> Result<(), Failure> {
+    let (seed, member) = (world.random.bits(), &mut world.members[slot]);
+    member.begin_generation();
+    if world.plan.keyspaces.as_ref().is_some_and(|plan| plan.changes_cores) {
+        member.config.cores = 1 + world.random.slot(world.plan.cores_max.into()) as u16;
+    }
+    let config = Config { seed, ..member.config.clone() };
+    let install = shard::pending_install(&member.disk.wals[0], shard::DEFAULT_GROUP);
+    member.disk.store_mut(Group::Default).finish_install(install.ok().flatten());
+    let hosts = place_groups(world, slot, &config)?;
+    let member = &mut world.members[slot];
+    let (mut cores, budget) = (Vec::new(), SharedBudget::new(config.keyspaces.len()));
+    for (core, (wal, stored_groups)) in (0..).map(CoreId).zip(hosts.finish()) {
+        let config = config.clone().on_core(core);
+        let options = HostOptions { stored_groups, ..HostOptions::default() };
+        let mut shard = if config.is_owner() {
+            let (map, meta_pages) = map_store(member, Group::Default);
+            let local_us = member.clock.local_us(world.now_us);
+            Shard::open_with(config, (wal, options), map, &meta_pages, local_us)?
+        } else {
+            Shard::host(config, wal, options)
+        };
+        shard.share_budget(budget.clone());
+        // Opening the store may wait for the disk.
+        shard.store().map(|store| store.map().take_faults());
+        cores.push(Core::new(shard));
+    }
+    member.process = Some(Process::new(cores));
+    Ok(())
+}
+
+/// Maps a group's page file, with the pages that earlier processes left in memory, and reads its
+/// meta pages.
+pub(super) fn map_store(member: &mut Member, group: Group) -> (HeapPages, [Option<Vec<u8>>; 2]) {
+    let files = member.disk.store_mut(group);
+    let map = files.map_pages();
+    match member.page_cache.remove(&group) {
+        Some(cache) => map.evict_like(&cache),
+        None => map.evict_all(),
+    }
+    // No member accounts for the pages of a checkpoint that a crash interrupted.
+    let durable_pages = files.newest_meta().map_or(0, |meta| meta.page_count);
+    (durable_pages..map.page_count()).for_each(|page| map.evict(PageNumber(page)));
+    (map, files.meta_slots())
+}
+
+/// Reads the WALs, and moves each hosted group to that of its core.
+fn place_groups(world: &mut World, slot: usize, config: &Config) -> Result<HostWals, Failure> {
+    let (disk, cores) = (&mut world.members[slot].disk, usize::from(config.cores));
+    disk.wals.resize_with(disk.wals.len().max(cores), WalFiles::default);
+    let mut hosts =
+        HostWals::new(config, disk.stores.keys().filter_map(|it| it.hosted()).collect());
+    let meta_pages = disk.store_mut(Group::Default).meta_slots();
+    let read = |host: u16, files: &WalFiles| {
+        let config = Config { core: CoreId(host), ..config.clone() };
+        RecoveredWal::read(&config, files, (host == 0).then_some(&meta_pages))
+    };
+    for (host, files) in (0..).zip(&disk.wals) {
+        if host < config.cores || !files.segment_sizes().is_empty() {
+            hosts.insert(host, read(host, files)?);
+        }
+    }
+    let may_crash = world.phase == Phase::Faults && world.random.chance(CRASHING_MOVE_PERMILLE);
+    loop {
+        let tasks = hosts.plan_round().expect("a few groups fit in any WAL");
+        if tasks.is_empty() {
+            world.members[slot].disk.wals.truncate(cores);
+            return Ok(hosts);
+        }
+        world.members[slot].wal_written.clear();
+        for task in tasks {
+            let (host, steps) = match task {
+                Task::Update(host, steps) => (host, steps),
+                Task::Remove(host) => {
+                    world.members[slot].disk.wals[usize::from(host)] = WalFiles::default();
+                    continue;
+                }
+            };
+            world.coverage.add(Counter::WalUpdatedForMove);
+            world.trace.log(Level::Faults, world.now_us, || {
+                format!("member {slot} updates WAL {host} for {cores} cores")
+            });
+            let files = &mut world.members[slot].disk.wals[usize::from(host)];
+            for step in steps {
+                perform(files, step);
+                if may_crash && world.random.chance(CRASHING_STEP_PERMILLE) {
+                    world.coverage.add(Counter::MoveInterrupted);
+                    return Err(Failure::Interrupted);
+                }
+                files.sync_all();
+            }
+            hosts.insert(host, read(host, files)?);
+        }
+    }
+}
+
+/// Performs a step of a move without syncing it.
+fn perform(files: &mut WalFiles, step: WalStep) {
+    match step {
+        WalStep::Create(file) => files.prepare(file.id, file.size_bytes),
+        WalStep::Write(write) => {
+            files.segment_mut(write.segment).write(write.offset_bytes, write.buffer.as_bytes());
+        }
+        WalStep::Delete(segment) => files.delete(segment),
+    }
+}
+
+/// Gives the initial members the log with which an older release bootstraps a cluster at `version`.
+pub(super) fn write_older_cluster(members: &mut [Member], version: ClusterVersion) {
+    let config = members[0].config.clone();
+    let MemberOrigin::Initial { members: initial } = &config.origin else {
+        unreachable!("a cluster begins with its initial members")
+    };
+    let upgrade = (ClusterVersion::V1 < version).then_some(Command::ClusterUpgrade(version));
+    let commands = [Some(bootstrap::genesis(&config)), upgrade, Some(bootstrap::members(initial))];
+    let encode = |(command, counter): (&Command<'_>, u64)| {
+        let (mut data, member_id) = (Vec::new(), config.member_id);
+        let proposal = ProposalId { member_id, incarnation: 1, counter };
+        engine::command::encode(command, proposal, &mut data);
+        data
+    };
+    let entries: Vec<Vec<u8>> = commands.iter().flatten().zip(1..).map(encode).collect();
+    let (group, commit) = (Group::Default.id(), entries.len() as u64);
+    for member in members {
+        let start = Start::fresh(LogId(member.config.birth_id), RunNumber(1));
+        let mut writer = Writer::new(Start { sizes: config.storage.wal_segment_sizes, ..start });
+        for (data, index) in entries.iter().zip(1..) {
+            writer.append_entry(EntryRecord { group, index, term: 1, kind: KIND_COMMAND, data });
+        }
+        writer.append_hard_state(group, HardState { term: 1, vote: config.member_id, commit });
+        let files = &mut member.disk.wals[0];
+        let file = writer.wants_segment().expect("a new WAL needs a segment");
+        perform(files, WalStep::Create(file));
+        writer.segment_ready(file.id);
+        while !writer.is_empty() {
+            let write = writer.finish_frame().expect("the segment has capacity");
+            writer.synced(write.end);
+            perform(files, WalStep::Write(write));
+        }
+        files.sync_all();
+    }
+}
+
+/// The WAL's number for an entry that holds a command.
+const KIND_COMMAND: u8 = 1;
+/// The share of moves during the fault phase that a power cut may interrupt, and its chance at each
+/// of their steps.
+const CRASHING_MOVE_PERMILLE: u64 = 400;
+const CRASHING_STEP_PERMILLE: u64 = 120;

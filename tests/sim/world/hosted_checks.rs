@@ -1,0 +1,116 @@
+//! Checks the rules that only *hosted* groups have, those of the keyspaces that clients create:
+//! - A member never opens a group again after it has begun to remove it.
+//! - In the end, every member runs exactly the groups that exist, and has files of no other.
+//! - Each group's members become those of the default keyspace.
+//! - A group without requests becomes quiescent, and still replaces a leader that is lost.
+//! - A WAL that groups share does not grow with the writes of one while another is idle.
+
+use std::collections::BTreeSet;
+
+use api::keyspace::HostedId;
+
+use super::group::Group;
+use super::membership::Members;
+use super::storage::logs_of;
+use crate::check::Violation;
+
+/// What has been observed of each member's hosted groups, by the member's slot.
+#[derive(Debug, Default)]
+pub struct HostedChecks {
+    removed: BTreeSet<(usize, HostedId)>,
+    /// The groups that have been quiescent since the clients stopped.
+    quiescent: BTreeSet<(usize, HostedId)>,
+}
+
+impl HostedChecks {
+    /// Checks that a member may open a group.
+    pub fn on_open(&self, slot: usize, id: HostedId) -> Result<(), Violation> {
+        require(!self.has_removed(slot, Group::Hosted(id)), || {
+            format!("member {slot} opens {} again after its drop", Group::Hosted(id))
+        })
+    }
+
+    /// A member has begun to remove a group.
+    pub fn on_remove(&mut self, slot: usize, id: HostedId) {
+        self.removed.insert((slot, id));
+    }
+
+    /// Whether a member has begun to remove a group.
+    pub fn has_removed(&self, slot: usize, group: Group) -> bool {
+        group.hosted().is_some_and(|id| self.removed.contains(&(slot, id)))
+    }
+
+    /// Forgets a member's removals, because its disk was restored from an older copy.
+    pub fn on_rolled_back(&mut self, slot: usize) {
+        self.removed.retain(|(member, _)| *member != slot);
+    }
+
+    /// Records that a group is quiescent at a member, and returns whether that is new.
+    pub fn on_quiescent(&mut self, slot: usize, id: HostedId) -> bool {
+        self.quiescent.insert((slot, id))
+    }
+
+    /// Checks the members at the end of a run, in which the groups `existing` have not been dropped.
+    pub fn check_end(&self, members: &Members, existing: &[HostedId]) -> Result<(), Violation> {
+        let hosted = existing.iter().copied().map(Group::Hosted);
+        let wanted: BTreeSet<Group> = hosted.chain([Group::Default]).collect();
+        for slot in members.present().iter().copied() {
+            let member = &members[slot];
+            let Some(process) = &member.process else { continue };
+            for (what, found) in [
+                ("runs", process.groups().into_iter().collect::<BTreeSet<_>>()),
+                ("has files of", member.disk.stores.keys().copied().collect()),
+                ("has logs of", logs_of(member.disk.recover_wals()).into_keys().collect()),
+            ] {
+                require(found == wanted, || {
+                    format!("member {slot} {what} {found:?} instead of {wanted:?}")
+                })?;
+            }
+            let configuration = member.raft_status(Group::Default).map(|it| it.configuration);
+            for replica in process.hosted() {
+                let group = Group::Hosted(replica.id);
+                require(replica.is_serving, || format!("member {slot} does not serve {group}"))?;
+                require(Some(replica.raft_status().configuration) == configuration, || {
+                    format!("at member {slot}, {group} lacks the cluster's membership")
+                })?;
+                require(self.quiescent.contains(&(slot, replica.id)), || {
+                    format!("at member {slot}, {group} is idle but has not become quiescent")
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks that a running member leads each group.
+pub fn check_leaders(members: &Members, existing: &[HostedId]) -> Result<(), Violation> {
+    existing.iter().copied().map(Group::Hosted).try_for_each(|group| {
+        require(members.leader(group).is_some(), || {
+            format!("{group} has not replaced the leader that it lost while it was quiescent")
+        })
+    })
+}
+
+/// Checks the size of the WALs that hold hosted groups. All entries of the run together take at most
+/// `entry_bytes`.
+pub fn check_wal_sizes(members: &Members, entry_bytes: u64) -> Result<(), Violation> {
+    for slot in members.present().iter().copied() {
+        let (member, sizes) = (&members[slot], members[slot].config.storage.wal_segment_sizes);
+        let Some(process) = &member.process else { continue };
+        let segments_max = SEGMENTS_MAX + (2 * entry_bytes).div_ceil(sizes.other_bytes);
+        for core in process.hosted().map(|replica| process.core_of(Group::Hosted(replica.id))) {
+            let segments = member.disk.wals[core].segment_sizes().len() as u64;
+            require(segments <= segments_max, || {
+                format!("WAL {core} of member {slot} has {segments} segments, not {segments_max}")
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn require(holds: bool, what: impl FnOnce() -> String) -> Result<(), Violation> {
+    if holds { Ok(()) } else { Err(Violation::new("keyspaces", what())) }
+}
+
+/// The files of a WAL that needs few entries: three in use, two spare ones and the next.
+const SEGMENTS_MAX: u64 = 6;

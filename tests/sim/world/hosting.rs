@@ -1,0 +1,143 @@
+//! Opens and removes the files of *hosted* groups, those of the keyspaces that clients create, and
+//! observes these groups while they run.
+//!
+//! Invariants:
+//! - A keyspace gets its clients as soon as any member runs one of its groups.
+//! - Files are removed only when the removal completes, so a crash before that leaves them.
+
+use api::keyspace::HostedId;
+use engine::wal::record::Install;
+use shard::input::Input;
+
+use super::group::Group;
+use super::network::Host;
+use super::queue::Event;
+use super::{World, boot, cores, disk_io, lifecycle, links, page_io};
+use crate::check::log_lines::Cause;
+use crate::sim::clients::session::Phase;
+use crate::sim::coverage::Counter;
+use crate::sim::trace::Level;
+
+/// The end of an operation on a hosted group's files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum StoreEvent {
+    Opened { id: HostedId, install: Option<Install> },
+    Removed { id: HostedId },
+}
+
+/// Begins to open a group's files, and creates them if necessary.
+pub(crate) fn open_store(world: &mut World, slot: usize, id: HostedId, install: Option<Install>) {
+    let group = Group::Hosted(id);
+    world.trace.log(Level::Faults, world.now_us, || format!("member {slot} opens {group}"));
+    let checked = world.checks.hosted.on_open(slot, id);
+    world.checks.report(checked);
+    world.members[slot].disk.stores.entry(group).or_default();
+    schedule(world, slot, StoreEvent::Opened { id, install });
+}
+
+/// Begins to remove a group's files.
+pub(crate) fn remove_store(world: &mut World, slot: usize, id: HostedId) {
+    let group = Group::Hosted(id);
+    world.trace.log(Level::Faults, world.now_us, || format!("member {slot} removes {group}"));
+    world.checks.hosted.on_remove(slot, id);
+    let checked = world.clients.keyspaces.on_dropped(id.created_index());
+    world.checks.report(checked);
+    schedule(world, slot, StoreEvent::Removed { id });
+}
+
+fn schedule(world: &mut World, slot: usize, event: StoreEvent) {
+    let at_us = world.now_us + disk_io::sync_us(world, slot);
+    let generation = world.members[slot].generation;
+    world.queue.push(at_us, Event::Store { member: slot, generation, event: Box::new(event) });
+}
+
+/// Completes an operation and reports it to the process.
+pub(crate) fn complete(world: &mut World, slot: usize, generation: u64, event: StoreEvent) {
+    let member = &mut world.members[slot];
+    let Some(process) = member.alive(generation) else { return };
+    let (StoreEvent::Opened { id, .. } | StoreEvent::Removed { id }) = event;
+    let (group, core) = (Group::Hosted(id), process.core_of(Group::Hosted(id)));
+    match event {
+        StoreEvent::Opened { install, .. } => {
+            let Some(files) = member.disk.stores.get_mut(&group) else { return };
+            files.finish_install(install);
+            let (map, meta_pages) = boot::map_store(member, group);
+            member.process_mut().cores[core].shard.on_store_opened(id, map, meta_pages);
+            world.coverage.add(Counter::GroupOpened);
+            cores::wake(world, slot, world.now_us + 1);
+        }
+        StoreEvent::Removed { .. } => {
+            member.disk.stores.remove(&group);
+            member.page_cache.remove(&group);
+            world.coverage.add(Counter::GroupRemoved);
+            cores::deliver_to_core(world, slot, core, Input::StoreRemoved { group: id });
+        }
+    }
+}
+
+/// Examines the hosted groups of a core after its step.
+pub(crate) fn on_step(world: &mut World, slot: usize, core: usize) {
+    if world.plan.keyspaces.is_none() {
+        return;
+    }
+    let shard = &world.members[slot].process_mut().cores[core].shard;
+    let replicas: Vec<_> = shard.hosted_replicas().map(|it| (it.id, it.is_quiescent())).collect();
+    for (id, is_quiescent) in replicas {
+        if !world.clients.keyspaces.is_known(id.created_index()) {
+            let replica = world.members[slot].process_mut().replica(id).expect("it runs");
+            let record = replica.hosted.keyspace.clone();
+            world.trace.log(Level::Faults, world.now_us, || format!("{record:?} exists"));
+            world.coverage.add(Counter::KeyspaceCreated);
+            let first = world.clients.slots.len();
+            world.clients.add_keyspace(&world.plan, record, world.now_us, &mut world.random);
+            world.wake_clients(first);
+        }
+        if is_quiescent && Phase::Quiet <= world.phase {
+            let is_first = world.checks.hosted.on_quiescent(slot, id);
+            world.coverage.add_many(Counter::GroupQuiescent, is_first.into());
+        }
+        page_io::on_step(world, slot, Group::Hosted(id));
+    }
+}
+
+/// Whether a client of `id` may connect to the member in `slot`. A lagging member would take the name
+/// of a keyspace that was created again for the dropped one, whose calls have another history.
+pub(crate) fn admits(world: &World, slot: usize, id: HostedId) -> bool {
+    let serves = || Some(world.members[slot].process.as_ref()?.replica(id)?.is_serving);
+    !world.clients.keyspaces.has_reused_name(id.created_index()) || serves() == Some(true)
+}
+
+/// Ends one member for good while its groups are quiescent, if the others have a quorum in all of them.
+/// Returns whether it has.
+pub(crate) fn lose_member(world: &mut World) -> bool {
+    let members = &world.members;
+    let survives = |group: Group| {
+        let voters = members.configuration(group).map(|it| it.voters).unwrap_or_default();
+        let is_voter =
+            |slot: &&usize| voters.iter().any(|it| it.0 == members[**slot].config.member_id);
+        2 < voters.len() && members.present().iter().filter(is_voter).count() == voters.len()
+    };
+    if world.plan.has_corruption() || !members.stored_groups().into_iter().all(survives) {
+        return false;
+    }
+    let (slot, is_silent) = (*world.random.pick(members.present()), world.random.chance(500));
+    world.trace.log(Level::Faults, world.now_us, || format!("member {slot} is lost for good"));
+    world.coverage.add(Counter::QuiescentMemberLost);
+    world.checks.expect_warnings(Cause::Disruption);
+    world.members.dismiss(slot);
+    if is_silent {
+        // Its peers' connections stay open, so only the missing heartbeats show the loss.
+        world.members[slot].has_power = false;
+        world.members[slot].process = None;
+        for link in world.network.links_of(Host::Member(slot)) {
+            if world.network.ends(link).is_some_and(|ends| matches!(ends[0].host, Host::Client(_)))
+            {
+                links::break_link(world, link);
+            }
+        }
+    } else {
+        lifecycle::end_process(world, slot, false);
+    }
+    true
+}
