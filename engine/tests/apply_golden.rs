@@ -15,9 +15,10 @@ mod common;
 
 use std::path::Path;
 
+use api::keyspace::{KeyspaceOptions, Retention};
 use api::{
-    Access, AuthChange, BootstrapMember, Caller, ClusterVersion, Command, PutRequest, RangeRequest,
-    RequestOp, TxnRequest, VersionLayout,
+    Access, AlarmAction, AuthChange, BootstrapMember, Caller, ClusterVersion, Command, PutRequest,
+    RangeRequest, RequestOp, TxnRequest, VersionLayout,
 };
 use common::naive::Naive;
 use common::random::Pool;
@@ -25,7 +26,7 @@ use common::{Random, Replica, genesis_with_range_tombstones, with_layout};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The logs, each with the checksum of the pages that it produces.
-const RECORDED: [(&[u8], u64); 4] = [
+const RECORDED: [(&[u8], u64); 5] = [
     // Full events, as in the oldest groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
     // Bare events, and compaction of replaced versions.
@@ -34,6 +35,8 @@ const RECORDED: [(&[u8], u64); 4] = [
     (include_bytes!("../testdata/apply-3.log"), 0x83ab575e0698db6a),
     // The switch to cluster version 2, and its entries.
     (include_bytes!("../testdata/apply-4.log"), 0x1377517fff83d296),
+    // The switch from cluster version 1 to 3, and its entries.
+    (include_bytes!("../testdata/apply-5.log"), 0x5a16672ea094e870),
 ];
 
 #[test]
@@ -56,13 +59,13 @@ fn recorded_logs_produce_the_recorded_revisions_and_pages() {
 #[test]
 fn a_log_can_be_recorded() {
     let forms = [
-        VersionLayout::FullEvents,
-        VersionLayout::CompactsReplaced,
-        VersionLayout::NEWEST,
-        VersionLayout::NEWEST,
+        (VersionLayout::FullEvents, ClusterVersion::V1),
+        (VersionLayout::CompactsReplaced, ClusterVersion::V1),
+        (VersionLayout::NEWEST, ClusterVersion::V1),
+        (VersionLayout::NEWEST, ClusterVersion::V2),
+        (VersionLayout::NEWEST, ClusterVersion::V3),
     ];
-    for (number, version_layout) in forms.into_iter().enumerate() {
-        let version = if number < 3 { ClusterVersion::V1 } else { ClusterVersion::V2 };
+    for (number, (version_layout, version)) in forms.into_iter().enumerate() {
         let log = record(
             &with_layout(genesis_with_range_tombstones(3), version_layout),
             version,
@@ -97,10 +100,11 @@ fn record(genesis: &Command<'_>, version: ClusterVersion, seed: u64) -> Vec<u8> 
             replica.engine.compact_pending().filter(|_| random.chance(30) && step != 300);
         let command = match compacted {
             Some(mark) => Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub },
-            None if version == ClusterVersion::V2 && step == 300 => {
+            None if ClusterVersion::V2 <= version && step == 300 => {
                 Command::ClusterUpgrade(version)
             }
-            None if version == ClusterVersion::V2 && random.chance(10) => of_version_2(&mut random),
+            None if ClusterVersion::V2 <= version && random.chance(10) => of_version_2(&mut random),
+            None if ClusterVersion::V3 <= version && random.chance(30) => of_version_3(&mut random),
             // Authentication is on for a part of the time.
             None if random.chance(10) => {
                 Command::Auth(change(&mut random, &pool, (500..900).contains(&step)))
@@ -119,7 +123,10 @@ fn record(genesis: &Command<'_>, version: ClusterVersion, seed: u64) -> Vec<u8> 
         }
         revisions.push(replica.engine.revision());
     }
-    for command in long_chain(replica.engine.revision()) {
+    let action = AlarmAction::Deactivate;
+    let disarm = |&(member_id, alarm): &_| Command::Alarm { action, member_id, alarm };
+    let disarms: Vec<_> = replica.engine.alarms().iter().map(disarm).collect();
+    for command in disarms.into_iter().chain(long_chain(replica.engine.revision())) {
         let caller = Caller { name: "root", revision: replica.engine.auth().revision() };
         replica.apply(&Command::AsUser { caller, command: Box::new(command) });
         revisions.push(replica.engine.revision());
@@ -137,6 +144,27 @@ fn of_version_2(random: &mut Random) -> Command<'static> {
         1..5 => Command::LeaseTick { elapsed_ms: random.below(3_000) as u32 },
         _ => Command::LeaseRenew { ids: (0..3).map(|_| random.below(6) as i64).collect() },
     }
+}
+
+fn of_version_3(random: &mut Random) -> Command<'static> {
+    let names = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m", "default", "A"];
+    let name = *random.pick(&names);
+    if random.chance(25) {
+        return Command::KeyspaceDrop { name };
+    }
+    let amount = random.below(4);
+    let options = KeyspaceOptions {
+        shards: *random.pick(&[0, 1, 100, 200, 256, 256, 257]),
+        quota_bytes: *random.pick(&[-1, 0, 1 << 40]),
+        retention: *random.pick(&[
+            Retention::Inherited,
+            Retention::Unlimited,
+            Retention::Seconds(amount),
+            Retention::Revisions(amount),
+        ]),
+        is_restored: random.chance(20),
+    };
+    Command::KeyspaceCreate { name, options }
 }
 
 /// Enough changes of one key after `revision` to produce every kind of jump, including to compacted

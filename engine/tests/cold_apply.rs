@@ -276,6 +276,29 @@ fn a_random_log_gives_the_same_results_whichever_pages_are_in_memory() {
     (0..4).for_each(run_random_log);
 }
 
+#[test]
+fn keyspaces_are_created_and_dropped_without_blocking_on_a_page() {
+    let mut random = Random::new(1);
+    let cold = Cold::new(Engine::create(HeapPages::new(), 7), 0);
+    let mut pair = Pair { warm: Replica { verifies: false, ..Replica::empty(512) }, cold };
+    pair.apply(&GENESIS);
+    pair.apply(&Command::ClusterUpgrade(ClusterVersion::V3));
+    let member = |member_id| BootstrapMember { member_id, ..Default::default() };
+    pair.apply(&Command::MembersBootstrap { initial_members: (1..30).map(member).collect() });
+    for step in 0..600 {
+        let name = &format!("keyspace-{}", random.below(150));
+        // The records first fill several leaves, which then merge again.
+        pair.apply(&match random.chance(if step < 250 { 90 } else { 10 }) {
+            true => Command::KeyspaceCreate { name, options: Default::default() },
+            false => Command::KeyspaceDrop { name },
+        });
+        pair.apply(&Command::Checkpoint);
+    }
+    assert!(600 < pair.cold.waits, "it waited {} times", pair.cold.waits);
+    let [warm, cold] = [&pair.warm.engine, &pair.cold.engine].map(|it| it.store().map().bytes());
+    assert!(warm == cold);
+}
+
 const KEYS: u32 = 3_000;
 const LEASE: i64 = 9;
 

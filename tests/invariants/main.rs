@@ -11,6 +11,7 @@
 
 mod auth;
 mod binary_shards;
+mod catalog;
 mod cold_reads;
 mod cold_writes;
 mod connections;

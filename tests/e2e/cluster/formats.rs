@@ -11,7 +11,7 @@ use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, metric, retry_rpc, rpc, wait_for_metric};
 use crate::{TIMEOUT, corestone, run_exclusively};
 
-const FORMAT_VERSIONS: [u64; 2] = [1, 2];
+const FORMAT_VERSIONS: [u64; 3] = [1, 2, 3];
 const ALL: [usize; 3] = [0, 1, 2];
 const CLUSTER_VERSION: &str = "corestone_cluster_version";
 
@@ -56,8 +56,22 @@ fn assert_contents(url: &str) {
     assert_eq!(text(&list(&role, "perm")[0], "key"), "large");
 }
 
+/// Asserts that the member holds the keyspaces that `tests/fixtures/make.sh` created.
+fn assert_keyspaces(member: &Member) {
+    let list = ctl(member, &["keyspace", "list"]).unwrap();
+    assert!(
+        list.contains("plain") && list.contains("sharded") && !list.contains("dropped"),
+        "{list}"
+    );
+    let all = |keyspace| {
+        ctl(member, &["--command-timeout=30s", "--keyspace", keyspace, "get", "--prefix", ""])
+    };
+    assert_eq!(all("plain").unwrap(), "early\nvalue\nin-the-wal\nvalue\n");
+    assert_eq!(all("sharded").unwrap(), "a\n1\nb\n1\nc\n1\nd\n1\n");
+}
+
 /// Runs `corestone ctl` and returns its output, or its error text.
-fn ctl(member: &Member, words: &[&str]) -> Result<String, String> {
+pub fn ctl(member: &Member, words: &[&str]) -> Result<String, String> {
     let (host, port) = member.binary_address();
     let mut command = Command::new(corestone_binary());
     let output =
@@ -98,6 +112,10 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
         member.kill();
         member.restart();
         assert_contents(&urls[0]);
+        if 3 <= format {
+            assert_keyspaces(&member);
+        }
+        ctl(&member, &["--command-timeout=30s", "keyspace", "create", "added"]).unwrap();
         let status = ctl(&member, &["endpoint", "status"]).unwrap();
         assert!(status.ends_with(&format!(", {}, 3, 3\n", shard::config::RELEASE)), "{status}");
     }

@@ -1,0 +1,240 @@
+//! Tests the calls that create, drop and list keyspaces, and when a member publishes the resulting
+//! *catalog* (the list of keyspaces) to its other cores.
+//!
+//! Only core 0 of each member runs. The test plays a core that has a client's connection. There are so
+//! many cores that no created keyspace lands on core 0.
+
+use std::sync::Arc;
+
+use api::Reject;
+use api::keyspace::{GroupKey, KeyspaceKind, KeyspaceOptions};
+use net::peer::Hello;
+use shard::call::{
+    Call, Claim, KeyspaceCall, KeyspaceResponse, Message, Origin, Outcome, Unavailable,
+};
+use shard::catalog::Catalog;
+use shard::config::Config;
+use shard::input::{ConnectionId, CoreId};
+use shard::keyspace::Keyspace;
+use tests::sim::member::{DiskOp, SimMember, Storage};
+
+use super::auth::call_now;
+use super::group::{Group, initial_config};
+use super::scripted::{Scripted, hello_of, refuse_dials};
+use super::snapshots::puts;
+
+const CORE: CoreId = CoreId(7);
+
+fn configure(config: &mut Config) {
+    config.cores = CORE.0 + 1;
+    config.keyspaces.push(Keyspace::named("fixed", config.cluster_id));
+}
+
+fn cluster(count: usize) -> Group {
+    Group::serving_with(count, configure)
+}
+
+fn create(name: &str) -> KeyspaceCall {
+    KeyspaceCall::Create { name: name.to_owned(), options: KeyspaceOptions::default() }
+}
+
+fn drop_of(name: &str) -> KeyspaceCall {
+    KeyspaceCall::Drop { name: name.to_owned() }
+}
+
+/// Sends a call of `user`, who is anonymous if the name is empty.
+fn send(member: &mut SimMember, user: &str, call: KeyspaceCall) {
+    let origin =
+        Origin { core: CORE, group: GroupKey::OWN, connection: ConnectionId(1), stream: 1 };
+    let claim = if user.is_empty() { Claim::Anonymous } else { Claim::Certified(user.into()) };
+    let call = Call::Claimed(claim, Box::new(Call::Keyspace(call)));
+    member.receive_from_core(CORE, Box::new(Message::Call(origin, call)));
+    member.settle();
+}
+
+fn has_responded(member: &SimMember) -> bool {
+    member.forwarded.iter().any(|(_, message)| matches!(**message, Message::Response(_)))
+}
+
+/// Takes the response, and the last catalog that was sent before it, if there was one.
+fn take_response(member: &mut SimMember) -> (Outcome, Option<Arc<Catalog>>) {
+    let mut catalog = None;
+    for (to, message) in std::mem::take(&mut member.forwarded) {
+        match (to, *message) {
+            (CORE, Message::Catalog(sent)) => catalog = Some(sent),
+            (CORE, Message::Response(response)) => return (response.outcome, catalog),
+            _ => {}
+        }
+    }
+    panic!("no response came");
+}
+
+fn wait(group: &mut Group, slot: usize) -> (Outcome, Option<Arc<Catalog>>) {
+    group.run_until("it responds", |group| has_responded(group.member(slot)));
+    take_response(group.member(slot))
+}
+
+fn call(group: &mut Group, slot: usize, user: &str, call: KeyspaceCall) -> Outcome {
+    send(group.member(slot), user, call);
+    wait(group, slot).0
+}
+
+fn names(outcome: Outcome) -> Vec<(String, KeyspaceKind)> {
+    let Outcome::Keyspace(KeyspaceResponse::List(list)) = outcome else { panic!("{outcome:?}") };
+    list.into_iter().map(|keyspace| (keyspace.name, keyspace.kind)).collect()
+}
+
+fn last_catalog(member: &SimMember) -> Option<&Catalog> {
+    member.forwarded.iter().rev().find_map(|(_, message)| match &**message {
+        Message::Catalog(catalog) => Some(&**catalog),
+        _ => None,
+    })
+}
+
+#[test]
+fn the_response_to_a_change_follows_the_catalog_that_has_it() {
+    let mut group = cluster(3);
+    for slot in [group.leader().unwrap(), group.follower()] {
+        send(group.member(slot), "", create("events"));
+        let (outcome, catalog) = wait(&mut group, slot);
+        let record = Arc::clone(catalog.unwrap().find("events").unwrap());
+        assert_eq!(record.initial_members, [1, 2, 3]);
+        let created = KeyspaceResponse::Created(Box::new(record.info()));
+        assert!(matches!(&outcome, Outcome::Keyspace(it) if *it == created), "{outcome:?}");
+        send(group.member(slot), "", drop_of("events"));
+        let (outcome, catalog) = wait(&mut group, slot);
+        assert!(matches!(outcome, Outcome::Keyspace(KeyspaceResponse::Dropped)), "{outcome:?}");
+        assert!(catalog.unwrap().keyspaces.is_empty());
+    }
+}
+
+#[test]
+fn a_catalog_waits_for_the_disk_but_its_response_only_for_a_while() {
+    let mut group = cluster(1);
+    group.advance(100_000);
+    let member = group.member(0);
+    member.hold_disk(true);
+    member.forwarded.clear();
+    send(member, "", create("events"));
+    while !member.log.concat().contains("created a keyspace") {
+        assert!(member.sync_one());
+        member.settle();
+    }
+    group.advance(100_000);
+    assert!(!has_responded(group.member(0)));
+    let (outcome, catalog) = wait(&mut group, 0);
+    assert!(matches!(outcome, Outcome::Keyspace(KeyspaceResponse::Created(_))), "{outcome:?}");
+    assert!(catalog.is_none());
+    group.member(0).hold_disk(false);
+    group.pump();
+    assert!(last_catalog(group.member(0)).unwrap().find("events").is_some());
+}
+
+#[test]
+fn the_list_of_a_lagging_member_has_every_acknowledged_keyspace() {
+    let mut group = cluster(3);
+    let (leader, follower) = (group.leader().unwrap(), group.follower());
+    group.hold_inbound(follower, true);
+    for name in ["later", "earlier"] {
+        call(&mut group, leader, "", create(name));
+    }
+    send(group.member(follower), "", KeyspaceCall::List);
+    group.advance(10_000);
+    assert!(!has_responded(group.member(follower)));
+    group.hold_inbound(follower, false);
+    let expected = [
+        ("default", KeyspaceKind::Default),
+        ("earlier", KeyspaceKind::Hosted),
+        ("fixed", KeyspaceKind::Fixed),
+        ("later", KeyspaceKind::Hosted),
+    ];
+    let expected = expected.map(|(name, kind)| (name.to_owned(), kind));
+    assert_eq!(names(wait(&mut group, follower).0), expected);
+}
+
+#[test]
+fn the_default_and_the_fixed_keyspaces_can_be_neither_created_nor_dropped() {
+    let mut group = cluster(1);
+    call(&mut group, 0, "", create("events"));
+    for (request, expected) in [
+        (create("default"), Outcome::Refused(Reject::KeyspaceExists)),
+        (create("fixed"), Outcome::Refused(Reject::KeyspaceExists)),
+        (create("events"), Outcome::Refused(Reject::KeyspaceExists)),
+        (create("a/1"), Outcome::Refused(Reject::KeyspaceNameInvalid)),
+        (drop_of("default"), Outcome::Failed(Unavailable::DropOfDefaultKeyspace)),
+        (drop_of("fixed"), Outcome::Failed(Unavailable::DropOfFixedKeyspace)),
+        (drop_of("unknown"), Outcome::Refused(Reject::KeyspaceNotFound)),
+    ] {
+        let outcome = call(&mut group, 0, "", request.clone());
+        assert_eq!(format!("{outcome:?}"), format!("{expected:?}"), "{request:?}");
+    }
+}
+
+#[test]
+fn with_authentication_on_only_root_manages_keyspaces_and_the_log_names_it() {
+    let mut group = cluster(1);
+    for (path, body) in [
+        ("auth/user/add", r#"{"name":"root","password":"pw"}"#),
+        ("auth/user/add", r#"{"name":"ann","password":"other"}"#),
+        ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
+        ("auth/enable", "{}"),
+    ] {
+        assert!(!last_catalog(group.member(0)).unwrap().is_auth_enabled);
+        assert!(call_now(&mut group, 0, "", path, body).starts_with("HTTP/1.1 200 "));
+    }
+    assert!(last_catalog(group.member(0)).unwrap().is_auth_enabled);
+    for request in [create("events"), KeyspaceCall::List, drop_of("events")] {
+        for (user, reject) in [("", Reject::UserEmpty), ("ann", Reject::PermissionDenied)] {
+            let outcome = call(&mut group, 0, user, request.clone());
+            assert!(matches!(outcome, Outcome::Refused(it) if it == reject), "{outcome:?}");
+        }
+        let outcome = call(&mut group, 0, "root", request);
+        assert!(matches!(outcome, Outcome::Keyspace(_)), "{outcome:?}");
+    }
+    let log = &group.member(0).log;
+    for message in ["created a keyspace", "dropped a keyspace"] {
+        let lines: Vec<_> = log.iter().filter(|line| line.contains(message)).collect();
+        let [line] = lines[..] else { panic!("{lines:?}") };
+        assert!(["events", "requested-by", "root"].iter().all(|it| line.contains(it)), "{line}");
+    }
+    assert!(!log.concat().contains("hash of"));
+}
+
+#[test]
+fn a_snapshot_and_a_restart_bring_the_catalog() {
+    let mut group = cluster(3);
+    let (leader, follower) = (group.leader().unwrap(), group.follower());
+    call(&mut group, follower, "", create("dropped"));
+    group.kill(follower);
+    call(&mut group, leader, "", drop_of("dropped"));
+    call(&mut group, leader, "", create("kept"));
+    let mut client = group.connect(leader);
+    puts(&mut group, leader, &mut client, 70);
+    let is_current = |group: &mut Group| {
+        last_catalog(group.member(follower))
+            .is_some_and(|it| it.find("kept").is_some() && it.keyspaces.len() == 1)
+    };
+    group.start(follower);
+    group.run_until("it publishes the snapshot's catalog", is_current);
+    assert!(group.member(follower).disk_ops.contains(&DiskOp::PagesInstall));
+    group.lose_power(follower);
+    group.isolate(follower, true);
+    group.start(follower);
+    group.run_until("it publishes that catalog again", is_current);
+}
+
+#[test]
+fn a_cluster_below_version_3_refuses_to_create_a_keyspace() {
+    let mut config = initial_config(0, 3);
+    configure(&mut config);
+    let mut member = SimMember::start(config, Storage::default(), 1_000_000).unwrap();
+    refuse_dials(&mut member);
+    let mut peer = Scripted::dial(&mut member, &Hello { cluster_version_max: 2, ..hello_of(2) });
+    peer.elect(&mut member);
+    send(&mut member, "", create("events"));
+    let (outcome, _) = take_response(&mut member);
+    assert!(matches!(outcome, Outcome::Failed(Unavailable::ClusterVersionTooOld)), "{outcome:?}");
+    send(&mut member, "", KeyspaceCall::List);
+    peer.follow(&mut member);
+    assert_eq!(names(take_response(&mut member).0).len(), 2);
+}
