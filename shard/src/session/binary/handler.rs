@@ -185,8 +185,11 @@ impl Handler<'_> {
 
     /// Queues a call that gets one response, as the user of its shard.
     #[inline]
-    fn send(&mut self, id: u64, shard: u16, call: Call, kind: Kind) -> Result<(), Status> {
+    fn send(&mut self, id: u64, shard: u16, call: Call, mut kind: Kind) -> Result<(), Status> {
         let target = self.calls.selection.target(shard)?;
+        if let Kind::Logged(record) = &mut kind {
+            record.group = target.route.group();
+        }
         let caller = if matches!(kind, Kind::Leader) { &Claim::Member } else { &target.caller };
         self.context.send_as(target.route, (self.connection, id), caller, call);
         self.calls.in_flight.begin(id, shard, kind);
@@ -204,6 +207,7 @@ impl Handler<'_> {
         admission::send_put(self.context, target.route, (self.connection, id), put)?;
         let mut record = self.record(Method::Put, outbox);
         record.on_put(put);
+        record.group = target.route.group();
         self.calls.in_flight.begin(id, shard, Kind::Logged(record));
         Ok(())
     }
