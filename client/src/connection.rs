@@ -47,7 +47,7 @@ impl Body {
             | Opcode::KeyspaceListReply
             | Opcode::KeyspaceDropReply
             | Opcode::KeyspaceImportReply => KeyspaceAnswer::decode(opcode, bytes)
-                .map(|(header, answer)| (header, Body::Keyspace(answer))),
+                .map(|(header, response)| (header, Body::Keyspace(response))),
             _ => Answer::decode(opcode, bytes)
                 .map(|(header, response)| (header, Body::Common(response))),
         }

@@ -77,7 +77,7 @@ impl Client {
         expected: KeyspaceAnswer,
     ) -> Result<Response<()>, Error> {
         match self.call(request).await? {
-            (header, Body::Keyspace(answer)) if answer == expected => {
+            (header, Body::Keyspace(response)) if response == expected => {
                 Ok(Response { header, body: () })
             }
             _ => Err(Error::Protocol(Malformed::Opcode)),

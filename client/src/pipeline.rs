@@ -114,7 +114,7 @@ impl Pipeline {
     }
 
     /// Like [`Pipeline::connect`], but selects a keyspace, and moves the connection to the core that
-    /// runs its shard `shard`. The shard map tells which other shards that core runs.
+    /// runs its shard `shard`. The shard map shows which other shards that core runs.
     ///
     /// # Errors
     /// [`Error::Status`] if the keyspace or the shard does not exist. See also

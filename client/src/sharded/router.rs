@@ -54,7 +54,7 @@ impl Router {
         let (first_round, ended) = oneshot::channel();
         let task = tokio::spawn(Arc::clone(&tracker).follow_leaders(first_round));
         let router = Arc::new(Router { tracker, task });
-        // Calls do not depend on the answers, so a shard that gives none delays them only briefly.
+        // Calls do not depend on the responses, so a shard that gives none delays them only briefly.
         let _ = timeout(PATIENCE, ended).await;
         Ok(router)
     }
@@ -186,8 +186,8 @@ impl Tracker {
 
     /// A failure changes nothing: the next call that takes a detour raises the doubt again.
     async fn look_up_leader(&self, shard: u16) {
-        if let Ok(answer) = leader_of(&self.seed, shard).await
-            && self.routes().on_leader(shard, &answer)
+        if let Ok(response) = leader_of(&self.seed, shard).await
+            && self.routes().on_leader(shard, &response)
         {
             self.moved[usize::from(shard)].notify_waiters();
         }

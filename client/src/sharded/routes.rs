@@ -121,16 +121,16 @@ impl Routes {
         doubted
     }
 
-    /// Records a member's answer about a shard's leader. Returns whether the leader has changed.
-    pub(super) fn on_leader(&mut self, shard: u16, answer: &Response<u64>) -> bool {
-        self.cluster_id = answer.header.cluster_id;
+    /// Records a member's response about a shard's leader. Returns whether the leader has changed.
+    pub(super) fn on_leader(&mut self, shard: u16, response: &Response<u64>) -> bool {
+        self.cluster_id = response.header.cluster_id;
         let route = &mut self.shards[usize::from(shard)];
         // A member that knows of no leader may be the one that is cut off.
-        if answer.body == 0 || answer.header.raft_term < route.term {
+        if response.body == 0 || response.header.raft_term < route.term {
             return false;
         }
-        route.term = answer.header.raft_term;
-        let has_changed = std::mem::replace(&mut route.leader, answer.body) != answer.body;
+        route.term = response.header.raft_term;
+        let has_changed = std::mem::replace(&mut route.leader, response.body) != response.body;
         route.lane.take_if(|_| has_changed);
         has_changed
     }

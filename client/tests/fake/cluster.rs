@@ -152,7 +152,7 @@ impl WireApplication for Connection {
 
     fn on_keyspace_request(&mut self, out: &mut Outbox, id: u64, it: KeyspaceRequest<'_>) -> Flow {
         let shard = out.request_shard().unwrap_or(0);
-        let answer = match it {
+        let response = match it {
             KeyspaceRequest::Select { name, id } => self.select(name, id, shard),
             KeyspaceRequest::Leader => {
                 let leaders = self.cluster.state.lock().unwrap().leaders;
@@ -161,8 +161,10 @@ impl WireApplication for Connection {
             _ => None,
         };
         let term = self.cluster.shards[usize::from(shard)].lock().unwrap().term();
-        match &answer {
-            Some(answer) => out.respond(id, term, WireResponse::Keyspace { revision: 0, answer }),
+        match &response {
+            Some(response) => {
+                out.respond(id, term, WireResponse::Keyspace { revision: 0, answer: response })
+            }
             None => out.error(id, &NO_SUCH_KEYSPACE),
         }
         Flow::Continue

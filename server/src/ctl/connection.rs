@@ -37,7 +37,7 @@ pub(super) async fn shards_of(options: &Options) -> Result<Vec<Option<u16>>, Err
     Ok((0..count).map(|shard| (1 < count).then_some(shard)).collect())
 }
 
-/// Creates a client of the selected keyspace's first shard, for a question that any can answer.
+/// Creates a client of the selected keyspace's first shard, for a read that any shard serves.
 pub(super) async fn connect_to_first_shard(options: &Options) -> Result<Client, Failure> {
     connect(with_shard(options, shards_of(options).await?[0]))
 }

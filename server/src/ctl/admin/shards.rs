@@ -28,7 +28,7 @@ impl Shards {
         Shards::connect_to(options, &Shards::list(options).await?).await
     }
 
-    /// Lists the shards. Only a binary port can tell, so behind a client URL the keyspace counts as
+    /// Lists the shards. Only a binary port has the map, so behind a client URL the keyspace counts as
     /// unsharded. The member refuses the command if it is not.
     pub(super) async fn list(options: &Options) -> Result<Vec<Option<u16>>, Failure> {
         match shards_of(options).await {
@@ -86,7 +86,7 @@ impl Shards {
             let response = client.call(method, request.clone()).await;
             let response = response.map_err(|failure| in_shard(*shard, failure))?;
             if first.as_ref().is_some_and(|first| content(first) != content(&response)) {
-                let message = "its answer differs from shard 0's; repeat the last change, or \
+                let message = "its response differs from shard 0's; repeat the last change, or \
                                examine each shard with --keyspace NAME/SHARD";
                 return Err(in_shard(*shard, Failure::new(EXIT_ERROR, message)));
             }
