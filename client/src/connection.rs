@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, USER_EMPTY};
 use api::wire::{
-    Answer, ClientRequest, ClientSession, KeyspaceAnswer, Malformed, Message, Opcode, Request,
+    Answer, ClientRequest, ClientSession, KeyspaceReply, Malformed, Message, Opcode, Request,
     Versions, WireResponseHeader,
 };
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -33,7 +33,7 @@ pub(crate) type Outcome = Result<(ResponseHeader, Body), Failure>;
 pub(crate) enum Body {
     Common(Answer),
     Versions(Versions),
-    Keyspace(KeyspaceAnswer),
+    Keyspace(KeyspaceReply),
 }
 
 impl Body {
@@ -46,7 +46,7 @@ impl Body {
             | Opcode::KeyspaceCreateReply
             | Opcode::KeyspaceListReply
             | Opcode::KeyspaceDropReply
-            | Opcode::KeyspaceImportReply => KeyspaceAnswer::decode(opcode, bytes)
+            | Opcode::KeyspaceImportReply => KeyspaceReply::decode(opcode, bytes)
                 .map(|(header, response)| (header, Body::Keyspace(response))),
             _ => Answer::decode(opcode, bytes)
                 .map(|(header, response)| (header, Body::Common(response))),

@@ -9,7 +9,7 @@ use std::io;
 
 use api::status::AUTH_NOT_ENABLED;
 use api::wire::{
-    ClientHello, ClientSession, FEATURE_KEYSPACES, KeyspaceAnswer, KeyspaceRequest, Malformed,
+    ClientHello, ClientSession, FEATURE_KEYSPACES, KeyspaceReply, KeyspaceRequest, Malformed,
     Message, Opcode, Password, Request, ShardMap,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -151,8 +151,8 @@ pub(crate) async fn select(
     let sent_id = session.request_to(home, &request).expect("a truncated string fits in a frame");
     let find_response = |message: &Message<'_>| match *message {
         Message::Response { request_id, opcode, body } if request_id == sent_id => {
-            Some(match KeyspaceAnswer::decode(opcode, body) {
-                Ok((_, KeyspaceAnswer::Select(map))) => Ok(map),
+            Some(match KeyspaceReply::decode(opcode, body) {
+                Ok((_, KeyspaceReply::Select(map))) => Ok(map),
                 Ok(_) => Err(endpoint.unreachable(Malformed::Opcode)),
                 Err(malformed) => Err(endpoint.unreachable(malformed)),
             })

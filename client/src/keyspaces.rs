@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::keyspace::KeyspaceOptions;
-use api::wire::{KeyspaceAnswer, KeyspaceInfo, KeyspaceRequest, Malformed, ShardMap};
+use api::wire::{KeyspaceInfo, KeyspaceReply, KeyspaceRequest, Malformed, ShardMap};
 use futures_util::future::try_join_all;
 use tokio::time::{sleep, timeout};
 
@@ -29,7 +29,7 @@ impl Client {
         options: KeyspaceOptions,
     ) -> Result<Response<KeyspaceInfo>, Error> {
         let created = match self.call(KeyspaceRequest::Create { name, options }).await? {
-            (header, Body::Keyspace(KeyspaceAnswer::Create(body))) => Response { header, body },
+            (header, Body::Keyspace(KeyspaceReply::Create(body))) => Response { header, body },
             _ => return Err(Error::Protocol(Malformed::Opcode)),
         };
         if options.is_restored {
@@ -50,7 +50,7 @@ impl Client {
     /// See [`Client`](Client#errors).
     pub async fn keyspace_list(&self) -> Result<Response<Vec<KeyspaceInfo>>, Error> {
         match self.call(KeyspaceRequest::List).await? {
-            (header, Body::Keyspace(KeyspaceAnswer::List(body))) => Ok(Response { header, body }),
+            (header, Body::Keyspace(KeyspaceReply::List(body))) => Ok(Response { header, body }),
             _ => Err(Error::Protocol(Malformed::Opcode)),
         }
     }
@@ -61,20 +61,20 @@ impl Client {
     /// [`Error::Status`] if there is no such keyspace, or it was not created at run time. See also
     /// [`Client`](Client#errors).
     pub async fn keyspace_drop(&self, name: &str) -> Result<Response<()>, Error> {
-        self.keyspace_change(KeyspaceRequest::Drop { name }, KeyspaceAnswer::Drop).await
+        self.keyspace_change(KeyspaceRequest::Drop { name }, KeyspaceReply::Drop).await
     }
 
     /// Loads a batch of a backup into the client's keyspace or shard, which is being restored. The
     /// format of a batch is private to `corestone ctl keyspace restore`.
     #[doc(hidden)]
     pub async fn keyspace_import(&self, batch: &[u8]) -> Result<Response<()>, Error> {
-        self.keyspace_change(KeyspaceRequest::Import { batch }, KeyspaceAnswer::Import).await
+        self.keyspace_change(KeyspaceRequest::Import { batch }, KeyspaceReply::Import).await
     }
 
     async fn keyspace_change(
         &self,
         request: KeyspaceRequest<'_>,
-        expected: KeyspaceAnswer,
+        expected: KeyspaceReply,
     ) -> Result<Response<()>, Error> {
         match self.call(request).await? {
             (header, Body::Keyspace(response)) if response == expected => {
@@ -106,7 +106,7 @@ pub(crate) async fn connect_to_shards(options: Options) -> Result<(Handle, Shard
 /// Asks the connected member who leads a shard. The leader's ID is 0 if it knows of none.
 pub(crate) async fn leader_of(connection: &Shared, shard: u16) -> Result<Response<u64>, Error> {
     match connection.call(Some(shard), &KeyspaceRequest::Leader).await? {
-        (header, Body::Keyspace(KeyspaceAnswer::Leader(body))) => Ok(Response { header, body }),
+        (header, Body::Keyspace(KeyspaceReply::Leader(body))) => Ok(Response { header, body }),
         _ => Err(Error::Protocol(Malformed::Opcode)),
     }
 }

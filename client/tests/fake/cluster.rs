@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use api::Member;
 use api::status::{Code, Status};
 use api::wire::{
-    ClusterRequest, FeedOutcome, Flow, KeyspaceAnswer, KeyspaceRequest, Outbox, Request,
+    ClusterRequest, FeedOutcome, Flow, KeyspaceReply, KeyspaceRequest, Outbox, Request,
     ServerIdentity, ServerLimits, ShardMap, WireApplication, WireResponse, WireSession,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -114,7 +114,7 @@ struct Connection {
 }
 
 impl Connection {
-    fn select(&mut self, name: &str, id: u64, home: u16) -> Option<KeyspaceAnswer> {
+    fn select(&mut self, name: &str, id: u64, home: u16) -> Option<KeyspaceReply> {
         let mut state = self.cluster.state.lock().unwrap();
         let shards = match name.strip_prefix("jobs")? {
             _ if ![0, state.keyspace_id].contains(&id) => return None,
@@ -126,7 +126,7 @@ impl Connection {
         let cores: Vec<u16> = shards.iter().map(|shard| shard % self.member as u16).collect();
         self.core = cores[usize::from(home)];
         state.selections.push((self.member, self.core));
-        Some(KeyspaceAnswer::Select(ShardMap { id: state.keyspace_id, cores }))
+        Some(KeyspaceReply::Select(ShardMap { id: state.keyspace_id, cores }))
     }
 }
 
@@ -156,14 +156,14 @@ impl WireApplication for Connection {
             KeyspaceRequest::Select { name, id } => self.select(name, id, shard),
             KeyspaceRequest::Leader => {
                 let leaders = self.cluster.state.lock().unwrap().leaders;
-                Some(KeyspaceAnswer::Leader(leaders[usize::from(shard)]))
+                Some(KeyspaceReply::Leader(leaders[usize::from(shard)]))
             }
             _ => None,
         };
         let term = self.cluster.shards[usize::from(shard)].lock().unwrap().term();
         match &response {
             Some(response) => {
-                out.respond(id, term, WireResponse::Keyspace { revision: 0, answer: response })
+                out.respond(id, term, WireResponse::Keyspace { revision: 0, reply: response })
             }
             None => out.error(id, &NO_SUCH_KEYSPACE),
         }
