@@ -31,6 +31,7 @@ mod open_loop;
 mod partition;
 mod pause;
 mod query;
+mod sharded;
 mod snapshot;
 
 use std::future::Future;
