@@ -5,7 +5,7 @@
 //! Invariants:
 //! - Before anything is written to a host's WAL, a marker in the data directory records that the WAL
 //!   exists. A member that finds the marker without the WAL does not start.
-//! - A WAL is removed all at once, as far as a later start can tell.
+//! - A WAL is removed atomically: a later start finds all of it or none.
 //!
 //! Source: docs/format/directory.md.
 

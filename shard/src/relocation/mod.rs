@@ -23,7 +23,7 @@ use engine::wal::limits::GROUPS_MAX;
 use engine::wal::position::{GroupId, WalPosition};
 use engine::wal::recovered::RecoveredGroup;
 use update::{Changes, TORN};
-pub use update::{NoRoom, WalStep, WalUpdate};
+pub use update::{WalFull, WalStep, WalUpdate};
 
 use crate::RecoveredWal;
 use crate::config::Config;
@@ -33,7 +33,7 @@ use crate::config::Config;
 pub enum Task {
     /// Perform the steps on this host's WAL. Then read it again, and [`HostWals::insert`] it.
     Update(u16, Box<WalUpdate>),
-    /// Delete this WAL, all at once as far as a later start can tell.
+    /// Delete this WAL, atomically: a later start finds all of it or none.
     Remove(u16),
 }
 
@@ -75,7 +75,7 @@ impl HostWals {
     ///
     /// # Errors
     /// A WAL cannot take the groups of its host. They remain intact where they are.
-    pub fn plan_round(&mut self) -> Result<Vec<Task>, NoRoom> {
+    pub fn plan_round(&mut self) -> Result<Vec<Task>, WalFull> {
         assert!((0..self.hosts).all(|host| self.wals.contains_key(&host)));
         self.mark_hidden_groups();
         let homes = self.homes();

@@ -45,7 +45,7 @@ pub enum WalStep {
     "cannot move the keyspaces to the new number of cores: one core's WAL would have too many {0}. \
      No data is lost; start this member with the --cores value that it had before"
 )]
-pub struct NoRoom(&'static str);
+pub struct WalFull(&'static str);
 
 #[derive(Debug)]
 enum Record {
@@ -86,16 +86,16 @@ impl Changes {
         self.records.extend(log.map(|log| Record::HardState(id, log.state.hard_state)));
     }
 
-    /// Refuses copies that `wal` has no room for.
-    fn check_room(&self, wal: &RecoveredWal, member_id: u64) -> Result<(), NoRoom> {
+    /// Refuses copies that `wal` has no capacity for.
+    fn check_capacity(&self, wal: &RecoveredWal, member_id: u64) -> Result<(), WalFull> {
         if GROUPS_MAX < wal.groups.len() + self.announced.len() {
-            return Err(NoRoom("groups"));
+            return Err(WalFull("groups"));
         }
         let hosted = wal.metadata.iter().filter(|(id, _)| HostedId::from_group(id.0).is_some());
         let keys = hosted.flat_map(|(_, records)| records.keys()).chain(&self.metadata_keys);
         let about_peers = keys.filter(|key| ![REPLACING_KEY, member_id].contains(key));
         if HOSTED_PEER_RECORDS_MAX < about_peers.count() {
-            return Err(NoRoom("records about other members"));
+            return Err(WalFull("records about other members"));
         }
         Ok(())
     }
@@ -130,8 +130,8 @@ impl WalUpdate {
         mut changes: Changes,
         run: u64,
         member_id: u64,
-    ) -> Result<WalUpdate, NoRoom> {
-        changes.check_room(&wal, member_id)?;
+    ) -> Result<WalUpdate, WalFull> {
+        changes.check_capacity(&wal, member_id)?;
         wal.set_run(run);
         for id in changes.dropped.iter().map(|id| GroupId(id.group())) {
             wal.start.groups.remove(&id);
@@ -141,7 +141,7 @@ impl WalUpdate {
         }
         let (mut start, segment_bytes) = (wal.start.clone(), wal.start.sizes.other_bytes);
         if (SEGMENTS_MAX as u64) < start.segments.len() as u64 + changes.segments(segment_bytes) {
-            return Err(NoRoom("segments"));
+            return Err(WalFull("segments"));
         }
         // This run releases no segment, so it has no reason to write old entries again.
         start.rewritten.clear();
@@ -193,7 +193,7 @@ impl Iterator for WalUpdate {
             return self.unused.pop().map(|file| WalStep::Delete(file.id));
         };
         let Some(write) = write else {
-            let file = self.writer.wants_segment().expect("`new` has checked for room");
+            let file = self.writer.wants_segment().expect("`new` has checked the capacity");
             self.created = Some(file.id);
             return Some(WalStep::Create(file));
         };

@@ -20,6 +20,7 @@ mod failover;
 mod fields;
 mod formats;
 mod full_disk;
+mod hosted;
 mod keyspace_auth;
 mod keyspaces;
 mod kill;
