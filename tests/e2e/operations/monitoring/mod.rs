@@ -2,6 +2,7 @@
 
 mod causes;
 mod families;
+mod keyspaces;
 mod rules;
 mod scrape;
 mod values;
