@@ -122,7 +122,7 @@ impl KeyspaceBackup {
                 encoded.clear();
                 record.encode(&mut encoded);
                 let batch = &mut open[usize::from(shard)];
-                if !batch.has_room(encoded.len()) {
+                if !batch.can_hold(encoded.len()) {
                     send(batch.take(false))?;
                 }
                 batch.bytes.extend_from_slice(&encoded);
@@ -212,7 +212,7 @@ impl OpenBatch {
         }
     }
 
-    fn has_room(&self, size_bytes: usize) -> bool {
+    fn can_hold(&self, size_bytes: usize) -> bool {
         self.records == 0
             || (self.records < RECORDS_MAX && self.bytes.len() + size_bytes <= BATCH_SIZE_BYTES)
     }

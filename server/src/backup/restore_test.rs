@@ -3,19 +3,32 @@
 
 use std::collections::BTreeMap;
 
-use api::{Access, Caller, Command, Event, EventType, KeyValue, Reject, VersionLayout};
+use api::{
+    Access, Caller, ClusterVersion, Command, Event, EventType, KeyValue, Reject, Response,
+    VersionLayout,
+};
 use engine::limits::PUT_KEY_SIZE_BYTES_MAX;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::SinkState;
 use engine::mvcc::version::Position;
 use engine::page::limits::VALUE_SIZE_BYTES_MAX;
 use net::etcd::backup::record::{self, RevisionKey};
-use net::etcd::backup::{Writer, users};
+use net::etcd::backup::{Checksum, Writer, users};
 
+use super::KeyspaceBackup;
 use super::contents::Contents;
 use super::file::BackupFile;
 use super::new_store::NewStore;
 use super::restore::{Restored, fill};
+
+const GENESIS: Command<'static> = Command::Genesis {
+    page_size_bytes: 4096,
+    value_inline_bytes_max: 1_024,
+    interval_pages_max: 10_000,
+    interval_bytes_max: 1 << 30,
+    range_tombstone_keys_min: 0,
+    version_layout: VersionLayout::NEWEST,
+};
 
 /// The records of a backup, by bucket.
 #[derive(Clone, Debug, Default)]
@@ -118,14 +131,7 @@ fn restore(bytes: &[u8]) -> Result<(NewStore, Restored), String> {
     let filled = BackupFile::open(&path, true).and_then(|backup| {
         let contents = Contents::read(&backup)?;
         let mut store = NewStore::create(&folder.path().join("pages"))?;
-        store.apply(&Command::Genesis {
-            page_size_bytes: 4096,
-            value_inline_bytes_max: 1_024,
-            interval_pages_max: 10_000,
-            interval_bytes_max: 1 << 30,
-            range_tombstone_keys_min: 0,
-            version_layout: VersionLayout::NEWEST,
-        })?;
+        store.apply(&GENESIS)?;
         let restored = fill(&mut store, &backup, &contents, contents.revision)?;
         Ok((store, restored))
     });
@@ -175,6 +181,47 @@ fn no_watch_starts_at_the_revision_of_a_backup_from_an_earlier_release() {
     }
     let (_, empty) = Backup::default().delete(1, 0, b"").compacted(1).restore().unwrap();
     assert_eq!((empty.revision, empty.warnings.len()), (1, 0));
+}
+
+#[test]
+fn import_batches_give_the_same_store_as_a_restore() {
+    let mut backup = Backup::new().lease(7, 60).compacted(3).enabled(40);
+    backup = backup.role(b"reader", &[(0, b"k", b"l"), (7, b"x", b"")]);
+    backup = backup.user(b"root", b"hash", &["root"]).user(b"ann", b"", &["reader", "gone"]);
+    // One revision fills several batches, and one value is larger than a batch.
+    backup = (0..1_200).fold(backup, |it, sub| it.put(4, sub, &sub.to_be_bytes(), b"v"));
+    backup = backup.put(2, 0, b"old", &[7; 200_000]).delete(3, 0, b"old").put(5, 0, b"new", b"");
+    let (expected, Restored { warnings, .. }) = backup.restore().unwrap();
+
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("backup.db");
+    let save = |backup: Backup| {
+        let (bytes, mut checksum) = (backup.bytes(), Checksum::default());
+        checksum.update(&bytes);
+        std::fs::write(&path, [&bytes[..], &checksum.finish()].concat()).unwrap();
+    };
+    save(backup);
+    let opened = KeyspaceBackup::open(&path, 1).unwrap();
+    assert_eq!((opened.warnings(), warnings.len()), (&warnings[..], 2));
+    let mut store = NewStore::create(&folder.path().join("pages")).unwrap();
+    for command in [GENESIS, Command::ClusterUpgrade(ClusterVersion::V3), Command::ImportBegin] {
+        store.apply(&command).unwrap();
+    }
+    let mut apply = |batch: super::ShardBatch| {
+        let response = store.apply(&Command::Import { batch: &batch.bytes }).unwrap();
+        assert_eq!(batch.is_last, !store.engine.is_importing());
+        matches!(response, Response::Done { .. })
+    };
+    opened.for_each_batch(1, &mut apply).unwrap();
+    store.engine.verify().unwrap();
+    assert_eq!(events_from(&store, 2), Err(Reject::Compacted));
+    assert_eq!(events_from(&store, 3).unwrap(), events_from(&expected, 3).unwrap());
+    assert_eq!(store.engine.auth(), expected.engine.auth());
+    assert_eq!(store.engine.leases().unwrap(), expected.engine.leases().unwrap());
+
+    save(Backup::new().enabled(2));
+    let refusal = KeyspaceBackup::open(&path, 1).unwrap_err();
+    assert!(refusal.contains("root user does not exist"), "{refusal}");
 }
 
 #[test]

@@ -110,7 +110,7 @@ fn is_login_outdated(error: &Error) -> bool {
         || [USER_EMPTY, AUTH_OLD_REVISION].iter().any(|it| it.message == error.to_string())
 }
 
-/// Whether a later attempt may succeed. A member may not have heard of the new keyspace yet.
+/// Whether a later attempt may succeed. A member may not know the new keyspace yet.
 fn is_passing(error: &Error) -> bool {
     match error {
         Error::Unreachable { .. } => true,

@@ -22,6 +22,7 @@ mod formats;
 mod full_disk;
 mod hosted;
 mod keyspace_auth;
+mod keyspace_restore;
 mod keyspaces;
 mod kill;
 mod learners;

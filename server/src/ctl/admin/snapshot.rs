@@ -25,8 +25,8 @@ use crate::ctl::signals::StopSignals;
 use crate::ctl::{EXIT_INTERRUPTED, Failure, progress};
 use crate::data_directory::DEFAULT_KEYSPACE;
 
-/// How long the list of keyspaces may take. It only serves a note.
-const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest wait for the list of keyspaces, which only serves a note.
+const LIST_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// The most keyspaces that the note names.
 const NAMES_SHOWN_MAX: usize = 10;
 
@@ -100,7 +100,8 @@ async fn save_keyspace(path: &Path, options: &Options) -> Result<String, Failure
 async fn other_keyspaces(options: &Options) -> Option<String> {
     let saved = options.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
     let saved = saved.split_once('/').map_or(saved, |(name, _)| name);
-    let cluster = Options { request_timeout: LIST_TIMEOUT, ..without_keyspace(options) };
+    let request_timeout = options.request_timeout.min(LIST_TIMEOUT_MAX);
+    let cluster = Options { request_timeout, ..without_keyspace(options) };
     let keyspaces = connect(cluster).ok()?.keyspace_list().await.ok()?;
     let others = keyspaces.iter().filter(|keyspace| keyspace.name != saved);
     let mut names: Vec<_> = others.map(|it| it.name.escape_default().to_string()).collect();
