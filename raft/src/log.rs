@@ -329,7 +329,7 @@ impl RaftLog {
         self.base = EntryId { index: up_to, term };
     }
 
-    /// Frees the room that compacted entries took.
+    /// Frees the capacity that compacted entries took.
     pub(crate) fn shrink(&mut self) {
         self.entries.shrink_to_fit();
     }

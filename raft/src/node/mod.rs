@@ -347,7 +347,7 @@ impl RaftNode {
         self.log.compact(up_to.min(self.log.unstable.persisted()));
     }
 
-    /// Frees the room that the log keeps for further entries. This suits an idle group.
+    /// Frees the capacity that the log keeps for further entries. This suits an idle group.
     pub fn shrink_log(&mut self) {
         self.log.shrink();
     }

@@ -19,7 +19,7 @@ pub(super) struct Accounts {
     tenant: Tenant,
     /// The core owns a keyspace, which counts the WAL and decides which peers have metrics.
     is_owner: bool,
-    /// The other members, until the metrics have been told of them.
+    /// The other members, until they have their slots in the metrics.
     new_peers: Option<Vec<u64>>,
     next_sample_us: u64,
     /// A group has started or stopped since the driver last took their metrics.

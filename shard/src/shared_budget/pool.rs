@@ -1,7 +1,7 @@
 //! Divides one share of the memory budget, and of the scrub's rate, among its *tenants*: the Raft
 //! groups that draw on it, on any core.
 //!
-//! Each tenant adds its own figures to the pool's sums, and derives its limits from those. That takes
+//! Each tenant adds its own amounts to the pool's sums, and derives its limits from those. That takes
 //! the same time for one tenant as for thousands.
 //!
 //! Invariants:
@@ -70,7 +70,7 @@ impl Pool {
     }
 }
 
-/// The sum of one figure over the tenants, and the number for which it is not 0.
+/// The sum of one amount over the tenants, and the number for which it is not 0.
 #[derive(Debug, Default)]
 struct Sum {
     bytes: AtomicU64,

@@ -162,7 +162,7 @@ impl Workers {
     }
 }
 
-/// The input that tells the program of a finished job on a page file, if it needs one.
+/// The input that reports a finished job on a page file, if the program needs one.
 pub(super) fn completion_of(
     report: PageReport,
     program: &impl Program,
