@@ -41,7 +41,6 @@ pub use hello::{
     ClientHello, FEATURE_KEYSPACES, FEATURE_RECONNECT, FEATURE_VERSIONS, FEATURES, MAGIC,
     ServerHello, ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
 };
-pub use keyspace::KeyspaceReply as KeyspaceAnswer;
 pub use keyspace::{KeyspaceReply, KeyspaceRequest, ShardMap};
 pub use opcode::Opcode;
 pub use outbox::{Delivery, Outbox, events_cost_bytes, refusal};
