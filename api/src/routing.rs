@@ -8,7 +8,6 @@
 //! Source: `docs/design/keyspaces.md`.
 
 use crate::keyspace::{shard_of, tag_of};
-pub use crate::status::KEYSPACE_NOT_FOUND as UNKNOWN_KEYSPACE;
 use crate::status::{Code, Status};
 use crate::{RequestOp, TxnRequest};
 

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use api::keyspace::{GroupKey, KeyspaceOptions, KeyspaceRecord, shard_of};
-use api::routing::{CROSS_SHARD_TXN, UNKNOWN_KEYSPACE, WRONG_SHARD};
+use api::routing::{CROSS_SHARD_TXN, WRONG_SHARD};
+use api::status::KEYSPACE_NOT_FOUND;
 use api::status::{Code, Status};
 use api::wire::{
     self, ClientHello, ClientRequest, ClientSession, KeyspaceReply, KeyspaceRequest, Password,
@@ -302,7 +303,7 @@ fn a_port_or_server_name_binds_a_client_that_never_selects() {
         (keyspace("one", 6).group(0).key(), &[CoreId(4)][..])
     );
     fixture.publish(11, Vec::new());
-    assert_eq!(fixture.take_received(), [error(1, &UNKNOWN_KEYSPACE)]);
+    assert_eq!(fixture.take_received(), [error(1, &KEYSPACE_NOT_FOUND)]);
     fixture.publish(12, vec![keyspace("one", 12)]);
     fixture.acknowledge(origin);
     let (origin, _) = fixture.call(None, &put(b"k"));
@@ -333,7 +334,7 @@ fn requests_wait_for_an_unknown_keyspace_and_never_reach_the_default_one() {
 
         let (mut fixture, id) = start();
         fixture.advance(LONG_US);
-        let errors: Vec<_> = (1..=id).map(|id| error(id, &UNKNOWN_KEYSPACE)).collect();
+        let errors: Vec<_> = (1..=id).map(|id| error(id, &KEYSPACE_NOT_FOUND)).collect();
         assert_eq!(fixture.take_received(), errors);
         assert!(!fixture.is_paused && fixture.calls.is_empty());
     }
@@ -353,7 +354,7 @@ fn an_id_distinguishes_a_dropped_keyspace_from_one_that_is_still_to_come() {
         id: keyspace("one", index).group(0).group(),
     };
     let mut fixture = Fixture::new(None);
-    assert_eq!(fixture.refusal(None, &created_at(3)).1, UNKNOWN_KEYSPACE.message);
+    assert_eq!(fixture.refusal(None, &created_at(3)).1, KEYSPACE_NOT_FOUND.message);
     fixture.send(None, &created_at(20));
     fixture.advance(LONG_US);
     let unavailable = Code::Unavailable as u32;
@@ -378,14 +379,14 @@ fn a_drop_ends_every_request_and_watch_exactly_once() {
     assert_eq!(fixture.take_received(), [Received::Other(6)]);
 
     fixture.publish(13, vec![keyspace("wide", 13)]);
-    assert_eq!(fixture.take_received(), [2, 3, 4, 5, 6].map(|id| error(id, &UNKNOWN_KEYSPACE)));
+    assert_eq!(fixture.take_received(), [2, 3, 4, 5, 6].map(|id| error(id, &KEYSPACE_NOT_FOUND)));
     assert_eq!(fixture.shard.metrics().value(Scalar::WatchStreams), 0);
     fixture.acknowledge(written);
     let outcome = Outcome::LeaseKeepAlive { revision: 1, id: 7, ttl_s: 5 };
     fixture.deliver(Message::response(renewed, 1, outcome));
     fixture.notify(requested, WatchNoticeKind::Created);
     fixture.notify(created, WatchNoticeKind::Canceled);
-    assert_eq!(fixture.refusal(Some(0), &put(&key_of(0))).1, UNKNOWN_KEYSPACE.message);
+    assert_eq!(fixture.refusal(Some(0), &put(&key_of(0))).1, KEYSPACE_NOT_FOUND.message);
 }
 
 #[test]

@@ -2,7 +2,8 @@
 //! dedicated ports, TLS server names, and connections that move to the keyspace's core.
 
 use api::keyspace::shard_of;
-use api::routing::{CROSS_SHARD_TXN, UNKNOWN_KEYSPACE, WRONG_SHARD};
+use api::routing::{CROSS_SHARD_TXN, WRONG_SHARD};
+use api::status::KEYSPACE_NOT_FOUND;
 use api::status::{Code, Status};
 use net::etcd::method::Method;
 use net::etcd::proto::{etcdserverpb as pb, v3lockpb};
@@ -222,7 +223,7 @@ fn a_bad_name_is_refused_and_never_selects_the_default_keyspace() {
     assert_eq!(client.keys(member, "a"), [""; 0], "other streams do not wait");
     member.run_for(LONG_US);
     assert_eq!(client.keys(member, ""), [""; 0]);
-    assert_eq!(client.end(unknown), Some(Err(UNKNOWN_KEYSPACE)));
+    assert_eq!(client.end(unknown), Some(Err(KEYSPACE_NOT_FOUND)));
     assert_eq!(member.metric(Scalar::MemoryRequests), [0; 3]);
 }
 
@@ -272,9 +273,9 @@ fn a_drop_ends_the_streams_of_its_keyspace_and_no_others() {
     member.create("a", 1);
     member.publish(&[1, 2]);
     assert_eq!(client.keys(member, "a"), [""; 0], "the name now stands for a new keyspace");
-    let ended = Some(Err(UNKNOWN_KEYSPACE));
+    let ended = Some(Err(KEYSPACE_NOT_FOUND));
     assert_eq!([watched, queued, other].map(|it| client.end(it)), [ended.clone(), ended, None]);
-    assert!(text(member.exchange(gateway, &[])).contains(&*UNKNOWN_KEYSPACE.message));
+    assert!(text(member.exchange(gateway, &[])).contains(&*KEYSPACE_NOT_FOUND.message));
     assert_eq!(member.metric(Scalar::WatchStreams), [0, 1, 0]);
 }
 
@@ -361,7 +362,7 @@ fn a_server_name_or_a_port_chooses_the_keyspace_of_its_connection() {
     named.exchange(member);
     member.run_for(LONG_US);
     assert_eq!(named.keys(member, "default"), ["3"]);
-    assert_eq!(named.end(late), Some(Err(UNKNOWN_KEYSPACE)));
+    assert_eq!(named.end(late), Some(Err(KEYSPACE_NOT_FOUND)));
 }
 
 #[test]

@@ -136,7 +136,7 @@ impl Context {
     /// The error for a keyspace that has not appeared in the catalog.
     pub fn missing_keyspace(&self) -> Status {
         match self.directory.catalog() {
-            Some(_) if !self.lacks_leader() => api::routing::UNKNOWN_KEYSPACE,
+            Some(_) if !self.lacks_leader() => api::status::KEYSPACE_NOT_FOUND,
             _ => CATALOG_UNAVAILABLE,
         }
     }

@@ -71,7 +71,7 @@ impl Destination {
     pub fn review(&mut self, context: &mut Context) -> Result<Option<Vec<Vec<u8>>>, Status> {
         let waiting = match self {
             Destination::Known(route) if context.directory.is_dropped(*route) => {
-                return Err(api::routing::UNKNOWN_KEYSPACE);
+                return Err(api::status::KEYSPACE_NOT_FOUND);
             }
             Destination::Known(_) => return Ok(None),
             Destination::Awaited(waiting) => waiting,

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use ::tests::process::{Cluster, Member};
 use api::keyspace::{KeyspaceOptions, shard_of};
-use api::routing::UNKNOWN_KEYSPACE;
+use api::status::KEYSPACE_NOT_FOUND;
 use api::wire::{
     Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, KeyspaceReply,
     KeyspaceRequest, Message, Opcode, Password, Request, ShardMap, WatchCreateRequest,
@@ -123,7 +123,7 @@ fn a_sharded_keyspace_is_created_used_and_dropped() {
     let watch = WatchCreateRequest { key: b"\0", range_end: b"\0", ..Default::default() };
     assert_eq!(user.call(Some(2), &Request::WatchCreate(watch)).unwrap().0, Opcode::WatchCreated);
     assert_eq!(admin.ask(None, drop), KeyspaceReply::Drop);
-    let unknown = Err(UNKNOWN_KEYSPACE.message.into_owned());
+    let unknown = Err(KEYSPACE_NOT_FOUND.message.into_owned());
     assert_eq!(user.receive(), unknown);
     assert_eq!(user.call(Some(0), &Request::Leases), unknown);
 }

@@ -67,7 +67,7 @@ pub fn check(program: &Program) {
     let mut events = BufReader::new(watch.stdout.take().unwrap()).lines();
     assert_eq!(events.nth(2).unwrap().unwrap(), "in b");
     keyspace_command(&member, &["drop", "b", "--yes"]);
-    let unknown = &api::routing::UNKNOWN_KEYSPACE.message;
+    let unknown = &api::status::KEYSPACE_NOT_FOUND.message;
     assert_failed(watch.wait_with_output().unwrap(), unknown);
     assert_failed(run(b, &["get", "k"]), unknown);
 }

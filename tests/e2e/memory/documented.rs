@@ -19,6 +19,18 @@ type Bound = (&'static str, Unit, &'static str);
 
 #[rustfmt::skip]
 const BOUNDS: &[(&str, &[Bound])] = &[
+    ("api/src/keyspace.rs", &[
+        ("NAME_SIZE_BYTES_MAX", Count, "Keyspace name"),
+        ("SHARDS_MAX", Count, "Shards of a keyspace"),
+        ("GROUPS_MAX", Count, "Shards of all keyspaces"),
+    ]),
+    ("shard/src/hosted/held.rs", &[
+        ("CALLS_MAX", Count, "Calls per core that wait for a shard to open"),
+        ("SIZE_BYTES_MAX", Bytes, "Calls per core that wait for a shard to open"),
+    ]),
+    ("shard/src/peers/shared/mod.rs", &[
+        ("SNAPSHOTS_MAX", Count, "Snapshots that a core fetches at once"),
+    ]),
     ("api/src/memory.rs", &[
         ("UNCHARGED_RESPONSE_BYTES_MAX", Bytes, "Tiny response"),
         ("LARGE_RESPONSE_BYTES_MIN", Bytes, "Small response"),

@@ -181,7 +181,7 @@ impl Caller {
 /// Whether a call has not reached a store, or its keyspace was dropped meanwhile. The model knows
 /// neither keyspaces nor users.
 fn is_about_access(failure: &Failure) -> bool {
-    [api::routing::UNKNOWN_KEYSPACE, api::status::USER_EMPTY]
+    [api::status::KEYSPACE_NOT_FOUND, api::status::USER_EMPTY]
         .iter()
         .any(|status| failure.message == status.message)
 }

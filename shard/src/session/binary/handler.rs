@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::PutRequest;
-use api::routing::UNKNOWN_KEYSPACE;
+use api::status::KEYSPACE_NOT_FOUND;
 use api::status::{self, Status};
 use api::wire::{
     ClusterRequest, Flow, KeyspaceReply, KeyspaceRequest, Outbox, Request, VersionRequest,
@@ -139,18 +139,18 @@ impl Handler<'_> {
     fn on_dropped(&mut self, outbox: &mut Outbox) {
         let Calls { selection, in_flight, watches, backlogged } = self.calls;
         for (id, pending) in in_flight.take_all() {
-            outbox.error(id, &UNKNOWN_KEYSPACE);
+            outbox.error(id, &KEYSPACE_NOT_FOUND);
             if let Kind::Logged(record) = &pending.kind {
                 let caller = &selection.in_use(pending.shard).caller;
-                self.context.log_call(record, caller, &UNKNOWN_KEYSPACE);
+                self.context.log_call(record, caller, &KEYSPACE_NOT_FOUND);
             }
         }
         backlogged.clear();
         for id in std::mem::take(watches).into_keys() {
             self.context.metrics.subtract(Scalar::WatchStreams, 1);
-            outbox.error(id, &UNKNOWN_KEYSPACE);
+            outbox.error(id, &KEYSPACE_NOT_FOUND);
         }
-        selection.leave(UNKNOWN_KEYSPACE);
+        selection.leave(KEYSPACE_NOT_FOUND);
     }
 
     /// Sends the error of a request that was refused, and decides whether the step can take more.

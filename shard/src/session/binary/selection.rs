@@ -10,7 +10,7 @@
 //! Source: docs/format/wire.md.
 
 use api::keyspace::HostedId;
-use api::routing::UNKNOWN_KEYSPACE;
+use api::status::KEYSPACE_NOT_FOUND;
 use api::status::{Code, Status};
 use api::wire::ShardMap;
 
@@ -80,7 +80,7 @@ impl Selection {
             choice: Choice::default(),
             wait_until_us: Some(context.now_us + KEYSPACE_WAIT_US),
             targets: Vec::new(),
-            refusal: UNKNOWN_KEYSPACE,
+            refusal: KEYSPACE_NOT_FOUND,
         };
         selection.settle(context);
         selection
@@ -88,7 +88,7 @@ impl Selection {
 
     /// Leaves the current keyspace, and begins to wait for another.
     pub fn choose(&mut self, choice: Choice, now_us: u64) {
-        self.leave(UNKNOWN_KEYSPACE);
+        self.leave(KEYSPACE_NOT_FOUND);
         (self.choice, self.wait_until_us) = (choice, Some(now_us + KEYSPACE_WAIT_US));
     }
 
@@ -163,7 +163,7 @@ impl Selection {
     fn without_match(&self, context: &Context) -> Result<Option<Bound>, Status> {
         let created_index = HostedId::from_group(self.choice.id).map_or(0, HostedId::created_index);
         let is_seen = context.directory.catalog().is_some_and(|it| created_index <= it.index);
-        if self.choice.id != 0 && is_seen { Err(UNKNOWN_KEYSPACE) } else { Ok(None) }
+        if self.choice.id != 0 && is_seen { Err(KEYSPACE_NOT_FOUND) } else { Ok(None) }
     }
 
     /// The number of the shard for a request about data, which has `named` one or none.

@@ -7,7 +7,7 @@
 //! - A stalled disk fails only the checks that need a linearizable read. Liveness probes use the
 //!   others, and restarting the member would not help its disk.
 
-use api::routing::UNKNOWN_KEYSPACE;
+use api::status::KEYSPACE_NOT_FOUND;
 use api::{AlarmType, Member};
 
 use crate::call::{Call, CallResponse, Claim, HealthReport, Outcome, Status, Unavailable};
@@ -303,7 +303,7 @@ pub fn failed_response(why: Unavailable) -> HttpResponse {
 
 /// The response for a probe of a keyspace that has been dropped meanwhile.
 pub fn dropped_response() -> HttpResponse {
-    refusal_response(&UNKNOWN_KEYSPACE)
+    refusal_response(&KEYSPACE_NOT_FOUND)
 }
 
 fn refusal_response(status: &api::status::Status) -> HttpResponse {
