@@ -5,7 +5,7 @@
 //! - The members under test and the load generator run on different CPUs, unless the members were
 //!   given all of them.
 //! - At a fixed rate, latency counts from the time a call was due, not from the time it was sent,
-//!   which avoids coordinated omission.
+//!   which avoids coordinated omission. `keyspaces` avoids it by never waiting to send.
 
 pub mod affinity;
 pub mod client;

@@ -34,6 +34,13 @@ impl Metrics {
         Some(printable(value.split_once('"')?.0))
     }
 
+    /// The labels of each sample of the metric `name` whose value is 1.
+    pub(crate) fn labels_of_ones(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.0
+            .lines()
+            .filter_map(move |line| line.strip_prefix(name)?.strip_prefix('{')?.strip_suffix("} 1"))
+    }
+
     /// How often the member has synced its WAL.
     pub(super) fn wal_syncs(&self) -> Option<u64> {
         self.count("etcd_disk_wal_fsync_duration_seconds_count")

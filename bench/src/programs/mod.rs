@@ -1,8 +1,9 @@
 //! The single-purpose benchmark programs. Each module holds a program's command line and its `run`
 //! function, which its own binary calls. `corestone-bench` has `load`, `scale`, `step` and `stream`
-//! as subcommands.
+//! as subcommands too. `keyspaces` is only a subcommand.
 
 pub mod compare;
+pub mod keyspaces;
 pub mod load;
 pub mod scale;
 pub mod step;

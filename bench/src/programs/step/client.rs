@@ -1,7 +1,7 @@
 //! The simulated client of the `step` benchmark: one connection, held in memory. It encodes puts
 //! and gets for gRPC or the binary protocol, and counts the responses.
 
-use api::wire::{ClientHello, ClientSession, Message, Request};
+use api::wire::{ClientHello, ClientRequest, ClientSession, Message, Request};
 use api::{PutRequest, RangeRequest};
 use net::http2::hpack::encode;
 
@@ -48,6 +48,15 @@ impl Client {
             return session.take_output(Vec::new());
         }
         std::mem::take(&mut self.output)
+    }
+
+    /// Queues a request of the binary protocol, which may name a shard.
+    pub fn request_to(&mut self, shard: Option<u16>, request: &impl ClientRequest) {
+        let Protocol::Binary(session) = &mut self.protocol else {
+            panic!("only the binary protocol names shards");
+        };
+        self.outstanding += 1;
+        session.request_to(shard, request).expect("a small request fits");
     }
 
     /// Queues one put.

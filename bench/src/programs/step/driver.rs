@@ -1,8 +1,11 @@
 //! Runs the server's deterministic state machine (`Shard`) with simulated I/O, for the `step`
-//! benchmark. Disk writes complete by the next call of `Shard::step`, and the network has no delay.
+//! and `keyspaces` benchmarks. Disk writes complete by the next call of `Shard::step`, and the network
+//! has no delay. A [`Driver`] is one core, and reaches the member's other cores through channels.
 
+use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
+use api::keyspace::{HostedId, host_of};
 use engine::page::checkpoint::{PageBytes, PageWrite};
 use engine::page::heap::HeapPages;
 use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
@@ -16,11 +19,37 @@ use shard::config::{
 use shard::effect::{Effect, Effects};
 use shard::input::{ConnectionId, CoreId, Input};
 use shard::keyspace::Keyspace;
+use shard::shared_budget::SharedBudget;
 use shard::{DEFAULT_GROUP, Shard};
+
+/// What one core shares with the other cores of its member.
+pub struct Mesh {
+    /// The core.
+    pub core: CoreId,
+    senders: Vec<Sender<Input>>,
+    receiver: Receiver<Input>,
+    budget: SharedBudget,
+}
+
+impl Mesh {
+    /// Connects `cores` cores.
+    pub fn of_member(cores: u16) -> Vec<Mesh> {
+        let (senders, receivers): (Vec<_>, Vec<_>) = (0..cores).map(|_| mpsc::channel()).unzip();
+        let budget = SharedBudget::new(1);
+        let mesh = |(core, receiver)| Mesh {
+            core: CoreId(core),
+            senders: senders.clone(),
+            receiver,
+            budget: budget.clone(),
+        };
+        (0..cores).zip(receivers).map(mesh).collect()
+    }
+}
 
 /// The shard, with its pending inputs and the measurements.
 pub struct Driver {
     shard: Shard<Pages>,
+    mesh: Mesh,
     now_us: u64,
     fx: Effects,
     /// The inputs of the next step.
@@ -43,9 +72,22 @@ pub struct Driver {
 impl Driver {
     /// Creates a one-member cluster and steps it until it is ready.
     pub fn serving() -> Driver {
-        let shard = Shard::open(config(), &NoSegments, Pages::default(), &[None, None], 0);
+        Driver::of_core(Mesh::of_member(1).remove(0))
+    }
+
+    /// Creates one core of a one-member cluster. Core 0 is stepped until it is ready.
+    pub fn of_core(mesh: Mesh) -> Driver {
+        let config = config(mesh.core, mesh.senders.len() as u16);
+        let is_owner = config.is_owner();
+        let mut shard = match is_owner {
+            true => Shard::open(config, &NoSegments, Pages::default(), &[None, None], 0)
+                .expect("an empty store opens"),
+            false => Shard::without_groups(config),
+        };
+        shard.share_budget(mesh.budget.clone());
         let mut driver = Driver {
-            shard: shard.expect("an empty store opens"),
+            shard,
+            mesh,
             now_us: 0,
             fx: Effects::default(),
             inputs: Vec::new(),
@@ -57,7 +99,7 @@ impl Driver {
             spent: Duration::ZERO,
             serves: false,
         };
-        while !driver.serves {
+        while is_owner && !driver.serves {
             driver.now_us += START_UP_STEP_US;
             driver.step();
         }
@@ -67,14 +109,31 @@ impl Driver {
     /// Lets time pass without requests, until the shard has written its changes to durable pages.
     pub fn idle(&mut self) {
         for _ in 0..IDLE_US / IDLE_STEP_US {
-            self.now_us += IDLE_STEP_US;
-            self.step();
+            self.idle_step();
         }
+    }
+
+    /// Lets a little time pass, and runs one step.
+    pub fn idle_step(&mut self) {
+        self.now_us += IDLE_STEP_US;
+        self.step();
+    }
+
+    /// The numbers of the keyspace's shards that this core runs, once all of them serve.
+    pub fn serving_shards(&self, shards: u16) -> Option<Vec<u16>> {
+        let keyspace = &self.shard.hosted_replicas().next()?.hosted.keyspace;
+        let cores = self.mesh.senders.len() as u16;
+        let is_own =
+            |shard: &u16| host_of(keyspace.group(*shard).slot(), cores) == self.mesh.core.0;
+        let own: Vec<u16> = (0..shards).filter(is_own).collect();
+        let serving = self.shard.hosted_replicas().filter(|replica| replica.is_serving);
+        (serving.count() == own.len()).then_some(own)
     }
 
     /// Runs one step and carries out its effects.
     pub fn step(&mut self) {
         self.now_us += STEP_US;
+        self.inputs.extend(self.mesh.receiver.try_iter());
         if self.is_measured {
             self.measured_step();
         } else {
@@ -85,7 +144,8 @@ impl Driver {
         self.fx.wake_at_us = None;
         let mut list = std::mem::take(&mut self.fx.list);
         for effect in list.drain(..) {
-            self.on_effect(effect);
+            let completion = self.on_effect(effect, None);
+            self.inputs.extend(completion);
         }
         self.fx.list = list;
     }
@@ -98,56 +158,76 @@ impl Driver {
         self.steps += 1;
     }
 
-    fn on_effect(&mut self, effect: Effect) {
+    /// Carries out an effect of `group`, or of the core itself. Returns its completion.
+    fn on_effect(&mut self, effect: Effect, group: Option<HostedId>) -> Option<Input> {
         match effect {
             Effect::Transmit { connection, bytes } => {
-                self.inputs.push(Input::Transmitted { connection, size_bytes: bytes.len() });
+                let size_bytes = bytes.len();
                 self.sent.push((connection, bytes));
+                return Some(Input::Transmitted { connection, size_bytes });
             }
             Effect::WalWrite(write) => {
                 self.wal_writes += u64::from(self.is_measured);
-                self.inputs.push(Input::WalSynced { end: write.end, buffer: write.buffer });
+                return Some(Input::WalSynced { end: write.end, buffer: write.buffer });
             }
             Effect::WalSegmentPrepare { segment, .. } => {
-                self.inputs.push(Input::WalSegmentReady { segment });
+                return Some(Input::WalSegmentReady { segment });
             }
-            Effect::PageWrite { first, bytes } => self.write(first, bytes),
+            Effect::PageWrite { first, bytes } => self.write(group, first, bytes),
             Effect::PageFetch { first, count, .. } => {
-                let is_read = self.heap().fetch(PageNumber(first), count);
-                self.inputs.push(Input::PageFetched { first, count, is_read });
+                let is_read = self.heap(group).fetch(PageNumber(first), count);
+                return Some(Input::PageFetched { first, count, is_read });
             }
             Effect::PageRead { id, first, count } => {
-                let bytes = self.heap().read(PageNumber(first), count);
-                let bytes = bytes.map(PageBytes::copy_from_slice);
-                self.inputs.push(Input::PageRead { id, bytes });
+                let bytes = self.heap(group).read(PageNumber(first), count);
+                return Some(Input::PageRead { id, bytes: bytes.map(PageBytes::copy_from_slice) });
             }
-            Effect::PageSync { interval } => self.inputs.push(Input::PagesSynced { interval }),
+            Effect::PageSync { interval } => return Some(Input::PagesSynced { interval }),
             Effect::MetaWrite { interval, slot, bytes } => {
-                self.write(slot, bytes);
+                self.write(group, slot, bytes);
                 self.checkpoints += u64::from(self.is_measured);
-                self.inputs.push(Input::MetaSynced { interval });
+                return Some(Input::MetaSynced { interval });
+            }
+            Effect::StoreOpen { group, .. } => {
+                let meta_pages = [Some(Vec::new()), Some(Vec::new())];
+                self.shard.on_store_opened(group, Pages::default(), meta_pages);
+            }
+            Effect::OfGroup { group, effect } => {
+                let input = Box::new(self.on_effect(*effect, Some(group))?);
+                return Some(Input::OfGroup { group, input });
+            }
+            Effect::Forward { to, message } => {
+                let Mesh { core, senders, .. } = &self.mesh;
+                // The other core may have finished.
+                let _ = senders[usize::from(to.0)].send(Input::Forwarded { from: *core, message });
             }
             Effect::Serve => self.serves = true,
             Effect::Close { .. } => panic!("the shard closed a client's connection"),
+            Effect::MoveSession { .. } => panic!("a client connected to the wrong core"),
             _ => {}
         }
+        None
     }
 
-    fn write(&mut self, first: u64, bytes: PageBytes) {
-        self.heap().write(&PageWrite { first: PageNumber(first), bytes });
+    fn write(&mut self, group: Option<HostedId>, first: u64, bytes: PageBytes) {
+        self.heap(group).write(&PageWrite { first: PageNumber(first), bytes });
     }
 
-    fn heap(&mut self) -> &mut HeapPages {
-        &mut self.shard.page_map_mut().expect("the only core has the pages").heap
+    fn heap(&mut self, group: Option<HostedId>) -> &mut HeapPages {
+        let pages = match group {
+            Some(group) => self.shard.hosted_page_map_mut(group),
+            None => self.shard.page_map_mut(),
+        };
+        &mut pages.expect("a group's effects come from the core that has its pages").heap
     }
 }
 
-fn config() -> Config {
+fn config(core: CoreId, cores: u16) -> Config {
     let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];
     let member = InitialMember { id: 1, name: "step".to_owned(), peer_urls: peer_urls.clone() };
     Config {
-        core: CoreId(0),
-        cores: 1,
+        core,
+        cores,
         keyspaces: vec![Keyspace::default_of(1)],
         group: DEFAULT_GROUP,
         hosted: None,
@@ -185,8 +265,8 @@ fn config() -> Config {
             response_memory_bytes: 64 << 20,
         },
         storage: StorageOptions {
-            // The defaults of a member with 8 GiB of memory, which holds the whole store.
-            memory_budget_bytes: 6 << 30,
+            // The defaults of a member with 8 GiB of memory per core, which holds the whole store.
+            memory_budget_bytes: u64::from(cores) * (6 << 30),
             resident_bytes_min: 16 << 20,
             scrub_bytes_per_s: 4 << 20,
             scrub_interval_us: 600_000_000,

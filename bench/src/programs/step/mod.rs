@@ -11,6 +11,7 @@
 //! ```
 
 mod client;
+pub(super) mod cores;
 mod driver;
 
 use clap::Parser;

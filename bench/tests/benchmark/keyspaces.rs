@@ -1,0 +1,21 @@
+//! Runs every phase of `corestone-bench keyspaces` at a tiny size. No timing is asserted.
+
+use tests::process::corestone_binary;
+
+use crate::command::{bench, errors};
+
+#[test]
+fn every_phase_prints_its_goals_and_leaves_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let words = "keyspaces --keyspaces 4 --shards 2 --keys 200 --clients 32 --puts 500 \
+                 --seconds 0.2 --rounds 1 --corestone";
+    let mut command = bench(directory.path(), words);
+    let output = command.arg(corestone_binary()).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{text}{}", errors(&output));
+    let goals = text.split("\n\n").skip(1).map(|phase| phase.matches("goal: ").count());
+    assert_eq!(goals.collect::<Vec<_>>(), [9, 2, 2, 4], "{text}");
+    let crossed = text.lines().find(|line| line.contains("corestone_cross_core_calls_total"));
+    assert!(crossed.unwrap().ends_with("at most 0, met"), "{text}");
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+}
