@@ -16,7 +16,7 @@ use crate::connection::Body;
 use crate::dial::Purpose;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
-use crate::options::Options;
+use crate::options::{Options, ScopedOptions};
 use crate::response::{Granted, MemberAdded, Response, ResponseHeader};
 use crate::sharded::router::Router;
 use crate::shared::Handle;
@@ -76,9 +76,16 @@ impl Client {
     /// - [`Error::InvalidEndpoint`] if an endpoint cannot be parsed or the list is empty.
     /// - [`Error::Unreachable`] if no endpoint accepts a connection.
     /// - [`Error::LoginRefused`] if the server rejects the credentials.
-    /// - [`Error::Status`] if [`Options::keyspace`] does not exist, or is sharded.
     pub async fn connect_with(options: Options) -> Result<Client, Error> {
-        let client = Client::lazy(options)?;
+        Client::connect_scoped(options.into()).await
+    }
+
+    /// Like [`Client::connect_with`], for the keyspace that [`Options::in_keyspace`] selected.
+    ///
+    /// # Errors
+    /// Also [`Error::Status`] if the keyspace does not exist, or is sharded.
+    pub async fn connect_scoped(options: ScopedOptions) -> Result<Client, Error> {
+        let client = Client::lazy_scoped(options)?;
         client.handle.wait_for_first_connection().await?;
         Ok(client)
     }
@@ -93,6 +100,14 @@ impl Client {
     /// # Panics
     /// If called outside a tokio runtime.
     pub fn lazy(options: Options) -> Result<Client, Error> {
+        Client::lazy_scoped(options.into())
+    }
+
+    /// Like [`Client::lazy`], for the keyspace that [`Options::in_keyspace`] selected.
+    ///
+    /// # Errors
+    /// As for [`Client::lazy`].
+    pub fn lazy_scoped(options: ScopedOptions) -> Result<Client, Error> {
         let endpoints = Endpoint::parse_all(&options)?;
         let handle = Arc::new(Handle::start(options, endpoints, Purpose::Unsharded));
         Ok(Client { handle, route: None })

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::endpoint::Endpoint;
 use crate::error::{Error, FAILED_PRECONDITION, is_temporary};
-use crate::options::{Credentials, Options};
+use crate::options::{Credentials, Options, ScopedOptions};
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// others do so for each shard when they first use it.
 pub(crate) async fn dial(
     endpoint: &Endpoint,
-    options: &Options,
+    options: &ScopedOptions,
     purpose: Purpose,
     keyspace_id: u64,
 ) -> Result<Dialed, DialError> {

@@ -12,7 +12,7 @@ use crate::connection::Body;
 use crate::dial::Purpose;
 use crate::endpoint::Endpoint;
 use crate::error::{Error, UNAVAILABLE};
-use crate::options::Options;
+use crate::options::ScopedOptions;
 use crate::response::Response;
 use crate::shared::{Handle, Shared};
 
@@ -35,7 +35,7 @@ impl Client {
         if options.is_restored {
             return Ok(created);
         }
-        let options = Options { keyspace: Some(name.to_owned()), ..self.options().clone() };
+        let options = self.options().clone().in_keyspace(name);
         let serving = timeout(options.request_timeout, wait_for_leaders(options)).await;
         serving.unwrap_or(Err(Error::Timeout)).map_err(|error| Error::Status {
             code: UNAVAILABLE,
@@ -85,17 +85,17 @@ impl Client {
     }
 }
 
-/// Returns the number of shards of [`Options::keyspace`]. With more than one, the keyspace needs a
+/// Returns the number of shards of [`ScopedOptions::keyspace`]. With more than one, the keyspace needs a
 /// [`ShardedClient`](crate::ShardedClient). No login is made.
 ///
 /// # Errors
 /// [`Error::Status`] if the keyspace does not exist. See also [`Client`](Client#errors).
-pub async fn shard_count(options: &Options) -> Result<u16, Error> {
+pub async fn shard_count(options: &ScopedOptions) -> Result<u16, Error> {
     Ok(connect_to_shards(options.clone()).await?.1.shards())
 }
 
 /// Opens a connection that reaches every shard, and returns it with its member's shard map.
-pub(crate) async fn connect_to_shards(options: Options) -> Result<(Handle, ShardMap), Error> {
+pub(crate) async fn connect_to_shards(options: ScopedOptions) -> Result<(Handle, ShardMap), Error> {
     let endpoints = Endpoint::parse_all(&options)?;
     let handle = Handle::start(options, endpoints, Purpose::AnyShard);
     handle.wait_for_connection().await?;
@@ -111,7 +111,7 @@ pub(crate) async fn leader_of(connection: &Shared, shard: u16) -> Result<Respons
     }
 }
 
-async fn wait_for_leaders(options: Options) -> Result<(), Error> {
+async fn wait_for_leaders(options: ScopedOptions) -> Result<(), Error> {
     let (handle, map) = connect_to_shards(options).await?;
     let connection = &*handle;
     let waits = (0..map.shards()).map(|shard| async move {

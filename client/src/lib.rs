@@ -88,7 +88,7 @@ pub use client::Client;
 pub use error::Error;
 pub use keeper::{LeaseKeeper, LeaseState};
 pub use keyspaces::shard_count;
-pub use options::{Credentials, Options};
+pub use options::{Credentials, Options, ScopedOptions};
 pub use pipeline::{Completion, Pipeline, SubmitError};
 pub use response::{Granted, MemberAdded, Response, ResponseHeader};
 pub use sharded::{Cursor, InvalidCursor, Merged, ShardedClient, ShardedWatch};

@@ -1,6 +1,7 @@
 //! The client's settings and their defaults.
 
 use std::fmt;
+use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 /// A user name and password, for clusters with authentication enabled. The `Debug` output omits the
@@ -30,10 +31,6 @@ pub struct Options {
     /// `unixs://path`. The port defaults to 2378. `https` and `unixs` need a TLS configuration; if
     /// there is one, `unix` and endpoints without a scheme use TLS too.
     pub endpoints: Vec<String>,
-    /// The keyspace to use: `NAME`, or `NAME/3` for one shard of a sharded keyspace. Default: none,
-    /// which means the keyspace that the port or the TLS server name stands for, or else the
-    /// default keyspace.
-    pub keyspace: Option<String>,
     /// The user to authenticate as. Each new connection authenticates once, which may take up to
     /// `request_timeout`. Default: none.
     pub credentials: Option<Credentials>,
@@ -68,11 +65,40 @@ pub struct Options {
     pub client_name: String,
 }
 
+/// [`Options`] together with the keyspace to use. It dereferences to the options.
+#[derive(Clone, Debug)]
+pub struct ScopedOptions {
+    /// The settings that do not depend on the keyspace.
+    pub base: Options,
+    /// `NAME`, or `NAME/3` for one shard of a sharded keyspace. `None` means the keyspace that the
+    /// port or the TLS server name stands for, or else the default keyspace.
+    pub keyspace: Option<String>,
+}
+
+impl From<Options> for ScopedOptions {
+    fn from(base: Options) -> ScopedOptions {
+        ScopedOptions { base, keyspace: None }
+    }
+}
+
+impl Deref for ScopedOptions {
+    type Target = Options;
+
+    fn deref(&self) -> &Options {
+        &self.base
+    }
+}
+
+impl DerefMut for ScopedOptions {
+    fn deref_mut(&mut self) -> &mut Options {
+        &mut self.base
+    }
+}
+
 impl Default for Options {
     fn default() -> Options {
         Options {
             endpoints: Vec::new(),
-            keyspace: None,
             credentials: None,
             #[cfg(feature = "tls")]
             tls: None,
@@ -95,6 +121,11 @@ impl Options {
     pub fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Options {
         let endpoints = endpoints.into_iter().map(Into::into).collect();
         Options { endpoints, ..Options::default() }
+    }
+
+    /// Selects a keyspace: `NAME`, or `NAME/3` for one shard of a sharded keyspace.
+    pub fn in_keyspace(self, name: impl Into<String>) -> ScopedOptions {
+        ScopedOptions { base: self, keyspace: Some(name.into()) }
     }
 
     #[cfg(feature = "tls")]

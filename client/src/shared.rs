@@ -27,14 +27,14 @@ use crate::dial::{DialError, Purpose};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, request_too_large};
 use crate::logins::Login;
-use crate::options::Options;
+use crate::options::ScopedOptions;
 use crate::response::ResponseHeader;
 use crate::tasks::maintain_connection;
 use crate::watch::WatchRequest;
 use crate::watch_table::{OpenedWatch, WatchTable};
 
 pub(crate) struct Shared {
-    pub(crate) options: Options,
+    pub(crate) options: ScopedOptions,
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) purpose: Purpose,
     state: Mutex<State>,
@@ -53,7 +53,11 @@ pub(crate) struct Handle(Arc<Shared>);
 
 impl Handle {
     /// Starts to connect in the background.
-    pub(crate) fn start(options: Options, endpoints: Vec<Endpoint>, purpose: Purpose) -> Handle {
+    pub(crate) fn start(
+        options: ScopedOptions,
+        endpoints: Vec<Endpoint>,
+        purpose: Purpose,
+    ) -> Handle {
         let shared = Arc::new(Shared::new(options, endpoints, purpose));
         tokio::spawn(maintain_connection(Arc::clone(&shared)));
         Handle(shared)
@@ -124,7 +128,7 @@ enum Submitted {
 }
 
 impl Shared {
-    fn new(options: Options, endpoints: Vec<Endpoint>, purpose: Purpose) -> Shared {
+    fn new(options: ScopedOptions, endpoints: Vec<Endpoint>, purpose: Purpose) -> Shared {
         assert!(!endpoints.is_empty());
         let permits = Semaphore::new(options.requests_in_flight_max);
         let state = State {

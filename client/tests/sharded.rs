@@ -13,17 +13,15 @@ use api::keyspace::shard_of;
 use api::status::{NO_LEADER, NO_SPACE};
 use corestone_client::{
     Client, Credentials, Cursor, DeleteRangeRequest, Error, Options, Pipeline, PutRequest,
-    RangeRequest, Request, ShardedClient, ShardedWatch, SortOrder, SortTarget, Txn, WatchRequest,
+    RangeRequest, Request, ScopedOptions, ShardedClient, ShardedWatch, SortOrder, SortTarget, Txn,
+    WatchRequest,
 };
 use fake::cluster::{Arrival, FakeCluster, NO_SUCH_KEYSPACE, SHARDS};
 
 /// Options that know only member 1.
-fn options(cluster: &FakeCluster, keyspace: &str) -> Options {
-    Options {
-        keyspace: Some(keyspace.to_owned()),
-        request_timeout: Duration::from_secs(20),
-        ..Options::new([&cluster.addresses[0]])
-    }
+fn options(cluster: &FakeCluster, keyspace: &str) -> ScopedOptions {
+    let request_timeout = Duration::from_secs(20);
+    Options { request_timeout, ..Options::new([&cluster.addresses[0]]) }.in_keyspace(keyspace)
 }
 
 async fn start() -> (FakeCluster, ShardedClient) {
@@ -97,7 +95,8 @@ async fn a_failed_leader_fails_a_sent_write_and_nothing_else() {
 async fn a_read_leaves_a_leader_that_has_fallen_silent() {
     let cluster = FakeCluster::start().await;
     let keep_alive_timeout = Duration::from_secs(3600);
-    let options = Options { keep_alive_timeout, ..options(&cluster, "jobs") };
+    let options =
+        Options { keep_alive_timeout, ..options(&cluster, "jobs").base }.in_keyspace("jobs");
     let client = ShardedClient::connect(options).await.unwrap();
     until_routed(&cluster, &client, 1, 2).await;
     cluster.change(|state| state.frozen.insert(2));
@@ -213,7 +212,7 @@ async fn a_connection_logs_in_once_to_each_shard_that_it_uses() {
         cluster.shard(shard, |store| store.password = Some(password.to_owned()));
     }
     let credentials = Some(Credentials { name: "ann".to_owned(), password: "right".to_owned() });
-    let options = Options { credentials, ..options(&cluster, "jobs") };
+    let options = Options { credentials, ..options(&cluster, "jobs").base }.in_keyspace("jobs");
     let client = ShardedClient::connect(options).await.unwrap();
     let (key, logins) = (key_in(1), |shard| cluster.shard(shard, |store| store.logins));
     let mut watch = client.watch(WatchRequest::key(&key[..])).await.unwrap();
@@ -234,12 +233,13 @@ async fn a_connection_logs_in_once_to_each_shard_that_it_uses() {
 #[tokio::test]
 async fn the_ordinary_client_takes_one_shard_of_one_keyspace() {
     let cluster = FakeCluster::start().await;
-    let refusal =
-        async |name| Client::connect_with(options(&cluster, name)).await.err().unwrap().to_string();
+    let refusal = async |name| {
+        Client::connect_scoped(options(&cluster, name)).await.err().unwrap().to_string()
+    };
     assert!(refusal("jobs").await.contains("from jobs/0 to jobs/3"));
     assert_eq!(refusal("other").await, NO_SUCH_KEYSPACE.message);
 
-    let client = Client::connect_with(options(&cluster, "jobs/2")).await.unwrap();
+    let client = Client::connect_scoped(options(&cluster, "jobs/2")).await.unwrap();
     client.put("k", "v").await.unwrap();
     assert_eq!(cluster.shard(2, |store| store.history.len()), 1);
     // A keyspace that was created again has other revisions, so the watch must not resume in it.

@@ -33,7 +33,7 @@ pub use watch::ShardedWatch;
 use crate::client::Client;
 use crate::error::{Error, invalid_argument};
 use crate::keeper::LeaseKeeper;
-use crate::options::Options;
+use crate::options::ScopedOptions;
 use crate::response::{Granted, Response, ResponseHeader};
 use crate::txn::Txn;
 use crate::watch::WatchRequest;
@@ -57,12 +57,12 @@ pub struct ShardedClient {
 }
 
 impl ShardedClient {
-    /// Connects to an endpoint in `options`, waiting up to [`Options::request_timeout`] for one, and
-    /// fetches the shard map of [`Options::keyspace`]. The other members are found through it.
+    /// Connects to an endpoint in `options`, waiting up to [`ScopedOptions::request_timeout`] for one, and
+    /// fetches the shard map of [`ScopedOptions::keyspace`]. The other members are found through it.
     ///
     /// # Errors
     /// [`Error::Status`] if the keyspace does not exist. See also [`Client`](Client#errors).
-    pub async fn connect(options: Options) -> Result<ShardedClient, Error> {
+    pub async fn connect(options: ScopedOptions) -> Result<ShardedClient, Error> {
         let router = Router::connect(options).await?;
         let shards = (0..router.shard_count()).map(|shard| Client::routed(&router, shard));
         Ok(ShardedClient { shards: shards.collect() })

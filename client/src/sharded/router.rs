@@ -22,7 +22,7 @@ use super::routes::Routes;
 use crate::connection::Body;
 use crate::error::{Error, UNAVAILABLE};
 use crate::keyspaces::{connect_to_shards, leader_of};
-use crate::options::Options;
+use crate::options::ScopedOptions;
 use crate::response::ResponseHeader;
 use crate::shared::{Handle, Readiness};
 
@@ -43,7 +43,7 @@ struct Tracker {
 }
 
 impl Router {
-    pub(super) async fn connect(options: Options) -> Result<Arc<Router>, Error> {
+    pub(super) async fn connect(options: ScopedOptions) -> Result<Arc<Router>, Error> {
         let (seed, map) = connect_to_shards(options).await?;
         let tracker = Arc::new(Tracker {
             seed: Arc::new(seed),

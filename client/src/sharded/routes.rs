@@ -16,7 +16,6 @@ use tokio::time::Instant;
 
 use crate::dial::Purpose;
 use crate::endpoint::Endpoint;
-use crate::options::Options;
 use crate::response::Response;
 use crate::shared::{Handle, Readiness, Shared};
 
@@ -89,7 +88,8 @@ impl Routes {
             .filter(|it| (it.uses_tls || !needs_tls) && !seed.endpoints.contains(it));
         let endpoints = seed.endpoints.iter().cloned().chain(advertised).collect();
         let backoff_max = seed.options.backoff_max.max(LANE_BACKOFF_MAX);
-        let options = Options { backoff_max, ..seed.options.clone() };
+        let mut options = seed.options.clone();
+        options.backoff_max = backoff_max;
         let (cluster_id, keyspace_id) = (self.cluster_id, self.map.id);
         let purpose = Purpose::Core { cluster_id, member_id, keyspace_id, shard };
         let connection = Arc::new(Handle::start(options, endpoints, purpose));

@@ -5,7 +5,7 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-use corestone_client::{Cursor, InvalidCursor, Options, Txn};
+use corestone_client::{Cursor, InvalidCursor, Options, ScopedOptions, Txn};
 
 use super::arguments::{
     ClusterCommand, CompactionArguments, CtlArguments, CtlCommand, GetArguments, MemberCommand,
@@ -90,10 +90,10 @@ fn check_format(format: Format, command: &CtlCommand) -> Result<(), Failure> {
     Err(Failure::new(EXIT_BAD_FEATURE, message))
 }
 
-fn options(arguments: &CtlArguments) -> Result<Options, Failure> {
+fn options(arguments: &CtlArguments) -> Result<ScopedOptions, Failure> {
+    let keyspace = selected_keyspace(arguments)?;
     let mut options = Options {
         endpoints: arguments.endpoints.clone(),
-        keyspace: selected_keyspace(arguments)?,
         request_timeout: arguments.command_timeout.unwrap_or(COMMAND_TIMEOUT_DEFAULT),
         connect_timeout: arguments.dial_timeout,
         keep_alive_interval: arguments.keepalive_time.max(KEEP_ALIVE_MIN),
@@ -102,7 +102,7 @@ fn options(arguments: &CtlArguments) -> Result<Options, Failure> {
         ..Options::default()
     };
     arguments.security.apply(&mut options)?;
-    Ok(options)
+    Ok(ScopedOptions { base: options, keyspace })
 }
 
 /// The keyspace that the flag names, or else the environment. An empty name selects none.
@@ -118,7 +118,7 @@ fn selected_keyspace(arguments: &CtlArguments) -> Result<Option<String>, Failure
 
 async fn run_get<W: Write>(
     mut get: GetArguments,
-    options: Options,
+    options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     if get.count_only && printer.format() != Format::Fields {
@@ -141,7 +141,7 @@ async fn run_get<W: Write>(
 
 async fn run_txn<W: Write>(
     txn: &TxnArguments,
-    options: Options,
+    options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let mut prompts = io::stdout();
@@ -153,7 +153,7 @@ async fn run_txn<W: Write>(
 
 async fn run_compaction<W: Write>(
     compaction: CompactionArguments,
-    options: Options,
+    options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let [revision] = &compaction.words[..] else {

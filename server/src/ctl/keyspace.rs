@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use corestone_client::{
-    KeyspaceInfo, KeyspaceKind, KeyspaceOptions, Options, ResponseHeader, Retention,
+    KeyspaceInfo, KeyspaceKind, KeyspaceOptions, ResponseHeader, Retention, ScopedOptions,
 };
 use serde::Serialize;
 
@@ -106,7 +106,7 @@ impl Settings {
 
 pub(super) async fn run<W: Write>(
     command: KeyspaceCommand,
-    options: &Options,
+    options: &ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let options = without_keyspace(options);

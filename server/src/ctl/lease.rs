@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use corestone_client::Options;
+use corestone_client::ScopedOptions;
 use tokio::time::sleep;
 
 use super::arguments::LeaseCommand;
@@ -15,7 +15,7 @@ use super::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
 
 pub(super) async fn run<W: Write>(
     command: LeaseCommand,
-    options: Options,
+    options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     match command {

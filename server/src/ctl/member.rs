@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use corestone_client::{MemberAdded, Options};
+use corestone_client::{MemberAdded, ScopedOptions};
 
 use super::arguments::MemberCommand;
 use super::connection::{connect, connect_to_first_shard, with_endpoint, without_keyspace};
@@ -14,7 +14,7 @@ use super::{EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, Failure};
 
 pub(super) async fn run<W: Write>(
     command: MemberCommand,
-    options: Options,
+    options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let (selected, options) = (&options, without_keyspace(&options));
@@ -65,7 +65,7 @@ async fn add<W: Write>(
     words: &[String],
     peer_urls: &str,
     is_learner: bool,
-    options: Options,
+    options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let name = match words {
@@ -103,7 +103,7 @@ fn environment(name: &str, peer_urls: &str, added: &MemberAdded) -> [String; 5] 
 /// Finds the leader among the endpoints and requests a leadership transfer from it.
 pub(super) async fn move_leader<W: Write>(
     words: &[String],
-    options: Options,
+    options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let [word] = words else {

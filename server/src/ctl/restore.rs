@@ -16,7 +16,7 @@ use api::status::{
     AUTH_OLD_REVISION, Code, KEYSPACE_EXISTS, NO_SPACE, REQUEST_TOO_LARGE, TOO_MANY_REQUESTS,
     USER_EMPTY,
 };
-use corestone_client::{Client, Error, Options, ResponseHeader};
+use corestone_client::{Client, Error, ResponseHeader, ScopedOptions};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -38,7 +38,7 @@ pub(super) async fn run(
     name: &str,
     source: &Path,
     settings: KeyspaceOptions,
-    options: &Options,
+    options: &ScopedOptions,
 ) -> Result<ResponseHeader, Failure> {
     let backup = KeyspaceBackup::open(source, settings.shards).map_err(failure)?;
     for warning in backup.warnings() {
@@ -73,9 +73,12 @@ pub(super) async fn run(
     Ok(created.header)
 }
 
-async fn send_all(name: &str, backup: KeyspaceBackup, options: &Options) -> Result<(), Failure> {
-    let client_of =
-        |shard| connect(Options { keyspace: Some(format!("{name}/{shard}")), ..options.clone() });
+async fn send_all(
+    name: &str,
+    backup: KeyspaceBackup,
+    options: &ScopedOptions,
+) -> Result<(), Failure> {
+    let client_of = |shard| connect(options.base.clone().in_keyspace(format!("{name}/{shard}")));
     let clients: Vec<Client> = (0..backup.shards()).map(client_of).collect::<Result<_, _>>()?;
     let import_id = random_u64()?;
     let (queue, mut batches) = mpsc::channel(QUEUED_BATCHES_MAX);

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::time::Instant;
 
 use corestone_client::{
-    Client, Error, MemberStatus, Options, RangeRequest, Response, ResponseHeader, Versions,
+    Client, Error, MemberStatus, RangeRequest, Response, ResponseHeader, ScopedOptions, Versions,
 };
 
 use super::arguments::{EndpointArguments, EndpointCommand};
@@ -17,7 +17,7 @@ use super::{EXIT_ERROR, Failure};
 
 pub(super) async fn run<W: Write>(
     arguments: EndpointArguments,
-    mut options: Options,
+    mut options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let mut without_url = Vec::new();
@@ -42,7 +42,9 @@ pub(super) async fn run<W: Write>(
 
 /// Fetches the member list. Returns all binary URLs, and the names of started members that have
 /// none. Client URLs cannot be used instead, because they serve only the etcd API.
-async fn endpoints_of_cluster(options: &Options) -> Result<(Vec<String>, Vec<String>), Failure> {
+async fn endpoints_of_cluster(
+    options: &ScopedOptions,
+) -> Result<(Vec<String>, Vec<String>), Failure> {
     let client = connect_to_first_shard(options).await?;
     let members = client.member_list().await.map_err(|error| {
         let message = format!("failed to fetch endpoints from etcd cluster member list: {error}");
@@ -60,7 +62,7 @@ async fn endpoints_of_cluster(options: &Options) -> Result<(Vec<String>, Vec<Str
 
 /// Requests the status of each endpoint.
 pub(super) async fn fetch_statuses(
-    options: &Options,
+    options: &ScopedOptions,
 ) -> Result<Vec<(String, Result<Response<MemberStatus>, Error>)>, Failure> {
     let mut responses = Vec::with_capacity(options.endpoints.len());
     for endpoint in &options.endpoints {
@@ -71,7 +73,7 @@ pub(super) async fn fetch_statuses(
 }
 
 pub(super) async fn run_status<W: Write>(
-    options: Options,
+    options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let mut failed = 0;
@@ -100,7 +102,7 @@ pub(super) async fn run_status<W: Write>(
 /// Passes `check` a client of each shard, or of the keyspace if it is not sharded. The inner result
 /// describes the first error.
 async fn for_each_shard(
-    options: &Options,
+    options: &ScopedOptions,
     mut check: impl AsyncFnMut(Option<u16>, Client) -> Result<(), Error>,
 ) -> Result<Result<(), String>, Failure> {
     let shards = match shards_of(options).await {
@@ -132,7 +134,10 @@ async fn status_of(
 }
 
 /// Checks each endpoint with a linearizable read of each shard. The key does not have to exist.
-async fn run_health<W: Write>(options: Options, printer: &mut Printer<W>) -> Result<(), Failure> {
+async fn run_health<W: Write>(
+    options: ScopedOptions,
+    printer: &mut Printer<W>,
+) -> Result<(), Failure> {
     // A shard refuses a single key that belongs to another, but not a range.
     let range_end: &[u8] = if options.keyspace.is_some() { b"health\x01" } else { b"" };
     let range = RangeRequest { key: b"health", range_end, ..RangeRequest::default() };

@@ -6,8 +6,8 @@
 
 use corestone_client::{
     Client, Cursor, DeleteRangeRequest, DeleteRangeResponse, Error, Granted, LeaseTimeToLive,
-    Merged, Options, PutRequest, PutResponse, RangeRequest, RangeResponse, Response, ShardedClient,
-    Txn, TxnResponse,
+    Merged, PutRequest, PutResponse, RangeRequest, RangeResponse, Response, ScopedOptions,
+    ShardedClient, Txn, TxnResponse,
 };
 
 use super::connection::{connect, shards_of};
@@ -32,7 +32,7 @@ macro_rules! either {
 }
 
 impl Store {
-    pub(super) async fn connect(options: Options) -> Result<Store, Failure> {
+    pub(super) async fn connect(options: ScopedOptions) -> Result<Store, Failure> {
         Ok(match shards_of(&options).await?[..] {
             [_] => Store::Unsharded(connect(options)?),
             _ => Store::Sharded(ShardedClient::connect(options).await?),

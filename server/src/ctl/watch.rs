@@ -7,8 +7,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
 
 use corestone_client::{
-    Client, Cursor, Error, Event, EventType, Options, ResponseHeader, ShardedWatch, WatchMessage,
-    WatchRequest,
+    Client, Cursor, Error, Event, EventType, ResponseHeader, ScopedOptions, ShardedWatch,
+    WatchMessage, WatchRequest,
 };
 
 use super::arguments::WatchArguments;
@@ -21,7 +21,7 @@ use super::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, EXIT_INTERRUPTED, Failure};
 
 pub(super) async fn run<W: Write>(
     arguments: WatchArguments,
-    options: Options,
+    options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let needs = "bad number of arguments";

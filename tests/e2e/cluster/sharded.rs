@@ -89,10 +89,11 @@ fn a_sharded_keyspace_matches_a_model_through_a_killed_leader() {
         let settings = KeyspaceOptions { shards: SHARDS, ..KeyspaceOptions::default() };
         let default = Client::connect_with(options.clone()).await.unwrap();
         default.keyspace_create("jobs", settings).await.unwrap();
-        let mut options = Options { keyspace: Some("jobs".to_owned()), ..options };
+        let mut options = options.in_keyspace("jobs");
 
         // A client that knows one member finds each leader at its advertised URL.
-        let one = Options { endpoints: options.endpoints[..1].to_vec(), ..options.clone() };
+        let mut one = options.clone();
+        one.endpoints.truncate(1);
         let client = ShardedClient::connect(one).await.unwrap();
         let mut leaders = Vec::new();
         for shard in 0..SHARDS {

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use clap::Subcommand;
-use corestone_client::Options;
+use corestone_client::ScopedOptions;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::alarm_request::AlarmAction;
 use net::etcd::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse};
@@ -33,7 +33,7 @@ pub(in crate::ctl) enum AlarmCommand {
 
 pub(super) async fn run<W: Write>(
     command: AlarmCommand,
-    options: &Options,
+    options: &ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let disarms = match command {

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use api::status::{ROLE_EXISTS, ROOT_ROLE_MISSING};
 use clap::Subcommand;
-use corestone_client::Options;
+use corestone_client::ScopedOptions;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest,
@@ -40,7 +40,7 @@ pub(in crate::ctl) enum AuthCommand {
 
 pub(super) async fn run<W: Write>(
     command: AuthCommand,
-    options: &Options,
+    options: &ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     match command {

@@ -8,14 +8,14 @@
 use std::time::Duration;
 
 use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN};
-use corestone_client::{Credentials, Error, Options};
+use corestone_client::{Credentials, Error, Options, ScopedOptions};
 use net::etcd::method::Method;
 use net::etcd::proto::health::{HealthCheckRequest, HealthCheckResponse};
 use prost::Message;
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status, Streaming};
 
-use crate::ctl::connection::{connect, without_keyspace};
+use crate::ctl::connection::connect;
 use crate::ctl::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
 use crate::grpc_client::{self, Connection, Endpoint};
 
@@ -28,16 +28,22 @@ pub(super) struct AdminClient {
 
 impl AdminClient {
     /// Connects to the first endpoint that responds, waiting up to the command timeout for one.
-    pub(super) async fn connect(options: &Options) -> Result<AdminClient, Failure> {
+    pub(super) async fn connect(options: &ScopedOptions) -> Result<AdminClient, Failure> {
         AdminClient::over(find_member(options).await?, options).await
     }
 
     /// Returns a client on the same connection for the keyspace or shard that `options` select.
-    pub(super) async fn for_keyspace(&self, options: &Options) -> Result<AdminClient, Failure> {
+    pub(super) async fn for_keyspace(
+        &self,
+        options: &ScopedOptions,
+    ) -> Result<AdminClient, Failure> {
         AdminClient::over(self.connection.clone(), options).await
     }
 
-    async fn over(mut connection: Connection, options: &Options) -> Result<AdminClient, Failure> {
+    async fn over(
+        mut connection: Connection,
+        options: &ScopedOptions,
+    ) -> Result<AdminClient, Failure> {
         connection.select_keyspace(options.keyspace.as_deref())?;
         let mut client = AdminClient {
             connection,
@@ -90,7 +96,7 @@ impl From<Status> for Failure {
 ///
 /// If none does, the binary protocol's client finds out why. It waits for a member that is still
 /// starting, names a wrong port or certificate, and reaches a member that is too old.
-async fn find_member(options: &Options) -> Result<Connection, Failure> {
+async fn find_member(options: &ScopedOptions) -> Result<Connection, Failure> {
     let endpoints: Vec<_> = options.endpoints.iter().map(parse).collect::<Result<_, _>>()?;
     let started_at = Instant::now();
     let time_left = || options.request_timeout.saturating_sub(started_at.elapsed());
@@ -100,7 +106,7 @@ async fn find_member(options: &Options) -> Result<Connection, Failure> {
         Err(status) => status,
     };
     let anonymous =
-        Options { credentials: None, request_timeout: time_left(), ..without_keyspace(options) };
+        Options { credentials: None, request_timeout: time_left(), ..options.base.clone() }.into();
     let Ok(binary_client) = connect(anonymous) else { return Err(first_error.into()) };
     let binary_response = binary_client.versions().await;
     let status = match within(time_left(), open_any(&endpoints, options)).await {
@@ -122,7 +128,7 @@ async fn find_member(options: &Options) -> Result<Connection, Failure> {
 }
 
 /// Tries each endpoint once. The error is a timeout if any attempt timed out.
-async fn open_any(endpoints: &[Endpoint], options: &Options) -> Result<Connection, Status> {
+async fn open_any(endpoints: &[Endpoint], options: &ScopedOptions) -> Result<Connection, Status> {
     let mut error = Status::unavailable("no endpoint was given");
     for endpoint in endpoints {
         match within(options.connect_timeout, open(endpoint, options)).await {
@@ -137,7 +143,7 @@ async fn open_any(endpoints: &[Endpoint], options: &Options) -> Result<Connectio
 }
 
 /// Connects, and checks that the endpoint responds in gRPC.
-async fn open(endpoint: &Endpoint, options: &Options) -> Result<Connection, Status> {
+async fn open(endpoint: &Endpoint, options: &ScopedOptions) -> Result<Connection, Status> {
     let grpc_options = grpc_client::Options {
         tls: options.tls.clone(),
         server_name: None,

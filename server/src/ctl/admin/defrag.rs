@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::time::Instant;
 
 use clap::Args;
-use corestone_client::Options;
+use corestone_client::ScopedOptions;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{DefragmentRequest, MemberListRequest, MemberListResponse};
 
@@ -26,7 +26,7 @@ pub(in crate::ctl) struct DefragArguments {
 
 pub(super) async fn run<W: Write>(
     arguments: &DefragArguments,
-    mut options: Options,
+    mut options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let shards = Shards::list(&options).await?;
@@ -66,7 +66,7 @@ pub(super) async fn run<W: Write>(
 
 /// Lists the members' client URLs. Their binary URLs would not do: by default, those name each
 /// member's own loopback address.
-async fn client_urls(options: &Options) -> Result<Vec<String>, Failure> {
+async fn client_urls(options: &ScopedOptions) -> Result<Vec<String>, Failure> {
     let mut client = AdminClient::connect(options).await?;
     let request = MemberListRequest { linearizable: true };
     let list: MemberListResponse = client.call(Method::MemberList, request).await?;

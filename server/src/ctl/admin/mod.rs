@@ -18,7 +18,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::Subcommand;
-use corestone_client::Options;
+use corestone_client::ScopedOptions;
 
 use super::printer::{Format, Printer};
 use super::{EXIT_BAD_ARGUMENTS, Failure};
@@ -65,7 +65,7 @@ impl AdminCommand {
 /// Runs a command. `command_timeout` is the flag's value, if it was given.
 pub(super) async fn run<W: Write>(
     command: AdminCommand,
-    options: Options,
+    options: ScopedOptions,
     command_timeout: Option<Duration>,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {

@@ -4,7 +4,7 @@
 use std::fmt::Display;
 use std::io::Write;
 
-use corestone_client::{Options, ResponseHeader};
+use corestone_client::{ResponseHeader, ScopedOptions};
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb;
 use prost::Message;
@@ -96,7 +96,7 @@ pub(super) struct Done {
 impl Done {
     /// Connects, and makes one call in every shard.
     pub(super) async fn call(
-        options: &Options,
+        options: &ScopedOptions,
         method: Method,
         request: impl Message + Clone + 'static,
     ) -> Result<Done, Failure> {

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use corestone_client::{Options, prefix_end};
+use corestone_client::{ScopedOptions, prefix_end};
 use net::etcd::method::Method;
 use net::etcd::proto::authpb::Permission;
 use net::etcd::proto::authpb::permission::Type;
@@ -85,7 +85,7 @@ pub(in crate::ctl) struct RangeFlags {
 
 pub(super) async fn run<W: Write>(
     command: RoleCommand,
-    options: &Options,
+    options: &ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     match command {

@@ -9,7 +9,7 @@ use api::status::{
     PERMISSION_NOT_GRANTED, ROLE_EXISTS, ROLE_NOT_FOUND, ROLE_NOT_GRANTED, USER_EXISTS,
     USER_NOT_FOUND,
 };
-use corestone_client::{Error, Options};
+use corestone_client::{Error, ScopedOptions};
 use net::etcd::method::Method;
 use prost::Message;
 
@@ -24,13 +24,13 @@ pub(super) struct Shards {
 }
 
 impl Shards {
-    pub(super) async fn connect(options: &Options) -> Result<Shards, Failure> {
+    pub(super) async fn connect(options: &ScopedOptions) -> Result<Shards, Failure> {
         Shards::connect_to(options, &Shards::list(options).await?).await
     }
 
     /// Lists the shards. Only a binary port has the map, so behind a client URL the keyspace counts as
     /// unsharded. The member refuses the command if it is not.
-    pub(super) async fn list(options: &Options) -> Result<Vec<Option<u16>>, Failure> {
+    pub(super) async fn list(options: &ScopedOptions) -> Result<Vec<Option<u16>>, Failure> {
         match shards_of(options).await {
             Err(Error::Unreachable { .. }) => Ok(vec![None]),
             shards => Ok(shards?),
@@ -38,7 +38,7 @@ impl Shards {
     }
 
     pub(super) async fn connect_to(
-        options: &Options,
+        options: &ScopedOptions,
         shards: &[Option<u16>],
     ) -> Result<Shards, Failure> {
         let first = AdminClient::connect(&with_shard(options, shards[0])).await?;

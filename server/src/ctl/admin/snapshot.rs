@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
-use corestone_client::Options;
+use corestone_client::ScopedOptions;
 use net::etcd::backup::{CHECKSUM_SIZE_BYTES, Checksum};
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
@@ -47,7 +47,7 @@ pub(in crate::ctl) enum SnapshotCommand {
 
 pub(super) async fn run<W: Write>(
     SnapshotCommand::Save { words }: SnapshotCommand,
-    options: &Options,
+    options: &ScopedOptions,
     time_limit: Option<Duration>,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
@@ -76,7 +76,7 @@ pub(super) async fn run<W: Write>(
 }
 
 /// Saves the selected keyspace, and returns the storage version that the member reported.
-async fn save_keyspace(path: &Path, options: &Options) -> Result<String, Failure> {
+async fn save_keyspace(path: &Path, options: &ScopedOptions) -> Result<String, Failure> {
     let Some(name) = &options.keyspace else { return save(path, options).await };
     let shards = shards_of(options).await?.len() as u16;
     if shards == 1 {
@@ -97,11 +97,12 @@ async fn save_keyspace(path: &Path, options: &Options) -> Result<String, Failure
 }
 
 /// Names the keyspaces that the backup leaves out, if there are any and the caller may list them.
-async fn other_keyspaces(options: &Options) -> Option<String> {
+async fn other_keyspaces(options: &ScopedOptions) -> Option<String> {
     let saved = options.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
     let saved = saved.split_once('/').map_or(saved, |(name, _)| name);
     let request_timeout = options.request_timeout.min(LIST_TIMEOUT_MAX);
-    let cluster = Options { request_timeout, ..without_keyspace(options) };
+    let mut cluster = without_keyspace(options);
+    cluster.request_timeout = request_timeout;
     let keyspaces = connect(cluster).ok()?.keyspace_list().await.ok()?;
     let others = keyspaces.iter().filter(|keyspace| keyspace.name != saved);
     let mut names: Vec<_> = others.map(|it| it.name.escape_default().to_string()).collect();
@@ -122,7 +123,7 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
 }
 
 /// Saves one Raft group's backup, and returns the storage version that the member reported.
-async fn save(path: &Path, options: &Options) -> Result<String, Failure> {
+async fn save(path: &Path, options: &ScopedOptions) -> Result<String, Failure> {
     let unwritable = |error| unwritable(path, &error);
     let mut file = PartFile::create(path).map_err(unwritable)?;
     let client = AdminClient::connect(options).await?;

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use clap::{ArgAction, Args, Subcommand};
-use corestone_client::Options;
+use corestone_client::ScopedOptions;
 use net::etcd::method::Method;
 use net::etcd::proto::authpb::UserAddOptions;
 use net::etcd::proto::etcdserverpb::{
@@ -91,7 +91,7 @@ pub(in crate::ctl) struct PasswordInput {
 
 pub(super) async fn run<W: Write>(
     command: UserCommand,
-    options: &Options,
+    options: &ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     match command {

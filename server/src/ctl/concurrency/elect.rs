@@ -6,7 +6,8 @@ use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
 use corestone_client::{
-    Error, EventType, KeyValue, Options, RangeResponse, ResponseHeader, SortOrder, WatchRequest,
+    Error, EventType, KeyValue, RangeResponse, ResponseHeader, ScopedOptions, SortOrder,
+    WatchRequest,
 };
 use tokio::time::sleep;
 
@@ -28,7 +29,7 @@ pub(in crate::ctl) struct ElectArguments {
 
 pub(in crate::ctl) async fn run<W: Write>(
     arguments: ElectArguments,
-    options: Options,
+    options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let message = match (&arguments.words[..], arguments.listen) {

@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::Stdio;
 
 use clap::Args;
-use corestone_client::Options;
+use corestone_client::ScopedOptions;
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use rustix::termios::tcgetpgrp;
 use tokio::process::Command;
@@ -41,7 +41,7 @@ impl LockArguments {
 
 pub(in crate::ctl) async fn run<W: Write>(
     arguments: LockArguments,
-    options: Options,
+    options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let Some((name, command)) = arguments.words.split_first() else {

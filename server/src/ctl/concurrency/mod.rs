@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use api::keyspace::tag_of;
 use corestone_client::{
-    Client, Compare, Error, EventType, LeaseKeeper, LeaseState, Options, PutRequest, RangeRequest,
-    RangeResponse, RequestOp, Response, ResponseOp, SortOrder, SortTarget, Txn, WatchRequest,
-    prefix_end,
+    Client, Compare, Error, EventType, LeaseKeeper, LeaseState, PutRequest, RangeRequest,
+    RangeResponse, RequestOp, Response, ResponseOp, ScopedOptions, SortOrder, SortTarget, Txn,
+    WatchRequest, prefix_end,
 };
 use tokio::time::sleep;
 
@@ -34,7 +34,7 @@ struct Queue {
 
 impl Queue {
     /// In a sharded keyspace, all keys must be in one shard, so a name without a tag becomes one.
-    async fn connect(options: Options, name: &[u8]) -> Result<Queue, Failure> {
+    async fn connect(options: ScopedOptions, name: &[u8]) -> Result<Queue, Failure> {
         let shards = match Store::connect(options).await? {
             Store::Unsharded(client) => return Ok(Queue { client, prefix: [name, b"/"].concat() }),
             Store::Sharded(shards) => shards,
