@@ -95,7 +95,7 @@ impl Disks {
                         (WalStep::Write(write), true) => {
                             disk.write(&write);
                             let mut random = api::random::Random::new(cut.unwrap() as u64);
-                            disk.lose_power(|| random.bits() % 4 != 0);
+                            disk.lose_power(|| !random.bits().is_multiple_of(4));
                             return None;
                         }
                         (_, true) => return None,

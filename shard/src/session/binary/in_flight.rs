@@ -28,7 +28,6 @@ pub(super) struct Pending {
 }
 
 /// What else a response needs to know about its request.
-#[expect(clippy::large_enum_variant, reason = "most requests are logged, without an allocation")]
 pub(super) enum Kind {
     Logged(CallRecord),
     Unlogged,
