@@ -28,7 +28,7 @@ pub(super) struct Group<M> {
     pub metrics: Metrics,
     /// The view of them that other threads read.
     pub published: GroupMetrics,
-    /// What the replica has been told about the core's disk.
+    /// The state of the core's disk that was last reported to the replica.
     pub disk: DiskState,
     /// The replica has applied its first entries and found a leader.
     pub is_serving: bool,

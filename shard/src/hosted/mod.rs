@@ -259,11 +259,11 @@ impl<M: PageMap> HostedGroups<M> {
         self.running.iter().map(|group| group.id.slot()).collect()
     }
 
-    /// Opens the groups that are not running, as far as the WAL has room beside the dropped ones.
+    /// Opens the groups that are not running, as far as the WAL has capacity beside the dropped ones.
     fn open_listed(&mut self, fx: &mut Effects) {
         for id in self.listed.keys().filter(|id| !self.running.has(**id)) {
-            let has_room = self.running.len() + self.stopped.len() + 1 < WAL_GROUPS_MAX;
-            if !self.is_stopping && (has_room || self.stopped.stage_of(*id).is_some()) {
+            let has_capacity = self.running.len() + self.stopped.len() + 1 < WAL_GROUPS_MAX;
+            if !self.is_stopping && (has_capacity || self.stopped.stage_of(*id).is_some()) {
                 self.stopped.open(*id, fx);
             }
         }
@@ -630,7 +630,7 @@ impl<M: PageMap> HostedGroups<M> {
         self.cleaning.on_attempt(wal, written_bytes, self.now_us);
     }
 
-    /// Tells core 0 about the groups, once all of them are open.
+    /// Notifies core 0 of the groups, once all of them are open.
     #[cold]
     fn send_report(&mut self) {
         self.is_report_due = false;

@@ -284,7 +284,7 @@ impl Peers {
     }
 
     /// When something last arrived on the open Raft connection to a member.
-    fn heard_us(&self, member: u64) -> Option<u64> {
+    fn last_received_us(&self, member: u64) -> Option<u64> {
         let link = self.links.get(&self.connection_of(member)?)?;
         Some(link.received_us.max(link.opened_us))
     }

@@ -272,7 +272,7 @@ impl GroupWal<'_> {
     }
 
     /// Whether a hosted group may store a record about `member`.
-    pub fn has_room_for_peer(&self, member: u64) -> bool {
+    pub fn has_capacity_for_peer(&self, member: u64) -> bool {
         self.wal.hosted_records < HOSTED_PEER_RECORDS_MAX || self.log.metadata.contains_key(&member)
     }
 

@@ -6,7 +6,7 @@
 //! Invariants:
 //! - No message is delivered from, or sent to, a replica that is not attached.
 //! - An attachment ends with its connection.
-//! - A member that the group has removed is not attached, and is told so.
+//! - A member that the group has removed is not attached, and is notified of that.
 
 use std::collections::BTreeMap;
 
@@ -189,12 +189,12 @@ impl Attachments {
         self.unstored.push(member);
     }
 
-    /// Writes new watermarks to the WAL, as far as it has room for them.
+    /// Writes new watermarks to the WAL, as far as it has capacity for them.
     #[inline]
     pub fn store_watermarks(&mut self, wal: &mut GroupWal<'_>) {
         while let Some(member) = self.unstored.pop() {
             let bytes = self.watermarks.get(&member).map(|watermark| watermark.to_bytes());
-            if wal.has_room_for_peer(member) {
+            if wal.has_capacity_for_peer(member) {
                 wal.append_metadata(member, bytes.as_ref().map_or(&[], |bytes| bytes));
             }
         }

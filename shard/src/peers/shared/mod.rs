@@ -203,7 +203,7 @@ impl SharedPeers {
         channel.peers.connection_of(member).filter(|_| channel.open.contains_key(&member))
     }
 
-    /// The channel for `pair`, which is created if there is room.
+    /// The channel for `pair`, which is created if there is capacity.
     fn channel(&mut self, pair: HostPair) -> Option<&mut Channel> {
         if let Some(at) = self.channels.iter().position(|channel| channel.pair == pair) {
             return Some(&mut self.channels[at]);
@@ -450,11 +450,12 @@ impl SharedPeers {
             let _ = peers.send(member, &PeerMessage::Hosted(HostedMessage::Heartbeat));
             let timeout_us = self.config.raft.election_timeout_us;
             let Some(connection) = peers.connection_of(member) else { continue };
-            let is_silent = match peers.heard_us(member).map(|us| us + timeout_us <= self.now_us) {
-                Some(true) if silent.insert(member) => true,
-                Some(false) if silent.remove(&member) => false,
-                _ => continue,
-            };
+            let is_silent =
+                match peers.last_received_us(member).map(|us| us + timeout_us <= self.now_us) {
+                    Some(true) if silent.insert(member) => true,
+                    Some(false) if silent.remove(&member) => false,
+                    _ => continue,
+                };
             let change = LinkChange::Silence { connection, is_silent };
             events.extend(self.event_of_host(at, member, hosts, change));
         }

@@ -28,7 +28,7 @@ impl Balance {
     #[cold]
     pub fn on_attached<M: PageMap>(&mut self, cx: &mut Context<M>, member: u64) {
         let preferred = preferred_of(cx);
-        // Without a pre-vote, a campaign would depose a leader that this member has not heard yet.
+        // Without a pre-vote, a campaign would depose a leader that has not reached this member yet.
         let is_harmless = cx.config.raft.is_pre_vote || cx.term() == 0;
         let is_waiting = cx.stage == Stage::Starting && cx.leader().is_none();
         let is_follower = cx.raft.soft_state().role != raft::Role::Candidate;

@@ -43,7 +43,7 @@ const PAUSE_US_MAX: u64 = 600_000_000;
 /// A repair that failed is tried again only this often, because no interval ends during a repair.
 const REPAIR_AGAIN_US: u64 = 600_000_000;
 /// If a peer did not respond, it may yet have the page. The delay then begins at this and doubles.
-const UNANSWERED_AGAIN_US: u64 = 10_000_000;
+const NO_RESPONSE_AGAIN_US: u64 = 10_000_000;
 /// A page that is still corrupt after this many repairs in one pass is given up.
 const REPAIRS_PER_PAGE_MAX: u8 = 3;
 /// The most pages whose repairs, or failed repairs, are remembered.
@@ -62,7 +62,7 @@ pub(crate) struct PageScrub {
     unrepaired: BTreeSet<u64>,
     repair_again_us: u64,
     /// The delay after the next repair that a peer does not respond to.
-    unanswered_again_us: u64,
+    no_response_again_us: u64,
 }
 
 #[derive(Debug, Default)]
@@ -96,7 +96,7 @@ impl PageScrub {
             next_read: 0,
             unrepaired: BTreeSet::new(),
             repair_again_us: 0,
-            unanswered_again_us: UNANSWERED_AGAIN_US,
+            no_response_again_us: NO_RESPONSE_AGAIN_US,
         }
     }
 
@@ -262,9 +262,9 @@ fn repair<M: PageMap>(
         let is_first = scrub.unrepaired.is_empty();
         let remedy = scrub.give_up(page, now_us);
         if cx.page_repair.refusal(page) == Some(Unavailable::TimedOut) {
-            scrub.repair_again_us = scrub.repair_again_us.min(now_us + scrub.unanswered_again_us);
-            scrub.unanswered_again_us =
-                (scrub.unanswered_again_us << u32::from(is_first)).min(REPAIR_AGAIN_US);
+            scrub.repair_again_us = scrub.repair_again_us.min(now_us + scrub.no_response_again_us);
+            scrub.no_response_again_us =
+                (scrub.no_response_again_us << u32::from(is_first)).min(REPAIR_AGAIN_US);
         }
         remedy
     }
@@ -283,7 +283,7 @@ fn end_pass<M: PageMap>(cx: &mut Context<M>, pass: &Pass, metrics: &mut Metrics,
         return;
     }
     scrub.unrepaired.clear();
-    scrub.unanswered_again_us = UNANSWERED_AGAIN_US;
+    scrub.no_response_again_us = NO_RESPONSE_AGAIN_US;
     scrub.next_us = next_continuous_us(&cx.config, pass.started_us);
     metrics.add(Scalar::ScrubPasses, 1);
     metrics.set(Scalar::LastScrub, cx.now_us);
