@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A hello of the binary protocol counts as plaintext, although it begins with a checksum that
-//!   can look like a TLS record.
+//!   can look like a TLS record or an HTTP method.
 //! - The reply to a mismatch makes the other end fail at once, with a reason that it can show.
 //!
 //! Source: RFC 8446, sections 5.1 and 6.
@@ -35,7 +35,8 @@ impl Mismatch {
 
     /// What a listener sends before it closes a connection that began with `first`.
     pub fn reply(self, first: &[u8]) -> &'static [u8] {
-        let is_http1 = first[0].is_ascii_uppercase() && !first.starts_with(b"PRI ");
+        let is_http1 =
+            first[0].is_ascii_uppercase() && !first.starts_with(b"PRI ") && !is_hello(first);
         match self {
             Mismatch::Plaintext if is_http1 => {
                 b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
@@ -93,11 +94,12 @@ mod tests {
 
     #[test]
     fn a_binary_hello_is_plaintext_whatever_its_checksum() {
-        for record_type in [0x16, ALERT] {
-            let hello = [&[record_type, 3, 1][..], &[0; 29], &MAGIC.to_le_bytes()].concat();
+        for first_byte in 0..=u8::MAX {
+            let hello = [&[first_byte, 3, 1][..], &[0; 29], &MAGIC.to_le_bytes()].concat();
             assert!(!begins_handshake(&hello));
             assert_eq!(Mismatch::of(&hello, false), None);
             assert_eq!(Mismatch::of(&hello, true), Some(Mismatch::Plaintext));
+            assert_eq!(Mismatch::Plaintext.reply(&hello)[0], ALERT);
         }
     }
 
