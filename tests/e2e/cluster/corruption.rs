@@ -4,6 +4,7 @@
 //!
 //! Source: docs/design/repair.md.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use ::tests::process::wal_frames::{Frame, flip, newest_segment, wait_for_idle_frame};
@@ -24,6 +25,7 @@ fn wals_corrupt_in_different_places_are_repaired_from_each_other() {
     let _guard = run_exclusively();
     let mut cluster = three_members();
     let urls: Vec<String> = ALL.iter().map(|&member| cluster.client_url(member)).collect();
+    let mut ends = ALL.map(|member| wal_end(&mut cluster, member));
     let load = Load::start(&urls, Vec::new());
     load.wait_for_new(WRITES);
     let mut records = load.stop();
@@ -35,7 +37,7 @@ fn wals_corrupt_in_different_places_are_repaired_from_each_other() {
         ALL.iter().for_each(|&member| cluster.member(member).kill());
         for member in 0..=round {
             // Use a different position in each log, so that no entry is lost on two members.
-            corrupt_wal_frame(&mut cluster, member, 4 + 4 * member + round);
+            corrupt_wal_frame(&mut cluster, member, &ends[member], 4 + 4 * member + round);
         }
         ALL.iter().for_each(|&member| cluster.member(member).spawn());
         for member in ALL {
@@ -47,6 +49,7 @@ fn wals_corrupt_in_different_places_are_repaired_from_each_other() {
         }
         verify(&cluster, &ALL, &records);
         assert_same_hash(&cluster, &ALL);
+        ends = ALL.map(|member| wal_end(&mut cluster, member));
         let load = Load::start(&urls, records);
         load.wait_for_new(WRITES);
         records = load.stop();
@@ -175,9 +178,19 @@ const PAGE_KIND_AT: usize = 24;
 const PAGE_KIND_LEAF: u8 = 1;
 
 /// Inverts a payload byte of the entry frame that is `part` sixteenths into the newest segment.
-fn corrupt_wal_frame(cluster: &mut Cluster, member: usize, part: usize) {
+///
+/// Only frames after `end` count. Idle checkpoints may cover the earlier ones, which then need no
+/// repair.
+fn corrupt_wal_frame(cluster: &mut Cluster, member: usize, end: &(PathBuf, usize), part: usize) {
     let (segment, frames) = newest_segment(cluster.member(member));
-    let frames: Vec<&Frame> = frames.iter().filter(|one| one.has_entries).collect();
+    let earlier = if segment == end.0 { end.1 } else { 0 };
+    let frames: Vec<&Frame> = frames[earlier..].iter().filter(|one| one.has_entries).collect();
     let frame = frames[frames.len() * part / 16];
     flip(&segment, frame.offset + frame.payload_offset + frame.payload_size / 2);
+}
+
+/// The member's newest WAL segment, and its number of frames.
+fn wal_end(cluster: &mut Cluster, member: usize) -> (PathBuf, usize) {
+    let (segment, frames) = newest_segment(cluster.member(member));
+    (segment, frames.len())
 }
