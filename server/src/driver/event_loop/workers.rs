@@ -27,6 +27,9 @@ use crate::driver::{CoreParts, Program, of_group};
 use crate::error::Fault;
 use crate::log::Logger;
 
+/// A value with the hosted group that it belongs to, or `None` for the core's own keyspace.
+type OfGroup<T> = (Option<HostedId>, T);
+
 /// The worker threads of one core. Dropping this waits for their remaining jobs.
 pub(super) struct Workers {
     /// Present if the core has a WAL.
@@ -213,7 +216,7 @@ impl<W: Worker> AuthWorker<W> {
         Ok(())
     }
 
-    fn report(&mut self) -> Result<Option<(Option<HostedId>, W::Report)>, Fault> {
+    fn report(&mut self) -> Result<Option<OfGroup<W::Report>>, Fault> {
         let report = self.thread.as_mut().map_or(Ok(None), WorkerThread::report)?;
         Ok(report.map(|report| (self.groups.pop_front().expect("it has a job"), report)))
     }
