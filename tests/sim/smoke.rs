@@ -58,9 +58,10 @@ fn a_flood_of_writes_reaches_overlap_and_backpressure() {
 /// The network's latency makes the clients slower than the member, which coalescing requires.
 #[test]
 fn bulk_writes_are_coalesced_with_one_and_three_members() {
-    for members in [1, 3] {
+    // Each member sees only its own callers, so three members need more of them.
+    for (members, callers) in [(1, 8), (3, 16)] {
         let mut plan = Plan::steady(1, members);
-        (plan.callers, plan.watchers, plan.pipeline) = (8, 0, 64);
+        (plan.callers, plan.watchers, plan.pipeline) = (callers, 0, 64);
         (plan.think_us, plan.value_size_bytes_max) = ((0, 0), 20);
         plan.shares =
             Shares { put: 1, read: 0, delete: 0, txn: 0, lease: 0, compact: 0, mistake: 0 };
