@@ -13,8 +13,9 @@
 
 use api::status::TOO_MANY_OPS;
 use api::wire::{
-    Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, Flow, KeyspaceReply, KeyspaceRequest, Message, Outbox,
-    Request, ServerIdentity, ServerLimits, WireApplication, WireSession,
+    Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, Flow, KeyspaceReply,
+    KeyspaceRequest, Message, Outbox, Request, ServerIdentity, ServerLimits, WireApplication,
+    WireSession,
 };
 use corestone_fuzz::{Input, chunks, seal_frame};
 
