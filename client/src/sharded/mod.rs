@@ -57,7 +57,7 @@ pub struct ShardedClient {
 }
 
 impl ShardedClient {
-    /// Connects to an endpoint in `options`, waiting up to [`ScopedOptions::request_timeout`] for one, and
+    /// Connects to an endpoint in `options`, waiting up to their `request_timeout` for one, and
     /// fetches the shard map of [`ScopedOptions::keyspace`]. The other members are found through it.
     ///
     /// # Errors
