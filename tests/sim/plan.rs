@@ -378,7 +378,8 @@ impl Plan {
         // The keyspaces' clients take the place of some others, so that a run costs about the same.
         self.callers = self.callers.min(3);
         self.watchers = self.watchers.min(1);
-        self.wal_segment_size_bytes = *random.pick(&[512 << 10, 2 << 20]);
+        // A segment must hold its head and a full frame of 1 MiB.
+        self.wal_segment_size_bytes = *random.pick(&[1_280 << 10, 2 << 20]);
     }
 
     /// Removes the disasters that could legitimately lose writes in this plan: any of them together
