@@ -426,7 +426,8 @@ impl<M: PageMap> HostedGroups<M> {
         let has_failed =
             self.stopped.stages().any(|(id, it)| it == Stage::Failed && id.key() == origin.group);
         let timeout_us = REQUEST_TIMEOUT_BASE_US + 2 * self.config.raft.election_timeout_us;
-        let refused = match (has_failed, self.is_stopping) {
+        // A removed member runs on for a while, but starts serving no further group.
+        let refused = match (has_failed, self.is_stopping || self.catalog.is_removed) {
             (true, _) => refusal(origin, call, Unavailable::KeyspaceFailed),
             (false, true) => refusal(origin, call, Unavailable::Stopped),
             (false, false) => self.held.hold(origin, call, self.now_us + timeout_us),

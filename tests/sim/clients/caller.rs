@@ -242,7 +242,11 @@ impl Client for Caller {
             Incoming::Done { id, revision, response } => {
                 outcomes.push((id, Ok((revision, response))))
             }
-            Incoming::Failed { id, failure } => outcomes.push((id, Err(failure))),
+            Incoming::Failed { id, failure } => {
+                // A removed member may keep running for seconds, and serves no further call.
+                is_over |= failure.message == api::status::STOPPED.message;
+                outcomes.push((id, Err(failure)));
+            }
             Incoming::Finished => is_over = true,
             Incoming::Watch(_) => panic!("unexpected {incoming:?}"),
         });
