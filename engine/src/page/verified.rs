@@ -18,9 +18,8 @@ use super::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, chec
 const SLOTS: usize = 4_096;
 const CHUNK_SLOTS: usize = 64;
 /// Consecutive reads of a slot that must miss on the same page before that page is copied. Scans and
-/// uniformly random reads stay below this and do not churn the cache. So does a put of a cold key,
-/// whose checks read its leaf several times.
-const ADMISSION_MISSES: u8 = 8;
+/// uniformly random reads stay below this and do not churn the cache.
+const ADMISSION_MISSES: u8 = 4;
 
 /// A direct-mapped cache of single pages.
 #[derive(Debug)]
