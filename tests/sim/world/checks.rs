@@ -243,14 +243,16 @@ impl Checks {
         group: &RecoveredGroup,
         disk: &DiskImage,
     ) -> Result<(), Violation> {
-        if group.state.is_corrupt || !group.missing.is_empty() {
+        // Everything in a checkpoint was committed, whatever the hard state says.
+        let applied = disk.newest_meta(name).map_or(0, |meta| meta.applied_index);
+        let last_missing = group.missing.iter().map(|(_, last)| *last).max().unwrap_or(0);
+        if group.state.is_corrupt || applied < last_missing {
             // The member will repair its log from the others.
             return Ok(());
         }
         let state = group.state.hard_state;
-        // Everything in a checkpoint was committed, whatever the hard state says.
-        let applied = disk.newest_meta(name).map_or(0, |meta| meta.applied_index);
-        let entries = group.entries.iter().map(|entry| DiskEntry {
+        let entries = group.entries.iter().filter(|entry| last_missing < entry.index);
+        let entries = entries.map(|entry| DiskEntry {
             index: entry.index,
             term: entry.term,
             kind: entry.kind,
