@@ -10,10 +10,13 @@
 //!   machine's I/O.
 //! - `ctl` is the command-line client, `inspect` examines a member's files, and `backup` restores a
 //!   member from a backup. `doctor` checks whether a host suits a member.
+//! - `source` reads another cluster, for `standby` and for `archive`, the continuous backup.
+//!   `etcd_import` converts etcd's data directory.
 //! - `grpc_client` calls etcd's gRPC API, and `generate` writes man pages and shell completions.
 //!
 //! `tests/tidy.rs` lists the files that may use `unsafe`.
 
+pub mod archive;
 pub mod backup;
 pub mod bootstrap;
 pub mod config;
@@ -23,6 +26,7 @@ pub mod data_directory;
 pub mod doctor;
 pub mod driver;
 pub mod error;
+mod etcd_import;
 pub mod generate;
 pub mod grpc_client;
 mod host_wals;
@@ -37,6 +41,7 @@ pub mod member;
 pub mod rendezvous;
 mod segment_files;
 mod shard_config;
+pub mod source;
 #[cfg(target_env = "gnu")]
 pub mod static_resolver;
 pub mod tls;

@@ -24,7 +24,7 @@ use super::quoted::Quoted;
 
 /// The authentication state of a backup.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Accounts {
+pub(crate) struct Accounts {
     is_enabled: bool,
     revision: u64,
     /// Sorted by name.
@@ -34,7 +34,7 @@ pub(super) struct Accounts {
 
 /// The user or role that an error or warning is about.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Subject<'a> {
+pub(crate) struct Subject<'a> {
     backup: &'a BackupFile,
     kind: &'static str,
     name: &'a [u8],
@@ -44,7 +44,7 @@ pub(super) struct Subject<'a> {
 type Changes<'a> = Vec<(Subject<'a>, AuthChange<'a>)>;
 
 impl Accounts {
-    pub(super) fn read(backup: &BackupFile) -> Result<Accounts, SnapshotError> {
+    pub(crate) fn read(backup: &BackupFile) -> Result<Accounts, SnapshotError> {
         let mut accounts = Accounts::default();
         backup.for_each(record::AUTH, |key, value| {
             if key == users::ENABLED {
@@ -73,16 +73,16 @@ impl Accounts {
         Ok(accounts)
     }
 
-    pub(super) fn is_enabled(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.is_enabled
     }
 
-    pub(super) fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
     /// The password hash of the user `root`, if authentication is on.
-    pub(super) fn root_password_hash<'a>(
+    pub(crate) fn root_password_hash<'a>(
         &'a self,
         backup: &'a BackupFile,
     ) -> Result<Option<&'a str>, SnapshotError> {
@@ -100,7 +100,7 @@ impl Accounts {
     }
 
     /// The changes that create the roles and users. They leave authentication off.
-    pub(super) fn changes<'a>(
+    pub(crate) fn changes<'a>(
         &'a self,
         backup: &'a BackupFile,
         warnings: &mut Vec<String>,
@@ -130,7 +130,7 @@ impl Accounts {
 
     /// Adds the accounts to `store`. Call it last: with authentication on, every later command
     /// needs a caller.
-    pub(super) fn restore(
+    pub(crate) fn restore(
         &self,
         backup: &BackupFile,
         store: &mut NewStore,
@@ -203,7 +203,7 @@ impl<'a> Subject<'a> {
         }
     }
 
-    pub(super) fn refuse_size(&self) -> SnapshotError {
+    pub(crate) fn refuse_size(&self) -> SnapshotError {
         self.refuse("its name, password hash or one of its permissions is too long")
     }
 

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
-pub(super) use engine::command::import::REVISION_MAX;
+pub(crate) use engine::command::import::REVISION_MAX;
 use engine::limits::LEASE_TTL_S_MAX;
 use net::etcd::backup::record::{self, RevisionKey};
 
@@ -16,7 +16,7 @@ use crate::ctl::progress;
 
 /// The values that `etcdutl snapshot status` prints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Summary {
+pub(crate) struct Summary {
     /// CRC-32C of all bucket names, keys and values.
     pub hash: u32,
     /// The revision of the newest version.
@@ -28,7 +28,7 @@ pub(super) struct Summary {
 
 /// Everything in a backup except the versions of its keys.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Contents {
+pub(crate) struct Contents {
     /// The store's revision.
     pub revision: i64,
     /// The revision of the last compaction, finished or scheduled.
@@ -43,7 +43,7 @@ pub(super) struct Contents {
     pub accounts: Accounts,
 }
 
-pub(super) fn summary(backup: &BackupFile) -> Result<Summary, SnapshotError> {
+pub(crate) fn summary(backup: &BackupFile) -> Result<Summary, SnapshotError> {
     let _spinner = progress::spinner("Reading the backup");
     let mut summary = Summary::default();
     let mut live = HashSet::new();
@@ -74,7 +74,7 @@ pub(super) fn summary(backup: &BackupFile) -> Result<Summary, SnapshotError> {
 
 impl Contents {
     /// Reads and validates the metadata. Of the keys' versions, only the revisions are read.
-    pub(super) fn read(backup: &BackupFile) -> Result<Contents, SnapshotError> {
+    pub(crate) fn read(backup: &BackupFile) -> Result<Contents, SnapshotError> {
         let _spinner = progress::spinner("Reading the backup");
         let (mut compact_revision, mut keeps_deletions) = (0, false);
         backup.for_each(record::META, |key, value| {
@@ -124,7 +124,7 @@ impl Contents {
 
     /// The revision and the compact revision of a store that is restored at `revision` or above. A
     /// `revision` above the backup's is marked as compacted.
-    pub(super) fn revisions(&self, revision: i64, warnings: &mut Vec<String>) -> (i64, i64) {
+    pub(crate) fn revisions(&self, revision: i64, warnings: &mut Vec<String>) -> (i64, i64) {
         let mut compact_revision = self.compact_revision;
         if self.revision < revision {
             compact_revision = revision;

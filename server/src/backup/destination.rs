@@ -24,7 +24,7 @@ use crate::error::StartError;
 use crate::wal_base;
 
 /// The directories of the member that is being restored.
-pub(super) struct Destination<'a> {
+pub(crate) struct Destination<'a> {
     data: &'a Path,
     /// The WAL directory, if it is not the data directory.
     pub wal: Option<&'a Path>,
@@ -174,7 +174,7 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-pub(super) fn system(what: &'static str) -> impl FnOnce(io::Error) -> SnapshotError {
+pub(crate) fn system(what: &'static str) -> impl FnOnce(io::Error) -> SnapshotError {
     move |error| StartError::System { what, error }.into()
 }
 

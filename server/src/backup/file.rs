@@ -13,13 +13,13 @@ use crate::ctl::progress;
 
 /// An open backup file. Its errors include its path.
 #[derive(Debug)]
-pub(super) struct BackupFile {
+pub(crate) struct BackupFile {
     path: PathBuf,
     reader: Reader<FileSource>,
 }
 
 #[derive(Debug)]
-pub(super) struct FileSource(File);
+pub(crate) struct FileSource(File);
 
 impl Source for FileSource {
     type Error = io::Error;
@@ -34,7 +34,7 @@ impl Source for FileSource {
 
 impl BackupFile {
     /// Opens a backup and verifies its checksum, unless `skips_checksum` is set.
-    pub(super) fn open(path: &Path, skips_checksum: bool) -> Result<BackupFile, SnapshotError> {
+    pub(crate) fn open(path: &Path, skips_checksum: bool) -> Result<BackupFile, SnapshotError> {
         let refused = |reason: String| SnapshotError::File(path.to_path_buf(), reason);
         let unreadable = |error: io::Error| refused(error.to_string());
         let file = File::open(path).map_err(unreadable)?;
@@ -53,17 +53,17 @@ impl BackupFile {
         Ok(BackupFile { path: path.to_path_buf(), reader })
     }
 
-    pub(super) fn reader(&self) -> &Reader<FileSource> {
+    pub(crate) fn reader(&self) -> &Reader<FileSource> {
         &self.reader
     }
 
     /// Returns an error that rejects this file for `reason`.
-    pub(super) fn refuse(&self, reason: impl fmt::Display) -> SnapshotError {
+    pub(crate) fn refuse(&self, reason: impl fmt::Display) -> SnapshotError {
         SnapshotError::File(self.path.clone(), reason.to_string())
     }
 
     /// Visits a bucket's records in order, up to the first error. Returns whether it exists.
-    pub(super) fn for_each(
+    pub(crate) fn for_each(
         &self,
         bucket: &str,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), SnapshotError>,

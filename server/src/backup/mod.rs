@@ -13,21 +13,21 @@
 //!
 //! Source: etcd's `etcdutl/snapshot/v3_snapshot.go`.
 
-mod accounts;
+pub(crate) mod accounts;
 mod batches;
-mod contents;
-mod destination;
-mod file;
-mod new_store;
+pub(crate) mod contents;
+pub(crate) mod destination;
+pub(crate) mod file;
+pub(crate) mod new_store;
 mod part_file;
-mod quoted;
-mod restore;
+pub(crate) mod quoted;
+pub(crate) mod restore;
 #[cfg(test)]
 mod restore_test;
 mod salvage;
 mod shards;
 mod status;
-mod versions;
+pub(crate) mod versions;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -114,7 +114,7 @@ struct RestoreArguments {
 
 /// Why a `snapshot` command failed.
 #[derive(Debug, thiserror::Error)]
-enum SnapshotError {
+pub(crate) enum SnapshotError {
     /// The arguments are invalid, or name directories that cannot be used.
     #[error("{0}")]
     Usage(String),
@@ -199,7 +199,8 @@ fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
         .filter(|revision| *revision <= REVISION_MAX)
         .ok_or_else(|| SnapshotError::Usage("--bump-revision is too large".to_owned()))?;
     let destination = destination.prepare(&settings)?;
-    let built = restore::build_member(&settings, &destination, &backup, &contents, bump);
+    let fill = |store: &mut _| restore::fill(store, &backup, &contents, bump);
+    let built = restore::build_member(&settings, &destination, fill);
     let restore::Restored { revision, warnings } = built
         .and_then(|restored| destination.finish().map(|()| restored))
         .inspect_err(|_| destination.roll_back())?;

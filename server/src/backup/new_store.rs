@@ -17,17 +17,17 @@ use crate::driver::pages::page_worker::{PageJob, PageWorker};
 use crate::driver::workers::thread::Worker;
 
 /// The Raft term of everything restored from a backup. Every elected leader has a higher term.
-pub(super) const TERM: u64 = 1;
+pub(crate) const TERM: u64 = 1;
 
 /// A store that is being filled, and the worker that writes its pages synchronously.
-pub(super) struct NewStore {
+pub(crate) struct NewStore {
     pub engine: Engine<PageFileMap>,
     worker: PageWorker,
 }
 
 impl NewStore {
     /// Creates an empty store with its page file at `path`.
-    pub(super) fn create(path: &Path) -> Result<NewStore, SnapshotError> {
+    pub(crate) fn create(path: &Path) -> Result<NewStore, SnapshotError> {
         let (map, worker, _) =
             page_file::open(path, None).map_err(system("create the page file"))?;
         map.allow_read_ahead();
@@ -35,7 +35,7 @@ impl NewStore {
     }
 
     /// Applies a command as the next log entry.
-    pub(super) fn apply(&mut self, command: &Command<'_>) -> Result<Response, SnapshotError> {
+    pub(crate) fn apply(&mut self, command: &Command<'_>) -> Result<Response, SnapshotError> {
         let mut entry = Vec::new();
         command::encode(command, ProposalId::default(), &mut entry);
         let index = self.engine.applied_index() + 1;
@@ -46,7 +46,7 @@ impl NewStore {
     }
 
     /// Compacts at `revision` and runs the compaction to completion.
-    pub(super) fn compact(&mut self, revision: i64) -> Result<(), SnapshotError> {
+    pub(crate) fn compact(&mut self, revision: i64) -> Result<(), SnapshotError> {
         if revision <= 0 {
             return Ok(());
         }
@@ -58,11 +58,11 @@ impl NewStore {
     }
 
     /// Writes a checkpoint if the modified pages in memory have reached their limit.
-    pub(super) fn checkpoint_if_full(&mut self) -> Result<(), SnapshotError> {
+    pub(crate) fn checkpoint_if_full(&mut self) -> Result<(), SnapshotError> {
         if self.engine.interval_is_full() { self.checkpoint() } else { Ok(()) }
     }
 
-    pub(super) fn checkpoint(&mut self) -> Result<(), SnapshotError> {
+    pub(crate) fn checkpoint(&mut self) -> Result<(), SnapshotError> {
         let plan = self.engine.end_interval();
         let pages = plan.writes.into_iter().map(|write| (write.first.0, write.bytes)).collect();
         let (interval, slot, bytes) = (plan.interval, plan.meta_slot.0, plan.meta);

@@ -5,7 +5,7 @@ use std::fmt;
 /// Displays bytes in double quotes and escapes everything but printable ASCII, so that a key cannot
 /// forge a line or control the terminal. Long input is truncated and followed by its size.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Quoted<'a>(pub &'a [u8]);
+pub(crate) struct Quoted<'a>(pub &'a [u8]);
 
 impl fmt::Display for Quoted<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

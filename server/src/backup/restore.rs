@@ -34,20 +34,18 @@ use crate::shard_config::shard_config;
 
 /// The result of a restore.
 #[derive(Debug)]
-pub(super) struct Restored {
+pub(crate) struct Restored {
     /// The new store's revision.
     pub revision: i64,
     /// How and why the store differs from the backup.
     pub warnings: Vec<String>,
 }
 
-/// Builds a member in the destination's staging directory. Its store is at `revision` or above.
-pub(super) fn build_member(
+/// Builds a member in the destination's staging directory. `fill` loads its store.
+pub(crate) fn build_member(
     settings: &Settings,
     destination: &Destination<'_>,
-    backup: &BackupFile,
-    contents: &Contents,
-    revision: i64,
+    fill: impl FnOnce(&mut NewStore) -> Result<Restored, SnapshotError>,
 ) -> Result<Restored, SnapshotError> {
     let cpus = Cpus::of_this_process().map_err(system("read the affinity mask"))?;
     let cores = cpus.cores(settings.cores);
@@ -66,7 +64,7 @@ pub(super) fn build_member(
     store.apply(&shard::bootstrap::genesis(&config))?;
     store.apply(&Command::ClusterUpgrade(ClusterVersion::NEWEST))?;
     store.apply(&shard::bootstrap::members(members))?;
-    let restored = fill(&mut store, backup, contents, revision)?;
+    let restored = fill(&mut store)?;
     let _spinner = progress::spinner("Syncing");
     // Overwrite both meta pages: falling back to an older checkpoint would need log entries that do
     // not exist.
@@ -79,7 +77,7 @@ pub(super) fn build_member(
 }
 
 /// Loads a backup into an empty store. A `revision` above the backup's is marked as compacted.
-pub(super) fn fill(
+pub(crate) fn fill(
     store: &mut NewStore,
     backup: &BackupFile,
     contents: &Contents,

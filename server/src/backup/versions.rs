@@ -19,7 +19,7 @@ use super::file::BackupFile;
 use super::quoted::Quoted;
 
 /// Visits every version of `backup`, oldest first, with whether it is a deletion.
-pub(super) fn for_each(
+pub(crate) fn for_each(
     backup: &BackupFile,
     bar: &ProgressBar,
     mut visit: impl FnMut(Position, KeyValue<'_>, bool) -> Result<(), SnapshotError>,

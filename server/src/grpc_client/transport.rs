@@ -38,6 +38,7 @@ pub(super) async fn connect(endpoint: &Endpoint, options: &Options) -> Result<Ch
     };
     let origin = uri(if uses_tls { "https" } else { "http" })?;
     let mut builder = Channel::builder(uri("http")?).origin(origin);
+    builder = builder.initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     if !options.keepalive_time.is_zero() {
         builder = builder.http2_keep_alive_interval(options.keepalive_time.max(KEEPALIVE_TIME_MIN));
     }
@@ -89,3 +90,6 @@ async fn dial(address: Address, tls: Option<Tls>) -> io::Result<Box<dyn Socket>>
 
 /// The lower limit that Go's gRPC client has too.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
+/// Enough for 32 streams whose windows of 2 MiB are full, so that streams which are not being read do
+/// not block the others.
+const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;

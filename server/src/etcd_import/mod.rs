@@ -1,0 +1,1 @@
+//! Converts etcd's data directory.

@@ -1,0 +1,275 @@
+//! Reads another cluster, the *source*, through etcd's public API: a snapshot, the revisions that
+//! follow it, and the state that has no revisions. A standby and a continuous backup both copy their
+//! source this way. The source may be etcd 3.4 or later, or corestone.
+//!
+//! A [`Source`] talks to one member. After any error, the caller connects again.
+//!
+//! Invariant: a member that is cut off from its cluster fails [`Source::head`], so a caller that polls
+//! it never mistakes a stale member for an idle cluster.
+
+mod changes;
+
+use std::io::Write;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use api::status::{AUTH_OLD_REVISION, COMPACTED, INVALID_AUTH_TOKEN};
+use bytes::Bytes;
+pub use changes::{Change, Changes, ChangesError, Revision};
+use corestone_client::Credentials;
+use net::etcd::method::Method;
+use net::etcd::proto::etcdserverpb::{
+    AuthStatusRequest, AuthStatusResponse, LeaseLeasesRequest, LeaseLeasesResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, SnapshotRequest,
+    SnapshotResponse,
+};
+use prost::Message;
+use rustls::ClientConfig;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::{Code, Status, Streaming};
+
+use crate::grpc_client::{self, Connection, Endpoint, with_cause};
+
+/// The time for connecting, and for a call that does little work.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The leases whose TTLs are requested at the same time.
+const LEASE_CALLS_MAX: usize = 64;
+
+/// Where a source is, and how to log in. Clones share the choice of the next endpoint.
+#[derive(Clone, Debug)]
+pub struct SourceAddress {
+    /// The client URLs of its members; at least one.
+    pub endpoints: Vec<Endpoint>,
+    /// Without it, an endpoint that requires TLS trusts the system's CAs.
+    pub tls: Option<Arc<ClientConfig>>,
+    /// A user with the role `root`, if the source has authentication on.
+    pub credentials: Option<Credentials>,
+    /// A keyspace or shard of a corestone cluster, as `NAME` or `NAME/3`.
+    pub keyspace: Option<String>,
+    /// Counts the attempts to connect, so that each begins with another endpoint.
+    pub attempts: Arc<AtomicUsize>,
+}
+
+/// A connection to one member of the source. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Source {
+    endpoint: Endpoint,
+    connection: Arc<Mutex<Connection>>,
+    credentials: Option<Credentials>,
+}
+
+/// The newest state of a source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Head {
+    /// The ID of the cluster.
+    pub cluster_id: u64,
+    /// Every write that was acknowledged before the call has this revision or a lower one.
+    pub revision: i64,
+}
+
+/// Identifies a state of the users and roles. Every change of them gives another value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AuthVersion {
+    /// Whether authentication is on.
+    pub is_enabled: bool,
+    /// etcd's auth revision.
+    pub revision: u64,
+}
+
+impl SourceAddress {
+    /// Connects to the next member that has a leader, and logs in. Tries each endpoint once.
+    ///
+    /// # Errors
+    /// The last endpoint's error, whose message names the endpoint.
+    pub async fn connect(&self) -> Result<(Source, Head), Status> {
+        let mut error = Status::unavailable("no endpoint was given");
+        for _ in &self.endpoints {
+            let attempt = self.attempts.fetch_add(1, Ordering::Relaxed);
+            let endpoint = &self.endpoints[attempt % self.endpoints.len()];
+            match self.connect_to(endpoint).await {
+                Ok(connected) => return Ok(connected),
+                Err(status) => {
+                    error = Status::new(status.code(), format!("{endpoint}: {}", status.message()));
+                }
+            }
+        }
+        Err(error)
+    }
+
+    async fn connect_to(&self, endpoint: &Endpoint) -> Result<(Source, Head), Status> {
+        let options = grpc_client::Options {
+            tls: self.tls.clone(),
+            server_name: None,
+            dial_timeout: CALL_TIMEOUT,
+            keepalive_time: Duration::from_secs(10),
+            keepalive_timeout: Duration::from_secs(10),
+            response_bytes_max: i32::MAX as usize,
+        };
+        let mut connection = Connection::open(endpoint, &options).await?;
+        connection.select_keyspace(self.keyspace.as_deref())?;
+        let source = Source {
+            endpoint: endpoint.clone(),
+            connection: Arc::new(Mutex::new(connection)),
+            credentials: self.credentials.clone(),
+        };
+        source.log_in().await?;
+        let head = source.head().await?;
+        Ok((source, head))
+    }
+}
+
+impl Source {
+    /// The member's URL.
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    /// Reads the current revision linearizably.
+    pub async fn head(&self) -> Result<Head, Status> {
+        let header = self.probe(0, false).await?.header.unwrap_or_default();
+        Ok(Head { cluster_id: header.cluster_id, revision: header.revision })
+    }
+
+    /// The member's compact revision, if that is above `known` and above 1. `head` is a revision that
+    /// the member has reached; a compaction beyond it is reported as one at `head`.
+    pub async fn compaction_after(&self, known: i64, head: i64) -> Result<Option<i64>, Status> {
+        let (mut compacted, mut readable) = (known.max(1), head);
+        if head <= compacted || !self.is_compacted(compacted).await? {
+            return Ok(None);
+        }
+        while compacted + 1 < readable {
+            let middle = compacted + (readable - compacted) / 2;
+            match self.is_compacted(middle).await? {
+                true => compacted = middle,
+                false => readable = middle,
+            }
+        }
+        Ok(Some(readable))
+    }
+
+    async fn is_compacted(&self, revision: i64) -> Result<bool, Status> {
+        match self.probe(revision, true).await {
+            Err(status) if status.message() == COMPACTED.message => Ok(true),
+            response => response.map(|_| false),
+        }
+    }
+
+    async fn probe(&self, revision: i64, serializable: bool) -> Result<RangeResponse, Status> {
+        let key = Bytes::from_static(b"\0");
+        let request =
+            RangeRequest { key, revision, serializable, count_only: true, ..Default::default() };
+        self.call(Method::Range, request).await
+    }
+
+    /// Writes the member's snapshot, a backup file that ends with its checksum, to `output`. The
+    /// checksum is not verified.
+    pub async fn download(&self, output: &mut impl Write) -> Result<(), Status> {
+        // A call that is refused for its token logs in again, which a stream does not.
+        self.head().await?;
+        let request = tokio_stream::once(SnapshotRequest {});
+        let mut pieces: Streaming<SnapshotResponse> =
+            self.connection().await.stream(Method::Snapshot, request).await?;
+        while let Some(piece) = pieces.message().await.map_err(with_cause)? {
+            output.write_all(&piece.blob).map_err(|error| {
+                Status::resource_exhausted(format!("cannot write the snapshot: {error}"))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// The IDs of the leases that this member knows, in ascending order.
+    pub async fn lease_ids(&self) -> Result<Vec<i64>, Status> {
+        let list: LeaseLeasesResponse =
+            self.call(Method::LeaseLeases, LeaseLeasesRequest {}).await?;
+        let mut ids: Vec<_> = list.leases.iter().map(|lease| lease.id).collect();
+        ids.sort_unstable();
+        Ok(ids)
+    }
+
+    /// Returns each lease's ID with the TTL in seconds that it was granted, in ascending order. Leases
+    /// that do not exist any more are left out.
+    pub async fn lease_ttls(&self, ids: &[i64]) -> Result<Vec<(i64, i64)>, Status> {
+        let mut ttls = Vec::new();
+        for ids in ids.chunks(LEASE_CALLS_MAX) {
+            let mut calls = JoinSet::new();
+            for id in ids {
+                let (source, request) =
+                    (self.clone(), LeaseTimeToLiveRequest { id: *id, keys: false });
+                calls.spawn(async move { source.call(Method::LeaseTimeToLive, request).await });
+            }
+            for response in calls.join_all().await {
+                let LeaseTimeToLiveResponse { id, granted_ttl, .. } = response?;
+                ttls.extend((0 < granted_ttl).then_some((id, granted_ttl)));
+            }
+        }
+        ttls.sort_unstable();
+        Ok(ttls)
+    }
+
+    /// The version of the users and roles, or `None` for etcd 3.4, which does not report it. Only a
+    /// snapshot has the password hashes. etcd writes a log entry for this call.
+    pub async fn auth_version(&self) -> Result<Option<AuthVersion>, Status> {
+        match self.call(Method::AuthStatus, AuthStatusRequest {}).await {
+            Ok(AuthStatusResponse { enabled, auth_revision, .. }) => {
+                Ok(Some(AuthVersion { is_enabled: enabled, revision: auth_revision }))
+            }
+            Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            Err(status) => Err(status),
+        }
+    }
+
+    /// Makes a call that does little work.
+    pub async fn call<R: Message + Default + 'static>(
+        &self,
+        method: Method,
+        request: impl Message + Clone + 'static,
+    ) -> Result<R, Status> {
+        self.call_within(CALL_TIMEOUT, method, request).await
+    }
+
+    /// Makes a call, and logs in again if the token has become invalid.
+    pub async fn call_within<R: Message + Default + 'static>(
+        &self,
+        limit: Duration,
+        method: Method,
+        request: impl Message + Clone + 'static,
+    ) -> Result<R, Status> {
+        let attempt = || async {
+            within(limit, self.connection().await.unary(method, request.clone())).await
+        };
+        match attempt().await {
+            Err(status) if self.credentials.is_some() && needs_login(&status) => {
+                self.log_in().await?;
+                attempt().await
+            }
+            response => response,
+        }
+    }
+
+    async fn connection(&self) -> Connection {
+        self.connection.lock().await.clone()
+    }
+
+    async fn log_in(&self) -> Result<(), Status> {
+        let Some(Credentials { name, password }) = &self.credentials else { return Ok(()) };
+        within(CALL_TIMEOUT, self.connection.lock().await.log_in(name, password)).await
+    }
+}
+
+/// The last one means that authentication was turned on after the connection was made.
+fn needs_login(status: &Status) -> bool {
+    [INVALID_AUTH_TOKEN, AUTH_OLD_REVISION, api::status::USER_EMPTY]
+        .iter()
+        .any(|refusal| refusal.message == status.message())
+}
+
+async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let timed_out = |_| Status::deadline_exceeded(format!("no response within {limit:?}"));
+    timeout(limit, call).await.map_err(timed_out)?
+}
