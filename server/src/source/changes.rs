@@ -77,12 +77,17 @@ pub struct Changes {
 impl Source {
     /// Starts to read the revisions from `first` on, in a task of its own.
     pub fn changes(&self, first: i64) -> Changes {
+        self.changes_within(first, QUEUED_BYTES_MAX)
+    }
+
+    /// Like [`Source::changes`], with another bound on the bytes that wait for the reader.
+    pub fn changes_within(&self, first: i64, queued_bytes_max: usize) -> Changes {
         // The semaphore of `Watches::forward` bounds the queue.
         let (sender, queue) = mpsc::unbounded_channel();
         let watches = Watches { source: self.clone(), next: first, ahead: VecDeque::new() };
         let mut reader = JoinSet::new();
         reader.spawn(async move {
-            if let Err(error) = watches.forward(&sender).await {
+            if let Err(error) = watches.forward(&sender, queued_bytes_max).await {
                 // If the receiver is gone, the error does not matter.
                 let _ = sender.send(Err(error));
             }
@@ -120,13 +125,17 @@ struct Watches {
 }
 
 impl Watches {
-    async fn forward(mut self, queue: &mpsc::UnboundedSender<Queued>) -> Result<(), ChangesError> {
-        let space = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
+    async fn forward(
+        mut self,
+        queue: &mpsc::UnboundedSender<Queued>,
+        queued_bytes_max: usize,
+    ) -> Result<(), ChangesError> {
+        let space = Arc::new(Semaphore::new(queued_bytes_max));
         let mut watch = self.open(self.next).await?;
         loop {
             let (events, head) = self.receive(&mut watch).await?;
             let is_behind = span_of(&events) == CATCH_UP_REVISIONS;
-            let size_bytes = events.iter().map(size_of_event).sum::<usize>().min(QUEUED_BYTES_MAX);
+            let size_bytes = events.iter().map(size_of_event).sum::<usize>().min(queued_bytes_max);
             let revisions = group(events, &mut self.next)?;
             let share = Arc::clone(&space).acquire_many_owned(size_bytes as u32).await;
             let share = share.expect("the semaphore is never closed");
