@@ -7,7 +7,8 @@
 //!
 //! Invariants:
 //! - Other programs' files are left as they are. A directory with etcd's data, or with a member's
-//!   files but no identity file, is refused before anything is written to it.
+//!   files but no identity file, is refused before anything is written to it. `etcd_import` runs
+//!   first, and may have made a member of etcd's data.
 //! - Once a first start has created the WAL, a directory that lacks it is refused.
 //! - The identity file is replaced atomically.
 //! - A member's first start can be killed at any point and repeated.
@@ -108,6 +109,32 @@ impl DataDirectory {
             is_new,
             is_changed: false,
         })
+    }
+
+    /// Creates a member with `identity` in the new directory `path`. The caller has checked that
+    /// `wal_base` holds no other member's WAL.
+    pub(crate) fn create(
+        path: &Path,
+        wal_base: Option<&Path>,
+        identity: Identity,
+    ) -> Result<DataDirectory, DirectoryError> {
+        make_directory(path)?;
+        let mut directory = DataDirectory {
+            path: path.to_path_buf(),
+            wal_base: wal_base.unwrap_or(path).to_path_buf(),
+            _lock: take_lock(path, "data directory")?,
+            wal_lock: None,
+            identity,
+            is_new: true,
+            is_changed: false,
+        };
+        directory.commit_new_identity()?;
+        Ok(directory)
+    }
+
+    /// Whether the member was made from etcd's data directory.
+    pub fn is_imported(&self) -> bool {
+        self.path.join(contents::IMPORT_RECEIPT_NAME).exists()
     }
 
     /// Durably writes the identity of a new member, after which its other files may be created.
@@ -287,7 +314,7 @@ pub(crate) fn read_identity(path: &Path) -> Result<Option<Identity>, DirectoryEr
         .map_err(|reason| DirectoryError::Identity { path: path.to_path_buf(), reason })
 }
 
-fn write_identity(directory: &Path, identity: &Identity) -> Result<(), DirectoryError> {
+pub(crate) fn write_identity(directory: &Path, identity: &Identity) -> Result<(), DirectoryError> {
     replace_file(&directory.join(IDENTITY_NAME), &identity.render())
         .map_err(failed(directory, "write the identity file into"))
 }

@@ -51,8 +51,8 @@ pub enum StartError {
 pub enum DirectoryError {
     /// The directory belongs to etcd.
     #[error(
-        "data directory {} belongs to etcd (it contains {entry}); corestone cannot open it and has \
-         not changed it. {MIGRATION} with a new --data-dir",
+        "data directory {} belongs to etcd (it contains {entry}); nothing was changed. \
+         {MIGRATION}, with the --data-dir that holds member/",
         path.display()
     )]
     Etcd {
@@ -63,15 +63,15 @@ pub enum DirectoryError {
     },
     /// The WAL directory belongs to etcd.
     #[error(
-        "WAL directory {} belongs to etcd; corestone cannot open it and has not changed it. \
-         {MIGRATION} with a new --wal-dir",
+        "WAL directory {} belongs to etcd; nothing was changed. {MIGRATION}, with etcd's \
+         --data-dir. To start with an empty store instead, set a new --wal-dir",
         .0.display()
     )]
     EtcdWal(PathBuf),
     /// `--data-dir` is not set, and the directory that etcd would use holds etcd's data.
     #[error(
-        "--data-dir is not set, and etcd's default directory {} holds etcd's data, which corestone \
-         cannot open; nothing was changed. {MIGRATION}. To start with an empty store instead, set \
+        "--data-dir is not set, and etcd's default directory {} holds etcd's data; nothing \
+         was changed. {MIGRATION}. To start with an empty store instead, set \
          --data-dir={}",
         found.display(),
         own.display()
@@ -112,9 +112,9 @@ pub enum DirectoryError {
     },
     /// A new member's data directory has a subdirectory `NAME.etcd` that holds etcd's data.
     #[error(
-        "data directory {} holds no member, but {} holds etcd's data, which corestone cannot open; \
-         nothing was changed. {MIGRATION}. To start with an empty store instead, move that \
-         directory away",
+        "data directory {} holds no member, but {} holds etcd's data; nothing was changed. \
+         {MIGRATION}, with that directory as --data-dir. To start with an empty store instead, \
+         move it away",
         path.display(),
         found.display()
     )]
@@ -144,6 +144,16 @@ pub enum DirectoryError {
         .0.display()
     )]
     RestoreUnfinished(PathBuf),
+    /// An import into the directory was interrupted, and etcd's data is gone.
+    #[error(
+        "data directory {} holds an unfinished import of etcd's data; nothing was changed. Put \
+         etcd's data back, and start with --import-etcd-data",
+        .0.display()
+    )]
+    ImportUnfinished(PathBuf),
+    /// etcd's data cannot be imported, or has changed since its import.
+    #[error("cannot start on etcd's data, which was left as it is: {0}")]
+    Import(String),
     /// Another process holds the directory's lock.
     #[error(
         "{what} {} is in use by {}; stop that process or use another directory",
@@ -300,5 +310,5 @@ fn lock_holder(pid: Option<u32>) -> String {
 }
 
 /// How to move etcd's data to corestone.
-pub(crate) const MIGRATION: &str = "To migrate, run `etcdctl snapshot save FILE` against etcd, \
-                                    then `corestone snapshot restore FILE`";
+pub(crate) const MIGRATION: &str =
+    "To migrate, stop etcd and start corestone with --import-etcd-data";

@@ -2,7 +2,7 @@
 //! member and cluster IDs, and the origin: whether the member founded its cluster or joined it.
 //!
 //! The file is written at the member's first start. It is rewritten in only two cases:
-//! - `--force-new-cluster` increments the *epoch*, which counts the uses of that flag.
+//! - `--force-new-cluster` increments the *epoch*, which all members of a cluster share.
 //! - `--listen-keyspace-urls` names other keyspaces (independent stores within the cluster).
 //!
 //! Invariants:
@@ -44,7 +44,8 @@ pub struct Identity {
     /// sorted. The flag never makes one of `keyspaces` for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosted_keyspaces: Vec<String>,
-    /// How many times `--force-new-cluster` has been applied to this directory.
+    /// Begins at 0, or at the fingerprint of a store that was imported from etcd. Each
+    /// `--force-new-cluster` raises it by one.
     #[serde(default)]
     pub epoch: u64,
     /// How the member entered its cluster. Missing in directories that predate multi-member

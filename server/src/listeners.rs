@@ -155,7 +155,7 @@ fn endpoints_of(
 }
 
 /// Puts wildcard addresses last. `0.0.0.0` then leaves IPv6 to an IPv6 address with its port.
-fn in_bind_order(addresses: &[ListenAddress]) -> impl Iterator<Item = &ListenAddress> {
+pub(crate) fn in_bind_order(addresses: &[ListenAddress]) -> impl Iterator<Item = &ListenAddress> {
     let (wildcards, others): (Vec<_>, Vec<_>) = addresses
         .iter()
         .partition(|address| address.socket().is_some_and(|it| it.ip().is_unspecified()));

@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - Until the startup checks have passed, the member changes nothing on disk, except to create and
-//!   lock a new data directory. Only a new member listens meanwhile, on its client ports.
+//!   lock a new data directory, or to import etcd's data. Only a new member listens meanwhile, on
+//!   its client ports.
 //! - A new member writes its identity file (the member and cluster IDs) only after all ports are
 //!   bound.
 //! - An existing identity file is changed only after the member has opened the files of all its
@@ -48,7 +49,7 @@ use crate::machine::{self, Cpus};
 use crate::rendezvous::Rendezvous;
 use crate::shard_config::shard_config;
 use crate::tls::TlsFiles;
-use crate::{bootstrap, keyspace_flags};
+use crate::{bootstrap, etcd_import, keyspace_flags};
 
 /// The etcd version whose API is served.
 pub const ETCD_VERSION: &str = "3.7.1";
@@ -259,6 +260,7 @@ fn open_directory(
     early: &mut EarlyPorts,
     logger: &Logger,
 ) -> Result<DataDirectory, StartError> {
+    etcd_import::prepare_directory(settings, cores, early, logger)?;
     let etcd_default = settings.etcd_default_directory.as_deref();
     if let Some(etcd_default) = etcd_default {
         contents::check_etcd_default(etcd_default, &settings.data_directory)?;
@@ -367,9 +369,10 @@ fn log_start(
 ) {
     let identity = &directory.identity;
     let id_from_flags = member_id(&settings.peer_urls, &settings.cluster_token);
-    // A member that joined or used discovery did not get its ID from these flags.
+    // A member that joined, was imported or used discovery may not have its ID from these flags.
     let is_joiner = matches!(identity.birth, Some(StoredOrigin::Joiner(_)));
-    if !is_joiner && settings.discovery.is_none() && identity.member_id != id_from_flags {
+    let is_from_flags = !is_joiner && !directory.is_imported() && settings.discovery.is_none();
+    if is_from_flags && identity.member_id != id_from_flags {
         logger.warn(
             "the member ID in the data directory differs from the one that the flags imply; using \
                  the stored ID",

@@ -24,22 +24,24 @@ use crate::segment_files::is_segment;
 /// For a new member, refuses a directory that holds the WAL of another member or of etcd. Writes
 /// nothing.
 pub(crate) fn check_unused(base: &Path, data: &Path) -> Result<(), DirectoryError> {
-    if is_same(base, data) {
-        return Ok(());
+    match check_no_member(base, data)?.iter().any(|name| is_etcd_segment(name)) {
+        true => Err(DirectoryError::EtcdWal(base.to_path_buf())),
+        false => Ok(()),
     }
+}
+
+/// Like [`check_unused`], but accepts etcd's WAL. Returns the names in a separate WAL directory.
+pub(crate) fn check_no_member(base: &Path, data: &Path) -> Result<Vec<String>, DirectoryError> {
     let names = match names_in(base) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        _ if is_same(base, data) => Vec::new(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         names => names.map_err(failed(base, READ))?,
     };
-    for name in names {
-        if is_wal_name(&name) || [OWNER_NAME, IDENTITY_NAME].contains(&&*name) {
-            return Err(DirectoryError::WalTaken(base.to_path_buf()));
-        }
-        if is_etcd_segment(&name) {
-            return Err(DirectoryError::EtcdWal(base.to_path_buf()));
-        }
+    if names.iter().any(|name| is_wal_name(name) || [OWNER_NAME, IDENTITY_NAME].contains(&&**name))
+    {
+        return Err(DirectoryError::WalTaken(base.to_path_buf()));
     }
-    Ok(())
+    Ok(names)
 }
 
 /// Refuses to start if a keyspace has a page file but no WAL, as when the WAL's disk is not mounted
@@ -129,7 +131,7 @@ fn owner_text(birth_id: u64) -> String {
     format!("{birth_id:016x}\n")
 }
 
-fn is_same(base: &Path, data: &Path) -> bool {
+pub(crate) fn is_same(base: &Path, data: &Path) -> bool {
     let (base, data) = (base.canonicalize(), data.canonicalize());
     base.is_ok_and(|base| data.is_ok_and(|data| base == data))
 }

@@ -1,4 +1,5 @@
-//! Prepares the directories that a restore writes to, and commits or rolls back the result.
+//! Prepares the directories that a restore or an import of etcd's data writes to, and commits or
+//! rolls back the result.
 //!
 //! The member is built in a staging subdirectory of the data directory, which is on the same file
 //! system even if the data directory is a mount point. Its files move up into the data directory
@@ -16,11 +17,13 @@ use std::path::{Path, PathBuf};
 
 use super::SnapshotError;
 use crate::config::Settings;
+use crate::data_directory::contents::{self, IMPORT_RECEIPT_NAME, IMPORT_STAGING_NAME};
 use crate::data_directory::{
-    DEFAULT_KEYSPACE, IDENTITY_NAME, LOCK_NAME, make_directory, page_file_name, read_identity,
-    sync_directory, take_lock, wal_name,
+    DEFAULT_KEYSPACE, DataDirectory, IDENTITY_NAME, LOCK_NAME, make_directory, page_file_name,
+    read_identity, sync_directory, take_lock, wal_name,
 };
 use crate::error::StartError;
+use crate::identity::Identity;
 use crate::wal_base;
 
 /// The directories of the member that is being restored.
@@ -70,8 +73,35 @@ impl Destination<'_> {
         self.lock = Some(lock);
         // Another process may have written here before the lock was taken.
         Destination::check(settings)?;
-        self.clear().map_err(system("remove the files of an earlier restore"))?;
+        self.clear()?;
         Ok(self)
+    }
+
+    /// Prepares the directories for an import. They may hold the files of etcd and of other
+    /// programs, but no part of a member.
+    pub fn beside_etcd(settings: &Settings) -> Result<Destination<'_>, SnapshotError> {
+        let data = settings.data_directory.as_path();
+        let (staging, existed_before) = (data.join(IMPORT_STAGING_NAME), data.exists());
+        make_directory(data).map_err(StartError::Directory)?;
+        let lock = Some(take_lock(data, "data directory").map_err(StartError::Directory)?);
+        let wal = settings.wal_directory.as_deref().filter(|wal| !wal_base::is_same(wal, data));
+        let destination = Destination { data, wal, staging, existed_before, lock };
+        destination.clear()?;
+        contents::check_no_member(data)
+            .and_then(|()| wal.map_or(Ok(()), |wal| wal_base::check_no_member(wal, data).map(drop)))
+            .map_err(StartError::Directory)?;
+        Ok(destination)
+    }
+
+    /// Creates a member without a store in the staging directory. Also returns its WAL directory.
+    pub fn begin_member(
+        &self,
+        identity: Identity,
+    ) -> Result<(DataDirectory, PathBuf), SnapshotError> {
+        let directory = DataDirectory::create(&self.staging, self.wal, identity);
+        let directory = directory.map_err(StartError::Directory)?;
+        let wal_path = directory.wal_directory(DEFAULT_KEYSPACE).map_err(StartError::Directory)?;
+        Ok((directory, wal_path))
     }
 
     /// Removes everything that this restore created.
@@ -88,7 +118,11 @@ impl Destination<'_> {
     pub fn finish(&self) -> Result<(), SnapshotError> {
         let move_up = |name: &str| std::fs::rename(self.staging.join(name), self.data.join(name));
         let finish = || {
-            move_up(&page_file_name(DEFAULT_KEYSPACE))?;
+            for name in [&page_file_name(DEFAULT_KEYSPACE), IMPORT_RECEIPT_NAME] {
+                if self.staging.join(name).try_exists()? {
+                    move_up(name)?;
+                }
+            }
             if self.wal.is_none() {
                 move_up(&wal_name(DEFAULT_KEYSPACE))?;
             }
@@ -103,8 +137,12 @@ impl Destination<'_> {
     }
 
     /// Removes an unfinished restore's files. The staging directory proves that a restore began in
-    /// an empty directory, and the missing identity file proves that it did not finish.
-    fn clear(&self) -> io::Result<()> {
+    /// a directory without a member, and the missing identity file proves that it did not finish.
+    pub fn clear(&self) -> Result<(), SnapshotError> {
+        self.remove_created().map_err(system("remove the files of an earlier attempt"))
+    }
+
+    fn remove_created(&self) -> io::Result<()> {
         if !self.staging.exists() || self.data.join(IDENTITY_NAME).exists() {
             return Ok(());
         }
@@ -118,8 +156,9 @@ impl Destination<'_> {
     /// Returns the names that a restore creates in the data directory, the staging directory last.
     fn created_names(&self) -> Vec<String> {
         let log = self.wal.is_none().then(|| wal_name(DEFAULT_KEYSPACE));
-        let pages = [page_file_name(DEFAULT_KEYSPACE), STAGING_NAME.to_owned()];
-        log.into_iter().chain(pages).collect()
+        let staging = self.staging.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let others = [page_file_name(DEFAULT_KEYSPACE), IMPORT_RECEIPT_NAME.to_owned(), staging];
+        log.into_iter().chain(others).collect()
     }
 
     /// If the WAL directory is inside the data directory, returns the data directory's entry that

@@ -7,6 +7,7 @@ use api::{Command, ProposalId, Response};
 use engine::command;
 use engine::engine::{Applied, Engine};
 use engine::mvcc::budget::WorkBudget;
+use net::etcd::backup::Checksum;
 use shard::DEFAULT_GROUP;
 
 use super::SnapshotError;
@@ -51,6 +52,11 @@ impl NewStore {
             return Ok(());
         }
         self.apply(&Command::Compact { revision })?;
+        self.finish_compaction()
+    }
+
+    /// Removes the history below the compact revision.
+    pub(crate) fn finish_compaction(&mut self) -> Result<(), SnapshotError> {
         while let Some(mark) = self.engine.compact_pending() {
             self.apply(&Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub })?;
         }
@@ -63,13 +69,22 @@ impl NewStore {
     }
 
     pub(crate) fn checkpoint(&mut self) -> Result<(), SnapshotError> {
+        self.fingerprint().map(drop)
+    }
+
+    /// Writes a checkpoint, and returns a hash of its meta page, whose checksums cover all pages. It
+    /// has 52 bits, which programs that read JSON numbers as floats keep exact.
+    pub(crate) fn fingerprint(&mut self) -> Result<u64, SnapshotError> {
         let plan = self.engine.end_interval();
+        let mut checksum = Checksum::default();
+        checksum.update(&plan.meta);
+        let hash = *checksum.finish().first_chunk().expect("a checksum has 32 bytes");
         let pages = plan.writes.into_iter().map(|write| (write.first.0, write.bytes)).collect();
         let (interval, slot, bytes) = (plan.interval, plan.meta_slot.0, plan.meta);
         self.worker.work(PageJob::Write { pages })?;
         self.worker.work(PageJob::Sync { interval })?;
         self.worker.work(PageJob::Meta { interval, slot, bytes })?;
         self.engine.checkpoint_durable(interval);
-        Ok(())
+        Ok(u64::from_be_bytes(hash) >> 12)
     }
 }

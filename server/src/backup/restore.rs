@@ -14,7 +14,7 @@ use engine::wal::position::{GroupId, LogId, RunNumber};
 use engine::wal::record::{EntryId, HardState};
 use engine::wal::writer::{Start, Writer};
 use shard::DEFAULT_GROUP;
-use shard::config::MemberOrigin;
+use shard::config::{InitialMember, MemberOrigin};
 use shard::effect::SegmentOrigin;
 
 use super::contents::Contents;
@@ -25,10 +25,11 @@ use super::{SnapshotError, versions};
 use crate::bootstrap;
 use crate::config::Settings;
 use crate::ctl::progress;
-use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory, random_u64};
+use crate::data_directory::{DEFAULT_KEYSPACE, random_u64};
 use crate::driver::wal::files::{SegmentJob, WalDirectory};
 use crate::driver::workers::thread::Worker;
-use crate::error::{Fault, StartError};
+use crate::error::Fault;
+use crate::identity::Identity;
 use crate::machine::Cpus;
 use crate::shard_config::shard_config;
 
@@ -48,18 +49,24 @@ pub(crate) fn build_member(
     fill: impl FnOnce(&mut NewStore) -> Result<Restored, SnapshotError>,
 ) -> Result<Restored, SnapshotError> {
     let cpus = Cpus::of_this_process().map_err(system("read the affinity mask"))?;
-    let cores = cpus.cores(settings.cores);
-    let create_identity = || bootstrap::create_identity_offline(settings, cores);
-    let mut directory =
-        DataDirectory::open::<StartError>(&destination.staging, destination.wal, create_identity)?;
-    directory.commit_new_identity().map_err(StartError::Directory)?;
-    let wal_path = directory.wal_directory(DEFAULT_KEYSPACE).map_err(StartError::Directory)?;
-    let origin = directory.identity.origin(&settings.peer_urls);
-    let config = shard_config(settings, &directory, origin, cores)?;
-    let MemberOrigin::Initial { members } = &config.origin else {
+    let identity = bootstrap::create_identity_offline(settings, cpus.cores(settings.cores))?;
+    let MemberOrigin::Initial { members } = identity.origin(&settings.peer_urls) else {
         unreachable!("an offline identity is always an initial member");
     };
+    build_as(settings, destination, identity, &members, fill)
+}
 
+/// Like [`build_member`], for a member with this `identity` in a cluster with these voters.
+pub(crate) fn build_as(
+    settings: &Settings,
+    destination: &Destination<'_>,
+    identity: Identity,
+    members: &[InitialMember],
+    fill: impl FnOnce(&mut NewStore) -> Result<Restored, SnapshotError>,
+) -> Result<Restored, SnapshotError> {
+    let (origin, cores) = (identity.origin(&settings.peer_urls), identity.cores);
+    let (directory, wal_path) = destination.begin_member(identity)?;
+    let config = shard_config(settings, &directory, origin, cores)?;
     let mut store = NewStore::create(&directory.page_file(DEFAULT_KEYSPACE))?;
     store.apply(&shard::bootstrap::genesis(&config))?;
     store.apply(&Command::ClusterUpgrade(ClusterVersion::NEWEST))?;

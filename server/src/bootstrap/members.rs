@@ -70,10 +70,13 @@ pub enum FetchError {
     Invalid(String),
     /// The URL leads to etcd's peer port.
     #[error(
-        "it is an etcd member, and corestone cannot join an etcd cluster. {MIGRATION} for each \
+        "it is an etcd member, and corestone cannot join an etcd cluster. {MIGRATION} on each \
          member"
     )]
     Etcd,
+    /// The member waits for its peers to import etcd's data too. This is its report.
+    #[error("it is importing etcd's data, and waits for the other members")]
+    Importing(String),
     /// The URL leads to a client port of etcd or corestone.
     #[error("it is a client port, not a peer port; list each member by its peer URL")]
     ClientPort,
@@ -165,9 +168,9 @@ impl<T: Read + Write> Stream for T {}
 
 /// A socket whose operations all fail after a deadline. The deadline is enforced here, below TLS,
 /// because a TLS write may read from the socket during the handshake.
-struct TimedSocket {
-    socket: Socket,
-    deadline: Instant,
+pub(crate) struct TimedSocket {
+    pub socket: Socket,
+    pub deadline: Instant,
 }
 
 impl Read for TimedSocket {
@@ -232,6 +235,9 @@ fn parse_response(bytes: &[u8]) -> Result<Option<RemoteCluster>, FetchError> {
             return Err(not_peer_port(format!("the response is not HTTP/1 ({error}): {start:?}")));
         }
     };
+    if let Some(report) = header(&response, IMPORT_HEADER) {
+        return Err(FetchError::Importing(report.into_owned()));
+    }
     let status = || format!("the response is {:?}", first_line(bytes));
     match response.code {
         Some(200) => {}
@@ -295,6 +301,8 @@ fn not_peer_port(reason: impl Into<String>) -> FetchError {
     FetchError::NotPeerPort(reason.into())
 }
 
+/// The header with the report of a member that is importing etcd's data.
+pub(crate) const IMPORT_HEADER: &str = "X-Corestone-Import";
 const CLUSTER_ID_HEADER: &str = "x-etcd-cluster-id";
 /// The first byte of a TLS alert record.
 const TLS_ALERT: u8 = 21;

@@ -103,6 +103,15 @@ fn member_list(settings: &Settings, logger: &Logger) -> Result<InitialCluster, S
 /// because the old cluster may still be listening on the peer URLs.
 pub fn create_identity_offline(settings: &Settings, cores: u16) -> Result<Identity, StartError> {
     let (_, membership) = initial_membership(settings, &settings.initial_cluster()?)?;
+    identity_with_ids(settings, cores, membership)
+}
+
+/// Creates the identity of a member whose IDs are given, in a cluster that has not run yet.
+pub(crate) fn identity_with_ids(
+    settings: &Settings,
+    cores: u16,
+    membership: Membership,
+) -> Result<Identity, StartError> {
     identity(settings, cores, (Inherited::NEW_CLUSTER, membership))
 }
 
@@ -187,7 +196,7 @@ fn bootstrap_cluster(
     let remote = urls.iter().find_map(|url| match fetch(url, FETCH_WAIT_MAX, tls) {
         Ok(remote) => Some(Ok(remote)),
         // Anything else may be a proxy whose member has not started yet.
-        Err(error @ (FetchError::Etcd | FetchError::ClientPort)) => {
+        Err(error @ (FetchError::Etcd | FetchError::ClientPort | FetchError::Importing(_))) => {
             Some(Err(wrong_server(url, &error)))
         }
         Err(_) => None,
@@ -205,6 +214,12 @@ fn bootstrap_cluster(
     }
     // An initial member that starts late adopts the running cluster's setting.
     let running = remote.filter(|remote| remote.id == cluster_id);
+    let is_listed = |remote: &RemoteCluster| remote.members.iter().any(|it| it.id == own_id);
+    if running.as_ref().is_some_and(|remote| remote.epoch != 0 && is_listed(remote)) {
+        let text = "the cluster began with etcd's data, of which this member has none; start it \
+                    with --initial-cluster-state=existing";
+        return Err(StartError::Bootstrap(text.to_owned()));
+    }
     let checks_peer_addresses = running.is_none_or(|remote| remote.checks_peer_addresses);
     Ok((Inherited { checks_peer_addresses, ..Inherited::NEW_CLUSTER }, membership))
 }

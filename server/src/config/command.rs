@@ -16,11 +16,12 @@ Usage:
   corestone [FLAGS]             Run a member
   corestone ctl COMMAND         Send requests to a cluster, as etcdctl does
   corestone snapshot COMMAND    Examine a backup, restore one, or salvage one from a stopped member
+  corestone backup COMMAND      Keep a continuous backup, and restore any moment from it
   corestone inspect COMMAND     Print and verify a member's files
   corestone doctor [FLAGS]      Check whether this host suits a member, and say what to change
   corestone generate COMMAND    Write shell completions and man pages
 
-Add --help after ctl, snapshot, inspect or generate to list its commands.
+Add --help after ctl, snapshot, backup, inspect or generate to list its commands.
 
 Each flag can also be set in the environment: --data-dir is ETCD_DATA_DIR. A flag overrides its
 variable. An ignored flag has no effect. A refused flag stops the member from starting, unless it

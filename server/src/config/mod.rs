@@ -141,6 +141,8 @@ pub struct Settings {
     pub has_initial_corrupt_check: bool,
     /// Whether to restart as a one-member cluster, dropping all other members.
     pub is_force_new_cluster: bool,
+    /// Whether a new member converts etcd's data if it finds any.
+    pub imports_etcd_data: bool,
     /// Whether to keep every log entry instead of releasing old WAL segments.
     pub is_log_retained: bool,
     /// Disk space to reserve for when the disk fills. `None` selects the default; 0 disables it.
@@ -319,6 +321,7 @@ impl Settings {
             is_pre_vote: switch("pre-vote")?,
             has_initial_corrupt_check,
             is_force_new_cluster: switch("force-new-cluster")?,
+            imports_etcd_data: switch("import-etcd-data")?,
             is_log_retained: check_one_of(&values, "log-retention", &["bounded", "all"])? == "all",
             memory,
             scrub_bytes_per_s: number(&values, "scrub-bytes-per-second", 0, 1 << 40)? as u64,

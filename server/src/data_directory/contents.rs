@@ -35,13 +35,7 @@ pub(crate) fn check(path: &Path) -> Result<(), DirectoryError> {
     if let Some(entry) = names.iter().find_map(|name| etcd_entry(&path, name)) {
         return Err(DirectoryError::Etcd { path, entry });
     }
-    if names.iter().any(|name| name == RESTORE_NAME) {
-        return Err(DirectoryError::RestoreUnfinished(path));
-    }
-    let is_of_member = |name: &&String| is_member_file(name) || is_hosted_entry(&path, name);
-    if let Some(entry) = names.iter().find(is_of_member).cloned() {
-        return Err(DirectoryError::IdentityMissing { path, entry });
-    }
+    check_no_member(&path)?;
     // etcd's data under another name may be a copy that a launcher has set aside, such as
     // `etcd-old`. `report` warns of that.
     for name in names {
@@ -54,6 +48,27 @@ pub(crate) fn check(path: &Path) -> Result<(), DirectoryError> {
         }
     }
     Ok(())
+}
+
+/// Refuses a directory that holds any of a member's files, or an unfinished restore or import.
+pub(crate) fn check_no_member(path: &Path) -> Result<(), DirectoryError> {
+    let names = names_in(path).map_err(failed(path, "read the data directory"))?;
+    let path = path.to_path_buf();
+    if names.iter().any(|name| name == IDENTITY_NAME) {
+        // The caller found none, so another process has just created it.
+        return Err(DirectoryError::Locked { what: "data directory", path, pid: None });
+    }
+    if names.iter().any(|name| name == RESTORE_NAME) {
+        return Err(DirectoryError::RestoreUnfinished(path));
+    }
+    if names.iter().any(|name| name == IMPORT_STAGING_NAME) {
+        return Err(DirectoryError::ImportUnfinished(path));
+    }
+    let is_of_member = |name: &String| is_member_file(name) || is_hosted_entry(&path, name);
+    match names.into_iter().find(is_of_member) {
+        Some(entry) => Err(DirectoryError::IdentityMissing { path, entry }),
+        None => Ok(()),
+    }
 }
 
 /// Whether the directory has a page file or the reserve, or cannot be read. A member creates them
@@ -99,6 +114,10 @@ pub fn report(path: &Path, is_new: bool, etcd_default: Option<&Path>, logger: &L
         let message = "the data directory holds other programs' files; leaving them as they are";
         logger.info(message, &[data_dir.clone(), files]);
     }
+    // The import has a log line of its own for the original.
+    let is_imported = path.join(IMPORT_RECEIPT_NAME).exists();
+    foreign.retain(|name| !is_imported || name != ETCD_MEMBER_NAME);
+    let etcd_default = etcd_default.filter(|it| !is_imported || it.join(IDENTITY_NAME).exists());
     let below = foreign.iter().map(|name| path.join(name));
     let stores = below.chain(etcd_default.map(Path::to_path_buf)).filter(|it| holds_store(it));
     for store in stores.take(NAMES_LOGGED_MAX) {
@@ -141,7 +160,7 @@ fn is_member_file(name: &str) -> bool {
     let keyspace = name.strip_suffix(".side").unwrap_or(name).strip_suffix(".pages");
     keyspace.is_some_and(|keyspace| keyspace == DEFAULT_KEYSPACE || is_valid_name(keyspace))
         || is_wal_name(name)
-        || [RESERVE_NAME, OWNER_NAME].contains(&name)
+        || [RESERVE_NAME, OWNER_NAME, IMPORT_RECEIPT_NAME].contains(&name)
 }
 
 /// Describes the entry `name` if it shows that `path` is etcd's data directory, the member
@@ -164,9 +183,13 @@ const BEFORE_IDENTITY: &[&str] = &[LOCK_NAME, FIRST_START_NAME, CERTIFICATES_NAM
 pub(crate) const RESERVE_NAME: &str = "reserve";
 /// The directory in which `corestone snapshot restore` builds a member.
 const RESTORE_NAME: &str = "restoring";
-const ETCD_MEMBER_NAME: &str = "member";
+/// The directory in which an import of etcd's data builds a member.
+pub(crate) const IMPORT_STAGING_NAME: &str = "importing";
+/// The file that says which of etcd's databases was imported.
+pub(crate) const IMPORT_RECEIPT_NAME: &str = "etcd-import.json";
+pub(crate) const ETCD_MEMBER_NAME: &str = "member";
 const ETCD_DATABASE: &str = "member/snap/db";
-const ETCD_DATABASE_IN_MEMBER: &str = "snap/db";
+pub(crate) const ETCD_DATABASE_IN_MEMBER: &str = "snap/db";
 const NAMES_LOGGED_MAX: usize = 16;
 
 #[cfg(test)]
@@ -206,6 +229,7 @@ mod tests {
             (&format!("wal/{segment}"), "belongs to etcd (it contains wal/)"),
             (segment, "belongs to etcd"),
             ("restoring/corestone.json", "unfinished restore"),
+            ("importing/corestone.json", "unfinished import"),
             ("data/corestone.json", "/data holds a corestone member"),
             ("m1.etcd/member/snap/db", "/m1.etcd holds etcd's data"),
             ("wal-0/x", "\"wal-0\" but no corestone.json"),

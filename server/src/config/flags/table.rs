@@ -39,6 +39,9 @@ const MEMBER: &[Flag] = &[
         "A separate directory for the write-ahead log (WAL), for example on a faster disk. Each \
          member needs its own.")
         .defaults_to("the data directory"),
+    switch("import-etcd-data", "false",
+        "If the data directory holds a stopped etcd member, convert it beside the original, which \
+         stays as it is. The flag may stay set afterwards."),
 ];
 
 #[rustfmt::skip]
