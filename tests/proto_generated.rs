@@ -13,16 +13,24 @@ use protox::prost_reflect::prost_types::{
     FileDescriptorSet,
 };
 
-const PROTO_FILES: [&str; 6] =
-    ["kv.proto", "auth.proto", "rpc.proto", "v3election.proto", "v3lock.proto", "health.proto"];
+const PROTO_FILES: [&str; 7] = [
+    "kv.proto",
+    "auth.proto",
+    "rpc.proto",
+    "v3election.proto",
+    "v3lock.proto",
+    "standby.proto",
+    "health.proto",
+];
 
 /// For each protobuf package, the names of the generator's output file and of the committed file.
-const GENERATED: [(&str, &str); 6] = [
+const GENERATED: [(&str, &str); 7] = [
     ("mvccpb.rs", "mvccpb.rs"),
     ("authpb.rs", "authpb.rs"),
     ("etcdserverpb.rs", "etcdserverpb.rs"),
     ("v3electionpb.rs", "v3electionpb.rs"),
     ("v3lockpb.rs", "v3lockpb.rs"),
+    ("corestonepb.rs", "corestonepb.rs"),
     ("grpc.health.v1.rs", "health.rs"),
 ];
 

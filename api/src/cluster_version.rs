@@ -21,11 +21,13 @@ pub enum ClusterVersion {
     V2 = 2,
     /// Adds keyspaces that are created and dropped at run time.
     V3 = 3,
+    /// Adds standbys.
+    V4 = 4,
 }
 
 impl ClusterVersion {
     /// The highest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V3;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V4;
 
     /// The version with this number, if this release supports it.
     pub fn from_number(number: u16) -> Option<ClusterVersion> {
@@ -38,7 +40,8 @@ impl ClusterVersion {
         match self {
             ClusterVersion::V1 => Some(ClusterVersion::V2),
             ClusterVersion::V2 => Some(ClusterVersion::V3),
-            ClusterVersion::V3 => None,
+            ClusterVersion::V3 => Some(ClusterVersion::V4),
+            ClusterVersion::V4 => None,
         }
     }
 
@@ -57,6 +60,7 @@ impl Command<'_> {
         match self {
             Command::AsUser { command, .. } => command.first_version(),
             Command::ImportBegin | Command::Import { .. } => ClusterVersion::V3,
+            Command::Standby { .. } => ClusterVersion::V4,
             Command::Genesis { .. }
             | Command::Put(_)
             | Command::DeleteRange(_)

@@ -385,6 +385,11 @@ pub enum Command<'a> {
     Import {
         batch: &'a [u8],
     },
+    /// A step of a standby, which only a member proposes. It is validated when it is applied. Since
+    /// cluster version 4.
+    Standby {
+        step: &'a [u8],
+    },
     /// Raises the cluster version. A version that is not higher changes nothing.
     ClusterUpgrade(ClusterVersion),
     /// Advances the lease clock, by at most `LEASE_TICK_MS_MAX`. Since cluster version 2.
@@ -460,6 +465,16 @@ pub enum Reject {
     NotRestoring,
     /// An import batch is malformed, or does not follow the previous one.
     ImportInvalid,
+    /// The cluster is a standby, which takes no writes.
+    Standby,
+    /// The cluster is a standby that does not have its first snapshot yet.
+    StandbyLoading,
+    /// The cluster is not a standby.
+    NotStandby,
+    /// Another step of the standby came first.
+    StandbyStepOutdated,
+    /// A step of the standby is malformed, or does not fit the store.
+    StandbyStepInvalid,
     MemberNotFound,
     MemberExists,
     /// The ID belongs to a member that was removed.

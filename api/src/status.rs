@@ -147,6 +147,11 @@ pub fn from_reject(reject: Reject) -> Status {
         Reject::Restoring => RESTORING,
         Reject::NotRestoring => NOT_RESTORING,
         Reject::ImportInvalid => IMPORT_INVALID,
+        Reject::Standby => STANDBY,
+        Reject::StandbyLoading => STANDBY_LOADING,
+        Reject::NotStandby => NOT_STANDBY,
+        Reject::StandbyStepOutdated => STANDBY_STEP_OUTDATED,
+        Reject::StandbyStepInvalid => STANDBY_STEP_INVALID,
         Reject::MemberNotFound | Reject::MemberRemoved => MEMBER_NOT_FOUND,
         Reject::MemberExists => MEMBER_EXISTS,
         Reject::PeerUrlExists => PEER_URL_EXISTS,
@@ -297,6 +302,16 @@ statuses! {
          keyspace and restore it again";
     NOT_RESTORING = FailedPrecondition, "corestone: the keyspace is not waiting for this backup";
     IMPORT_INVALID = InvalidArgument, "corestone: a part of the backup is malformed or out of order";
+    STANDBY = FailedPrecondition,
+        "corestone: this cluster is a read-only standby; write to its source, or run `corestone ctl \
+         follow promote`";
+    STANDBY_LOADING = Unavailable,
+        "corestone: this standby is still loading its source's snapshot; see `corestone ctl follow \
+         status`";
+    NOT_STANDBY = FailedPrecondition, "corestone: this cluster or keyspace is not a standby";
+    STANDBY_STEP_OUTDATED = Aborted, "corestone: another member has changed the standby meanwhile";
+    STANDBY_STEP_INVALID = InvalidArgument,
+        "corestone: the source's data is invalid or does not continue the standby's";
     GATEWAY_NOT_FOUND = NotFound, "Not Found";
     GATEWAY_METHOD_NOT_ALLOWED = Unimplemented, "Method Not Allowed";
     HEALTH_UNKNOWN_SERVICE = NotFound, "unknown service";

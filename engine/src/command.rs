@@ -20,6 +20,7 @@ pub(crate) mod keyspace;
 mod kind;
 mod operation;
 mod reader;
+pub mod standby;
 
 use api::ProposalId;
 pub use decode::decode;

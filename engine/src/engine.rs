@@ -22,11 +22,13 @@ mod outcome;
 mod preflight;
 mod preload;
 mod read;
+mod standby;
 
 use api::{AlarmType, ClusterVersion};
 use apply::LongEntry;
 pub use error::{ApplyError, OpenError};
-pub use outcome::{Applied, EventsState, Imported, Outcome};
+pub use outcome::{Applied, EventsState, Followed, Imported, Outcome};
+pub use standby::Standby;
 
 use crate::auth::Auth;
 use crate::catalog::Catalog;
@@ -62,6 +64,8 @@ pub struct Engine<M> {
     catalog: Catalog,
     /// Present in a group that was created for a backup. Mirrored from the system tree.
     import: Option<import::Progress>,
+    /// Present in a store that is or was a standby. Mirrored from the system tree.
+    standby: Option<Standby>,
     /// Bytes of entries applied since the interval began.
     interval_bytes: u64,
     /// A `Checkpoint` entry has requested the end of the interval.
@@ -100,6 +104,7 @@ impl<M: PageMap> Engine<M> {
         engine.auth = auth;
         engine.load_catalog()?;
         engine.load_import()?;
+        engine.load_standby()?;
         Ok(engine)
     }
 
@@ -148,6 +153,7 @@ impl<M: PageMap> Engine<M> {
         self.checkpoint_requested = false;
         self.long_entry = None;
         self.load_import()?;
+        self.load_standby()?;
         Ok(self.load_catalog()?)
     }
 
@@ -181,6 +187,7 @@ impl<M: PageMap> Engine<M> {
             auth: Auth::default(),
             catalog: Catalog::default(),
             import: None,
+            standby: None,
             interval_bytes: 0,
             checkpoint_requested: false,
             local_proposer: None,

@@ -42,6 +42,7 @@ pub mod rendezvous;
 mod segment_files;
 mod shard_config;
 pub mod source;
+mod standby;
 #[cfg(target_env = "gnu")]
 pub mod static_resolver;
 pub mod tls;

@@ -28,6 +28,7 @@ use shard::shared_budget::SharedBudget;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use crate::config::follow::Follow;
 use crate::config::{IoDriver, Settings, member_id};
 use crate::cores::{CoreError, KeyspacePlan, Plan, run_core};
 use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory, contents};
@@ -49,7 +50,7 @@ use crate::machine::{self, Cpus};
 use crate::rendezvous::Rendezvous;
 use crate::shard_config::shard_config;
 use crate::tls::TlsFiles;
-use crate::{bootstrap, etcd_import, keyspace_flags};
+use crate::{bootstrap, etcd_import, keyspace_flags, standby};
 
 /// The etcd version whose API is served.
 pub const ETCD_VERSION: &str = "3.7.1";
@@ -120,6 +121,7 @@ impl Member {
         }
         let token_keys = settings.token_files.as_ref().map(TokenKeys::load).transpose()?;
         let token_keys = token_keys.map(Arc::new);
+        let source = settings.follow.as_ref().map(Follow::load).transpose()?;
         let initial_cores = cores_for(settings.keyspaces.len());
         let mut early = EarlyPorts::default();
         let mut directory = open_directory(settings, initial_cores, &mut early, logger)?;
@@ -175,6 +177,10 @@ impl Member {
             peer_tls: peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?,
             logger: logger.clone(),
         });
+        if let Some(source) = source {
+            standby::start(source, &mesh, directory.path().to_owned(), logger.clone())
+                .map_err(system("start a thread"))?;
+        }
         let mut listeners_by_core = listeners_by_core.into_iter();
         let placement =
             settings.is_pinned.then(|| CpuPlacement::claim(&cpus.mask, cores, &directory.identity));

@@ -16,6 +16,7 @@
 mod auth;
 mod keyspace;
 mod properties;
+mod standby;
 
 use std::sync::Arc;
 
@@ -27,10 +28,12 @@ use bytes::BytesMut;
 pub use keyspace::{KeyspaceCall, KeyspaceResponse};
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 pub(crate) use properties::{Consistency, Credentials, Need};
+pub use standby::{SOURCE_THREAD, StandbyCall, StandbyResponse, StandbyState};
 
 use crate::catalog::{Catalog, HostReport};
 use crate::config::Config;
 use crate::input::{ConnectionId, CoreId};
+pub use crate::session::errors::error_status;
 use api::keyspace::{GroupKey, HostedId};
 
 /// A message between a session layer and a replica, or between two cores.
@@ -212,6 +215,8 @@ pub enum Call {
     ClusterUpgrade,
     /// Create, drop or list keyspaces.
     Keyspace(KeyspaceCall),
+    /// A call about a standby.
+    Standby(Box<StandbyCall>),
     /// Transfer leadership. Only the leader accepts this.
     MoveLeader {
         /// The ID of the new leader.
@@ -253,6 +258,16 @@ pub enum Call {
 }
 
 impl Call {
+    /// Lets a read of keys be served from what this member has applied.
+    pub fn make_serializable(&mut self) {
+        match self {
+            Call::Claimed(_, call) => call.make_serializable(),
+            Call::Range(range) => range.options.serializable = true,
+            Call::ReadTxn { serializable, .. } => *serializable = true,
+            _ => {}
+        }
+    }
+
     /// Separates the caller's credentials from the call.
     pub fn split_claim(self) -> (Claim, Call) {
         match self {
@@ -546,6 +561,8 @@ pub enum Outcome {
     Upgraded(ClusterVersion),
     /// The result of a [`KeyspaceCall`].
     Keyspace(KeyspaceResponse),
+    /// The response to a call about a standby.
+    Standby(Box<StandbyResponse>),
     /// No downgrade is in progress.
     NoDowngrade,
     /// The result of a health check.
@@ -583,6 +600,7 @@ impl Outcome {
             | Outcome::Done
             | Outcome::Upgraded(_)
             | Outcome::Keyspace(_)
+            | Outcome::Standby(_)
             | Outcome::NoDowngrade
             | Outcome::Health(_)
             | Outcome::Failed(_) => ResponseSize::default(),
@@ -670,6 +688,8 @@ pub enum Unavailable {
     DropOfFixedKeyspace,
     /// This member could not open the keyspace's files.
     KeyspaceFailed,
+    /// The call needs the source of a standby, and this member has not been given its address.
+    NoSource,
     /// The password is too long for bcrypt.
     PasswordTooLong,
     /// This member can verify signed tokens but has no key to sign them.

@@ -144,6 +144,8 @@ pub struct RaftOptions {
     pub is_pre_vote: bool,
     /// Restart the group with this member as its only voter (`--force-new-cluster`).
     pub is_force_new_cluster: bool,
+    /// The server has a source thread, and a group that this member bootstraps becomes a standby.
+    pub has_source: bool,
 }
 
 /// Limits and features of the client API.

@@ -136,6 +136,7 @@ pub fn config() -> Config {
             is_strict_reconfig: true,
             is_pre_vote: true,
             is_force_new_cluster: false,
+            has_source: false,
         },
         clients: ClientOptions {
             max_txn_ops: 128,

@@ -247,6 +247,7 @@ impl Auth {
             Command::LeaseRevoke { cause: RevokeCause::Expired, .. }
             | Command::Genesis { .. }
             | Command::ImportBegin
+            | Command::Standby { .. }
             | Command::CompactStep { .. }
             | Command::MembersBootstrap { .. }
             | Command::MemberPublish { .. }

@@ -125,6 +125,31 @@ impl Auth {
         vec![self.state()]
     }
 
+    /// Returns the state that `changes` build from nothing, and the edits that replace this one with it.
+    /// Its auth revision is at least `revision`, and no token of this state is valid in it.
+    ///
+    /// # Errors
+    /// One of the changes is rejected.
+    pub(crate) fn replaced<'a>(
+        &self,
+        changes: impl Iterator<Item = AuthChange<'a>>,
+        revision: u64,
+    ) -> Result<(Auth, Vec<Edit>), Reject> {
+        let users = self.users.keys().map(|name| AuthChange::UserDelete { name });
+        let roles = self.roles.keys().map(|role| AuthChange::RoleDelete { role });
+        let (mut old, mut new) = (self.clone(), Auth::default());
+        let mut edits = old.disable();
+        for change in users.chain(roles) {
+            edits.extend(old.change(&change)?);
+        }
+        for change in changes {
+            edits.extend(new.change(&change)?);
+        }
+        let is_unused = self.revision == Auth::default().revision;
+        edits.extend(new.restore_revision(revision.max(self.revision + u64::from(!is_unused))));
+        Ok((new, edits))
+    }
+
     fn enable(&mut self) -> Result<Vec<Edit>, Reject> {
         if self.is_enabled {
             return Ok(Vec::new());

@@ -78,7 +78,9 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             initial_members.iter().for_each(|member| put_bootstrap_member(member, out));
         }
         Command::ImportBegin => {}
-        Command::Import { batch } => put_bytes(batch, out),
+        Command::Import { batch: bytes } | Command::Standby { step: bytes } => {
+            put_bytes(bytes, out)
+        }
         Command::MembersReset(member) => put_bootstrap_member(member, out),
         Command::ClusterUpgrade(version) => out.extend_from_slice(&version.number().to_le_bytes()),
         Command::LeaseTick { elapsed_ms } => out.extend_from_slice(&elapsed_ms.to_le_bytes()),
@@ -198,6 +200,7 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::Checkpoint => KIND_CHECKPOINT,
         Command::ImportBegin => KIND_IMPORT_BEGIN,
         Command::Import { .. } => KIND_IMPORT,
+        Command::Standby { .. } => KIND_STANDBY,
         Command::MembersReset(_) => KIND_MEMBERS_RESET,
         Command::ClusterUpgrade(_) => KIND_CLUSTER_UPGRADE,
         Command::LeaseTick { .. } => KIND_LEASE_TICK,

@@ -144,7 +144,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    fn take(reader: &mut Reader<'a>) -> Result<Record<'a>, Malformed> {
+    pub(super) fn take(reader: &mut Reader<'a>) -> Result<Record<'a>, Malformed> {
         Ok(match reader.u8()? {
             PUT => {
                 let (at, key) = take_change(reader)?;
@@ -213,6 +213,6 @@ fn take_finish<'a>(reader: &mut Reader<'a>) -> Result<Finish<'a>, Malformed> {
     Ok(Finish { revision, compact_revision, auth_revision, root_password_hash })
 }
 
-fn require(is_valid: bool, field: &'static str) -> Result<(), Malformed> {
+pub(super) fn require(is_valid: bool, field: &'static str) -> Result<(), Malformed> {
     if is_valid { Ok(()) } else { Err(Malformed::Field(field)) }
 }

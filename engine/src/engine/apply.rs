@@ -16,7 +16,7 @@ use api::{
 };
 
 use super::changed_ranges::changed_ranges;
-use super::import::is_refused_during_import;
+use super::import::changes_contents;
 use super::{Applied, ApplyError, Engine, EventsState, Genesis, Outcome};
 use crate::command;
 use crate::lease::{self, Lease, LeaseChange};
@@ -293,6 +293,7 @@ impl<M: PageMap> Engine<M> {
             memory: Ok(Charge::default()),
             lease_change: None,
             imported: None,
+            followed: None,
             alarms_changed: false,
             auth_changed: false,
             members_changed: false,
@@ -337,8 +338,9 @@ impl<M: PageMap> Engine<M> {
             outcome.response = self.done();
             return Ok(None);
         }
-        if self.is_importing() && is_refused_during_import(command) {
-            outcome.response = self.rejected(Reject::Restoring);
+        if (self.is_importing() || self.is_standby()) && changes_contents(command) {
+            let reject = if self.is_standby() { Reject::Standby } else { Reject::Restoring };
+            outcome.response = self.rejected(reject);
             return Ok(None);
         }
         if let Some(reject) = self.alarm_reject(command) {
@@ -395,6 +397,15 @@ impl<M: PageMap> Engine<M> {
             Command::Import { batch } => match self.apply_import(batch, budget)? {
                 Ok(imported) => {
                     outcome.imported = imported;
+                    self.done()
+                }
+                Err(reject) => self.rejected(reject),
+            },
+            Command::Standby { step } => match self.apply_standby(step, budget)? {
+                Ok(followed) => {
+                    outcome.catalog_changed = followed.has_accounts;
+                    outcome.auth_changed = followed.has_accounts;
+                    outcome.followed = Some(Box::new(followed));
                     self.done()
                 }
                 Err(reject) => self.rejected(reject),
@@ -484,6 +495,7 @@ impl<M: PageMap> Engine<M> {
         }
         let takes_space = match command {
             Command::Import { .. } => true,
+            Command::Standby { step } => command::standby::takes_space(step),
             Command::Put(_) | Command::LeaseGrant { .. } | Command::KeyspaceCreate { .. } => true,
             Command::Txn(txn) => has_put(txn),
             Command::DeleteRange(_)
@@ -640,7 +652,7 @@ impl<M: PageMap> Engine<M> {
         }
     }
 
-    fn apply_compact(&mut self, revision: i64) -> Response {
+    pub(super) fn apply_compact(&mut self, revision: i64) -> Response {
         if revision <= self.compact_revision() {
             return self.rejected(Reject::Compacted);
         }

@@ -83,12 +83,17 @@ impl<M: PageMap> Engine<M> {
         Ok(())
     }
 
+    /// Whether no key was ever written, and neither an import nor a standby has begun.
+    pub(super) fn is_unwritten(&self) -> bool {
+        let has_begun = self.import.is_some() || self.standby.is_some();
+        self.revision == 1 && self.compact_revision() < 0 && !has_begun
+    }
+
     /// Begins an import, unless one has begun before or the store was written to.
     #[cold]
     #[inline(never)]
     pub(super) fn begin_import(&mut self) -> Result<(), PageError> {
-        let is_empty = self.revision == 1 && self.compact_revision() < 0;
-        if is_empty && self.import.is_none() {
+        if self.is_unwritten() {
             self.store_progress(Progress::default())?;
         }
         Ok(())
@@ -133,18 +138,26 @@ impl<M: PageMap> Engine<M> {
         let system_key = |key: &[u8]| trees.system.preflight_in_batch(&trees.store, key);
         misses.note(system_key(PROGRESS_KEY));
         let Ok(Some(plan)) = self.plan_import(batch) else { return misses.finish() };
-        for record in plan.batch.records {
-            misses.note(match record {
-                Record::Put { kv, .. } => trees.preflight_change(kv.key, kv.lease),
-                Record::Deletion { key, .. } => trees.preflight_change(key, 0),
-                Record::Lease(lease) => system_key(&lease::record_key(lease.id)),
-                Record::Account(_) | Record::Finish(_) => Ok(()),
-            });
+        for record in &plan.batch.records {
+            misses.note(self.check_record(record));
         }
         for edit in plan.accounts.iter().flat_map(|(_, edits)| edits) {
             misses.note(system_key(&edit.entry().0));
         }
         misses.finish()
+    }
+
+    /// Reads the pages that [`Engine::import_record`] may need.
+    pub(super) fn check_record(&self, record: &Record<'_>) -> Result<(), PageError> {
+        let trees = &self.trees;
+        match record {
+            Record::Put { kv, .. } => trees.preflight_change(kv.key, kv.lease),
+            Record::Deletion { key, .. } => trees.preflight_change(key, 0),
+            Record::Lease(lease) => {
+                trees.system.preflight_in_batch(&trees.store, &lease::record_key(lease.id))
+            }
+            Record::Account(_) | Record::Finish(_) => Ok(()),
+        }
     }
 
     /// Checks a batch against the store's state. Returns `None` if it was applied before.
@@ -176,7 +189,7 @@ impl<M: PageMap> Engine<M> {
     }
 
     /// Applies a record, except for its effect on users and roles.
-    fn import_record(&mut self, record: &Record<'_>) -> Result<(), PageError> {
+    pub(super) fn import_record(&mut self, record: &Record<'_>) -> Result<(), PageError> {
         match *record {
             Record::Put { at, kv } => {
                 self.trees.change(at, kv.key, Change::Loaded(kv), &mut NullSink)?;
@@ -210,8 +223,8 @@ impl<M: PageMap> Engine<M> {
     }
 }
 
-/// Whether a command must wait for the end of an import.
-pub(super) fn is_refused_during_import(command: &Command<'_>) -> bool {
+/// Whether a command changes the contents of the store, which an import and a standby forbid.
+pub(super) fn changes_contents(command: &Command<'_>) -> bool {
     match command {
         Command::Auth(change) => !matches!(change, AuthChange::Authenticate { .. }),
         Command::Put(_)
@@ -220,6 +233,7 @@ pub(super) fn is_refused_during_import(command: &Command<'_>) -> bool {
         | Command::Compact { .. }
         | Command::LeaseGrant { .. }
         | Command::LeaseRevoke { .. }
+        | Command::KeyspaceCreate { .. }
         | Command::LeaseTick { .. }
         | Command::LeaseRenew { .. } => true,
         _ => false,

@@ -78,6 +78,7 @@ impl<M: PageMap> Engine<M> {
         (self.applied_index, self.applied_term) = (applied_index, state.applied_term);
         (self.cluster_version, self.lease_clock_ms) = (state.cluster_version, state.lease_clock_ms);
         self.load_import()?;
+        self.load_standby()?;
         Ok(())
     }
 

@@ -40,6 +40,8 @@ pub struct Outcome {
     pub lease_change: Option<LeaseChange>,
     /// What the entry imported. It has no events and no `lease_change` for that.
     pub imported: Option<Imported>,
+    /// What a step of a standby did. It may publish several revisions, and has no events.
+    pub followed: Option<Box<Followed>>,
     /// Whether the authentication state may have changed.
     pub auth_changed: bool,
     /// Whether alarms may have changed.
@@ -57,6 +59,17 @@ pub enum Imported {
     Part,
     /// The import is finished.
     All,
+}
+
+/// What a step of a standby changed besides keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Followed {
+    /// The changes of leases, in order.
+    pub leases: Vec<LeaseChange>,
+    /// Whether the users and roles were replaced.
+    pub has_accounts: bool,
+    /// Whether the store has become writable.
+    pub is_promotion: bool,
 }
 
 /// Whether a caller's list holds all events of an entry.

@@ -52,6 +52,9 @@ impl<M: PageMap> Engine<M> {
         if let Command::Import { batch } = command {
             return self.check_import(batch).map(|()| true);
         }
+        if let Command::Standby { step } = command {
+            return self.check_standby(step).map(|()| true);
+        }
         let range_tombstone_keys_min = self.range_tombstone_keys_min();
         let context = PreflightContext { revision: self.revision, range_tombstone_keys_min };
         preflight.step(&self.trees, command, context, budget)
@@ -130,6 +133,7 @@ impl<M: PageMap> Engine<M> {
             }
             Command::ImportBegin => self.check_import(&[])?,
             Command::Import { batch } => self.check_import(batch)?,
+            Command::Standby { step } => self.check_standby(step)?,
             Command::Alarm { .. } => system::preflight_alarms(&trees.store, &trees.system)?,
             Command::MembersBootstrap { .. }
             | Command::MembersReset(_)

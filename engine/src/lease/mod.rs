@@ -88,7 +88,7 @@ fn decode_renewed_ms(value: &[u8]) -> u64 {
 }
 
 /// Writes a lease's record and returns whether it replaced one.
-fn store_lease<M: PageMap>(
+pub(crate) fn store_lease<M: PageMap>(
     store: &mut Store<M>,
     system: &mut Tree,
     lease: Lease,

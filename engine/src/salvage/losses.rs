@@ -115,7 +115,9 @@ impl Losses {
                 are_rules_lost || self.has_keys_in(delete.key, delete.range_end)
             }
             Command::Txn(txn) => are_rules_lost || self.affect_txn(txn, has_caller),
-            Command::Import { .. } => are_rules_lost || !self.keys.is_empty(),
+            Command::Import { .. } | Command::Standby { .. } => {
+                are_rules_lost || !self.keys.is_empty()
+            }
             Command::LeaseRevoke { id, .. } => are_rules_lost || self.may_hold_lost_key(*id),
             Command::Compact { .. } | Command::LeaseGrant { .. } | Command::Auth(_) => {
                 are_rules_lost

@@ -138,9 +138,11 @@ methods! {
     Resign = 47, "v3electionpb.Election", "Resign", Unary;
     Lock = 48, "v3lockpb.Lock", "Lock", Unary;
     Unlock = 49, "v3lockpb.Lock", "Unlock", Unary;
-    HealthCheck = 50, "grpc.health.v1.Health", "Check", Unary;
-    HealthWatch = 51, "grpc.health.v1.Health", "Watch", ServerStream;
-    HealthList = 52, "grpc.health.v1.Health", "List", Unary;
+    StandbyStatus = 50, "corestonepb.Standby", "Status", Unary;
+    StandbyPromote = 51, "corestonepb.Standby", "Promote", Unary;
+    HealthCheck = 52, "grpc.health.v1.Health", "Check", Unary;
+    HealthWatch = 53, "grpc.health.v1.Health", "Watch", ServerStream;
+    HealthList = 54, "grpc.health.v1.Health", "List", Unary;
 }
 
 impl Method {

@@ -35,9 +35,19 @@ impl Source for FileSource {
 impl BackupFile {
     /// Opens a backup and verifies its checksum, unless `skips_checksum` is set.
     pub(crate) fn open(path: &Path, skips_checksum: bool) -> Result<BackupFile, SnapshotError> {
+        let file = File::open(path)
+            .map_err(|error| SnapshotError::File(path.to_path_buf(), error.to_string()))?;
+        BackupFile::read(file, path, skips_checksum)
+    }
+
+    /// Like [`BackupFile::open`], for an open file. Errors call it `path`.
+    pub(crate) fn read(
+        file: File,
+        path: &Path,
+        skips_checksum: bool,
+    ) -> Result<BackupFile, SnapshotError> {
         let refused = |reason: String| SnapshotError::File(path.to_path_buf(), reason);
         let unreadable = |error: io::Error| refused(error.to_string());
-        let file = File::open(path).map_err(unreadable)?;
         // Check the format first, so that a file of another kind is not reported as a checksum
         // mismatch.
         let reader = Reader::open(FileSource(file.try_clone().map_err(unreadable)?));

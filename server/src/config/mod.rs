@@ -19,6 +19,7 @@ pub mod duration;
 mod error;
 mod file;
 pub mod flags;
+pub mod follow;
 mod identity;
 pub mod initial_cluster;
 pub mod keyspaces;
@@ -129,6 +130,8 @@ pub struct Settings {
     pub initial_cluster: String,
     /// How to find the initial members if `--initial-cluster` is not set. Used only at bootstrap.
     pub discovery: Option<Discovery>,
+    /// The source, if the cluster is or is to become a standby.
+    pub follow: Option<follow::Follow>,
     /// Whether to bootstrap a cluster or join one. Used only at bootstrap.
     pub cluster_state: ClusterState,
     /// An input to the IDs of the initial members and of the cluster.
@@ -315,6 +318,7 @@ impl Settings {
             peer_urls,
             initial_cluster: values.text("initial-cluster").to_owned(),
             discovery,
+            follow: follow::check(&values)?,
             cluster_state: check_cluster_state(&values)?,
             cluster_token: values.text("initial-cluster-token").to_owned(),
             is_strict_reconfig: switch("strict-reconfig-check")?,

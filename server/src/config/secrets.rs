@@ -11,8 +11,15 @@ use std::path::Path;
 pub const REDACTED: &str = "[redacted]";
 
 /// Flags whose values are never shown.
-const SECRET_FLAGS: [&str; 5] =
-    ["auth-token", "discovery", "discovery-password", "discovery-token", "discovery-user"];
+const SECRET_FLAGS: [&str; 7] = [
+    "auth-token",
+    "discovery",
+    "discovery-password",
+    "discovery-token",
+    "discovery-user",
+    "follow-password",
+    "follow-user",
+];
 
 /// Returns a flag's value in a form that is safe to print.
 pub fn shown_value<'a>(flag: &str, value: &'a str) -> &'a str {

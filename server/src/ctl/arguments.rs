@@ -390,7 +390,7 @@ pub(super) fn go_bool(text: &str) -> Result<bool, String> {
 }
 
 /// Parses a duration in Go's syntax, such as `1m30s`, `500ms` or `0`.
-fn go_duration(text: &str) -> Result<Duration, String> {
+pub(super) fn go_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("invalid duration {text:?}");
     let mut rest = text;
     let mut sum = Duration::ZERO;

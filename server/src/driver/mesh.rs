@@ -15,10 +15,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use crossbeam::queue::ArrayQueue;
-use shard::call::Message;
+use shard::call::{Message, SOURCE_THREAD};
 use shard::input::{CoreId, Input};
 use shard::metrics::counters::Counters;
 use shard::metrics::hosted::GroupMetrics;
+use tokio::sync::mpsc;
 
 use super::net::connection::{Arrival, MovedClient, MovedConnection};
 use super::net::slots::ClientSlots;
@@ -30,6 +31,7 @@ pub struct Mesh {
     cores: Vec<Mailbox>,
     client_slots: Arc<ClientSlots>,
     shutdown: AtomicBool,
+    source_thread: OnceLock<mpsc::Sender<Box<Message>>>,
 }
 
 #[derive(Debug)]
@@ -75,7 +77,12 @@ impl Mesh {
                 groups: Mutex::default(),
             })
             .collect();
-        Arc::new(Mesh { cores, client_slots, shutdown: AtomicBool::new(false) })
+        Arc::new(Mesh {
+            cores,
+            client_slots,
+            shutdown: AtomicBool::new(false),
+            source_thread: OnceLock::new(),
+        })
     }
 
     /// The number of cores.
@@ -97,6 +104,11 @@ impl Mesh {
         &self.cores[usize::from(core.0)]
     }
 
+    /// Sets the queue of the thread that talks to a standby's source. Call it before the cores start.
+    pub fn attach_source_thread(&self, queue: mpsc::Sender<Box<Message>>) {
+        assert!(self.source_thread.set(queue).is_ok(), "a member has one source");
+    }
+
     /// Sends a message to another core. Returns the message if the queue is full.
     pub fn forward(
         &self,
@@ -104,6 +116,11 @@ impl Mesh {
         to: CoreId,
         message: Box<Message>,
     ) -> Result<(), Box<Message>> {
+        if to == SOURCE_THREAD {
+            let queue =
+                self.source_thread.get().expect("the replica knows whether it has a source");
+            return queue.try_send(message).map_err(mpsc::error::TrySendError::into_inner);
+        }
         let mailbox = self.mailbox(to);
         mailbox.messages[usize::from(from.0)].push(message)?;
         mailbox.waker.wake();

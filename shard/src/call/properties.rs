@@ -116,6 +116,7 @@ impl Call {
             Call::Keyspace(KeyspaceCall::List) => LINEARIZABLE,
             Call::Status => Properties::IMMEDIATE.on_learners(true),
             Call::Defragment
+            | Call::Standby(_)
             | Call::Downgrade(_)
             | Call::MemberChange(_)
             | Call::ClusterUpgrade

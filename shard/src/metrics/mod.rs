@@ -81,6 +81,11 @@ scalars! {
          other gates have no effect.";
     RollbackRecovery, OwnerGauge, "corestone_rollback_recovery_in_progress",
         "1 while this member recovers from an old copy of its data directory, otherwise 0.";
+    IsStandby, OwnerGauge, "corestone_is_standby",
+        "1 while the cluster is a read-only standby of another one, otherwise 0.";
+    StandbyLag, OwnerGauge, "corestone_standby_lag_milliseconds",
+        "How long this member of a standby takes to reach a revision of its source. It grows while \
+         the source cannot be read.";
     LeaderChanges, Counter, "etcd_server_leader_changes_seen_total",
         "Leader changes that this member has seen.";
     ProposalsCommitted, OwnerGauge, "etcd_server_proposals_committed_total",

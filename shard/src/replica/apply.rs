@@ -10,7 +10,9 @@
 
 use api::{Reject, Response, ResponseOp, TxnResponse};
 use engine::command::{self, Operation};
-use engine::engine::{Applied, ApplyError, EventsState, Imported, Outcome as EntryOutcome};
+use engine::engine::{
+    Applied, ApplyError, EventsState, Followed, Imported, Outcome as EntryOutcome,
+};
 use engine::lease::LeaseChange;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageError, PageMap};
@@ -272,6 +274,9 @@ impl<M: PageMap> Replica<M> {
         if let Some(imported) = outcome.imported {
             self.on_imported(imported, fx);
         }
+        if let Some(followed) = &outcome.followed {
+            self.on_followed(followed, fx);
+        }
         self.record_entry(&outcome, metrics, fx);
         self.writes.quota.on_applied(takes_space(&outcome.response));
         if outcome.members_changed && is_done(&outcome.response) {
@@ -316,6 +321,31 @@ impl<M: PageMap> Replica<M> {
             let keys = self.cx.engine.keys_count();
             let fields = vec![("revision", json!(revision)), ("keys", json!(keys))];
             fx.info("the keyspace is restored from its backup, and serves clients", fields);
+        }
+    }
+
+    /// A step of a standby was applied, which may publish several revisions and reports no events.
+    #[cold]
+    #[inline(never)]
+    fn on_followed(&mut self, followed: &Followed, fx: &mut Effects) {
+        self.watches.reset(&self.cx);
+        // The other members serve reads and watches too, so the commit notice is not held back.
+        self.cx.raft.broadcast_commit();
+        self.cx.needs_step = true;
+        for change in &followed.leases {
+            match *change {
+                LeaseChange::Granted(it) => {
+                    self.leases.clock.start(it.id, it.ttl_s, self.cx.now_us)
+                }
+                LeaseChange::Revoked(id) => self.leases.clock.forget(id),
+            }
+        }
+        if followed.is_promotion {
+            self.restart_leases();
+        }
+        if followed.is_promotion && self.cx.stage != Stage::Starting {
+            let fields = vec![("revision", json!(self.cx.engine.revision()))];
+            fx.info("the standby is promoted and takes writes; --follow may be removed", fields);
         }
     }
 

@@ -92,6 +92,7 @@ impl Compaction {
         }
         if let Some(revision) = self.automatic_revision(cx)
             && 0 < revision
+            && !cx.engine.is_standby()
             && cx.engine.compact_revision() < revision
         {
             self.proposed = Some((revision, cx.now_us));

@@ -39,6 +39,8 @@ pub(crate) struct PendingCounters {
     leader: Option<ReplicaId>,
     /// The operation of the log entry that is being applied, and when its first step began.
     pub applying: Option<(Operation, u64)>,
+    /// What the source thread of a standby has measured last.
+    pub standby_lag_us: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

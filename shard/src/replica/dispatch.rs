@@ -23,7 +23,7 @@ use super::membership::{change, keyspaces};
 use super::read::maintenance;
 use super::write::add_gate::PeerProposal;
 use super::write::forward::call_of;
-use super::{Replica, messages, repair};
+use super::{Replica, messages, repair, standby};
 use crate::call::{
     Call, CallResponse, Need, Origin, Outcome, REMOTE_CORE, Unavailable, WatchNoticeKind,
 };
@@ -49,7 +49,13 @@ impl<M: PageMap> Replica<M> {
 
     #[inline(never)]
     fn on_other_call(&mut self, origin: Origin, call: Call) {
-        let (claim, call) = call.split_claim();
+        let (mut claim, mut call) = call.split_claim();
+        if self.cx.engine.is_standby() {
+            let Some(kept) = standby::divert_read(&mut self.cx, origin, (claim, call)) else {
+                return;
+            };
+            (claim, call) = kept;
+        }
         // The peers of a removed member may still need its vote, but its data is out of date.
         if self.membership.removal.has_stopped_serving(self.cx.now_us) {
             if call.has_response() {
@@ -165,6 +171,7 @@ impl<M: PageMap> Replica<M> {
                 cx.fail(origin, Unavailable::KeyspacesOfDefaultOnly);
             }
             Call::Keyspace(call) => keyspaces::change(cx, writes, origin, &call, &identity),
+            Call::Standby(call) => standby::serve(cx, &self.leases, origin, *call),
             Call::MoveLeader { target } => self.membership.moves.begin(cx, origin, target),
             Call::WatchCreate(create) => self.watches.create(cx, origin, &create),
             Call::WatchCancel { watch_id } => self.watches.cancel(cx, origin, watch_id),

@@ -39,6 +39,7 @@ mod paging;
 mod read;
 mod repair;
 mod snapshot;
+mod standby;
 mod start;
 mod store_state;
 mod wal_release;

@@ -6,7 +6,7 @@
 use api::status::{Code, Status};
 use api::{Response, status};
 
-use crate::call::{Outcome, Unavailable};
+use crate::call::{Outcome, StandbyResponse, Unavailable};
 
 pub(super) const OK: Status = Status::fixed(Code::Ok, "");
 
@@ -41,6 +41,12 @@ const KEYSPACE_FAILED: Status = Status::fixed(
     "corestone: this member cannot open the keyspace; see its log, and use another member",
 );
 
+const NO_SOURCE: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: this member runs without --follow, so it cannot reach a source; use another member, \
+     or a serializable read",
+);
+
 const NOT_DEFAULT_KEYSPACE: Status = Status::fixed(
     Code::FailedPrecondition,
     "corestone: only the default keyspace can change the members or the cluster version; send the \
@@ -68,7 +74,7 @@ const CLUSTER_VERSION_TOO_OLD: Status = Status::fixed(
 );
 
 /// The error status of an outcome, or `None` if it is a success.
-pub(super) fn error_status(outcome: &Outcome) -> Option<Status> {
+pub fn error_status(outcome: &Outcome) -> Option<Status> {
     match outcome {
         Outcome::Applied(Response::Rejected { reject, .. })
         | Outcome::Refused(reject)
@@ -77,6 +83,10 @@ pub(super) fn error_status(outcome: &Outcome) -> Option<Status> {
         | Outcome::HashKv(Err(reject))
         | Outcome::Backup(Err(reject)) => Some(status::from_reject(*reject)),
         Outcome::Failed(why) => Some(status_of(*why)),
+        Outcome::Standby(response) => match &**response {
+            StandbyResponse::Failed(status) => Some(status.clone()),
+            _ => None,
+        },
         Outcome::Applied(
             Response::Put(_)
             | Response::DeleteRange(_)
@@ -114,6 +124,7 @@ pub(super) fn status_of(why: Unavailable) -> Status {
     match why {
         Unavailable::TooManyRequests => status::TOO_MANY_REQUESTS,
         Unavailable::KeyspaceFailed => KEYSPACE_FAILED,
+        Unavailable::NoSource => NO_SOURCE,
         Unavailable::TimedOut => status::TIMEOUT,
         Unavailable::PasswordTooLong => status::PASSWORD_TOO_LONG,
         Unavailable::TokensReadOnly => status::TOKENS_READ_ONLY,

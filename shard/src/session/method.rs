@@ -17,7 +17,7 @@ pub(super) struct MethodProperties {
     /// A stream that the client resets counts against its limit on concurrent streams until the
     /// response arrives, because the write cannot be stopped.
     pub outlives_reset: bool,
-    /// The RPC waits for other clients by design, so it is never logged as slow.
+    /// The RPC waits for other clients or another cluster by design, so it is never logged as slow.
     pub may_block: bool,
 }
 
@@ -59,7 +59,9 @@ pub(super) fn properties(method: Method) -> MethodProperties {
         // A transaction is a read or a write, depending on its operations.
         Method::Txn => MethodProperties { held: Held::Read, outlives_reset: true, ..plain },
         Method::Watch => MethodProperties { held: Held::Watches, ..plain },
-        Method::Lock | Method::Campaign => MethodProperties { may_block: true, ..plain },
+        Method::Lock | Method::Campaign | Method::StandbyStatus | Method::StandbyPromote => {
+            MethodProperties { may_block: true, ..plain }
+        }
         Method::LeaseGrant
         | Method::LeaseRevoke
         | Method::LeaseKeepAlive

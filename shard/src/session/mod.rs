@@ -19,7 +19,7 @@ mod connection;
 mod context;
 mod directory;
 mod entry_arena;
-mod errors;
+pub(crate) mod errors;
 mod grpc;
 mod http;
 mod method;

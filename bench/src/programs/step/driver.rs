@@ -250,6 +250,7 @@ fn config(core: CoreId, cores: u16) -> Config {
             is_strict_reconfig: true,
             is_pre_vote: true,
             is_force_new_cluster: false,
+            has_source: false,
         },
         clients: ClientOptions {
             max_txn_ops: 128,

@@ -70,6 +70,7 @@ impl Preflight {
             // A compaction step and an import batch have preflights of their own.
             Command::CompactStep { .. }
             | Command::Import { .. }
+            | Command::Standby { .. }
             | Command::ImportBegin
             | Command::Genesis { .. }
             | Command::Compact { .. }

@@ -47,6 +47,7 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         Command::AsUser { command, .. } => return write_command(out, command),
         Command::Genesis { .. }
         | Command::ImportBegin
+        | Command::Standby { .. }
         | Command::Import { .. }
         | Command::CompactStep { .. }
         | Command::Alarm { .. }

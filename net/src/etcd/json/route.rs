@@ -60,6 +60,8 @@ fn paths_of(method: Method) -> &'static [&'static str] {
         Method::Resign => &["election/resign"],
         Method::Lock => &["lock/lock"],
         Method::Unlock => &["lock/unlock"],
+        Method::StandbyStatus => &["standby/status"],
+        Method::StandbyPromote => &["standby/promote"],
         Method::RangeStream | Method::HealthCheck | Method::HealthWatch | Method::HealthList => &[],
     }
 }

@@ -482,6 +482,33 @@ pub(super) static V3LOCKPB_UNLOCKREQUEST: Message = Message { fields: &[
 pub(super) static V3LOCKPB_UNLOCKRESPONSE: Message = Message { fields: &[
     Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), is_repeated: false, union: None },
 ] };
+pub(super) static CORESTONEPB_STANDBYSTATUSREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "skip_hash", json_name: "skipHash", kind: Kind::Bool, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_STANDBYSTATUSRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "state", json_name: "state", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 2, name: "revision", json_name: "revision", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 3, name: "source", json_name: "source", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 4, name: "source_revision", json_name: "sourceRevision", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 5, name: "lag_ms", json_name: "lagMs", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 6, name: "comparison", json_name: "comparison", kind: Kind::Message(&CORESTONEPB_COMPARISON), is_repeated: false, union: None },
+    Field { number: 7, name: "error", json_name: "error", kind: Kind::String, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_COMPARISON: Message = Message { fields: &[
+    Field { number: 1, name: "revision", json_name: "revision", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 2, name: "method", json_name: "method", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 3, name: "hash", json_name: "hash", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 4, name: "source_hash", json_name: "sourceHash", kind: Kind::Uint32, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_PROMOTEREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "wait_ms", json_name: "waitMs", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 2, name: "fence", json_name: "fence", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 3, name: "bump_revision", json_name: "bumpRevision", kind: Kind::Int64, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_PROMOTERESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "revision", json_name: "revision", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 2, name: "comparison", json_name: "comparison", kind: Kind::Message(&CORESTONEPB_COMPARISON), is_repeated: false, union: None },
+] };
 pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/etcdserverpb.KV/Range", request: &ETCDSERVERPB_RANGEREQUEST, response: &ETCDSERVERPB_RANGERESPONSE },
     MethodMessages { path: "/etcdserverpb.KV/RangeStream", request: &ETCDSERVERPB_RANGEREQUEST, response: &ETCDSERVERPB_RANGESTREAMRESPONSE },
@@ -532,4 +559,6 @@ pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/v3electionpb.Election/Resign", request: &V3ELECTIONPB_RESIGNREQUEST, response: &V3ELECTIONPB_RESIGNRESPONSE },
     MethodMessages { path: "/v3lockpb.Lock/Lock", request: &V3LOCKPB_LOCKREQUEST, response: &V3LOCKPB_LOCKRESPONSE },
     MethodMessages { path: "/v3lockpb.Lock/Unlock", request: &V3LOCKPB_UNLOCKREQUEST, response: &V3LOCKPB_UNLOCKRESPONSE },
+    MethodMessages { path: "/corestonepb.Standby/Status", request: &CORESTONEPB_STANDBYSTATUSREQUEST, response: &CORESTONEPB_STANDBYSTATUSRESPONSE },
+    MethodMessages { path: "/corestonepb.Standby/Promote", request: &CORESTONEPB_PROMOTEREQUEST, response: &CORESTONEPB_PROMOTERESPONSE },
 ];

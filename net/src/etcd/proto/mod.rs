@@ -12,6 +12,7 @@
 #[rustfmt::skip]
 pub mod authpb;
 #[rustfmt::skip]
+pub mod corestonepb;
 pub mod etcdserverpb;
 #[rustfmt::skip]
 pub mod health;

@@ -12,6 +12,7 @@ pub const SECTIONS: &[Section] = &[
     section("Client and peer addresses", Support::Implemented, LISTENERS),
     section("Cluster", Support::Implemented, CLUSTER),
     section("Discovery", Support::Implemented, DISCOVERY),
+    section("Standby", Support::Implemented, STANDBY),
     section("Keyspaces", Support::Implemented, KEYSPACES),
     section("Storage and compaction", Support::Implemented, STORAGE),
     section("Requests and connections", Support::Implemented, REQUESTS),
@@ -138,6 +139,21 @@ const DISCOVERY: &[Flag] = &[
         .defaults_to("the endpoint's host"),
     text("discovery-user", "", "The user name for the discovery service."),
     text("discovery-password", "", "The password of `--discovery-user`."),
+];
+
+#[rustfmt::skip]
+const STANDBY: &[Flag] = &[
+    text("follow", "",
+        "Comma-separated client URLs of an etcd or corestone cluster, the source. A new cluster \
+         whose members all have this flag becomes a read-only standby of it. After the promotion, \
+         the flag has no effect."),
+    text("follow-cacert", "", "The CAs that sign the source's certificates.")
+        .defaults_to("the system's CAs"),
+    text("follow-cert", "", "The certificate to present to the source."),
+    text("follow-key", "", "The private key of `--follow-cert`."),
+    text("follow-user", "", "A user of the source that has the role `root`."),
+    text("follow-password", "", "The password of `--follow-user`."),
+    text("follow-password-file", "", "A file with the password of `--follow-user`."),
 ];
 
 #[rustfmt::skip]

@@ -54,6 +54,11 @@ impl AdminClient {
         Ok(client)
     }
 
+    /// Sets the time limit of later calls.
+    pub(super) fn set_request_timeout(&mut self, limit: Duration) {
+        self.request_timeout = limit;
+    }
+
     /// Sends a request and waits for its response.
     pub(super) async fn call<R: Message + Default + 'static>(
         &mut self,

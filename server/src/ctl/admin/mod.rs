@@ -1,5 +1,5 @@
 //! The `corestone ctl` commands that the binary protocol has no calls for: `alarm`, `defrag`,
-//! `snapshot`, `auth`, `user` and `role`.
+//! `follow`, `snapshot`, `auth`, `user` and `role`.
 //!
 //! They use etcd's gRPC API, which a member serves on its binary port as well as on its client
 //! port. They therefore work with the same endpoints and flags as the other commands.
@@ -8,6 +8,7 @@ mod alarm;
 mod auth;
 mod client;
 mod defrag;
+mod follow;
 mod report;
 mod role;
 mod shards;
@@ -33,6 +34,9 @@ pub(super) enum AdminCommand {
     Alarm(alarm::AlarmCommand),
     /// Make each endpoint return its free pages to the file system
     Defrag(defrag::DefragArguments),
+    /// Show the state of a standby, or promote it
+    #[command(subcommand)]
+    Follow(follow::FollowCommand),
     /// Turn authentication on or off
     #[command(subcommand)]
     Auth(auth::AuthCommand),
@@ -57,6 +61,7 @@ impl AdminCommand {
             Self::Auth(Status { .. }) | Self::User(List { .. } | Get { detail: false, .. }) => {
                 !matches!(format, Format::Table | Format::Fields)
             }
+            Self::Follow(_) => matches!(format, Format::Simple | Format::Json),
             Self::Alarm(_) | Self::User(_) | Self::Role(_) => format != Format::Table,
         }
     }
@@ -75,6 +80,9 @@ pub(super) async fn run<W: Write>(
         }
         AdminCommand::Alarm(command) => alarm::run(command, &options, printer).await,
         AdminCommand::Defrag(arguments) => defrag::run(&arguments, options, printer).await,
+        AdminCommand::Follow(command) => {
+            follow::run(command, &options, command_timeout, printer).await
+        }
         AdminCommand::Auth(command) => auth::run(command, &options, printer).await,
         AdminCommand::User(command) => user::run(command, &options, printer).await,
         AdminCommand::Role(command) => role::run(command, &options, printer).await,

@@ -75,6 +75,11 @@ pub(crate) fn authorize<M: PageMap>(
     if cx.engine.is_importing() && needs_contents(call) {
         return Ok(Err(Reject::Restoring));
     }
+    if cx.engine.is_standby()
+        && let Some(reject) = standby_reject(cx, identity, call)
+    {
+        return Ok(Err(reject));
+    }
     if !is_restricted(cx, identity) || call.properties().credentials != Credentials::Required {
         return Ok(Ok(()));
     }
@@ -107,6 +112,7 @@ pub(crate) fn authorize<M: PageMap>(
         | Call::MoveLeader { .. }
         | Call::ClusterUpgrade
         | Call::Keyspace(_)
+        | Call::Standby(_)
         | Call::Defragment
         | Call::Downgrade(_) => auth.check_root(caller),
         Call::Propose { .. }
@@ -135,6 +141,19 @@ fn needs_contents(call: &Call) -> bool {
         Call::Status | Call::AlarmList { .. } | Call::MemberList { .. } => false,
         Call::MoveLeader { .. } | Call::Propose { .. } => false,
         call => call.properties().credentials == Credentials::Required,
+    }
+}
+
+/// Why a standby does not serve a call. Writes are refused when they are applied.
+#[cold]
+#[inline(never)]
+fn standby_reject<M: PageMap>(cx: &Context<M>, identity: &Identity, call: &Call) -> Option<Reject> {
+    let has_base = cx.engine.standby().is_some_and(|standby| standby.has_base);
+    match call {
+        Call::LeaseKeepAlive { .. } => Some(Reject::Standby),
+        Call::Standby(_) | Call::MemberChange(_) => None,
+        _ if has_base || *identity == Identity::Member => None,
+        _ => needs_contents(call).then_some(Reject::StandbyLoading),
     }
 }
 

@@ -171,6 +171,7 @@ fn size_bytes_of(claim: &Claim, call: &Call) -> usize {
         | Call::LeaseLeases
         | Call::Status
         | Call::Defragment
+        | Call::Standby(_)
         | Call::Downgrade(_)
         | Call::Hash
         | Call::HashKv { .. }

@@ -124,6 +124,11 @@ impl LeaseClock {
         Some(((remaining_us / 1_000_000) as i64, lease.ttl_s))
     }
 
+    /// The ID and granted TTL of each lease, in ascending order.
+    pub fn ttls(&self) -> Vec<(i64, i64)> {
+        self.leases.iter().map(|(id, lease)| (*id, lease.ttl_s)).collect()
+    }
+
     /// The lease IDs, earliest deadline first.
     pub fn ids_by_deadline(&self) -> Vec<i64> {
         let revoking_count = self.revoking_count();

@@ -174,6 +174,8 @@ impl Leases {
         let remaining_s = match self.clock.remaining_s(id, cx.now_us) {
             // A load has begun since the call was admitted. No lease has more than its TTL left.
             None if self.is_loading() => cx.engine.lease(id)?.map(|it| (it.ttl_s, it.ttl_s)),
+            // Only the source knows the deadlines, and a promotion gives each lease its full TTL.
+            Some((_, ttl_s)) if cx.engine.is_standby() => Some((ttl_s, ttl_s)),
             known => known,
         };
         let Some((ttl_s, granted_ttl_s)) = remaining_s else {
@@ -217,8 +219,8 @@ impl Leases {
             // The alarm forbids all changes. The leases expire when it is disarmed.
             return;
         }
-        if cx.engine.is_importing() {
-            // The deadlines are loaded again when the restore is finished.
+        if cx.engine.is_importing() || cx.engine.is_standby() {
+            // The deadlines are loaded again at the end of the restore, or at the promotion.
             return;
         }
         let count_max = EXPIRIES_IN_FLIGHT_MAX.saturating_sub(self.clock.revoking_count());

@@ -95,7 +95,11 @@ impl Leases {
         if !self.log.renewals.is_empty() {
             self.propose_renewals(cx, proposals, reads, metrics);
         }
-        if !self.clock.is_empty() && is_time_replicated(cx) && cx.is_settled_leader() {
+        if !self.clock.is_empty()
+            && is_time_replicated(cx)
+            && cx.is_settled_leader()
+            && !cx.engine.is_standby()
+        {
             self.tick(cx, proposals);
         }
     }

@@ -8,9 +8,11 @@
 //! - The entries are proposed one at a time, each after the previous one is applied.
 //! - A keyspace that was created while authentication was on gets its root user and turns
 //!   authentication on before it lists its members, so it never serves a client without it.
+//! - A standby becomes one before it lists its members, so it never takes a write.
 
-use api::{AuthChange, Command, Member};
+use api::{AuthChange, ClusterVersion, Command, Member};
 use engine::auth::{Auth, ROOT};
+use engine::command::standby::Step;
 use engine::page::map::PageMap;
 
 use super::cluster_version::Versions;
@@ -97,6 +99,13 @@ pub(super) fn propose_first_entry<M: PageMap>(
     let is_restored = config.hosted.as_ref().is_some_and(|it| it.keyspace.options.is_restored);
     if is_restored && !cx.engine.has_begun_import() {
         return proposals.propose_task(cx, &Command::ImportBegin);
+    }
+    if config.raft.has_source && !config.follows_default() && cx.engine.standby().is_none() {
+        // With a peer of an older release, the group waits rather than become writable.
+        if ClusterVersion::V4 <= version {
+            proposals.propose_task(cx, &Command::Standby { step: &Step::Begin.encode(0) });
+        }
+        return;
     }
     let mut members = match config.origin {
         // The other members were lost before this one received anything.

@@ -328,6 +328,7 @@ impl<M: PageMap> Executor<'_, M> {
             Call::Propose { .. }
             | Call::Status
             | Call::Defragment
+            | Call::Standby(_)
             | Call::Downgrade(_)
             | Call::Claimed(..)
             | Call::MemberChange(_)

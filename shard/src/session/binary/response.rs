@@ -11,7 +11,9 @@ use api::wire::{
 use api::{ClusterVersion, Response, status};
 
 use super::in_flight::Kind;
-use crate::call::{AuthResponse, CallResponse, KeyspaceResponse, MemberChangeKind, Outcome};
+use crate::call::{
+    AuthResponse, CallResponse, KeyspaceResponse, MemberChangeKind, Outcome, StandbyResponse,
+};
 use crate::session::Context;
 use crate::session::errors::status_of;
 
@@ -96,6 +98,10 @@ pub(super) fn send(
             };
             outbox.respond(id, term, WireResponse::Keyspace { revision: 0, reply });
         }
+        Outcome::Standby(response) => match &**response {
+            StandbyResponse::Failed(status) => outbox.error(id, status),
+            _ => unreachable!("the binary protocol has only reads, which a standby may refuse"),
+        },
         Outcome::Refused(reject) => outbox.error(id, &status::from_reject(*reject)),
         Outcome::Auth(AuthResponse::LoggedIn { revision, .. }) => {
             outbox.respond(id, term, WireResponse::Authenticate { revision: *revision });

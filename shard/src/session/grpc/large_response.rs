@@ -90,6 +90,7 @@ impl LargeResponse {
             | Outcome::Upgraded(_)
             | Outcome::Keyspace(_)
             | Outcome::NoDowngrade
+            | Outcome::Standby(_)
             | Outcome::Health(_)
             | Outcome::Failed(_) => {
                 response.outcome = outcome;

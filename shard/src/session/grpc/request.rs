@@ -17,7 +17,9 @@ use net::etcd::proto::health;
 use net::etcd::{check, encode};
 
 use super::auth::{self, AuthMethod};
-use crate::call::{AuthCall, Call, MemberChange, OwnedRange, Unavailable, WatchCreate};
+use crate::call::{
+    AuthCall, Call, MemberChange, OwnedRange, StandbyCall, Unavailable, WatchCreate,
+};
 use crate::input::ConnectionId;
 use crate::session::call_record::CallRecord;
 use crate::session::concurrency::{Goal, Recipe};
@@ -197,6 +199,12 @@ fn decode_action(
         Method::RoleGrantPermission => auth_call(AuthMethod::RoleGrantPermission)?,
         Method::RoleRevokePermission => auth_call(AuthMethod::RoleRevokePermission)?,
         Method::Downgrade => downgrade(body)?,
+        Method::StandbyStatus => {
+            Call::Standby(Box::new(StandbyCall::Status(decode::decode_message(body)?)))
+        }
+        Method::StandbyPromote => {
+            Call::Standby(Box::new(StandbyCall::Promote(decode::decode_message(body)?)))
+        }
     };
     match &call {
         Call::Propose { .. } => check_size(body, context)?,

@@ -19,8 +19,8 @@ use super::shared_events::SharedEvents;
 use super::stream::{Stream, finish, respond};
 use super::{auth, backup, large_response};
 use crate::call::{
-    CallResponse, MemberChangeKind, Outcome, WatchBatch, WatchDelivery, WatchNotice,
-    WatchNoticeKind,
+    CallResponse, MemberChangeKind, Outcome, StandbyResponse, WatchBatch, WatchDelivery,
+    WatchNotice, WatchNoticeKind,
 };
 use crate::limits::SHARED_EVENTS_BYTES_MIN;
 use crate::session::Context;
@@ -128,6 +128,11 @@ pub(crate) fn encode(
         Outcome::Upgraded(_) | Outcome::Keyspace(_) => {
             unreachable!("only the binary protocol has this request")
         }
+        Outcome::Standby(response) => match &**response {
+            StandbyResponse::Status(status) => encode::encode_message(out, status),
+            StandbyResponse::Promoted(promoted) => encode::encode_message(out, promoted),
+            _ => unreachable!("the others are errors, or are for the source thread"),
+        },
         Outcome::NoDowngrade => {
             let version = crate::metrics::cluster_version(&context.config.server_version);
             let version = version.strip_suffix(".0").unwrap_or(&version).to_owned();

@@ -1,0 +1,171 @@
+//! The source thread's calls to this member's replica of the default keyspace. They travel like those of
+//! another core, with the member's own authority.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use api::keyspace::GroupKey;
+use api::status::TOO_MANY_REQUESTS;
+use shard::call::{
+    Call, CallResponse, Claim, Message, Origin, Outcome, SOURCE_THREAD, StandbyCall,
+    StandbyResponse, StandbyState, error_status,
+};
+use shard::input::{ConnectionId, CoreId};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use super::is;
+use crate::driver::mesh::Mesh;
+
+const OWNER: CoreId = CoreId(0);
+/// How often the thread looks whether the replica has reached a state or can take a call.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How long a call is repeated while the replica is busy.
+const BUSY_WAIT_MAX: Duration = Duration::from_secs(1);
+
+pub(super) struct Local {
+    mesh: Arc<Mesh>,
+    calls: Mutex<Calls>,
+}
+
+/// The calls that wait for their responses, by number.
+#[derive(Default)]
+struct Calls {
+    count: u64,
+    waiting: HashMap<u64, oneshot::Sender<Outcome>>,
+}
+
+impl Local {
+    pub fn new(mesh: Arc<Mesh>) -> Local {
+        Local { mesh, calls: Mutex::default() }
+    }
+
+    /// Makes a call. An outcome that a client would get as an error is one here too.
+    pub async fn call(&self, call: Call) -> Result<Outcome, Status> {
+        let (sender, outcome) = oneshot::channel();
+        let stream = {
+            let calls = &mut *self.calls.lock().expect("a panic ends the process");
+            calls.count += 1;
+            calls.waiting.insert(calls.count, sender);
+            calls.count
+        };
+        let (group, connection) = (GroupKey::OWN, ConnectionId(0));
+        let origin = Origin { core: SOURCE_THREAD, group, connection, stream };
+        self.submit(origin, Call::Claimed(Claim::Member, Box::new(call))).await;
+        let outcome = outcome.await.expect("only a response removes the sender");
+        match error_status(&outcome) {
+            Some(status) => Err(Status::new((status.code as i32).into(), status.message)),
+            None => Ok(outcome),
+        }
+    }
+
+    pub fn on_response(&self, response: CallResponse) {
+        let mut calls = self.calls.lock().expect("a panic ends the process");
+        let sender = calls.waiting.remove(&response.origin.stream).expect("one response per call");
+        // The caller may have been cancelled.
+        let _ = sender.send(response.outcome);
+    }
+
+    /// Gives the replica a call whose response goes to `origin`.
+    pub async fn submit(&self, origin: Origin, call: Call) {
+        self.send(OWNER, Message::Call(origin, call)).await;
+    }
+
+    /// Responds to a client's call that the replica has passed on.
+    pub async fn respond(&self, origin: Origin, outcome: Outcome) {
+        self.send(origin.core, Message::response(origin, 0, outcome)).await;
+    }
+
+    async fn send(&self, to: CoreId, message: Message) {
+        let mut message = Box::new(message);
+        while let Err(unsent) = self.mesh.forward(OWNER, to, message) {
+            message = unsent;
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn ask(&self, call: impl Fn() -> StandbyCall) -> Result<StandbyResponse, Status> {
+        let deadline = Instant::now() + BUSY_WAIT_MAX;
+        loop {
+            match self.call(Call::Standby(Box::new(call()))).await {
+                Ok(Outcome::Standby(response)) => return Ok(*response),
+                Ok(other) => unreachable!("{other:?} is not about a standby"),
+                Err(error) if is(&error, &TOO_MANY_REQUESTS) && Instant::now() < deadline => {}
+                Err(error) => return Err(error),
+            }
+            sleep(10 * POLL_INTERVAL).await;
+        }
+    }
+
+    async fn ask_state(&self, call: impl Fn() -> StandbyCall) -> Result<StandbyState, Status> {
+        let StandbyResponse::State(state) = self.ask(call).await? else { unreachable!("a state") };
+        Ok(state)
+    }
+
+    /// What this member has applied.
+    pub async fn state(&self) -> Result<StandbyState, Status> {
+        self.ask_state(|| StandbyCall::State).await
+    }
+
+    /// Like [`Local::state`], and includes every entry that was committed before the call.
+    pub async fn current_state(&self) -> Result<StandbyState, Status> {
+        self.call(Call::MemberList { serializable: false }).await?;
+        self.state().await
+    }
+
+    pub async fn report_lag(&self, lag: Duration) -> Result<StandbyState, Status> {
+        self.ask_state(|| StandbyCall::ReportLag(lag.as_micros() as u64)).await
+    }
+
+    /// Waits until the state is as wanted, or the deadline has passed. Returns the last state.
+    pub async fn wait_for(
+        &self,
+        deadline: Instant,
+        is_wanted: impl Fn(&StandbyState) -> bool,
+    ) -> Result<StandbyState, Status> {
+        loop {
+            let state = self.state().await?;
+            if is_wanted(&state) || deadline <= Instant::now() {
+                return Ok(state);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until this member has the source's `revision`, and fails at the deadline.
+    pub async fn catch_up(&self, revision: i64, deadline: Instant) -> Result<(), Status> {
+        let own = self.wait_for(deadline, |state| revision <= state.revision).await?.revision;
+        if own < revision {
+            return Err(Status::unavailable(format!(
+                "the standby is at revision {own} and has not caught up with the source's revision \
+                 {revision}; see its leader's log"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The ID and TTL of each lease, in ascending order.
+    pub async fn leases(&self) -> Result<Vec<(i64, i64)>, Status> {
+        let response = self.ask(|| StandbyCall::Leases).await?;
+        let StandbyResponse::Leases(leases) = response else { unreachable!("a list of leases") };
+        Ok(leases)
+    }
+
+    /// Visits each live key with its mod revision, including the changes that are not published.
+    pub async fn for_each_key(&self, mut visit: impl FnMut(Vec<u8>, i64)) -> Result<(), Status> {
+        let mut from = Vec::new();
+        loop {
+            let response = self.ask(|| StandbyCall::Keys(from.clone())).await?;
+            let StandbyResponse::Keys { keys, next } = response else { unreachable!("keys") };
+            keys.into_iter().for_each(|(key, mod_revision)| visit(key, mod_revision));
+            match next {
+                // A page is being fetched.
+                Some(next) if next == from => sleep(POLL_INTERVAL).await,
+                Some(next) => from = next,
+                None => return Ok(()),
+            }
+        }
+    }
+}

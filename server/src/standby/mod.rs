@@ -1,0 +1,134 @@
+//! The *source thread* of a member that runs with `--follow`. It connects a standby, a read-only copy
+//! of another cluster, to that cluster, its source.
+//!
+//! On the leader, the thread copies the source (`copy`). On every member it measures the lag (`link`),
+//! confirms linearizable reads (`reads`), and serves the requests for the status and the promotion. It
+//! reaches the member's replica through calls (`local`), and changes the store only by proposing steps
+//! (`writer`).
+//!
+//! Invariant: the thread keeps nothing that a restart or a new leader needs.
+//!
+//! Source: `docs/design/standby.md`.
+
+mod base;
+mod compare;
+mod copy;
+mod leases;
+mod link;
+mod local;
+mod promote;
+mod reads;
+mod snapshot;
+mod writer;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use api::status::{self, TOO_MANY_REQUESTS};
+use link::Link;
+use local::Local;
+use shard::call::{Call, Message, Origin, Outcome, StandbyCall, StandbyResponse};
+use tokio::sync::{Semaphore, mpsc};
+use tonic::Status;
+
+use crate::driver::mesh::{MESSAGES_MAX, Mesh};
+use crate::log::Logger;
+use crate::source::SourceAddress;
+
+/// The most requests for the status or the promotion that are served at a time.
+const REQUESTS_MAX: usize = 4;
+
+/// What the thread's tasks share.
+struct Context {
+    local: Local,
+    link: Link,
+    /// Where a snapshot is stored while it is read.
+    directory: PathBuf,
+    logger: Logger,
+}
+
+/// Starts the thread, which runs until the process ends.
+pub(crate) fn start(
+    address: SourceAddress,
+    mesh: &Arc<Mesh>,
+    directory: PathBuf,
+    logger: Logger,
+) -> io::Result<()> {
+    let (sender, messages) = mpsc::channel(MESSAGES_MAX);
+    mesh.attach_source_thread(sender);
+    let (local, link) = (Local::new(Arc::clone(mesh)), Link::new(address));
+    let cx = Arc::new(Context { local, link, directory, logger });
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let run = move || runtime.block_on(dispatch(cx, messages));
+    std::thread::Builder::new().name("source".to_owned()).spawn(run).map(drop)
+}
+
+/// Hands each message from the replica to its task, without waiting for any.
+async fn dispatch(cx: Arc<Context>, mut messages: mpsc::Receiver<Box<Message>>) {
+    let (reads, waiting_reads) = mpsc::channel(reads::WAITING_MAX);
+    tokio::spawn(reads::confirm(Arc::clone(&cx), waiting_reads));
+    tokio::spawn(link::measure_lag(Arc::clone(&cx)));
+    tokio::spawn(copy::run(Arc::clone(&cx)));
+    let requests = Arc::new(Semaphore::new(REQUESTS_MAX));
+    while let Some(message) = messages.recv().await {
+        let refused = match *message {
+            Message::Response(response) => {
+                cx.local.on_response(response);
+                continue;
+            }
+            Message::Call(origin, Call::Standby(call)) => {
+                let Ok(permit) = Arc::clone(&requests).try_acquire_owned() else {
+                    cx.local.respond(origin, failed(TOO_MANY_REQUESTS)).await;
+                    continue;
+                };
+                let cx = Arc::clone(&cx);
+                tokio::spawn(async move {
+                    serve(&cx, origin, *call).await;
+                    drop(permit);
+                });
+                continue;
+            }
+            Message::Call(origin, read) => reads.try_send((origin, read)).err().map(|_| origin),
+            other => unreachable!("{other:?} is not for the source thread"),
+        };
+        if let Some(origin) = refused {
+            cx.local.respond(origin, failed(TOO_MANY_REQUESTS)).await;
+        }
+    }
+}
+
+async fn serve(cx: &Context, origin: Origin, call: StandbyCall) {
+    let response = match call {
+        StandbyCall::Status(request) => {
+            compare::status(cx, request).await.map(StandbyResponse::Status)
+        }
+        StandbyCall::Promote(request) => {
+            promote::run(cx, request).await.map(StandbyResponse::Promoted)
+        }
+        other => unreachable!("the replica serves {other:?}"),
+    };
+    let outcome = match response {
+        Ok(response) => Outcome::Standby(Box::new(response)),
+        Err(error) => {
+            let message =
+                format!("corestone: {}", text_of(&error).trim_start_matches("corestone: "));
+            failed(status::Status::new(status::Code::FailedPrecondition, message))
+        }
+    };
+    cx.local.respond(origin, outcome).await;
+}
+
+fn failed(status: status::Status) -> Outcome {
+    Outcome::Standby(Box::new(StandbyResponse::Failed(status)))
+}
+
+/// An error's message, which may quote the source, without control characters.
+fn text_of(error: &Status) -> String {
+    error.message().replace(char::is_control, " ")
+}
+
+/// Whether `error` is this refusal of the replica.
+fn is(error: &Status, refusal: &status::Status) -> bool {
+    error.message() == refusal.message
+}

@@ -1,0 +1,176 @@
+//! Makes a standby writable. Any member can do that, while the leader goes on copying.
+//!
+//! Invariants:
+//! - Unless it is forced, a promotion happens at a revision at which the source has stopped, with its
+//!   leases and users, after the two stores have compared equal.
+//! - A fence is never lifted here, because another request may have promoted the standby behind it.
+
+use std::time::Duration;
+
+use api::status::{NOT_STANDBY, STANDBY_STEP_OUTDATED};
+use engine::command::import::REVISION_MAX;
+use engine::command::standby::Step;
+use net::etcd::method::Method;
+use net::etcd::proto::corestonepb::{Comparison, PromoteRequest, PromoteResponse};
+use net::etcd::proto::etcdserverpb::alarm_request::AlarmAction;
+use net::etcd::proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
+use serde_json::json;
+use tokio::time::{Instant, sleep, sleep_until};
+use tonic::Status;
+
+use super::compare::compare;
+use super::leases::SourceLeases;
+use super::link::is_standby;
+use super::writer::Writer;
+use super::{Context, is, snapshot};
+use crate::source::Source;
+
+/// A source without a fence counts as stopped when it has not changed for this long.
+const QUIET_TIME: Duration = Duration::from_secs(1);
+/// The stores are compared only after this part of that time.
+const PRECHECK_TIME: Duration = Duration::from_millis(100);
+const WAIT_DEFAULT: Duration = Duration::from_secs(5);
+const WAIT_MAX: Duration = Duration::from_secs(3_600);
+
+pub(super) async fn run(cx: &Context, request: PromoteRequest) -> Result<PromoteResponse, Status> {
+    let wait = match u64::try_from(request.wait_ms) {
+        Ok(0) | Err(_) => WAIT_DEFAULT,
+        Ok(wait_ms) => WAIT_MAX.min(Duration::from_millis(wait_ms)),
+    };
+    let state = cx.local.current_state().await?;
+    if !is_standby(&state) {
+        return Ok(PromoteResponse { revision: state.revision, comparison: None });
+    }
+    if request.bump_revision != 0 {
+        return force(cx, request.bump_revision).await;
+    }
+    let (source, head) = cx.link.head(&state).await.map_err(|error| {
+        Status::unavailable(format!("{}; if it is gone for good, use --force", error.message()))
+    })?;
+    cx.local.catch_up(head.revision, Instant::now() + wait).await?;
+    if !request.fence {
+        return promote(cx, &source, QUIET_TIME, wait).await;
+    }
+    // What can fail or take long is tried while the source still serves its clients.
+    verify(cx, &source).await?;
+    let fenced = |error: Status| {
+        let advice = "the source may be fenced: promote again, or run `etcdctl alarm disarm` on it";
+        Status::aborted(format!("{}; {advice}", error.message()))
+    };
+    fence(cx, &source).await.map_err(fenced)?;
+    promote(cx, &source, Duration::ZERO, wait).await.map_err(fenced)
+}
+
+/// Raises the source's CORRUPT alarm, under which it refuses all writes and expires no lease.
+async fn fence(cx: &Context, source: &Source) -> Result<(), Status> {
+    let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Corrupt.into());
+    let request = AlarmRequest { action, alarm, ..Default::default() };
+    source.call::<AlarmResponse>(Method::Alarm, request).await?;
+    let fields = [("source", json!(source.endpoint().to_string()))];
+    cx.logger.info("the source is fenced with its CORRUPT alarm, and refuses writes", &fields);
+    Ok(())
+}
+
+async fn promote(
+    cx: &Context,
+    source: &Source,
+    quiet_time: Duration,
+    wait: Duration,
+) -> Result<PromoteResponse, Status> {
+    let deadline = Instant::now() + wait;
+    loop {
+        match attempt(cx, source, quiet_time, deadline).await {
+            Ok(Some(promoted)) => return Ok(promoted),
+            Err(error) if is(&error, &NOT_STANDBY) => {
+                let revision = cx.local.current_state().await?.revision;
+                return Ok(PromoteResponse { revision, comparison: None });
+            }
+            Err(error) if !is(&error, &STANDBY_STEP_OUTDATED) => return Err(error),
+            _ if deadline <= Instant::now() => {
+                return Err(Status::failed_precondition(format!(
+                    "the standby is not promoted, because its source has kept changing for {wait:?}; \
+                     stop the source's clients, or use --fence"
+                )));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Promotes the standby, or returns `None` if the source has changed meanwhile.
+async fn attempt(
+    cx: &Context,
+    source: &Source,
+    quiet_time: Duration,
+    deadline: Instant,
+) -> Result<Option<PromoteResponse>, Status> {
+    let (head, quiet_until) = (source.head().await?, Instant::now() + quiet_time);
+    sleep(PRECHECK_TIME.min(quiet_time)).await;
+    if source.head().await? != head {
+        return Ok(None);
+    }
+    cx.local.catch_up(head.revision, deadline.max(quiet_until)).await?;
+    let mut writer = Writer::new(&cx.local).await?;
+    let mut leases = SourceLeases::default();
+    leases.refresh(source).await?;
+    for step in leases.steps(&cx.local).await? {
+        writer.write_encoded(step).await?;
+    }
+    let compaction = source.compaction_after(writer.state.compact_revision, head.revision).await?;
+    writer.compact(compaction.unwrap_or(0)).await?;
+    if let Some((step, _)) = snapshot::accounts_after(cx, source, writer.standby().accounts).await?
+    {
+        writer.write_encoded(step).await?;
+    }
+    let comparison = verify(cx, source).await?;
+    sleep_until(quiet_until).await;
+
+    let (revision, accounts) = (head.revision, writer.standby().accounts);
+    let is_unchanged = source.head().await? == head
+        && (comparison.revision, writer.state.revision) == (revision, revision)
+        && snapshot::auth_version(source).await?.is_none_or(|version| version == accounts)
+        && !leases.refresh(source).await?;
+    if !is_unchanged {
+        return Ok(None);
+    }
+    writer.write(&Step::Promote { bump: 0 }).await?;
+    Ok(Some(PromoteResponse { revision, comparison: Some(comparison) }))
+}
+
+async fn verify(cx: &Context, source: &Source) -> Result<Comparison, Status> {
+    let comparison = compare(cx, source).await?;
+    let Comparison { revision, hash, source_hash, .. } = comparison;
+    if hash != source_hash {
+        return Err(Status::data_loss(format!(
+            "the standby is not promoted, because at revision {revision} its hash is {hash} and the \
+             source's is {source_hash}; check the source's members with `etcdctl endpoint hashkv \
+             --cluster`, and create a new standby"
+        )));
+    }
+    Ok(comparison)
+}
+
+/// Promotes the standby with what it has.
+async fn force(cx: &Context, bump: i64) -> Result<PromoteResponse, Status> {
+    let mut writer = Writer::new(&cx.local).await?;
+    let (standby, revision) = (writer.standby(), writer.state.revision);
+    if !(1..=REVISION_MAX - revision).contains(&bump) {
+        return Err(Status::invalid_argument("--bump-revision is out of range"));
+    }
+    if !standby.has_base {
+        let message =
+            "the standby has no complete snapshot of its source; restore a backup instead";
+        return Err(Status::failed_precondition(message));
+    }
+    if !standby.is_complete(revision) {
+        return Err(Status::failed_precondition(format!(
+            "the standby has only a part of what follows revision {revision}; save that revision \
+             with `corestone ctl snapshot save`, and restore it with --bump-revision"
+        )));
+    }
+    writer.write(&Step::Promote { bump }).await.map_err(|error| {
+        let message = "the standby is still copying its source; promote it without --force";
+        if is(&error, &STANDBY_STEP_OUTDATED) { Status::aborted(message) } else { error }
+    })?;
+    Ok(PromoteResponse { revision: revision + bump, comparison: None })
+}

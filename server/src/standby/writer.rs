@@ -1,0 +1,117 @@
+//! Proposes a standby's steps, one at a time, and cuts the source's changes into steps.
+//!
+//! Invariant: a writer's steps are numbered from the state in which it was created. After a step of any
+//! other writer, all of its steps are refused. What it reads from the source after its creation
+//! therefore never overwrites something newer.
+
+use api::{Command, KeyValue, ProposalId};
+use bytes::Bytes;
+use engine::command::import::{RECORDS_MAX, Record};
+use engine::command::standby::{self, Step};
+use engine::engine::Standby;
+use engine::mvcc::version::Position;
+use shard::call::{Call, ProposalClass, StandbyState};
+use tonic::Status;
+
+use super::local::Local;
+use crate::source::Revision;
+
+/// The size of keys and values at which a step is cut. A larger change is a step of its own.
+const STEP_SIZE_BYTES: usize = 256 << 10;
+
+pub(super) struct Writer<'a> {
+    local: &'a Local,
+    /// The state after the last step.
+    pub state: StandbyState,
+}
+
+impl Writer<'_> {
+    pub async fn new(local: &Local) -> Result<Writer<'_>, Status> {
+        Ok(Writer { local, state: local.current_state().await? })
+    }
+
+    pub fn standby(&self) -> Standby {
+        self.state.standby.unwrap_or_default()
+    }
+
+    pub async fn write(&mut self, step: &Step<'_>) -> Result<(), Status> {
+        self.write_encoded(step.encode(0)).await
+    }
+
+    /// Proposes a step that was encoded with any sequence number, and waits until it is applied.
+    pub async fn write_encoded(&mut self, mut step: Vec<u8>) -> Result<(), Status> {
+        let sequence = self.standby().sequence;
+        standby::set_sequence(&mut step, sequence);
+        let class = match standby::takes_space(&step) {
+            true => ProposalClass::Write { cost_bytes: step.len() as u64 },
+            false => ProposalClass::Other,
+        };
+        let mut entry = Vec::new();
+        engine::command::encode(
+            &Command::Standby { step: &step },
+            ProposalId::default(),
+            &mut entry,
+        );
+        self.local.call(Call::Propose { command: Bytes::from(entry).into(), class }).await?;
+        self.state = self.local.state().await?;
+        // The state may already include another writer's step.
+        self.state.standby.iter_mut().for_each(|standby| standby.sequence = sequence + 1);
+        Ok(())
+    }
+
+    /// Writes and publishes the revisions that follow the standby's.
+    pub async fn write_revisions(&mut self, revisions: &[Revision]) -> Result<(), Status> {
+        let (mut cutter, written) = (Cutter::default(), self.standby().last);
+        for Revision { number, changes } in revisions {
+            for (sub, change) in (0..).zip(changes) {
+                let (at, kv) = (Position { main: *number, sub }, KeyValue::from(&change.kv));
+                if written < at
+                    && let Some(step) = cutter.push(at, kv, change.is_deletion)
+                {
+                    self.write_encoded(step).await?;
+                }
+            }
+            cutter.complete = *number;
+        }
+        self.write_encoded(cutter.take()).await
+    }
+
+    /// Compacts at the source's compact revision, unless the standby has done so or is not there yet.
+    pub async fn compact(&mut self, revision: i64) -> Result<(), Status> {
+        match self.state.compact_revision.max(0) < revision && revision <= self.state.revision {
+            true => self.write(&Step::Compact { revision }).await,
+            false => Ok(()),
+        }
+    }
+}
+
+/// Collects changes into steps of a bounded size.
+#[derive(Default)]
+pub(super) struct Cutter {
+    /// The revision whose changes have all been pushed and which the next step publishes, or 0.
+    pub complete: i64,
+    records: Vec<u8>,
+    count: usize,
+}
+
+impl Cutter {
+    /// Adds a change. Returns the step before it, if that is full.
+    pub fn push(&mut self, at: Position, kv: KeyValue<'_>, is_deletion: bool) -> Option<Vec<u8>> {
+        let size_bytes = self.records.len() + kv.key.len() + kv.value.len();
+        let is_full = self.count == RECORDS_MAX || (0 < self.count && STEP_SIZE_BYTES < size_bytes);
+        let full = is_full.then(|| self.take());
+        match is_deletion {
+            true => Record::Deletion { at, key: kv.key }.encode(&mut self.records),
+            false => Record::Put { at, kv }.encode(&mut self.records),
+        }
+        self.count += 1;
+        full
+    }
+
+    /// Returns the step with the changes so far.
+    pub fn take(&mut self) -> Vec<u8> {
+        let Cutter { complete, records, .. } = std::mem::take(self);
+        // A step's records are at its end.
+        [Step::Changes { records: Vec::new(), complete }.encode(0), records].concat()
+    }
+}
