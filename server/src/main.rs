@@ -103,7 +103,9 @@ fn run(settings: &Settings) -> i32 {
         // Bitnami's entry script deletes the data directory after a fatal line, and this one holds
         // etcd's data.
         Ended::Start(StartError::Directory(
-            error @ (DirectoryError::Etcd { .. } | DirectoryError::EtcdWal(_)),
+            error @ (DirectoryError::Etcd { .. }
+            | DirectoryError::EtcdWal(_)
+            | DirectoryError::Import(_)),
         )) => {
             logger.log(LogLevel::Error, CANNOT_START, &[("error", json!(error.to_string()))]);
             logger.flush();
