@@ -188,7 +188,7 @@ pub(crate) const IMPORT_STAGING_NAME: &str = "importing";
 /// The file that says which of etcd's databases was imported.
 pub(crate) const IMPORT_RECEIPT_NAME: &str = "etcd-import.json";
 pub(crate) const ETCD_MEMBER_NAME: &str = "member";
-const ETCD_DATABASE: &str = "member/snap/db";
+pub(crate) const ETCD_DATABASE: &str = "member/snap/db";
 pub(crate) const ETCD_DATABASE_IN_MEMBER: &str = "snap/db";
 const NAMES_LOGGED_MAX: usize = 16;
 

@@ -18,6 +18,7 @@ use crate::data_directory::contents::{self, RESERVE_NAME};
 use crate::data_directory::hosted::HostedFiles;
 use crate::data_directory::{DEFAULT_KEYSPACE, IDENTITY_NAME, LOCK_NAME, read_identity};
 use crate::driver::pages::{hosted, space_reserve};
+use crate::error::DirectoryError;
 use crate::identity::{KnownMember, StoredOrigin};
 use crate::inspect::{KeyspacePaths, recorded_members};
 use crate::wal_base;
@@ -94,6 +95,8 @@ pub(super) struct Directory {
     /// Why a member would refuse the directory.
     refusal: Option<String>,
     has_member: bool,
+    /// The refusal is for etcd's data, which `--import-etcd-data` would convert.
+    is_importable: bool,
     space: Option<Space>,
 }
 
@@ -137,6 +140,8 @@ impl Directory {
             is_missing,
             write_error: access.err().map(|error| error.to_string()),
             has_member: matches!(identity, Some(Ok(Some(_)))),
+            is_importable: matches!(identity, Some(Err(DirectoryError::Etcd { .. })))
+                && path.join(contents::ETCD_DATABASE).exists(),
             refusal: match identity {
                 _ if !is_directory => Some(format!("{} is not a directory", existing.display())),
                 Some(Err(error)) => Some(error.to_string()),
@@ -145,6 +150,11 @@ impl Directory {
             space: Space::read(&existing, path),
             existing,
         }
+    }
+
+    /// Withdraws the refusal of etcd's data.
+    pub(super) fn allow_import(&mut self) {
+        self.refusal.take_if(|_| self.is_importable);
     }
 
     /// Why no test file may be written, if none may. On a nearly full disk, one could take the
@@ -274,6 +284,12 @@ mod tests {
         assert!(entries(base.path()).is_empty());
         std::fs::create_dir_all(base.path().join("old/member")).unwrap();
         judge("old").assert(Failure, "belongs to etcd");
+        let old = base.path().join("old");
+        std::fs::create_dir(old.join("member/snap")).unwrap();
+        std::fs::write(old.join(contents::ETCD_DATABASE), "").unwrap();
+        let mut importing = Directory::read(&old, true);
+        importing.allow_import();
+        importing.judge(&old).assert(Pass, "writable");
         std::fs::write(base.path().join("file"), "").unwrap();
         judge("file/data").assert(Failure, "is not a directory");
         std::fs::write(base.path().join(IDENTITY_NAME), "{}").unwrap();

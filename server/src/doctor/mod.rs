@@ -157,7 +157,10 @@ fn examine(settings: &Settings, skipped: &[Check]) -> Result<Report, ConfigError
     if let Err(error) = &stored {
         findings.push(directory::judge_unread_member(data, error));
     }
-    if findings.iter().all(|it| it.check != Check::Directory || it.status == Status::Pass) {
+    // An import expects etcd's files in the WAL directory and in etcd's default directory.
+    let may_import = settings.imports_etcd_data && member.is_none();
+    let is_usable = |it: &Finding| it.check != Check::Directory || it.status == Status::Pass;
+    if !may_import && findings.iter().all(is_usable) {
         let etcd = settings.etcd_default_directory.clone();
         let job = Job::FindConflict { data: data.clone(), wal: wal.clone(), etcd };
         let conflict = probe::run::<Option<String>>(&job).ok().flatten();

@@ -101,7 +101,10 @@ impl Storage {
         keyspaces: u64,
         wants: &impl Fn(Check) -> bool,
     ) -> Storage {
-        let data = Location::read(host, &settings.data_directory, true);
+        let mut data = Location::read(host, &settings.data_directory, true);
+        if settings.imports_etcd_data {
+            data.directory.iter_mut().for_each(Directory::allow_import);
+        }
         let wal = settings.wal_directory.as_ref().filter(|wal| **wal != data.path);
         let wal = wal.map(|path| Location::read(host, path, false));
         let syncs = match wal.as_ref().unwrap_or(&data).for_tests() {
