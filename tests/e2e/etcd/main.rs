@@ -15,6 +15,7 @@ mod etcdctl;
 mod fields;
 mod gateway;
 mod identity;
+mod import;
 mod large_values;
 mod lifecycle;
 mod load;
