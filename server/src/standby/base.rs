@@ -85,7 +85,7 @@ pub(super) async fn load(
 }
 
 /// The standby's keys that were not live at the snapshot's compact revision, and have not been written
-/// since. The snapshot has no version of them up to there.
+/// since, unless the merge writes their deletions from the snapshot.
 async fn stale_keys(
     cx: &Context,
     file: &Arc<BackupFile>,
@@ -98,8 +98,14 @@ async fn stale_keys(
     }
     let kept = blocking(move || {
         let mut kept = HashSet::new();
-        versions::for_each(&file, &ProgressBar::hidden(), |at, kv, _| {
-            kept.extend((at.main <= compact_revision).then(|| xxh3_128(kv.key)));
+        versions::for_each(&file, &ProgressBar::hidden(), |at, kv, is_deletion| {
+            if is_deletion && at <= last && at.main <= compact_revision {
+                // The merge skips it. An interrupted load may have passed it in a snapshot from
+                // which it had already been compacted.
+                kept.remove(&xxh3_128(kv.key));
+            } else if at.main <= compact_revision {
+                kept.insert(xxh3_128(kv.key));
+            }
             Ok(())
         })?;
         Ok(kept)

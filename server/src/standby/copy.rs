@@ -7,11 +7,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::status::{NO_SPACE, STANDBY_STEP_OUTDATED};
+use api::status::{
+    self, NO_SPACE, PERMISSION_DENIED, STANDBY_STEP_OUTDATED, TOO_MANY_REQUESTS, USER_EMPTY,
+};
 use engine::command::standby::AuthVersion;
 use serde_json::json;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 use super::leases::SourceLeases;
@@ -40,6 +42,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 enum Polled {
     Step(Vec<u8>),
     Compaction(i64),
+    Failure(Status),
 }
 
 pub(super) async fn run(cx: Arc<Context>) {
@@ -92,16 +95,17 @@ fn needs_operator(error: &Status) -> bool {
     matches!(
         error.code(),
         DataLoss | FailedPrecondition | InvalidArgument | OutOfRange | ResourceExhausted
-    )
+    ) && !is(error, &TOO_MANY_REQUESTS)
 }
 
 fn explain(error: &Status) -> String {
-    let advice = match error.code() {
-        _ if is(error, &NO_SPACE) => {
-            "; raise the standby's --quota-backend-bytes and disarm its alarm"
-        }
-        tonic::Code::PermissionDenied => "; --follow-user needs the role root on the source",
-        _ => "",
+    let mentions = |refusal: &status::Status| error.message().ends_with(&*refusal.message);
+    let advice = if mentions(&NO_SPACE) {
+        "; raise the standby's --quota-backend-bytes and disarm its alarm"
+    } else if mentions(&PERMISSION_DENIED) || mentions(&USER_EMPTY) {
+        "; --follow-user must name a user with the role root on the source"
+    } else {
+        ""
     };
     text_of(error) + advice
 }
@@ -148,15 +152,28 @@ async fn stream(cx: &Context, writer: &mut Writer<'_>, source: &Source) -> Resul
                 Some(polled) = polled.recv() => match polled {
                     Polled::Step(step) => writer.write_encoded(step).await?,
                     Polled::Compaction(revision) => compact_revision = revision,
+                    Polled::Failure(error) => {
+                        // The source may be gone for good, so what has arrived is kept.
+                        if let Ok(Ok(revisions)) = timeout(Duration::ZERO, changes.next()).await {
+                            writer.write_revisions(&revisions).await?;
+                        }
+                        return Err(error);
+                    }
                 },
             }
             writer.compact(compact_revision).await?;
         }
     };
+    // A failure waits for the writer, which would otherwise stop in the middle of a revision.
+    let poll_all = async {
+        let Err(error) =
+            tokio::try_join!(poll(cx, source, &found), poll_accounts(cx, source, accounts, &found));
+        found.send(Polled::Failure(error)).await.expect("the receiver outlives this");
+        std::future::pending().await
+    };
     tokio::select! {
         written = write => written,
-        Err(error) = poll(cx, source, &found) => Err(error),
-        Err(error) = poll_accounts(cx, source, accounts, &found) => Err(error),
+        never = poll_all => never,
     }
 }
 

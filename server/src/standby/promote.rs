@@ -41,6 +41,13 @@ pub(super) async fn run(cx: &Context, request: PromoteRequest) -> Result<Promote
     if !is_standby(&state) {
         return Ok(PromoteResponse { revision: state.revision, comparison: None });
     }
+    // Until then it has no users, so nothing has checked the caller.
+    if !state.standby.is_some_and(|standby| standby.has_base) {
+        let message = "the standby has no complete snapshot of its source yet; wait until \
+                       `corestone ctl follow status` shows that it is following, or restore a \
+                       backup if the source is gone";
+        return Err(Status::failed_precondition(message));
+    }
     if request.bump_revision != 0 {
         return force(cx, request.bump_revision).await;
     }
@@ -156,11 +163,6 @@ async fn force(cx: &Context, bump: i64) -> Result<PromoteResponse, Status> {
     let (standby, revision) = (writer.standby(), writer.state.revision);
     if !(1..=REVISION_MAX - revision).contains(&bump) {
         return Err(Status::invalid_argument("--bump-revision is out of range"));
-    }
-    if !standby.has_base {
-        let message =
-            "the standby has no complete snapshot of its source; restore a backup instead";
-        return Err(Status::failed_precondition(message));
     }
     if !standby.is_complete(revision) {
         return Err(Status::failed_precondition(format!(

@@ -59,10 +59,15 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Writes and publishes the revisions that follow the standby's.
+    /// Writes and publishes the revisions that follow the standby's. Only a revision that is larger
+    /// than a step is split, because a standby that has a part of one cannot be promoted by force.
     pub async fn write_revisions(&mut self, revisions: &[Revision]) -> Result<(), Status> {
         let (mut cutter, written) = (Cutter::default(), self.standby().last);
         for Revision { number, changes } in revisions {
+            let size_bytes = changes.iter().map(|it| it.kv.key.len() + it.kv.value.len()).sum();
+            if !cutter.has_room(changes.len(), size_bytes) {
+                self.write_encoded(cutter.take()).await?;
+            }
             for (sub, change) in (0..).zip(changes) {
                 let (at, kv) = (Position { main: *number, sub }, KeyValue::from(&change.kv));
                 if written < at
@@ -92,19 +97,28 @@ pub(super) struct Cutter {
     pub complete: i64,
     records: Vec<u8>,
     count: usize,
+    /// The size of the records' keys and values.
+    size_bytes: usize,
 }
 
 impl Cutter {
+    /// Whether the step is empty, or can take `count` more changes of this total size.
+    fn has_room(&self, count: usize, size_bytes: usize) -> bool {
+        self.count == 0
+            || (self.count + count <= RECORDS_MAX
+                && self.size_bytes + size_bytes <= STEP_SIZE_BYTES)
+    }
+
     /// Adds a change. Returns the step before it, if that is full.
     pub fn push(&mut self, at: Position, kv: KeyValue<'_>, is_deletion: bool) -> Option<Vec<u8>> {
-        let size_bytes = self.records.len() + kv.key.len() + kv.value.len();
-        let is_full = self.count == RECORDS_MAX || (0 < self.count && STEP_SIZE_BYTES < size_bytes);
-        let full = is_full.then(|| self.take());
+        let size_bytes = kv.key.len() + kv.value.len();
+        let full = (!self.has_room(1, size_bytes)).then(|| self.take());
         match is_deletion {
             true => Record::Deletion { at, key: kv.key }.encode(&mut self.records),
             false => Record::Put { at, kv }.encode(&mut self.records),
         }
         self.count += 1;
+        self.size_bytes += size_bytes;
         full
     }
 
