@@ -17,16 +17,20 @@ use std::path::Path;
 
 use api::keyspace::{KeyspaceOptions, Retention};
 use api::{
-    Access, AlarmAction, AuthChange, BootstrapMember, Caller, ClusterVersion, Command, PutRequest,
-    RangeRequest, RequestOp, TxnRequest, VersionLayout,
+    Access, AlarmAction, AuthChange, BootstrapMember, Caller, ClusterVersion, Command, KeyValue,
+    PutRequest, RangeRequest, RequestOp, TxnRequest, VersionLayout,
 };
 use common::naive::Naive;
 use common::random::Pool;
 use common::{Random, Replica, genesis_with_range_tombstones, with_layout};
+use engine::command::import::Record;
+use engine::command::standby::{AuthVersion, Step};
+use engine::lease::Lease;
+use engine::mvcc::version::Position;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The logs, each with the checksum of the pages that it produces.
-const RECORDED: [(&[u8], u64); 5] = [
+const RECORDED: [(&[u8], u64); 6] = [
     // Full events, as in the oldest groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
     // Bare events, and compaction of replaced versions.
@@ -37,6 +41,8 @@ const RECORDED: [(&[u8], u64); 5] = [
     (include_bytes!("../testdata/apply-4.log"), 0x1377517fff83d296),
     // The switch from cluster version 1 to 3, and its entries.
     (include_bytes!("../testdata/apply-5.log"), 0x5a16672ea094e870),
+    // A standby of cluster version 4.
+    (include_bytes!("../testdata/apply-6.log"), 0x0),
 ];
 
 #[test]
@@ -65,12 +71,10 @@ fn a_log_can_be_recorded() {
         (VersionLayout::NEWEST, ClusterVersion::V2),
         (VersionLayout::NEWEST, ClusterVersion::V3),
     ];
-    for (number, (version_layout, version)) in forms.into_iter().enumerate() {
-        let log = record(
-            &with_layout(genesis_with_range_tombstones(3), version_layout),
-            version,
-            number as u64,
-        );
+    let logs = (0..).zip(forms).map(|(seed, (version_layout, version))| {
+        record(&with_layout(genesis_with_range_tombstones(3), version_layout), version, seed)
+    });
+    for (number, log) in logs.chain([record_standby()]).enumerate() {
         assert!(1_000 < decode(&log).len());
         if let Some(directory) = std::env::var_os("RECORD_LOGS") {
             let name = format!("apply-{}.log", number + 1);
@@ -165,6 +169,73 @@ fn of_version_3(random: &mut Random) -> Command<'static> {
         is_restored: random.chance(20),
     };
     Command::KeyspaceCreate { name, options }
+}
+
+/// Records random steps of a standby, valid or not, and clients' commands before and after its promotion.
+fn record_standby() -> Vec<u8> {
+    let (mut random, pool) = (Random::new(5), Pool::new());
+    let mut replica = Replica::with_genesis(&genesis_with_range_tombstones(3), 100);
+    replica.apply(&Command::ClusterUpgrade(ClusterVersion::V4));
+    replica.apply(&Command::Standby { step: &Step::Begin.encode(0) });
+    let mut revisions = vec![1; 3];
+    for number in 0..1_200 {
+        let (standby, revision) = (replica.engine.standby().unwrap(), replica.engine.revision());
+        let step = match number {
+            1_100.. if standby.is_complete(revision) => Step::Promote { bump: 10 },
+            _ => standby_step(&mut random, &pool, revision, standby.last.main),
+        };
+        let step = &step.encode(standby.sequence - u64::from(random.chance(3)));
+        replica.apply(&match replica.engine.compact_pending() {
+            Some(mark) if random.chance(50) => {
+                Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub }
+            }
+            _ if random.chance(if standby.is_promoted { 80 } else { 5 }) => {
+                pool.command(&mut random, &Naive::new())
+            }
+            _ => Command::Standby { step },
+        });
+        revisions.push(replica.engine.revision());
+    }
+    assert!(replica.engine.standby().unwrap().is_promoted && 300 < replica.engine.revision());
+    encode(&replica.log, &revisions)
+}
+
+fn standby_step<'a>(random: &mut Random, pool: &'a Pool, revision: i64, last: i64) -> Step<'a> {
+    let (main, lease) = (revision.max(last) + 1, random.below(4) as i64);
+    let near = revision - 2 + random.below(5) as i64;
+    match random.below(100) {
+        0..4 => Step::Load { source_id: 1 + random.below(10) / 9, compact_revision: near },
+        4..8 => Step::Compact { revision: near },
+        8..14 => Step::Grant { records: vec![Record::Lease(Lease { id: lease, ttl_s: 5 })] },
+        14..20 => Step::End { ids: vec![lease] },
+        20..24 => {
+            let name = *random.pick(&["ann", "bob"]);
+            let records = vec![Record::Account(AuthChange::UserAdd { name, password_hash: "h" })];
+            let version = AuthVersion { is_enabled: random.chance(20), revision: random.below(99) };
+            Step::Accounts { records, version }
+        }
+        _ => {
+            let change = |sub| {
+                let (at, key, value) =
+                    (Position { main, sub }, random.pick(&pool.keys), random.pick(&pool.values));
+                let kv = KeyValue {
+                    key,
+                    value,
+                    create_revision: 2,
+                    mod_revision: main,
+                    version: 2,
+                    lease,
+                };
+                if random.chance(20) {
+                    Record::Deletion { at, key }
+                } else {
+                    Record::Put { at, kv }
+                }
+            };
+            let records = (0..2).map(change).collect();
+            Step::Changes { records, complete: if random.chance(80) { main } else { 0 } }
+        }
+    }
 }
 
 /// Enough changes of one key after `revision` to produce every kind of jump, including to compacted

@@ -89,6 +89,8 @@ pub enum Counter {
     SessionMoved,
     WalUpdatedForMove,
     MoveInterrupted,
+    StandbyStep,
+    StandbyEvents,
 }
 
 /// The printed names of the counters, in the same order.
@@ -170,6 +172,8 @@ const NAMES: &[&str] = &[
     "client connections moved",
     "WALs updated for a move",
     "moves interrupted",
+    "steps of a standby",
+    "batches of events from a standby",
 ];
 
 /// The value of every counter.

@@ -40,6 +40,8 @@ pub enum Focus {
     Paging,
     /// Keyspaces that are created and dropped, whose groups share cores
     Keyspaces,
+    /// A standby that copies a source, and is promoted
+    Standby,
 }
 
 impl Plan {
@@ -171,6 +173,16 @@ impl Plan {
                 plan.add_keyspaces();
                 plan.set_fault(FaultKind::Kill, 4 * often(random));
                 plan.set_fault(FaultKind::PowerCut, 4 * often(random));
+            }
+            Focus::Standby => {
+                (plan.is_standby, plan.churn, plan.keyspaces, plan.move_leader_us) =
+                    (true, None, None, None);
+                // These may lose acknowledged entries by design.
+                plan.faults
+                    .retain(|(kind, _)| !matches!(kind, FaultKind::Force | FaultKind::Divergence));
+                plan.set_fault(FaultKind::Kill, 3 * often(random));
+                plan.set_fault(FaultKind::Isolate, 3 * often(random));
+                plan.keys = *random.pick(&[8, 40, 300]);
             }
             Focus::Watches => {
                 plan.set_fault(FaultKind::BreakAll, often(random));

@@ -14,5 +14,6 @@ pub mod page_reads;
 pub mod plan;
 pub mod random;
 pub mod run;
+pub mod standby;
 pub mod trace;
 pub mod world;

@@ -250,6 +250,8 @@ pub struct Plan {
     pub churn: Option<Churn>,
     /// The keyspaces that are created at run time, if there are any.
     pub keyspaces: Option<KeyspacePlan>,
+    /// The cluster is a standby, and has no other clients than its source threads.
+    pub is_standby: bool,
     /// Members refuse membership changes that would lose the quorum.
     pub is_strict_reconfig: bool,
     /// The number of distinct keys.
@@ -340,6 +342,7 @@ impl Plan {
             move_leader_us: (1 < members && random.chance(250))
                 .then(|| random.between(200_000, 4_000_000)),
             maintenance_us: paging.chance(250).then(|| paging.between(300_000, 1_500_000)),
+            is_standby: false,
             churn: draw_churn(random, members, has_corruption),
             keyspaces: None,
             is_strict_reconfig: random.chance(500),

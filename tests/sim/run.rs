@@ -89,6 +89,9 @@ fn check_end(world: &mut World) -> Result<(), Violation> {
         }
         name_group(group, checks::check_convergence(&world.members, group))?;
     }
+    if let Some(standby) = &world.standby {
+        return standby.check_end(world.members.present());
+    }
     for tenant in 0..world.clients.tenants.len() {
         name_group(world.clients.tenants[tenant].group, check_tenant(world, tenant))?;
     }

@@ -92,6 +92,19 @@ fn pages_that_rot_are_repaired_and_stores_that_diverge_are_reseeded() {
 }
 
 #[test]
+fn a_standby_copies_its_source_and_is_promoted() {
+    let mut coverage = Coverage::default();
+    for (seed, members) in [(0, 1), (1, 3), (2, 3)] {
+        let report = run(Plan::focused(seed, members, Focus::Standby), Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        coverage.merge(&report.coverage);
+    }
+    for counter in [Counter::StandbyStep, Counter::StandbyEvents, Counter::Kill] {
+        assert!(0 < coverage.count(counter), "no {counter:?}: {coverage}");
+    }
+}
+
+#[test]
 fn stores_larger_than_memory_are_served_without_blocking() {
     let mut coverage = Coverage::default();
     for seed in 0..2 {

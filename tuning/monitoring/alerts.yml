@@ -99,6 +99,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} receives requests faster than it can process them."
 
+      - alert: CorestoneStandbyLagging
+        expr: corestone_standby_lag_milliseconds > 30000
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is over 30 s behind its source. Run `corestone ctl follow status`."
+
       - alert: CorestoneFileDescriptorsLow
         expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) corestone_build_info
         for: 10m

@@ -211,6 +211,9 @@ impl Clients {
 }
 
 fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
+    if plan.is_standby {
+        return Vec::new();
+    }
     let slot = |program| ClientSlot::new(program, 0);
     // A separate generator, so that the choice of protocol does not change a seed's other draws.
     let mut separate = Random::new(plan.seed ^ 0x7096_0000);

@@ -18,6 +18,7 @@ mod members;
 mod paging;
 mod recovery;
 mod semantics;
+mod standby;
 mod storage;
 
 /// The `focus` of a mutant that needs an interleaving that random seeds do not produce. Such a
@@ -64,6 +65,7 @@ pub fn all() -> Vec<&'static Mutant> {
         grpc::MUTANTS,
         paging::MUTANTS,
         keyspaces::MUTANTS,
+        standby::MUTANTS,
     ];
     lists.into_iter().flatten().collect()
 }

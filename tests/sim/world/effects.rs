@@ -2,6 +2,8 @@
 //! line, in place of the real server's I/O code. These actions are called effects. Those that
 //! concern the disk are passed to `disk_io` and `page_io`.
 
+use crate::sim::standby;
+use shard::call::SOURCE_THREAD;
 use shard::effect::{Effect, LogLevel};
 use shard::input::Input;
 
@@ -86,6 +88,9 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usiz
         Effect::Fail { reason } => {
             let what = format!("member {slot} fails: {reason}");
             world.checks.report(Err(Violation::new("world", what)));
+        }
+        Effect::Forward { to: SOURCE_THREAD, message } => {
+            standby::on_message(world, slot, *message)
         }
         Effect::Forward { to, message } => cores::forward(world, slot, core, to, message),
         effect => submit_for(world, Requester { slot, core, group: Group::Default }, effect),

@@ -50,6 +50,7 @@ use super::faults::targeted;
 use super::faults::targeted::TargetedFaults;
 use super::plan::Plan;
 use super::random::Random;
+use super::standby::{self, Standby};
 use super::trace::{Level, Trace};
 use crate::check::Violation;
 
@@ -72,6 +73,8 @@ pub struct World {
     pub members: Members,
     /// The clients and the history of their calls.
     pub clients: Clients,
+    /// The source and the source threads, if the cluster is a standby.
+    pub standby: Option<Standby>,
     pub(super) targeted: TargetedFaults,
     pub(super) rollback: Rollback,
     /// The checkers that observe the run.
@@ -102,6 +105,7 @@ impl World {
             arrivals: Vec::new(),
             members,
             clients,
+            standby: plan.is_standby.then(|| Standby::new(&plan)),
             targeted: TargetedFaults::default(),
             rollback: Rollback::default(),
             checks: Checks::new(&plan),
@@ -115,6 +119,9 @@ impl World {
             world.queue.push(at_us, Event::Starts { member });
         }
         world.wake_clients(0);
+        if world.standby.is_some() {
+            world.queue.push(0, Event::Standby);
+        }
         for kind in 0..world.plan.faults.len() {
             faults::schedule(&mut world, kind);
         }
@@ -192,6 +199,7 @@ impl World {
             Event::Fault { kind } => faults::inject(self, kind),
             Event::Heals { cut } => self.network.heal(cut, self.now_us, &mut self.queue),
             Event::Targeted { action } => targeted::apply(self, action),
+            Event::Standby => standby::tick(self),
             Event::Phase => self.change_phase(),
         }
     }

@@ -201,8 +201,10 @@ impl Member {
     ) -> Member {
         let skew = plan.clock_skew;
         let rate = super::clock::RATE_ONE - skew + random.between(0, 2 * skew + 1);
+        let mut config = config(plan, own, origin, random);
+        config.raft.has_source = plan.is_standby;
         Member {
-            config: config(plan, own, origin, random),
+            config,
             standing: Standing::Present,
             is_removed: false,
             is_leading: false,

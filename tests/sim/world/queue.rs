@@ -105,6 +105,8 @@ pub enum Event {
         action: Action,
     },
     Phase,
+    /// The source of a standby changes, and the source threads go on.
+    Standby,
 }
 
 /// An event's position in the order: its time, then its sequence number.
