@@ -1,8 +1,9 @@
 //! The single-purpose benchmark programs. Each module holds a program's command line and its `run`
 //! function, which its own binary calls. `corestone-bench` has `load`, `scale`, `step` and `stream`
-//! as subcommands too. `keyspaces` is only a subcommand.
+//! as subcommands too. `follow` and `keyspaces` are only subcommands.
 
 pub mod compare;
+pub mod follow;
 pub mod keyspaces;
 pub mod load;
 pub mod scale;

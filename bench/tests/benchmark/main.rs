@@ -8,6 +8,7 @@ mod client;
 mod client_security;
 mod clusters;
 mod command;
+mod follow;
 mod keyspaces;
 mod limited;
 mod page;

@@ -7,6 +7,9 @@
 #![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
 mod binary_shards;
+#[path = "../etcd/ca.rs"]
+#[allow(dead_code, reason = "shared with the target that uses all of it")]
+mod ca;
 #[path = "../etcd/client.rs"]
 #[allow(dead_code, reason = "shared with the target that uses all of it")]
 mod client;
@@ -33,8 +36,11 @@ mod open_loop;
 mod partition;
 mod pause;
 mod query;
+#[path = "../crash/random.rs"]
+mod random;
 mod sharded;
 mod snapshot;
+mod standby;
 
 use std::future::Future;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -84,7 +84,7 @@ enum Phase {
     Isolation,
 }
 
-fn parse_seconds(text: &str) -> Result<Duration, &'static str> {
+pub(super) fn parse_seconds(text: &str) -> Result<Duration, &'static str> {
     let seconds = text.parse().ok().filter(|seconds| (0.01..=3_600.0).contains(seconds));
     seconds.map(Duration::from_secs_f64).ok_or("give a number from 0.01 to 3600")
 }

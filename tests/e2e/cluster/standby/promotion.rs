@@ -1,0 +1,132 @@
+//! Tests `corestone ctl follow promote` with and without a fence and by force, and the way back to
+//! etcd.
+
+use std::process::Command;
+
+use ::tests::process::{Member, Program, etcd_binary};
+
+use super::writes::Writes;
+use super::{
+    READ_ONLY, assert_refused, compact, contents, crash, ctl, ctl_json, for_each_source, get,
+    grant, head, leases, put, put_hundreds, start_source, start_standby, urls,
+};
+use crate::fields::{id, list};
+use crate::query::{metric, retry_rpc, rpc};
+use crate::random::for_this_run;
+use crate::run_exclusively;
+
+const PUT: &str = r#"key: "probe""#;
+
+#[test]
+fn a_source_that_takes_writes_must_be_fenced() {
+    for_each_source(|program| {
+        let mut source = start_source(program, 1);
+        let source_url = source.client_url(0);
+        let writes = Writes::start(urls(&source), for_this_run("standby"));
+        writes.advance(20);
+        let mut standby = start_standby(&source, 1, &[]);
+        let url = standby.client_url(0);
+        head(&url);
+        assert_refused(ctl(&standby.members()[0], "follow promote --wait=500ms"), "kept changing");
+        assert_refused(rpc(&url, "KV.Put", PUT), READ_ONLY);
+
+        let promoted = ctl_json(&standby.members()[0], "follow promote --fence");
+        let revision = promoted["revision"].as_i64().unwrap();
+        assert_eq!(promoted["comparison"]["is_equal"], true);
+        assert!(writes.stop() <= revision);
+        assert!(contents(&url) == contents(&source_url), "the keys differ");
+        assert_eq!(leases(&url), leases(&source_url));
+        assert_eq!(put(&url, "k", "promoted"), revision + 1);
+        crash(&mut source, &[0]);
+        assert_eq!(head(&source_url), revision);
+        assert_refused(rpc(&source_url, "KV.Put", PUT), "corrupt");
+
+        for alarm in list(&retry_rpc(&source_url, "Maintenance.Alarm", "action: GET"), "alarms") {
+            let request =
+                format!("action: DEACTIVATE alarm: CORRUPT memberID: {}", id(&alarm, "memberID"));
+            retry_rpc(&source_url, "Maintenance.Alarm", &request);
+        }
+        assert_eq!(put(&source_url, "k", "not copied"), revision + 1);
+        // The flag and a repeated command have no effect any more.
+        crash(&mut standby, &[0]);
+        assert_eq!(
+            ctl_json(&standby.members()[0], "follow promote --fence")["revision"],
+            revision + 1
+        );
+        assert_eq!(ctl_json(&standby.members()[0], "follow status")["state"], "promoted");
+        rpc(&source_url, "KV.Put", PUT).unwrap();
+        assert_eq!((get(&url, "k").unwrap(), head(&url)), ("promoted".to_owned(), revision + 1));
+        assert_eq!(metric(&url, "corestone_is_standby"), 0);
+    });
+}
+
+#[test]
+fn a_lease_that_runs_out_behind_the_fence_is_handed_over() {
+    for_each_source(|program| {
+        let source = start_source(program, 1);
+        let (standby, source_url) = (start_standby(&source, 1, &[]), source.client_url(0));
+        let clock = start_source(&crate::corestone(), 1);
+        grant(&source_url, 7, 2);
+        let revision =
+            super::revision_of(&retry_rpc(&source_url, "KV.Put", r#"key: "k" lease: 7"#));
+        retry_rpc(&source_url, "Maintenance.Alarm", "action: ACTIVATE alarm: CORRUPT");
+        grant(&clock.client_url(0), 1, 3);
+        super::eventually(|| {
+            leases(&clock.client_url(0)).is_empty().then_some(()).ok_or("a lease")
+        });
+        assert_eq!(leases(&standby.client_url(0)), [(7, 2, 1)]);
+        assert_eq!(ctl_json(&standby.members()[0], "follow promote --fence")["revision"], revision);
+    });
+}
+
+#[test]
+fn a_forced_promotion_makes_clients_list_again() {
+    for_each_source(|program| {
+        let mut source = start_source(program, 1);
+        let standby = start_standby(&source, 1, &[]);
+        let (url, member) = (standby.client_url(0), &standby.members()[0]);
+        put_hundreds(&source.client_url(0), "k", 1, "");
+        let (revision, keys) = contents(&url);
+        source.member(0).kill();
+        assert_refused(ctl(member, "follow promote"), "use --force");
+        let bumped = revision + 1_000_000_000;
+        assert_eq!(ctl_json(member, "follow promote --force")["revision"], bumped);
+        assert!(contents(&url) == (bumped, keys), "the keys differ");
+        // The source may have shown this revision to its clients.
+        let stale = format!(r#"key: "k" revision: {}"#, revision + 1);
+        assert_refused(rpc(&url, "KV.Range", &stale), "compacted");
+        assert_eq!(put(&url, "k", ""), bumped + 1);
+    });
+}
+
+#[test]
+fn a_promoted_standby_can_return_to_etcd() {
+    let _guard = run_exclusively();
+    let Some(etcd) = etcd_binary().filter(|it| it.with_file_name("etcdutl").is_file()) else {
+        return println!("skipped: no etcd with etcdutl beside it; set CORESTONE_TEST_ETCD");
+    };
+    let mut restore = Command::new(etcd.with_file_name("etcdutl"));
+    let program = Program::Etcd(etcd);
+    let source = start_source(&program, 1);
+    grant(&source.client_url(0), 7, 900);
+    put_hundreds(&source.client_url(0), "k", 2, "lease: 7");
+    let standby = start_standby(&source, 1, &[]);
+    let (url, member) = (standby.client_url(0), &standby.members()[0]);
+    // HashKV is compared at the compact revision too.
+    compact(&source.client_url(0), head(&url));
+    assert_eq!(ctl_json(member, "follow promote --fence")["comparison"]["method"], "hashkv");
+    let revision = put(&url, "k0/0", "written to corestone");
+
+    let (mut back, directory) = (Member::unstarted(&program, &[]), tempfile::tempdir().unwrap());
+    let file = directory.path().join("back.db");
+    ctl(member, &format!("snapshot save {}", file.display())).unwrap();
+    restore.args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(back.data_directory());
+    restore.args(["--initial-cluster", &back.initial_cluster_entry()]);
+    let output =
+        restore.args(["--initial-advertise-peer-urls", &back.peer_url()]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    back.restart();
+    assert!(contents(&back.client_url()) == contents(&url), "the keys differ");
+    assert_eq!(leases(&back.client_url()), [(7, 900, 199)]);
+    assert_eq!(put(&back.client_url(), "k", ""), revision + 1);
+}
