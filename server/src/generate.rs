@@ -10,7 +10,7 @@ use clap::{Command, CommandFactory, Parser};
 use clap_complete::Shell;
 use clap_mangen::Man;
 
-use crate::{backup, config, ctl, doctor, inspect};
+use crate::{archive, backup, config, ctl, doctor, inspect};
 
 /// Write shell completions and man pages
 #[derive(Debug, Parser)]
@@ -52,6 +52,7 @@ fn program() -> Command {
     let subcommands = [
         ("ctl", ctl::command()),
         ("snapshot", backup::command()),
+        ("backup", archive::command()),
         ("inspect", inspect::command()),
         ("doctor", doctor::command()),
         ("generate", Arguments::command()),
@@ -93,6 +94,7 @@ mod tests {
         write_man_pages(directory.path()).unwrap();
         for (page, flag) in [
             ("corestone.1", r"\-\-data\-dir"),
+            ("corestone-backup-restore.1", r"\-\-to\-time"),
             ("corestone-ctl-get.1", r"\-\-prefix"),
             ("corestone-doctor.1", r"\-\-json"),
             ("corestone-snapshot-restore.1", r"\-\-bump\-revision"),
@@ -106,7 +108,7 @@ mod tests {
     fn completions_cover_the_server_and_the_subcommands() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             let script = String::from_utf8(completion(shell)).unwrap();
-            for word in ["listen-client-urls", "bump-revision", "endpoints", "doctor"] {
+            for word in ["listen-client-urls", "bump-revision", "to-time", "endpoints", "doctor"] {
                 assert!(script.contains(word), "{shell} lacks {word}");
             }
         }

@@ -1,5 +1,5 @@
-//! The `corestone` binary: runs a member, or one of the subcommands `ctl`, `doctor`, `generate`,
-//! `inspect` and `snapshot`.
+//! The `corestone` binary: runs a member, or one of the subcommands `backup`, `ctl`, `doctor`,
+//! `generate`, `inspect` and `snapshot`.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -10,7 +10,7 @@ use server::config::{self, ConfigError, Invocation, Settings};
 use server::error::{DirectoryError, StartError};
 use server::log::{LogLevel, Logger};
 use server::member::{self, ETCD_VERSION, Ended};
-use server::{backup, ctl, doctor, generate, inspect};
+use server::{archive, backup, ctl, doctor, generate, inspect};
 
 const CANNOT_START: &str = "the member cannot start";
 
@@ -19,6 +19,7 @@ fn main() -> ExitCode {
     server::static_resolver::restrict_sources();
     let mut words = words_after_program();
     match words.next() {
+        Some(word) if word == "backup" => return archive::run_from(words),
         Some(word) if word == "ctl" => return ctl::run_from(words),
         Some(word) if word == "doctor" => {
             return doctor::run(&as_text(without_program(words)), &environment());

@@ -78,6 +78,16 @@ enum SnapshotCommand {
 struct RestoreArguments {
     /// A backup of corestone or etcd, as written by `corestone ctl snapshot save` or etcdctl
     file: PathBuf,
+    /// Do not verify the checksum; needed for a file copied from an etcd data directory
+    #[arg(long)]
+    skip_hash_check: bool,
+    #[command(flatten)]
+    member: MemberArguments,
+}
+
+// The flags that describe a restored member. `corestone backup restore` has them too.
+#[derive(Debug, Args)]
+pub(crate) struct MemberArguments {
     /// The data directory to create; it must be empty or absent [default: NAME.corestone, or
     /// corestone.data without --name]
     #[arg(long)]
@@ -100,9 +110,6 @@ struct RestoreArguments {
     /// Further keyspaces that the member will run with, as NAME=URL,...; they start empty
     #[arg(long)]
     listen_keyspace_urls: Option<String>,
-    /// Do not verify the checksum; needed for a file copied from an etcd data directory
-    #[arg(long)]
-    skip_hash_check: bool,
     /// Raise the revision by this much, so that it does not go back for clients of the old cluster;
     /// requires --mark-compacted
     #[arg(long, default_value_t = 0)]
@@ -185,13 +192,31 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
+    let open = || BackupFile::open(&arguments.file, arguments.skip_hash_check);
+    restore_member(&arguments.member, open)
+}
+
+impl MemberArguments {
+    /// Whether the new cluster has further members, which must be restored to the same state.
+    pub(crate) fn has_other_members(&self) -> bool {
+        let entries = self.initial_cluster.iter().flat_map(|list| list.split(','));
+        entries.filter_map(|entry| entry.split_once('=')).any(|(name, _)| name.trim() != self.name)
+    }
+}
+
+/// Creates a member from the backup that `open` returns, and describes the result. `open` is called
+/// once the flags and the directories have been checked.
+pub(crate) fn restore_member(
+    arguments: &MemberArguments,
+    open: impl FnOnce() -> Result<BackupFile, SnapshotError>,
+) -> Result<String, SnapshotError> {
     if (0 < arguments.bump_revision) != arguments.mark_compacted {
         let reason = "--mark-compacted and --bump-revision must be used together";
         return Err(SnapshotError::Usage(reason.to_owned()));
     }
     let settings = settings_of(arguments)?;
     let destination = Destination::check(&settings)?;
-    let backup = BackupFile::open(&arguments.file, arguments.skip_hash_check)?;
+    let backup = open()?;
     let contents = Contents::read(&backup)?;
     let bump = i64::try_from(arguments.bump_revision)
         .ok()
@@ -212,8 +237,8 @@ fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
 }
 
 /// Builds the settings that bootstrap needs from the restore's arguments.
-fn settings_of(arguments: &RestoreArguments) -> Result<Settings, SnapshotError> {
-    let RestoreArguments { data_dir, wal_dir, initial_cluster, .. } = arguments;
+fn settings_of(arguments: &MemberArguments) -> Result<Settings, SnapshotError> {
+    let MemberArguments { data_dir, wal_dir, initial_cluster, .. } = arguments;
     let flags = [
         ("name", Some(&arguments.name)),
         ("data-dir", data_dir.as_ref()),
@@ -258,7 +283,8 @@ mod tests {
             "--initial-cluster=a=https://10.0.0.1:2380,b=https://10.0.0.2:2380",
             "--initial-advertise-peer-urls=https://10.0.0.1:2380",
         ];
-        let settings = settings_of(&restore_arguments(&base.path().join("data"), &flags)).unwrap();
+        let settings =
+            settings_of(&restore_arguments(&base.path().join("data"), &flags).member).unwrap();
         // This must not contact the peers: their addresses are not on this machine.
         let identity = crate::bootstrap::create_identity_offline(&settings, 1).unwrap();
         assert_eq!(identity.name, "a");
@@ -284,7 +310,8 @@ mod tests {
         let (data, wal) = (base.path().join("data"), base.path().join("wal"));
         std::fs::create_dir_all(data.join("lost+found")).unwrap();
         let settings =
-            settings_of(&restore_arguments(&data, &["--wal-dir", wal.to_str().unwrap()])).unwrap();
+            settings_of(&restore_arguments(&data, &["--wal-dir", wal.to_str().unwrap()]).member)
+                .unwrap();
         let destination =
             || Destination::check(&settings).and_then(|destination| destination.prepare(&settings));
         let first_attempt = destination().unwrap();
@@ -313,7 +340,7 @@ mod tests {
         for foreign in ["member/snap", "member/wal/0.wal"] {
             let data = tempfile::tempdir().unwrap();
             let flag = format!("--wal-dir={}/member/wal", data.path().display());
-            let settings = settings_of(&restore_arguments(data.path(), &[&flag])).unwrap();
+            let settings = settings_of(&restore_arguments(data.path(), &[&flag]).member).unwrap();
             // The first attempt was killed after creating this directory.
             std::fs::create_dir(data.path().join("member")).unwrap();
             for is_killed in [true, false, false] {

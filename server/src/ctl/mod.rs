@@ -41,6 +41,8 @@ pub use arguments::CtlArguments;
 use clap::CommandFactory;
 use clap::error::ErrorKind;
 use corestone_client::Error;
+pub(crate) use security::SecurityArguments;
+pub(crate) use signals::StopSignals;
 pub(crate) use size::human_size;
 pub(crate) use table::draw as draw_table;
 

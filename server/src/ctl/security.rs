@@ -11,7 +11,7 @@ use crate::config::ConfigError;
 use crate::tls::{KeyFiles, client_config};
 
 #[derive(Debug, Args)]
-pub(super) struct SecurityArguments {
+pub(crate) struct SecurityArguments {
     /// Log in as NAME or NAME:PASSWORD; a missing password is read from the terminal
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
     user: String,
@@ -33,6 +33,13 @@ pub(super) struct SecurityArguments {
 }
 
 impl SecurityArguments {
+    /// Returns the client options for `endpoints`, for a command outside `corestone ctl`.
+    pub(crate) fn options(&self, endpoints: Vec<String>) -> Result<Options, String> {
+        let mut options = Options { endpoints, ..Options::default() };
+        self.apply(&mut options).map_err(|failure| failure.message)?;
+        Ok(options)
+    }
+
     /// Adds the credentials and TLS configuration to `options`, whose endpoints must already be
     /// set.
     pub(super) fn apply(&self, options: &mut Options) -> Result<(), Failure> {

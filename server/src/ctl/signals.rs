@@ -1,4 +1,4 @@
-//! Catches SIGINT and SIGTERM for the `corestone ctl` commands that must clean up before they exit.
+//! Catches SIGINT and SIGTERM for the commands that must clean up before they exit.
 
 use std::io;
 
@@ -6,13 +6,13 @@ use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 
 /// The signals that ask a command to stop. Once this exists, they no longer end the process.
-pub(super) struct StopSignals {
+pub(crate) struct StopSignals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
 }
 
 impl StopSignals {
-    pub(super) fn catch() -> io::Result<StopSignals> {
+    pub(crate) fn catch() -> io::Result<StopSignals> {
         Ok(StopSignals {
             interrupt: unix::signal(SignalKind::interrupt())?,
             terminate: unix::signal(SignalKind::terminate())?,
@@ -20,7 +20,7 @@ impl StopSignals {
     }
 
     /// Waits for a signal. One that arrived earlier is not lost.
-    pub(super) async fn next(&mut self) -> Signal {
+    pub(crate) async fn next(&mut self) -> Signal {
         tokio::select! {
             _ = self.interrupt.recv() => Signal::INT,
             _ = self.terminate.recv() => Signal::TERM,

@@ -1,0 +1,235 @@
+//! Finds a moment in a group's series, and replays the segments up to it.
+//!
+//! Invariants:
+//! - The result for a revision or a time depends only on the segments up to the one that holds that
+//!   moment. It therefore stays the same while the archive grows.
+//! - A restore to a time has no write that was made after that time, and lacks none that was made
+//!   more than [`UNCERTAINTY_US_MAX`] before it. If the archive cannot promise that, it refuses.
+
+use std::collections::{BTreeMap, HashMap};
+use std::pin::pin;
+
+use futures_util::TryStreamExt;
+
+use super::error::ArchiveError;
+use super::segment::{Base, Header, Lease, Mark, Record, Revision};
+use super::series::{SEGMENT_UNRELATED, Series, Span};
+use super::time;
+use crate::ctl::progress;
+
+const UNCERTAINTY_US_MAX: i64 = 5_000_000;
+
+/// What to restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    /// The first moment at which the archive has this revision.
+    Revision(i64),
+    Time(i64),
+    Latest,
+}
+
+/// Where a target is in a series.
+#[derive(Clone, Debug)]
+pub(super) struct Moment {
+    target: Target,
+    pub base: Base,
+    /// The last segment to read.
+    sequence: u64,
+}
+
+impl Moment {
+    pub(super) async fn find(series: &Series, target: Target) -> Result<Moment, ArchiveError> {
+        let spans = &series.spans;
+        let begun = |span: &&Span| match target {
+            Target::Revision(revision) => span.base.first_revision <= revision,
+            Target::Time(time_us) => span.base.time_us <= time_us,
+            Target::Latest => true,
+        };
+        let reaches = |header: &Header| match target {
+            Target::Revision(revision) => revision <= header.last_revision,
+            Target::Time(time_us) => time_us <= header.time_us,
+            Target::Latest => false,
+        };
+        let span = match spans.iter().filter(begun).find(|span| reaches(&span.last)) {
+            Some(span) => span,
+            None => return Moment::after_span(series, target, spans.iter().rfind(begun)),
+        };
+        // A binary search. If it passes over the segment with the target because that is unreadable,
+        // the replay reports it.
+        let (mut first, mut sequence) = (span.base.sequence, span.last.sequence);
+        while first < sequence {
+            let middle = first + (sequence - first) / 2;
+            match series.readable_header(first, middle, &mut Vec::new()).await? {
+                Some(header) if reaches(&header) => sequence = header.sequence,
+                _ => first = middle + 1,
+            }
+        }
+        Ok(Moment { target, base: span.base.clone(), sequence })
+    }
+
+    /// Handles a target that is after the end of `span` and before the next, or before all spans.
+    fn after_span(
+        series: &Series,
+        target: Target,
+        span: Option<&Span>,
+    ) -> Result<Moment, ArchiveError> {
+        let end = span.map_or(0, |span| span.last.sequence);
+        let next = series.spans.iter().find(|next| end < next.base.sequence);
+        let between = end + 1..next.map_or(u64::MAX, |next| next.base.sequence);
+        if let Some(defect) = series.defects.iter().find(|it| between.contains(&it.sequence)) {
+            return Err(defect.clone().into());
+        }
+        let from = |Span { base, .. }: &Span| place(base.first_revision, base.time_us);
+        let to = |Span { last, .. }: &Span| place(last.last_revision, last.time_us);
+        let reason = match (span, next, target) {
+            (Some(span), _, Target::Latest) => {
+                return Ok(Moment { target, base: span.base.clone(), sequence: end });
+            }
+            // Only the addition of the next base lies between them.
+            (Some(span), Some(next), Target::Time(time_us))
+                if span.last.chain == next.last.chain =>
+            {
+                check_certainty(series, time_us, span.last.mark_us, span.last.last_revision)?;
+                return Ok(Moment { target, base: span.base.clone(), sequence: end });
+            }
+            (Some(span), Some(next), _) => {
+                format!("covers nothing between {} and {}", to(span), from(next))
+            }
+            (Some(span), None, _) => format!("ends at {}", to(span)),
+            (None, Some(next), _) => format!("begins at {}", from(next)),
+            (None, None, _) => "has no base yet".to_owned(),
+        };
+        Err(ArchiveError::Refused(format!(
+            "the archive of keyspace {} {reason}; `corestone backup list` shows what it can restore",
+            series.group
+        )))
+    }
+
+    /// Starts from the base that segment `sequence` added, instead of the moment's own.
+    pub(super) fn use_base(&mut self, series: &Series, sequence: u64) -> Result<(), ArchiveError> {
+        let chain_of = |sequence| {
+            let span = series.spans.iter().find(|span| span.base.sequence == sequence)?;
+            Some((span.last.chain, &span.base))
+        };
+        match chain_of(sequence).zip(chain_of(self.base.sequence)) {
+            Some(((chain, base), (own, _))) if chain == own && sequence <= self.base.sequence => {
+                self.base = base.clone();
+                Ok(())
+            }
+            _ => Err(ArchiveError::Refused(format!(
+                "no base {sequence} leads to that moment; `corestone backup list` shows the bases"
+            ))),
+        }
+    }
+
+    /// Passes each revision after the base's and up to the moment to `visit`. `leases` are those of
+    /// the base, with their TTLs.
+    pub(super) async fn replay(
+        &self,
+        series: &Series,
+        leases: &[(i64, i64)],
+        mut visit: impl FnMut(&Revision) -> Result<(), ArchiveError>,
+    ) -> Result<Replayed, ArchiveError> {
+        let Base { replay_from, revision, .. } = self.base;
+        let leases = leases.iter().copied().collect();
+        let mut state =
+            Replayed { revision, leases, other_ttls: HashMap::new(), has_newer_users: false };
+        let bar = progress::percent("Reading the segments", self.sequence + 1 - replay_from);
+        let mut segments = pin!(series.segments(replay_from..=self.sequence));
+        let mut previous: Option<Header> = None;
+        while self.target != Target::Revision(state.revision)
+            && let Some(segment) = segments.try_next().await?
+        {
+            let header = segment.header;
+            let is_linked = match &previous {
+                Some(previous) => header.follows(previous),
+                None => header.after_revision <= revision,
+            };
+            if !is_linked {
+                return Err(series.defect(header.sequence, SEGMENT_UNRELATED).into());
+            }
+            for record in &segment.records {
+                if let Record::LeaseTtl(Lease { id, ttl_s }) = record {
+                    state.other_ttls.insert(*id, *ttl_s);
+                }
+            }
+            let mut mark_us = previous.map_or(0, |previous| previous.mark_us);
+            let mut position = header.after_revision;
+            for record in &segment.records {
+                match (record, self.target) {
+                    (_, Target::Revision(last)) if last == state.revision => break,
+                    (Record::Mark(mark), Target::Time(end_us)) if end_us < mark.time_us => break,
+                    (Record::Revision(next), Target::Time(end_us)) if end_us < next.time_us => {
+                        check_certainty(series, end_us, mark_us, position)?;
+                        break;
+                    }
+                    (Record::Revision(next), _) => {
+                        position = next.number;
+                        if revision < position {
+                            visit(next)?;
+                            state.revision = position;
+                        }
+                    }
+                    (Record::Mark(mark), _) => {
+                        mark_us = mark_us.max(mark.time_us);
+                        // What came before the base's revision is older than the base.
+                        if revision <= position {
+                            state.apply(mark);
+                        }
+                        state.has_newer_users |=
+                            mark.has_newer_users && self.base.sequence < header.sequence;
+                    }
+                    (Record::LeaseTtl(_), _) => {}
+                }
+            }
+            previous = Some(header);
+            bar.inc(1);
+        }
+        Ok(state)
+    }
+}
+
+/// The state at a moment, apart from the keys.
+#[derive(Debug)]
+pub(super) struct Replayed {
+    pub revision: i64,
+    /// The leases that were last seen, with their TTLs.
+    pub leases: BTreeMap<i64, i64>,
+    /// The TTLs of further leases, which keys may have.
+    pub other_ttls: HashMap<i64, i64>,
+    /// Whether users or roles changed between the base and the moment.
+    pub has_newer_users: bool,
+}
+
+impl Replayed {
+    fn apply(&mut self, mark: &Mark) {
+        if mark.has_all_leases {
+            self.other_ttls.extend(std::mem::take(&mut self.leases));
+        }
+        self.other_ttls.extend(mark.ended.iter().filter_map(|id| self.leases.remove_entry(id)));
+        self.leases.extend(mark.granted.iter().map(|lease| (lease.id, lease.ttl_s)));
+    }
+}
+
+fn place(revision: i64, time_us: i64) -> String {
+    format!("revision {revision} ({})", time::show(time_us))
+}
+
+/// Refuses a time if the revision after `revision` may have been written long before it. All that is
+/// known is that it was written after `mark_us`.
+fn check_certainty(
+    series: &Series,
+    time_us: i64,
+    mark_us: i64,
+    revision: i64,
+) -> Result<(), ArchiveError> {
+    if time_us.saturating_sub(mark_us) <= UNCERTAINTY_US_MAX {
+        return Ok(());
+    }
+    Err(ArchiveError::Refused(format!(
+        "the revision of keyspace {} at that time is unknown, because the backup was not following \
+         the cluster after {}; give that time, a later one, or --to-revision",
+        series.group,
+        place(revision, mark_us)
+    )))
+}

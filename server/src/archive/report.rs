@@ -1,0 +1,91 @@
+//! Prints what `corestone backup list` and `verify` have found, as text or as JSON.
+
+use std::io::{self, Write};
+
+use clap::ValueEnum;
+use serde_json::{Value, json};
+
+use super::survey::{GroupSurvey, Range, Survey};
+use super::time;
+use crate::ctl::human_size;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Format {
+    Simple,
+    Json,
+}
+
+pub(super) fn print(survey: &Survey, format: Format, out: &mut impl Write) -> io::Result<()> {
+    let Survey { cluster_id, is_verified, groups } = survey;
+    if format == Format::Json {
+        let keyspaces: Vec<_> = groups.iter().map(json_of).collect();
+        let cluster_id = format!("{cluster_id:x}");
+        return writeln!(out, "{}", json!({ "cluster_id": cluster_id, "keyspaces": keyspaces }));
+    }
+    writeln!(out, "archive of cluster {cluster_id:x}")?;
+    groups.iter().try_for_each(|group| print_group(group, out))?;
+    let problems: usize = groups.iter().map(|group| group.defects.len()).sum();
+    if *is_verified || 0 < problems {
+        let bases: usize = groups.iter().map(|group| group.bases.len()).sum();
+        let segments: usize = groups.iter().map(|group| group.segments).sum();
+        writeln!(out, "bases: {bases}, segments: {segments}, problems: {problems}")?;
+    }
+    Ok(())
+}
+
+fn print_group(survey: &GroupSurvey, out: &mut impl Write) -> io::Result<()> {
+    let group = &survey.group;
+    match group.is_default() {
+        true => writeln!(out, "keyspace {group}")?,
+        false => writeln!(out, "keyspace {group} (ID {:x})", group.id)?,
+    }
+    if survey.ranges.is_empty() {
+        writeln!(out, "  nothing can be restored")?;
+    }
+    for Range { revisions: (first, last), times_us } in &survey.ranges {
+        let (from, to) = (time::show(times_us.0), time::show(times_us.1));
+        writeln!(out, "  restores revisions {first} to {last}, from {from} to {to}")?;
+    }
+    for (first, last) in survey.uncovered() {
+        writeln!(out, "  does not cover revisions {first} to {last}")?;
+    }
+    for (base, _) in &survey.bases {
+        let (time, size) = (time::show(base.time_us), human_size(base.size_bytes.cast_signed()));
+        writeln!(out, "  base {}: revision {}, {time}, {size}", base.sequence, base.revision)?;
+    }
+    survey.defects.iter().try_for_each(|defect| writeln!(out, "  problem: {defect}"))
+}
+
+fn json_of(survey: &GroupSurvey) -> Value {
+    let ranges = survey.ranges.iter().map(|Range { revisions, times_us }| {
+        json!({
+            "from_revision": revisions.0,
+            "to_revision": revisions.1,
+            "from_time": time::show(times_us.0),
+            "to_time": time::show(times_us.1),
+        })
+    });
+    let uncovered = survey.uncovered().into_iter();
+    let uncovered = uncovered.map(|(from, to)| json!({ "from_revision": from, "to_revision": to }));
+    let bases = survey.bases.iter().map(|(base, path)| {
+        json!({
+            "number": base.sequence,
+            "revision": base.revision,
+            "time": time::show(base.time_us),
+            "size_bytes": base.size_bytes,
+            "path": path,
+        })
+    });
+    let problems = survey.defects.iter().map(|it| json!({ "path": it.path, "reason": it.reason }));
+    json!({
+        "name": survey.group.keyspace,
+        "id": format!("{:x}", survey.group.id),
+        "shard": survey.group.shard,
+        "shards": survey.group.shards,
+        "ranges": ranges.collect::<Value>(),
+        "uncovered": uncovered.collect::<Value>(),
+        "bases": bases.collect::<Value>(),
+        "segments": survey.segments,
+        "problems": problems.collect::<Value>(),
+    })
+}

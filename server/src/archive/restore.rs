@@ -1,0 +1,187 @@
+//! `corestone backup restore`: chooses the keyspace, rebuilds the moment as a backup file, and either
+//! saves that file or restores a member from it as `corestone snapshot restore` does.
+//!
+//! Invariant: the members of one cluster are never restored from a target that moves as the archive
+//! grows, because their stores must be identical.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args};
+use tokio::runtime::Runtime;
+
+use super::error::{ArchiveError, failed};
+use super::group::{Group, Selector};
+use super::moment::{Moment, Target};
+use super::rebuild::Rebuilt;
+use super::series::Series;
+use super::store::{Scratch, Store};
+use super::time;
+use crate::backup::file::BackupFile;
+use crate::backup::{self, MemberArguments, PartDirectory, PartFile, SnapshotError};
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("moment").required(true))]
+pub(super) struct RestoreArguments {
+    /// The archive: a directory, or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "ARCHIVE")]
+    from: String,
+    /// Restore this revision
+    #[arg(long, group = "moment", value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
+    to_revision: Option<i64>,
+    /// Restore the newest revision that the backup knew of at this time, such as
+    /// 2030-01-31T14:05:00Z
+    #[arg(long, group = "moment", value_name = "TIME", value_parser = time::parse)]
+    to_time: Option<i64>,
+    /// Restore the newest moment in the archive
+    #[arg(long, group = "moment")]
+    latest: bool,
+    /// The keyspace to restore, or NAME/SHARD for one of its shards
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    keyspace: Selector,
+    /// The keyspace's ID in hexadecimal, if the archive has several of that name
+    #[arg(long, value_name = "ID", value_parser = |text: &str| u64::from_str_radix(text, 16))]
+    keyspace_id: Option<u64>,
+    /// Start from this earlier base, if the moment's own is missing or corrupt
+    #[arg(long, value_name = "NUMBER")]
+    base: Option<u64>,
+    /// Write a backup file instead of a data directory; for a sharded keyspace, a directory.
+    /// `corestone ctl keyspace restore` takes either
+    #[arg(long, value_name = "PATH", conflicts_with = "MemberArguments")]
+    output: Option<PathBuf>,
+    #[command(flatten)]
+    member: MemberArguments,
+}
+
+/// Runs the command, and returns the line that describes the result.
+pub(super) fn restore(
+    arguments: &RestoreArguments,
+    scratch: &Scratch,
+    runtime: &Runtime,
+) -> Result<String, ArchiveError> {
+    let refused = |reason: &str| Err(ArchiveError::Refused(reason.to_owned()));
+    let target = arguments.to_revision.map(Target::Revision);
+    let target = target.or(arguments.to_time.map(Target::Time)).unwrap_or(Target::Latest);
+    if arguments.latest && arguments.member.has_other_members() {
+        return refused(
+            "with --latest, the members could be restored to different moments; give each the same \
+             --to-revision or --to-time, or restore all from one file that --output has written",
+        );
+    }
+    let store = Store::open(&arguments.from)?;
+    let groups = runtime.block_on(choose(&store, arguments, target))?;
+    let rebuild = |group: &Group| {
+        let rebuilt = runtime.block_on(async {
+            let series = Series::open(&store, group).await?;
+            let mut moment = Moment::find(&series, target).await?;
+            arguments.base.map(|base| moment.use_base(&series, base)).transpose()?;
+            Rebuilt::read(&series, &moment, scratch).await
+        })?;
+        for warning in &rebuilt.warnings {
+            // The restore goes on even if this cannot be written.
+            let _ = writeln!(io::stderr(), "Warning: keyspace {group}: {warning}");
+        }
+        Ok::<_, ArchiveError>(rebuilt)
+    };
+    match (&groups[..], &arguments.output) {
+        ([group], None) => {
+            let open = || {
+                let opened = rebuild(group).and_then(|rebuilt| as_backup(&rebuilt, scratch));
+                opened.map_err(|error| SnapshotError::Usage(error.to_string()))
+            };
+            Ok(backup::restore_member(&arguments.member, open)?)
+        }
+        ([group], Some(path)) => {
+            let revision = save(path, || rebuild(group))?;
+            Ok(format!("saved keyspace {group} at revision {revision} in {}", path.display()))
+        }
+        (_, None) => refused(
+            "a sharded keyspace cannot be a member's data directory; give --output a directory, and \
+             load that with `corestone ctl keyspace restore`",
+        ),
+        _ if arguments.to_revision.is_some() || arguments.base.is_some() => refused(
+            "each shard has its own revisions and bases; give --to-time or --latest, or name one \
+             shard as NAME/SHARD",
+        ),
+        (groups, Some(path)) => {
+            let unwritable = |error| failed(format_args!("cannot write {}", path.display()), error);
+            let directory = PartDirectory::create(path).map_err(unwritable)?;
+            for group in groups {
+                save(&directory.file_of(group.shard), || rebuild(group))?;
+            }
+            let Group { keyspace, shards, .. } = &groups[0];
+            directory.commit(keyspace, *shards).map_err(unwritable)?;
+            Ok(format!("saved the {shards} shards of keyspace {keyspace} in {}", path.display()))
+        }
+    }
+}
+
+/// Returns the groups to restore: one, or all shards of a keyspace.
+async fn choose(
+    store: &Store,
+    arguments: &RestoreArguments,
+    target: Target,
+) -> Result<Vec<Group>, ArchiveError> {
+    store.expect_archive().await?;
+    let selector = &arguments.keyspace;
+    let mut keyspaces = store.groups().await?;
+    keyspaces
+        .retain(|it| selector.matches(it) && arguments.keyspace_id.is_none_or(|id| id == it.id));
+    keyspaces.dedup_by_key(|group| (group.id, group.shards));
+    if let (Target::Time(time_us), [_, _, ..]) = (target, &keyspaces[..]) {
+        // The keyspace that had the name then is the last to have begun before.
+        let mut begun = Vec::new();
+        for group in &keyspaces {
+            let series = Series::open(store, group).await?;
+            if let Some(defect) = series.defects.first().filter(|_| series.spans.is_empty()) {
+                return Err(defect.clone().into());
+            }
+            let start_us = series.spans.first().map(|span| span.base.time_us);
+            begun.extend(start_us.filter(|start_us| *start_us <= time_us).zip(Some(group)));
+        }
+        if let Some((_, group)) = begun.into_iter().max() {
+            keyspaces = vec![group.clone()];
+        }
+    }
+    match &keyspaces[..] {
+        [_] if selector.shard.is_some() => Ok(keyspaces),
+        [group] => Ok((0..group.shards).map(|shard| Group { shard, ..group.clone() }).collect()),
+        [] => Err(ArchiveError::Refused(format!(
+            "the archive has no such keyspace {selector}; `corestone backup list` shows its keyspaces"
+        ))),
+        several => {
+            let ids: Vec<_> = several.iter().map(|group| format!("{:x}", group.id)).collect();
+            Err(ArchiveError::Refused(format!(
+                "the archive has several keyspaces called {selector}; give --keyspace-id one of {}",
+                ids.join(", ")
+            )))
+        }
+    }
+}
+
+/// Writes a new backup file, and returns its revision.
+fn save(
+    path: &Path,
+    rebuild: impl FnOnce() -> Result<Rebuilt, ArchiveError>,
+) -> Result<i64, ArchiveError> {
+    let unwritable = |error: io::Error| SnapshotError::File(path.into(), error.to_string());
+    if path.symlink_metadata().is_ok() {
+        return Err(unwritable(io::Error::other("the file exists; choose another name")).into());
+    }
+    // Find out before the long part whether the file can be written, and leave nothing behind if that
+    // part is interrupted.
+    drop(PartFile::create(path).map_err(unwritable)?);
+    let rebuilt = rebuild()?;
+    let mut file = PartFile::create(path).map_err(unwritable)?;
+    rebuilt.write(&mut |bytes| file.write_all(bytes).map_err(unwritable))?;
+    file.commit().map_err(unwritable)?;
+    Ok(rebuilt.revision)
+}
+
+fn as_backup(rebuilt: &Rebuilt, scratch: &Scratch) -> Result<BackupFile, ArchiveError> {
+    let mut file = scratch.file()?;
+    let unwritable = |error| SnapshotError::Usage(Scratch::failed(error).to_string());
+    rebuilt.write(&mut |bytes| file.write_all(bytes).map_err(unwritable))?;
+    let name = format!("revision {}", rebuilt.revision);
+    Ok(BackupFile::read(file, Path::new(&name), false)?)
+}

@@ -1,0 +1,170 @@
+//! The Prometheus metrics of `corestone backup run`, and the HTTP endpoint that serves them.
+//!
+//! Invariant: a group's lag is computed when it is requested, so it grows while anything is stuck.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::context::Context;
+use crate::archive::group::Group;
+use crate::archive::time::now_us;
+
+const CONNECTIONS_MAX: usize = 16;
+const REQUEST_SIZE_BYTES_MAX: usize = 8 << 10;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct Number(AtomicI64);
+
+impl Number {
+    pub(super) fn set(&self, value: i64) {
+        self.0.store(value, Ordering::Relaxed);
+    }
+
+    pub(super) fn add(&self, value: i64) {
+        self.0.fetch_add(value, Ordering::Relaxed);
+    }
+
+    fn get(&self) -> i64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct GroupMetrics {
+    /// Every write before this time can be restored. Until there is such a time, it is the start.
+    pub safe_until_us: Number,
+    pub archived_revision: Number,
+    pub source_revision: Number,
+    pub base_time_us: Number,
+    pub written_bytes: Number,
+    pub gaps: Number,
+    pub errors: Number,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Metrics {
+    groups: Mutex<BTreeMap<Group, Arc<GroupMetrics>>>,
+    /// When the keyspaces were last known.
+    pub listed_at_us: Number,
+}
+
+/// A name after `corestone_backup_`, a description, and the value at a given time.
+type Family = (&'static str, &'static str, fn(&GroupMetrics, i64) -> f64);
+
+const FAMILIES: [Family; 7] = [
+    ("lag_seconds", "The age of the oldest write that the archive may lack.", |group, now_us| {
+        seconds((now_us - group.safe_until_us.get()).max(0))
+    }),
+    ("archived_revision", "The newest revision that can be restored.", |group, _| {
+        group.archived_revision.get() as f64
+    }),
+    ("source_revision", "The cluster's revision when it was last asked.", |group, _| {
+        group.source_revision.get() as f64
+    }),
+    ("base_timestamp_seconds", "When the newest base was added.", |group, _| {
+        seconds(group.base_time_us.get())
+    }),
+    ("written_bytes_total", "Bytes of segments and bases written.", |group, _| {
+        group.written_bytes.get() as f64
+    }),
+    ("gaps_total", "Times that the archive could not continue without a gap.", |group, _| {
+        group.gaps.get() as f64
+    }),
+    ("errors_total", "Failed attempts to read the cluster or to use the archive.", |group, _| {
+        group.errors.get() as f64
+    }),
+];
+
+fn seconds(microseconds: i64) -> f64 {
+    microseconds as f64 / 1e6
+}
+
+impl Metrics {
+    pub(super) fn add(&self, group: &Group) -> Arc<GroupMetrics> {
+        let metrics = Arc::new(GroupMetrics::default());
+        metrics.safe_until_us.set(now_us());
+        self.groups().insert(group.clone(), Arc::clone(&metrics));
+        metrics
+    }
+
+    pub(super) fn remove(&self, group: &Group) {
+        self.groups().remove(group);
+    }
+
+    fn groups(&self) -> MutexGuard<'_, BTreeMap<Group, Arc<GroupMetrics>>> {
+        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self, text: &mut String) -> std::fmt::Result {
+        let (groups, now_us) = (self.groups(), now_us());
+        let begin = |text: &mut String, name: &str, help: &str| {
+            let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+            writeln!(
+                text,
+                "# HELP corestone_backup_{name} {help}\n# TYPE corestone_backup_{name} {kind}"
+            )
+        };
+        for (name, help, value_of) in FAMILIES {
+            begin(text, name, help)?;
+            for (Group { keyspace, shard, .. }, metrics) in groups.iter() {
+                let labels = format!("keyspace=\"{keyspace}\",shard=\"{shard}\"");
+                writeln!(
+                    text,
+                    "corestone_backup_{name}{{{labels}}} {}",
+                    value_of(metrics, now_us)
+                )?;
+            }
+        }
+        let (name, age) = ("keyspace_list_age_seconds", seconds(now_us - self.listed_at_us.get()));
+        begin(text, name, "The time since the cluster's keyspaces were last known.")?;
+        writeln!(text, "corestone_backup_{name} {age}")
+    }
+}
+
+/// Serves `/metrics` until it is dropped. Connections beyond the limit are closed.
+pub(super) async fn serve(listener: TcpListener, context: Arc<Context>) {
+    let mut connections = JoinSet::new();
+    loop {
+        let Ok((socket, _)) = listener.accept().await else {
+            // The process may be out of file descriptors.
+            sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        while connections.try_join_next().is_some() {}
+        if connections.len() < CONNECTIONS_MAX {
+            connections.spawn(timeout(REQUEST_TIMEOUT, respond(socket, Arc::clone(&context))));
+        }
+    }
+}
+
+async fn respond(mut socket: TcpStream, context: Arc<Context>) -> Option<()> {
+    let (mut bytes, mut size) = (vec![0; REQUEST_SIZE_BYTES_MAX], 0);
+    let is_known = loop {
+        size += socket.read(&mut bytes[size..]).await.ok().filter(|count| 0 < *count)?;
+        let mut headers = [httparse::EMPTY_HEADER; 64];
+        let mut request = httparse::Request::new(&mut headers);
+        if request.parse(&bytes[..size]).ok()?.is_complete() {
+            break request.method? == "GET" && request.path?.split('?').next()? == "/metrics";
+        }
+    };
+    let mut body = String::new();
+    let status = match is_known {
+        true => context.metrics.write(&mut body).ok().map(|()| "200 OK")?,
+        false => "404 Not Found",
+    };
+    let response = format!(
+        "HTTP/1.1 {status}\r\nContent-Type: text/plain; version=0.0.4\r\nContent-Length: {}\r\n\
+         Connection: close\r\n\r\n{body}",
+        body.len()
+    );
+    socket.write_all(response.as_bytes()).await.ok()
+}

@@ -1,0 +1,236 @@
+//! Reads the *series* of one group: its numbered segments, and the bases that they refer to.
+//!
+//! Every header names the newest base, so the series divides into *spans*, one for each base. They
+//! are found by reading one header per span, from the newest segment backwards.
+//!
+//! Invariants:
+//! - A file that is returned has passed its checksums, and is the one that belongs at its path.
+//! - The newest readable header decides what has expired. An expired file is never a defect.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
+use net::etcd::backup::CHECKSUM_SIZE_BYTES;
+
+use super::error::{ArchiveError, Defect, defect_of};
+use super::group::{Group, sequence_in};
+use super::segment::{Base, HEAD_SIZE_BYTES_MAX, Header, SEGMENT_SIZE_BYTES_MAX, Segment};
+use super::store::{Scratch, Store};
+use crate::backup::SnapshotError;
+use crate::backup::contents::Contents;
+use crate::backup::file::BackupFile;
+
+/// The segments that are requested at the same time.
+const READS_IN_FLIGHT_MAX: usize = 8;
+const SEGMENT_MISSING: &str = "the segment is missing";
+pub(super) const SEGMENT_UNRELATED: &str = "the segment does not continue the one before it";
+
+/// The moments that are restored from one base.
+#[derive(Clone, Debug)]
+pub(super) struct Span {
+    pub base: Base,
+    /// The last readable segment that names the base.
+    pub last: Header,
+}
+
+/// A group's series, as it was when it was opened.
+#[derive(Debug)]
+pub(super) struct Series {
+    store: Store,
+    pub group: Group,
+    /// The numbers of the segments that exist, in ascending order.
+    pub sequences: Vec<u64>,
+    /// The newest readable header.
+    pub tail: Option<Header>,
+    /// Oldest first.
+    pub spans: Vec<Span>,
+    /// The missing segments, and those whose headers were needed and are corrupt. In order.
+    pub defects: Vec<Defect>,
+}
+
+impl Series {
+    pub(super) async fn open(store: &Store, group: &Group) -> Result<Series, ArchiveError> {
+        let mut sequences = Vec::new();
+        let note = |name: &str, _| sequences.extend(sequence_in(name).filter(|it| 0 < *it));
+        store.list(&group.segments_directory(), note).await?;
+        sequences.sort_unstable();
+        sequences.dedup();
+        let (store, group, spans, defects) = (store.clone(), group.clone(), Vec::new(), Vec::new());
+        let mut series = Series { store, group, sequences, tail: None, spans, defects };
+        let mut defects = Vec::new();
+        series.tail = series.readable_header(1, u64::MAX, &mut defects).await?;
+        series.find_missing(&mut defects).await?;
+        series.find_spans(&mut defects).await?;
+        defects.sort();
+        series.defects = defects;
+        Ok(series)
+    }
+
+    /// The first segment that has not expired.
+    pub(super) fn retained_from(&self) -> u64 {
+        let first = self.sequences.first().copied().unwrap_or(1);
+        self.tail.as_ref().map_or(first, |tail| tail.retained_from)
+    }
+
+    async fn find_missing(&mut self, defects: &mut Vec<Defect>) -> Result<(), ArchiveError> {
+        let mut expected = self.retained_from();
+        let listed = std::mem::take(&mut self.sequences);
+        if listed.is_empty() {
+            let mut has_bases = false;
+            self.store.list(&self.group.bases_directory(), |_, _| has_bases = true).await?;
+            defects.extend(has_bases.then(|| self.defect(1, "all segments are missing")));
+        }
+        for sequence in listed {
+            // A listing may lack a file that was created while it ran, and have the next one.
+            while expected < sequence
+                && self.store.size_of(&self.group.segment_path(expected)).await?.is_some()
+            {
+                self.sequences.push(expected);
+                expected += 1;
+            }
+            match sequence.checked_sub(expected) {
+                None => continue,
+                Some(0) => {}
+                Some(1) => defects.push(self.defect(expected, SEGMENT_MISSING)),
+                Some(_) => {
+                    let reason =
+                        format!("{SEGMENT_MISSING}, and so are all up to {}", sequence - 1);
+                    defects.push(self.defect(expected, &reason));
+                }
+            }
+            self.sequences.push(sequence);
+            expected = sequence + 1;
+        }
+        Ok(())
+    }
+
+    async fn find_spans(&mut self, defects: &mut Vec<Defect>) -> Result<(), ArchiveError> {
+        let (first, mut next) = (self.retained_from(), self.tail.clone());
+        while let Some(last) = next {
+            let start = last.base.as_ref().map_or(last.chain, |base| base.sequence);
+            if let Some(base) = last.base.clone().filter(|base| first <= base.replay_from) {
+                self.spans.push(Span { base, last });
+            }
+            next = self.readable_header(first, start - 1, defects).await?;
+        }
+        self.spans.reverse();
+        Ok(())
+    }
+
+    /// The newest readable header from segment `first` to `last`. Notes the corrupt ones after it.
+    pub(super) async fn readable_header(
+        &self,
+        first: u64,
+        last: u64,
+        defects: &mut Vec<Defect>,
+    ) -> Result<Option<Header>, ArchiveError> {
+        let end = self.sequences.partition_point(|sequence| *sequence <= last);
+        let start = self.sequences[..end].partition_point(|sequence| *sequence < first);
+        for sequence in self.sequences[start..end].iter().rev() {
+            match defect_of(self.header(*sequence).await)? {
+                Ok(header) => return Ok(Some(header)),
+                Err(defect) => defects.push(defect),
+            }
+        }
+        Ok(None)
+    }
+
+    async fn header(&self, sequence: u64) -> Result<Header, ArchiveError> {
+        let bytes = self.read(sequence, HEAD_SIZE_BYTES_MAX + size_of::<u32>() as u64).await?;
+        let (header, _) = Header::read(&bytes).map_err(|reason| self.defect(sequence, reason))?;
+        self.check_place(&header, sequence)?;
+        Ok(header)
+    }
+
+    /// Reads segments in order, several at a time.
+    pub(super) fn segments(
+        &self,
+        sequences: impl Iterator<Item = u64>,
+    ) -> impl Stream<Item = Result<Segment, ArchiveError>> {
+        let read = move |sequence| async move {
+            let bytes = self.read(sequence, SEGMENT_SIZE_BYTES_MAX).await?;
+            let segment = Segment::read(&bytes).map_err(|reason| self.defect(sequence, reason))?;
+            self.check_place(&segment.header, sequence)?;
+            Ok(segment)
+        };
+        stream::iter(sequences).map(read).buffered(READS_IN_FLIGHT_MAX)
+    }
+
+    async fn read(&self, sequence: u64, size_bytes: u64) -> Result<Bytes, ArchiveError> {
+        let bytes = self.store.read_start(&self.group.segment_path(sequence), size_bytes).await?;
+        Ok(bytes.ok_or_else(|| self.defect(sequence, SEGMENT_MISSING))?)
+    }
+
+    fn check_place(&self, header: &Header, sequence: u64) -> Result<(), Defect> {
+        let is_in_place =
+            header.sequence == sequence && header.group == self.group.directory_name();
+        let misplaced = || self.defect(sequence, "the file holds another segment");
+        is_in_place.then_some(()).ok_or_else(misplaced)
+    }
+
+    pub(super) fn defect(&self, sequence: u64, reason: &str) -> Defect {
+        Defect { sequence, path: self.group.segment_path(sequence), reason: reason.to_owned() }
+    }
+
+    pub(super) fn base_path(&self, base: &Base) -> String {
+        self.group.base_path(base.replay_from, base.nonce)
+    }
+
+    fn base_defect(&self, base: &Base, reason: String) -> ArchiveError {
+        Defect { sequence: base.sequence, path: self.base_path(base), reason }.into()
+    }
+
+    /// Checks that a base's file exists and has its size.
+    pub(super) async fn find_base(&self, base: &Base) -> Result<(), ArchiveError> {
+        let reason = match self.store.size_of(&self.base_path(base)).await? {
+            Some(size) if size == base.size_bytes => return Ok(()),
+            Some(size) => format!("the base has {size} bytes instead of {}", base.size_bytes),
+            None => "the base is missing".to_owned(),
+        };
+        Err(self.base_defect(base, reason))
+    }
+
+    /// Copies a base to a temporary file, and verifies it.
+    pub(super) async fn fetch_base(
+        &self,
+        base: &Base,
+        scratch: &Scratch,
+    ) -> Result<(BackupFile, Contents), ArchiveError> {
+        self.find_base(base).await?;
+        let (path, mut file) = (self.base_path(base), scratch.file()?);
+        self.store.download(&path, base.size_bytes, &mut file).await?;
+        let is_expected = stated_checksum(&file, base.size_bytes).is_ok_and(|it| it == base.sha256);
+        let opened = open_backup(file, &path).map_err(|error| self.unusable_base(base, error))?;
+        if !is_expected || opened.1.revision != base.revision {
+            return Err(self.base_defect(base, "the file holds another base".to_owned()));
+        }
+        Ok(opened)
+    }
+
+    /// The defect of a base that the reader of backup files has refused.
+    pub(super) fn unusable_base(&self, base: &Base, error: SnapshotError) -> ArchiveError {
+        let SnapshotError::File(_, reason) = error else { return error.into() };
+        let reason = match reason.starts_with("expected sha256") {
+            true => "the base fails its checksum".to_owned(),
+            false => format!("the base cannot be restored: {reason}"),
+        };
+        self.base_defect(base, reason)
+    }
+}
+
+/// Verifies a backup file's checksum, and reads its metadata. Errors call it `name`.
+pub(super) fn open_backup(file: File, name: &str) -> Result<(BackupFile, Contents), SnapshotError> {
+    let backup = BackupFile::read(file, Path::new(name), false)?;
+    let contents = Contents::read(&backup)?;
+    Ok((backup, contents))
+}
+
+/// The checksum that ends a backup file.
+pub(super) fn stated_checksum(file: &File, size_bytes: u64) -> std::io::Result<Bytes> {
+    let mut checksum = vec![0; CHECKSUM_SIZE_BYTES];
+    file.read_exact_at(&mut checksum, size_bytes.saturating_sub(CHECKSUM_SIZE_BYTES as u64))?;
+    Ok(checksum.into())
+}

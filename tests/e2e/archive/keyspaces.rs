@@ -1,0 +1,113 @@
+//! Backs up keyspaces that are created, sharded, fixed, dropped and created again while the backup runs.
+
+use ::tests::process::Member;
+
+use crate::archive::{Archive, OFTEN};
+use crate::client::Client;
+use crate::model::Model;
+use crate::{CORESTONE, Outcome, ctl, eventually, now_us, start, to_time};
+
+#[test]
+fn a_sharded_keyspace_is_restored_into_a_running_cluster() {
+    let (member, archive) = (start(), Archive::in_directory());
+    let backup = archive.follow(&member, &[]);
+    ctl(&member, "keyspace create users --shards 3");
+    let catch_up = || (0..3).for_each(|shard| backup.catch_up("users", shard));
+    catch_up();
+    (0..9).for_each(|key| drop(ctl(&member, &format!("--keyspace users put {key} before"))));
+    catch_up();
+    let states = |name: &str| {
+        [0, 1, 2].map(|it| Client::at(member.client_url(), Some(&format!("{name}/{it}"))).state())
+    };
+    let (moment, expected) = (to_time(now_us()), states("users"));
+    ctl(&member, "--keyspace users del --from-key 0");
+    backup.stop();
+
+    let directory = archive.save("users", &["--keyspace=users", &moment]);
+    ctl(&member, &format!("keyspace restore copy {}", directory.display()));
+    assert_eq!(states("copy"), expected);
+    archive.try_restore(&["--keyspace=users", &moment]).1.fails_with("give --output a directory");
+    let mut by_revision =
+        archive.command("restore", &["--keyspace=users", "--to-revision=2", "--output"]);
+    Outcome::of(by_revision.arg(archive.scratch("x")))
+        .fails_with("each shard has its own revisions");
+    let revision = format!("--to-revision={}", expected[1].revision);
+    assert_eq!(
+        Client::of(&archive.restore(&["--keyspace=users/1", &revision])).state(),
+        expected[1]
+    );
+}
+
+#[test]
+fn a_keyspace_that_is_created_again_gets_its_own_series_and_the_old_one_expires() {
+    let (member, archive) = (start(), Archive::in_directory());
+    let backup = archive.follow(&member, &[]);
+    let mut moments = Vec::new();
+    for (count, is_first) in [(20, true), (5, false)] {
+        // The backup does not see the moment in which the name is free.
+        backup.paused(|| {
+            if !is_first {
+                ctl(&member, "keyspace drop --yes orders");
+            }
+            ctl(&member, "keyspace create orders");
+        });
+        if !is_first {
+            backup.wait_for("the keyspace was dropped");
+        }
+        backup.catch_up("orders", 0);
+        let mut model = Model::new("created_again");
+        model.write(&Client::at(member.client_url(), Some("orders")), count);
+        backup.catch_up("orders", 0);
+        moments.push((to_time(now_us()), model.now));
+        backup.catch_up("orders", 0);
+    }
+    backup.stop();
+    for (moment, expected) in &moments {
+        assert_eq!(Client::of(&archive.restore(&["--keyspace=orders", moment])).state(), *expected);
+    }
+    let ids = || {
+        let groups = archive.survey("list").into_iter().filter(|it| it["name"] == "orders");
+        groups.map(|it| it["id"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
+    };
+    let [old, new] = &ids()[..] else { panic!("{:?}", ids()) };
+    archive
+        .try_restore(&["--keyspace=orders", "--to-revision=21"])
+        .1
+        .fails_with(&format!("{old}, {new}"));
+    let restored = archive.restore(&["--keyspace=orders", "--latest", "--keyspace-id", old]);
+    assert_eq!(Client::of(&restored).state(), moments[0].1);
+
+    let backup = archive.spawn(&member, &[OFTEN, "--retention=100ms"]);
+    backup.wait_for("removed a dropped keyspace");
+    backup.stop();
+    assert_eq!(ids(), std::slice::from_ref(new));
+}
+
+#[test]
+fn a_fixed_keyspace_is_backed_up_through_its_own_port() {
+    let (mut member, archive) = (Member::unstarted(&CORESTONE, &[]), Archive::in_directory());
+    member.add_keyspace("events");
+    member.restart();
+    let backup = archive.follow(&member, &[]);
+    backup.wait_for("give --keyspace-endpoints");
+    backup.stop();
+    let flag = format!("--keyspace-endpoints=events={}", member.keyspace_url());
+    let backup = archive.spawn(&member, &[OFTEN, &flag, "--keyspace=events"]);
+    backup.catch_up("events", 0);
+    assert_eq!(backup.metric("lag_seconds", "default", 0), None);
+    let mut model = Model::new("fixed");
+    model.write(&Client::at(member.keyspace_url(), None), 10);
+    backup.stop();
+    assert_eq!(Client::of(&archive.restore(&["--keyspace=events", "--latest"])).state(), model.now);
+}
+
+#[test]
+fn a_client_port_serves_the_default_keyspace_with_a_warning() {
+    let (member, archive) = (start(), Archive::in_directory());
+    let backup = archive.spawn_at(&member.client_url(), &[OFTEN]);
+    backup.wait_for("cannot list the keyspaces");
+    ctl(&member, "put key value");
+    eventually("the put", || {
+        backup.metric("archived_revision", "default", 0).filter(|it| *it == 2.0)
+    });
+}
