@@ -7,11 +7,15 @@ mod common;
 use std::collections::BTreeSet;
 
 use api::{
-    Access, AuthChange, Caller, Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
-    Operand, ProposalId, PutRequest, RangeRequest, RequestOp, RevokeCause, TxnRequest,
+    Access, AuthChange, Caller, ClusterVersion, Command, Compare, CompareResult, CompareTarget,
+    DeleteRangeRequest, KeyValue, Operand, ProposalId, PutRequest, RangeRequest, RequestOp,
+    RevokeCause, TxnRequest,
 };
 use common::Replica;
+use engine::command::import::Record;
+use engine::command::standby::Step;
 use engine::engine::Engine;
+use engine::mvcc::version::Position;
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use engine::page::meta::{Meta, choose_meta};
@@ -200,4 +204,31 @@ fn only_entries_that_depend_on_lost_data_are_affected() {
         lost_leases += u32::from(are_leases_lost);
     });
     assert_eq!((lost_values, lost_leases), (1, 1));
+}
+
+#[test]
+fn a_standbys_part_of_a_revision_is_reported_and_stops_the_log() {
+    let change = |key, main, complete| {
+        let kv = KeyValue {
+            key,
+            create_revision: main,
+            mod_revision: main,
+            version: 1,
+            ..Default::default()
+        };
+        Step::Changes { records: vec![Record::Put { at: Position { main, sub: 0 }, kv }], complete }
+    };
+    let mut replica = Replica::new(1_000);
+    replica.apply(&Command::ClusterUpgrade(ClusterVersion::V4));
+    let load = Step::Load { source_id: 7, compact_revision: 0 };
+    let publish = Step::Changes { records: Vec::new(), complete: 3 };
+    let steps = [Step::Begin, load, change(b"a", 2, 2), change(b"b", 3, 0), publish];
+    for (sequence, step) in (0..).zip(steps) {
+        replica.apply(&Command::Standby { step: &step.encode(sequence) });
+        let (pages, meta) = checkpoint(&mut replica);
+        let (_, losses) = rebuild(&pages, &meta);
+        let is_partial = sequence == 3;
+        assert_eq!(losses.partial_after, is_partial.then_some(2));
+        assert_eq!(losses.affect(replica.log.last().unwrap()), is_partial);
+    }
 }

@@ -60,6 +60,9 @@ pub struct Losses {
     pub records: Vec<LostRecords>,
     /// Lost leases that were granted again, with [`super::REGRANTED_TTL_S`].
     pub regranted_leases: Vec<i64>,
+    /// The revision of a standby that had written a part of what follows it. Without history, that
+    /// part cannot be told from the rest, so it is copied too.
+    pub partial_after: Option<i64>,
     /// Leases that are known to hold a key in a lost range.
     leases_of_lost_keys: BTreeSet<i64>,
     /// Any lease may hold a lost key.
@@ -116,7 +119,7 @@ impl Losses {
             }
             Command::Txn(txn) => are_rules_lost || self.affect_txn(txn, has_caller),
             Command::Import { .. } | Command::Standby { .. } => {
-                are_rules_lost || !self.keys.is_empty()
+                are_rules_lost || !self.keys.is_empty() || self.partial_after.is_some()
             }
             Command::LeaseRevoke { id, .. } => are_rules_lost || self.may_hold_lost_key(*id),
             Command::Compact { .. } | Command::LeaseGrant { .. } | Command::Auth(_) => {

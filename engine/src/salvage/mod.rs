@@ -111,6 +111,9 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
         losses.record_system_gaps(&gaps);
         crate::auth::reconcile_records(&mut records);
         target.load_checkpoint(&records, &self.state, self.meta.applied_index)?;
+        let revision = self.state.revision;
+        losses.partial_after =
+            target.standby().is_some_and(|it| revision < it.last.main).then_some(revision);
         if losses.has_lost(RecordKind::Leases) {
             for id in self.leases {
                 if target.load_missing_lease(id, REGRANTED_TTL_S)? {

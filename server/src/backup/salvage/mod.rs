@@ -235,6 +235,9 @@ impl Salvage<'_> {
         if engine.is_importing() {
             report.lose("the rest of the keyspace: its restore was not finished".to_owned());
         }
+        if engine.standby().is_some_and(|standby| !standby.has_base) {
+            report.lose("the source's data: the standby's first snapshot was not complete".into());
+        }
         report.add_losses(losses, engine.auth().is_enabled());
         report.summarize(engine, self.output.path())?;
         self.output.write(&mut store)?;

@@ -66,6 +66,12 @@ impl Report {
         });
         let lines: Vec<String> = keys.chain(losses.records.iter().filter_map(describe)).collect();
         self.losses.splice(..0, lines);
+        if let Some(revision) = losses.partial_after {
+            self.lose(format!(
+                "some changes after revision {revision}: the standby had copied only a part of \
+                 them, and that part is in the backup"
+            ));
+        }
         for id in &losses.regranted_leases {
             self.note(format!(
                 "lease {id:016x} is lost but still has keys; it is saved with a TTL of \
