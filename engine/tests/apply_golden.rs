@@ -42,7 +42,7 @@ const RECORDED: [(&[u8], u64); 6] = [
     // The switch from cluster version 1 to 3, and its entries.
     (include_bytes!("../testdata/apply-5.log"), 0x5a16672ea094e870),
     // A standby of cluster version 4.
-    (include_bytes!("../testdata/apply-6.log"), 0x0),
+    (include_bytes!("../testdata/apply-6.log"), 0x3a7b629b26e396e7),
 ];
 
 #[test]
