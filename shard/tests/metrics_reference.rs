@@ -175,6 +175,7 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
          peers, the WAL, checkpoints, memory, corruption, failed proposals and all durations. Those about\n\
          keys, leases, watches, alarms and leaders describe the default keyspace alone.",
     ),
+    ("Standby", &["corestone_is_standby", "corestone_standby_"], ""),
     ("Event loop", &["corestone_step", "corestone_io_"], ""),
     ("Process", &["process_", "os_"], "These cover the entire process, with all its keyspaces."),
 ];

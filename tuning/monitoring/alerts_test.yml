@@ -214,3 +214,16 @@ tests:
           - exp_labels: { severity: warning, job: c, instance: a }
             exp_annotations:
               summary: "The kernel drops pages that a counts on. Lower its memory budget, or free memory on its host."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_standby_lag_milliseconds{job="c",instance="a"}', values: 0+60000x10 }
+      - { series: 'corestone_standby_lag_milliseconds{job="c",instance="b"}', values: 0 60000 90000 5x7 }
+    alert_rule_test:
+      - { alertname: CorestoneStandbyLagging, eval_time: 4m, exp_alerts: [] }
+      - alertname: CorestoneStandbyLagging
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a }
+            exp_annotations:
+              summary: "a is over 30 s behind its source. Run `corestone ctl follow status`."
