@@ -61,7 +61,7 @@ pub struct Losses {
     /// Lost leases that were granted again, with [`super::REGRANTED_TTL_S`].
     pub regranted_leases: Vec<i64>,
     /// The revision of a standby that had written a part of what follows it. Without history, that
-    /// part cannot be told from the rest, so it is copied too.
+    /// part cannot be undone, so it is copied too.
     pub partial_after: Option<i64>,
     /// Leases that are known to hold a key in a lost range.
     leases_of_lost_keys: BTreeSet<i64>,

@@ -9,7 +9,7 @@
 //! - A change that etcd rejects when it applies it has no effect here either.
 //! - Every member has a non-zero ID and valid peer URLs, and there is a voter.
 //!
-//! Source: etcd's `server/etcdserver/api/membership`.
+//! Source: etcd's server/etcdserver/api/membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;

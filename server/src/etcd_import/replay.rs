@@ -6,7 +6,7 @@
 //! - An entry that cannot change the data is not applied, so it leaves no trace in the pages.
 //! - A request that this module does not know is an error. It is never skipped.
 //!
-//! Source: etcd's `server/etcdserver/apply` and `api/etcdserverpb/raft_internal.proto`.
+//! Source: etcd's server/etcdserver/apply and `api/etcdserverpb/raft_internal.proto`.
 
 use api::{
     Access, AlarmAction, AlarmType, AuthChange, Caller, Command, RequestOp, RevokeCause, TxnRequest,

@@ -9,7 +9,7 @@
 //!   segment is dropped, as etcd drops it.
 //! - Memory holds only membership changes and entries above the database's index, up to a limit.
 //!
-//! Source: etcd's `server/storage/wal`.
+//! Source: etcd's server/storage/wal.
 
 use std::fs::File;
 use std::io::{BufReader, Read};

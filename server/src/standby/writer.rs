@@ -65,7 +65,7 @@ impl Writer<'_> {
         let (mut cutter, written) = (Cutter::default(), self.standby().last);
         for Revision { number, changes } in revisions {
             let size_bytes = changes.iter().map(|it| it.kv.key.len() + it.kv.value.len()).sum();
-            if !cutter.has_room(changes.len(), size_bytes) {
+            if !cutter.can_take(changes.len(), size_bytes) {
                 self.write_encoded(cutter.take()).await?;
             }
             for (sub, change) in (0..).zip(changes) {
@@ -103,7 +103,7 @@ pub(super) struct Cutter {
 
 impl Cutter {
     /// Whether the step is empty, or can take `count` more changes of this total size.
-    fn has_room(&self, count: usize, size_bytes: usize) -> bool {
+    fn can_take(&self, count: usize, size_bytes: usize) -> bool {
         self.count == 0
             || (self.count + count <= RECORDS_MAX
                 && self.size_bytes + size_bytes <= STEP_SIZE_BYTES)
@@ -112,7 +112,7 @@ impl Cutter {
     /// Adds a change. Returns the step before it, if that is full.
     pub fn push(&mut self, at: Position, kv: KeyValue<'_>, is_deletion: bool) -> Option<Vec<u8>> {
         let size_bytes = kv.key.len() + kv.value.len();
-        let full = (!self.has_room(1, size_bytes)).then(|| self.take());
+        let full = (!self.can_take(1, size_bytes)).then(|| self.take());
         match is_deletion {
             true => Record::Deletion { at, key: kv.key }.encode(&mut self.records),
             false => Record::Put { at, kv }.encode(&mut self.records),

@@ -247,8 +247,7 @@ impl Row {
         let pause = |samples| {
             self.windows.iter().map(|window| longest_pause_ms(samples, window)).fold(0.0, f64::max)
         };
-        let figures =
-            [self.puts.per_s(), lag(50), lag(99), lag(100), pause(source), pause(standby)];
-        println!("| {label} | {} |", figures.map(|figure| format!("{figure:.0}")).join(" | "));
+        let values = [self.puts.per_s(), lag(50), lag(99), lag(100), pause(source), pause(standby)];
+        println!("| {label} | {} |", values.map(|value| format!("{value:.0}")).join(" | "));
     }
 }

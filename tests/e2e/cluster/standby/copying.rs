@@ -99,7 +99,7 @@ fn wait_for_full_store(standby: &Cluster) {
 }
 
 /// Kills the standby, and raises its quota for the next start.
-fn kill_and_make_room(standby: &mut Cluster) {
+fn kill_and_raise_quota(standby: &mut Cluster) {
     let url = standby.client_url(0);
     for alarm in list(&retry_rpc(&url, "Maintenance.Alarm", "action: GET"), "alarms") {
         let request =
@@ -137,7 +137,7 @@ fn nothing_is_served_before_the_first_snapshot_is_complete() {
         assert_refused(ctl(member, "follow promote --force"), "no complete snapshot");
 
         wait_for_full_store(&standby);
-        kill_and_make_room(&mut standby);
+        kill_and_raise_quota(&mut standby);
         revoke(&url, 5);
         put(&url, "large/0/0", "again");
         compact(&url, put(&url, "later", ""));
@@ -170,7 +170,7 @@ fn a_standby_that_the_source_has_compacted_past_loads_a_new_snapshot() {
         let served = retry_rpc(&standby.client_url(0), "KV.Range", &request);
         assert!((super::revision_of(&served), list(&served, "kvs")) == (revision, before));
         assert_refused(ctl(&standby.members()[0], "follow promote --force"), "only a part");
-        kill_and_make_room(&mut standby);
+        kill_and_raise_quota(&mut standby);
 
         let writes = Writes::start(urls(&source), fork(&mut random));
         for round in 0..3 {

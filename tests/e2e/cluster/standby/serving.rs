@@ -131,7 +131,7 @@ fn leases_expire_only_after_the_promotion() {
         let standby = start_standby(&source, 1, &[]);
         let (url, source_url) = (standby.client_url(0), source.client_url(0));
         head(&url);
-        // A clock that tells when the lease would have expired.
+        // A clock that shows when the lease would have expired.
         let clock = start_source(&crate::corestone(), 1);
         grant(&source_url, 8, 900);
         grant(&source_url, 7, 2);

@@ -84,7 +84,7 @@ fn a_member_that_is_imported_while_the_others_run_etcd_waits_and_then_catches_up
     let expected = state_of(cluster.member(2));
     assert_eq!(state_of(cluster.member(1)), expected);
 
-    // With one newer member, the first cannot tell whether the third is newer still.
+    // With one newer member, the first cannot know whether the third is newer still.
     cluster.member(1).terminate();
     cluster.member(2).terminate();
     switch_to_corestone(cluster.member(1));
