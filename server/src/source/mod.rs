@@ -158,9 +158,15 @@ impl Source {
     }
 
     async fn probe(&self, revision: i64, serializable: bool) -> Result<RangeResponse, Status> {
-        let key = Bytes::from_static(b"\0");
-        let request =
-            RangeRequest { key, revision, serializable, count_only: true, ..Default::default() };
+        // A range of one key. A shard refuses a single key that belongs to another shard.
+        let request = RangeRequest {
+            key: Bytes::from_static(b"\0"),
+            range_end: Bytes::from_static(b"\0\0"),
+            revision,
+            serializable,
+            count_only: true,
+            ..Default::default()
+        };
         self.call(Method::Range, request).await
     }
 
