@@ -38,10 +38,35 @@ pub(super) struct Moment {
 }
 
 impl Moment {
-    pub(super) async fn find(series: &Series, target: Target) -> Result<Moment, ArchiveError> {
+    /// With `base`, the restore starts from the base that this segment added.
+    pub(super) async fn find(
+        series: &Series,
+        target: Target,
+        base: Option<u64>,
+    ) -> Result<Moment, ArchiveError> {
+        let Some(sequence) = base else { return Moment::with_own_base(series, target).await };
+        let span_of = |sequence| series.spans.iter().find(|span| span.base.sequence == sequence);
+        let refused = || {
+            ArchiveError::Refused(format!(
+                "no base {sequence} leads to that moment; `corestone backup list` shows the bases"
+            ))
+        };
+        let Span { base, last, .. } = span_of(sequence).ok_or_else(refused)?;
+        if let Target::Revision(revision) = target
+            && (base.revision..=base.first_revision).contains(&revision)
+        {
+            return Ok(Moment { target, base: base.clone(), sequence });
+        }
+        let own = Moment::with_own_base(series, target).await?;
+        let is_earlier = sequence <= own.base.sequence
+            && span_of(own.base.sequence).is_some_and(|span| span.last.chain == last.chain);
+        is_earlier.then(|| Moment { base: base.clone(), ..own }).ok_or_else(refused)
+    }
+
+    async fn with_own_base(series: &Series, target: Target) -> Result<Moment, ArchiveError> {
         let spans = &series.spans;
         let begun = |span: &&Span| match target {
-            Target::Revision(revision) => span.base.first_revision <= revision,
+            Target::Revision(revision) => span.first_revision <= revision,
             Target::Time(time_us) => span.base.time_us <= time_us,
             Target::Latest => true,
         };
@@ -79,7 +104,7 @@ impl Moment {
         if let Some(defect) = series.defects.iter().find(|it| between.contains(&it.sequence)) {
             return Err(defect.clone().into());
         }
-        let from = |Span { base, .. }: &Span| place(base.first_revision, base.time_us);
+        let from = |span: &Span| place(span.first_revision, span.base.time_us);
         let to = |Span { last, .. }: &Span| place(last.last_revision, last.time_us);
         let reason = match (span, next, target) {
             (Some(span), _, Target::Latest) => {
@@ -103,23 +128,6 @@ impl Moment {
             "the archive of keyspace {} {reason}; `corestone backup list` shows what it can restore",
             series.group
         )))
-    }
-
-    /// Starts from the base that segment `sequence` added, instead of the moment's own.
-    pub(super) fn use_base(&mut self, series: &Series, sequence: u64) -> Result<(), ArchiveError> {
-        let chain_of = |sequence| {
-            let span = series.spans.iter().find(|span| span.base.sequence == sequence)?;
-            Some((span.last.chain, &span.base))
-        };
-        match chain_of(sequence).zip(chain_of(self.base.sequence)) {
-            Some(((chain, base), (own, _))) if chain == own && sequence <= self.base.sequence => {
-                self.base = base.clone();
-                Ok(())
-            }
-            _ => Err(ArchiveError::Refused(format!(
-                "no base {sequence} leads to that moment; `corestone backup list` shows the bases"
-            ))),
-        }
     }
 
     /// Passes each revision after the base's and up to the moment to `visit`. `leases` are those of

@@ -44,7 +44,10 @@ fn print_group(survey: &GroupSurvey, out: &mut impl Write) -> io::Result<()> {
     }
     for Range { revisions: (first, last), times_us } in &survey.ranges {
         let (from, to) = (time::show(times_us.0), time::show(times_us.1));
-        writeln!(out, "  restores revisions {first} to {last}, from {from} to {to}")?;
+        match first <= last {
+            true => writeln!(out, "  restores revisions {first} to {last}, from {from} to {to}")?,
+            false => writeln!(out, "  restores times from {from} to {to}")?,
+        }
     }
     for (first, last) in survey.uncovered() {
         writeln!(out, "  does not cover revisions {first} to {last}")?;
@@ -57,10 +60,10 @@ fn print_group(survey: &GroupSurvey, out: &mut impl Write) -> io::Result<()> {
 }
 
 fn json_of(survey: &GroupSurvey) -> Value {
-    let ranges = survey.ranges.iter().map(|Range { revisions, times_us }| {
+    let ranges = survey.ranges.iter().map(|Range { revisions: (first, last), times_us }| {
         json!({
-            "from_revision": revisions.0,
-            "to_revision": revisions.1,
+            "from_revision": (first <= last).then_some(first),
+            "to_revision": (first <= last).then_some(last),
             "from_time": time::show(times_us.0),
             "to_time": time::show(times_us.1),
         })

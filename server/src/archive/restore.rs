@@ -42,7 +42,7 @@ pub(super) struct RestoreArguments {
     /// The keyspace's ID in hexadecimal, if the archive has several of that name
     #[arg(long, value_name = "ID", value_parser = |text: &str| u64::from_str_radix(text, 16))]
     keyspace_id: Option<u64>,
-    /// Start from this earlier base, if the moment's own is missing or corrupt
+    /// Start from this base, if a file that the moment's own needs is missing or corrupt
     #[arg(long, value_name = "NUMBER")]
     base: Option<u64>,
     /// Write a backup file instead of a data directory; for a sharded keyspace, a directory.
@@ -73,8 +73,7 @@ pub(super) fn restore(
     let rebuild = |group: &Group| {
         let rebuilt = runtime.block_on(async {
             let series = Series::open(&store, group).await?;
-            let mut moment = Moment::find(&series, target).await?;
-            arguments.base.map(|base| moment.use_base(&series, base)).transpose()?;
+            let moment = Moment::find(&series, target, arguments.base).await?;
             Rebuilt::read(&series, &moment, scratch).await
         })?;
         for warning in &rebuilt.warnings {
@@ -89,7 +88,16 @@ pub(super) fn restore(
                 let opened = rebuild(group).and_then(|rebuilt| as_backup(&rebuilt, scratch));
                 opened.map_err(|error| SnapshotError::Usage(error.to_string()))
             };
-            Ok(backup::restore_member(&arguments.member, open)?)
+            let others = runtime.block_on(other_keyspaces(&store, group))?;
+            let line = backup::restore_member(&arguments.member, open)?;
+            if 0 < others {
+                let _ = writeln!(
+                    io::stderr(),
+                    "Note: the member holds keyspace {group} alone, and the archive has {others} \
+                     more; restore those with --keyspace and --output"
+                );
+            }
+            Ok(line)
         }
         ([group], Some(path)) => {
             let revision = save(path, || rebuild(group))?;
@@ -157,6 +165,14 @@ async fn choose(
             )))
         }
     }
+}
+
+/// Counts the names of the archive's keyspaces other than that of `group`.
+async fn other_keyspaces(store: &Store, group: &Group) -> Result<usize, ArchiveError> {
+    let mut others = store.groups().await?;
+    others.retain(|other| other.keyspace != group.keyspace);
+    others.dedup_by(|a, b| a.keyspace == b.keyspace);
+    Ok(others.len())
 }
 
 /// Writes a new backup file, and returns its revision.

@@ -85,8 +85,8 @@ pub(super) struct Base {
     pub nonce: u64,
     #[prost(int64, tag = "4")]
     pub revision: i64,
-    /// The first revision that is restored from this base. Those before it keep the previous base,
-    /// so that adding a base changes no restore that was possible before.
+    /// The series' revision when the base was added, or in a chain's first base its own. Revisions
+    /// up to it keep the previous base, so that adding a base changes no restore that was possible.
     #[prost(int64, tag = "5")]
     pub first_revision: i64,
     /// When it was added.

@@ -32,6 +32,9 @@ pub(super) const SEGMENT_UNRELATED: &str = "the segment does not continue the on
 #[derive(Clone, Debug)]
 pub(super) struct Span {
     pub base: Base,
+    /// The first revision that a restore by number takes from this span. The revision at which a base
+    /// was added belongs to the span before, for as long as that is retained.
+    pub first_revision: i64,
     /// The last readable segment that names the base.
     pub last: Header,
 }
@@ -112,7 +115,11 @@ impl Series {
         while let Some(last) = next {
             let start = last.base.as_ref().map_or(last.chain, |base| base.sequence);
             if let Some(base) = last.base.clone().filter(|base| first <= base.replay_from) {
-                self.spans.push(Span { base, last });
+                if let Some(later) = self.spans.last_mut().filter(|it| it.last.chain == last.chain)
+                {
+                    later.first_revision += 1;
+                }
+                self.spans.push(Span { first_revision: base.first_revision, base, last });
             }
             next = self.readable_header(first, start - 1, defects).await?;
         }

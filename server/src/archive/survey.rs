@@ -45,6 +45,7 @@ pub(super) struct GroupSurvey {
 /// Consecutive revisions, and the times of the first and the last moment. The ends are included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Range {
+    /// The first is above the last if the moments can be restored only by their times.
     pub revisions: (i64, i64),
     pub times_us: (i64, i64),
 }
@@ -73,8 +74,11 @@ pub(super) async fn survey(
     for group in groups.filter(|group| selector.is_none_or(|it| it.matches(group))) {
         surveys.push(survey_group(store, group, depth).await?);
     }
-    if let Some(selector) = selector.filter(|_| surveys.is_empty()) {
-        return Err(ArchiveError::Refused(format!("the archive has no keyspace {selector}")));
+    if surveys.is_empty() {
+        return Err(ArchiveError::Refused(match selector {
+            Some(selector) => format!("the archive has no keyspace {selector}"),
+            None => "the archive has no keyspace, so nothing can be restored".to_owned(),
+        }));
     }
     Ok(Survey { cluster_id, is_verified: matches!(depth, Depth::Contents(_)), groups: surveys })
 }
@@ -148,7 +152,7 @@ async fn ranges_of(
     bad_bases: &[Defect],
 ) -> Result<Vec<Range>, ArchiveError> {
     let (mut ranges, mut continues_at): (Vec<Range>, _) = (Vec::new(), 0);
-    for Span { base, last } in &series.spans {
+    for Span { base, first_revision, last } in &series.spans {
         let is_whole = |sequence: &u64| series.sequences.binary_search(sequence).is_ok();
         let needed = base.replay_from..=last.sequence;
         let first_defect = defects.iter().map(|it| it.sequence).find(|it| needed.contains(it));
@@ -168,7 +172,7 @@ async fn ranges_of(
                 (range.revisions.1, range.times_us.1) = (last.last_revision, last.time_us)
             }
             None => ranges.push(Range {
-                revisions: (base.first_revision, last.last_revision),
+                revisions: (*first_revision, last.last_revision),
                 times_us: (base.time_us, last.time_us),
             }),
         }

@@ -60,7 +60,7 @@ fn wrong_contents_with_right_checksums_cause_no_panic() {
         async move {
             survey(store, None, Depth::Names).await?;
             let series = Series::open(store, group).await?;
-            let moment = Moment::find(&series, Target::Revision(revision)).await?;
+            let moment = Moment::find(&series, Target::Revision(revision), None).await?;
             let rebuilt = Rebuilt::read(&series, &moment, scratch).await?;
             Ok::<_, super::ArchiveError>(rebuilt.write(&mut |_| Ok(()))?)
         }

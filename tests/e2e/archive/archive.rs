@@ -149,11 +149,11 @@ impl Archive {
     }
 }
 
-/// The first and last revision of each element of a JSON list.
+/// The first and last revision of each element of a JSON list that has revisions.
 pub fn revisions_in(list: &Value) -> Vec<(i64, i64)> {
     let ends =
         |it: &Value| (it["from_revision"].as_i64().unwrap(), it["to_revision"].as_i64().unwrap());
-    list.as_array().unwrap().iter().map(ends).collect()
+    list.as_array().unwrap().iter().filter(|it| !it["from_revision"].is_null()).map(ends).collect()
 }
 
 /// A `corestone backup run` process. Dropping it kills it with SIGKILL.

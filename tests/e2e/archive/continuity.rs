@@ -231,3 +231,29 @@ fn the_backup_outlasts_an_unwritable_archive_and_a_corrupt_last_segment() {
     backup.stop();
     assert_eq!(archive.state_at("--latest"), model.now);
 }
+
+#[test]
+fn a_start_that_finds_the_newest_base_missing_saves_another() {
+    let (member, archive) = (start(), Archive::in_directory());
+    let (client, mut model) = (Client::of(&member), Model::new("lost_base"));
+    let backup = archive.follow(&member, &[]);
+    model.write(&client, 9);
+    backup.stop();
+    let lost = archive.survey("list")[0]["bases"][0]["path"].as_str().unwrap().to_owned();
+    std::fs::remove_file(archive.directory().join(&lost)).unwrap();
+    let backup = archive.follow(&member, &[]);
+    assert!(backup.wait_for("missing or corrupt").contains(&lost));
+    backup.wait_for("added a base");
+    assert_eq!(archive.state_at("--latest"), model.now);
+
+    // Revision 10 still belongs to the lost base, unless the new one is named.
+    let listed = &archive.survey("list")[0];
+    assert!(listed["ranges"][0]["from_time"].is_string(), "{listed}");
+    assert_eq!(revisions_in(&listed["ranges"]), []);
+    archive.try_restore(&["--to-revision=10"]).1.fails_with(&lost);
+    let base = format!("--base={}", listed["bases"][1]["number"]);
+    model.check(&Client::of(&archive.restore(&["--to-revision=10", &base])).state(), 10);
+    model.write(&client, 5);
+    backup.stop();
+    assert_eq!(revisions_in(&archive.survey("list")[0]["ranges"]), [(11, 15)]);
+}

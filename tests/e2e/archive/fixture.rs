@@ -72,6 +72,8 @@ fn a_moment_that_the_archive_cannot_give_is_refused_with_the_reason() {
     ] {
         archive.try_restore(flags).1.fails_with(reason);
     }
+    std::fs::remove_dir_all(archive.directory().join("keyspaces")).unwrap();
+    Outcome::of(&mut archive.command("verify", &[])).fails_with("nothing can be restored");
     let marker = archive.directory().join("corestone-archive.json");
     for (text, reason) in [(r#"{"format":2}"#, "use a newer release"), ("", "is corrupt")] {
         std::fs::write(&marker, text).unwrap();

@@ -23,6 +23,8 @@ fn a_sharded_keyspace_is_restored_into_a_running_cluster() {
     ctl(&member, "--keyspace users del --from-key 0");
     backup.stop();
 
+    let note = archive.try_restore(&["--latest"]).1.succeeds().stderr;
+    assert!(note.contains("holds keyspace default alone, and the archive has 1 more"), "{note}");
     let directory = archive.save("users", &["--keyspace=users", &moment]);
     ctl(&member, &format!("keyspace restore copy {}", directory.display()));
     assert_eq!(states("copy"), expected);
@@ -99,6 +101,23 @@ fn a_fixed_keyspace_is_backed_up_through_its_own_port() {
     model.write(&Client::at(member.keyspace_url(), None), 10);
     backup.stop();
     assert_eq!(Client::of(&archive.restore(&["--keyspace=events", "--latest"])).state(), model.now);
+}
+
+#[test]
+fn a_single_backup_names_the_keyspaces_that_it_leaves_out() {
+    let (member, directory) = (start(), tempfile::tempdir().unwrap());
+    let save = |flags: &[&str]| {
+        let mut command = crate::corestone();
+        command.args(["ctl", "--endpoints", &crate::endpoint_of(&member)]).args(flags);
+        command.args(["snapshot", "save"]).arg(directory.path().join("backup.db"));
+        Outcome::of(&mut command).succeeds().stderr
+    };
+    assert_eq!(save(&[]), "");
+    ctl(&member, "keyspace create orders");
+    ctl(&member, "keyspace create users --shards 2");
+    let note = "Note: the backup holds one keyspace; use --keyspace to save";
+    assert_eq!(save(&[]), format!("{note} orders, users\n"));
+    assert_eq!(save(&["--keyspace=orders"]), format!("{note} default, users\n"));
 }
 
 #[test]

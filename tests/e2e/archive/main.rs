@@ -45,11 +45,13 @@ fn endpoint_of(member: &Member) -> String {
     }
 }
 
-/// The program, without the variables that could send it to a proxy or to another S3 server.
+/// The program, without the variables that could send it to a proxy or to another S3 server, and
+/// with the one that keeps it from the instance metadata service.
 fn corestone() -> Command {
     let mut command = Command::new(corestone_binary());
     command
         .env_clear()
+        .env("AWS_EC2_METADATA_DISABLED", "true")
         .envs(std::env::var_os("TMPDIR").map(|it| ("TMPDIR", it)))
         .stdin(Stdio::null());
     command

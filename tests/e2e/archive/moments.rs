@@ -1,5 +1,7 @@
 //! Restores random revisions and times, from a directory and from S3, and compares them with the model.
 
+use std::io::ErrorKind;
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -136,6 +138,19 @@ fn large_files_are_split_in_s3_and_errors_show_no_credentials() {
         let refused = Outcome::of(&mut archive.command("list", &[])).fails_with(error);
         assert!(!refused.stderr.contains(S3_KEY) && !refused.stderr.contains(S3_SECRET));
     }
+}
+
+#[test]
+fn missing_credentials_are_not_requested_from_a_disabled_metadata_service() {
+    // One listener stands for both S3 and the metadata service.
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let mut command = crate::corestone();
+    command.env("AWS_ENDPOINT_URL", &url).env("AWS_METADATA_ENDPOINT", &url);
+    Outcome::of(command.args(["backup", "list", "--from=s3://bucket/prefix"]))
+        .fails_with("there are no credentials for S3");
+    listener.set_nonblocking(true).unwrap();
+    assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
 }
 
 #[test]

@@ -47,6 +47,7 @@ pub(super) struct Appender {
     /// The bases that have not expired, oldest first.
     bases: VecDeque<Base>,
     bytes_since_base: u64,
+    needs_base: bool,
     written_at: Instant,
     /// The files before this segment are known to be gone.
     removed_before: u64,
@@ -86,6 +87,7 @@ impl Appender {
             held_mark_us: None,
             bases: series.spans.into_iter().map(|span| span.base).collect(),
             bytes_since_base: 0,
+            needs_base: false,
             written_at: Instant::now(),
             removed_before: 1,
             removal: JoinSet::new(),
@@ -108,6 +110,16 @@ impl Appender {
     /// The size of the revisions that this process has added since the newest base.
     pub(super) fn bytes_since_base(&self) -> u64 {
         self.bytes_since_base
+    }
+
+    /// Notes that a file is lost which a restore from the newest base needs.
+    pub(super) fn require_base(&mut self) {
+        self.needs_base = true;
+    }
+
+    /// Whether new revisions cannot be restored until a base is added.
+    pub(super) fn needs_base(&self) -> bool {
+        self.needs_base
     }
 
     /// Begins a chain after `revision`, which was the newest at `time_us`. The open segment must be
@@ -184,7 +196,7 @@ impl Appender {
         (base.sequence, base.time_us) = (self.header.sequence, self.advance_to(now_us()));
         self.header.base = Some(base.clone());
         self.bases.push_back(base);
-        self.bytes_since_base = 0;
+        (self.bytes_since_base, self.needs_base) = (0, false);
         self.write().await
     }
 

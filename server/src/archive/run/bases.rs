@@ -78,6 +78,7 @@ impl Bases {
                 false => context.base_interval.max(context.retention),
             };
             self.has_newer_users
+                || series.needs_base()
                 || microseconds(interval) <= age_us
                 || CHANGES_SIZE_BYTES_MIN.max(base.size_bytes.saturating_mul(4))
                     < series.bytes_since_base()

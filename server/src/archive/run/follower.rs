@@ -15,8 +15,8 @@ use super::appender::Appender;
 use super::bases::Bases;
 use super::context::Warning;
 use super::session::{End, Job, Session, stored};
-use crate::archive::error::ArchiveError;
-use crate::archive::series::Series;
+use crate::archive::error::{ArchiveError, defect_of};
+use crate::archive::series::{Series, Span};
 use crate::archive::time::now_us;
 use crate::log::LogLevel;
 use crate::source::{Changes, Revision, Source};
@@ -78,8 +78,15 @@ async fn try_open(job: &Job, is_overtaken: bool) -> Result<Appender, ArchiveErro
     let (context, group) = (&job.context, &job.route.group);
     loop {
         let series = Series::open(&context.store, group).await?;
-        let defects = series.defects.clone();
-        let series = Appender::new(context, series, job.metrics.clone())?;
+        let (mut defects, mut is_broken) = (series.defects.clone(), false);
+        if let Some(Span { base, .. }) = series.spans.last() {
+            defects.extend(defect_of(series.find_base(base).await)?.err());
+            is_broken = defects.iter().any(|defect| base.replay_from <= defect.sequence);
+        }
+        let mut series = Appender::new(context, series, job.metrics.clone())?;
+        if is_broken {
+            series.require_base();
+        }
         if is_overtaken {
             sleep(context.idle_interval() * 2).await;
             // Retention may have removed the next segment again, so look at the end as well.

@@ -17,6 +17,8 @@ const SECRET_VARIABLES: [&str; 3] =
     ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 /// Their values become part of a request's headers.
 const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
+/// AWS's own tools obey it, and `object_store` does not.
+const METADATA_SWITCH: &str = "AWS_EC2_METADATA_DISABLED";
 /// A shorter value is no real credential, and replacing it would garble the text.
 const SECRET_SIZE_BYTES_MIN: usize = 6;
 
@@ -59,8 +61,27 @@ pub(super) fn open(location: &str) -> Result<PrefixStore<AmazonS3>, ArchiveError
             }
         };
     }
+    let is_disabled = |value: String| value.eq_ignore_ascii_case("true");
+    if std::env::var(METADATA_SWITCH).is_ok_and(is_disabled) && uses_instance_metadata(&builder) {
+        return Err(refused(&format!(
+            "there are no credentials for S3, and {METADATA_SWITCH} forbids the instance's; set \
+             AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+        )));
+    }
     let bucket = builder.build().map_err(|error| failed("cannot use S3", describe(&error)))?;
     Ok(PrefixStore::new(bucket, prefix))
+}
+
+/// Whether the instance metadata service is the only source of credentials that is left.
+fn uses_instance_metadata(builder: &AmazonS3Builder) -> bool {
+    use AmazonS3ConfigKey as Key;
+    let sources: [&[Key]; 4] = [
+        &[Key::AccessKeyId],
+        &[Key::WebIdentityTokenFile, Key::RoleArn],
+        &[Key::ContainerCredentialsRelativeUri],
+        &[Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile],
+    ];
+    !sources.iter().any(|keys| keys.iter().all(|key| builder.get_config_value(key).is_some()))
 }
 
 /// Describes an error on one line, with its innermost cause.
