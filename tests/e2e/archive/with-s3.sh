@@ -2,6 +2,7 @@
 # Runs a command with a SeaweedFS server on loopback, for the tests that back up to S3:
 #   tests/e2e/archive/with-s3.sh WEED cargo test -p corestone-tests --test archive s3
 # WEED is SeaweedFS's program. Requires curl. The server uses the ports 9461 to 9464 and 19461 to 19464.
+# It starts in seconds, but holds most writes back for its first 15 s.
 set -euo pipefail
 weed=$1
 shift
@@ -21,7 +22,12 @@ env -i -C "$work" TMPDIR="$work" "$(realpath "$(command -v "$weed")")" server -d
     -s3 -s3.port=9464 -s3.port.iceberg=0 -s3.localSocket="$work/s3.sock" -s3.config="$work/s3.json" \
     >"$work/log" 2>&1 &
 server=$!
-trap 'kill -9 $server 2>/dev/null || true; wait $server 2>/dev/null || true; rm -rf "$work"' EXIT
+finish() {
+    { kill -9 $server && wait $server; } 2>/dev/null || true
+    # No flag moves these sockets.
+    rm -rf "$work" /tmp/seaweedfs-{master,volume,filer,s3}-grpc-1946[1-4].sock
+}
+trap finish EXIT
 
 put() {
     curl --silent --fail --max-time 10 --noproxy '*' --output /dev/null --request PUT --data '' \
