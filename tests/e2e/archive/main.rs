@@ -118,5 +118,5 @@ fn to_time(time_us: i64) -> String {
 
 /// Prints a line that the test harness does not capture.
 fn skip(reason: &str) {
-    writeln!(std::io::stderr(), "\nskipped: {reason}").unwrap();
+    std::io::stderr().write_all(format!("\nskipped: {reason}\n").as_bytes()).unwrap();
 }
