@@ -260,3 +260,13 @@ fn authentication_stays_on_and_root_changes_only_with_the_finish() {
         assert_eq!(replica.restarted(100).engine.auth(), auth);
     }
 }
+
+#[test]
+fn a_batch_that_fails_on_a_corrupt_page_publishes_nothing() {
+    let finish =
+        Finish { revision: 9, compact_revision: 9, auth_revision: 0, root_password_hash: None };
+    for record in [put(b"a", (5, 0), 0), Record::Finish(finish)] {
+        let batch = &batch(ID, 0, &[record]);
+        waiting(None).assert_failures_publish_nothing(&Command::Import { batch });
+    }
+}

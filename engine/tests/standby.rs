@@ -208,3 +208,10 @@ fn corrupt_steps_never_panic() {
         replica.engine.verify().unwrap();
     }
 }
+
+#[test]
+fn a_step_that_fails_on_a_corrupt_page_publishes_nothing() {
+    for next in [changes(&[put(b"b", (3, 0), 0)], 3), Step::Promote { bump: 100 }] {
+        following().assert_failures_publish_nothing(&Command::Standby { step: &next.encode(3) });
+    }
+}

@@ -16,7 +16,7 @@ use api::{AuthChange, Command, Reject};
 
 use super::{Engine, Imported};
 use crate::auth::{Auth, Edit, ROOT};
-use crate::command::import::{Batch, Finish, Record};
+use crate::command::import::{Batch, Record};
 use crate::lease;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::{Change, NullSink, Trees};
@@ -119,14 +119,24 @@ impl<M: PageMap> Engine<M> {
             progress.is_finished |= matches!(record, Record::Finish(_));
             budget.spend(1);
         }
-        self.revision = self.revision.max(progress.last.main);
-        if let Some((auth, edits)) = accounts {
+        if let Some((_, edits)) = &accounts {
             let Trees { store, system, .. } = &mut self.trees;
             edits.iter().try_for_each(|edit| edit.write(store, system))?;
-            self.auth = auth;
         }
         (progress.import_id, progress.batches) = (batch.import_id, batch.sequence + 1);
         self.store_progress(progress)?;
+        // A batch that fails on a corrupt page must leave the revision, so it is published last.
+        if let Some(Record::Finish(finish)) = batch.records.last() {
+            self.revision = finish.revision;
+            if 0 < finish.compact_revision {
+                // The leader removes the older versions, as after any first compaction.
+                self.trees.compact_revision = finish.compact_revision;
+            }
+        }
+        self.revision = self.revision.max(progress.last.main);
+        if let Some((auth, _)) = accounts {
+            self.auth = auth;
+        }
         Ok(Ok(Some(if progress.is_finished { Imported::All } else { Imported::Part })))
     }
 
@@ -188,7 +198,7 @@ impl<M: PageMap> Engine<M> {
         Ok(Some(Plan { batch, accounts }))
     }
 
-    /// Applies a record, except for its effect on users and roles.
+    /// Writes a record's key or lease.
     pub(super) fn import_record(&mut self, record: &Record<'_>) -> Result<(), PageError> {
         match *record {
             Record::Put { at, kv } => {
@@ -203,14 +213,7 @@ impl<M: PageMap> Engine<M> {
                     lease::grant(store, system, lease, Some(self.lease_clock_ms))?;
                 }
             }
-            Record::Account(_) => {}
-            Record::Finish(Finish { revision, compact_revision, .. }) => {
-                self.revision = revision;
-                if 0 < compact_revision {
-                    // The leader removes the older versions, as after any first compaction.
-                    self.trees.compact_revision = compact_revision;
-                }
-            }
+            Record::Account(_) | Record::Finish(_) => {}
         }
         Ok(())
     }

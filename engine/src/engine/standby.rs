@@ -8,7 +8,8 @@
 //! - Only steps change a standby's keys, leases and users, and no time passes for its leases.
 //! - Steps are numbered. One with another number than the next is refused, so a step that was
 //!   prepared for an earlier state has no effect.
-//! - A step that is refused changes nothing.
+//! - A step that is refused changes nothing. One that fails on a corrupt page publishes nothing, because
+//!   the replay after the repair must arrive at the same revision.
 //! - History that a snapshot lacks is compacted as the snapshot is published.
 //! - The lease of every live key exists.
 //! - A store is promoted at most once, and only while all of its changes are published.
@@ -142,6 +143,7 @@ impl<M: PageMap> Engine<M> {
             Err(reject) => return Ok(Err(reject)),
         };
         let (mut state, mut followed) = (self.standby.unwrap_or_default(), Followed::default());
+        let (mut revision, mut compact_revision, mut new_auth) = (self.revision, 0, None);
         match step {
             Step::Begin => {}
             Step::Load { source_id, compact_revision } => {
@@ -163,11 +165,11 @@ impl<M: PageMap> Engine<M> {
                     budget.spend(1);
                 }
                 if complete != 0 {
-                    (self.revision, state.has_base) = (complete, true);
-                    self.compact_if_later(state.loading.take().unwrap_or(0));
+                    (revision, state.has_base) = (complete, true);
+                    compact_revision = state.loading.take().unwrap_or(0);
                 }
             }
-            Step::Compact { revision } => self.compact_if_later(revision),
+            Step::Compact { revision } => compact_revision = revision,
             Step::Grant { records } => {
                 for record in records {
                     let Record::Lease(lease) = record else { unreachable!("it has only leases") };
@@ -188,18 +190,24 @@ impl<M: PageMap> Engine<M> {
                 let (auth, edits) = accounts.expect("the plan has the accounts");
                 let Trees { store, system, .. } = &mut self.trees;
                 edits.iter().try_for_each(|edit| edit.write(store, system))?;
-                (self.auth, state.accounts, followed.has_accounts) = (auth, version, true);
+                (new_auth, state.accounts, followed.has_accounts) = (Some(auth), version, true);
             }
             Step::Promote { bump } => {
-                self.revision += bump;
-                self.compact_if_later(if bump == 0 { 0 } else { self.revision });
+                revision += bump;
+                compact_revision = if bump == 0 { 0 } else { revision };
                 (state.is_promoted, followed.is_promotion) = (true, true);
             }
         }
         state.sequence += 1;
         let Trees { store, system, .. } = &mut self.trees;
         system.insert(store, STATE_KEY, &state.encode(), EntryFlags::default())?;
-        self.standby = Some(state);
+        (self.standby, self.revision) = (Some(state), revision);
+        if self.compact_revision().max(0) < compact_revision {
+            self.apply_compact(compact_revision);
+        }
+        if let Some(auth) = new_auth {
+            self.auth = auth;
+        }
         Ok(Ok(followed))
     }
 
@@ -282,12 +290,6 @@ impl<M: PageMap> Engine<M> {
         });
         let enable = version.is_enabled.then_some(api::AuthChange::Enable);
         self.auth.replaced(changes.chain(enable), version.revision).ok()
-    }
-
-    fn compact_if_later(&mut self, revision: i64) {
-        if self.compact_revision().max(0) < revision {
-            self.apply_compact(revision);
-        }
     }
 
     fn set_lease(&mut self, lease: Lease, followed: &mut Followed) -> Result<(), PageError> {

@@ -12,6 +12,7 @@ use engine::engine::{Applied, Engine, EventsState, Outcome, Step};
 use engine::limits::VALUE_INLINE_BYTES_MAX;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::heap::HeapPages;
+use engine::page::map::PageNumber;
 use engine::page::meta::choose_meta;
 
 /// An engine with its log. It writes checkpoints automatically, as a shard does.
@@ -195,6 +196,25 @@ impl Replica {
         }
         replica.log = self.log.clone();
         replica
+    }
+
+    /// Applies `command` to copies of the store that each have one corrupt page, and asserts that a
+    /// failure leaves the revisions as they were. The replay after a page repair relies on that.
+    pub fn assert_failures_publish_nothing(&mut self, command: &Command<'_>) {
+        self.apply(&Command::Checkpoint);
+        let revisions = |engine: &Engine<HeapPages>| (engine.revision(), engine.compact_revision());
+        let (mut entry, mut failures) = (Vec::new(), 0);
+        command::encode(command, ProposalId::default(), &mut entry);
+        for page in 2..self.engine.store().map().page_count() {
+            let mut engine = self.restarted(self.slice_units).engine;
+            engine.store_mut().map_mut().page_mut(PageNumber(page))[100] ^= 1;
+            let (index, mut budget) = (engine.applied_index() + 1, WorkBudget::unlimited());
+            if engine.apply(index, 1, &entry, &mut budget, None).is_err() {
+                assert_eq!(revisions(&engine), revisions(&self.engine), "page {page}");
+                failures += 1;
+            }
+        }
+        assert!(0 < failures);
     }
 
     /// Writes a checkpoint and returns the page file.
