@@ -13,13 +13,14 @@ use protox::prost_reflect::prost_types::{
     FileDescriptorSet,
 };
 
-const PROTO_FILES: [&str; 7] = [
+const PROTO_FILES: [&str; 8] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
     "v3election.proto",
     "v3lock.proto",
     "standby.proto",
+    "insight.proto",
     "health.proto",
 ];
 

@@ -65,6 +65,8 @@ pub struct Request<'a> {
     pub query: &'a str,
     /// The host and port from an absolute URL, or else from `Host`; empty if there is neither.
     pub host: &'a str,
+    /// The `Origin` field; empty when there is none.
+    pub origin: &'a str,
     /// The auth token from `authorization`, a gateway token header or the WebSocket subprotocol;
     /// empty if there is none.
     pub authorization: &'a str,
@@ -156,6 +158,7 @@ struct Head {
     path: String,
     query: String,
     host: String,
+    origin: String,
     authorization: String,
     timeout: String,
     keyspace: KeyspaceField,
@@ -257,6 +260,7 @@ impl Http1 {
             path: &self.head.path,
             query: &self.head.query,
             host: &self.head.host,
+            origin: &self.head.origin,
             authorization: &self.head.authorization,
             timeout: &self.head.timeout,
             keyspace: self.head.keyspace.get(),
@@ -501,8 +505,9 @@ impl Http1 {
             return if unread.len() < HEAD_SIZE_BYTES_MAX { Ok(()) } else { Err(431) };
         };
         let origin = request.headers.iter().find(|field| field.name.eq_ignore_ascii_case("origin"));
-        self.cors_fields =
-            self.cors.fields_for(origin.map_or(&[], |field| field.value.trim_ascii()));
+        let origin = origin.map_or(&[][..], |field| field.value.trim_ascii());
+        self.cors_fields = self.cors.fields_for(origin);
+        self.head.origin.replace_range(.., &String::from_utf8_lossy(origin));
         let framing = self.head.fill(&request)?;
         let expects_continue = field_contains(request.headers, "expect", "100-continue");
         let body_size_bytes_max = self.body_size_bytes_max();
@@ -724,6 +729,7 @@ fn reason(status: u16) -> &'static str {
     match status {
         200 => "OK",
         204 => "No Content",
+        302 => "Found",
         400 => "Bad Request",
         401 => "Unauthorized",
         403 => "Forbidden",

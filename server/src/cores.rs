@@ -24,6 +24,7 @@ use shard::input::CoreId;
 use shard::shared_budget::SharedBudget;
 use shard::{HostOptions, RecoveredWal, Shard, pending_install};
 
+use crate::audit::AuditLog;
 use crate::config::IoDriver;
 use crate::data_directory::hosted::HostedFiles;
 use crate::driver::clock::Clock;
@@ -86,6 +87,8 @@ pub struct Plan {
     pub token_keys: Option<Arc<TokenKeys>>,
     /// The log.
     pub logger: Logger,
+    /// The audit log, if there is one.
+    pub audit: Option<AuditLog>,
 }
 
 /// The files and URLs of one keyspace.
@@ -139,6 +142,7 @@ pub fn run_core(
             config.member_id,
             config.server_version.clone(),
             plan.clock,
+            plan.audit.clone(),
         ),
         on_serve: Box::new(move || {
             if let Some(rendezvous) = forced.take() {
@@ -147,6 +151,7 @@ pub fn run_core(
             announce_ready(&serve_logger, is_default);
         }),
         logger,
+        audit: plan.audit.clone(),
     };
     let mut shard = match own {
         Some(keyspace) => {

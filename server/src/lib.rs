@@ -17,9 +17,11 @@
 //! `tests/tidy.rs` lists the files that may use `unsafe`.
 
 pub mod archive;
+pub mod audit;
 pub mod backup;
 pub mod bootstrap;
 pub mod config;
+mod console;
 pub mod cores;
 pub mod ctl;
 pub mod data_directory;
@@ -39,6 +41,7 @@ pub mod log_file;
 pub mod machine;
 pub mod member;
 pub mod rendezvous;
+mod safe_text;
 mod segment_files;
 mod shard_config;
 pub mod source;

@@ -237,7 +237,7 @@ fn short_path(path: &str) -> &str {
 }
 
 /// Formats a time as RFC 3339 in UTC, with microseconds.
-fn timestamp(at: SystemTime) -> String {
+pub(crate) fn timestamp(at: SystemTime) -> String {
     format!("{:.6}", Timestamp::try_from(at).unwrap_or_default())
 }
 

@@ -28,6 +28,7 @@ use shard::shared_budget::SharedBudget;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use crate::audit::AuditLog;
 use crate::config::follow::Follow;
 use crate::config::{IoDriver, Settings, member_id};
 use crate::cores::{CoreError, KeyspacePlan, Plan, run_core};
@@ -79,6 +80,7 @@ pub fn run(settings: &Settings, logger: &Logger) -> Ended {
     match Member::start(settings, logger) {
         Ok(member) => {
             let ended = member.wait();
+            member.audit.iter().for_each(AuditLog::flush);
             // Cores may still be writing, so keep the directory locked until the process exits.
             std::mem::forget(member);
             ended
@@ -92,6 +94,7 @@ struct Member {
     events: Receiver<ProcessEvent>,
     cores: u16,
     logger: Logger,
+    audit: Option<AuditLog>,
     /// Held until the process has ended.
     _directory: DataDirectory,
     /// Other members on this host see the claim for as long as it is held.
@@ -105,6 +108,8 @@ impl Member {
             logger.warn(warning, &[]);
         }
         logger.info("settings in effect", &crate::config::report(settings));
+        let audit = settings.audit_log.as_deref().map(|path| AuditLog::start(path, logger.clone()));
+        let audit = audit.transpose().map_err(system("open the file of --audit-log"))?;
         let files = machine::raise_file_limit();
         let cpus = Cpus::of_this_process().map_err(system("read the affinity mask"))?;
         let cores_for = |others: usize| cpus.cores_with_keyspaces(settings.cores, others);
@@ -176,6 +181,7 @@ impl Member {
             token_keys,
             peer_tls: peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?,
             logger: logger.clone(),
+            audit: audit.clone(),
         });
         if let Some(source) = source {
             standby::start(source, &mesh, directory.path().to_owned(), logger.clone())
@@ -193,6 +199,7 @@ impl Member {
             events,
             cores,
             logger: logger.clone(),
+            audit,
             _directory: directory,
             _placement: placement,
         })

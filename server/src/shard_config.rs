@@ -63,6 +63,8 @@ pub(crate) fn shard_config(
             http2: settings.http2.clone(),
             slow_call_us: settings.slow_call_us,
             has_gateway: settings.has_gateway,
+            console_files: if settings.has_console { crate::console::FILES } else { &[] },
+            is_audited: settings.audit_log.is_some(),
             cors_origins: settings.cors_origins.clone(),
             allowed_hosts: settings.allowed_hosts.clone(),
             watch_progress_interval_us: settings.watch_progress_interval_us,

@@ -14,6 +14,7 @@
 //!   the events that it covers.
 
 mod auth;
+mod insight;
 mod keyspace;
 mod properties;
 mod standby;
@@ -25,6 +26,7 @@ use api::{
 };
 pub use auth::{AuthCall, AuthResponse, Claim, Login};
 use bytes::BytesMut;
+pub use insight::{InsightCall, InsightResponse, TopQuery};
 pub use keyspace::{KeyspaceCall, KeyspaceResponse};
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 pub(crate) use properties::{Consistency, Credentials, Need};
@@ -33,6 +35,7 @@ pub use standby::{SOURCE_THREAD, StandbyCall, StandbyResponse, StandbyState};
 use crate::catalog::{Catalog, HostReport};
 use crate::config::Config;
 use crate::input::{ConnectionId, CoreId};
+use crate::observer::{ObservedCall, Sample};
 pub use crate::session::errors::error_status;
 use api::keyspace::{GroupKey, HostedId};
 
@@ -84,6 +87,11 @@ pub enum Message {
     /// A core without a keyspace asks the owner of the default keyspace to log a slow call, because
     /// only the owner knows the user of a token.
     SlowCall(Box<SlowCall>),
+    /// Samples of finished requests, for the core that runs their groups.
+    Samples(Vec<Sample>),
+    /// The source thread's response to a client. The default keyspace's owner passes it on, because its
+    /// observer waits for it.
+    Relay(Box<CallResponse>),
 }
 
 /// The log line of a slow call, without its user.
@@ -217,6 +225,10 @@ pub enum Call {
     Keyspace(KeyspaceCall),
     /// A call about a standby.
     Standby(Box<StandbyCall>),
+    /// Show what fills the keyspace or loads this member.
+    Insight(Box<InsightCall>),
+    /// A call that the observer of the replica's core must see. The replica gets the inner call.
+    Observed(Box<ObservedCall>),
     /// Transfer leadership. Only the leader accepts this.
     MoveLeader {
         /// The ID of the new leader.
@@ -435,6 +447,8 @@ pub struct WatchCreate {
     pub fragment: bool,
     /// Whether the stream can send events that were encoded once for many watches.
     pub shares_events: bool,
+    /// The client's address.
+    pub client: Option<Arc<str>>,
 }
 
 /// The `core` in the origin of a call forwarded by another member. The origin's `connection` is
@@ -563,6 +577,8 @@ pub enum Outcome {
     Keyspace(KeyspaceResponse),
     /// The response to a call about a standby.
     Standby(Box<StandbyResponse>),
+    /// The result of an [`InsightCall`].
+    Insight(Box<InsightResponse>),
     /// No downgrade is in progress.
     NoDowngrade,
     /// The result of a health check.
@@ -601,6 +617,7 @@ impl Outcome {
             | Outcome::Upgraded(_)
             | Outcome::Keyspace(_)
             | Outcome::Standby(_)
+            | Outcome::Insight(_)
             | Outcome::NoDowngrade
             | Outcome::Health(_)
             | Outcome::Failed(_) => ResponseSize::default(),
@@ -622,6 +639,12 @@ impl LeaseTimeToLive {
 }
 
 impl Unavailable {
+    /// Whether a change that failed for this reason may have been made, or may still be.
+    pub(crate) fn may_have_effect(self) -> bool {
+        use Unavailable::{Corrupt, PrevKvLost, ResponseLost, Stopped, TimedOut, TransferTimedOut};
+        matches!(self, TimedOut | Stopped | Corrupt | ResponseLost | PrevKvLost | TransferTimedOut)
+    }
+
     /// The error for a write that was applied but whose response does not fit in the memory budget.
     pub fn for_lost_response(response: &api::Response) -> Unavailable {
         match response {

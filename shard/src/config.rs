@@ -166,6 +166,10 @@ pub struct ClientOptions {
     pub slow_call_us: u64,
     /// Serve the JSON gateway (`--enable-grpc-gateway`).
     pub has_gateway: bool,
+    /// The name and the content of each file of the web console; none without `--enable-console`.
+    pub console_files: &'static [(&'static str, &'static [u8])],
+    /// Emit lines for the audit log (`--audit-log`).
+    pub is_audited: bool,
     /// The origins whose pages may read HTTP responses (`--cors`). Empty means any.
     pub cors_origins: Vec<String>,
     /// The `Host` headers that plaintext HTTP requests may have (`--host-whitelist`). Empty means

@@ -334,6 +334,8 @@ pub enum Effect {
         /// The job.
         job: TokenJob,
     },
+    /// Append a line to the audit log.
+    Audit(Box<crate::observer::AuditLine>),
     /// Render the metrics of all cores. Completed by `MetricsRead`.
     ReadMetrics {
         /// Identifies the request in its completion.

@@ -25,6 +25,7 @@ pub mod limits;
 mod log_fields;
 pub mod log_limiter;
 pub mod metrics;
+pub mod observer;
 mod peers;
 pub mod placement;
 pub mod relocation;

@@ -10,7 +10,7 @@
 //! - A step does no I/O itself.
 //! - The same inputs at the same times produce the same effects.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::keyspace::{GroupKey, HostedId};
@@ -36,6 +36,7 @@ use crate::log_fields;
 use crate::metrics::hosted::GroupMetrics;
 use crate::metrics::method::MethodLabels;
 use crate::metrics::{Metrics, Scalar};
+use crate::observer::{ObservedCall, Observer, Sample};
 use crate::peers::{Diverted, GroupPeers, HandshakeContext, Peers};
 use crate::replica::{
     RecoveredGroup, RecoveredWal, Replica, StartError, WalFiles, choose_checkpoint, respond_to_peer,
@@ -53,6 +54,7 @@ const STOP_STREAMS_US: u64 = 1_000_000;
 pub struct Shard<M> {
     sessions: SessionLayer,
     coalescing: Coalescing,
+    observer: Observer,
     /// The keyspace that this core owns, if any. Core 0 owns the default keyspace.
     local: Option<LocalReplica<M>>,
     wal: ShardWal,
@@ -167,6 +169,7 @@ impl<M: PageMap> Shard<M> {
         Shard {
             sessions,
             coalescing: Coalescing::default(),
+            observer: Observer::default(),
             local: None,
             wal,
             hosted,
@@ -210,7 +213,9 @@ impl<M: PageMap> Shard<M> {
         for input in inputs.drain(..) {
             self.on_input(input, fx);
         }
-        self.sessions.tick(fx);
+        if self.sessions.tick(fx) {
+            self.tick_observer(fx);
+        }
         self.run_peers(fx);
         self.sessions.move_connections(fx);
         self.route_calls(fx);
@@ -298,6 +303,26 @@ impl<M: PageMap> Shard<M> {
     /// A hosted group's page map, for the driver and the simulator.
     pub fn hosted_page_map_mut(&mut self, group: HostedId) -> Option<&mut M> {
         self.hosted.as_mut()?.page_map_mut(group)
+    }
+
+    /// Sends the samples of this core's requests to the cores that run their groups.
+    #[inline(never)]
+    fn tick_observer(&mut self, fx: &mut Effects) {
+        let Context { sampler, config, now_us, .. } = &mut self.sessions.context;
+        self.observer.audit.review(*now_us, false, fx);
+        let own = if self.local.is_some() { self.core } else { DEFAULT_OWNER };
+        let mut by_core: BTreeMap<CoreId, Vec<Sample>> = BTreeMap::new();
+        for sample in sampler.take_due(*now_us) {
+            let to = if sample.group == GroupKey::OWN { own } else { config.core_of(sample.group) };
+            by_core.entry(to).or_default().push(sample);
+        }
+        for (to, samples) in by_core {
+            if to == self.core {
+                self.on_forwarded(Message::Samples(samples), fx);
+            } else if self.stopping.is_none() {
+                fx.push(Effect::Forward { to, message: Box::new(Message::Samples(samples)) });
+            }
+        }
     }
 
     /// Logs a slow call with its user, or passes it to the core that knows the user.
@@ -565,6 +590,14 @@ impl<M: PageMap> Shard<M> {
             }
             (Message::LeftGroup(core), Some(_)) => self.on_removed(core, fx),
             (Message::SlowCall(call), Some(_)) => self.log_slow_call(*call, fx),
+            (Message::Samples(samples), _) => {
+                let users = &token_users(&self.local, &self.hosted);
+                self.observer.samples.add(samples, users, self.sessions.context.now_us);
+            }
+            (Message::Relay(response), _) => {
+                let message = (response.origin.core, Message::Response(*response));
+                self.route_messages(&mut vec![message], fx);
+            }
             (Message::Stopped, Some(_)) => {
                 self.forwarding_cores =
                     self.forwarding_cores.checked_sub(1).expect("each stops once");
@@ -613,6 +646,32 @@ impl<M: PageMap> Shard<M> {
     /// Passes a call to its replica, or forwards it to the core that has the replica.
     #[inline]
     fn route_call(&mut self, origin: Origin, call: Call, fx: &mut Effects) {
+        match call {
+            Call::Observed(observed) => self.route_observed(origin, observed, fx),
+            call => self.pass_call(origin, call, fx),
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn route_observed(&mut self, origin: Origin, observed: Box<ObservedCall>, fx: &mut Effects) {
+        let context = &self.sessions.context;
+        let is_local = match origin.group {
+            GroupKey::OWN => self.local.is_some(),
+            group => self.hosted.is_some() && context.config.core_of(group) == self.core,
+        };
+        let call = match is_local {
+            true => {
+                let users = &token_users(&self.local, &self.hosted);
+                self.observer.on_call(origin, *observed, (context, users), fx)
+            }
+            false => Call::Observed(observed),
+        };
+        self.pass_call(origin, call, fx);
+    }
+
+    #[inline(always)]
+    fn pass_call(&mut self, origin: Origin, call: Call, fx: &mut Effects) {
         let to = match (origin.group, &mut self.local) {
             (GroupKey::OWN, Some(local)) => return local.replica.on_call(origin, call),
             (GroupKey::OWN, None) => DEFAULT_OWNER,
@@ -737,6 +796,10 @@ impl<M: PageMap> Shard<M> {
     /// Routes and removes all `messages`.
     #[inline]
     fn route_messages(&mut self, messages: &mut Vec<(CoreId, Message)>, fx: &mut Effects) {
+        if !self.observer.audit.is_empty() {
+            let users = &token_users(&self.local, &self.hosted);
+            messages.iter().for_each(|(_, it)| self.observer.audit.on_message(it, users, fx));
+        }
         for (core, message) in messages.iter_mut() {
             let core = *core;
             let is_for_replica = matches!(message, Message::Call(..) | Message::HostReport(..));
@@ -796,12 +859,27 @@ impl<M: PageMap> Shard<M> {
         let are_clients_gone = self.sessions.session_count() == 0 && self.forwarding_cores == 0;
         if (is_quiet && are_clients_gone) || STOP_US_MAX <= elapsed_us {
             self.is_stopped = true;
+            self.observer.audit.review(self.sessions.context.now_us, true, fx);
             if self.local.is_none() {
                 fx.push(Effect::Forward { to: DEFAULT_OWNER, message: Box::new(Message::Stopped) });
             }
             return fx.push(Effect::Stop);
         }
         fx.wake_at(self.sessions.context.now_us + 20_000);
+    }
+}
+
+/// Returns the function that finds the user of a token in one of a core's groups.
+fn token_users<'a, M: PageMap>(
+    local: &'a Option<LocalReplica<M>>,
+    hosted: &'a Option<Box<HostedGroups<M>>>,
+) -> impl Fn(GroupKey, &[u8]) -> Option<Arc<str>> + 'a {
+    move |group, token| {
+        let user = match group {
+            GroupKey::OWN => local.as_ref()?.replica.user_of_token(token),
+            group => hosted.as_ref()?.user_of_token(group, token),
+        };
+        user.map(Arc::from)
     }
 }
 

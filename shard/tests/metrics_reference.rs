@@ -11,7 +11,7 @@ use engine::command::Operation;
 use shard::config::HostedShard;
 use shard::method_labels;
 use shard::metrics::hosted::{self, GroupMetrics};
-use shard::metrics::process::ProcessUsage;
+use shard::metrics::process::{ProcessUsage, render_audit_drops};
 use shard::metrics::{Identity, Metrics, Series, render};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
@@ -216,7 +216,7 @@ fn served_text() -> String {
         metrics.health_check(endpoint, "serializable_read", true, 1);
     }
     metrics.set_alarms(&[(1, AlarmType::NoSpace), (1, AlarmType::Corrupt)]);
-    let process = ProcessUsage::default().render();
+    let process = ProcessUsage::default().render() + &render_audit_drops(0);
     let identity = Identity {
         member_id: 1,
         server_version: "3.7.0",

@@ -146,6 +146,8 @@ pub fn config() -> Config {
             http2: Limits::default(),
             slow_call_us: u64::MAX,
             has_gateway: true,
+            console_files: &[],
+            is_audited: false,
             cors_origins: Vec::new(),
             allowed_hosts: Vec::new(),
             watch_progress_interval_us: 600_000_000,
@@ -641,6 +643,7 @@ impl SimMember {
                 }
                 self.log.push(line);
             }
+            Effect::Audit(_) => unreachable!("the audit log is off here"),
             Effect::ReadMetrics { token } => {
                 self.inputs.push(Input::MetricsRead { token, text: b"metrics\n".to_vec() });
             }

@@ -13,7 +13,7 @@ use api::{
     RevokeCause, TxnRequest,
 };
 
-use super::{Auth, ROOT, User};
+use super::{Auth, Interval, ROOT, User};
 
 /// Given a lease ID and a key, returns the first key at or after it that is attached to the lease.
 pub(crate) type NextKey<'k, E> = dyn FnMut(i64, &[u8]) -> Result<Option<Vec<u8>>, E> + 'k;
@@ -158,6 +158,18 @@ impl Auth {
             return Ok(());
         }
         Err(Reject::PermissionDenied)
+    }
+
+    /// The keys that the caller may read, in ascending order.
+    ///
+    /// # Errors
+    /// The caller is not a current user.
+    pub fn readable(&self, caller: Option<&Caller<'_>>) -> Result<Vec<Interval>, Reject> {
+        if !self.is_enabled {
+            return Ok(vec![Interval::default()]);
+        }
+        let ranges = self.permitted_ranges(self.user_of(caller)?, Access::Read).ranges.iter();
+        Ok(ranges.cloned().map(|(start, end)| Interval { start, end }).collect())
     }
 
     fn permitted_ranges<'u>(&self, user: &'u User, wanted: Access) -> &'u RangeSet {

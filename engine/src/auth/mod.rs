@@ -12,6 +12,7 @@
 //! Source: etcd's `server/auth/store.go`.
 
 mod check;
+mod interval;
 mod record;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ pub use api::KeyRange;
 use api::{Access, AuthChange, Reject};
 use check::PermissionCache;
 pub use check::is_valid_range;
+pub use interval::Interval;
 pub(crate) use record::{Edit, reconcile_records};
 
 /// The name of the user and of the role that have every permission.

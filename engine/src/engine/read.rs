@@ -30,6 +30,7 @@ use crate::mvcc::read::lease_keys::{LeaseKeys, LeaseKeysRead};
 use crate::mvcc::read::open_txn::OpenTxn;
 use crate::mvcc::read::range::{RangeRead, resolve_revision};
 use crate::mvcc::read::txn_read::TxnRead;
+use crate::mvcc::read::usage::{Usage, UsageOptions, UsageRead};
 use crate::mvcc::read::versions_read::{SizeOf, SizesRead, VersionsRead};
 use crate::mvcc::scrub::{Scrub, ScrubStep};
 use crate::mvcc::trees::Trees;
@@ -198,6 +199,20 @@ impl<M: PageMap> Engine<M> {
         read: &mut HashRead,
         budget: &mut WorkBudget,
     ) -> Result<Result<Step<KvHash>, Reject>, PageError> {
+        read.step(&self.trees, self.revision, budget)
+    }
+
+    /// Begins to measure keys and their history at the newest revision.
+    pub fn usage_start(&self, options: UsageOptions) -> UsageRead {
+        UsageRead::new(options, self.revision, self.trees.compact_revision)
+    }
+
+    /// Continues a measurement. It restarts a few times if the compact revision moves.
+    pub fn usage_step(
+        &self,
+        read: &mut UsageRead,
+        budget: &mut WorkBudget,
+    ) -> Result<Result<Step<Usage>, Reject>, PageError> {
         read.step(&self.trees, self.revision, budget)
     }
 

@@ -36,6 +36,17 @@ pub enum WatchReject {
     TooMany,
 }
 
+/// A watcher that is behind.
+#[derive(Clone, Copy, Debug)]
+pub struct UnsyncedWatcher<'a> {
+    /// Its stream.
+    pub owner: WatchOwner,
+    /// Its key and range end.
+    pub range: (&'a [u8], &'a [u8]),
+    /// The number of revisions that it has yet to pass.
+    pub revisions_behind: i64,
+}
+
 /// Counts of one owner's watchers.
 #[derive(Clone, Copy, Debug, Default)]
 struct OwnerState {
@@ -108,6 +119,18 @@ impl Registry {
     /// How many watchers are behind.
     pub fn unsynced_count(&self) -> usize {
         self.unsynced
+    }
+
+    /// The watchers that wait for their turn to catch up.
+    pub fn unsynced(&self) -> impl Iterator<Item = UnsyncedWatcher<'_>> {
+        self.queue.iter().filter_map(|id| {
+            let watcher = self.slots.get(id.slot as usize)?.watcher.as_ref();
+            let watcher = watcher.filter(|watcher| watcher.generation == id.generation)?;
+            let WatcherState::Unsynced { next } = watcher.state else { return None };
+            let (range, revisions_behind) =
+                (self.index.range(watcher.target), self.revision + 1 - next);
+            Some(UnsyncedWatcher { owner: watcher.owner, range, revisions_behind })
+        })
     }
 
     /// Adds a watcher. It receives the revisions published from now on, and reads older ones from

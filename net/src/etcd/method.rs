@@ -140,9 +140,12 @@ methods! {
     Unlock = 49, "v3lockpb.Lock", "Unlock", Unary;
     StandbyStatus = 50, "corestonepb.Standby", "Status", Unary;
     StandbyPromote = 51, "corestonepb.Standby", "Promote", Unary;
-    HealthCheck = 52, "grpc.health.v1.Health", "Check", Unary;
-    HealthWatch = 53, "grpc.health.v1.Health", "Watch", ServerStream;
-    HealthList = 54, "grpc.health.v1.Health", "List", Unary;
+    Usage = 52, "corestonepb.Insight", "Usage", Unary;
+    Top = 53, "corestonepb.Insight", "Top", Unary;
+    Overview = 54, "corestonepb.Insight", "Overview", Unary;
+    HealthCheck = 55, "grpc.health.v1.Health", "Check", Unary;
+    HealthWatch = 56, "grpc.health.v1.Health", "Watch", ServerStream;
+    HealthList = 57, "grpc.health.v1.Health", "List", Unary;
 }
 
 impl Method {

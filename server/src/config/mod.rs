@@ -170,6 +170,10 @@ pub struct Settings {
     pub slow_call_us: u64,
     /// Whether to serve the JSON gateway.
     pub has_gateway: bool,
+    /// Whether the client URLs serve the web console.
+    pub has_console: bool,
+    /// The file of the audit log.
+    pub audit_log: Option<PathBuf>,
     /// The origins whose pages may read HTTP responses, sorted. Empty means any.
     pub cors_origins: Vec<String>,
     /// The `Host` headers that plaintext HTTP requests may have, sorted. Empty means any.
@@ -227,6 +231,12 @@ impl Settings {
         let listen = |flag: &str| url::check_listen(flag, values.text(flag));
         let switch = |flag: &str| parse_switch(flag, values.text(flag));
         let has_gateway = switch("enable-grpc-gateway")?;
+        let has_console = switch("enable-console")?;
+        if has_console && !has_gateway {
+            let reason =
+                "--enable-console needs the JSON gateway; remove --enable-grpc-gateway=false";
+            return Err(ConfigError::Invalid(reason.to_owned()));
+        }
         let (listen_client, listen_metrics) = client_and_metrics_addresses(&values, has_gateway)?;
         let max_request_bytes = max_request_bytes(&values, &mut warnings)?;
         let client_urls = advertised::client_urls(&values)?;
@@ -342,6 +352,10 @@ impl Settings {
             http2: check_http2(&values, &mut warnings)?,
             slow_call_us: check_slow_call(&values)?,
             has_gateway,
+            has_console,
+            audit_log: Some(values.text("audit-log"))
+                .filter(|it| !it.is_empty())
+                .map(PathBuf::from),
             cors_origins: check_origins(&values)?,
             allowed_hosts: allow_list(&values, "host-whitelist"),
             watch_progress_interval_us: check_progress_interval(&values, &mut warnings)?,

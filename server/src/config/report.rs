@@ -61,6 +61,11 @@ pub fn report(settings: &Settings) -> Vec<(&'static str, Value)> {
         ("watch-progress-notify-interval", json!(format_us(settings.watch_progress_interval_us))),
         ("warning-unary-request-duration", json!(format_us(settings.slow_call_us))),
         ("enable-grpc-gateway", json!(settings.has_gateway)),
+        ("enable-console", json!(settings.has_console)),
+        (
+            "audit-log",
+            json!(settings.audit_log.as_ref().map_or("".into(), |it| it.to_string_lossy())),
+        ),
         ("cors", allowed(&settings.cors_origins)),
         ("host-whitelist", allowed(&settings.allowed_hosts)),
         ("socket-reuse-port", json!(settings.reuse_port)),

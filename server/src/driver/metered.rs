@@ -9,12 +9,14 @@ use shard::effect::Effects;
 use shard::input::Input;
 use shard::metrics::counters::Counters;
 use shard::metrics::hosted::GroupMetrics;
+use shard::metrics::process::render_audit_drops;
 use shard::metrics::{Histogram, Identity, render};
 use shard::{Shard, method_labels};
 
 use super::clock::Clock;
 use super::pages::page_file::PageFileMap;
 use super::{Program, RenderMetrics};
+use crate::audit::AuditLog;
 use crate::machine;
 
 /// A shard whose steps are timed.
@@ -57,13 +59,15 @@ pub fn metrics_renderer(
     member_id: u64,
     server_version: String,
     clock: Clock,
+    audit: Option<AuditLog>,
 ) -> Arc<RenderMetrics> {
     let methods = method_labels();
     let unix_time_s =
         || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
     let began = unix_time_s();
     Arc::new(move |cores| {
-        let process = machine::process_metrics(began);
+        let process = machine::process_metrics(began)
+            + &render_audit_drops(audit.as_ref().map_or(0, AuditLog::dropped));
         let identity = Identity {
             member_id,
             server_version: &server_version,

@@ -47,6 +47,7 @@ use wal::faults::WalFaults;
 use wal::files::SegmentWorker;
 use workers::token::TokenKeys;
 
+use crate::audit::AuditLog;
 use crate::log::Logger;
 
 /// What a core runs: the shard, or a script in a test.
@@ -115,4 +116,6 @@ pub struct CoreParts {
     pub on_serve: Box<dyn FnMut() + Send>,
     /// The log.
     pub logger: Logger,
+    /// The audit log, if there is one.
+    pub audit: Option<AuditLog>,
 }

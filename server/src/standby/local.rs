@@ -75,7 +75,8 @@ impl Local {
 
     /// Responds to a client's call that the replica has passed on.
     pub async fn respond(&self, origin: Origin, outcome: Outcome) {
-        self.send(origin.core, Message::response(origin, 0, outcome)).await;
+        let response = CallResponse { origin, raft_term: 0, outcome, charge: Default::default() };
+        self.send(OWNER, Message::Relay(Box::new(response))).await;
     }
 
     async fn send(&self, to: CoreId, message: Message) {

@@ -100,6 +100,7 @@ impl Host {
             render_metrics: Arc::new(|_| Vec::new()),
             on_serve: Box::new(|| {}),
             logger: Logger::start("error", true, &["stderr".to_owned()]).unwrap(),
+            audit: None,
         };
         let thread = std::thread::spawn(move || match driver {
             Driver::Portable => portable::run(relay, parts, None),

@@ -163,6 +163,7 @@ impl Running {
                 render_metrics: Arc::new(|counters| format!("{counters:?}").into_bytes()),
                 on_serve: Box::new(move || serve.send(()).unwrap()),
                 logger: Logger::start("error", true, &["stderr".to_owned()]).unwrap(),
+                audit: None,
             };
             run(driver, Script::new(make(map)), parts)
         });

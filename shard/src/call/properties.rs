@@ -3,7 +3,7 @@
 //!
 //! Invariant: the table is an exhaustive match, so a new call does not compile until it has a row.
 
-use super::{AuthCall, Call, KeyspaceCall};
+use super::{AuthCall, Call, InsightCall, KeyspaceCall};
 
 /// What the caller of a [`Call`] waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +86,15 @@ impl Call {
         const LINEARIZABLE: Properties = Properties::read(false);
         match self {
             Call::Claimed(_, call) => call.claimed_properties(),
+            Call::Observed(observed) => observed.call.claimed_properties(),
+            Call::Insight(call) => match **call {
+                InsightCall::Usage { serializable, .. } => {
+                    Properties::read(serializable).on_learners(serializable)
+                }
+                InsightCall::Top(_) | InsightCall::Overview => {
+                    Properties::IMMEDIATE.on_learners(true)
+                }
+            },
             Call::Propose { .. } => Properties { need: Need::Write, ..Properties::IMMEDIATE },
             Call::Range(range) => {
                 Properties::read(range.is_serializable()).on_learners(range.is_serializable())

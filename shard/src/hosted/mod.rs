@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use accounts::Accounts;
 use api::MemoryBudget;
-use api::keyspace::{HostedId, host_of};
+use api::keyspace::{GroupKey, HostedId, host_of};
 use cleaning::{BATCH_BYTES, Cleaning};
 use engine::page::map::PageMap;
 use engine::page::store::Store;
@@ -216,6 +216,11 @@ impl<M: PageMap> HostedGroups<M> {
     pub fn page_map_mut(&mut self, id: HostedId) -> Option<&mut M> {
         let group = self.running.get_mut(id.slot()).filter(|group| group.id == id)?;
         Some(group.replica.page_map_mut())
+    }
+
+    /// The user of a token that a running group knows.
+    pub fn user_of_token(&self, group: GroupKey, token: &[u8]) -> Option<&str> {
+        self.running.get(group)?.replica.user_of_token(token)
     }
 
     /// Opens and removes groups to match `catalog`.

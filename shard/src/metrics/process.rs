@@ -87,3 +87,10 @@ impl ProcessUsage {
         text
     }
 }
+
+/// Renders the number of lines that the audit log has dropped.
+pub fn render_audit_drops(dropped: u64) -> String {
+    let name = "corestone_audit_lines_dropped_total";
+    let help = "Audit log lines that were dropped because the queue was full or a write failed.";
+    format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {dropped}\n")
+}

@@ -23,7 +23,7 @@ use super::membership::{change, keyspaces};
 use super::read::maintenance;
 use super::write::add_gate::PeerProposal;
 use super::write::forward::call_of;
-use super::{Replica, messages, repair, standby};
+use super::{Replica, insight, messages, repair, standby};
 use crate::call::{
     Call, CallResponse, Need, Origin, Outcome, REMOTE_CORE, Unavailable, WatchNoticeKind,
 };
@@ -173,7 +173,8 @@ impl<M: PageMap> Replica<M> {
             Call::Keyspace(call) => keyspaces::change(cx, writes, origin, &call, &identity),
             Call::Standby(call) => standby::serve(cx, &self.leases, origin, *call),
             Call::MoveLeader { target } => self.membership.moves.begin(cx, origin, target),
-            Call::WatchCreate(create) => self.watches.create(cx, origin, &create),
+            Call::Insight(call) => insight::serve(cx, &self.watches, origin, (&call, &identity)),
+            Call::WatchCreate(create) => self.watches.create(cx, origin, &create, identity.user()),
             Call::WatchCancel { watch_id } => self.watches.cancel(cx, origin, watch_id),
             Call::WatchProgress { waits } => self.watches.request_progress(cx, origin, waits),
             Call::WatchCredit { size_bytes } => self.watches.on_credit(origin, size_bytes),
@@ -197,7 +198,7 @@ impl<M: PageMap> Replica<M> {
             | Call::AlarmList { .. }
             | Call::MemberList { .. }
             | Call::Health { .. } => unreachable!("{call:?} is a read, and goes to the read queue"),
-            Call::Claimed(..) => unreachable!("the claim was split off"),
+            Call::Claimed(..) | Call::Observed(_) => unreachable!("the call was unwrapped"),
         }
     }
 
@@ -211,6 +212,7 @@ impl<M: PageMap> Replica<M> {
         // Failing is the safe default for a new call, so this match has a wildcard.
         let outcome = match call {
             Call::Status => return false,
+            Call::Insight(_) if call.properties().read.is_none() => return false,
             Call::AlarmList { alarm } => maintenance::alarm_list(cx, *alarm),
             Call::MemberList { serializable: true } => maintenance::member_list(cx),
             Call::WatchCreate(_) => {

@@ -31,6 +31,7 @@ mod dispatch;
 mod event_log;
 mod gauges;
 mod hosting;
+mod insight;
 mod lease;
 mod lifecycle;
 mod membership;

@@ -128,6 +128,11 @@ impl CallRecord {
         (self.method == Method::Authenticate).then(|| name().into_owned())
     }
 
+    /// The start of the request's first key; empty if it has none.
+    pub fn key(&self) -> &[u8] {
+        if self.method == Method::Authenticate { &[] } else { &self.kept[..self.kept_sizes().0] }
+    }
+
     /// The name of the API in log lines.
     pub fn api_name(&self) -> &'static str {
         match self.api {

@@ -33,7 +33,7 @@ type Fields = Vec<(&'static str, serde_json::Value)>;
 #[derive(Default)]
 pub(crate) struct ClientLog {
     /// The address of each session's client.
-    remotes: ByConnection<String>,
+    remotes: ByConnection<Arc<str>>,
     slow_calls: Vec<SlowCall>,
     slow_limiter: LogLimiter,
     warnings: Vec<(&'static str, Fields)>,
@@ -49,12 +49,17 @@ struct Refusals {
 }
 
 impl ClientLog {
-    pub fn on_described(&mut self, connection: ConnectionId, remote: String) {
+    pub fn on_described(&mut self, connection: ConnectionId, remote: Arc<str>) {
         self.remotes.insert(connection, remote);
     }
 
+    /// The address of a connection's client.
+    pub fn remote(&self, connection: ConnectionId) -> Option<Arc<str>> {
+        self.remotes.get(&connection).cloned()
+    }
+
     /// Forgets a connection that has closed or moved. Returns its address.
-    pub fn on_closed(&mut self, connection: ConnectionId) -> Option<String> {
+    pub fn on_closed(&mut self, connection: ConnectionId) -> Option<Arc<str>> {
         self.remotes.remove(&connection)
     }
 
@@ -141,7 +146,7 @@ impl ClientLog {
     /// Adds the fields that every line has.
     fn complete(&self, mut fields: Fields, connection: ConnectionId, left_out: u64) -> Fields {
         if let Some(remote) = self.remotes.get(&connection) {
-            fields.insert(0, ("remote", json!(remote)));
+            fields.insert(0, ("remote", json!(**remote)));
         }
         if 0 < left_out {
             fields.push(("left-out", json!(left_out)));

@@ -11,20 +11,23 @@ use api::MemoryBudget;
 use api::random::Random;
 use api::status::{Code, Status};
 use net::etcd::encode::{Ids, Responder};
-use net::etcd::method::Method;
+use net::etcd::method::{Kind, Method};
 use net::http1::Cors;
 
 use super::call_record::CallRecord;
 use super::client_log::ClientLog;
 use super::directory::Directory;
 use super::entry_arena::EntryArena;
+use super::method::properties;
 use super::route::Route;
-use crate::call::{Call, Claim, LeaderState, Origin};
+use super::sampler::Sampler;
+use crate::call::{Call, Claim, InsightCall, LeaderState, Origin};
 use crate::config::Config;
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId};
 use crate::limits::{STEP_CALLS_MAX, STEP_INFLATED_BYTES_MAX};
 use crate::metrics::Metrics;
+use crate::observer::{ObservedCall, Sample, is_audited};
 
 /// The memory that incomplete requests may hold on one core.
 pub(crate) const INPUT_BUDGET_BYTES: usize = 64 << 20;
@@ -55,6 +58,8 @@ pub(crate) struct Context {
     pub metrics: Metrics,
     /// The log lines about clients.
     pub log: ClientLog,
+    /// The sample of the latest requests.
+    pub sampler: Sampler,
     /// The keyspaces that clients may name.
     pub directory: Directory,
     /// The connections that have asked in this step to move, each with its destination.
@@ -89,6 +94,7 @@ impl Context {
             cors: Cors::new(&config.clients.cors_origins),
             directory: Directory::new(&config),
             moves: Vec::new(),
+            sampler: Sampler::new(config.seed ^ u64::from(config.core.0), config.cores),
             config,
             ids,
             now_us: 0,
@@ -114,15 +120,41 @@ impl Context {
     pub fn send(&mut self, route: Route, (connection, stream): (ConnectionId, u64), call: Call) {
         let origin = Origin { core: self.core(), group: route.group(), connection, stream };
         self.calls.push((origin, call));
+        if self.config.clients.is_audited && self.calls.last().is_some_and(|it| is_audited(&it.1)) {
+            self.observe_last_call();
+        }
+    }
+
+    /// Lets the call that was just queued pass through the observer of its replica's core.
+    #[cold]
+    #[inline(never)]
+    fn observe_last_call(&mut self) {
+        let (origin, call) = self.calls.pop().expect("a call was just queued");
+        let observed = ObservedCall { client: self.log.remote(origin.connection), call };
+        self.calls.push((origin, Call::Observed(Box::new(observed))));
     }
 
     /// Queues a call with the caller's credentials.
-    pub fn send_as(&mut self, route: Route, id: (ConnectionId, u64), claim: &Claim, call: Call) {
+    pub fn send_as(
+        &mut self,
+        route: Route,
+        id: (ConnectionId, u64),
+        claim: &Claim,
+        mut call: Call,
+    ) {
+        if let Call::WatchCreate(create) = &mut call {
+            create.client = self.log.remote(id.0);
+        }
+        let needs_samples =
+            matches!(&call, Call::Insight(it) if matches!(**it, InsightCall::Top(_)));
         let call = match claim {
             Claim::Anonymous => call,
             claim => Call::Claimed(claim.clone(), Box::new(call)),
         };
         self.send(route, id, call);
+        if needs_samples {
+            self.observe_last_call();
+        }
     }
 
     /// Asks for a connection to move to the core that runs the group of `route`. It must have no
@@ -206,14 +238,50 @@ impl Context {
         self.log_call(call, claim, status);
     }
 
-    /// Queues a log line for a finished request if it was slow or a failed login.
+    /// Samples a finished request, and queues a log line if it was slow or a failed login.
     #[inline]
     pub fn log_call(&mut self, call: &CallRecord, claim: &Claim, status: &Status) {
-        if self.config.clients.slow_call_us <= self.now_us - call.begun_us {
+        let latency_us = self.now_us - call.begun_us;
+        if let Some(priority) =
+            self.sampler.draw(call.request_bytes + call.response_bytes, latency_us)
+        {
+            self.sample(call, claim, status, Some(priority));
+        }
+        if self.config.clients.slow_call_us <= latency_us {
+            self.sample(call, claim, status, None);
             self.log.on_slow_call(call, claim, status, self.directory.catalog(), self.now_us);
         }
         if call.method == Method::Authenticate {
             self.log.on_login_ended(call, status, self.directory.catalog(), self.now_us);
+        }
+    }
+
+    /// Keeps a request with this priority, or else as a slow one. A stream's duration is no latency, and
+    /// the calls that watch the member are no load worth showing.
+    #[cold]
+    #[inline(never)]
+    fn sample(&mut self, call: &CallRecord, claim: &Claim, status: &Status, priority: Option<f64>) {
+        let is_request = call.method.kind() == Kind::Unary || call.method == Method::RangeStream;
+        if !is_request || properties(call.method).may_block || properties(call.method).is_monitoring
+        {
+            return;
+        }
+        let sample = Sample {
+            group: call.group,
+            method: call.method,
+            key: call.key().into(),
+            client: self.log.remote(call.connection),
+            claim: claim.clone(),
+            ended_us: self.now_us,
+            latency_us: self.now_us - call.begun_us,
+            request_bytes: call.request_bytes,
+            response_bytes: call.response_bytes,
+            code: status.code as u32,
+            weight: 0.0,
+        };
+        match priority {
+            Some(priority) => self.sampler.keep(priority, sample),
+            None => self.sampler.keep_slow(sample),
         }
     }
 

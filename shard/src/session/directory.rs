@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use api::keyspace::{HostedId, KeyspaceRecord};
+use api::keyspace::{GroupKey, HostedId, KeyspaceRecord};
 use api::routing::split_shard;
 use api::status::{Code, Status};
 use net::url::Url;
@@ -170,6 +170,20 @@ impl Directory {
     /// Like [`Directory::find`], for a client of etcd's API.
     pub fn route(&self, binding: &Binding, named: Option<&[u8]>) -> Result<Option<Route>, Status> {
         self.find(binding, named)?.map(Selected::only_route).transpose()
+    }
+
+    /// The name of a group's keyspace unless it has been dropped, and its shard if there are several.
+    pub fn name_of(&self, group: GroupKey) -> (Option<String>, Option<u16>) {
+        if group == GroupKey::OWN {
+            return (Some(self.own.clone()), None);
+        }
+        let mut records = self.catalog.iter().flat_map(|catalog| &catalog.keyspaces);
+        let found = records.find_map(|record| {
+            let shard = group.slot().checked_sub(record.first_slot)?;
+            let is_found = shard < record.options.shards && record.group(shard).key() == group;
+            is_found.then(|| (record.name.clone(), (1 < record.options.shards).then_some(shard)))
+        });
+        found.map_or((None, None), |(name, shard)| (Some(name), shard))
     }
 
     /// Whether the keyspace of a route has been dropped. Its group then responds to nothing.

@@ -114,6 +114,7 @@ pub fn error_status(outcome: &Outcome) -> Option<Status> {
         | Outcome::Done
         | Outcome::Upgraded(_)
         | Outcome::Keyspace(_)
+        | Outcome::Insight(_)
         | Outcome::NoDowngrade
         | Outcome::Health(_) => None,
     }

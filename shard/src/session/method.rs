@@ -19,6 +19,8 @@ pub(super) struct MethodProperties {
     pub outlives_reset: bool,
     /// The RPC waits for other clients or another cluster by design, so it is never logged as slow.
     pub may_block: bool,
+    /// The RPC only asks how the member is doing, so `top` leaves it out.
+    pub is_monitoring: bool,
 }
 
 /// State in the replica that must be released when an RPC ends early.
@@ -44,12 +46,18 @@ impl Held {
 }
 
 pub(super) fn properties(method: Method) -> MethodProperties {
-    let plain = MethodProperties { held: Held::Nothing, outlives_reset: false, may_block: false };
+    let plain = MethodProperties {
+        held: Held::Nothing,
+        outlives_reset: false,
+        may_block: false,
+        is_monitoring: false,
+    };
     match method {
         Method::Range
         | Method::RangeStream
         | Method::Hash
         | Method::HashKv
+        | Method::Usage
         | Method::LeaseLeases
         | Method::LeaseTimeToLive
         | Method::Snapshot => MethodProperties { held: Held::Read, ..plain },
@@ -62,6 +70,9 @@ pub(super) fn properties(method: Method) -> MethodProperties {
         Method::Lock | Method::Campaign | Method::StandbyStatus | Method::StandbyPromote => {
             MethodProperties { may_block: true, ..plain }
         }
+        Method::Status | Method::Top | Method::Overview | Method::HealthCheck => {
+            MethodProperties { is_monitoring: true, ..plain }
+        }
         Method::LeaseGrant
         | Method::LeaseRevoke
         | Method::LeaseKeepAlive
@@ -71,7 +82,6 @@ pub(super) fn properties(method: Method) -> MethodProperties {
         | Method::MemberList
         | Method::MemberPromote
         | Method::Alarm
-        | Method::Status
         | Method::Defragment
         | Method::MoveLeader
         | Method::Downgrade
@@ -97,7 +107,6 @@ pub(super) fn properties(method: Method) -> MethodProperties {
         | Method::Observe
         | Method::Resign
         | Method::Unlock
-        | Method::HealthCheck
         | Method::HealthWatch
         | Method::HealthList => plain,
     }

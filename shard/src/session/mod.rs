@@ -28,6 +28,7 @@ mod output_buffer;
 mod output_meter;
 mod protocol;
 mod route;
+mod sampler;
 mod waiting;
 
 use std::collections::VecDeque;
@@ -108,7 +109,7 @@ impl SessionLayer {
     pub fn on_peer_port_accepted(&mut self, connection: ConnectionId) {
         self.on_accepted(connection, ListenerKind::Peer);
         if let Some((_, remote)) = self.peer_port_remotes.iter().find(|(id, _)| *id == connection) {
-            self.context.log.on_described(connection, remote.clone());
+            self.context.log.on_described(connection, remote.as_str().into());
         }
         self.peer_port_sessions.push_back(connection);
         if PEER_PORT_SESSIONS_MAX < self.peer_port_sessions.len()
@@ -124,7 +125,7 @@ impl SessionLayer {
     pub fn on_described(&mut self, connection: ConnectionId, remote: String, is_tls: bool) {
         if let Some(session) = self.sessions.get_mut(&connection) {
             session.client.is_tls = is_tls;
-            return self.context.log.on_described(connection, remote);
+            return self.context.log.on_described(connection, remote.into());
         }
         self.peer_port_remotes.push_front((connection, remote));
         self.peer_port_remotes.truncate(PEER_PORT_SESSIONS_MAX);
@@ -282,6 +283,8 @@ impl SessionLayer {
             | Message::KeyspaceMembers(..)
             | Message::LeftGroup(_)
             | Message::SlowCall(_)
+            | Message::Samples(_)
+            | Message::Relay(_)
             | Message::Stopped => {
                 unreachable!("the shard routes this message to the replica")
             }
@@ -404,15 +407,17 @@ impl SessionLayer {
         self.touch(connection);
     }
 
-    /// Runs the sessions' timeout checks if they are due.
-    pub fn tick(&mut self, fx: &mut Effects) {
-        if self.next_tick_us <= self.context.now_us {
+    /// Runs the sessions' timeout checks if they are due, and returns whether they were.
+    pub fn tick(&mut self, fx: &mut Effects) -> bool {
+        let is_due = self.next_tick_us <= self.context.now_us;
+        if is_due {
             self.tick_sessions();
             self.close_stalled(fx);
         }
-        if !self.sessions.is_empty() {
+        if !self.sessions.is_empty() || !self.context.sampler.is_empty() {
             fx.wake_at(self.next_tick_us);
         }
+        is_due
     }
 
     #[inline(never)]

@@ -8,6 +8,7 @@
 //! - A session in transit counts in no core's gauges or input budget, so the driver may drop it.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use api::keyspace::GroupKey;
 
@@ -34,7 +35,7 @@ pub struct MovedSession {
     from: CoreId,
     footprint: Footprint,
     /// The client's address, for log lines.
-    remote: Option<String>,
+    remote: Option<Arc<str>>,
     calls: Vec<(Origin, Call)>,
     unread: Vec<Vec<u8>>,
 }

@@ -43,6 +43,7 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usiz
         Effect::MoveSession { connection, to, session } => {
             links::move_session(world, slot, connection, (core, to.0.into()), session);
         }
+        Effect::Audit(_) => unreachable!("the audit log is off here"),
         Effect::ReadMetrics { token } => {
             let text = b"metrics\n".to_vec();
             cores::deliver_to_core(world, slot, core, Input::MetricsRead { token, text });

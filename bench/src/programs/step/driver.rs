@@ -260,6 +260,8 @@ fn config(core: CoreId, cores: u16) -> Config {
             http2: Limits::default(),
             slow_call_us: u64::MAX,
             has_gateway: true,
+            console_files: &[],
+            is_audited: false,
             cors_origins: Vec::new(),
             allowed_hosts: Vec::new(),
             watch_progress_interval_us: 600_000_000,

@@ -11,6 +11,7 @@ use std::cmp::Ordering;
 
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Version;
+use crate::mvcc::write::range_tombstone::RangeTombstone;
 use crate::page::map::{PageError, PageMap};
 use crate::tree::cursor::Cursor;
 
@@ -21,6 +22,8 @@ pub(crate) struct KeysAt<'s, M> {
     current: Cursor<'s, M>,
     /// Oldest first.
     tombstones: Vec<Cursor<'s, M>>,
+    /// All range tombstones. The last ones are those of `tombstones`.
+    all_tombstones: &'s [RangeTombstone],
     /// The index of the range tombstone that holds the current key; `None` for the keys tree.
     selected: Option<usize>,
 }
@@ -33,6 +36,7 @@ impl<'s, M: PageMap> KeysAt<'s, M> {
         KeysAt {
             current: trees.keys.cursor(&trees.store),
             tombstones: tombstones.map(|tombstone| tombstone.keys.cursor(&trees.store)).collect(),
+            all_tombstones: &trees.range_tombstones,
             selected: None,
         }
     }
@@ -71,6 +75,27 @@ impl<'s, M: PageMap> KeysAt<'s, M> {
     /// The current key's newest version in the tree that holds its state at the revision.
     pub(crate) fn newest(&self) -> Version<'s> {
         Version::decode(self.cursor().value())
+    }
+
+    /// The current key's entries in the range tombstones, each with the tombstone's revision.
+    pub(crate) fn deleted_entries(&self) -> Result<Vec<(i64, Version<'s>)>, PageError> {
+        let mut entries = Vec::new();
+        for (cursor, tombstone) in
+            self.tombstones.iter().rev().zip(self.all_tombstones.iter().rev())
+        {
+            entries.extend(self.entry_in(cursor)?.map(|version| (tombstone.revision, version)));
+        }
+        Ok(entries)
+    }
+
+    /// The current key's entry in the keys tree.
+    pub(crate) fn undeleted_entry(&self) -> Result<Option<Version<'s>>, PageError> {
+        if self.selected.is_none() { Ok(Some(self.newest())) } else { self.entry_in(&self.current) }
+    }
+
+    fn entry_in(&self, cursor: &Cursor<'s, M>) -> Result<Option<Version<'s>>, PageError> {
+        let has_key = cursor.is_on_entry() && cursor.key()? == self.key()?;
+        Ok(has_key.then(|| Version::decode(cursor.value())))
     }
 
     fn cursor(&self) -> &Cursor<'s, M> {

@@ -18,5 +18,6 @@ mod passes;
 pub mod range;
 pub(crate) mod sort;
 pub mod txn_read;
+pub mod usage;
 pub mod versions_read;
 mod window;

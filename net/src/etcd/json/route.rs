@@ -62,6 +62,9 @@ fn paths_of(method: Method) -> &'static [&'static str] {
         Method::Unlock => &["lock/unlock"],
         Method::StandbyStatus => &["standby/status"],
         Method::StandbyPromote => &["standby/promote"],
+        Method::Usage => &["insight/usage"],
+        Method::Top => &["insight/top"],
+        Method::Overview => &["insight/overview"],
         Method::RangeStream | Method::HealthCheck | Method::HealthWatch | Method::HealthList => &[],
     }
 }

@@ -509,6 +509,113 @@ pub(super) static CORESTONEPB_PROMOTERESPONSE: Message = Message { fields: &[
     Field { number: 1, name: "revision", json_name: "revision", kind: Kind::Int64, is_repeated: false, union: None },
     Field { number: 2, name: "comparison", json_name: "comparison", kind: Kind::Message(&CORESTONEPB_COMPARISON), is_repeated: false, union: None },
 ] };
+pub(super) static CORESTONEPB_USAGEREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 2, name: "depth", json_name: "depth", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 3, name: "separator", json_name: "separator", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 4, name: "prefix_limit", json_name: "prefixLimit", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 5, name: "key_limit", json_name: "keyLimit", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 6, name: "serializable", json_name: "serializable", kind: Kind::Bool, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_USAGERESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "revision", json_name: "revision", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 2, name: "compact_revision", json_name: "compactRevision", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 3, name: "total", json_name: "total", kind: Kind::Message(&CORESTONEPB_PREFIXUSAGE), is_repeated: false, union: None },
+    Field { number: 4, name: "prefixes", json_name: "prefixes", kind: Kind::Message(&CORESTONEPB_PREFIXUSAGE), is_repeated: true, union: None },
+    Field { number: 5, name: "omitted_prefixes", json_name: "omittedPrefixes", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 6, name: "largest_keys", json_name: "largestKeys", kind: Kind::Message(&CORESTONEPB_KEYUSAGE), is_repeated: true, union: None },
+    Field { number: 7, name: "rewritten_keys", json_name: "rewrittenKeys", kind: Kind::Message(&CORESTONEPB_KEYUSAGE), is_repeated: true, union: None },
+    Field { number: 8, name: "is_restricted", json_name: "isRestricted", kind: Kind::Bool, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_PREFIXUSAGE: Message = Message { fields: &[
+    Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 2, name: "depth", json_name: "depth", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 3, name: "keys", json_name: "keys", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 4, name: "live_bytes", json_name: "liveBytes", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 5, name: "old_versions", json_name: "oldVersions", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 6, name: "history_bytes", json_name: "historyBytes", kind: Kind::Int64, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_KEYUSAGE: Message = Message { fields: &[
+    Field { number: 1, name: "key", json_name: "key", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 2, name: "is_truncated", json_name: "isTruncated", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 3, name: "live_bytes", json_name: "liveBytes", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 4, name: "old_versions", json_name: "oldVersions", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 5, name: "history_bytes", json_name: "historyBytes", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 6, name: "version", json_name: "version", kind: Kind::Int64, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_TOPREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 2, name: "depth", json_name: "depth", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 3, name: "separator", json_name: "separator", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 4, name: "limit", json_name: "limit", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 5, name: "seconds", json_name: "seconds", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 6, name: "order", json_name: "order", kind: Kind::Enum(&CORESTONEPB_TOPREQUEST_ORDER), is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_TOPREQUEST_ORDER: Enum = Enum { values: &[(0, "REQUESTS"), (1, "BYTES"), (2, "LATENCY"), ] };
+pub(super) static CORESTONEPB_TOPRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "seconds", json_name: "seconds", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 2, name: "total", json_name: "total", kind: Kind::Message(&CORESTONEPB_LOAD), is_repeated: false, union: None },
+    Field { number: 3, name: "prefixes", json_name: "prefixes", kind: Kind::Message(&CORESTONEPB_LOAD), is_repeated: true, union: None },
+    Field { number: 4, name: "keys", json_name: "keys", kind: Kind::Message(&CORESTONEPB_LOAD), is_repeated: true, union: None },
+    Field { number: 5, name: "clients", json_name: "clients", kind: Kind::Message(&CORESTONEPB_LOAD), is_repeated: true, union: None },
+    Field { number: 6, name: "hosts", json_name: "hosts", kind: Kind::Message(&CORESTONEPB_LOAD), is_repeated: true, union: None },
+    Field { number: 7, name: "users", json_name: "users", kind: Kind::Message(&CORESTONEPB_LOAD), is_repeated: true, union: None },
+    Field { number: 8, name: "methods", json_name: "methods", kind: Kind::Message(&CORESTONEPB_LOAD), is_repeated: true, union: None },
+    Field { number: 9, name: "slow_watchers", json_name: "slowWatchers", kind: Kind::Message(&CORESTONEPB_SLOWWATCHER), is_repeated: true, union: None },
+    Field { number: 10, name: "slow_requests", json_name: "slowRequests", kind: Kind::Message(&CORESTONEPB_SLOWREQUEST), is_repeated: true, union: None },
+    Field { number: 11, name: "is_restricted", json_name: "isRestricted", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 12, name: "is_sampled", json_name: "isSampled", kind: Kind::Bool, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_LOAD: Message = Message { fields: &[
+    Field { number: 1, name: "name", json_name: "name", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 2, name: "requests", json_name: "requests", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 3, name: "errors", json_name: "errors", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 4, name: "request_bytes", json_name: "requestBytes", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 5, name: "response_bytes", json_name: "responseBytes", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 6, name: "mean_latency_us", json_name: "meanLatencyUs", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 7, name: "max_latency_us", json_name: "maxLatencyUs", kind: Kind::Int64, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_SLOWWATCHER: Message = Message { fields: &[
+    Field { number: 1, name: "key", json_name: "key", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 2, name: "range_end", json_name: "rangeEnd", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 3, name: "client", json_name: "client", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 4, name: "user", json_name: "user", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 5, name: "revisions_behind", json_name: "revisionsBehind", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 6, name: "is_blocked", json_name: "isBlocked", kind: Kind::Bool, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_SLOWREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "method", json_name: "method", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 2, name: "key", json_name: "key", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 3, name: "client", json_name: "client", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 4, name: "user", json_name: "user", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 5, name: "latency_us", json_name: "latencyUs", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 6, name: "age_ms", json_name: "ageMs", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 7, name: "request_bytes", json_name: "requestBytes", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 8, name: "response_bytes", json_name: "responseBytes", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 9, name: "code", json_name: "code", kind: Kind::Uint32, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_OVERVIEWREQUEST: Message = Message { fields: &[
+] };
+pub(super) static CORESTONEPB_OVERVIEWRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "release", json_name: "release", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 2, name: "cluster_version", json_name: "clusterVersion", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 3, name: "connected_members", json_name: "connectedMembers", kind: Kind::Uint64, is_repeated: true, union: None },
+    Field { number: 4, name: "is_standby", json_name: "isStandby", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 5, name: "user", json_name: "user", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 6, name: "is_root", json_name: "isRoot", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 7, name: "readable", json_name: "readable", kind: Kind::Message(&CORESTONEPB_KEYINTERVAL), is_repeated: true, union: None },
+    Field { number: 8, name: "keyspaces", json_name: "keyspaces", kind: Kind::Message(&CORESTONEPB_KEYSPACESUMMARY), is_repeated: true, union: None },
+] };
+pub(super) static CORESTONEPB_KEYINTERVAL: Message = Message { fields: &[
+    Field { number: 1, name: "start", json_name: "start", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 2, name: "end", json_name: "end", kind: Kind::Bytes, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_KEYSPACESUMMARY: Message = Message { fields: &[
+    Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 2, name: "shards", json_name: "shards", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 3, name: "quota_bytes", json_name: "quotaBytes", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 4, name: "is_fixed", json_name: "isFixed", kind: Kind::Bool, is_repeated: false, union: None },
+] };
 pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/etcdserverpb.KV/Range", request: &ETCDSERVERPB_RANGEREQUEST, response: &ETCDSERVERPB_RANGERESPONSE },
     MethodMessages { path: "/etcdserverpb.KV/RangeStream", request: &ETCDSERVERPB_RANGEREQUEST, response: &ETCDSERVERPB_RANGESTREAMRESPONSE },
@@ -561,4 +668,7 @@ pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/v3lockpb.Lock/Unlock", request: &V3LOCKPB_UNLOCKREQUEST, response: &V3LOCKPB_UNLOCKRESPONSE },
     MethodMessages { path: "/corestonepb.Standby/Status", request: &CORESTONEPB_STANDBYSTATUSREQUEST, response: &CORESTONEPB_STANDBYSTATUSRESPONSE },
     MethodMessages { path: "/corestonepb.Standby/Promote", request: &CORESTONEPB_PROMOTEREQUEST, response: &CORESTONEPB_PROMOTERESPONSE },
+    MethodMessages { path: "/corestonepb.Insight/Usage", request: &CORESTONEPB_USAGEREQUEST, response: &CORESTONEPB_USAGERESPONSE },
+    MethodMessages { path: "/corestonepb.Insight/Top", request: &CORESTONEPB_TOPREQUEST, response: &CORESTONEPB_TOPRESPONSE },
+    MethodMessages { path: "/corestonepb.Insight/Overview", request: &CORESTONEPB_OVERVIEWREQUEST, response: &CORESTONEPB_OVERVIEWRESPONSE },
 ];

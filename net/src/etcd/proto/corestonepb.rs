@@ -48,3 +48,243 @@ pub struct PromoteResponse {
     #[prost(message, optional, tag = "2")]
     pub comparison: ::core::option::Option<Comparison>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UsageRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub depth: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub separator: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "4")]
+    pub prefix_limit: u32,
+    #[prost(uint32, tag = "5")]
+    pub key_limit: u32,
+    #[prost(bool, tag = "6")]
+    pub serializable: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UsageResponse {
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    #[prost(int64, tag = "2")]
+    pub compact_revision: i64,
+    #[prost(message, optional, tag = "3")]
+    pub total: ::core::option::Option<PrefixUsage>,
+    #[prost(message, repeated, tag = "4")]
+    pub prefixes: ::prost::alloc::vec::Vec<PrefixUsage>,
+    #[prost(int64, tag = "5")]
+    pub omitted_prefixes: i64,
+    #[prost(message, repeated, tag = "6")]
+    pub largest_keys: ::prost::alloc::vec::Vec<KeyUsage>,
+    #[prost(message, repeated, tag = "7")]
+    pub rewritten_keys: ::prost::alloc::vec::Vec<KeyUsage>,
+    #[prost(bool, tag = "8")]
+    pub is_restricted: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrefixUsage {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub depth: u32,
+    #[prost(int64, tag = "3")]
+    pub keys: i64,
+    #[prost(int64, tag = "4")]
+    pub live_bytes: i64,
+    #[prost(int64, tag = "5")]
+    pub old_versions: i64,
+    #[prost(int64, tag = "6")]
+    pub history_bytes: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyUsage {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub is_truncated: bool,
+    #[prost(int64, tag = "3")]
+    pub live_bytes: i64,
+    #[prost(int64, tag = "4")]
+    pub old_versions: i64,
+    #[prost(int64, tag = "5")]
+    pub history_bytes: i64,
+    #[prost(int64, tag = "6")]
+    pub version: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub depth: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub separator: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+    #[prost(uint32, tag = "5")]
+    pub seconds: u32,
+    #[prost(enumeration = "top_request::Order", tag = "6")]
+    pub order: i32,
+}
+/// Nested message and enum types in `TopRequest`.
+pub mod top_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Order {
+        Requests = 0,
+        Bytes = 1,
+        Latency = 2,
+    }
+    impl Order {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Requests => "REQUESTS",
+                Self::Bytes => "BYTES",
+                Self::Latency => "LATENCY",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "REQUESTS" => Some(Self::Requests),
+                "BYTES" => Some(Self::Bytes),
+                "LATENCY" => Some(Self::Latency),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopResponse {
+    #[prost(uint32, tag = "1")]
+    pub seconds: u32,
+    #[prost(message, optional, tag = "2")]
+    pub total: ::core::option::Option<Load>,
+    #[prost(message, repeated, tag = "3")]
+    pub prefixes: ::prost::alloc::vec::Vec<Load>,
+    #[prost(message, repeated, tag = "4")]
+    pub keys: ::prost::alloc::vec::Vec<Load>,
+    #[prost(message, repeated, tag = "5")]
+    pub clients: ::prost::alloc::vec::Vec<Load>,
+    #[prost(message, repeated, tag = "6")]
+    pub hosts: ::prost::alloc::vec::Vec<Load>,
+    #[prost(message, repeated, tag = "7")]
+    pub users: ::prost::alloc::vec::Vec<Load>,
+    #[prost(message, repeated, tag = "8")]
+    pub methods: ::prost::alloc::vec::Vec<Load>,
+    #[prost(message, repeated, tag = "9")]
+    pub slow_watchers: ::prost::alloc::vec::Vec<SlowWatcher>,
+    #[prost(message, repeated, tag = "10")]
+    pub slow_requests: ::prost::alloc::vec::Vec<SlowRequest>,
+    #[prost(bool, tag = "11")]
+    pub is_restricted: bool,
+    #[prost(bool, tag = "12")]
+    pub is_sampled: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Load {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    pub requests: i64,
+    #[prost(int64, tag = "3")]
+    pub errors: i64,
+    #[prost(int64, tag = "4")]
+    pub request_bytes: i64,
+    #[prost(int64, tag = "5")]
+    pub response_bytes: i64,
+    #[prost(int64, tag = "6")]
+    pub mean_latency_us: i64,
+    #[prost(int64, tag = "7")]
+    pub max_latency_us: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SlowWatcher {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub range_end: ::prost::bytes::Bytes,
+    #[prost(string, tag = "3")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(int64, tag = "5")]
+    pub revisions_behind: i64,
+    #[prost(bool, tag = "6")]
+    pub is_blocked: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SlowRequest {
+    #[prost(string, tag = "1")]
+    pub method: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(string, tag = "3")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(int64, tag = "5")]
+    pub latency_us: i64,
+    #[prost(int64, tag = "6")]
+    pub age_ms: i64,
+    #[prost(int64, tag = "7")]
+    pub request_bytes: i64,
+    #[prost(int64, tag = "8")]
+    pub response_bytes: i64,
+    #[prost(uint32, tag = "9")]
+    pub code: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OverviewRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OverviewResponse {
+    #[prost(string, tag = "1")]
+    pub release: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub cluster_version: u32,
+    #[prost(uint64, repeated, tag = "3")]
+    pub connected_members: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, tag = "4")]
+    pub is_standby: bool,
+    #[prost(string, tag = "5")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6")]
+    pub is_root: bool,
+    #[prost(message, repeated, tag = "7")]
+    pub readable: ::prost::alloc::vec::Vec<KeyInterval>,
+    #[prost(message, repeated, tag = "8")]
+    pub keyspaces: ::prost::alloc::vec::Vec<KeyspaceSummary>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyInterval {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub start: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub end: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyspaceSummary {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub shards: u32,
+    #[prost(int64, tag = "3")]
+    pub quota_bytes: i64,
+    #[prost(bool, tag = "4")]
+    pub is_fixed: bool,
+}

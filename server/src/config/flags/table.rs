@@ -219,10 +219,13 @@ const REQUESTS: &[Flag] = &[
         "Time that a client has to acknowledge a ping before it is disconnected. 0 restores the \
          defaults of this flag and the previous one."),
     switch("enable-grpc-gateway", "true", "Serve the v3 API as JSON over HTTP on the client URLs."),
+    switch("enable-console", "false",
+        "Serve the web console at `/ui` on the client URLs. Web pages of other origins may then call \
+         the API only if `--cors` names them."),
     urls("cors", "*",
         "Comma-separated origins that web pages may call from, as in `https://example.com:8443`. \
-         Other origins get no CORS headers, so browsers refuse the response. The request is still \
-         served: this is not access control."),
+         Other origins get no CORS headers, so browsers refuse the response. Without \
+         `--enable-console` the request is still served, so this is not access control."),
     text("host-whitelist", "*",
         "Comma-separated host names, without ports, that HTTP requests to the client port may use. \
          Others get status 421, which prevents DNS rebinding. TLS connections, gRPC and the \
@@ -319,6 +322,8 @@ const LOGGING: &[Flag] = &[
     text("log-outputs", "default",
         "Comma-separated destinations: `stderr`, `stdout`, file paths or `file://` URLs. `default` \
          and `systemd/journal` mean `stderr`."),
+    text("audit-log", "",
+        "Append one JSON line to this file for each write, login and administrative call."),
     switch("enable-log-rotation", "false",
         "Rotate the log file by size. `--log-outputs` must name one file."),
     text("log-rotation-config-json", LOG_ROTATION,

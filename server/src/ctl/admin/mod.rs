@@ -1,5 +1,5 @@
 //! The `corestone ctl` commands that the binary protocol has no calls for: `alarm`, `defrag`,
-//! `follow`, `snapshot`, `auth`, `user` and `role`.
+//! `follow`, `snapshot`, `usage`, `top`, `auth`, `user` and `role`.
 //!
 //! They use etcd's gRPC API, which a member serves on its binary port as well as on its client
 //! port. They therefore work with the same endpoints and flags as the other commands.
@@ -7,12 +7,15 @@
 mod alarm;
 mod auth;
 mod client;
+mod columns;
 mod defrag;
 mod follow;
 mod report;
 mod role;
 mod shards;
 mod snapshot;
+mod top;
+mod usage;
 mod user;
 
 use std::io::Write;
@@ -34,6 +37,14 @@ pub(super) enum AdminCommand {
     Alarm(alarm::AlarmCommand),
     /// Make each endpoint return its free pages to the file system
     Defrag(defrag::DefragArguments),
+    /// Show what takes the space: keys, live bytes and history bytes by prefix
+    ///
+    /// There is no time limit unless --command-timeout is given.
+    Usage(usage::UsageArguments),
+    /// Show who makes the load: requests, bytes and latency by prefix, client and user
+    ///
+    /// Each member counts only its own clients, so give all endpoints, or use --cluster.
+    Top(top::TopArguments),
     /// Show the state of a standby, or promote it
     #[command(subcommand)]
     Follow(follow::FollowCommand),
@@ -61,7 +72,9 @@ impl AdminCommand {
             Self::Auth(Status { .. }) | Self::User(List { .. } | Get { detail: false, .. }) => {
                 !matches!(format, Format::Table | Format::Fields)
             }
-            Self::Follow(_) => matches!(format, Format::Simple | Format::Json),
+            Self::Follow(_) | Self::Usage(_) | Self::Top(_) => {
+                matches!(format, Format::Simple | Format::Json)
+            }
             Self::Alarm(_) | Self::User(_) | Self::Role(_) => format != Format::Table,
         }
     }
@@ -83,6 +96,10 @@ pub(super) async fn run<W: Write>(
         AdminCommand::Follow(command) => {
             follow::run(command, &options, command_timeout, printer).await
         }
+        AdminCommand::Usage(arguments) => {
+            usage::run(arguments, &options, command_timeout, printer).await
+        }
+        AdminCommand::Top(arguments) => top::run(arguments, options, printer).await,
         AdminCommand::Auth(command) => auth::run(command, &options, printer).await,
         AdminCommand::User(command) => user::run(command, &options, printer).await,
         AdminCommand::Role(command) => role::run(command, &options, printer).await,

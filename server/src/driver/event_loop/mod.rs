@@ -43,6 +43,7 @@ use super::waker::Waker;
 use super::wal::faults::FaultyWalWriter;
 use super::wal::writer::WalWriter;
 use super::{CoreParts, Program, RenderMetrics};
+use crate::audit::AuditLog;
 use crate::error::Fault;
 use crate::log::Logger;
 
@@ -130,6 +131,7 @@ struct Context {
     render_metrics: Arc<RenderMetrics>,
     on_serve: Box<dyn FnMut() + Send>,
     logger: Logger,
+    audit: Option<AuditLog>,
 }
 
 impl<P: Program, W: WalWriter> Core<P, W> {
@@ -192,6 +194,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 render_metrics: parts.render_metrics,
                 on_serve: parts.on_serve,
                 logger: parts.logger,
+                audit: parts.audit,
             },
         })
     }

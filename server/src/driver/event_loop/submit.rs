@@ -143,6 +143,13 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             Effect::Log { level, message, fields, caller } => {
                 self.context.logger.log_from(caller, level, &message, &fields);
             }
+            Effect::Audit(line) => {
+                self.context
+                    .audit
+                    .as_ref()
+                    .expect("a shard audits only if there is a log")
+                    .append(line);
+            }
             Effect::ReadMetrics { token } => {
                 let text = self.render_metrics();
                 self.metrics_responses.push(Input::MetricsRead { token, text });

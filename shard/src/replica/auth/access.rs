@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 use api::{Access, Caller, Command, Reject, TxnRequest};
 use bytes::{Bytes, BytesMut};
-use engine::auth::Auth;
+use engine::auth::{Auth, Interval};
 use engine::command;
 use engine::engine::Engine;
 use engine::page::map::{PageError, PageMap};
 
-use crate::call::{AuthCall, Call, Credentials};
+use crate::call::{AuthCall, Call, Credentials, InsightCall};
 use crate::replica::context::Context;
 
 /// The most pages that one attempt to authorize the list of leases requests.
@@ -35,6 +35,10 @@ pub(crate) enum Identity {
 }
 
 impl Identity {
+    pub fn user(&self) -> Option<&Arc<str>> {
+        if let Identity::User(name, _) = self { Some(name) } else { None }
+    }
+
     fn caller(&self) -> Option<Caller<'_>> {
         match self {
             Identity::User(name, revision) => Some(Caller { name, revision: *revision }),
@@ -119,9 +123,12 @@ pub(crate) fn authorize<M: PageMap>(
         | Call::LeaseTimeToLive { keys: false, .. }
         | Call::LeaseLeases
         | Call::Status
+        // Its response is limited to what the caller may read.
+        | Call::Insight(_)
         | Call::AlarmList { .. }
         | Call::MemberList { .. } => auth.check_authenticated(caller),
         Call::Claimed(_, call) => return authorize(cx, identity, call),
+        Call::Observed(_) => unreachable!("the observer has unwrapped the call"),
         Call::Health { .. }
         | Call::WatchCancel { .. }
         | Call::WatchProgress { .. }
@@ -140,6 +147,7 @@ fn needs_contents(call: &Call) -> bool {
         Call::Claimed(_, call) => needs_contents(call),
         Call::Status | Call::AlarmList { .. } | Call::MemberList { .. } => false,
         Call::MoveLeader { .. } | Call::Propose { .. } => false,
+        Call::Insight(call) => matches!(**call, InsightCall::Usage { .. }),
         call => call.properties().credentials == Credentials::Required,
     }
 }
@@ -166,6 +174,22 @@ pub(crate) fn authorize_range<M: PageMap>(
 ) -> Result<(), Reject> {
     let check = || cx.rules().check_range(identity.caller().as_ref(), Access::Read, range);
     if is_restricted(cx, identity) { check() } else { Ok(()) }
+}
+
+/// The keys that the caller may read.
+pub(crate) fn readable<M: PageMap>(
+    cx: &Context<M>,
+    identity: &Identity,
+) -> Result<Vec<Interval>, Reject> {
+    match is_restricted(cx, identity) {
+        true => cx.rules().readable(identity.caller().as_ref()),
+        false => Ok(vec![Interval::default()]),
+    }
+}
+
+/// Whether the caller may do everything.
+pub(crate) fn is_root<M: PageMap>(cx: &Context<M>, identity: &Identity) -> bool {
+    !is_restricted(cx, identity) || cx.rules().check_root(identity.caller().as_ref()).is_ok()
 }
 
 /// Checks that the caller may run an encoded read-only transaction.

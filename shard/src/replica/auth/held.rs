@@ -15,6 +15,8 @@ use std::collections::{BTreeSet, VecDeque};
 use super::signed::SignedTokens;
 use crate::call::{AuthCall, Call, Claim, KeyspaceCall, MemberChange, Origin};
 
+/// What a call of the Insight service holds, at most: its prefix and its references to samples.
+const INSIGHT_SIZE_BYTES: usize = 8 << 10;
 /// Maximum number of held calls. Further calls are refused.
 const CALLS_MAX: usize = 1_024;
 /// Maximum total size of the held calls.
@@ -144,6 +146,7 @@ impl HeldCalls {
 fn size_bytes_of(claim: &Claim, call: &Call) -> usize {
     let token_size_bytes = if let Claim::Token(token) = claim { token.len() } else { 0 };
     let own_size_bytes = match call {
+        Call::Insight(_) => INSIGHT_SIZE_BYTES,
         Call::Propose { command, .. } => command.len(),
         Call::ReadTxn { command, .. } => command.len(),
         Call::Range(range) => range.request().key.len() + range.request().range_end.len(),
@@ -172,6 +175,7 @@ fn size_bytes_of(claim: &Claim, call: &Call) -> usize {
         | Call::Status
         | Call::Defragment
         | Call::Standby(_)
+        | Call::Observed(_)
         | Call::Downgrade(_)
         | Call::Hash
         | Call::HashKv { .. }

@@ -23,9 +23,10 @@ use engine::page::pager::OnMiss;
 use super::backup::{BACKUPS_MAX, Backup};
 use super::maintenance;
 use super::queue::{Read, ReadQueue};
+use super::usage::Measurement;
 use super::waiting::Wait;
 use super::work::{Running, Work};
-use crate::call::{Call, HashKv, LeaseTimeToLive, Origin, Outcome, Unavailable};
+use crate::call::{Call, HashKv, InsightCall, LeaseTimeToLive, Origin, Outcome, Unavailable};
 use crate::limits::STEP_GATHERED_BYTES_MAX;
 use crate::metrics::{Histogram, Metrics, Scalar, Series};
 use crate::replica::auth::Authenticator;
@@ -295,6 +296,15 @@ impl<M: PageMap> Executor<'_, M> {
                     return self.defer(read, wait, &error, metrics);
                 }
             },
+            Call::Insight(call) => {
+                let InsightCall::Usage { options, .. } = *call else {
+                    unreachable!("{call:?} is not a read")
+                };
+                match Measurement::begin(self.cx, &identity, options, &self.queue.usage_permit) {
+                    Ok(measurement) => Work::Usage(Box::new(measurement)),
+                    Err(refusal) => return self.finish(origin, *refusal),
+                }
+            }
             Call::LeaseLeases => Work::LeaseLeases,
             Call::LeaseTimeToLive { id, keys } => {
                 let lease = match self.leases.time_to_live(self.cx, id, false) {
@@ -331,6 +341,7 @@ impl<M: PageMap> Executor<'_, M> {
             | Call::Standby(_)
             | Call::Downgrade(_)
             | Call::Claimed(..)
+            | Call::Observed(_)
             | Call::MemberChange(_)
             | Call::ClusterUpgrade
             | Call::MoveLeader { .. }
@@ -383,9 +394,9 @@ impl<M: PageMap> Executor<'_, M> {
     ) {
         let (was_memory_full, before_bytes) =
             (allowance.is_memory_full(), running.charge.size_bytes());
-        // A backup holds no response memory, so finishing it first would free none.
-        running.is_exclusive =
-            turn == Turn::Exclusive && !matches!(running.work, Work::Backup { .. });
+        // These hold no response memory, so finishing them first would free none.
+        let is_uncharged = matches!(running.work, Work::Backup { .. } | Work::Usage(_));
+        running.is_exclusive = turn == Turn::Exclusive && !is_uncharged;
         let sliced = self.work(&mut running, &mut allowance.work);
         let size = match &sliced {
             Ok(Slice::Done(outcome)) => outcome.size(),
@@ -509,6 +520,10 @@ impl<M: PageMap> Executor<'_, M> {
                     Outcome::LeaseLeases { revision: engine.revision(), ids }
                 }
                 Err(reject) => Outcome::Refused(reject),
+            },
+            Work::Usage(measurement) => match measurement.step(self.cx, identity, budget)? {
+                Some(outcome) => outcome,
+                None => return Ok(Slice::More),
             },
             Work::Deferred { .. } => unreachable!("a deferred read begins again when it resumes"),
             Work::Backup { backup } => {

@@ -16,6 +16,7 @@ mod cancel;
 pub(super) mod execute;
 pub(super) mod maintenance;
 pub(super) mod queue;
+mod usage;
 mod waiting;
 mod work;
 

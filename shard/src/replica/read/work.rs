@@ -10,6 +10,7 @@ use engine::mvcc::read::range::RangeRead;
 use engine::mvcc::read::txn_read::TxnRead;
 
 use super::backup::Backup;
+use super::usage::Measurement;
 use super::waiting::Wait;
 use crate::call::{Call, LeaseTimeToLive, Origin};
 use crate::replica::auth::access::Identity;
@@ -62,6 +63,7 @@ pub(super) enum Work {
     Backup {
         backup: Box<Backup>,
     },
+    Usage(Box<Measurement>),
 }
 
 impl Running {
@@ -96,7 +98,9 @@ impl Running {
             Work::Txn { read, .. } => read.restart(),
             Work::LeaseKeys { read, .. } => read.restart(),
             Work::Deferred { .. } | Work::LeaseLeases => {}
-            Work::OpenTxn { .. } | Work::HashKv { .. } | Work::Backup { .. } => return,
+            Work::OpenTxn { .. } | Work::HashKv { .. } | Work::Backup { .. } | Work::Usage(_) => {
+                return;
+            }
         }
         self.charge = Charge::default();
     }
@@ -117,6 +121,7 @@ impl Work {
             Work::Deferred { .. }
             | Work::HashKv { .. }
             | Work::LeaseLeases
+            | Work::Usage(_)
             | Work::Backup { .. } => ResponseSize::default(),
         }
     }
@@ -131,6 +136,7 @@ impl Work {
             Work::Deferred { .. }
             | Work::LeaseKeys { .. }
             | Work::LeaseLeases
+            | Work::Usage(_)
             | Work::Backup { .. } => 0,
         }
     }
@@ -144,6 +150,7 @@ impl Work {
             Work::HashKv { read, .. } => read.place(),
             Work::LeaseKeys { read, .. } => read.place(),
             Work::Backup { backup } => backup.place(),
+            Work::Usage(measurement) => measurement.place(),
             Work::Deferred { .. } | Work::LeaseLeases => 0,
         }
     }

@@ -12,11 +12,13 @@
 //! - A scan of history never blocks. While it waits for a page, the scans of other watches run.
 
 mod batches;
+mod slow;
 mod streams;
 mod waiting;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 
 use api::{Charge, EventList, KeyRange, MemoryBudget};
 use batches::Batches;
@@ -27,6 +29,7 @@ use engine::watch::registry::{Registry, WatchReject};
 use engine::watch::watcher::{
     Framing, PrevKv, ProgressNotify, WatchFilters, WatchOwner, WatcherSpec,
 };
+use net::etcd::proto::corestonepb::SlowWatcher;
 use serde_json::json;
 use streams::Streams;
 use waiting::{LOST_RETRY_US, WaitingScans};
@@ -118,9 +121,11 @@ impl Watches {
         cx: &mut Context<M>,
         origin: Origin,
         create: &WatchCreate,
+        user: Option<&Arc<str>>,
     ) {
         let owner = self.streams.find_or_add(origin);
         let stream = &mut self.streams[owner];
+        (stream.client, stream.user) = (create.client.clone(), user.cloned());
         let watch_id = if create.watch_id == 0 {
             while stream.has_id(stream.next_watch_id) {
                 stream.next_watch_id += 1;
@@ -161,6 +166,11 @@ impl Watches {
             Err(WatchReject::TooMany) => WatchNoticeKind::RefusedTooMany,
         };
         self.refuse(cx, origin, refusal);
+    }
+
+    /// The watches that are furthest behind.
+    pub fn slowest(&self, count_max: usize, filter: slow::WatchFilter<'_>) -> Vec<SlowWatcher> {
+        slow::slowest(&self.registry, &self.streams, count_max, filter)
     }
 
     /// Notifies a stream that its watch was not created.

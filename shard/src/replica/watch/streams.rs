@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Index, IndexMut};
+use std::sync::Arc;
 
 use engine::watch::watcher::{WatchOwner, WatcherId};
 use slab::Slab;
@@ -29,6 +30,9 @@ pub(super) struct Streams {
 #[derive(Debug)]
 pub(super) struct Stream {
     pub origin: Origin,
+    /// The address and the user that created the latest watch.
+    pub client: Option<Arc<str>>,
+    pub user: Option<Arc<str>>,
     pub watches: BTreeMap<i64, WatcherId>,
     /// Those that compaction ended: as in etcd they keep their ids until the client cancels them too.
     pub compacted: BTreeSet<i64>,
@@ -46,6 +50,8 @@ impl Streams {
         *self.owners.entry(origin).or_insert_with(|| {
             WatchOwner(self.slots.insert(Stream {
                 origin,
+                client: None,
+                user: None,
                 watches: BTreeMap::new(),
                 compacted: BTreeSet::new(),
                 next_watch_id: 0,

@@ -365,6 +365,7 @@ fn watch_call(create: &WatchCreateRequest<'_>) -> Call {
         prev_kv: create.prev_kv,
         fragment: false,
         shares_events: false,
+        client: None,
     })
 }
 

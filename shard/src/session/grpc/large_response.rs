@@ -91,6 +91,7 @@ impl LargeResponse {
             | Outcome::Keyspace(_)
             | Outcome::NoDowngrade
             | Outcome::Standby(_)
+            | Outcome::Insight(_)
             | Outcome::Health(_)
             | Outcome::Failed(_) => {
                 response.outcome = outcome;

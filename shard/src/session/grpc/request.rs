@@ -18,7 +18,7 @@ use net::etcd::{check, encode};
 
 use super::auth::{self, AuthMethod};
 use crate::call::{
-    AuthCall, Call, MemberChange, OwnedRange, StandbyCall, Unavailable, WatchCreate,
+    AuthCall, Call, InsightCall, MemberChange, OwnedRange, StandbyCall, Unavailable, WatchCreate,
 };
 use crate::input::ConnectionId;
 use crate::session::call_record::CallRecord;
@@ -103,6 +103,7 @@ fn decode_action(
         }
         Method::RangeStream => {
             let request = decode::decode_range(body)?;
+            record.on_keys(request.key, request.range_end);
             check::check_range_stream(&request)?;
             route.check_key(request.key, request.range_end)?;
             Call::Range(OwnedRange::new(&request))
@@ -199,6 +200,9 @@ fn decode_action(
         Method::RoleGrantPermission => auth_call(AuthMethod::RoleGrantPermission)?,
         Method::RoleRevokePermission => auth_call(AuthMethod::RoleRevokePermission)?,
         Method::Downgrade => downgrade(body)?,
+        Method::Usage => Call::Insight(InsightCall::usage(&decode::decode_message(body)?)?.into()),
+        Method::Top => Call::Insight(InsightCall::top(&decode::decode_message(body)?)?.into()),
+        Method::Overview => Call::Insight(InsightCall::Overview.into()),
         Method::StandbyStatus => {
             Call::Standby(Box::new(StandbyCall::Status(decode::decode_message(body)?)))
         }
@@ -232,6 +236,7 @@ fn watch(request: WatchRequest<'_>) -> Action {
                 prev_kv: create.prev_kv,
                 fragment: create.fragment,
                 shares_events: false,
+                client: None,
             }))
         }
     }

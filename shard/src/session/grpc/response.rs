@@ -19,8 +19,8 @@ use super::shared_events::SharedEvents;
 use super::stream::{Stream, finish, respond};
 use super::{auth, backup, large_response};
 use crate::call::{
-    CallResponse, MemberChangeKind, Outcome, StandbyResponse, WatchBatch, WatchDelivery,
-    WatchNotice, WatchNoticeKind,
+    CallResponse, InsightResponse, MemberChangeKind, Outcome, StandbyResponse, WatchBatch,
+    WatchDelivery, WatchNotice, WatchNoticeKind,
 };
 use crate::limits::SHARED_EVENTS_BYTES_MIN;
 use crate::session::Context;
@@ -132,6 +132,11 @@ pub(crate) fn encode(
             StandbyResponse::Status(status) => encode::encode_message(out, status),
             StandbyResponse::Promoted(promoted) => encode::encode_message(out, promoted),
             _ => unreachable!("the others are errors, or are for the source thread"),
+        },
+        Outcome::Insight(response) => match &**response {
+            InsightResponse::Usage(usage) => encode::encode_message(out, usage),
+            InsightResponse::Top(top) => encode::encode_message(out, top),
+            InsightResponse::Overview(overview) => encode::encode_message(out, overview),
         },
         Outcome::NoDowngrade => {
             let version = crate::metrics::cluster_version(&context.config.server_version);

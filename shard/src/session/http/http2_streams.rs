@@ -13,6 +13,7 @@ use net::http1::REQUEST_MS_MAX;
 use net::http2::{HttpFields, HttpRequest, StreamId, Transmit};
 
 use super::access;
+use super::console::{self, Source};
 use super::gateway::{self, GatewayCall, GatewayRequest};
 use super::probe::{self, HttpResponse, Probe};
 use super::response_writer::{ResponseWriter, StreamWriter};
@@ -54,16 +55,22 @@ impl PlainStreams {
         request: &HttpRequest<'_>,
         context: &mut Context,
     ) {
-        let [verb, target, host] =
-            [request.verb, request.path, request.host].map(String::from_utf8_lossy);
-        let refusal = access::check_http2(client, context);
-        if let Some(refusal) = refusal.or_else(|| access::check_host(client, &host, context)) {
+        let [verb, target, host, origin] =
+            [request.verb, request.path, request.host, request.origin].map(String::from_utf8_lossy);
+        let path = target.split_once('?').map_or(&*target, |(path, _query)| path);
+        let source = Source { origin: &origin, host: &host };
+        let refusal = access::check_http2(client, context)
+            .or_else(|| access::check_host(client, &host, context))
+            .or_else(|| console::check_origin(client, (&verb, path), source, context));
+        if let Some(refusal) = refusal {
             let fields = &HttpFields::default();
             return respond(&mut StreamWriter { transmit, id, fields }, &refusal);
         }
+        if let Some((file, fields)) = &console::serve(client.1, (&verb, path), context) {
+            return respond(&mut StreamWriter { transmit, id, fields }, file);
+        }
         let fields = context.cors.fields_for(request.origin);
         let writer = &mut StreamWriter { transmit, id, fields: &fields };
-        let path = target.split_once('?').map_or(&*target, |(path, _query)| path);
         let pending = if verb == "OPTIONS" {
             // A CORS preflight request, whose response needs nothing but the CORS headers.
             return writer.respond(200, "", b"");

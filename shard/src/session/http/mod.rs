@@ -6,15 +6,17 @@
 //! - A WebSocket carries one RPC. It closes when the RPC ends, and closing it ends the RPC.
 
 mod access;
+mod console;
 pub(crate) mod gateway;
 pub(crate) mod http2_streams;
 pub(crate) mod probe;
 mod response_writer;
 
 use api::status::{STOPPED, Status};
+use console::Source;
 use gateway::{GatewayCall, GatewayRequest};
 use net::grpc::metadata::{decode_timeout, strip_bearer};
-use net::http1::{BodyLimit, Http1};
+use net::http1::{BodyLimit, Http1, Request};
 use probe::{HttpResponse, Probe};
 use response_writer::ResponseWriter;
 
@@ -116,9 +118,17 @@ impl HttpSession {
             let Some(request) = self.http.next_request() else { return };
             self.number += 1;
             let client = (connection, &self.client);
-            if let Some(refusal) = access::check_host(client, request.host, context) {
+            let (line, Request { origin, host, .. }) = ((request.verb, request.path), request);
+            let refusal = access::check_host(client, host, context)
+                .or_else(|| console::check_origin(client, line, Source { origin, host }, context));
+            if let Some(refusal) = refusal {
                 self.http.omit_cors();
                 self.respond(&refusal);
+                continue;
+            } else if let Some((file, fields)) = console::serve(&self.client, line, context) {
+                self.http.omit_cors();
+                fields.iter().for_each(|(name, value)| self.http.set_header(name, value.clone()));
+                self.respond(&file);
                 continue;
             } else if request.verb == "OPTIONS" && self.client.port == ListenerKind::Client {
                 // A CORS preflight request, whose response needs nothing but the CORS headers.

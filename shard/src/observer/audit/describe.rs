@@ -1,0 +1,207 @@
+//! Decides which calls are audited, and describes them.
+//!
+//! Invariants:
+//! - A description has no value, password or password hash.
+//! - Its size is bounded, however large the request is.
+
+use api::{Access, AlarmAction, AlarmType, AuthChange, Command, RequestOp, TxnRequest};
+use engine::command;
+use serde_json::{Value, json};
+
+use super::{AuditKey, AuditLine};
+use crate::call::{AuthCall, Call, KeyspaceCall, MemberChange, StandbyCall};
+use crate::log_fields::{hex_id, text, url_list};
+
+/// The most keys in one line, and the most bytes of each.
+const KEYS_MAX: usize = 1_024;
+const KEY_BYTES_MAX: usize = 1_024;
+/// The most bytes of the name in a login.
+const NAME_BYTES_MAX: usize = 256;
+
+/// Whether the audit trail must see a call, to begin a line or to end one.
+pub(crate) fn is_audited(call: &Call) -> bool {
+    match call {
+        Call::Claimed(_, call) => is_audited(call),
+        Call::Propose { .. } | Call::Abandon | Call::AbandonAll => true,
+        call => line_of(call).is_some(),
+    }
+}
+
+/// The line of a call, without its caller and result. `None` if the call changes nothing and is neither
+/// a login nor a backup.
+pub(super) fn line_of(call: &Call) -> Option<AuditLine> {
+    Some(match call {
+        Call::Propose { command, .. } => {
+            of_command(&command::decode(command).expect("a session encoded the command").1)
+        }
+        Call::Auth(AuthCall::Authenticate { name, .. } | AuthCall::Login { name, .. }) => {
+            let name = &name.as_bytes()[..name.len().min(NAME_BYTES_MAX)];
+            AuditLine { user: Some(String::from_utf8_lossy(name).into()), ..line("login", []) }
+        }
+        Call::Auth(AuthCall::UserAdd { name, .. }) => line("user-add", [("name", text(name))]),
+        Call::Auth(AuthCall::UserChangePassword { name, .. }) => {
+            line("user-change-password", [("name", text(name))])
+        }
+        Call::MemberChange(change) => of_member_change(change),
+        Call::Keyspace(KeyspaceCall::Create { name, .. }) => {
+            line("keyspace-create", [("name", text(name))])
+        }
+        Call::Keyspace(KeyspaceCall::Drop { name }) => {
+            line("keyspace-drop", [("name", text(name))])
+        }
+        Call::Standby(call) => match &**call {
+            StandbyCall::Promote(request) => {
+                let is_forced = request.bump_revision != 0;
+                line(
+                    "follow-promote",
+                    [("fence", json!(request.fence)), ("force", json!(is_forced))],
+                )
+            }
+            _ => return None,
+        },
+        Call::MoveLeader { target } => line("move-leader", [("member", hex_id(*target))]),
+        Call::ClusterUpgrade => line("cluster-upgrade", []),
+        Call::Defragment => line("defragment", []),
+        Call::Downgrade(_) => line("downgrade", []),
+        Call::Backup => line("snapshot", []),
+        Call::Claimed(_, call) => return line_of(call),
+        Call::Auth(
+            AuthCall::Status
+            | AuthCall::UserList
+            | AuthCall::UserGet { .. }
+            | AuthCall::RoleList
+            | AuthCall::RoleGet { .. },
+        )
+        | Call::Keyspace(KeyspaceCall::List)
+        | Call::Range(_)
+        | Call::ReadTxn { .. }
+        | Call::LeaseKeepAlive { .. }
+        | Call::LeaseTimeToLive { .. }
+        | Call::LeaseLeases
+        | Call::Status
+        | Call::Hash
+        | Call::HashKv { .. }
+        | Call::AlarmList { .. }
+        | Call::MemberList { .. }
+        | Call::Insight(_)
+        | Call::Observed(_)
+        | Call::Health { .. }
+        | Call::WatchCreate(_)
+        | Call::WatchCancel { .. }
+        | Call::WatchProgress { .. }
+        | Call::WatchCredit { .. }
+        | Call::WatchStreamClosed
+        | Call::Abandon
+        | Call::AbandonAll => return None,
+    })
+}
+
+fn line<const N: usize>(operation: &'static str, details: [(&'static str, Value); N]) -> AuditLine {
+    AuditLine { operation, details: details.into(), ..AuditLine::default() }
+}
+
+fn key(action: &'static str, key: &[u8], range_end: &[u8]) -> AuditKey {
+    let cut = |bytes: &[u8]| bytes[..bytes.len().min(KEY_BYTES_MAX)].to_vec();
+    let is_truncated = KEY_BYTES_MAX < key.len().max(range_end.len());
+    AuditKey { action, key: cut(key), range_end: cut(range_end), is_truncated, branch: None }
+}
+
+fn with_key(line: AuditLine, key: AuditKey) -> AuditLine {
+    AuditLine { keys: vec![key], ..line }
+}
+
+fn of_command(command: &Command<'_>) -> AuditLine {
+    let lease = |id: &i64| ("lease", hex_id(*id as u64));
+    match command {
+        Command::Put(put) => with_key(line("put", []), key("put", put.key, b"")),
+        Command::DeleteRange(delete) => {
+            with_key(line("delete", []), key("delete", delete.key, delete.range_end))
+        }
+        Command::Txn(txn) => {
+            let mut line = line("txn", []);
+            let omitted = add_writes(txn, None, &mut line.keys);
+            line.details.extend((0 < omitted).then(|| ("omitted_keys", json!(omitted))));
+            line
+        }
+        Command::Compact { revision } => line("compact", [("compact_revision", json!(revision))]),
+        Command::LeaseGrant { id, ttl_s } => {
+            line("lease-grant", [lease(id), ("ttl", json!(ttl_s))])
+        }
+        Command::LeaseRevoke { id, .. } => line("lease-revoke", [lease(id)]),
+        Command::Alarm { action, member_id, alarm } => {
+            let is_raised = *action == AlarmAction::Activate;
+            let name = if *alarm == AlarmType::NoSpace { "NOSPACE" } else { "CORRUPT" };
+            let details = [("member", hex_id(*member_id)), ("alarm", json!(name))];
+            line(if is_raised { "alarm-raise" } else { "alarm-disarm" }, details)
+        }
+        Command::Import { batch } => line("keyspace-restore", [("bytes", json!(batch.len()))]),
+        Command::Auth(change) => of_auth_change(change),
+        _ => unreachable!("only members propose the other commands"),
+    }
+}
+
+/// Lists the writes of both branches. Returns the number that did not fit.
+fn add_writes(txn: &TxnRequest<'_>, outer: Option<bool>, keys: &mut Vec<AuditKey>) -> usize {
+    let mut omitted = 0;
+    for (succeeded, ops) in [(true, &txn.success), (false, &txn.failure)] {
+        let branch = outer.or(Some(succeeded));
+        for op in ops {
+            match op {
+                RequestOp::Range(_) => {}
+                RequestOp::Txn(nested) => omitted += add_writes(nested, branch, keys),
+                _ if keys.len() == KEYS_MAX => omitted += 1,
+                RequestOp::Put(put) => keys.push(AuditKey { branch, ..key("put", put.key, b"") }),
+                RequestOp::DeleteRange(delete) => {
+                    keys.push(AuditKey { branch, ..key("delete", delete.key, delete.range_end) });
+                }
+            }
+        }
+    }
+    omitted
+}
+
+fn of_auth_change(change: &AuthChange<'_>) -> AuditLine {
+    let (named, of_role) = (|name| ("name", text(name)), |role| ("role", text(role)));
+    match *change {
+        AuthChange::Enable => line("auth-enable", []),
+        AuthChange::Disable => line("auth-disable", []),
+        AuthChange::UserAdd { name, .. } => line("user-add", [named(name)]),
+        AuthChange::UserDelete { name } => line("user-delete", [named(name)]),
+        AuthChange::UserChangePassword { name, .. } => line("user-change-password", [named(name)]),
+        AuthChange::UserGrantRole { name, role } => {
+            line("user-grant-role", [named(name), of_role(role)])
+        }
+        AuthChange::UserRevokeRole { name, role } => {
+            line("user-revoke-role", [named(name), of_role(role)])
+        }
+        AuthChange::RoleAdd { role } => line("role-add", [of_role(role)]),
+        AuthChange::RoleDelete { role } => line("role-delete", [of_role(role)]),
+        AuthChange::RoleGrantPermission { role, access, key: start, range_end } => {
+            let action = match access {
+                Access::Read => "read",
+                Access::Write => "write",
+                Access::ReadWrite => "readwrite",
+            };
+            with_key(line("role-grant-permission", [of_role(role)]), key(action, start, range_end))
+        }
+        AuthChange::RoleRevokePermission { role, key: start, range_end } => {
+            let line = line("role-revoke-permission", [of_role(role)]);
+            with_key(line, key("revoke", start, range_end))
+        }
+        AuthChange::Authenticate { .. } => unreachable!("only a replica proposes a token"),
+    }
+}
+
+fn of_member_change(change: &MemberChange) -> AuditLine {
+    let (member, urls) = (|id: &u64| ("member", hex_id(*id)), |urls| ("peer_urls", url_list(urls)));
+    match change {
+        MemberChange::Add { peer_urls, is_learner } => {
+            line("member-add", [urls(peer_urls), ("learner", json!(is_learner))])
+        }
+        MemberChange::Remove { id } => line("member-remove", [member(id)]),
+        MemberChange::Update { id, peer_urls } => {
+            line("member-update", [member(id), urls(peer_urls)])
+        }
+        MemberChange::Promote { id } => line("member-promote", [member(id)]),
+    }
+}

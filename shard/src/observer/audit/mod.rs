@@ -1,0 +1,207 @@
+//! Makes one line of the audit log for each write, login and administrative call that reaches a replica
+//! of this core. The line is complete when the replica responds, whether or not the client still waits.
+//!
+//! Invariants:
+//! - Every audited call gets exactly one line. If no response comes, its result is `unknown`.
+//! - A user is looked up before the call runs, because the call may end the user's token.
+
+mod describe;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::Response;
+pub(crate) use describe::is_audited;
+use serde_json::{Value, json};
+
+use super::{UserOfToken, user_of};
+use crate::call::{Call, Claim, MemberChangeKind, Message, Origin, Outcome, error_status};
+use crate::effect::{Effect, Effects};
+use crate::log_fields;
+use crate::session::Context;
+
+/// A call that has been silent for this long gets its line. A dropped keyspace responds to nothing.
+const SILENCE_US_MAX: u64 = 600_000_000;
+const REVIEW_INTERVAL_US: u64 = 10_000_000;
+
+/// One line of the audit log, without its time. It holds no value, password or token.
+#[derive(Debug, Default)]
+pub struct AuditLine {
+    /// What was requested, such as `put` or `user-add`.
+    pub operation: &'static str,
+    /// The keyspace, unless it has been dropped.
+    pub keyspace: Option<String>,
+    /// The shard, if the keyspace is sharded.
+    pub shard: Option<u16>,
+    /// The caller, or the user who is logging in.
+    pub user: Option<Arc<str>>,
+    /// The client's address.
+    pub client: Option<Arc<str>>,
+    /// The keys that the call writes, or that a permission covers.
+    pub keys: Vec<AuditKey>,
+    /// Further fields, such as the revision or the error.
+    pub details: Vec<(&'static str, Value)>,
+    /// `ok`, `error`, or `unknown` if the call may have had its effect.
+    pub result: &'static str,
+}
+
+/// A key or a range of keys in an [`AuditLine`].
+#[derive(Debug)]
+pub struct AuditKey {
+    /// `put`, `delete`, or the access of a permission.
+    pub action: &'static str,
+    /// The start of the key.
+    pub key: Vec<u8>,
+    /// The start of the range end, which is empty for a single key.
+    pub range_end: Vec<u8>,
+    /// Whether one of them is longer.
+    pub is_truncated: bool,
+    /// The result of its transaction's comparisons with which it is written.
+    branch: Option<bool>,
+}
+
+#[derive(Debug)]
+struct Pending {
+    line: AuditLine,
+    /// The credentials, until their user is known.
+    claim: Claim,
+    /// Whether the replica drops the call without a response if its client leaves.
+    is_read: bool,
+    silent_since_us: u64,
+}
+
+/// The audited calls that have had no response, in the order of their arrival for each origin.
+#[derive(Debug, Default)]
+pub(crate) struct AuditTrail {
+    pending: BTreeMap<(Origin, u64), Pending>,
+    calls: u64,
+    next_review_us: u64,
+}
+
+impl AuditTrail {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub(super) fn on_call(
+        &mut self,
+        origin: Origin,
+        (client, claim, call): (Option<Arc<str>>, &Claim, &Call),
+        (context, users): (&Context, UserOfToken<'_>),
+        fx: &mut Effects,
+    ) {
+        let (first, last) = match call {
+            Call::AbandonAll => (0, u64::MAX),
+            _ => (origin.stream, origin.stream),
+        };
+        let [first, last] = [first, last].map(|stream| Origin { stream, ..origin });
+        let mut earlier = self.pending.range_mut((first, 0)..=(last, u64::MAX));
+        if let Call::Abandon | Call::AbandonAll = call {
+            let reads = earlier.filter(|(_, pending)| pending.is_read).map(|(id, _)| *id);
+            for id in reads.collect::<Vec<_>>() {
+                let pending = self.pending.remove(&id).expect("it was listed above");
+                pending.fail("error", "the client canceled the request", fx);
+            }
+        } else if let (Call::Backup, Some((_, download))) = (call, earlier.next()) {
+            download.silent_since_us = context.now_us;
+            download.find_user(origin, users);
+        } else if let Some(mut line) = describe::line_of(call) {
+            line.client = client;
+            (line.keyspace, line.shard) = context.directory.name_of(origin.group);
+            let (claim, is_read) = (claim.clone(), call.properties().read.is_some());
+            let mut pending = Pending { line, claim, is_read, silent_since_us: context.now_us };
+            pending.find_user(origin, users);
+            self.calls += 1;
+            self.pending.insert((origin, self.calls), pending);
+        }
+    }
+
+    /// Completes the line that a replica's message responds to, if there is one.
+    #[inline(never)]
+    pub fn on_message(&mut self, message: &Message, users: UserOfToken<'_>, fx: &mut Effects) {
+        let (origin, outcome) = match message {
+            Message::Put(ack) => (ack.origin, Err(ack.revision)),
+            Message::Response(response) => match &response.outcome {
+                // A lock's reads have the same origin as its writes.
+                Outcome::Range(_) | Outcome::ReadTxn(_) => return,
+                Outcome::Backup(Ok(piece)) if piece.checksum.is_none() => return,
+                outcome => (response.origin, Ok(outcome)),
+            },
+            _ => return,
+        };
+        let oldest = self.pending.range((origin, 0)..=(origin, u64::MAX)).next();
+        let Some((&id, _)) = oldest else { return };
+        let mut pending = self.pending.remove(&id).expect("it was found above");
+        pending.find_user(origin, users);
+        if let Some(status) = outcome.ok().and_then(error_status) {
+            let is_uncertain = matches!(outcome, Ok(Outcome::Failed(why)) if why.may_have_effect())
+                && !pending.is_read;
+            let result = if is_uncertain { "unknown" } else { "error" };
+            return pending.fail(result, &status.message, fx);
+        }
+        match outcome {
+            Ok(outcome) => add_result(&mut pending.line, outcome),
+            Err(revision) => pending.line.details.push(("revision", json!(revision))),
+        }
+        pending.emit("ok", fx);
+    }
+
+    /// Completes the lines of the calls that have been silent for too long, or all if the core stops.
+    #[inline(never)]
+    pub fn review(&mut self, now_us: u64, is_stopping: bool, fx: &mut Effects) {
+        if now_us < self.next_review_us && !is_stopping {
+            return;
+        }
+        self.next_review_us = now_us + REVIEW_INTERVAL_US;
+        for (id, pending) in std::mem::take(&mut self.pending) {
+            if is_stopping {
+                pending.fail("unknown", "the member stopped before the call ended", fx);
+            } else if pending.silent_since_us + SILENCE_US_MAX <= now_us {
+                pending.fail("unknown", "the call has not ended after ten minutes", fx);
+            } else {
+                self.pending.insert(id, pending);
+            }
+        }
+    }
+}
+
+impl Pending {
+    /// A token may become known only while its call waits.
+    fn find_user(&mut self, origin: Origin, users: UserOfToken<'_>) {
+        if self.line.user.is_none() {
+            self.line.user = user_of(&self.claim, origin.group, users);
+        }
+    }
+
+    fn fail(mut self, result: &'static str, error: &str, fx: &mut Effects) {
+        self.line.details.push(("error", json!(error)));
+        self.emit(result, fx);
+    }
+
+    fn emit(self, result: &'static str, fx: &mut Effects) {
+        fx.push(Effect::Audit(Box::new(AuditLine { result, ..self.line })));
+    }
+}
+
+/// Adds what only the result of a successful call shows.
+fn add_result(line: &mut AuditLine, outcome: &Outcome) {
+    let revision = match outcome {
+        Outcome::Applied(Response::Put(put)) => put.revision,
+        Outcome::Applied(Response::DeleteRange(delete)) => {
+            line.details.push(("deleted", json!(delete.deleted)));
+            delete.revision
+        }
+        Outcome::Applied(Response::Txn(txn)) => {
+            line.keys.retain(|key| key.branch == Some(txn.succeeded));
+            line.details.push(("succeeded", json!(txn.succeeded)));
+            txn.revision
+        }
+        Outcome::Applied(Response::LeaseRevoke { revision }) => *revision,
+        Outcome::MembersChanged { kind: MemberChangeKind::Added { id }, .. } => {
+            return line.details.push(("member", log_fields::hex_id(*id)));
+        }
+        _ => return,
+    };
+    line.details.push(("revision", json!(revision)));
+}

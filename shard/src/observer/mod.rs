@@ -1,0 +1,77 @@
+//! Observes the calls to the replicas of one core, for `corestone ctl top` and the audit log.
+//!
+//! Only a connection's core knows the client's address, and only the replica knows the user of a
+//! token. The connection's core therefore sends samples and audited calls here with their address.
+//!
+//! Invariants:
+//! - Observing changes no call's result.
+//! - No value, password or token is kept beyond the call that it belongs to.
+
+mod audit;
+mod samples;
+pub(crate) mod top;
+
+use std::sync::Arc;
+
+use api::keyspace::GroupKey;
+pub use audit::{AuditKey, AuditLine};
+pub(crate) use audit::{AuditTrail, is_audited};
+pub use samples::Sample;
+pub(crate) use samples::{PERIOD_S_MAX, Recent, SampleStore};
+
+use crate::call::{Call, Claim, InsightCall, Origin};
+use crate::effect::Effects;
+use crate::session::Context;
+
+/// Finds the user of a token in a group of this core.
+pub(crate) type UserOfToken<'a> = &'a dyn Fn(GroupKey, &[u8]) -> Option<Arc<str>>;
+
+/// A call that passes through the observer on its way to the replica.
+#[derive(Debug)]
+pub struct ObservedCall {
+    /// The client's address.
+    pub(crate) client: Option<Arc<str>>,
+    pub(crate) call: Call,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Observer {
+    pub samples: SampleStore,
+    pub audit: AuditTrail,
+}
+
+impl Observer {
+    /// Returns the call for the replica.
+    #[cold]
+    #[inline(never)]
+    pub fn on_call(
+        &mut self,
+        origin: Origin,
+        ObservedCall { client, mut call }: ObservedCall,
+        (context, users): (&Context, UserOfToken<'_>),
+        fx: &mut Effects,
+    ) -> Call {
+        let (claim, inner) = match &mut call {
+            Call::Claimed(claim, inner) => (&*claim, &mut **inner),
+            call => (&Claim::Anonymous, call),
+        };
+        if let Call::Insight(insight) = inner
+            && let InsightCall::Top(query) = &mut **insight
+        {
+            query.recent = self.samples.recent();
+        } else {
+            self.audit.on_call(origin, (client, claim, inner), (context, users), fx);
+        }
+        call
+    }
+}
+
+/// The user that `claim` names in `group`, if it is known.
+fn user_of(claim: &Claim, group: GroupKey, users: UserOfToken<'_>) -> Option<Arc<str>> {
+    match claim {
+        Claim::Token(token) => users(group, token),
+        Claim::Certified(user) => Some(Arc::clone(user)),
+        Claim::LoggedIn(login) => Some(Arc::clone(&login.name)),
+        Claim::Anonymous | Claim::Member => None,
+    }
+}

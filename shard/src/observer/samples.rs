@@ -1,0 +1,122 @@
+//! Keeps the samples of the last seconds and the last slow requests, for all groups of one core.
+//!
+//! Invariant: the number of samples has a fixed bound, whatever the numbers of keys, clients and groups.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use api::keyspace::GroupKey;
+use net::etcd::method::Method;
+
+use super::{UserOfToken, user_of};
+use crate::call::Claim;
+
+/// The longest period that `top` summarises.
+pub(crate) const PERIOD_S_MAX: u32 = 10;
+/// A period ends this long before the request for it, so that all its samples have arrived.
+pub(super) const DELAY_US: u64 = 1_000_000;
+/// Enough for the longest period on a member with 256 cores.
+const SAMPLES_MAX: usize = 24 << 10;
+const SLOW_MAX: usize = 64;
+
+/// One finished request.
+#[derive(Clone, Debug)]
+pub struct Sample {
+    pub(crate) group: GroupKey,
+    pub(crate) method: Method,
+    /// The start of its first key; empty if it has none.
+    pub(crate) key: Box<[u8]>,
+    /// The client's address.
+    pub(crate) client: Option<Arc<str>>,
+    /// Once the sample is stored, this is `Certified` with the user's name, or `Anonymous`.
+    pub(crate) claim: Claim,
+    pub(crate) ended_us: u64,
+    pub(crate) latency_us: u64,
+    pub(crate) request_bytes: usize,
+    pub(crate) response_bytes: usize,
+    /// The gRPC status code.
+    pub(crate) code: u32,
+    /// The number of requests that it stands for. 0 marks the record of a slow request.
+    pub(crate) weight: f64,
+}
+
+impl Sample {
+    /// The user of a stored sample, or the empty string.
+    pub(super) fn user(&self) -> &str {
+        if let Claim::Certified(user) = &self.claim { user } else { "" }
+    }
+}
+
+/// The samples of a core at one moment, oldest first.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Recent {
+    pub(super) batches: VecDeque<Arc<[Sample]>>,
+    pub(super) slow: VecDeque<Arc<Sample>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct SampleStore {
+    recent: Recent,
+    count: usize,
+}
+
+impl SampleStore {
+    pub fn add(&mut self, mut batch: Vec<Sample>, users: UserOfToken<'_>, now_us: u64) {
+        let Recent { batches, slow } = &mut self.recent;
+        for sample in &mut batch {
+            let user = user_of(&sample.claim, sample.group, users);
+            sample.claim = user.map_or(Claim::Anonymous, Claim::Certified);
+        }
+        slow.extend(batch.extract_if(.., |sample| sample.weight == 0.0).map(Arc::new));
+        slow.drain(..slow.len().saturating_sub(SLOW_MAX));
+        if !batch.is_empty() {
+            self.count += batch.len();
+            batches.push_back(batch.into());
+        }
+        let kept_us = u64::from(PERIOD_S_MAX) * 1_000_000 + DELAY_US;
+        let is_old = |sample: &Sample| sample.ended_us + kept_us < now_us;
+        while let Some(oldest) = batches.front()
+            && (SAMPLES_MAX < self.count || oldest.iter().all(is_old))
+        {
+            self.count -= oldest.len();
+            batches.pop_front();
+        }
+    }
+
+    /// A view that shares the samples.
+    pub(super) fn recent(&self) -> Recent {
+        self.recent.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_store_is_bounded_and_keeps_no_token() {
+        let sample = |ended_us, weight| Sample {
+            group: GroupKey::OWN,
+            method: Method::Put,
+            key: Box::default(),
+            client: None,
+            claim: Claim::from_token(b"secret"),
+            ended_us,
+            latency_us: 0,
+            request_bytes: 0,
+            response_bytes: 0,
+            code: 0,
+            weight,
+        };
+        let (mut store, users) = (SampleStore::default(), &|_, _: &[u8]| Some("alice".into()));
+        for _ in 0..200 {
+            store.add([vec![sample(0, 1.0); 256], vec![sample(0, 0.0)]].concat(), users, 0);
+        }
+        let Recent { batches, slow } = store.recent();
+        assert_eq!((batches.iter().map(|it| it.len()).sum(), slow.len()), (SAMPLES_MAX, SLOW_MAX));
+        assert_eq!([batches[0][0].user(), slow[0].user()], ["alice"; 2]);
+
+        store.add(vec![sample(12_000_000, 1.0)], users, 12_000_000);
+        assert_eq!((store.count, store.recent.batches.len()), (1, 1));
+    }
+}

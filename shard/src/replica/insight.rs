@@ -1,0 +1,87 @@
+//! Serves the `Top` and `Overview` calls of the Insight service. `read/usage.rs` serves `Usage`.
+//!
+//! Invariant: a caller without the role root sees only its own requests and watches, and only those for
+//! keys that it may read.
+
+use api::keyspace::{GroupKey, KeyspaceKind};
+use bytes::Bytes;
+use engine::page::map::PageMap;
+use net::etcd::proto::corestonepb::{KeyInterval, KeyspaceSummary, OverviewResponse, TopResponse};
+
+use super::auth::access::{Identity, authorize_range, is_root, readable};
+use super::context::Context;
+use super::membership::keyspaces;
+use super::watch::Watches;
+use crate::call::{InsightCall, InsightResponse, KeyspaceResponse, Origin, Outcome, TopQuery};
+use crate::config::RELEASE;
+use crate::observer::top;
+
+#[cold]
+#[inline(never)]
+pub(super) fn serve<M: PageMap>(
+    cx: &mut Context<M>,
+    watches: &Watches,
+    origin: Origin,
+    (call, identity): (&InsightCall, &Identity),
+) {
+    let response = match call {
+        InsightCall::Top(query) => {
+            InsightResponse::Top(top(cx, watches, origin.group, query, identity))
+        }
+        InsightCall::Overview => InsightResponse::Overview(overview(cx, identity)),
+        InsightCall::Usage { .. } => unreachable!("usage is a read"),
+    };
+    cx.respond(origin, Outcome::Insight(Box::new(response)));
+}
+
+fn top<M: PageMap>(
+    cx: &Context<M>,
+    watches: &Watches,
+    group: GroupKey,
+    query: &TopQuery,
+    identity: &Identity,
+) -> TopResponse {
+    let is_restricted = !is_root(cx, identity);
+    let may_see = |user: &str, range: (&[u8], &[u8])| {
+        !is_restricted
+            || identity.user().is_some_and(|own| **own == *user)
+                && (range.0.is_empty() || authorize_range(cx, identity, range).is_ok())
+    };
+    let is_listed = |user: &str, range: (&[u8], &[u8])| {
+        range.0.starts_with(&query.levels.prefix) && may_see(user, range)
+    };
+    TopResponse {
+        slow_watchers: watches.slowest(query.rows_max, &is_listed),
+        is_restricted,
+        ..top::summarise(query, group, &|user, key| may_see(user, (key, b"")), cx.now_us)
+    }
+}
+
+fn overview<M: PageMap>(cx: &Context<M>, identity: &Identity) -> OverviewResponse {
+    let is_root = is_root(cx, identity);
+    let readable = readable(cx, identity).unwrap_or_default().into_iter().map(|interval| {
+        let end = interval.end.map(Bytes::from).unwrap_or_default();
+        KeyInterval { start: interval.start.into(), end }
+    });
+    let keyspaces = match is_root.then(|| keyspaces::list(cx)) {
+        Some(Outcome::Keyspace(KeyspaceResponse::List(all))) => all,
+        _ => Vec::new(),
+    };
+    let keyspaces = keyspaces.into_iter().map(|keyspace| KeyspaceSummary {
+        name: keyspace.name,
+        shards: keyspace.options.shards.into(),
+        quota_bytes: keyspace.options.quota_bytes,
+        is_fixed: keyspace.kind == KeyspaceKind::Fixed,
+    });
+    let user = identity.user().filter(|_| cx.rules().is_enabled());
+    OverviewResponse {
+        release: RELEASE.to_owned(),
+        cluster_version: cx.engine.cluster_version().number().into(),
+        connected_members: cx.members.connected().collect(),
+        is_standby: cx.engine.is_standby(),
+        user: user.map(|user| user.to_string()).unwrap_or_default(),
+        is_root,
+        readable: readable.collect(),
+        keyspaces: keyspaces.collect(),
+    }
+}

@@ -1,0 +1,140 @@
+//! Serves the files of the web console under `/ui/`, and keeps the pages of other origins from writing
+//! through the API that the console uses.
+//!
+//! Invariants:
+//! - Every file is sent with a content security policy that allows only the console's own scripts and
+//!   styles, and requests to the cluster's members.
+//! - Nothing here applies unless `--enable-console` is set.
+
+use std::collections::BTreeSet;
+
+use net::etcd::json;
+use net::etcd::method::Method;
+use net::http2::HttpFields;
+use net::url::Url;
+
+use super::gateway;
+use super::probe::{HttpResponse, TEXT};
+use crate::input::{ConnectionId, ListenerKind};
+use crate::session::Context;
+use crate::session::connection::Client;
+
+/// The most members' origins in the policy, and the longest. Together they fit one HTTP/2 frame.
+const ORIGINS_MAX: usize = 32;
+const ORIGIN_BYTES_MAX: usize = 280;
+
+/// The response to a request under `/ui`, with its headers.
+pub(super) fn serve(
+    client: &Client,
+    (verb, path): (&str, &str),
+    context: &Context,
+) -> Option<(HttpResponse, HttpFields)> {
+    let name = path.strip_prefix("/ui").filter(|rest| rest.is_empty() || rest.starts_with('/'))?;
+    let files = context.config.clients.console_files;
+    if client.port != ListenerKind::Client || files.is_empty() {
+        return None;
+    }
+    let text = |status, line: &str| HttpResponse {
+        status,
+        content_type: TEXT,
+        body: format!("{line}\n").into_bytes(),
+    };
+    let name = match name.strip_prefix('/') {
+        _ if verb != "GET" => {
+            return Some((text(405, "Method Not Allowed"), HttpFields::default()));
+        }
+        // The address is relative, so it holds behind a proxy that adds a prefix.
+        None => return Some((text(302, "Found"), [("Location", "ui/".to_owned())].into())),
+        Some("") => "index.html",
+        Some(name) => name,
+    };
+    let (_, body) = files.iter().find(|(known, _)| *known == name)?;
+    let content_type = match name.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => TEXT,
+    };
+    let fields = [
+        ("Content-Security-Policy", policy(context)),
+        ("X-Content-Type-Options", "nosniff".to_owned()),
+        ("Referrer-Policy", "same-origin".to_owned()),
+        ("Cache-Control", "no-cache".to_owned()),
+    ];
+    Some((HttpResponse { status: 200, content_type, body: body.to_vec() }, fields.into()))
+}
+
+fn policy(context: &Context) -> String {
+    let members = context.directory.catalog().into_iter().flat_map(|catalog| &catalog.members);
+    let urls = members.flat_map(|member| &member.client_urls);
+    let origins: BTreeSet<_> = urls.filter_map(|url| origin_of(url)).collect();
+    let origins: String = origins.iter().take(ORIGINS_MAX).flat_map(|it| [" ", it]).collect();
+    format!(
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src \
+         'self'{origins}; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+         require-trusted-types-for 'script'; trusted-types 'none'"
+    )
+}
+
+/// The origin of a member's URL, if a policy can name it. It cannot name an IPv6 address.
+fn origin_of(url: &str) -> Option<String> {
+    let origin = Url::parse(url).ok()?.to_string();
+    let authority = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"))?;
+    let is_plain = authority.bytes().all(|it| it.is_ascii_alphanumeric() || b".-:".contains(&it));
+    (is_plain && origin.len() <= ORIGIN_BYTES_MAX).then_some(origin)
+}
+
+/// The headers of a request that decide whether a page of another origin made it.
+pub(super) struct Source<'a> {
+    /// Empty unless a browser sent the request.
+    pub origin: &'a str,
+    pub host: &'a str,
+}
+
+/// The refusal of a call, or of its preflight request, from a page that `--cors` does not name. The
+/// consoles of other members may ask for this member's state and load.
+pub(super) fn check_origin(
+    (connection, client): (ConnectionId, &Client),
+    (verb, path): (&str, &str),
+    Source { origin, host }: Source<'_>,
+    context: &mut Context,
+) -> Option<HttpResponse> {
+    let options = &context.config.clients;
+    if options.console_files.is_empty() || origin.is_empty() {
+        return None;
+    }
+    // A proxy may have ended the TLS connection, so a plain connection accepts both schemes.
+    let plain = origin.strip_prefix("http://").filter(|_| !client.is_tls);
+    let authority = origin.strip_prefix("https://").or(plain);
+    let is_trusted = authority.is_some_and(|authority| authority.eq_ignore_ascii_case(host))
+        || options.cors_origins.iter().any(|allowed| allowed == origin);
+    let is_open = match json::method_of_path(path) {
+        Some(method) => matches!(method, Method::Status | Method::Overview | Method::Top),
+        // A browser sends a gRPC request only after a preflight request.
+        None => verb != "OPTIONS" && !gateway::is_path(path),
+    };
+    if is_trusted || is_open {
+        return None;
+    }
+    let message = "refused an HTTP request from a page of another origin";
+    let reason = "with --enable-console, a web page of another origin may call this member only if \
+                  --cors names that origin";
+    let details = vec![("origin", crate::log_fields::text(origin))];
+    context.log.on_refused(connection, (message, reason), details, context.now_us);
+    let body = format!("corestone: {reason}\n").into_bytes();
+    Some(HttpResponse { status: 403, content_type: TEXT, body })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_cannot_add_to_the_policy() {
+        assert_eq!(origin_of("https://a-1.example:2379").unwrap(), "https://a-1.example:2379");
+        for url in ["http://*:1", "http://a;b:1", "http://a'b:1", "http://[::1]:1", "unix://a:1"] {
+            assert_eq!(origin_of(url), None, "{url}");
+        }
+    }
+}
