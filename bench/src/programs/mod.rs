@@ -1,6 +1,6 @@
 //! The single-purpose benchmark programs. Each module holds a program's command line and its `run`
 //! function, which its own binary calls. `corestone-bench` has `load`, `scale`, `step` and `stream`
-//! as subcommands too. `follow` and `keyspaces` are only subcommands.
+//! as subcommands too. `follow`, `keyspaces` and `usage` are only subcommands.
 
 pub mod compare;
 pub mod follow;
@@ -10,6 +10,7 @@ pub mod scale;
 pub mod step;
 pub mod stream;
 pub mod three;
+pub mod usage;
 
 use std::process::ExitCode;
 

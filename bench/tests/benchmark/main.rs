@@ -14,4 +14,5 @@ mod limited;
 mod page;
 mod quick;
 mod remote;
+mod usage;
 mod workloads;

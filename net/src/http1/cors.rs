@@ -14,17 +14,29 @@ use crate::http2::HttpFields;
 pub struct Cors(Arc<[(String, HttpFields)]>);
 
 const ANY_ORIGIN: &str = "*";
+const ALLOW_HEADERS: &str = "Access-Control-Allow-Headers";
 
 impl Cors {
     /// Allows `origins`, or any origin if there are none.
     pub fn new(origins: &[String]) -> Cors {
+        Cors::with_fields(origins, &[(ALLOW_HEADERS, "accept, content-type, authorization")])
+    }
+
+    /// Like [`Cors::new`], but also lets the web console of another member select a keyspace, and poll
+    /// without a preflight request each time.
+    pub fn for_console(origins: &[String]) -> Cors {
+        let headers = "accept, content-type, authorization, corestone-keyspace";
+        Cors::with_fields(origins, &[(ALLOW_HEADERS, headers), ("Access-Control-Max-Age", "600")])
+    }
+
+    fn with_fields(origins: &[String], first: &[(&'static str, &str)]) -> Cors {
         let allowed = |origin: &str| {
-            let fields = [
-                ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
+            let last = [
                 ("Access-Control-Allow-Methods", "POST, GET, OPTIONS, PUT, DELETE"),
                 ("Access-Control-Allow-Origin", origin),
             ];
-            (origin.to_owned(), fields.map(|(name, value)| (name, value.to_owned())).into())
+            let fields = first.iter().copied().chain(last);
+            (origin.to_owned(), fields.map(|(name, value)| (name, value.to_owned())).collect())
         };
         match origins {
             [] => Cors([allowed(ANY_ORIGIN)].into()),

@@ -91,7 +91,10 @@ impl Context {
         let ids = Ids::new(config.cluster_id, config.member_id);
         Context {
             memory: config.memory_budget(),
-            cors: Cors::new(&config.clients.cors_origins),
+            cors: match config.clients.console_files {
+                [] => Cors::new(&config.clients.cors_origins),
+                _ => Cors::for_console(&config.clients.cors_origins),
+            },
             directory: Directory::new(&config),
             moves: Vec::new(),
             sampler: Sampler::new(config.seed ^ u64::from(config.core.0), config.cores),

@@ -14,6 +14,7 @@ mod configuration;
 mod ctl;
 mod doctor;
 mod http;
+mod insight;
 mod launchers;
 mod logs;
 mod monitoring;

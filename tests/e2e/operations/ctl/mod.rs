@@ -7,4 +7,4 @@ mod connections;
 mod maintenance;
 mod snapshot;
 mod terminal;
-mod tool;
+pub mod tool;

@@ -2,7 +2,7 @@
 //! responses from the JSON gateway, refusals at the wrong port, and the log lines about requests.
 
 mod access;
-mod clients;
+pub mod clients;
 mod large_responses;
 mod pings;
 mod request_lines;
