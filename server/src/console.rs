@@ -7,7 +7,48 @@ macro_rules! files {
 }
 
 /// The name and the content of each file.
-pub(crate) static FILES: &[(&str, &[u8])] = files!["index.html"];
+pub(crate) static FILES: &[(&str, &[u8])] = files![
+    "bytes.js",
+    "changes.js",
+    "chart.js",
+    "details.js",
+    "dom.js",
+    "draft.js",
+    "editor.js",
+    "format.js",
+    "gateway.js",
+    "health.js",
+    "icicle.js",
+    "icon.svg",
+    "index.html",
+    "intervals.js",
+    "keys.js",
+    "keyspaces.js",
+    "layout.css",
+    "listing.js",
+    "load.js",
+    "login.js",
+    "main.js",
+    "members.js",
+    "metrics.js",
+    "monitor.js",
+    "overview.js",
+    "place.js",
+    "prefix.js",
+    "rankings.js",
+    "session.js",
+    "space.js",
+    "tasks.js",
+    "theme.css",
+    "top.js",
+    "usage.js",
+    "value.js",
+    "versions.js",
+    "watch.js",
+    "widgets.css",
+    "widgets.js",
+    "writes.js",
+];
 
 #[cfg(test)]
 mod tests {
@@ -19,6 +60,8 @@ mod tests {
     fn every_file_is_embedded() {
         let entries = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/console")).unwrap();
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        // Only the type checker reads the declarations.
+        let names = names.filter(|name| !name.ends_with(".d.ts"));
         let embedded = FILES.iter().map(|(name, _)| (*name).to_owned());
         assert_eq!(BTreeSet::from_iter(names), BTreeSet::from_iter(embedded));
     }

@@ -1,0 +1,108 @@
+// Starts the console: the header, the health banner, and the page that the user is on.
+
+import { h, update } from "./dom.js";
+import { send } from "./gateway.js";
+import { judge, memberName } from "./health.js";
+import { keysPage } from "./keys.js";
+import { loadPage } from "./load.js";
+import { call } from "./login.js";
+import { Monitor } from "./monitor.js";
+import { overviewPage } from "./overview.js";
+import { currentPlace, go, onMove } from "./place.js";
+import { credentials, forgetCredentials, keyspace, logOut, openKeyspace } from "./session.js";
+import { spacePage } from "./space.js";
+import { badge, button, failure, link, nameText } from "./widgets.js";
+
+const PAGES = { Overview: overviewPage, Keys: keysPage, Space: spacePage, Load: loadPage };
+const PAGE_NAMES = /** @type {(keyof typeof PAGES)[]} */ (Object.keys(PAGES));
+
+/** @param {Monitor} monitor */
+function banner({ reading, previous }) {
+  const { level, title, sentences } = judge(reading, previous);
+  const others = reading.error ? reading.probes.filter((probe) => probe.origin) : [];
+  const consoles = others.map(({ member, origin }) => [
+    " ",
+    h("a", { href: `${origin}/ui/` }, "Open the console of ", nameText(memberName(member))),
+  ]);
+  return h(
+    "p",
+    { class: `health ${level}` },
+    h("strong", {}, title),
+    " ",
+    h("span", {}, nameText(sentences.join(" ")), consoles),
+  );
+}
+
+/** @param {Monitor} monitor */
+function identity({ reading: { overview } }) {
+  return [
+    keyspace && [
+      badge("accent", `Keyspace ${keyspace}`),
+      link("Leave keyspace", () => openKeyspace("")),
+    ],
+    overview.user
+      ? [h("span", { class: "user" }, nameText(overview.user)), button("Log out", logOut)]
+      : badge("neutral", "Authentication is off"),
+  ];
+}
+
+/** @param {Monitor} monitor */
+function showConsole(monitor) {
+  const tabs = h("nav", { "aria-label": "Pages" });
+  const account = h("div", { class: "account" });
+  const health = h("div", { role: "status", "aria-label": "Health" });
+  const main = h("main");
+  const brand = h("div", { class: "brand" }, h("img", { src: "icon.svg", alt: "" }), "corestone");
+  document.body.replaceChildren(
+    h("header", {}, h("div", { class: "masthead" }, brand, tabs, account), health),
+    main,
+  );
+  monitor.subscribe(() => {
+    update(health, banner(monitor));
+    update(account, identity(monitor));
+  });
+
+  let shown = { page: "", controller: new AbortController() };
+  const showPage = () => {
+    const { page } = currentPlace();
+    // A page follows the moves within itself.
+    if (page === shown.page) return;
+    shown.controller.abort();
+    shown = { page, controller: new AbortController() };
+    document.title = `${page} · ${location.host} · corestone`;
+    update(
+      tabs,
+      PAGE_NAMES.map((name) =>
+        button(name, () => go({ page: name }), { "aria-current": name === page && "page" }),
+      ),
+    );
+    const heading = h("h1", { class: "unseen", tabindex: -1 }, page);
+    const hadFocus = main.contains(document.activeElement);
+    main.replaceChildren(heading, PAGES[page](monitor, shown.controller.signal));
+    if (hadFocus) heading.focus();
+  };
+  onMove(showPage);
+  showPage();
+}
+
+async function start() {
+  // A token from before authentication was turned off would be refused.
+  if (credentials() && !(await send("auth/status", {}, { isAnonymous: true })).enabled)
+    forgetCredentials(keyspace);
+  const monitor = new Monitor(await call("insight/overview", {}));
+  await monitor.poll();
+  showConsole(monitor);
+  monitor.run();
+}
+
+start().catch((error) => {
+  const actions = h(
+    "div",
+    { class: "row" },
+    button("Try again", () => location.reload()),
+    keyspace && button("Leave keyspace", () => openKeyspace("")),
+  );
+  document.body.replaceChildren(
+    h("main", { class: "stack" }, h("h1", {}, "The console cannot start"), failure(error), actions),
+  );
+});

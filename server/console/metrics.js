@@ -1,0 +1,70 @@
+// Reads the member's /metrics, and derives rates and durations from two readings.
+
+/** @typedef {{labels: Record<string, string>, value: number}} Series */
+/** @typedef {Map<string, Series[]>} Metrics */
+
+const WANTED =
+  /^(etcd_server_request_duration|etcd_disk_wal_fsync|etcd_mvcc_|corestone_(keyspace_|disk_stalled|store_corrupt))/;
+
+/** Returns undefined if the member does not serve them now. @returns {Promise<Metrics | undefined>} */
+export async function fetchMetrics() {
+  try {
+    const response = await fetch("../metrics", {
+      signal: AbortSignal.timeout(3000),
+      credentials: "omit",
+    });
+    return response.ok ? parseMetrics(await response.text()) : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+/** @param {string} text */
+export function parseMetrics(text) {
+  /** @type {Metrics} */
+  const metrics = new Map();
+  for (const line of text.split("\n").filter((line) => WANTED.test(line))) {
+    const [, name = "", labels = "", value] = /^(\w+)(?:\{(.*)\})? (\S+)$/.exec(line) ?? [];
+    const pairs = Array.from(labels.matchAll(/(\w+)="([^"]*)"/g), (match) => match.slice(1));
+    const list = metrics.get(name) ?? [];
+    list.push({ labels: Object.fromEntries(pairs), value: Number(value) });
+    metrics.set(name, list);
+  }
+  return metrics;
+}
+
+/** The sum of the series that have these labels. @param {Metrics} metrics @param {string} name @param {Record<string, string>} labels */
+export function sum(metrics, name, labels = {}) {
+  const wanted = Object.entries(labels);
+  return (metrics.get(name) ?? [])
+    .filter((series) => wanted.every(([label, value]) => series.labels[label] === value))
+    .reduce((total, series) => total + series.value, 0);
+}
+
+/** NaN if the member restarted in between. @param {Metrics} before @param {Metrics} after @param {string} name @param {Record<string, string>} labels */
+export function increase(before, after, name, labels = {}) {
+  const difference = sum(after, name, labels) - sum(before, name, labels);
+  return difference < 0 ? NaN : difference;
+}
+
+/**
+ * The mean and the 99th percentile of what a histogram observed between two readings, or NaN if it
+ * observed nothing. The percentile is interpolated within its bucket.
+ * @param {Metrics} before @param {Metrics} after @param {string} name
+ */
+export function meanAndP99(before, after, name) {
+  const total = increase(before, after, `${name}_count`);
+  if (!(total > 0)) return [NaN, NaN];
+  const mean = increase(before, after, `${name}_sum`) / total;
+  const bounds = new Set(after.get(`${name}_bucket`)?.map((series) => series.labels.le ?? ""));
+  const rank = total * 0.99;
+  let [lower, below] = [0, 0];
+  for (const le of bounds) {
+    const [upper, within] = [Number(le), increase(before, after, `${name}_bucket`, { le })];
+    if (!Number.isFinite(upper)) break;
+    if (within >= rank)
+      return [mean, lower + ((upper - lower) * (rank - below)) / (within - below)];
+    [lower, below] = [upper, within];
+  }
+  return [mean, lower];
+}

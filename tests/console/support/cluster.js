@@ -1,0 +1,184 @@
+// Runs three members on loopback, and calls their JSON gateway.
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { request } from "node:http";
+import { createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { json } from "node:stream/consumers";
+
+import { DEADLINE_MS, eventually } from "./eventually.js";
+
+export const TXN_OPS_MAX = 1000;
+
+export const base64 = (bytes) => Buffer.from(bytes).toString("base64");
+
+async function freeUrls(count) {
+  const servers = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
+  await Promise.all(servers.map((server) => once(server, "listening")));
+  const urls = servers.map((server) => `http://127.0.0.1:${server.address().port}`);
+  await Promise.all(servers.map((server) => once(server.close(), "close")));
+  return urls;
+}
+
+export class Cluster {
+  members = [];
+  /** Root's, once authentication is on. */
+  token;
+  #directory = mkdtempSync(join(tmpdir(), "corestone-console-"));
+
+  async start() {
+    const urls = await freeUrls(9);
+    this.members = ["m1", "m2", "m3"].map((name) => ({
+      name,
+      url: urls.pop(),
+      peerUrl: urls.pop(),
+      binaryUrl: urls.pop(),
+      log: "",
+    }));
+    const initial = this.members.map(({ name, peerUrl }) => `${name}=${peerUrl}`).join(",");
+    for (const member of this.members) {
+      const flags = {
+        name: member.name,
+        "data-dir": join(this.#directory, member.name),
+        "listen-client-urls": member.url,
+        "advertise-client-urls": member.url,
+        "listen-peer-urls": member.peerUrl,
+        "initial-advertise-peer-urls": member.peerUrl,
+        "listen-binary-urls": member.binaryUrl,
+        "initial-cluster": initial,
+        "enable-console": true,
+        cores: 1,
+        "bcrypt-cost": 4,
+        "max-txn-ops": TXN_OPS_MAX,
+        "quota-backend-bytes": 256 << 20,
+        "space-reserve-bytes": 4 << 20,
+      };
+      const args = Object.entries(flags).map(([flag, value]) => `--${flag}=${value}`);
+      member.process = spawn(process.env.CORESTONE_TEST_BINARY, args, {
+        stdio: ["ignore", "ignore", "pipe"],
+      });
+      member.process.stderr.on("data", (text) => (member.log = (member.log + text).slice(-4000)));
+      member.exited = once(member.process, "exit");
+    }
+    process.once("exit", () => this.members.forEach((member) => member.process.kill("SIGKILL")));
+    for (const member of this.members) {
+      await eventually(() => this.call("kv/range", { key: base64("ready") }, { member })).catch(
+        (cause) => {
+          throw new Error(`${member.name} does not serve:\n${member.log}`, { cause });
+        },
+      );
+    }
+  }
+
+  async kill(member) {
+    member.process.kill("SIGKILL");
+    await member.exited;
+    member.isKilled = true;
+  }
+
+  async stop() {
+    await Promise.all(this.members.map((member) => this.kill(member)));
+    rmSync(this.#directory, { recursive: true });
+  }
+
+  get running() {
+    return this.members.filter((member) => !member.isKilled);
+  }
+
+  /** Returns the response as soon as it begins. */
+  async open(
+    path,
+    body,
+    { member = this.running[0], token = this.token, agent = false, keyspace } = {},
+  ) {
+    const headers = {
+      ...(token && { authorization: token }),
+      ...(keyspace && { "corestone-keyspace": keyspace }),
+    };
+    const outgoing = request(`${member.url}/v3/${path}`, { method: "POST", headers, agent });
+    const [response] = await once(outgoing.end(JSON.stringify(body)), "response", {
+      signal: AbortSignal.timeout(DEADLINE_MS),
+    });
+    return response;
+  }
+
+  async call(path, body = {}, options = {}) {
+    const response = await this.open(path, body, options);
+    const result = await json(response);
+    assert.equal(response.statusCode, 200, `${path}: ${JSON.stringify(result)}`);
+    return result;
+  }
+
+  /** Runs `corestone ctl` as root. */
+  async ctl(...args) {
+    const login = this.token ? ["--user=root:root-password"] : [];
+    const child = spawn(
+      process.env.CORESTONE_TEST_BINARY,
+      ["ctl", `--endpoints=${this.running[0].binaryUrl}`, ...login, ...args],
+      { stdio: ["ignore", "ignore", "inherit"] },
+    );
+    assert.deepEqual(await once(child, "exit"), [0, null]);
+  }
+
+  put(key, value, { lease, ...options } = {}) {
+    return this.call("kv/put", { key: base64(key), value: base64(value), lease }, options);
+  }
+
+  async putAll(pairs) {
+    for (let start = 0; start < pairs.length; start += TXN_OPS_MAX) {
+      const success = pairs
+        .slice(start, start + TXN_OPS_MAX)
+        .map(([key, value]) => ({ request_put: { key: base64(key), value: base64(value) } }));
+      await this.call("kv/txn", { success });
+    }
+  }
+
+  /** The key with its value as a Buffer, or undefined. */
+  async get(key, options) {
+    const kv = (await this.call("kv/range", { key: base64(key) }, options)).kvs?.[0];
+    return kv && { ...kv, value: Buffer.from(kv.value ?? "", "base64") };
+  }
+
+  async leader() {
+    return eventually(async () => {
+      for (const member of this.running) {
+        const { header, leader } = await this.call("maintenance/status", {}, { member });
+        if (leader === header.member_id) return member;
+      }
+      throw new Error("no member leads");
+    });
+  }
+
+  /** Adds a user with the password NAME-password, and a role of the same name. */
+  async addUser(name, permissions = []) {
+    await this.call("auth/user/add", { name, password: `${name}-password` });
+    await this.call("auth/role/add", { name });
+    await this.call("auth/user/grant", { user: name, role: name });
+    for (const [permType, key, end = ""] of permissions) {
+      await this.call("auth/role/grant", {
+        name,
+        perm: { permType, key: base64(key), range_end: base64(end) },
+      });
+    }
+  }
+
+  async tokenOf(name, options) {
+    return (
+      await this.call(
+        "auth/authenticate",
+        { name, password: `${name}-password` },
+        { ...options, token: "" },
+      )
+    ).token;
+  }
+
+  async enableAuthentication() {
+    await this.addUser("root");
+    await this.call("auth/enable");
+    this.token = await this.tokenOf("root");
+  }
+}
