@@ -61,7 +61,8 @@ install_files() {
     install -D -m 644 tuning/systemd/corestone.service "$prefix/lib/systemd/system/corestone.service"
     mkdir -p "$doc"
     # The manual links to the pages for contributors.
-    cp -r --parents ./*.md LICENSE docs tuning {bench,raft}/README.md tests/*.md tests/*/README.md "$doc"
+    cp -r --parents ./*.md LICENSE docs tuning {bench,raft}/README.md tests/*.md tests/*/README.md \
+        net/proto/insight.proto "$doc"
     chmod -R u=rwX,go=rX "$doc"
     install -m 644 tuning/debian/copyright "$doc"
 }

@@ -107,6 +107,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is over 30 s behind its source. Run `corestone ctl follow status`."
 
+      - alert: CorestoneAuditLinesDropped
+        expr: increase(corestone_audit_lines_dropped_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} dropped lines of its audit log. Check the disk of --audit-log."
+
       - alert: CorestoneFileDescriptorsLow
         expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) corestone_build_info
         for: 10m

@@ -227,3 +227,17 @@ tests:
           - exp_labels: { severity: warning, job: c, instance: a }
             exp_annotations:
               summary: "a is over 30 s behind its source. Run `corestone ctl follow status`."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_audit_lines_dropped_total{job="c",instance="a"}', values: 0x5 40x90 }
+      - { series: 'corestone_audit_lines_dropped_total{job="c",instance="b"}', values: 0x96 }
+    alert_rule_test:
+      - { alertname: CorestoneAuditLinesDropped, eval_time: 4m, exp_alerts: [] }
+      - alertname: CorestoneAuditLinesDropped
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a }
+            exp_annotations:
+              summary: "a dropped lines of its audit log. Check the disk of --audit-log."
+      - { alertname: CorestoneAuditLinesDropped, eval_time: 80m, exp_alerts: [] }

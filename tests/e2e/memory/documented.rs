@@ -118,6 +118,23 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ("shard/src/replica/compaction.rs", &[
         ("HELD_COMPACTIONS_MAX", Count, "Physical compactions that wait"),
     ]),
+    ("shard/src/replica/read/usage.rs", &[
+        ("RUNNING_MAX", Count, "Runs of [`usage`](space-and-load.md) in progress, per keyspace or shard of a member"),
+    ]),
+    ("engine/src/mvcc/read/usage/mod.rs", &[
+        ("RESTARTS_MAX", Count, "Compactions that overtake one run of `usage`"),
+    ]),
+    ("engine/src/mvcc/read/usage/tally.rs", &[("KEY_BYTES_MAX", Bytes, "Key or prefix in `usage`")]),
+    ("shard/src/call/insight.rs", &[
+        ("DEPTH_MAX", Count, "Levels of prefixes"),
+        ("PREFIXES_MAX", Count, "Listed prefixes"),
+        ("ROWS_MAX", Count, "Rows of any other list"),
+    ]),
+    ("shard/src/replica/watch/slow.rs", &[("EXAMINED_MAX", Count, "Watches that `top` examines")]),
+    ("server/src/audit/mod.rs", &[
+        ("QUEUE_BYTES_MAX", Bytes, "[Audit lines](audit-log.md#dropped-lines) that wait for the file"),
+    ]),
+    ("shard/src/observer/audit/describe.rs", &[("KEYS_MAX", Count, "Keys in an audit line")]),
     ("shard/src/replica/read/backup.rs", &[("BACKUPS_MAX", Count, "Backups in progress")]),
     ("shard/src/replica/write/forward.rs", &[
         ("HELD_SIZE_BYTES_MAX", Bytes, "Writes that wait for a leader"),
