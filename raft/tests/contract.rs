@@ -305,7 +305,15 @@ fn a_failover_hint_retries_a_split_vote_long_before_the_timeout() {
         cluster.crash(1);
         cluster.node(2).peer_unreachable_hint(id(1));
         cluster.node(3).peer_unreachable_hint(id(1));
+        // Each gets the other's pre-vote before its request, so neither withdraws.
+        cluster.cut(2, 3);
         cluster.tick(1);
+        cluster.heal();
+        for (from, to) in [(2, 3), (3, 2)] {
+            let (term, body) = (Term(2), pre_vote(Verdict::Granted));
+            cluster.node(to).step(Message { from: id(from), to: id(to), term, body }).unwrap();
+        }
+        cluster.settle();
         assert_eq!([2, 3].map(|number| cluster.role(number)), [Role::Candidate; 2]);
         cluster.tick(45);
         assert!(cluster.leader().is_some(), "seed {seed}: the split vote was not retried");

@@ -659,3 +659,31 @@ fn learners_do_not_count_for_check_quorum() {
     cluster.tick(25);
     assert_eq!(cluster.role(1), Role::Follower);
 }
+
+#[test]
+fn simultaneous_pre_votes_elect_a_leader_in_the_next_term() {
+    let mut cluster = Cluster::with_leader(3);
+    cluster.crash(1);
+    for number in [2, 3] {
+        cluster.node(number).peer_unreachable_hint(id(1));
+        cluster.node(number).campaign().unwrap();
+    }
+    cluster.settle();
+    assert_eq!((cluster.leader(), cluster.node(2).soft_state().term), (Some(2), Term(2)));
+}
+
+#[test]
+fn a_pre_candidate_withdraws_for_a_longer_log_or_a_lower_id() {
+    for (rival, last_index, role) in [
+        (1, 2, Role::Follower),
+        (3, 3, Role::Follower),
+        (3, 2, Role::PreCandidate),
+        (1, 1, Role::PreCandidate),
+    ] {
+        let mut node = solo(2, 3, &[1, 1], 1);
+        node.campaign().unwrap();
+        drain(&mut node);
+        step(&mut node, rival, 2, pre_vote_request(entry_id(last_index, 1)));
+        assert_eq!(node.soft_state().role, role, "replica {rival} with {last_index} entries");
+    }
+}

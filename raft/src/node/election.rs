@@ -263,6 +263,12 @@ impl RaftNode {
                 term,
                 Body::PreVoteResponse { verdict, committed },
             );
+            // Two pre-candidates that grant each other's requests would split the vote, so the one with
+            // the shorter log, or else with the higher ID, withdraws.
+            let is_outranked = last != self.log.last() || from < self.config.id;
+            if self.role == Role::PreCandidate && is_outranked {
+                self.become_follower(self.ballot.term(), None);
+            }
         } else {
             self.refuse_pre_vote(from);
         }
