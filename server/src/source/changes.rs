@@ -6,7 +6,7 @@
 //! Invariants:
 //! - Revisions arrive whole, in order and without a gap. Every revision of etcd changes a key, so a
 //!   revision that the watch skips is reported as unavailable.
-//! - At most [`QUEUED_BYTES_MAX`] wait for the reader, or one response if that is larger.
+//! - At most [`QUEUED_BYTES_MAX`] wait for the reader, or one fragment or revision if that is larger.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -132,9 +132,14 @@ impl Watches {
     ) -> Result<(), ChangesError> {
         let space = Arc::new(Semaphore::new(queued_bytes_max));
         let mut watch = self.open(self.next).await?;
+        // The events that are not forwarded yet, and the first revision of the current response.
+        let (mut received, mut first) = (Vec::new(), None);
         loop {
-            let (events, head) = self.receive(&mut watch).await?;
-            let is_behind = span_of(&events) == CATCH_UP_REVISIONS;
+            let response = self.receive(&mut watch).await?;
+            received.extend(response.events);
+            first = first.or(received.first().map(revision_of));
+            let last = received.last().map_or(0, revision_of);
+            let events = take_whole_revisions(&mut received, response.fragment);
             let size_bytes = events.iter().map(size_of_event).sum::<usize>().min(queued_bytes_max);
             let revisions = group(events, &mut self.next)?;
             let share = Arc::clone(&space).acquire_many_owned(size_bytes as u32).await;
@@ -142,8 +147,14 @@ impl Watches {
             if !revisions.is_empty() && queue.send(Ok((revisions, share))).is_err() {
                 return Ok(());
             }
-            if is_behind {
-                self.open_ahead(head).await?;
+            if response.fragment {
+                continue;
+            }
+            if first
+                .take()
+                .is_some_and(|first| last.saturating_sub(first) == CATCH_UP_REVISIONS - 1)
+            {
+                self.open_ahead(response.header.unwrap_or_default().revision).await?;
             }
             while let Some((first, _)) = self.ahead.front()
                 && *first <= self.next
@@ -179,27 +190,21 @@ impl Watches {
         Ok(())
     }
 
-    /// Returns the events of the next response with all its fragments, and the source's revision.
+    /// Returns the next response, or the next fragment of one.
     async fn receive(
         &self,
         watch: &mut Streaming<WatchResponse>,
-    ) -> Result<(Vec<Event>, i64), ChangesError> {
-        let mut events = Vec::new();
-        loop {
-            let response = watch.message().await.map_err(with_cause)?;
-            let response = response.ok_or_else(|| Status::unavailable("the watch has ended"))?;
-            if self.next < response.compact_revision {
-                return Err(ChangesError::Unavailable(self.next));
-            }
-            if response.canceled {
-                let reason = format!("the source cancelled the watch: {}", response.cancel_reason);
-                return Err(Status::aborted(reason).into());
-            }
-            events.extend(response.events);
-            if !response.fragment {
-                return Ok((events, response.header.unwrap_or_default().revision));
-            }
+    ) -> Result<WatchResponse, ChangesError> {
+        let response = watch.message().await.map_err(with_cause)?;
+        let response = response.ok_or_else(|| Status::unavailable("the watch has ended"))?;
+        if self.next < response.compact_revision {
+            return Err(ChangesError::Unavailable(self.next));
         }
+        if response.canceled {
+            let reason = format!("the source cancelled the watch: {}", response.cancel_reason);
+            return Err(Status::aborted(reason).into());
+        }
+        Ok(response)
     }
 }
 
@@ -211,10 +216,13 @@ fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-/// The number of revisions from the first event to the last.
-fn span_of(events: &[Event]) -> i64 {
-    let (Some(first), Some(last)) = (events.first(), events.last()) else { return 0 };
-    revision_of(last).saturating_sub(revision_of(first)).saturating_add(1)
+/// Takes all events, except those of the last revision if a further fragment may continue it.
+fn take_whole_revisions(events: &mut Vec<Event>, has_more: bool) -> Vec<Event> {
+    let count = match events.last().map(revision_of).filter(|_| has_more) {
+        Some(last) => events.partition_point(|event| revision_of(event) < last),
+        None => events.len(),
+    };
+    events.drain(..count).collect()
 }
 
 /// Groups the events from revision `next` on by revision, and advances `next` past them.
@@ -252,6 +260,14 @@ mod tests {
         let revisions = group(events(&[3, 4, 4, 5, 6, 6, 7]), &mut next).unwrap();
         let sizes: Vec<_> = revisions.iter().map(|it| (it.number, it.changes.len())).collect();
         assert_eq!((sizes, next), (vec![(5, 1), (6, 2), (7, 1)], 8));
+    }
+
+    #[test]
+    fn only_the_last_revision_of_a_fragment_is_held_back() {
+        let mut received = events(&[3, 4, 4, 5, 5]);
+        assert_eq!(take_whole_revisions(&mut received, true), events(&[3, 4, 4]));
+        assert_eq!(take_whole_revisions(&mut received, true), []);
+        assert_eq!(take_whole_revisions(&mut received, false), events(&[5, 5]));
     }
 
     #[test]

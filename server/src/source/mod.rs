@@ -35,6 +35,8 @@ use crate::grpc_client::{self, Connection, Endpoint, with_cause};
 
 /// The time for connecting, and for a call that does little work.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The wait for each piece of a snapshot. corestone reads its whole store before it sends the first.
+const PIECE_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// The leases whose TTLs are requested at the same time.
 const LEASE_CALLS_MAX: usize = 64;
 
@@ -177,8 +179,11 @@ impl Source {
         self.head().await?;
         let request = tokio_stream::once(SnapshotRequest {});
         let mut pieces: Streaming<SnapshotResponse> =
-            self.connection().await.stream(Method::Snapshot, request).await?;
-        while let Some(piece) = pieces.message().await.map_err(with_cause)? {
+            within(PIECE_TIMEOUT, self.connection().await.stream(Method::Snapshot, request))
+                .await?;
+        while let Some(piece) =
+            within(PIECE_TIMEOUT, async { pieces.message().await.map_err(with_cause) }).await?
+        {
             output.write_all(&piece.blob).map_err(|error| {
                 Status::resource_exhausted(format!("cannot write the snapshot: {error}"))
             })?;

@@ -31,7 +31,8 @@ pub(super) async fn status(
     cx: &Context,
     request: StandbyStatusRequest,
 ) -> Result<StandbyStatusResponse, Status> {
-    let state = cx.local.state().await?;
+    // An operator lifts the fence if this says that the standby is not promoted.
+    let state = cx.local.current_state().await?;
     let mut status = StandbyStatusResponse { revision: state.revision, ..Default::default() };
     if !is_standby(&state) {
         return Ok(StandbyStatusResponse { state: "promoted".to_owned(), ..status });

@@ -21,6 +21,7 @@ mod reads;
 mod snapshot;
 mod writer;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use api::status::{self, TOO_MANY_REQUESTS};
 use link::Link;
 use local::Local;
 use shard::call::{Call, Message, Origin, Outcome, StandbyCall, StandbyResponse};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use crate::driver::mesh::{MESSAGES_MAX, Mesh};
@@ -70,7 +71,8 @@ async fn dispatch(cx: Arc<Context>, mut messages: mpsc::Receiver<Box<Message>>) 
     tokio::spawn(reads::confirm(Arc::clone(&cx), waiting_reads));
     tokio::spawn(link::measure_lag(Arc::clone(&cx)));
     tokio::spawn(copy::run(Arc::clone(&cx)));
-    let requests = Arc::new(Semaphore::new(REQUESTS_MAX));
+    // Dropping a request's sender cancels it.
+    let mut requests: BTreeMap<Origin, oneshot::Sender<()>> = BTreeMap::new();
     while let Some(message) = messages.recv().await {
         let refused = match *message {
             Message::Response(response) => {
@@ -78,16 +80,18 @@ async fn dispatch(cx: Arc<Context>, mut messages: mpsc::Receiver<Box<Message>>) 
                 continue;
             }
             Message::Call(origin, Call::Standby(call)) => {
-                let Ok(permit) = Arc::clone(&requests).try_acquire_owned() else {
-                    cx.local.respond(origin, failed(TOO_MANY_REQUESTS)).await;
-                    continue;
-                };
-                let cx = Arc::clone(&cx);
-                tokio::spawn(async move {
-                    serve(&cx, origin, *call).await;
-                    drop(permit);
-                });
-                continue;
+                requests.retain(|_, cancel| !cancel.is_closed());
+                let is_full = requests.len() == REQUESTS_MAX;
+                if !is_full {
+                    let (cancel, canceled) = oneshot::channel();
+                    requests.insert(origin, cancel);
+                    tokio::spawn(serve(Arc::clone(&cx), origin, *call, canceled));
+                }
+                is_full.then_some(origin)
+            }
+            Message::Call(origin, Call::Abandon) => {
+                requests.remove(&origin);
+                None
             }
             Message::Call(origin, read) => reads.try_send((origin, read)).err().map(|_| origin),
             other => unreachable!("{other:?} is not for the source thread"),
@@ -98,15 +102,29 @@ async fn dispatch(cx: Arc<Context>, mut messages: mpsc::Receiver<Box<Message>>) 
     }
 }
 
-async fn serve(cx: &Context, origin: Origin, call: StandbyCall) {
-    let response = match call {
-        StandbyCall::Status(request) => {
-            compare::status(cx, request).await.map(StandbyResponse::Status)
+/// A promotion that outlived its client could fence the source, or promote the standby, after the
+/// operator has given up.
+async fn serve(
+    cx: Arc<Context>,
+    origin: Origin,
+    call: StandbyCall,
+    canceled: oneshot::Receiver<()>,
+) {
+    let work = async {
+        match call {
+            StandbyCall::Status(request) => {
+                compare::status(&cx, request).await.map(StandbyResponse::Status)
+            }
+            StandbyCall::Promote(request) => {
+                promote::run(&cx, request).await.map(StandbyResponse::Promoted)
+            }
+            other => unreachable!("the replica serves {other:?}"),
         }
-        StandbyCall::Promote(request) => {
-            promote::run(cx, request).await.map(StandbyResponse::Promoted)
-        }
-        other => unreachable!("the replica serves {other:?}"),
+    };
+    let response = tokio::select! {
+        biased;
+        _ = canceled => Err(Status::cancelled("the client canceled the request")),
+        response = work => response,
     };
     let outcome = match response {
         Ok(response) => Outcome::Standby(Box::new(response)),

@@ -29,6 +29,9 @@ use crate::source::Source;
 const QUIET_TIME: Duration = Duration::from_secs(1);
 /// The stores are compared only after this part of that time.
 const PRECHECK_TIME: Duration = Duration::from_millis(100);
+/// Behind a fence, only the standby's own leader can spoil an attempt, and one attempt may outlast the
+/// wait.
+const FENCED_ATTEMPTS_MIN: u32 = 3;
 const WAIT_DEFAULT: Duration = Duration::from_secs(5);
 const WAIT_MAX: Duration = Duration::from_secs(3_600);
 
@@ -41,13 +44,6 @@ pub(super) async fn run(cx: &Context, request: PromoteRequest) -> Result<Promote
     if !is_standby(&state) {
         return Ok(PromoteResponse { revision: state.revision, comparison: None });
     }
-    // Until then it has no users, so nothing has checked the caller.
-    if !state.standby.is_some_and(|standby| standby.has_base) {
-        let message = "the standby has no complete snapshot of its source yet; wait until \
-                       `corestone ctl follow status` shows that it is following, or restore a \
-                       backup if the source is gone";
-        return Err(Status::failed_precondition(message));
-    }
     if request.bump_revision != 0 {
         return force(cx, request.bump_revision).await;
     }
@@ -56,16 +52,17 @@ pub(super) async fn run(cx: &Context, request: PromoteRequest) -> Result<Promote
     })?;
     cx.local.catch_up(head.revision, Instant::now() + wait).await?;
     if !request.fence {
-        return promote(cx, &source, QUIET_TIME, wait).await;
+        return promote(cx, &source, false, wait).await;
     }
     // What can fail or take long is tried while the source still serves its clients.
     verify(cx, &source).await?;
     let fenced = |error: Status| {
-        let advice = "the source may be fenced: promote again, or run `etcdctl alarm disarm` on it";
+        let advice = "the source may be fenced: promote again, or run `etcdctl alarm disarm` on it \
+                      once `corestone ctl follow status` shows that the standby is not promoted";
         Status::aborted(format!("{}; {advice}", error.message()))
     };
     fence(cx, &source).await.map_err(fenced)?;
-    promote(cx, &source, Duration::ZERO, wait).await.map_err(fenced)
+    promote(cx, &source, true, wait).await.map_err(fenced)
 }
 
 /// Raises the source's CORRUPT alarm, under which it refuses all writes and expires no lease.
@@ -78,22 +75,34 @@ async fn fence(cx: &Context, source: &Source) -> Result<(), Status> {
     Ok(())
 }
 
+/// Fails if an operator has lifted the fence.
+async fn check_fence(source: &Source) -> Result<(), Status> {
+    let request = AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
+    let response: AlarmResponse = source.call(Method::Alarm, request).await?;
+    match response.alarms.iter().any(|it| it.alarm() == AlarmType::Corrupt) {
+        true => Ok(()),
+        false => Err(Status::aborted("the standby is not promoted, because the fence was lifted")),
+    }
+}
+
 async fn promote(
     cx: &Context,
     source: &Source,
-    quiet_time: Duration,
+    is_fenced: bool,
     wait: Duration,
 ) -> Result<PromoteResponse, Status> {
     let deadline = Instant::now() + wait;
+    let mut attempts_due = if is_fenced { FENCED_ATTEMPTS_MIN } else { 1 };
     loop {
-        match attempt(cx, source, quiet_time, deadline).await {
+        attempts_due = attempts_due.saturating_sub(1);
+        match attempt(cx, source, is_fenced, deadline).await {
             Ok(Some(promoted)) => return Ok(promoted),
             Err(error) if is(&error, &NOT_STANDBY) => {
                 let revision = cx.local.current_state().await?.revision;
                 return Ok(PromoteResponse { revision, comparison: None });
             }
             Err(error) if !is(&error, &STANDBY_STEP_OUTDATED) => return Err(error),
-            _ if deadline <= Instant::now() => {
+            _ if attempts_due == 0 && deadline <= Instant::now() => {
                 return Err(Status::failed_precondition(format!(
                     "the standby is not promoted, because its source has kept changing for {wait:?}; \
                      stop the source's clients, or use --fence"
@@ -108,9 +117,10 @@ async fn promote(
 async fn attempt(
     cx: &Context,
     source: &Source,
-    quiet_time: Duration,
+    is_fenced: bool,
     deadline: Instant,
 ) -> Result<Option<PromoteResponse>, Status> {
+    let quiet_time = if is_fenced { Duration::ZERO } else { QUIET_TIME };
     let (head, quiet_until) = (source.head().await?, Instant::now() + quiet_time);
     sleep(PRECHECK_TIME.min(quiet_time)).await;
     if source.head().await? != head {
@@ -129,16 +139,24 @@ async fn attempt(
     {
         writer.write_encoded(step).await?;
     }
+    // After a step of the leader, the promotion would be refused, so the comparison would be wasted.
+    if cx.local.state().await?.standby.unwrap_or_default().sequence != writer.standby().sequence {
+        return Ok(None);
+    }
     let comparison = verify(cx, source).await?;
     sleep_until(quiet_until).await;
 
     let (revision, accounts) = (head.revision, writer.standby().accounts);
-    let is_unchanged = source.head().await? == head
-        && (comparison.revision, writer.state.revision) == (revision, revision)
+    // The revision is read last, so that a write has the least time to go unnoticed.
+    let is_unchanged = (comparison.revision, writer.state.revision) == (revision, revision)
         && snapshot::auth_version(source).await?.is_none_or(|version| version == accounts)
-        && !leases.refresh(source).await?;
+        && !leases.refresh(source).await?
+        && source.head().await? == head;
     if !is_unchanged {
         return Ok(None);
+    }
+    if is_fenced {
+        check_fence(source).await?;
     }
     writer.write(&Step::Promote { bump: 0 }).await?;
     Ok(Some(PromoteResponse { revision, comparison: Some(comparison) }))

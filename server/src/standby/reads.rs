@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::link::is_standby;
-use super::{Context, failed, text_of};
+use super::{Context, failed};
 
 /// The most reads that wait for the next request to the source.
 pub(super) const WAITING_MAX: usize = 10_000;
@@ -23,22 +23,21 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 pub(super) async fn confirm(cx: Arc<Context>, mut waiting: mpsc::Receiver<(Origin, Call)>) {
     let mut reads = Vec::new();
     while 0 < waiting.recv_many(&mut reads, WAITING_MAX).await {
-        let no_response = |_| Err(Status::unavailable("the source does not respond"));
-        let caught_up = timeout(2 * WAIT_MAX, catch_up(&cx)).await.unwrap_or_else(no_response);
+        let is_current = matches!(timeout(2 * WAIT_MAX, catch_up(&cx)).await, Ok(Ok(())));
         let verdict = match cx.local.current_state().await {
-            Ok(state) if is_standby(&state) => caught_up.map(|()| true),
+            Ok(state) if is_standby(&state) => is_current.then_some(true),
             // After the promotion, they are ordinary reads.
-            state => state.map(|_| false),
+            state => state.ok().map(|_| false),
         };
         for (origin, mut read) in reads.drain(..) {
-            match &verdict {
-                Ok(is_confirmed) => {
-                    if *is_confirmed {
+            match verdict {
+                Some(is_confirmed) => {
+                    if is_confirmed {
                         read.make_serializable();
                     }
                     cx.local.submit(origin, read).await;
                 }
-                Err(error) => cx.local.respond(origin, failed(refusal(error))).await,
+                None => cx.local.respond(origin, failed(refusal())).await,
             }
         }
     }
@@ -49,10 +48,9 @@ async fn catch_up(cx: &Context) -> Result<(), Status> {
     cx.local.catch_up(head.revision, Instant::now() + WAIT_MAX).await
 }
 
-fn refusal(error: &Status) -> status::Status {
-    let message = format!(
-        "corestone: this standby cannot confirm that it is current, so use a serializable read: {}",
-        text_of(error)
-    );
+/// The caller is not authenticated yet, so this names neither the source nor its error.
+fn refusal() -> status::Status {
+    let message = "corestone: this standby cannot confirm that it is current; use a serializable \
+                   read, and see `corestone ctl follow status`";
     status::Status::new(status::Code::Unavailable, message)
 }

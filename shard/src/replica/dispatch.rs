@@ -173,7 +173,14 @@ impl<M: PageMap> Replica<M> {
             Call::Keyspace(call) => keyspaces::change(cx, writes, origin, &call, &identity),
             Call::Standby(call) => standby::serve(cx, &self.leases, origin, *call),
             Call::MoveLeader { target } => self.membership.moves.begin(cx, origin, target),
-            Call::Insight(call) => insight::serve(cx, &self.watches, origin, (&call, &identity)),
+            Call::Insight(call) => {
+                insight::serve(
+                    cx,
+                    (&self.watches, &mut self.top_limiter),
+                    origin,
+                    (&call, &identity),
+                );
+            }
             Call::WatchCreate(create) => self.watches.create(cx, origin, &create, identity.user()),
             Call::WatchCancel { watch_id } => self.watches.cancel(cx, origin, watch_id),
             Call::WatchProgress { waits } => self.watches.request_progress(cx, origin, waits),
@@ -182,6 +189,7 @@ impl<M: PageMap> Replica<M> {
             Call::Abandon => {
                 self.reads.abandon(origin);
                 self.event_log.backups.on_stream_closed(origin);
+                standby::abandon(cx, origin);
             }
             Call::AbandonAll => {
                 self.reads.abandon_connection(origin);

@@ -12,19 +12,45 @@ use super::auth::access::{Identity, authorize_range, is_root, readable};
 use super::context::Context;
 use super::membership::keyspaces;
 use super::watch::Watches;
-use crate::call::{InsightCall, InsightResponse, KeyspaceResponse, Origin, Outcome, TopQuery};
+use crate::call::{
+    InsightCall, InsightResponse, KeyspaceResponse, Origin, Outcome, TopQuery, Unavailable,
+};
 use crate::config::RELEASE;
 use crate::observer::top;
+
+/// A `Top` call runs in one piece, so only this many are served in each period.
+const TOP_CALLS_MAX: u32 = 8;
+const TOP_PERIOD_US: u64 = 200_000;
+
+/// Counts the `Top` calls of the current period.
+#[derive(Debug, Default)]
+pub(super) struct TopLimiter {
+    calls: u32,
+    period_end_us: u64,
+}
+
+impl TopLimiter {
+    fn admits(&mut self, now_us: u64) -> bool {
+        if self.period_end_us <= now_us {
+            *self = TopLimiter { calls: 0, period_end_us: now_us + TOP_PERIOD_US };
+        }
+        self.calls = self.calls.saturating_add(1);
+        self.calls <= TOP_CALLS_MAX
+    }
+}
 
 #[cold]
 #[inline(never)]
 pub(super) fn serve<M: PageMap>(
     cx: &mut Context<M>,
-    watches: &Watches,
+    (watches, limiter): (&Watches, &mut TopLimiter),
     origin: Origin,
     (call, identity): (&InsightCall, &Identity),
 ) {
     let response = match call {
+        InsightCall::Top(_) if !limiter.admits(cx.now_us) => {
+            return cx.fail(origin, Unavailable::TooManyRequests);
+        }
         InsightCall::Top(query) => {
             InsightResponse::Top(top(cx, watches, origin.group, query, identity))
         }
@@ -83,5 +109,17 @@ fn overview<M: PageMap>(cx: &Context<M>, identity: &Identity) -> OverviewRespons
         is_root,
         readable: readable.collect(),
         keyspaces: keyspaces.collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_period_admits_a_fixed_number_of_top_calls() {
+        let mut limiter = TopLimiter::default();
+        let mut admitted = |now_us| (0..100).filter(|_| limiter.admits(now_us)).count();
+        assert_eq!([0, TOP_PERIOD_US - 1, TOP_PERIOD_US].map(&mut admitted), [8, 0, 8]);
     }
 }

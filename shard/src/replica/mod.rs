@@ -62,6 +62,7 @@ use engine::page::map::{PageMap, PageNumber};
 use engine::page::store::Store;
 use event_log::EventLog;
 use hosting::Hosting;
+use insight::TopLimiter;
 use lease::Leases;
 use membership::bootstrap::{self, Progress};
 use membership::{Membership, force};
@@ -120,6 +121,7 @@ pub(crate) struct Replica<M> {
     sender: Sender,
     receiver: Receiver,
     event_log: EventLog,
+    top_limiter: TopLimiter,
     /// Present in a hosted group.
     hosting: Option<Box<Hosting>>,
 }
@@ -184,6 +186,7 @@ impl<M: PageMap> Replica<M> {
             sender: Sender::default(),
             receiver: Receiver::default(),
             event_log: EventLog::new(&cx, recovered),
+            top_limiter: TopLimiter::default(),
             hosting: config.hosted.as_ref().map(|_| Box::default()),
             cx,
         })

@@ -8,6 +8,7 @@
 
 use api::Reject;
 use engine::page::map::PageMap;
+use net::etcd::proto::corestonepb::StandbyStatusResponse;
 
 use super::context::{Context, Stage};
 use super::lease::Leases;
@@ -47,6 +48,13 @@ fn pass_on<M: PageMap>(cx: &mut Context<M>, origin: Origin, call: Call) {
     }
 }
 
+/// Lets the source thread cancel the request of a client that has left.
+pub(super) fn abandon<M: PageMap>(cx: &mut Context<M>, origin: Origin) {
+    if cx.engine.is_standby() && cx.config.raft.has_source {
+        pass_on(cx, origin, Call::Abandon);
+    }
+}
+
 /// Serves a call that has been authorized.
 #[cold]
 #[inline(never)]
@@ -59,6 +67,19 @@ pub(super) fn serve<M: PageMap>(
     let response = match call {
         StandbyCall::Status(_) | StandbyCall::Promote(_) if cx.engine.standby().is_none() => {
             return cx.respond(origin, Outcome::Refused(Reject::NotStandby));
+        }
+        // A promotion is final, and the member may have been restarted without a source since.
+        StandbyCall::Status(_) if !cx.engine.is_standby() => {
+            let (state, revision) = ("promoted".to_owned(), cx.engine.revision());
+            Some(StandbyResponse::Status(StandbyStatusResponse {
+                state,
+                revision,
+                ..Default::default()
+            }))
+        }
+        // Until then this member has no users, so nothing has checked the caller.
+        StandbyCall::Promote(_) if cx.engine.standby().is_some_and(|it| !it.has_base) => {
+            return cx.respond(origin, Outcome::Refused(Reject::StandbyLoading));
         }
         StandbyCall::Status(_) | StandbyCall::Promote(_) => {
             return pass_on(cx, origin, Call::Standby(Box::new(call)));

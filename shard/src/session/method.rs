@@ -28,7 +28,7 @@ pub(super) struct MethodProperties {
 pub(super) enum Held {
     /// Nothing, or only what a recipe releases itself.
     Nothing,
-    /// A read that may be queued or running.
+    /// A read, or a request to a standby's source thread, that may be queued or running.
     Read,
     /// The stream's watches.
     Watches,
@@ -67,8 +67,9 @@ pub(super) fn properties(method: Method) -> MethodProperties {
         // A transaction is a read or a write, depending on its operations.
         Method::Txn => MethodProperties { held: Held::Read, outlives_reset: true, ..plain },
         Method::Watch => MethodProperties { held: Held::Watches, ..plain },
-        Method::Lock | Method::Campaign | Method::StandbyStatus | Method::StandbyPromote => {
-            MethodProperties { may_block: true, ..plain }
+        Method::Lock | Method::Campaign => MethodProperties { may_block: true, ..plain },
+        Method::StandbyStatus | Method::StandbyPromote => {
+            MethodProperties { held: Held::Read, may_block: true, ..plain }
         }
         Method::Status | Method::Top | Method::Overview | Method::HealthCheck => {
             MethodProperties { is_monitoring: true, ..plain }

@@ -130,6 +130,9 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("PREFIXES_MAX", Count, "Listed prefixes"),
         ("ROWS_MAX", Count, "Rows of any other list"),
     ]),
+    ("shard/src/replica/insight.rs", &[
+        ("TOP_CALLS_MAX", Count, "Calls of `top`, per keyspace or shard of a member"),
+    ]),
     ("shard/src/replica/watch/slow.rs", &[("EXAMINED_MAX", Count, "Watches that `top` examines")]),
     ("server/src/audit/mod.rs", &[
         ("QUEUE_BYTES_MAX", Bytes, "[Audit lines](audit-log.md#dropped-lines) that wait for the file"),

@@ -228,6 +228,7 @@ pub(super) fn on_message(world: &mut World, slot: usize, message: Message) {
             }
             Ok(())
         }
+        Message::Call(_, Call::Abandon) => Ok(()),
         other => violation(format!("member {slot} sends its source thread {other:?}")),
     };
     world.checks.report(checked);

@@ -133,8 +133,8 @@ fn nothing_is_served_before_the_first_snapshot_is_complete() {
         }
         let member = &standby.members()[0];
         assert_refused(ctl(member, "get early/0/0"), LOADING);
-        assert_refused(ctl(member, "follow promote --fence --wait=1h"), "no complete snapshot");
-        assert_refused(ctl(member, "follow promote --force"), "no complete snapshot");
+        assert_refused(ctl(member, "follow promote --fence --wait=1h"), LOADING);
+        assert_refused(ctl(member, "follow promote --force"), LOADING);
 
         wait_for_full_store(&standby);
         kill_and_raise_quota(&mut standby);
@@ -206,9 +206,10 @@ fn another_cluster_is_not_followed() {
     crash(&mut standby, &[0]);
     let reason = "but this standby is a copy of cluster";
     standby.members()[0].log().wait_for(reason, TIMEOUT).unwrap();
-    for words in ["follow status", "follow promote --fence", "get k"] {
+    for words in ["follow status", "follow promote --fence"] {
         assert_refused(ctl(&standby.members()[0], words), reason);
     }
+    assert_refused(ctl(&standby.members()[0], "get k"), "cannot confirm that it is current");
     let kvs = list(&retry_rpc(&url, "KV.Range", r#"key: "k" serializable: true"#), "kvs");
     assert_eq!(text(&kvs[0], "value"), "source");
     rpc(&other.client_url(0), "KV.Put", r#"key: "unfenced""#).unwrap();

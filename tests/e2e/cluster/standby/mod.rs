@@ -56,7 +56,10 @@ fn ctl(member: &Member, words: &str) -> Result<String, String> {
     let (host, port) = member.binary_address();
     let mut command = Command::new(corestone_binary());
     command.args(["ctl", &format!("--endpoints={host}:{port}")]);
-    command.arg(format!("--command-timeout={}s", TIMEOUT.as_secs())).args(words.split(' '));
+    if !words.contains("--command-timeout") {
+        command.arg(format!("--command-timeout={}s", TIMEOUT.as_secs()));
+    }
+    command.args(words.split(' '));
     let output = command.output().unwrap();
     let [out, errors] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
     if output.status.success() { Ok(out) } else { Err(out + &errors) }

@@ -61,6 +61,25 @@ fn a_source_that_takes_writes_must_be_fenced() {
 }
 
 #[test]
+fn a_promotion_ends_with_its_client() {
+    let _guard = run_exclusively();
+    let source = start_source(&crate::corestone(), 1);
+    let writes = Writes::start(urls(&source), for_this_run("standby"));
+    let directory = tempfile::tempdir().unwrap();
+    let audit_log = directory.path().join("audit.log");
+    let standby = start_standby(&source, 1, &[&format!("--audit-log={}", audit_log.display())]);
+    head(&standby.client_url(0));
+    let member = &standby.members()[0];
+    assert_refused(ctl(member, "follow promote --wait=1h --command-timeout=900ms"), "deadline");
+    super::eventually(|| match std::fs::read_to_string(&audit_log).unwrap() {
+        lines if lines.contains("the client canceled the request") => Ok(()),
+        lines => Err(lines),
+    });
+    writes.stop();
+    assert_eq!(ctl_json(member, "follow status")["state"], "following");
+}
+
+#[test]
 fn a_lease_that_runs_out_behind_the_fence_is_handed_over() {
     for_each_source(|program| {
         let source = start_source(program, 1);
