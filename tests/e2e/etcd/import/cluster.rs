@@ -97,6 +97,24 @@ fn a_member_that_is_imported_while_the_others_run_etcd_waits_and_then_catches_up
 }
 
 #[test]
+fn members_that_started_empty_do_not_outvote_etcds_data() {
+    let Some(etcd) = real_etcd() else { return };
+    let mut cluster = start(&etcd);
+    for number in 0..3 {
+        cluster.member(number).terminate();
+    }
+    // As with a disk that is not mounted. The same flags give the same IDs as etcd's.
+    for number in [1, 2] {
+        std::fs::remove_dir_all(cluster.member(number).data_directory()).unwrap();
+    }
+    import(&mut cluster, &[1, 2]);
+    switch_to_corestone(cluster.member(0));
+    cluster.member(0).spawn();
+    cluster.member(0).log().wait_for("it runs without etcd's data", TIMEOUT).unwrap();
+    assert!(!cluster.member(0).data_directory().join("corestone.json").exists());
+}
+
+#[test]
 fn members_that_all_differ_take_the_newest_log_over_tls() {
     let Some(etcd) = real_etcd() else { return };
     // The last member must stay the leader for a moment after it has lost its quorum.
