@@ -260,7 +260,7 @@ impl Context {
     }
 
     /// Keeps a request with this priority, or else as a slow one. A stream's duration is no latency, and
-    /// the calls that watch the member are no load worth showing.
+    /// the calls that monitor the member are not counted as load.
     #[cold]
     #[inline(never)]
     fn sample(&mut self, call: &CallRecord, claim: &Claim, status: &Status, priority: Option<f64>) {

@@ -221,7 +221,7 @@ const REQUESTS: &[Flag] = &[
     switch("enable-grpc-gateway", "true", "Serve the v3 API as JSON over HTTP on the client URLs."),
     switch("enable-console", "false",
         "Serve the web console at `/ui` on the client URLs. Web pages of other origins may then call \
-         the API only if `--cors` names them."),
+         the API only if `--cors` names them, except to read a member's status."),
     urls("cors", "*",
         "Comma-separated origins that web pages may call from, as in `https://example.com:8443`. \
          Other origins get no CORS headers, so browsers refuse the response. Without \

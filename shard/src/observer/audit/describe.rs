@@ -4,7 +4,7 @@
 //! - A description has no value, password or password hash.
 //! - Its size is bounded, however large the request is.
 
-use api::{Access, AlarmAction, AlarmType, AuthChange, Command, RequestOp, TxnRequest};
+use api::{Access, AlarmAction, AlarmType, AuthChange, Command, RequestOp};
 use engine::command;
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ use super::{AuditKey, AuditLine};
 use crate::call::{AuthCall, Call, KeyspaceCall, MemberChange, StandbyCall};
 use crate::log_fields::{hex_id, text, url_list};
 
-/// The most keys in one line, and the most bytes of each.
+/// The most keys of each branch of a transaction, and the most bytes of a key.
 const KEYS_MAX: usize = 1_024;
 const KEY_BYTES_MAX: usize = 1_024;
 /// The most bytes of the name in a login.
@@ -119,8 +119,9 @@ fn of_command(command: &Command<'_>) -> AuditLine {
         }
         Command::Txn(txn) => {
             let mut line = line("txn", []);
-            let omitted = add_writes(txn, None, &mut line.keys);
-            line.details.extend((0 < omitted).then(|| ("omitted_keys", json!(omitted))));
+            for (branch, ops) in [(true, &txn.success), (false, &txn.failure)] {
+                add_writes(ops, branch, &mut line);
+            }
             line
         }
         Command::Compact { revision } => line("compact", [("compact_revision", json!(revision))]),
@@ -140,24 +141,35 @@ fn of_command(command: &Command<'_>) -> AuditLine {
     }
 }
 
-/// Lists the writes of both branches. Returns the number that did not fit.
-fn add_writes(txn: &TxnRequest<'_>, outer: Option<bool>, keys: &mut Vec<AuditKey>) -> usize {
-    let mut omitted = 0;
-    for (succeeded, ops) in [(true, &txn.success), (false, &txn.failure)] {
-        let branch = outer.or(Some(succeeded));
-        for op in ops {
-            match op {
-                RequestOp::Range(_) => {}
-                RequestOp::Txn(nested) => omitted += add_writes(nested, branch, keys),
-                _ if keys.len() == KEYS_MAX => omitted += 1,
-                RequestOp::Put(put) => keys.push(AuditKey { branch, ..key("put", put.key, b"") }),
-                RequestOp::DeleteRange(delete) => {
-                    keys.push(AuditKey { branch, ..key("delete", delete.key, delete.range_end) });
-                }
+/// Lists the writes of a branch. Each branch has its own bound, so that the one that does not run cannot
+/// displace the other.
+fn add_writes(ops: &[RequestOp<'_>], branch: bool, line: &mut AuditLine) {
+    for op in ops {
+        let (action, start, range_end) = match op {
+            RequestOp::Range(_) => continue,
+            RequestOp::Txn(nested) => {
+                add_writes(&nested.success, branch, line);
+                add_writes(&nested.failure, branch, line);
+                continue;
             }
+            RequestOp::Put(put) => ("put", put.key, &[][..]),
+            RequestOp::DeleteRange(delete) => ("delete", delete.key, delete.range_end),
+        };
+        let count = &mut line.writes_by_branch[usize::from(branch)];
+        *count += 1;
+        if *count <= KEYS_MAX {
+            line.keys.push(AuditKey { branch: Some(branch), ..key(action, start, range_end) });
         }
     }
-    omitted
+}
+
+/// A peer URL without its `user:password@`, which has no effect.
+fn without_credentials(url: &str) -> String {
+    let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + 3));
+    match rest.rsplit_once('@').filter(|_| !scheme.starts_with("unix")) {
+        Some((_, address)) => [scheme, address].concat(),
+        None => url.to_owned(),
+    }
 }
 
 fn of_auth_change(change: &AuthChange<'_>) -> AuditLine {
@@ -193,7 +205,11 @@ fn of_auth_change(change: &AuthChange<'_>) -> AuditLine {
 }
 
 fn of_member_change(change: &MemberChange) -> AuditLine {
-    let (member, urls) = (|id: &u64| ("member", hex_id(*id)), |urls| ("peer_urls", url_list(urls)));
+    let member = |id: &u64| ("member", hex_id(*id));
+    let urls = |urls: &[String]| {
+        let urls: Vec<_> = urls.iter().map(|url| without_credentials(url)).collect();
+        ("peer_urls", url_list(&urls))
+    };
     match change {
         MemberChange::Add { peer_urls, is_learner } => {
             line("member-add", [urls(peer_urls), ("learner", json!(is_learner))])

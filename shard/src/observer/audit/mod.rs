@@ -23,6 +23,8 @@ use crate::session::Context;
 /// A call that has been silent for this long gets its line. A dropped keyspace responds to nothing.
 const SILENCE_US_MAX: u64 = 600_000_000;
 const REVIEW_INTERVAL_US: u64 = 10_000_000;
+/// The most keys in the line of a call that had no effect, which even a client without a login can make.
+const REFUSED_KEYS_MAX: usize = 8;
 
 /// One line of the audit log, without its time. It holds no value, password or token.
 #[derive(Debug, Default)]
@@ -43,6 +45,8 @@ pub struct AuditLine {
     pub details: Vec<(&'static str, Value)>,
     /// `ok`, `error`, or `unknown` if the call may have had its effect.
     pub result: &'static str,
+    /// The number of writes in a transaction's failure and success branches, listed in `keys` or not.
+    writes_by_branch: [usize; 2],
 }
 
 /// A key or a range of keys in an [`AuditLine`].
@@ -120,13 +124,11 @@ impl AuditTrail {
     /// Completes the line that a replica's message responds to, if there is one.
     #[inline(never)]
     pub fn on_message(&mut self, message: &Message, users: UserOfToken<'_>, fx: &mut Effects) {
-        let (origin, outcome) = match message {
-            Message::Put(ack) => (ack.origin, Err(ack.revision)),
+        let origin = match message {
+            Message::Put(ack) => ack.origin,
             Message::Response(response) => match &response.outcome {
-                // A lock's reads have the same origin as its writes.
-                Outcome::Range(_) | Outcome::ReadTxn(_) => return,
                 Outcome::Backup(Ok(piece)) if piece.checksum.is_none() => return,
-                outcome => (response.origin, Ok(outcome)),
+                _ => response.origin,
             },
             _ => return,
         };
@@ -134,17 +136,14 @@ impl AuditTrail {
         let Some((&id, _)) = oldest else { return };
         let mut pending = self.pending.remove(&id).expect("it was found above");
         pending.find_user(origin, users);
-        if let Some(status) = outcome.ok().and_then(error_status) {
-            let is_uncertain = matches!(outcome, Ok(Outcome::Failed(why)) if why.may_have_effect())
-                && !pending.is_read;
-            let result = if is_uncertain { "unknown" } else { "error" };
-            return pending.fail(result, &status.message, fx);
+        match message {
+            Message::Put(ack) => {
+                pending.line.details.push(("revision", json!(ack.revision)));
+                pending.emit("ok", fx);
+            }
+            Message::Response(response) => pending.complete(&response.outcome, fx),
+            _ => unreachable!("only these have an origin"),
         }
-        match outcome {
-            Ok(outcome) => add_result(&mut pending.line, outcome),
-            Err(revision) => pending.line.details.push(("revision", json!(revision))),
-        }
-        pending.emit("ok", fx);
     }
 
     /// Completes the lines of the calls that have been silent for too long, or all if the core stops.
@@ -174,13 +173,34 @@ impl Pending {
         }
     }
 
+    fn complete(mut self, outcome: &Outcome, fx: &mut Effects) {
+        let Some(status) = error_status(outcome) else {
+            add_result(&mut self.line, outcome);
+            return self.emit("ok", fx);
+        };
+        let may_have_effect = match outcome {
+            Outcome::Failed(why) => why.may_have_effect() && !self.is_read,
+            // The promotion may have fenced the source, or its last step may still be committed.
+            Outcome::Standby(_) => true,
+            _ => false,
+        };
+        if !may_have_effect {
+            self.line.keys.truncate(REFUSED_KEYS_MAX);
+        }
+        self.fail(if may_have_effect { "unknown" } else { "error" }, &status.message, fx);
+    }
+
     fn fail(mut self, result: &'static str, error: &str, fx: &mut Effects) {
         self.line.details.push(("error", json!(error)));
         self.emit(result, fx);
     }
 
     fn emit(self, result: &'static str, fx: &mut Effects) {
-        fx.push(Effect::Audit(Box::new(AuditLine { result, ..self.line })));
+        let mut line = AuditLine { result, ..self.line };
+        let omitted = line.writes_by_branch.iter().sum::<usize>().saturating_sub(line.keys.len());
+        line.details.extend((0 < omitted).then(|| ("omitted_keys", json!(omitted))));
+        line.keys.shrink_to_fit();
+        fx.push(Effect::Audit(Box::new(line)));
     }
 }
 
@@ -194,6 +214,7 @@ fn add_result(line: &mut AuditLine, outcome: &Outcome) {
         }
         Outcome::Applied(Response::Txn(txn)) => {
             line.keys.retain(|key| key.branch == Some(txn.succeeded));
+            line.writes_by_branch[usize::from(!txn.succeeded)] = 0;
             line.details.push(("succeeded", json!(txn.succeeded)));
             txn.revision
         }

@@ -363,7 +363,9 @@ impl Recipe {
         if is_given_up && is_waiting && !context.is_stopping {
             let call =
                 self.change_own(false, context).expect("the key passed validation when it was put");
-            self.send_as_client(call, context);
+            // A read may still be outstanding, and the audit log must not take its response for this one.
+            let request_id = (self.connection, self.stream | 1 << 63);
+            context.send_as(self.route, request_id, &self.claim, call);
         }
     }
 

@@ -1,21 +1,16 @@
-//! Serves the files of the web console under `/ui/`, and keeps the pages of other origins from writing
-//! through the API that the console uses.
+//! Serves the files of the web console under `/ui/`, if `--enable-console` is set.
 //!
-//! Invariants:
-//! - Every file is sent with a content security policy that allows only the console's own scripts and
-//!   styles, and requests to the cluster's members.
-//! - Nothing here applies unless `--enable-console` is set.
+//! Invariant: every file is sent with a content security policy that allows only the console's own
+//! scripts and styles, and requests to the cluster's members.
 
 use std::collections::BTreeSet;
 
-use net::etcd::json;
-use net::etcd::method::Method;
 use net::http2::HttpFields;
 use net::url::Url;
 
-use super::gateway;
+use super::access::text_response;
 use super::probe::{HttpResponse, TEXT};
-use crate::input::{ConnectionId, ListenerKind};
+use crate::input::ListenerKind;
 use crate::session::Context;
 use crate::session::connection::Client;
 
@@ -34,17 +29,14 @@ pub(super) fn serve(
     if client.port != ListenerKind::Client || files.is_empty() {
         return None;
     }
-    let text = |status, line: &str| HttpResponse {
-        status,
-        content_type: TEXT,
-        body: format!("{line}\n").into_bytes(),
-    };
     let name = match name.strip_prefix('/') {
         _ if verb != "GET" => {
-            return Some((text(405, "Method Not Allowed"), HttpFields::default()));
+            return Some((text_response(405, "Method Not Allowed"), HttpFields::default()));
         }
         // The address is relative, so it holds behind a proxy that adds a prefix.
-        None => return Some((text(302, "Found"), [("Location", "ui/".to_owned())].into())),
+        None => {
+            return Some((text_response(302, "Found"), [("Location", "ui/".to_owned())].into()));
+        }
         Some("") => "index.html",
         Some(name) => name,
     };
@@ -65,10 +57,15 @@ pub(super) fn serve(
     Some((HttpResponse { status: 200, content_type, body: body.to_vec() }, fields.into()))
 }
 
-fn policy(context: &Context) -> String {
+/// The origins at which the members serve their consoles.
+pub(super) fn member_origins(context: &Context) -> BTreeSet<String> {
     let members = context.directory.catalog().into_iter().flat_map(|catalog| &catalog.members);
     let urls = members.flat_map(|member| &member.client_urls);
-    let origins: BTreeSet<_> = urls.filter_map(|url| origin_of(url)).collect();
+    urls.filter_map(|url| origin_of(url)).collect()
+}
+
+fn policy(context: &Context) -> String {
+    let origins = member_origins(context);
     let origins: String = origins.iter().take(ORIGINS_MAX).flat_map(|it| [" ", it]).collect();
     format!(
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src \
@@ -83,47 +80,6 @@ fn origin_of(url: &str) -> Option<String> {
     let authority = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"))?;
     let is_plain = authority.bytes().all(|it| it.is_ascii_alphanumeric() || b".-:".contains(&it));
     (is_plain && origin.len() <= ORIGIN_BYTES_MAX).then_some(origin)
-}
-
-/// The headers of a request that decide whether a page of another origin made it.
-pub(super) struct Source<'a> {
-    /// Empty unless a browser sent the request.
-    pub origin: &'a str,
-    pub host: &'a str,
-}
-
-/// The refusal of a call, or of its preflight request, from a page that `--cors` does not name. The
-/// consoles of other members may ask for this member's state and load.
-pub(super) fn check_origin(
-    (connection, client): (ConnectionId, &Client),
-    (verb, path): (&str, &str),
-    Source { origin, host }: Source<'_>,
-    context: &mut Context,
-) -> Option<HttpResponse> {
-    let options = &context.config.clients;
-    if options.console_files.is_empty() || origin.is_empty() {
-        return None;
-    }
-    // A proxy may have ended the TLS connection, so a plain connection accepts both schemes.
-    let plain = origin.strip_prefix("http://").filter(|_| !client.is_tls);
-    let authority = origin.strip_prefix("https://").or(plain);
-    let is_trusted = authority.is_some_and(|authority| authority.eq_ignore_ascii_case(host))
-        || options.cors_origins.iter().any(|allowed| allowed == origin);
-    let is_open = match json::method_of_path(path) {
-        Some(method) => matches!(method, Method::Status | Method::Overview | Method::Top),
-        // A browser sends a gRPC request only after a preflight request.
-        None => verb != "OPTIONS" && !gateway::is_path(path),
-    };
-    if is_trusted || is_open {
-        return None;
-    }
-    let message = "refused an HTTP request from a page of another origin";
-    let reason = "with --enable-console, a web page of another origin may call this member only if \
-                  --cors names that origin";
-    let details = vec![("origin", crate::log_fields::text(origin))];
-    context.log.on_refused(connection, (message, reason), details, context.now_us);
-    let body = format!("corestone: {reason}\n").into_bytes();
-    Some(HttpResponse { status: 403, content_type: TEXT, body })
 }
 
 #[cfg(test)]

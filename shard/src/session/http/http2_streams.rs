@@ -12,8 +12,8 @@ use api::status;
 use net::http1::REQUEST_MS_MAX;
 use net::http2::{HttpFields, HttpRequest, StreamId, Transmit};
 
-use super::access;
-use super::console::{self, Source};
+use super::access::{self, Source};
+use super::console;
 use super::gateway::{self, GatewayCall, GatewayRequest};
 use super::probe::{self, HttpResponse, Probe};
 use super::response_writer::{ResponseWriter, StreamWriter};
@@ -61,7 +61,7 @@ impl PlainStreams {
         let source = Source { origin: &origin, host: &host };
         let refusal = access::check_http2(client, context)
             .or_else(|| access::check_host(client, &host, context))
-            .or_else(|| console::check_origin(client, (&verb, path), source, context));
+            .or_else(|| access::check_origin(client, (&verb, path), source, context));
         if let Some(refusal) = refusal {
             let fields = &HttpFields::default();
             return respond(&mut StreamWriter { transmit, id, fields }, &refusal);

@@ -12,8 +12,8 @@ pub(crate) mod http2_streams;
 pub(crate) mod probe;
 mod response_writer;
 
+use access::Source;
 use api::status::{STOPPED, Status};
-use console::Source;
 use gateway::{GatewayCall, GatewayRequest};
 use net::grpc::metadata::{decode_timeout, strip_bearer};
 use net::http1::{BodyLimit, Http1, Request};
@@ -120,7 +120,7 @@ impl HttpSession {
             let client = (connection, &self.client);
             let (line, Request { origin, host, .. }) = ((request.verb, request.path), request);
             let refusal = access::check_host(client, host, context)
-                .or_else(|| console::check_origin(client, line, Source { origin, host }, context));
+                .or_else(|| access::check_origin(client, line, Source { origin, host }, context));
             if let Some(refusal) = refusal {
                 self.http.omit_cors();
                 self.respond(&refusal);

@@ -99,6 +99,39 @@ fn writes_have_their_keys_and_results_and_reads_have_no_line() {
 }
 
 #[test]
+fn the_branch_that_does_not_run_cannot_displace_the_keys_of_the_other() {
+    let mut audited = Audited::start();
+    let (ctl, mut http) = (Tool::ctl(&audited.member), connect(&audited.member));
+    let delete = json!({"request_delete_range": {"key": encoded("/padding")}});
+    let padding = vec![json!({"request_txn": {"success": vec![delete; 64]}}); 17];
+    let put = [json!({"request_put": put_request("/hidden", "v")})];
+    let never = [json!({"key": encoded("/none"), "target": "VERSION", "version": 1})];
+    let txn = json!({"compare": never, "success": padding, "failure": put});
+    http.call("kv/txn", &[], &txn.to_string());
+    let txn = json!({"success": padding, "failure": put}).to_string();
+    http.call("kv/txn", &[], &txn);
+    enable_auth(&ctl);
+    assert_ne!(http.exchange("POST /v3/kv/txn", &["Host: member"], &txn).0.status(), 200);
+
+    let mut lines = audited.finish();
+    lines.retain(|line| line["operation"] == "txn");
+    let counts =
+        |line: &Value| json!([line["keys"].as_array().unwrap().len(), line["omitted_keys"]]);
+    let counts: Value = lines.iter().map(counts).collect();
+    assert_eq!(counts, json!([[1, null], [1024, 64], [8, 17 * 64 + 1 - 8]]));
+    assert_eq!(lines[0]["keys"][0]["key"], "/hidden");
+}
+
+#[test]
+fn a_peer_url_is_logged_without_its_password() {
+    let mut audited = Audited::start();
+    let ctl = Tool::ctl(&audited.member);
+    ctl.ok("member add other --learner --peer-urls=http://user:secret@127.0.0.1:1");
+    let added = json!({"operation": "member-add", "peer_urls": ["http://127.0.0.1:1"]});
+    assert_match(&audited.finish(), &[added]);
+}
+
+#[test]
 fn logins_and_changes_of_users_name_the_caller_and_no_password() {
     let mut audited = Audited::start();
     let ctl = Tool::ctl(&audited.member);

@@ -73,14 +73,21 @@ fn a_page_of_another_origin_cannot_write() {
     assert_eq!(Tool::ctl(&server.member).ok("get key"), "");
     assert_eq!(log_line(&server.member, "of another origin")["origin"], "https://other.example");
 
-    // The consoles of the other members ask for these.
-    for path in ["maintenance/status", "insight/overview", "insight/top"] {
-        let (head, _) = http.exchange(&format!("OPTIONS /v3/{path}"), &foreign, "");
+    // The consoles of the other members ask for these. Only the last one shows keys and clients.
+    let of_member = format!("Origin: {}", server.member.client_url());
+    for (path, origin) in [
+        ("maintenance/status", foreign[1]),
+        ("insight/overview", foreign[1]),
+        ("insight/top", &of_member),
+        ("insight/top", "Origin: https://localhost:1"),
+    ] {
+        let (head, _) = http.exchange(&format!("OPTIONS /v3/{path}"), &[foreign[0], origin], "");
         assert!(
             head.header("access-control-allow-headers").unwrap().contains("corestone-keyspace")
         );
-        http.call(path, &foreign[1..], "{}");
+        http.call(path, &[origin], "{}");
     }
+    assert_eq!(http.exchange("POST /v3/insight/top", &foreign, "{}").0.status(), 403);
     http.call("kv/put", &["Origin: http://member"], &put);
     let named = member(&["--enable-console", "--cors=https://other.example"]);
     connect(&named).call("kv/put", &foreign[1..], &put);
