@@ -49,15 +49,15 @@ export function icicle(root, open) {
   };
   /** @param {Branch} parent @param {number} offset @returns {import("./dom.js").Children} */
   const blocksBelow = (parent, offset) => {
-    const blocks = parent.children.map((branch) => {
+    const children = parent.children.filter((branch) => branch.bytes >= SHARE_MIN * root.bytes);
+    const blocks = children.map((branch) => {
       const start = offset;
       offset += branch.bytes;
       const label = toEscaped(branch.prefix.slice(parent.prefix.length));
       return [block(label, branch, start, () => open(branch.prefix)), blocksBelow(branch, start)];
     });
-    return blocks.length > 0
-      ? [blocks, block("Other keys", { ...remainderOf(parent), depth: parent.depth + 1 }, offset)]
-      : [];
+    const rest = { ...remainderOf({ ...parent, children }), depth: parent.depth + 1 };
+    return blocks.length > 0 ? [blocks, block("Other keys", rest, offset)] : [];
   };
   const blocks = blocksBelow(root, 0);
   return svg(

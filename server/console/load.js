@@ -1,4 +1,4 @@
-// The Load page: who makes the requests, over all members that the browser can reach.
+// The Load page: which clients make the requests, over all members that the browser can reach.
 
 import { h, update } from "./dom.js";
 import { send } from "./gateway.js";

@@ -44,7 +44,7 @@ async function authenticate(keyspace, name, password) {
   }
 }
 
-/** Resolves when the page may go on, and reloads it if the user or the keyspace changes. @returns {Promise<void>} */
+/** Resolves when the page may continue, and reloads it if the user or the keyspace changes. @returns {Promise<void>} */
 function logIn() {
   const previous = session.credentials()?.user;
   const user = textInput({
@@ -89,7 +89,7 @@ function logIn() {
         h("h1", { class: "brand" }, h("img", { src: "icon.svg", alt: "" }), "corestone"),
         note(
           previous
-            ? "Your login has expired. Log in to go on where you were."
+            ? "Your login has expired. Log in to continue where you were."
             : `Log in to ${location.host}.`,
         ),
         field("User", user),

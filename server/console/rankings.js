@@ -72,7 +72,7 @@ function slowest({ clients, methods, prefixes }) {
 /** @param {Merged} load @param {Measure} measure */
 export function conclusions(load, measure) {
   const { total, slowWatchers } = load;
-  return findings("Who makes the load", [
+  return findings("What causes the load", [
     ...(measure === "latency" ? slowest(load) : busiest(load, measure)),
     slowWatchers.length > 0 && [
       h("strong", {}, plural(slowWatchers.length, "watcher")),

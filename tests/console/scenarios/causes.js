@@ -50,7 +50,7 @@ export function causes(fixture) {
 
     const tab = await Tab.open(t, fixture);
     await tab.goTo("Load");
-    const load = tab.region("Who makes the load");
+    const load = tab.region("What causes the load");
     await tab.expectText(
       load,
       new RegExp(
@@ -107,7 +107,7 @@ export function causes(fixture) {
         "m1",
       ]);
     });
-    await tab.expectText(tab.region("Who makes the load"), /1 watcher cannot keep up/);
+    await tab.expectText(tab.region("What causes the load"), /1 watcher cannot keep up/);
     // The key has no prefix, and its bytes are history.
     await tab.goTo("Space");
     await tab.expectText(

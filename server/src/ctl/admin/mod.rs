@@ -41,7 +41,7 @@ pub(super) enum AdminCommand {
     ///
     /// There is no time limit unless --command-timeout is given.
     Usage(usage::UsageArguments),
-    /// Show who makes the load: requests, bytes and latency by prefix, client and user
+    /// Show the load: requests, bytes and latency by prefix, client and user
     ///
     /// Each member counts only its own clients, so give all endpoints, or use --cluster.
     Top(top::TopArguments),
