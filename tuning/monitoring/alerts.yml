@@ -100,7 +100,7 @@ groups:
           summary: "{{ $labels.instance }} receives requests faster than it can process them."
 
       - alert: CorestoneStandbyLagging
-        expr: corestone_standby_lag_milliseconds > 30000
+        expr: corestone_standby_lag_seconds > 30
         for: 5m
         labels:
           severity: warning

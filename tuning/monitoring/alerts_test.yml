@@ -217,8 +217,8 @@ tests:
 
   - interval: 1m
     input_series:
-      - { series: 'corestone_standby_lag_milliseconds{job="c",instance="a"}', values: 0+60000x10 }
-      - { series: 'corestone_standby_lag_milliseconds{job="c",instance="b"}', values: 0 60000 90000 5x7 }
+      - { series: 'corestone_standby_lag_seconds{job="c",instance="a"}', values: 0+60x10 }
+      - { series: 'corestone_standby_lag_seconds{job="c",instance="b"}', values: 0 60 90 0.005x7 }
     alert_rule_test:
       - { alertname: CorestoneStandbyLagging, eval_time: 4m, exp_alerts: [] }
       - alertname: CorestoneStandbyLagging

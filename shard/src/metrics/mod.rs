@@ -41,6 +41,8 @@ enum Kind {
     Gauge,
     /// A gauge that only the core that owns the keyspace sets. The largest value is reported.
     OwnerGauge,
+    /// A duration in microseconds that the keyspace's owner sets. It is reported as a gauge of seconds.
+    Duration,
     /// A time on the shard's clock that the keyspace's owner sets, or 0. It is reported as a gauge
     /// of seconds since the Unix epoch.
     Time,
@@ -83,7 +85,7 @@ scalars! {
         "1 while this member recovers from an old copy of its data directory, otherwise 0.";
     IsStandby, OwnerGauge, "corestone_is_standby",
         "1 while the cluster is a read-only standby of another one, otherwise 0.";
-    StandbyLag, OwnerGauge, "corestone_standby_lag_milliseconds",
+    StandbyLag, Duration, "corestone_standby_lag_seconds",
         "How long this member of a standby takes to reach a revision of its source. It grows while \
          the source cannot be read.";
     LeaderChanges, Counter, "etcd_server_leader_changes_seen_total",
@@ -476,7 +478,7 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
         let (value, type_name) = match kind {
             Kind::Counter => (values.sum::<u64>(), "counter"),
             Kind::Gauge => (values.sum(), "gauge"),
-            Kind::OwnerGauge | Kind::Time => (values.max().unwrap_or(0), "gauge"),
+            Kind::OwnerGauge | Kind::Duration | Kind::Time => (values.max().unwrap_or(0), "gauge"),
         };
         let family = family_of(name);
         if slot == 0 || family_of(SCALARS[slot - 1].1) != family {
@@ -485,6 +487,7 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
         // Signed, so that a disabled quota is shown as -1.
         let _ = match kind {
             Kind::OwnerGauge => writeln!(text, "{name} {}", value as i64),
+            Kind::Duration => writeln!(text, "{name} {}", value as f64 / 1e6),
             Kind::Time if value != 0 => {
                 writeln!(text, "{name} {}", (identity.clock_origin_s + value as f64 / 1e6) as u64)
             }

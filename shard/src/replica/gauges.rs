@@ -41,10 +41,8 @@ pub(super) fn publish<M: PageMap>(
     metrics.set(Scalar::CompactRevision, engine.compact_revision().max(0) as u64);
     metrics.set(Scalar::AuthRevision, engine.auth().revision());
     metrics.set(Scalar::IsStandby, engine.is_standby().into());
-    metrics.set(
-        Scalar::StandbyLag,
-        if engine.is_standby() { cx.counters.standby_lag_us / 1_000 } else { 0 },
-    );
+    metrics
+        .set(Scalar::StandbyLag, if engine.is_standby() { cx.counters.standby_lag_us } else { 0 });
     metrics.set(Scalar::Keys, engine.keys_count());
     metrics.set(Scalar::DbSize, checkpoints.space.db_size_bytes(engine));
     metrics.set(Scalar::DbSizeInUse, engine.in_use_size_bytes());
