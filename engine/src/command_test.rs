@@ -96,6 +96,7 @@ fn samples() -> Vec<Command<'static>> {
         }),
         Command::ImportBegin,
         Command::Import { batch: b"opaque" },
+        Command::Standby { step: b"opaque" },
         Command::ClusterUpgrade(api::ClusterVersion::V2),
         Command::LeaseTick { elapsed_ms: 1_001 },
         Command::LeaseRenew { ids: vec![8, -1] },

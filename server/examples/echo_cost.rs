@@ -181,6 +181,7 @@ fn driven(mode: &str, mesh: Arc<Mesh>, cpu: usize, started: impl Fn(SocketAddr) 
         .expect("a free port");
     let address = listener.local_address().expect("bound").expect("TCP");
     let parts = CoreParts {
+        audit: None,
         core: CoreId(0),
         keyspace_cores: vec![CoreId(0)],
         clock: Clock::start(),

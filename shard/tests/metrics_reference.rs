@@ -176,6 +176,7 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
          keys, leases, watches, alarms and leaders describe the default keyspace alone.",
     ),
     ("Standby", &["corestone_is_standby", "corestone_standby_"], ""),
+    ("Audit log", &["corestone_audit_"], ""),
     ("Event loop", &["corestone_step", "corestone_io_"], ""),
     ("Process", &["process_", "os_"], "These cover the entire process, with all its keyspaces."),
 ];

@@ -354,6 +354,7 @@ fn connections_are_spread(driver: Driver) {
         let acceptor = if core == 0 { acceptor.take() } else { None };
         threads.push(std::thread::spawn(move || {
             let parts = CoreParts {
+                audit: None,
                 core: CoreId(core),
                 keyspace_cores: vec![CoreId(0), CoreId(1)],
                 clock: Clock::start(),

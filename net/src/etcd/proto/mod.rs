@@ -13,6 +13,7 @@
 pub mod authpb;
 #[rustfmt::skip]
 pub mod corestonepb;
+#[rustfmt::skip]
 pub mod etcdserverpb;
 #[rustfmt::skip]
 pub mod health;

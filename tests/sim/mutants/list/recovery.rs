@@ -143,8 +143,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: INVARIANTS,
         edits: &[edit(
             RENEWALS,
-            "        if !self.clock.is_empty() &&",
-            "        if !IS && !self.clock.is_empty() &&",
+            "        if !self.clock.is_empty()",
+            "        if !IS && !self.clock.is_empty()",
         )],
     },
     Mutant {
