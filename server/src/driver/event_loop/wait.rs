@@ -25,6 +25,11 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         loop {
             let is_ready = self.wait_once(next)?;
             let is_wal_alone = self.events.len() == 1 && self.events[0].data.u64() == KEY_WAL;
+            if !is_ready && self.effects.hint == IoHint::Continue && !self.wal.is_idle() {
+                // The threads that carry out the write may be queued on this CPU, and would otherwise
+                // wait for the end of this thread's time slice.
+                std::thread::yield_now();
+            }
             if !is_wal_alone {
                 return Ok(is_ready);
             }
