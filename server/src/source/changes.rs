@@ -19,7 +19,7 @@ use net::etcd::proto::mvccpb::event::EventType;
 use net::etcd::proto::mvccpb::{Event, KeyValue};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
-use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::Source;
@@ -116,12 +116,19 @@ impl Changes {
     }
 }
 
+/// A stream with one watch. Dropping it cancels the watch.
+struct Watch {
+    responses: Streaming<WatchResponse>,
+    /// The stream is reset only after its requests have ended too.
+    _requests: mpsc::Sender<WatchRequest>,
+}
+
 struct Watches {
     source: Source,
     /// The first revision that has not been forwarded.
     next: i64,
     /// Watches that are not read yet, with their first revisions in ascending order.
-    ahead: VecDeque<(i64, Streaming<WatchResponse>)>,
+    ahead: VecDeque<(i64, Watch)>,
 }
 
 impl Watches {
@@ -164,7 +171,7 @@ impl Watches {
         }
     }
 
-    async fn open(&self, start_revision: i64) -> Result<Streaming<WatchResponse>, Status> {
+    async fn open(&self, start_revision: i64) -> Result<Watch, Status> {
         let all = Bytes::from_static(b"\0");
         let create = WatchCreateRequest {
             key: all.clone(),
@@ -174,8 +181,11 @@ impl Watches {
             ..Default::default()
         };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let requests = tokio_stream::once(request).chain(tokio_stream::pending());
-        self.source.connection().await.stream(Method::Watch, requests).await
+        let (sender, requests) = mpsc::channel(1);
+        sender.try_send(request).expect("the channel is new");
+        let connection = &mut self.source.connection().await;
+        let responses = connection.stream(Method::Watch, ReceiverStream::new(requests)).await?;
+        Ok(Watch { responses, _requests: sender })
     }
 
     async fn open_ahead(&mut self, head: i64) -> Result<(), Status> {
@@ -191,11 +201,8 @@ impl Watches {
     }
 
     /// Returns the next response, or the next fragment of one.
-    async fn receive(
-        &self,
-        watch: &mut Streaming<WatchResponse>,
-    ) -> Result<WatchResponse, ChangesError> {
-        let response = watch.message().await.map_err(with_cause)?;
+    async fn receive(&self, watch: &mut Watch) -> Result<WatchResponse, ChangesError> {
+        let response = watch.responses.message().await.map_err(with_cause)?;
         let response = response.ok_or_else(|| Status::unavailable("the watch has ended"))?;
         if self.next < response.compact_revision {
             return Err(ChangesError::Unavailable(self.next));
