@@ -22,7 +22,8 @@ refusal_ms_max=2000
 url() { echo "http://127.0.0.1:$1"; }
 client_urls() { echo "$(url "$1"),$(url $(($1 + 1))),$(url $(($1 + 2)))"; }
 now_ms() { echo $((${EPOCHREALTIME//[.,]/} / 1000)); }
-ctl() { "$corestone" ctl --endpoints="$(client_urls "$corestone_port")" "$@"; }
+# Sends a range request to the standby: JSON
+range() { curl -sf -m 5 "$(url "$corestone_port")/v3/kv/range" -d "$1"; }
 
 # Repeats a command until it succeeds, for at most five minutes: COMMAND...
 wait_until() {
@@ -98,7 +99,7 @@ start_members etcd "$etcd_port" "$etcd"
 start_control_plane "$(client_urls "$etcd_port")"
 start_members corestone "$corestone_port" "$corestone" --follow="$(client_urls "$etcd_port")"
 "$work/bin/kubectl" create namespace probe > /dev/null
-wait_until ctl get any
+wait_until range '{"key": "AAAA"}'
 start probe create_probe_pods
 probe=$!
 wait_until has_probe_after 0
@@ -109,9 +110,10 @@ objects | "$work/bin/kubectl" create -f - > /dev/null
 wait_until has_pods $((deployments * replicas / 5))
 list_pods > "$run/pods.before"
 promotion_ms=$(now_ms)
-ctl follow promote --fence
+"$corestone" ctl --endpoints="$(client_urls "$corestone_port")" follow promote --fence
 promoted_ms=$(now_ms)
-created=$(ctl get /registry/pods/default/ --prefix --keys-only | grep -c /)
+first=$(printf /registry/pods/default/ | base64) end=$(printf /registry/pods/default0 | base64)
+created=$(range "{\"key\": \"$first\", \"range_end\": \"$end\", \"count_only\": true}" | sed 's/.*"count":"\([0-9]*\).*/\1/')
 stop KILL "$api_server"
 start_api_server "$(client_urls "$corestone_port")"
 restarted_ms=$(now_ms)
@@ -125,8 +127,7 @@ unset "started[$probe]" "started[$writer]"
 all_rolled_out
 wait_until probe_pods_run
 list_pods > "$run/pods.after"
-curl -s "$(url "$corestone_port")/v3/kv/range" -d '{"key": "AAAA", "range_end": "AAAB", "keys_only": true}' |
-    grep -o 'AAAA[0-9]*' > "$run/keys.after"
+range '{"key": "AAAA", "range_end": "AAAB", "keys_only": true}' | grep -o 'AAAA[0-9]*' > "$run/keys.after"
 
 echo "Pods of the deployments at the promotion: $created of $((deployments * replicas))"
 [ "$created" -lt $((deployments * replicas)) ] || { echo "The promotion came too late; raise DEPLOYMENTS"; status=1; }
