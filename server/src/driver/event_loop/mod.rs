@@ -98,6 +98,8 @@ struct Core<P, W> {
     waker: Waker,
     epoll: OwnedFd,
     events: Vec<Event>,
+    /// The consecutive polls that neither slept nor found an event.
+    empty_polls: u32,
     connections: Connections,
     fair_polling: FairPolling,
     rejections: RejectionLog,
@@ -170,6 +172,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             waker,
             epoll,
             events: Vec::with_capacity(EVENTS_PER_WAIT_MAX),
+            empty_polls: 0,
             connections: Connections::default(),
             fair_polling: FairPolling::default(),
             rejections: RejectionLog::default(),

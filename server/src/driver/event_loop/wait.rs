@@ -17,6 +17,10 @@ use crate::driver::Program;
 use crate::driver::wal::writer::WalWriter;
 use crate::error::Fault;
 
+/// During a WAL write, long work pauses after this many steps without an event, for at most this long.
+const EMPTY_POLLS_MAX: u32 = 8;
+const PAUSE: Duration = Duration::from_micros(50);
+
 impl<P: Program, W: WalWriter> Core<P, W> {
     /// Waits until there is input for the program, and returns whether any file is ready. A WAL
     /// write that has completed while its sync has not is no reason for a step.
@@ -25,11 +29,6 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         loop {
             let is_ready = self.wait_once(next)?;
             let is_wal_alone = self.events.len() == 1 && self.events[0].data.u64() == KEY_WAL;
-            if !is_ready && self.effects.hint == IoHint::Continue && !self.wal.is_idle() {
-                // The threads that carry out the write may be queued on this CPU, and would otherwise
-                // wait for the end of this thread's time slice.
-                std::thread::yield_now();
-            }
             if !is_wal_alone {
                 return Ok(is_ready);
             }
@@ -48,6 +47,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 let at_us = [at_us, self.wal.deadline_us()].into_iter().flatten().min();
                 at_us.map(|at_us| self.context.clock.until(at_us))
             }
+            Next::Again if self.is_pause_due() => Some(PAUSE),
             Next::Again | Next::Stopped => Some(Duration::ZERO),
         };
         let may_sleep = timeout != Some(Duration::ZERO) && self.prepare_sleep();
@@ -64,6 +64,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         let capacity = rustix::buffer::spare_capacity(&mut self.events);
         let waited = epoll::wait(&self.epoll, capacity, timespec.as_ref());
         self.waker.mark_awake();
+        let is_spinning = timeout == Some(Duration::ZERO) && self.events.is_empty();
+        self.empty_polls = if is_spinning { self.empty_polls.saturating_add(1) } else { 0 };
         if self.coalescing_left().is_some() {
             // epoll is level-triggered, so it reports these sockets again.
             let connections = &mut self.connections;
@@ -73,6 +75,14 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             Ok(_) | Err(rustix::io::Errno::INTR) => Ok(!self.events.is_empty()),
             Err(error) => Err(Fault::EventLoop(error.into())),
         }
+    }
+
+    /// Whether long work must pause for a WAL write. The kernel threads that carry out the write may be
+    /// queued on this CPU, and would otherwise wait for the end of this thread's time slice.
+    fn is_pause_due(&self) -> bool {
+        EMPTY_POLLS_MAX <= self.empty_polls
+            && self.effects.hint == IoHint::Continue
+            && !self.wal.is_idle()
     }
 
     /// How much longer the program wants client sockets to be ignored.

@@ -12,7 +12,7 @@ use super::{
     start_standby, urls, wait_for_equal_hash, wait_for_refusal,
 };
 use crate::fields::{id, list, text};
-use crate::query::{leader, member_id, retry_rpc, rpc};
+use crate::query::{leader, member_id, metric, retry_rpc, rpc};
 use crate::random::{duration_below, for_this_run, fork};
 use crate::{TIMEOUT, corestone, run_exclusively};
 
@@ -190,6 +190,28 @@ fn a_standby_that_the_source_has_compacted_past_loads_a_new_snapshot() {
             ctl_json(&standby.members()[0], "follow status")["comparison"]["method"],
             "hashkv"
         );
+    });
+}
+
+/// etcd sends 1,000 revisions at a time to a watch that is behind, so the standby opens further ones.
+#[test]
+fn a_standby_that_has_caught_up_leaves_one_watch_on_its_source() {
+    for_each_source(|program| {
+        let source = start_source(program, 1);
+        let (mut standby, url) = (start_standby(&source, 1, &[]), source.client_url(0));
+        head(&standby.client_url(0));
+        standby.member(0).kill();
+        std::thread::scope(|scope| {
+            for _ in 0..8 {
+                scope.spawn(|| (0..270).for_each(|_| assert!(1 < put(&url, "k", ""))));
+            }
+        });
+        standby.member(0).restart();
+        assert_same(&source, &standby);
+        super::eventually(|| match metric(&url, "etcd_debugging_mvcc_watcher_total") {
+            1 => Ok(()),
+            watches => Err(watches),
+        });
     });
 }
 
