@@ -94,7 +94,8 @@ fn pages_that_rot_are_repaired_and_stores_that_diverge_are_reseeded() {
 #[test]
 fn a_standby_copies_its_source_and_is_promoted() {
     let mut coverage = Coverage::default();
-    for (seed, members) in [(0, 1), (1, 3), (2, 3)] {
+    // In the last two, one step changes a key many times while its history is not in memory.
+    for (seed, members) in [(0, 1), (1, 3), (2, 3), (320, 1), (381, 3)] {
         let report = run(Plan::focused(seed, members, Focus::Standby), Level::Silent, false);
         assert_eq!(report.violation, None, "seed {seed}");
         coverage.merge(&report.coverage);

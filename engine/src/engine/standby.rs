@@ -16,13 +16,16 @@
 //!
 //! Source: `docs/format/command.md`.
 
-use api::Reject;
+use std::collections::BTreeMap;
+
+use api::{KeyValue, Reject};
 
 use super::{Engine, Followed};
 use crate::auth::{Auth, Edit};
 use crate::command::import::{REVISION_MAX, Record};
 use crate::command::standby::{AuthVersion, Step};
 use crate::lease::{self, Lease, LeaseChange};
+use crate::limits::CHAIN_STRIDE;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
@@ -221,8 +224,20 @@ impl<M: PageMap> Engine<M> {
         let Ok(Plan { step, accounts }) = self.plan_step(step) else { return misses.finish() };
         match step {
             Step::Changes { records, .. } | Step::Grant { records } => {
+                let mut changes = BTreeMap::new();
                 for record in &records {
                     misses.note(self.check_record(record));
+                    let (Record::Put { kv: KeyValue { key, .. }, .. }
+                    | Record::Deletion { key, .. }) = record
+                    else {
+                        continue;
+                    };
+                    // The check of a record covers its key only up to the next anchor.
+                    let count = changes.entry(*key).or_insert(0);
+                    *count += 1;
+                    if *count == CHAIN_STRIDE + 1 {
+                        misses.note(trees.preflight_all_jumps(key));
+                    }
                 }
             }
             Step::End { ids } => {

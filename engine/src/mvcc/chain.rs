@@ -80,6 +80,20 @@ impl<M: PageMap> Trees<M> {
         last_anchor(newest).map_or(Ok(0), |anchor| self.jump_of_anchor_after(anchor).map(|_| 1))
     }
 
+    /// Reads the history that any number of changes of a key will read. The jumps of all later anchors
+    /// lead only along the path of jumps from the last one.
+    pub(crate) fn preflight_all_jumps(&self, key: &[u8]) -> Result<(), PageError> {
+        if self.version_layout < VersionLayout::SparseJumps {
+            return Ok(());
+        }
+        let newest = self.keys.get(&self.store, key)?.map(Version::decode);
+        let mut jump = newest.as_ref().and_then(last_anchor);
+        while let Some(link) = jump.filter(|link| self.compact_revision <= link.at.main) {
+            jump = self.record(link.at)?.jump;
+        }
+        Ok(())
+    }
+
     /// Whether the next version continues this version's chain. A chain ends when it is compacted
     /// or reaches `CHAIN_DEPTH_MAX`; undo records still lead back across that point.
     #[inline]
