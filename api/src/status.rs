@@ -308,7 +308,9 @@ statuses! {
     STANDBY_LOADING = Unavailable,
         "corestone: this standby is still loading its source's snapshot; see `corestone ctl follow \
          status`";
-    NOT_STANDBY = FailedPrecondition, "corestone: this cluster or keyspace is not a standby";
+    NOT_STANDBY = FailedPrecondition,
+        "corestone: this cluster or keyspace is not a standby; only a new cluster whose members all \
+         start with --follow becomes one";
     STANDBY_STEP_OUTDATED = Aborted, "corestone: another member has changed the standby meanwhile";
     STANDBY_STEP_INVALID = InvalidArgument,
         "corestone: the source's data is invalid or does not continue the standby's";

@@ -40,7 +40,12 @@ fn print_group(survey: &GroupSurvey, out: &mut impl Write) -> io::Result<()> {
         false => writeln!(out, "keyspace {group} (ID {:x})", group.id)?,
     }
     if survey.ranges.is_empty() {
-        writeln!(out, "  nothing can be restored")?;
+        match survey.bases.is_empty() {
+            true => writeln!(out, "  nothing can be restored")?,
+            false => {
+                writeln!(out, "  no range is intact; an intact base may restore its own revision")?
+            }
+        }
     }
     for Range { revisions: (first, last), times_us } in &survey.ranges {
         let (from, to) = (time::show(times_us.0), time::show(times_us.1));

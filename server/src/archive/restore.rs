@@ -155,7 +155,7 @@ async fn choose(
         [_] if selector.shard.is_some() => Ok(keyspaces),
         [group] => Ok((0..group.shards).map(|shard| Group { shard, ..group.clone() }).collect()),
         [] => Err(ArchiveError::Refused(format!(
-            "the archive has no such keyspace {selector}; `corestone backup list` shows its keyspaces"
+            "the archive has no keyspace {selector}; `corestone backup list` shows its keyspaces"
         ))),
         several => {
             let ids: Vec<_> = several.iter().map(|group| format!("{:x}", group.id)).collect();

@@ -15,7 +15,9 @@ use shard::call::{Call, Outcome, OwnedRange};
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::copy::explain;
 use super::link::is_standby;
+use super::promote::has_fence;
 use super::{Context, is, text_of};
 use crate::source::Source;
 
@@ -42,11 +44,15 @@ pub(super) async fn status(
     (status.lag_ms, status.error) = (cx.link.lag().as_millis() as i64, cx.link.copy_error());
     let (source, head) = match cx.link.head(&state).await {
         Ok(connected) => connected,
-        Err(error) => return Ok(StandbyStatusResponse { error: text_of(&error), ..status }),
+        Err(error) => return Ok(StandbyStatusResponse { error: explain(&error), ..status }),
     };
     (status.source, status.source_revision) = (source.endpoint().to_string(), head.revision);
     if head.revision == state.revision && !is_loading {
         status.lag_ms = 0;
+    }
+    match has_fence(&source).await {
+        Ok(is_fenced) => status.is_source_fenced = is_fenced,
+        Err(error) => status.error = explain(&error),
     }
     if !request.skip_hash && !is_loading && status.error.is_empty() {
         match compare(cx, &source).await {

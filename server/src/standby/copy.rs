@@ -98,7 +98,8 @@ fn needs_operator(error: &Status) -> bool {
     ) && !is(error, &TOO_MANY_REQUESTS)
 }
 
-fn explain(error: &Status) -> String {
+/// An error of the copying, with its remedy if it has one.
+pub(super) fn explain(error: &Status) -> String {
     let mentions = |refusal: &status::Status| error.message().ends_with(&*refusal.message);
     let advice = if mentions(&NO_SPACE) {
         "; raise the standby's --quota-backend-bytes and disarm its alarm"

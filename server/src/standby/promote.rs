@@ -75,14 +75,10 @@ async fn fence(cx: &Context, source: &Source) -> Result<(), Status> {
     Ok(())
 }
 
-/// Fails if an operator has lifted the fence.
-async fn check_fence(source: &Source) -> Result<(), Status> {
+pub(super) async fn has_fence(source: &Source) -> Result<bool, Status> {
     let request = AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
     let response: AlarmResponse = source.call(Method::Alarm, request).await?;
-    match response.alarms.iter().any(|it| it.alarm() == AlarmType::Corrupt) {
-        true => Ok(()),
-        false => Err(Status::aborted("the standby is not promoted, because the fence was lifted")),
-    }
+    Ok(response.alarms.iter().any(|it| it.alarm() == AlarmType::Corrupt))
 }
 
 async fn promote(
@@ -155,8 +151,8 @@ async fn attempt(
     if !is_unchanged {
         return Ok(None);
     }
-    if is_fenced {
-        check_fence(source).await?;
+    if is_fenced && !has_fence(source).await? {
+        return Err(Status::aborted("the standby is not promoted, because the fence was lifted"));
     }
     writer.write(&Step::Promote { bump: 0 }).await?;
     Ok(Some(PromoteResponse { revision, comparison: Some(comparison) }))

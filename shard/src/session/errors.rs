@@ -43,8 +43,8 @@ const KEYSPACE_FAILED: Status = Status::fixed(
 
 const NO_SOURCE: Status = Status::fixed(
     Code::FailedPrecondition,
-    "corestone: this member runs without --follow, so it cannot reach a source; use another member, \
-     or a serializable read",
+    "corestone: this member runs without --follow, so it cannot reach a source; restart it with \
+     that flag, or use another member or a serializable read",
 );
 
 const NOT_DEFAULT_KEYSPACE: Status = Status::fixed(

@@ -65,7 +65,7 @@ fn a_moment_that_the_archive_cannot_give_is_refused_with_the_reason() {
         (&["--to-time=2026-12-27T01:03:00Z"], "ends at revision 9 "),
         (&["--to-time=2026-12-27T01:02:00"], "give a date, a time and a UTC offset"),
         (&["--to-revision=9", "--base=3"], "no base 3 leads to that moment"),
-        (&["--latest", "--keyspace=other"], "no such keyspace other"),
+        (&["--latest", "--keyspace=other"], "no keyspace other"),
         (&["--latest", "--to-revision=9"], "cannot be used with"),
         (&["--latest", "--output=file"], "cannot be used with"),
         (&[], "required"),

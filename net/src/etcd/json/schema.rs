@@ -493,6 +493,7 @@ pub(super) static CORESTONEPB_STANDBYSTATUSRESPONSE: Message = Message { fields:
     Field { number: 5, name: "lag_ms", json_name: "lagMs", kind: Kind::Int64, is_repeated: false, union: None },
     Field { number: 6, name: "comparison", json_name: "comparison", kind: Kind::Message(&CORESTONEPB_COMPARISON), is_repeated: false, union: None },
     Field { number: 7, name: "error", json_name: "error", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 8, name: "is_source_fenced", json_name: "isSourceFenced", kind: Kind::Bool, is_repeated: false, union: None },
 ] };
 pub(super) static CORESTONEPB_COMPARISON: Message = Message { fields: &[
     Field { number: 1, name: "revision", json_name: "revision", kind: Kind::Int64, is_repeated: false, union: None },

@@ -20,6 +20,8 @@ pub struct StandbyStatusResponse {
     pub comparison: ::core::option::Option<Comparison>,
     #[prost(string, tag = "7")]
     pub error: ::prost::alloc::string::String,
+    #[prost(bool, tag = "8")]
+    pub is_source_fenced: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Comparison {

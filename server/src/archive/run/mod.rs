@@ -274,7 +274,7 @@ async fn identify(context: &Context) -> Result<u64, ArchiveError> {
             Err(status)
                 if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) =>
             {
-                let remedy = "give --user a user with the role root";
+                let remedy = "give --user the name and password of a user with the role root";
                 return Err(ArchiveError::Refused(format!("{}; {remedy}", status.message())));
             }
             Err(status) => {

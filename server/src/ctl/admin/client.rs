@@ -71,6 +71,14 @@ impl AdminClient {
                 self.log_in().await?;
                 Ok(within(limit, self.connection.unary(method, request)).await?)
             }
+            Err(status)
+                if status.code() == tonic::Code::Unimplemented
+                    && method.path().starts_with("/corestonepb.") =>
+            {
+                let message = "the endpoint is etcd or an older release of corestone, which lacks \
+                               this command; check --endpoints";
+                Err(tonic::Status::unimplemented(message).into())
+            }
             response => Ok(response?),
         }
     }

@@ -94,6 +94,7 @@ fn show_status<W: Write>(
         lag_ms,
         comparison,
         error,
+        is_source_fenced,
     } = status;
     let lag_revisions = (!source.is_empty()).then(|| source_revision.saturating_sub(*revision));
     if printer.format() == Format::Json {
@@ -106,6 +107,7 @@ fn show_status<W: Write>(
             "lag_ms": lag_ms,
             "comparison": comparison.as_ref().map(json_of),
             "error": error,
+            "is_source_fenced": is_source_fenced,
         }))?;
     } else {
         printer.show_line(&format!("State: {}\nRevision: {revision}", state.escape_debug()))?;
@@ -118,6 +120,12 @@ fn show_status<W: Write>(
         }
         if let Some(comparison) = comparison {
             printer.show_line(&format!("Hash: {}", text_of(comparison)))?;
+        }
+        if *is_source_fenced {
+            printer.show_line(
+                "Fence: the source refuses writes; promote the standby, or run `etcdctl alarm disarm` \
+                 on the source",
+            )?;
         }
     }
     if comparison.as_ref().is_some_and(|it| it.hash != it.source_hash) {

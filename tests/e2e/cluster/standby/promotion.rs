@@ -76,7 +76,8 @@ fn a_promotion_ends_with_its_client() {
         lines => Err(lines),
     });
     writes.stop();
-    assert_eq!(ctl_json(member, "follow status")["state"], "following");
+    let status = ctl_json(member, "follow status");
+    assert!(status["state"] == "following" && status["is_source_fenced"] == false, "{status}");
 }
 
 #[test]
@@ -94,6 +95,7 @@ fn a_lease_that_runs_out_behind_the_fence_is_handed_over() {
             leases(&clock.client_url(0)).is_empty().then_some(()).ok_or("a lease")
         });
         assert_eq!(leases(&standby.client_url(0)), [(7, 2, 1)]);
+        assert_eq!(ctl_json(&standby.members()[0], "follow status")["is_source_fenced"], true);
         assert_eq!(ctl_json(&standby.members()[0], "follow promote --fence")["revision"], revision);
     });
 }
