@@ -207,6 +207,8 @@ fn a_standby_that_has_caught_up_leaves_one_watch_on_its_source() {
             }
         });
         standby.member(0).restart();
+        // The hashes can be compared only from a common compaction on.
+        compact(&url, head(&standby.client_url(0)));
         assert_same(&source, &standby);
         super::eventually(|| match metric(&url, "etcd_debugging_mvcc_watcher_total") {
             1 => Ok(()),
