@@ -34,7 +34,7 @@ pub(super) enum ReplayError {
     Store(#[from] SnapshotError),
 }
 
-/// Who sent a request.
+/// The sender of a request.
 #[derive(Message)]
 struct Header {
     #[prost(string, tag = "2")]
