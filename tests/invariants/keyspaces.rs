@@ -45,7 +45,12 @@ fn config_on(core: CoreId, config: &Config) -> Config {
 impl TwoKeyspaces {
     /// `count` initial members that have not been started, and one more slot for a joining member.
     fn new(count: usize) -> TwoKeyspaces {
-        let [default, events] = [Group::new(count + 1), Group::new(count + 1)];
+        TwoKeyspaces::with_slots(count, count + 1)
+    }
+
+    /// `count` initial members that have not been started. The other slots are for joining members.
+    fn with_slots(count: usize, slots: usize) -> TwoKeyspaces {
+        let [default, events] = [Group::new(slots), Group::new(slots)];
         let mut cluster =
             TwoKeyspaces { default, events, present: (0..count).collect(), syncs: None };
         for (core, group) in [(DEFAULT, &mut cluster.default), (EVENTS, &mut cluster.events)] {
@@ -53,7 +58,9 @@ impl TwoKeyspaces {
                 config.origin = MemberOrigin::Initial { members: initial_members(count) };
                 *config = config_on(core, config);
             }
-            group.configs[count].origin = MemberOrigin::Joined { members: initial_members(count) };
+            for config in &mut group.configs[count..] {
+                config.origin = MemberOrigin::Joined { members: initial_members(count) };
+            }
         }
         cluster
     }
@@ -438,6 +445,102 @@ fn a_keyspace_is_not_left_to_a_member_that_has_not_caught_up() {
     cluster.change(&remove);
     cluster.run_until("the first one may end", |cluster| cluster.default.member(0).has_exited);
     assert_eq!(voters(&mut cluster.events, 1), 1);
+}
+
+/// A new member may lead the default keyspace before another keyspace has added it. It then does not
+/// know which members hold that keyspace.
+#[test]
+fn a_leader_that_has_not_joined_a_keyspace_removes_no_member() {
+    let mut cluster = TwoKeyspaces::serving(1);
+    let id = cluster.add(1, false);
+    cluster.events.isolate(1, true);
+    cluster.start(1);
+    cluster.run_until("it serves", |cluster| cluster.default.member(1).is_serving);
+    cluster.change(&ClusterRequest::MoveLeader { target_id: id });
+    cluster.advance(SOON_US);
+    assert_eq!(cluster.default.leader(), Some(1));
+    let remove = ClusterRequest::MemberRemove { id: id_of(0) };
+    let refused = cluster.try_to_change(&remove).expect_err("the events would go with it");
+    assert!(refused.message.contains("not enough started members"), "{refused:?}");
+
+    cluster.events.isolate(1, false);
+    cluster.run_until("it votes there too", |cluster| voters(&mut cluster.events, 1) == 2);
+    cluster.change(&remove);
+    cluster.run_until("the first one may end", |cluster| cluster.default.member(0).has_exited);
+    assert_eq!(voters(&mut cluster.events, 1), 1);
+}
+
+/// Without the removed voter, the keyspace would have two voters, of which one is down.
+#[test]
+fn a_keyspace_keeps_a_removed_voter_while_its_quorum_needs_it() {
+    let mut cluster = TwoKeyspaces::serving(3);
+    let leader = cluster.events.leader().unwrap();
+    let (down, goes) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.events.kill(down);
+    cluster.change(&ClusterRequest::MemberRemove { id: id_of(goes) });
+    cluster.advance(SOON_US);
+    assert_eq!(voters(&mut cluster.events, leader), 3);
+    let mut client = cluster.events.connect(leader);
+    let put = Request::Put(PutRequest { key: b"a", value: b"v", ..PutRequest::default() });
+    cluster.events.call(leader, &mut client, &put).expect("the keyspace still has a quorum");
+
+    cluster.events.start(down);
+    cluster.run_until("the removed one ends", |cluster| cluster.default.member(goes).has_exited);
+    assert_eq!(voters(&mut cluster.events, leader), 2);
+}
+
+/// The default keyspace goes from four voters to three, so no other keyspace may be left with two.
+#[test]
+fn a_keyspace_keeps_a_replaced_voter_until_the_new_one_votes() {
+    let mut cluster = TwoKeyspaces::serving(3);
+    let leader = cluster.events.leader().unwrap();
+    let goes = (leader + 1) % 3;
+    cluster.add(3, false);
+    cluster.start(3);
+    cluster.events.member(3).hold_disk(true);
+    cluster.run_until("it serves", |cluster| cluster.default.member(3).is_serving);
+    cluster.change(&ClusterRequest::MemberRemove { id: id_of(goes) });
+    cluster.advance(SOON_US);
+    assert_eq!(voters(&mut cluster.events, leader), 3);
+
+    cluster.events.member(3).hold_disk(false);
+    cluster.run_until("the removed one ends", |cluster| {
+        assert!(3 <= voters(&mut cluster.events, leader));
+        cluster.default.member(goes).has_exited
+    });
+    assert_eq!(members(&mut cluster.events, 3), members(&mut cluster.default, 3));
+}
+
+/// The new voter never catches up, so the removal ends only because the operator stops that voter.
+#[test]
+fn a_keyspace_does_not_wait_for_a_new_voter_that_is_down() {
+    let mut cluster = TwoKeyspaces::serving(3);
+    let goes = (cluster.events.leader().unwrap() + 1) % 3;
+    cluster.add(3, false);
+    cluster.start(3);
+    cluster.events.member(3).hold_disk(true);
+    cluster.run_until("it serves", |cluster| cluster.default.member(3).is_serving);
+    cluster.change(&ClusterRequest::MemberRemove { id: id_of(goes) });
+    cluster.advance(SOON_US);
+    cluster.default.kill(3);
+    cluster.events.kill(3);
+    cluster.run_until("the removed one ends", |cluster| cluster.default.member(goes).has_exited);
+}
+
+/// A new voter passes through the role of a learner in the other keyspaces.
+#[test]
+fn the_limit_of_learners_does_not_keep_a_new_voter_out_of_a_keyspace() {
+    let mut cluster = TwoKeyspaces::with_slots(1, 3);
+    for config in cluster.default.configs.iter_mut().chain(&mut cluster.events.configs) {
+        config.raft.learners_max = 1;
+    }
+    let mut cluster = cluster.started(1);
+    for (slot, is_learner) in [(1, true), (2, false)] {
+        cluster.add(slot, is_learner);
+        cluster.start(slot);
+        cluster.run_until("it serves there", |cluster| cluster.events.member(slot).is_serving);
+    }
+    cluster.run_until("the new voter votes there", |cluster| voters(&mut cluster.events, 0) == 2);
 }
 
 /// The member's replica of that keyspace has no peer that could notify it of its removal.

@@ -26,8 +26,8 @@ use crate::replica::write::propose::encoded;
 
 /// A member counts as reachable once it has been connected for this long, as in etcd.
 const CONNECTED_US_MIN: u64 = 5_000_000;
-/// A learner may be promoted when it has this percentage of the leader's log.
-const LEARNER_READY_PERCENT: u64 = 90;
+/// A peer has caught up when it has this percentage of the leader's log.
+const CAUGHT_UP_PERCENT: u64 = 90;
 
 /// Checks a client's request and encodes its command. An added member gets the ID `added_id`.
 pub(crate) fn prepare<M: PageMap>(
@@ -167,7 +167,11 @@ pub(crate) fn check_as_leader<M: PageMap>(
             Err(ChangeError::Inconsistent)
         }
         [ChangeStep::Remove(id)] if is_needed(id) => Err(ChangeError::NoVoters),
-        [ChangeStep::AddLearner(_)] if config.raft.learners_max <= members.learners_count() => {
+        // In the other keyspaces every new member is a learner at first, so they have no such limit.
+        [ChangeStep::AddLearner(_)]
+            if !config.follows_default()
+                && config.raft.learners_max <= members.learners_count() =>
+        {
             Err(ChangeError::TooManyMembers)
         }
         _ => Ok(()),
@@ -176,13 +180,14 @@ pub(crate) fn check_as_leader<M: PageMap>(
 
 /// Whether `id` is a learner that has not caught up with this leader.
 pub(super) fn is_lagging_learner(raft: &RaftNode, id: u64) -> bool {
-    let id = ReplicaId(id);
-    if !raft.configuration().learners.contains(&id) {
-        return false;
-    }
+    raft.configuration().learners.contains(&ReplicaId(id)) && is_lagging(raft, id)
+}
+
+/// Whether the peer `id` has not caught up with this leader.
+pub(super) fn is_lagging(raft: &RaftNode, id: u64) -> bool {
     let status = raft.status();
-    let learner = status.peers.iter().find(|peer| peer.id == id);
-    learner.is_none_or(|peer| 100 * peer.matched.0 < LEARNER_READY_PERCENT * status.last.index.0)
+    let peer = status.peers.iter().find(|peer| peer.id == ReplicaId(id));
+    peer.is_none_or(|peer| 100 * peer.matched.0 < CAUGHT_UP_PERCENT * status.last.index.0)
 }
 
 /// The client's error for a change that this leader refused.

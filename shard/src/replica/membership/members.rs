@@ -114,8 +114,9 @@ impl Members {
     }
 
     /// Whether removing `id` from the default keyspace could strand another keyspace: because `id` is
-    /// its only holder, because it still relies on a member that was removed before, or because it has
-    /// not reported its holders since the start.
+    /// its only holder, because it still relies on a member that was removed before, or because this
+    /// member does not know its holders. They are unknown until the keyspace has reported them since
+    /// the start, and until it has added this member.
     pub fn is_needed_by_other_keyspace(&self, config: &Config, id: u64) -> bool {
         if self.is_forcing || config.follows_default() {
             return false;
@@ -127,7 +128,8 @@ impl Members {
         let Some(hosted_holders) = &self.hosted_holders else { return true };
         self.keyspace_holders.values().chain(hosted_holders).any(|holders| {
             let are_all_members = holders.iter().all(|holder| self.contains(*holder));
-            !holders.is_empty() && (!are_all_members || holders.iter().all(|holder| *holder == id))
+            let has_other_holder = holders.iter().any(|holder| *holder != id);
+            !are_all_members || !has_other_holder
         })
     }
 }

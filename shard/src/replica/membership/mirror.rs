@@ -12,6 +12,8 @@
 //!   cannot restore an outdated membership.
 //! - A member is added to a keyspace only once its replica of that keyspace has connected. It
 //!   becomes a voter only once it has caught up.
+//! - A voter that is still connected is removed only if the others have a quorum without it, and only
+//!   after every connected voter of the default keyspace votes here too.
 //! - A member that was removed from the default keyspace gives up its leadership of any additional
 //!   keyspace.
 //!
@@ -19,8 +21,9 @@
 
 use api::{Command, Member};
 use engine::page::map::PageMap;
+use raft::MEMBERS_COUNT_MAX;
 
-use super::change::is_lagging_learner;
+use super::change::{is_lagging, is_lagging_learner};
 use crate::call::{Call, CallResponse, Claim, Message, Origin, Outcome};
 use crate::config::DEFAULT_OWNER;
 use crate::effect::Effects;
@@ -161,7 +164,7 @@ impl Mirror {
             member_id: *member_id,
             peer_urls: vec![url],
         });
-        let change = differences.iter().find(|change| is_possible(cx, change, peers));
+        let change = differences.iter().find(|change| is_possible(cx, change, wanted, peers));
         match change.or(detour.as_ref()) {
             Some(Command::MemberAdd { .. }) if !cx.durable.can_seed_new_member() => {
                 cx.durable.keep_log();
@@ -204,8 +207,14 @@ impl Mirror {
     }
 }
 
-fn is_possible<M: PageMap>(cx: &Context<M>, change: &Command<'_>, peers: &GroupPeers<'_>) -> bool {
+fn is_possible<M: PageMap>(
+    cx: &Context<M>,
+    change: &Command<'_>,
+    wanted: &[Member],
+    peers: &GroupPeers<'_>,
+) -> bool {
     match change {
+        Command::MemberRemove { member_id } => !is_still_needed(cx, *member_id, wanted, peers),
         Command::MemberAdd { member_id, .. } => peers.is_open(*member_id),
         Command::MemberPromote { member_id } => !is_lagging_learner(&cx.raft, *member_id),
         // A member can take a URL only after its previous holder has given it up.
@@ -217,6 +226,36 @@ fn is_possible<M: PageMap>(cx: &Context<M>, change: &Command<'_>, peers: &GroupP
         }
         _ => true,
     }
+}
+
+/// Whether the group should keep a voter that the default keyspace has removed. The default keyspace
+/// checked only its own quorum, and this group may have fewer voters that are up.
+fn is_still_needed<M: PageMap>(
+    cx: &Context<M>,
+    id: u64,
+    wanted: &[Member],
+    peers: &GroupPeers<'_>,
+) -> bool {
+    let own_id = cx.config.member_id;
+    let is_voter = |id: u64| cx.members.voters().any(|voter| voter.id == id);
+    if !is_voter(id) || (id != own_id && !peers.is_open(id)) {
+        return false;
+    }
+    let is_up = |id: u64| id == own_id || (peers.is_open(id) && !is_lagging(&cx.raft, id));
+    let others = cx.members.voters().filter(|voter| voter.id != id);
+    let has_quorum = others.clone().count() / 2 < others.filter(|voter| is_up(voter.id)).count();
+    let is_joining = |member: &Member| {
+        let is_new_voter = !member.is_learner && !is_voter(member.id);
+        is_new_voter && peers.is_open(member.id) && has_room_for(cx.members.list(), member)
+    };
+    !has_quorum || wanted.iter().any(is_joining)
+}
+
+/// Whether `member` is in `own`, or can be added to it without a removal.
+fn has_room_for(own: &[Member], member: &Member) -> bool {
+    let has_url = |other: &Member| other.peer_urls.iter().any(|url| member.peer_urls.contains(url));
+    own.iter().any(|other| other.id == member.id)
+        || (own.len() < MEMBERS_COUNT_MAX && !own.iter().any(has_url))
 }
 
 /// Returns the commands that turn `own` into `others`: removals, then updates, then additions.
@@ -288,6 +327,16 @@ mod tests {
         ];
         assert_eq!(differences(&own, &others), expected);
         assert_eq!(differences(&own[..1], &others[..1]), []);
+    }
+
+    #[test]
+    fn a_new_member_has_no_room_while_its_url_is_taken_or_the_group_is_full() {
+        let full: Vec<_> =
+            (1..=MEMBERS_COUNT_MAX as u64).map(|id| own(id, &id.to_string(), true)).collect();
+        assert!(has_room_for(&full[..3], &other(99, "new", false)));
+        assert!(!has_room_for(&full[..3], &other(99, "3", false)));
+        assert!(!has_room_for(&full, &other(99, "new", false)));
+        assert!(has_room_for(&full, &other(3, "3", false)), "it is a learner already");
     }
 
     #[test]
