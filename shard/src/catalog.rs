@@ -57,7 +57,7 @@ impl Catalog {
 pub struct HostReport {
     /// The index of the catalog whose groups the core has opened.
     pub index: u64,
-    /// The distinct lists of members that hold a group's data.
+    /// The distinct lists of members that hold a group's data. An empty list means that they are unknown.
     pub holders: Vec<Vec<u64>>,
     /// Every group has begun to serve.
     pub is_serving: bool,

@@ -479,6 +479,14 @@ fn a_keyspace_keeps_a_removed_voter_while_its_quorum_needs_it() {
     cluster.events.kill(down);
     cluster.change(&ClusterRequest::MemberRemove { id: id_of(goes) });
     cluster.advance(SOON_US);
+    // A short absence of that voter does not change this.
+    for _ in 0..10 {
+        cluster.events.kill(goes);
+        cluster.advance(300_000);
+        cluster.events.start(goes);
+        cluster.advance(400_000);
+    }
+    cluster.advance(SOON_US);
     assert_eq!(voters(&mut cluster.events, leader), 3);
     let mut client = cluster.events.connect(leader);
     let put = Request::Put(PutRequest { key: b"a", value: b"v", ..PutRequest::default() });

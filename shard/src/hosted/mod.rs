@@ -644,7 +644,9 @@ impl<M: PageMap> HostedGroups<M> {
         if !self.listed.keys().all(|id| self.running.has(*id) || has_failed(id)) {
             return;
         }
-        let holders: BTreeSet<_> = self.running.iter().map(|it| it.replica.holder_ids()).collect();
+        let unknown = self.listed.keys().any(has_failed).then(Vec::new);
+        let holders: BTreeSet<_> =
+            self.running.iter().map(|it| it.replica.holder_ids()).chain(unknown).collect();
         let report = HostReport {
             index: self.catalog.index,
             holders: holders.into_iter().collect(),

@@ -113,24 +113,30 @@ impl Members {
         self.keyspace_holders.insert(core, ids);
     }
 
-    /// Whether removing `id` from the default keyspace could strand another keyspace: because `id` is
-    /// its only holder, because it still relies on a member that was removed before, or because this
-    /// member does not know its holders. They are unknown until the keyspace has reported them since
-    /// the start, and until it has added this member.
+    /// Whether removing `id` from the default keyspace could strand another keyspace. That is assumed
+    /// until every keyspace has reported its holders since the start.
     pub fn is_needed_by_other_keyspace(&self, config: &Config, id: u64) -> bool {
         if self.is_forcing || config.follows_default() {
             return false;
         }
         let mut others = (0..).map(CoreId).zip(&config.keyspaces).skip(1);
-        if others.any(|(core, _)| !self.keyspace_holders.contains_key(&core)) {
-            return true;
-        }
+        others.any(|(core, _)| !self.keyspace_holders.contains_key(&core))
+            || self.could_strand(config.member_id, id)
+    }
+
+    /// Whether `id` is a keyspace's only holder, or a keyspace still relies on a member that was
+    /// removed before. If a keyspace reports no holder, member `own` has not joined it or cannot open
+    /// it, so any other member may be the only one.
+    fn could_strand(&self, own: u64, id: u64) -> bool {
         let Some(hosted_holders) = &self.hosted_holders else { return true };
-        self.keyspace_holders.values().chain(hosted_holders).any(|holders| {
-            let are_all_members = holders.iter().all(|holder| self.contains(*holder));
-            let has_other_holder = holders.iter().any(|holder| *holder != id);
-            !are_all_members || !has_other_holder
-        })
+        let needs = |holders: &[u64], may_hold: bool| match holders {
+            [] => may_hold && id != own,
+            _ => holders == [id] || !holders.iter().all(|holder| self.contains(*holder)),
+        };
+        // A member that joins can name a fixed keyspace that no other member has. That must not
+        // prevent the removal of a member that is down.
+        self.keyspace_holders.values().any(|holders| needs(holders, self.is_connected(id)))
+            || hosted_holders.iter().any(|holders| needs(holders, true))
     }
 }
 
@@ -158,4 +164,34 @@ pub(crate) fn configuration_of(config: &Config, members: &[Member]) -> Configura
     configuration.voters.sort_unstable();
     assert!(configuration.learners.is_sorted(), "member records are read in order");
     configuration
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns which of the members 1 to 3 member 1 must keep. It is connected only to member 2.
+    fn needed(fixed: &[&[u64]], hosted: &[&[u64]]) -> Vec<u64> {
+        let members = Members {
+            list: (1..=3).map(|id| Member { id, ..Member::default() }).collect(),
+            connected_since_us: [(2, 0)].into(),
+            keyspace_holders: (1..).map(CoreId).zip(fixed.iter().map(|it| it.to_vec())).collect(),
+            hosted_holders: Some(hosted.iter().map(|it| it.to_vec()).collect()),
+            ..Members::default()
+        };
+        (1..=3).filter(|id| members.could_strand(1, *id)).collect()
+    }
+
+    #[test]
+    fn known_holders_need_their_only_member_and_the_end_of_the_previous_removal() {
+        assert_eq!(needed(&[&[1, 2]], &[&[2, 3]]), [0; 0]);
+        assert_eq!(needed(&[&[1]], &[&[3], &[1, 2, 3]]), [1, 3]);
+        assert_eq!(needed(&[], &[&[1, 2, 4]]), [1, 2, 3]);
+    }
+
+    #[test]
+    fn unknown_holders_may_be_any_other_member() {
+        assert_eq!(needed(&[], &[&[]]), [2, 3]);
+        assert_eq!(needed(&[&[]], &[]), [2], "a fixed keyspace may not exist at all");
+    }
 }

@@ -12,8 +12,8 @@
 //!   cannot restore an outdated membership.
 //! - A member is added to a keyspace only once its replica of that keyspace has connected. It
 //!   becomes a voter only once it has caught up.
-//! - A voter that is still connected is removed only if the others have a quorum without it, and only
-//!   after every connected voter of the default keyspace votes here too.
+//! - A voter is removed only if the others have a quorum without it. While it is connected, it also
+//!   stays until every connected voter of the default keyspace votes here too.
 //! - A member that was removed from the default keyspace gives up its leadership of any additional
 //!   keyspace.
 //!
@@ -215,7 +215,9 @@ fn is_possible<M: PageMap>(
 ) -> bool {
     match change {
         Command::MemberRemove { member_id } => !is_still_needed(cx, *member_id, wanted, peers),
-        Command::MemberAdd { member_id, .. } => peers.is_open(*member_id),
+        Command::MemberAdd { member_id, .. } => {
+            wanted.iter().any(|member| member.id == *member_id && can_join(cx, member, peers))
+        }
         Command::MemberPromote { member_id } => !is_lagging_learner(&cx.raft, *member_id),
         // A member can take a URL only after its previous holder has given it up.
         Command::MemberUpdate { member_id, peer_urls } => {
@@ -238,17 +240,22 @@ fn is_still_needed<M: PageMap>(
 ) -> bool {
     let own_id = cx.config.member_id;
     let is_voter = |id: u64| cx.members.voters().any(|voter| voter.id == id);
-    if !is_voter(id) || (id != own_id && !peers.is_open(id)) {
+    if !is_voter(id) {
         return false;
     }
-    let is_up = |id: u64| id == own_id || (peers.is_open(id) && !is_lagging(&cx.raft, id));
+    let is_connected = |id: u64| id == own_id || peers.is_open(id);
+    let is_up = |id: u64| id == own_id || (is_connected(id) && !is_lagging(&cx.raft, id));
     let others = cx.members.voters().filter(|voter| voter.id != id);
     let has_quorum = others.clone().count() / 2 < others.filter(|voter| is_up(voter.id)).count();
     let is_joining = |member: &Member| {
         let is_new_voter = !member.is_learner && !is_voter(member.id);
-        is_new_voter && peers.is_open(member.id) && has_room_for(cx.members.list(), member)
+        is_new_voter && can_join(cx, member, peers)
     };
-    !has_quorum || wanted.iter().any(is_joining)
+    !has_quorum || (is_connected(id) && wanted.iter().any(is_joining))
+}
+
+fn can_join<M: PageMap>(cx: &Context<M>, member: &Member, peers: &GroupPeers<'_>) -> bool {
+    peers.is_open(member.id) && has_room_for(cx.members.list(), member)
 }
 
 /// Whether `member` is in `own`, or can be added to it without a removal.
