@@ -177,10 +177,12 @@ impl Warnings {
             }
             (Local, Refusal::Cluster { .. }) => "request cluster ID mismatch",
             (Peer, Refusal::Epoch { epoch }) if own.epoch < epoch && self.is_default_keyspace => {
-                "the peer was restarted with --force-new-cluster, so the member has been \
-                 permanently removed from the cluster"
+                "the peer was restarted with --force-new-cluster or imported other data, so the \
+                 member has been permanently removed from the cluster"
             }
-            (_, Refusal::Epoch { .. }) => "--force-new-cluster has separated the two members",
+            (_, Refusal::Epoch { .. }) => {
+                "--force-new-cluster or an import has separated the two members"
+            }
             (Peer, Refusal::WrongMember { .. }) => "the peer's URL leads to another member",
             (Local, Refusal::WrongMember { .. }) => "the peer expected another member at this URL",
             (Peer, Refusal::Removed) => "the member has been permanently removed from the cluster",
@@ -210,8 +212,9 @@ fn remedy(refusal: Refusal) -> Option<&'static str> {
              and start it with an empty data directory",
         ),
         Refusal::Epoch { .. } => Some(
-            "one of the two members was restarted with --force-new-cluster; add the other to that \
-             cluster as a new member with an empty data directory",
+            "one of the two members was restarted with --force-new-cluster, or they imported \
+             different data from etcd; keep one, and add the other to its cluster as a new member \
+             with an empty data directory",
         ),
         Refusal::Version { .. } => Some("upgrade the member that runs the older release"),
         Refusal::Removed | Refusal::Busy | Refusal::SelfConnection => None,
