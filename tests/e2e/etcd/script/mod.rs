@@ -10,7 +10,8 @@
 //! ```
 //!
 //! - Streams: `open NAME Watch.Watch`, `send NAME ...`, `receive NAME`, `events NAME COUNT`,
-//!   `progress NAME`, `half-close NAME`, `end NAME` and `drop NAME`.
+//!   `progress NAME`, `half-close NAME`, `end NAME` and `drop NAME`. `submit NAME ...` sends, half-closes
+//!   and waits for a log entry. It orders a call that neither responds nor changes a key.
 //! - HTTP/1.1: `http POST /path body`.
 //! - Prefixes: `with name=value` adds metadata, and `as USER` adds the token from an earlier `login
 //!   USER PASSWORD`.

@@ -100,6 +100,10 @@ impl Runner {
             self.streams.insert(name.to_owned(), stream);
             return Vec::new();
         }
+        if word == "submit" {
+            self.submit(name, rest).await;
+            return Vec::new();
+        }
         let normalizer = self.normalizer;
         let stream = self.streams.get_mut(name).unwrap_or_else(|| panic!("{command}: not open"));
         match word {
@@ -113,6 +117,18 @@ impl Runner {
             _ => panic!("{command}: no such call"),
         }
         Vec::new()
+    }
+
+    /// Sends a stream's only request, and waits until the server has applied a further log entry.
+    async fn submit(&mut self, name: &str, request: &str) {
+        let applied = async |client: &Client| {
+            number(&client.rpc("Maintenance.Status", "").await.unwrap(), "raftAppliedIndex")
+        };
+        let before = applied(&self.client).await;
+        let stream = self.streams.get_mut(name).unwrap_or_else(|| panic!("{name}: not open"));
+        stream.send(request).await;
+        stream.half_close();
+        while applied(&self.client).await == before {}
     }
 
     /// Authenticates a user, and keeps the token for the `as` prefix.
