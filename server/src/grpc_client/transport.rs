@@ -83,8 +83,20 @@ async fn dial(address: Address, tls: Option<Tls>) -> io::Result<Box<dyn Socket>>
         }
     };
     match tls {
-        Some((connector, name)) => Ok(Box::new(connector.connect(name, socket).await?)),
+        Some((connector, name)) => {
+            Ok(Box::new(connector.connect(name, socket).await.map_err(explain_handshake)?))
+        }
         None => Ok(socket),
+    }
+}
+
+/// Recognises a TLS handshake that failed because the server responded in another protocol.
+fn explain_handshake(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(rustls::Error::InvalidMessage(_)) => {
+            io::Error::other("this port does not use TLS; connect with http://")
+        }
+        _ => error,
     }
 }
 

@@ -4,7 +4,8 @@ use ::tests::process::{Cluster, Member};
 use rcgen::ExtendedKeyUsagePurpose::ClientAuth;
 
 use super::{
-    QUICK_ELECTIONS, assert_refused, ctl, eventually, for_each_source, put, wait_for_refusal,
+    QUICK_ELECTIONS, assert_refused, ctl, eventually, follow_flag, for_each_source, put,
+    run_exclusively, start_source, wait_for_refusal,
 };
 use crate::ca::CertificateAuthority;
 use crate::client::{Client, Method};
@@ -17,6 +18,15 @@ fn call_as_root(url: &str, name: &str, request: &str) {
     let (method, token) = (Method::named(name), vec![("token".to_owned(), text(&login, "token"))]);
     block_on(async { Client::lazy(url).call(&method, method.request(request), &token).await })
         .unwrap();
+}
+
+#[test]
+fn an_https_url_for_a_source_without_tls_is_explained() {
+    let _guard = run_exclusively();
+    let source = start_source(&corestone(), 1);
+    let follow = follow_flag(&source).replace("http", "https");
+    let standby = Cluster::start(&corestone(), 1, &[&follow]);
+    wait_for_refusal(&standby.members()[0], "follow status", "this port does not use TLS");
 }
 
 #[test]
