@@ -1,0 +1,353 @@
+//! The responses that a replica sends to calls, and the reasons for which a call fails.
+
+use api::{AlarmType, Charge, ClusterVersion, Member, ResponseSize};
+use net::etcd::backup::CHECKSUM_SIZE_BYTES;
+
+use super::{
+    AuthResponse, InsightResponse, KeyspaceResponse, MemberChangeKind, Origin, StandbyResponse,
+};
+
+/// The response to a call.
+#[derive(Debug)]
+pub struct CallResponse {
+    /// The request that this responds to.
+    pub origin: Origin,
+    /// The responding member's Raft term.
+    pub raft_term: u64,
+    /// The result.
+    pub outcome: Outcome,
+    /// The memory budget held for `outcome`.
+    pub charge: Charge,
+}
+
+/// The response to a put that returns no previous key-value. It is the most common response, so it
+/// is small and needs no destructor.
+#[derive(Clone, Copy, Debug)]
+pub struct PutAck {
+    /// The request that this responds to.
+    pub origin: Origin,
+    /// The responding member's Raft term.
+    pub raft_term: u64,
+    /// The revision of the put.
+    pub revision: i64,
+}
+
+impl From<PutAck> for CallResponse {
+    /// Converts to the general form, for code without a fast path for puts.
+    fn from(ack: PutAck) -> CallResponse {
+        let PutAck { origin, raft_term, revision } = ack;
+        let put = api::PutResponse { revision, ..api::PutResponse::default() };
+        let outcome = Outcome::Applied(api::Response::Put(put));
+        CallResponse { origin, raft_term, outcome, charge: Charge::default() }
+    }
+}
+
+/// The result of a call.
+#[derive(Debug)]
+pub enum Outcome {
+    /// A command was applied.
+    Applied(api::Response),
+    /// The result of a range read.
+    Range(Result<api::RangeResponse, api::Reject>),
+    /// The result of a read-only transaction.
+    ReadTxn(Result<api::TxnResponse, api::Reject>),
+    /// The result of a lease renewal.
+    LeaseKeepAlive {
+        /// Store revision before the renewal.
+        revision: i64,
+        /// The lease.
+        id: i64,
+        /// The new TTL in seconds, or 0 if the lease does not exist.
+        ttl_s: i64,
+    },
+    /// Remaining time of a lease.
+    LeaseTimeToLive(LeaseTimeToLive),
+    /// All leases.
+    LeaseLeases {
+        /// Store revision.
+        revision: i64,
+        /// The lease IDs.
+        ids: Vec<i64>,
+    },
+    /// This member's status.
+    Status(Box<Status>),
+    /// The result of an [`AuthCall`].
+    Auth(AuthResponse),
+    /// Authentication or authorization failed.
+    Refused(api::Reject),
+    /// The hash of the entire store.
+    Hash {
+        /// Store revision.
+        revision: i64,
+        /// The hash.
+        hash: u32,
+    },
+    /// The hash of the key-value history.
+    HashKv(Result<HashKv, api::Reject>),
+    /// A piece of a backup.
+    Backup(Result<BackupPiece, api::Reject>),
+    /// The active alarms.
+    AlarmList {
+        /// Store revision.
+        revision: i64,
+        /// Pairs of member ID and alarm type.
+        alarms: Vec<(u64, AlarmType)>,
+    },
+    /// The member list.
+    MemberList(Vec<Member>),
+    /// A membership change was applied.
+    MembersChanged {
+        /// The kind of change.
+        kind: MemberChangeKind,
+        /// All members after the change.
+        members: Vec<Member>,
+    },
+    /// The call succeeded and returns nothing.
+    Done,
+    /// The cluster was upgraded to this version.
+    Upgraded(ClusterVersion),
+    /// The result of a [`KeyspaceCall`].
+    Keyspace(KeyspaceResponse),
+    /// The response to a call about a standby.
+    Standby(Box<StandbyResponse>),
+    /// The result of an [`InsightCall`].
+    Insight(Box<InsightResponse>),
+    /// No downgrade is in progress.
+    NoDowngrade,
+    /// The result of a health check.
+    Health(HealthReport),
+    /// The call failed for a reason other than the store's contents.
+    Failed(Unavailable),
+}
+
+impl Outcome {
+    /// The memory used by the parts that grow with the stored data.
+    pub fn size(&self) -> ResponseSize {
+        match self {
+            Outcome::Range(Ok(range)) => range.kvs.size(),
+            Outcome::ReadTxn(Ok(txn)) => txn.size(),
+            Outcome::Applied(response) => response.size(),
+            Outcome::LeaseTimeToLive(lease) => {
+                let sizes = lease.keys.iter().map(|key| LeaseTimeToLive::key_size(key));
+                sizes.fold(ResponseSize::default(), |sum, size| sum + size)
+            }
+            Outcome::LeaseLeases { ids, .. } => {
+                ResponseSize { bytes: ids.len() * LISTED_LEASE_SIZE_BYTES, items: ids.len() }
+            }
+            Outcome::Range(Err(_))
+            | Outcome::ReadTxn(Err(_))
+            | Outcome::LeaseKeepAlive { .. }
+            | Outcome::Status(_)
+            | Outcome::Auth(_)
+            | Outcome::Refused(_)
+            | Outcome::Hash { .. }
+            | Outcome::HashKv(_)
+            | Outcome::Backup(_)
+            | Outcome::AlarmList { .. }
+            | Outcome::MemberList(_)
+            | Outcome::MembersChanged { .. }
+            | Outcome::Done
+            | Outcome::Upgraded(_)
+            | Outcome::Keyspace(_)
+            | Outcome::Standby(_)
+            | Outcome::Insight(_)
+            | Outcome::NoDowngrade
+            | Outcome::Health(_)
+            | Outcome::Failed(_) => ResponseSize::default(),
+        }
+    }
+}
+
+/// The memory charged per lease in a list of all leases.
+const LISTED_LEASE_SIZE_BYTES: usize = 12;
+/// The memory charged per key in a lease's key list, besides the key itself: its `Vec` and the
+/// allocator's overhead.
+const LISTED_KEY_OVERHEAD_BYTES: usize = 48;
+
+impl LeaseTimeToLive {
+    /// What one key adds to the response.
+    pub fn key_size(key: &[u8]) -> ResponseSize {
+        ResponseSize { bytes: key.len() + LISTED_KEY_OVERHEAD_BYTES, items: 1 }
+    }
+}
+
+impl Unavailable {
+    /// Whether a change that failed for this reason may have been made, or may still be.
+    pub(crate) fn may_have_effect(self) -> bool {
+        use Unavailable::{Corrupt, PrevKvLost, ResponseLost, Stopped, TimedOut, TransferTimedOut};
+        matches!(self, TimedOut | Stopped | Corrupt | ResponseLost | PrevKvLost | TransferTimedOut)
+    }
+
+    /// The error for a write that was applied but whose response does not fit in the memory budget.
+    pub fn for_lost_response(response: &api::Response) -> Unavailable {
+        match response {
+            api::Response::Txn(_) => Unavailable::ResponseLost,
+            _ => Unavailable::PrevKvLost,
+        }
+    }
+}
+
+/// Why a call failed, or why its result is unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unavailable {
+    /// Too many calls are in flight. This one had no effect.
+    TooManyRequests,
+    /// The call timed out. A write may still be applied.
+    TimedOut,
+    /// No leader is known.
+    NoLeader,
+    /// The leader changed while a read waited.
+    LeaderChanged,
+    /// The member is stopping.
+    Stopped,
+    /// The storage quota is exhausted.
+    NoSpace,
+    /// The call needs a page that is corrupt.
+    Corrupt,
+    /// The response is larger than the memory budget for responses.
+    ResponseTooLarge,
+    /// A transaction was applied, but there is no memory for what it read.
+    ResponseLost,
+    /// A put or delete was applied, but there is no memory for the previous key-values.
+    PrevKvLost,
+    /// The leader that accepted the proposal lost leadership, and the new leader does not have it.
+    LeaderFailed,
+    /// Only the leader serves this call.
+    NotLeader,
+    /// The target of a leadership transfer is not a voter.
+    BadTransferee,
+    /// The leadership transfer timed out.
+    TransferTimedOut,
+    /// The membership change would leave too few started members for a quorum.
+    NotEnoughStarted,
+    /// The membership change would leave too few reachable members for a quorum.
+    Unhealthy,
+    /// The cluster has the maximum number of learners.
+    TooManyLearners,
+    /// Another member already has one of these peer URLs.
+    PeerUrlExists,
+    /// The cluster has the maximum number of members.
+    TooManyMembers,
+    /// No member has this ID.
+    MemberNotFound,
+    /// A learner to be promoted has not caught up.
+    LearnerNotReady,
+    /// A learner does not serve this call.
+    Learner,
+    /// Only the default keyspace serves this call. The named keyspaces mirror its membership.
+    NotDefaultKeyspace,
+    /// Only the default keyspace creates, drops and lists keyspaces.
+    KeyspacesOfDefaultOnly,
+    /// The default keyspace cannot be dropped.
+    DropOfDefaultKeyspace,
+    /// A keyspace that a flag created at bootstrap cannot be dropped.
+    DropOfFixedKeyspace,
+    /// This member could not open the keyspace's files.
+    KeyspaceFailed,
+    /// The call needs the source of a standby, and this member has not been given its address.
+    NoSource,
+    /// The password is too long for bcrypt.
+    PasswordTooLong,
+    /// This member can verify signed tokens but has no key to sign them.
+    TokensReadOnly,
+    /// The downgrade target is not a version number.
+    BadDowngradeVersion,
+    /// The downgrade target could not read this member's data.
+    BadDowngradeTarget,
+    /// The request needs a cluster version that the cluster has not switched to.
+    ClusterVersionTooOld,
+    /// The cluster version cannot be raised while a member is disconnected.
+    UpgradeMemberUnreachable {
+        /// The disconnected member.
+        member_id: u64,
+    },
+    /// The cluster version cannot be raised while a member runs an older release.
+    UpgradeMemberTooOld {
+        /// The member with the older release.
+        member_id: u64,
+    },
+}
+
+/// Remaining time of a lease; `ttl_s` is -1 for an unknown one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct LeaseTimeToLive {
+    pub revision: i64,
+    pub id: i64,
+    pub ttl_s: i64,
+    pub granted_ttl_s: i64,
+    pub keys: Vec<Vec<u8>>,
+}
+
+/// This member's status, as in etcd's `Status` response.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct Status {
+    pub revision: i64,
+    pub db_size_bytes: i64,
+    pub db_size_in_use_bytes: i64,
+    pub db_size_quota_bytes: i64,
+    pub leader: u64,
+    pub raft_index: u64,
+    pub raft_applied_index: u64,
+    pub alarms: Vec<(u64, AlarmType)>,
+    pub is_learner: bool,
+}
+
+/// The hash of the key-value history, as in etcd's `HashKV` response.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct HashKv {
+    pub revision: i64,
+    pub hash: u32,
+    pub compact_revision: i64,
+    pub hash_revision: i64,
+}
+
+/// A piece of a backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupPiece {
+    /// The next bytes of the backup file.
+    pub bytes: Vec<u8>,
+    /// The number of bytes that follow this piece.
+    pub remaining_bytes: u64,
+    /// The checksum of the entire file. Only the last piece has it.
+    pub checksum: Option<[u8; CHECKSUM_SIZE_BYTES]>,
+}
+
+/// A member's health, for `/health`, `/livez` and `/readyz`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HealthReport {
+    /// The active alarms, ordered by their numbers in etcd.
+    pub alarms: Vec<AlarmType>,
+    /// Whether a leader is known.
+    pub has_leader: bool,
+    /// Whether this member is a learner.
+    pub is_learner: bool,
+    /// Why the test read failed, if it did.
+    pub read_failure: Option<Unavailable>,
+    /// What this member is waiting for, if its disk has stalled.
+    pub disk_stall: Option<DiskStall>,
+}
+
+/// The disk operation that is far overdue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskStall {
+    /// A write of the WAL.
+    WalWrite,
+    /// A read of a page of the store.
+    PageFetch,
+    /// A checkpoint that committed entries are waiting for.
+    Checkpoint,
+}
+
+impl DiskStall {
+    /// The operation, as health checks and log lines name it.
+    pub fn operation(self) -> &'static str {
+        match self {
+            DiskStall::WalWrite => "WAL write",
+            DiskStall::PageFetch => "page fetch",
+            DiskStall::Checkpoint => "checkpoint",
+        }
+    }
+}
