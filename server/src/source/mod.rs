@@ -18,6 +18,7 @@ use api::status::{AUTH_OLD_REVISION, COMPACTED, INVALID_AUTH_TOKEN};
 use bytes::Bytes;
 pub use changes::{Change, Changes, ChangesError, Revision};
 use corestone_client::Credentials;
+use engine::command::standby::AuthVersion;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{
     AuthStatusRequest, AuthStatusResponse, LeaseLeasesRequest, LeaseLeasesResponse,
@@ -70,15 +71,6 @@ pub struct Head {
     pub cluster_id: u64,
     /// Every write that was acknowledged before the call has this revision or a lower one.
     pub revision: i64,
-}
-
-/// Identifies a state of the users and roles. Every change of them gives another value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AuthVersion {
-    /// Whether authentication is on.
-    pub is_enabled: bool,
-    /// etcd's auth revision.
-    pub revision: u64,
 }
 
 impl SourceAddress {

@@ -84,5 +84,5 @@ pub(super) async fn accounts_after(
 /// `None` for a source that does not report it.
 pub(super) async fn auth_version(source: &Source) -> Result<Option<AuthVersion>, Status> {
     let version = source.auth_version().await?;
-    Ok(version.map(|it| AuthVersion { is_enabled: it.is_enabled, revision: it.revision.max(1) }))
+    Ok(version.map(|it| AuthVersion { revision: it.revision.max(1), ..it }))
 }

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use engine::command::standby::AuthVersion;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use super::appender::Appender;
@@ -18,7 +19,6 @@ use crate::archive::series::{open_backup, stated_checksum};
 use crate::archive::store::Scratch;
 use crate::archive::time::{microseconds, now_us};
 use crate::data_directory::random_u64;
-use crate::source::AuthVersion;
 
 /// A base is due early once the changes since the last are this large, and four times its size. That
 /// bounds the work of a restore.

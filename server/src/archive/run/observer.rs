@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine::command::standby::AuthVersion;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tonic::Status;
 
 use crate::archive::time::now_us;
-use crate::source::{AuthVersion, Source};
+use crate::source::Source;
 
 /// The observations that may wait for the reader.
 const QUEUED_MAX: usize = 8;
