@@ -255,11 +255,11 @@ fn is_still_needed<M: PageMap>(
 }
 
 fn can_join<M: PageMap>(cx: &Context<M>, member: &Member, peers: &GroupPeers<'_>) -> bool {
-    peers.is_open(member.id) && has_room_for(cx.members.list(), member)
+    peers.is_open(member.id) && can_be_listed(cx.members.list(), member)
 }
 
 /// Whether `member` is in `own`, or can be added to it without a removal.
-fn has_room_for(own: &[Member], member: &Member) -> bool {
+fn can_be_listed(own: &[Member], member: &Member) -> bool {
     let has_url = |other: &Member| other.peer_urls.iter().any(|url| member.peer_urls.contains(url));
     own.iter().any(|other| other.id == member.id)
         || (own.len() < MEMBERS_COUNT_MAX && !own.iter().any(has_url))
@@ -337,13 +337,13 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_has_no_room_while_its_url_is_taken_or_the_group_is_full() {
+    fn a_member_cannot_join_while_its_url_is_taken_or_the_group_is_full() {
         let full: Vec<_> =
             (1..=MEMBERS_COUNT_MAX as u64).map(|id| own(id, &id.to_string(), true)).collect();
-        assert!(has_room_for(&full[..3], &other(99, "new", false)));
-        assert!(!has_room_for(&full[..3], &other(99, "3", false)));
-        assert!(!has_room_for(&full, &other(99, "new", false)));
-        assert!(has_room_for(&full, &other(3, "3", false)), "it is a learner already");
+        assert!(can_be_listed(&full[..3], &other(99, "new", false)));
+        assert!(!can_be_listed(&full[..3], &other(99, "3", false)));
+        assert!(!can_be_listed(&full, &other(99, "new", false)));
+        assert!(can_be_listed(&full, &other(3, "3", false)), "it is a learner already");
     }
 
     #[test]
