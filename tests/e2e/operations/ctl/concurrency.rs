@@ -81,7 +81,9 @@ fn a_program_runs_under_the_lock_and_decides_the_exit_code() {
     ctl.fails("lock job ./no-such-program", 1, "cannot run");
 
     // The program receives the signal, and still has the lock while it handles it.
-    let script = format!("trap 'kill $!; {get}; exit 0' TERM; sleep 600 & echo started; wait");
+    // SIGTERM would be lost if it reached the shell's child before that has become `sleep`.
+    let script =
+        format!("trap 'kill -KILL $!; {get}; exit 0' TERM; sleep 600 & echo started; wait");
     let running = Running::start(&mut shell(&script));
     running.line_with("started");
     running.signal(Signal::TERM);
