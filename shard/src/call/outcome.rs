@@ -71,7 +71,7 @@ pub enum Outcome {
     },
     /// This member's status.
     Status(Box<Status>),
-    /// The result of an [`AuthCall`].
+    /// The result of an [`AuthCall`](super::AuthCall).
     Auth(AuthResponse),
     /// Authentication or authorization failed.
     Refused(api::Reject),
@@ -106,11 +106,11 @@ pub enum Outcome {
     Done,
     /// The cluster was upgraded to this version.
     Upgraded(ClusterVersion),
-    /// The result of a [`KeyspaceCall`].
+    /// The result of a [`KeyspaceCall`](super::KeyspaceCall).
     Keyspace(KeyspaceResponse),
     /// The response to a call about a standby.
     Standby(Box<StandbyResponse>),
-    /// The result of an [`InsightCall`].
+    /// The result of an [`InsightCall`](super::InsightCall).
     Insight(Box<InsightResponse>),
     /// No downgrade is in progress.
     NoDowngrade,
