@@ -23,11 +23,13 @@ pub enum ClusterVersion {
     V3 = 3,
     /// Adds standbys.
     V4 = 4,
+    /// Adds history IDs, and the steps with which a standby proves that it shares its source's history.
+    V5 = 5,
 }
 
 impl ClusterVersion {
     /// The highest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V4;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V5;
 
     /// The version with this number, if this release supports it.
     pub fn from_number(number: u16) -> Option<ClusterVersion> {
@@ -41,7 +43,8 @@ impl ClusterVersion {
             ClusterVersion::V1 => Some(ClusterVersion::V2),
             ClusterVersion::V2 => Some(ClusterVersion::V3),
             ClusterVersion::V3 => Some(ClusterVersion::V4),
-            ClusterVersion::V4 => None,
+            ClusterVersion::V4 => Some(ClusterVersion::V5),
+            ClusterVersion::V5 => None,
         }
     }
 

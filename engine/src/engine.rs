@@ -32,6 +32,7 @@ pub use standby::Standby;
 
 use crate::auth::Auth;
 use crate::catalog::Catalog;
+use crate::history_ids::HistoryIds;
 pub use crate::mvcc::budget::Step;
 pub use crate::mvcc::system::Genesis;
 use crate::mvcc::system::{self, GroupState};
@@ -58,6 +59,7 @@ pub struct Engine<M> {
     cluster_version: ClusterVersion,
     /// See [`crate::lease`].
     lease_clock_ms: u64,
+    history_ids: HistoryIds,
     /// The active alarms, mirrored from the system tree. There are at most two per member.
     alarms: Vec<(u64, AlarmType)>,
     auth: Auth,
@@ -149,6 +151,7 @@ impl<M: PageMap> Engine<M> {
         self.genesis = state.genesis;
         self.cluster_version = state.cluster_version;
         self.lease_clock_ms = state.lease_clock_ms;
+        self.history_ids = state.history_ids;
         self.interval_bytes = 0;
         self.checkpoint_requested = false;
         self.long_entry = None;
@@ -183,6 +186,7 @@ impl<M: PageMap> Engine<M> {
             genesis: state.genesis,
             cluster_version: state.cluster_version,
             lease_clock_ms: state.lease_clock_ms,
+            history_ids: state.history_ids,
             alarms,
             auth: Auth::default(),
             catalog: Catalog::default(),
@@ -248,6 +252,11 @@ impl<M: PageMap> Engine<M> {
     /// The cluster version, as applied.
     pub fn cluster_version(&self) -> ClusterVersion {
         self.cluster_version
+    }
+
+    /// Which leader wrote which revisions.
+    pub fn history_ids(&self) -> &HistoryIds {
+        &self.history_ids
     }
 
     /// The number of live keys, including the changes made so far by a long entry in progress.
@@ -364,6 +373,7 @@ impl<M: PageMap> Engine<M> {
             genesis: self.genesis,
             cluster_version: self.cluster_version,
             lease_clock_ms: self.lease_clock_ms,
+            history_ids: self.history_ids.clone(),
             range_tombstones: self
                 .trees
                 .range_tombstones

@@ -18,6 +18,7 @@ pub mod auth;
 mod catalog;
 pub mod command;
 pub mod engine;
+pub mod history_ids;
 pub mod lease;
 pub mod limits;
 pub mod mvcc;

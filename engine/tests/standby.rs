@@ -9,7 +9,7 @@ use api::{
 };
 use common::{Random, Replica};
 use engine::command::import::{REVISION_MAX, Record};
-use engine::command::standby::{AuthVersion, Step};
+use engine::command::standby::{AuthVersion, HistoryMark, Mismatch, Step};
 use engine::lease::Lease;
 use engine::mvcc::version::Position;
 
@@ -214,4 +214,26 @@ fn a_step_that_fails_on_a_corrupt_page_publishes_nothing() {
     for next in [changes(&[put(b"b", (3, 0), 0)], 3), Step::Promote { bump: 100 }] {
         following().assert_failures_publish_nothing(&Command::Standby { step: &next.encode(3) });
     }
+}
+
+#[test]
+fn the_steps_of_version_5_are_invalid_before_it_and_a_stop_is_final() {
+    let (mut replica, mark) = (following(), HistoryMark { id: Some(u64::MAX), revision: 2 });
+    let steps = [Step::Mark(mark), Step::Barrier, Step::Stop(Mismatch::Keys)];
+    steps.iter().for_each(|next| assert_eq!(step(&mut replica, next), INVALID));
+    replica.apply(&Command::ClusterUpgrade(ClusterVersion::V5));
+    // Only the first has the next number.
+    for next in &steps {
+        run(&mut replica, &Command::Standby { step: &next.encode(3) }).unwrap();
+    }
+    replica.apply(&Command::Checkpoint);
+    let mut restarted = replica.restarted(100);
+    assert_eq!(restarted.engine.history_ids(), replica.engine.history_ids());
+    let state = restarted.engine.standby().unwrap();
+    assert_eq!((state.sequence, state.mark, state.mismatch), (6, mark, Some(Mismatch::Keys)));
+    for next in [LOAD, changes(&[put(b"b", (3, 0), 0)], 3), Step::Stop(Mismatch::Behind), PROMOTE] {
+        assert_eq!(step(&mut restarted, &next), Err(Reject::StandbyStepOutdated));
+    }
+    step(&mut restarted, &Step::Promote { bump: 10 }).unwrap();
+    assert_eq!(keys(&restarted), [b"a"]);
 }

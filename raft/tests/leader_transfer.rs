@@ -35,6 +35,20 @@ fn a_transfer_to_an_up_to_date_follower_is_immediate() {
 }
 
 #[test]
+fn a_leader_that_raises_its_term_is_elected_again_at_once() {
+    for size in [1, 3] {
+        let mut cluster = Cluster::with_leader(size);
+        cluster.propose(1, "before");
+        for term in [1_000, 500] {
+            cluster.node(1).raise_term(Term(term));
+            cluster.settle();
+            assert_eq!((cluster.leader(), cluster.status(size).term), (Some(1), Term(1_001)));
+        }
+        assert_eq!(cluster.commands(), ["before"]);
+    }
+}
+
+#[test]
 fn a_follower_forwards_a_transfer_request() {
     let mut cluster = Cluster::with_leader(3);
     cluster.node(2).transfer_leader(id(3)).unwrap();

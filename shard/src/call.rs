@@ -34,7 +34,9 @@ pub use outcome::{
     Status, Unavailable,
 };
 pub(crate) use properties::{Consistency, Credentials, Need};
-pub use standby::{SOURCE_THREAD, StandbyCall, StandbyResponse, StandbyState};
+pub use standby::{
+    KeySummary, SOURCE_THREAD, StandbyCall, StandbyHealth, StandbyResponse, StandbyState,
+};
 pub use watch::{WatchBatch, WatchCreate, WatchDelivery, WatchNotice, WatchNoticeKind};
 
 use crate::catalog::{Catalog, HostReport};

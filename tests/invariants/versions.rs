@@ -38,7 +38,7 @@ fn a_new_cluster_starts_at_the_newest_version() {
     let mut group = Group::serving(3);
     for slot in 0..3 {
         let body = group.http_get(slot, shard::input::ListenerKind::Client, "/version");
-        assert!(body.ends_with(r#""clusterVersion":4,"clusterVersionMax":4}}"#), "{body}");
+        assert!(body.ends_with(r#""clusterVersion":5,"clusterVersionMax":5}}"#), "{body}");
     }
 }
 

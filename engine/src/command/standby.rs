@@ -7,6 +7,8 @@
 //!
 //! Source: `docs/format/command.md`.
 
+use api::ClusterVersion;
+
 use super::Malformed;
 use super::import::{RECORDS_MAX, REVISION_MAX, Record, require};
 use super::reader::Reader;
@@ -19,6 +21,10 @@ const GRANT: u8 = 5;
 const END: u8 = 6;
 const ACCOUNTS: u8 = 7;
 const PROMOTE: u8 = 8;
+// Cluster version 5.
+const MARK: u8 = 9;
+const BARRIER: u8 = 10;
+const STOP: u8 = 11;
 
 /// Identifies a state of the source's users and roles. Every change of them gives another value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,6 +33,41 @@ pub struct AuthVersion {
     pub is_enabled: bool,
     /// etcd's auth revision.
     pub revision: u64,
+}
+
+/// The source's [history ID](crate::history_ids) of `revision`, and of the standby's later revisions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct HistoryMark {
+    pub id: Option<u64>,
+    pub revision: i64,
+}
+
+impl HistoryMark {
+    /// The mark with a stored ID, where 0 stands for none.
+    pub(crate) fn stored(id: u64, revision: i64) -> HistoryMark {
+        HistoryMark { id: Some(id).filter(|id| *id != 0), revision }
+    }
+}
+
+/// How a standby found that its source does not have the history that it copied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mismatch {
+    /// The source's revision was below the standby's.
+    Behind = 1,
+    /// The source has another history ID for the standby's revision.
+    HistoryId = 2,
+    /// The source has other keys at the standby's revision.
+    Keys = 3,
+    /// The source was restored to a later revision, and lacks some of the standby's keys.
+    Restored = 4,
+}
+
+impl Mismatch {
+    pub(crate) fn from_number(number: u64) -> Option<Mismatch> {
+        let all = [Mismatch::Behind, Mismatch::HistoryId, Mismatch::Keys, Mismatch::Restored];
+        all.into_iter().find(|mismatch| *mismatch as u64 == number)
+    }
 }
 
 /// One change of a standby. Records are in the encoding of an import batch.
@@ -66,9 +107,28 @@ pub enum Step<'a> {
     Promote {
         bump: i64,
     },
+    /// Names the history that the next changes belong to.
+    Mark(HistoryMark),
+    /// Outdates every step that was prepared before it.
+    Barrier,
+    /// Ends the copying for good. Only a promotion with a bump may follow.
+    Stop(Mismatch),
 }
 
 impl<'a> Step<'a> {
+    /// The lowest cluster version at which the step is valid.
+    pub fn first_version(&self) -> ClusterVersion {
+        match self {
+            Step::Mark(_) | Step::Barrier | Step::Stop(_) => ClusterVersion::V5,
+            _ => ClusterVersion::V4,
+        }
+    }
+
+    /// Whether the step needs the next sequence number. The others must not lose to a busy writer.
+    pub fn is_numbered(&self) -> bool {
+        !matches!(self, Step::Barrier | Step::Stop(_))
+    }
+
     /// Encodes the step as the one that follows `sequence` others.
     pub fn encode(&self, sequence: u64) -> Vec<u8> {
         let (kind, numbers, records): (u8, &[i64], &[Record<'_>]) = match self {
@@ -84,6 +144,9 @@ impl<'a> Step<'a> {
                 (ACCOUNTS, &[version.is_enabled.into(), version.revision.cast_signed()], records)
             }
             Step::Promote { bump } => (PROMOTE, &[*bump], &[]),
+            Step::Mark(mark) => (MARK, &[mark.id.unwrap_or(0).cast_signed(), mark.revision], &[]),
+            Step::Barrier => (BARRIER, &[], &[]),
+            Step::Stop(mismatch) => (STOP, &[*mismatch as i64], &[]),
         };
         let mut out = vec![kind];
         out.extend_from_slice(&sequence.to_le_bytes());
@@ -122,6 +185,11 @@ impl<'a> Step<'a> {
                 Step::Accounts { records, version: AuthVersion { is_enabled, revision } }
             }
             PROMOTE => Step::Promote { bump: revision(reader)? },
+            MARK => Step::Mark(HistoryMark::stored(reader.u64()?, revision(reader)?)),
+            BARRIER => Step::Barrier,
+            STOP => Step::Stop(
+                Mismatch::from_number(reader.u64()?).ok_or(Malformed::Field("mismatch"))?,
+            ),
             _ => return Err(Malformed::Field("step kind")),
         };
         if reader.rest.is_empty() { Ok((sequence, step)) } else { Err(Malformed::TrailingBytes) }

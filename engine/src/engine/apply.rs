@@ -206,6 +206,9 @@ impl<M: PageMap> Engine<M> {
         if self.genesis.is_none() && !matches!(command, Command::Genesis { .. }) {
             return Err(ApplyError::Genesis);
         }
+        if self.history_ids.term != term && ClusterVersion::V5 <= self.cluster_version {
+            self.history_ids.begin(term, proposal, self.revision);
+        }
         self.interval_bytes += entry.len() as u64;
         let start = events.as_deref().map_or(EventListMark::default(), EventList::mark);
         let mut feed = EventFeed::new(events, start, false);

@@ -12,6 +12,7 @@
 //!   the replay after the repair must arrive at the same revision.
 //! - History that a snapshot lacks is compacted as the snapshot is published.
 //! - The lease of every live key exists.
+//! - After a mismatch with the source is recorded, only a promotion with a bump changes the store.
 //! - A store is promoted at most once, and only while all of its changes are published.
 //!
 //! Source: `docs/format/command.md`.
@@ -23,7 +24,7 @@ use api::{KeyValue, Reject};
 use super::{Engine, Followed};
 use crate::auth::{Auth, Edit};
 use crate::command::import::{REVISION_MAX, Record};
-use crate::command::standby::{AuthVersion, Step};
+use crate::command::standby::{AuthVersion, HistoryMark, Mismatch, Step};
 use crate::lease::{self, Lease, LeaseChange};
 use crate::limits::CHAIN_STRIDE;
 use crate::mvcc::budget::WorkBudget;
@@ -34,7 +35,7 @@ use crate::tree::{EntryFlags, Misses};
 
 /// The key of the [`Standby`] record in the system tree.
 const STATE_KEY: &[u8] = b"S";
-/// The TTL of a lease that is known only from a key, until the source is asked for it.
+/// The TTL of a lease that is known only from a key. The writer replaces it before it publishes the key.
 const UNKNOWN_TTL_S: i64 = 3_600;
 
 /// The state of a store that is or was a standby.
@@ -54,13 +55,20 @@ pub struct Standby {
     pub loading: Option<i64>,
     /// Which of the source's users and roles it has.
     pub accounts: AuthVersion,
+    /// The history that its newest changes belong to.
+    pub mark: HistoryMark,
+    /// Why it has stopped copying for good.
+    pub mismatch: Option<Mismatch>,
 }
 
 impl Standby {
     fn decode(value: &[u8]) -> Standby {
         let flag = |bit: u8| value[0] >> bit & 1 == 1;
         let number = |at: usize| {
-            u64::from_le_bytes(*value[at..].first_chunk().expect("`encode` wrote the record"))
+            value
+                .get(at..)
+                .and_then(<[u8]>::first_chunk)
+                .map_or(0, |bytes| u64::from_le_bytes(*bytes))
         };
         Standby {
             is_promoted: flag(0),
@@ -69,24 +77,38 @@ impl Standby {
             source_id: number(9),
             loading: flag(2).then(|| number(17).cast_signed()),
             accounts: AuthVersion { is_enabled: flag(3), revision: number(25) },
-            last: Position::from_key(&value[33..]),
+            last: Position::from_key(&value[33..45]),
+            mark: HistoryMark::stored(number(45), number(53).cast_signed()),
+            mismatch: Mismatch::from_number(number(61)),
         }
     }
 
     fn encode(&self) -> Vec<u8> {
-        let Standby { is_promoted, has_base, sequence, source_id, last, loading, accounts } = *self;
+        let Standby { is_promoted, has_base, sequence, source_id, last, loading, accounts, .. } =
+            *self;
         let flags = [is_promoted, has_base, loading.is_some(), accounts.is_enabled];
         let mut out = vec![flags.iter().rev().fold(0, |bits, flag| bits << 1 | u8::from(*flag))];
         let numbers =
             [sequence, source_id, loading.unwrap_or(0).cast_unsigned(), accounts.revision];
         out.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
         out.extend_from_slice(&last.to_key());
+        // Only the steps of cluster version 5 set these.
+        let mismatch = self.mismatch.map_or(0, |mismatch| mismatch as u64);
+        let numbers = [self.mark.id.unwrap_or(0), self.mark.revision.cast_unsigned(), mismatch];
+        if numbers != [0; 3] {
+            out.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
+        }
         out
+    }
+
+    /// Whether it needs a first snapshot, or the rest of a later one.
+    pub fn is_loading(&self) -> bool {
+        !self.has_base || self.loading.is_some()
     }
 
     /// Whether a store at `revision` has a first snapshot, and no changes that are not published.
     pub fn is_complete(&self, revision: i64) -> bool {
-        self.has_base && self.loading.is_none() && self.last.main <= revision
+        !self.is_loading() && self.last.main <= revision
     }
 }
 
@@ -108,18 +130,20 @@ impl<M: PageMap> Engine<M> {
         self.standby
     }
 
-    /// Passes the keys from `from` on to `sink`, the live ones with their mod revisions, until it returns
+    /// Passes the keys from `from` on to `sink`, the live ones with their versions, until it returns
     /// false. This includes changes that are not published. Returns true after the last key.
     pub fn newest_keys(
         &self,
         from: &[u8],
-        sink: &mut dyn FnMut(&[u8], Option<i64>) -> bool,
+        mut sink: impl FnMut(&[u8], Option<KeyValue<'_>>) -> bool,
     ) -> Result<bool, PageError> {
         let mut cursor = self.trees.keys.cursor(&self.trees.store);
         let mut on_entry = cursor.seek_at_or_after(from)?;
         while on_entry {
             let version = Version::decode(cursor.value());
-            if !sink(cursor.key()?, (!version.is_tombstone()).then_some(version.at.main)) {
+            let key = cursor.key()?;
+            let live = (!version.is_tombstone()).then(|| self.trees.key_value(key, &version));
+            if !sink(key, live.transpose()?) {
                 return Ok(false);
             }
             on_entry = cursor.next()?;
@@ -148,7 +172,9 @@ impl<M: PageMap> Engine<M> {
         let (mut state, mut followed) = (self.standby.unwrap_or_default(), Followed::default());
         let (mut revision, mut compact_revision, mut new_auth) = (self.revision, 0, None);
         match step {
-            Step::Begin => {}
+            Step::Begin | Step::Barrier => {}
+            Step::Mark(mark) => state.mark = mark,
+            Step::Stop(mismatch) => state.mismatch = Some(mismatch),
             Step::Load { source_id, compact_revision } => {
                 (state.source_id, state.loading) = (source_id, Some(compact_revision));
             }
@@ -257,12 +283,16 @@ impl<M: PageMap> Engine<M> {
     /// Checks a step against the store's state.
     fn plan_step<'a>(&self, step: &'a [u8]) -> Result<Plan<'a>, Reject> {
         let (sequence, step) = Step::decode(step).map_err(|_| Reject::StandbyStepInvalid)?;
+        if self.cluster_version < step.first_version() {
+            return Err(Reject::StandbyStepInvalid);
+        }
         let state = match self.standby {
             None if step == Step::Begin && self.is_unwritten() => Standby::default(),
             Some(state) if !state.is_promoted => state,
             _ => return Err(Reject::NotStandby),
         };
-        if sequence != state.sequence {
+        let is_stopped = state.mismatch.is_some() && !matches!(step, Step::Promote { bump: 1.. });
+        if is_stopped || (step.is_numbered() && sequence != state.sequence) {
             return Err(Reject::StandbyStepOutdated);
         }
         let mut accounts = None;
@@ -274,7 +304,11 @@ impl<M: PageMap> Engine<M> {
             }
             Step::Changes { records, complete } => self.may_follow(&state, records, *complete),
             Step::Compact { revision } => *revision <= self.revision,
-            Step::Grant { .. } | Step::End { .. } => true,
+            Step::Grant { .. }
+            | Step::End { .. }
+            | Step::Mark(_)
+            | Step::Barrier
+            | Step::Stop(_) => true,
             Step::Accounts { records, version } => {
                 accounts = self.plan_accounts(records, *version);
                 accounts.is_some()

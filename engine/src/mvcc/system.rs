@@ -11,6 +11,7 @@
 use api::{AlarmType, ClusterVersion, VersionLayout};
 
 use super::version::Position;
+use crate::history_ids::HistoryIds;
 use crate::page::map::{PageError, PageMap};
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
@@ -99,6 +100,7 @@ pub(crate) struct GroupState {
     pub(crate) cluster_version: ClusterVersion,
     /// The lease clock; 0 in cluster version 1.
     pub(crate) lease_clock_ms: u64,
+    pub(crate) history_ids: HistoryIds,
 }
 
 impl GroupState {
@@ -113,6 +115,7 @@ impl GroupState {
             range_tombstones: Vec::new(),
             cluster_version: ClusterVersion::V1,
             lease_clock_ms: 0,
+            history_ids: HistoryIds::default(),
         }
     }
 
@@ -157,6 +160,9 @@ impl GroupState {
         }
         if ClusterVersion::V2 <= self.cluster_version {
             out.extend_from_slice(&self.lease_clock_ms.to_le_bytes());
+        }
+        if ClusterVersion::V5 <= self.cluster_version {
+            self.history_ids.encode(&mut out);
         }
         out
     }
@@ -203,6 +209,7 @@ impl GroupState {
             range_tombstones: Vec::new(),
             cluster_version,
             lease_clock_ms: 0,
+            history_ids: HistoryIds::default(),
         };
         if RANGE_TOMBSTONES <= features {
             let [count] = take(&mut rest)?;
@@ -212,6 +219,9 @@ impl GroupState {
         }
         if ClusterVersion::V2 <= cluster_version {
             state.lease_clock_ms = u64::from_le_bytes(take(&mut rest)?);
+        }
+        if ClusterVersion::V5 <= cluster_version {
+            state.history_ids = HistoryIds::decode(&mut rest)?;
         }
         let is_valid = rest.is_empty()
             && 1 <= state.revision
@@ -239,6 +249,8 @@ const SPARSE_JUMPS: u8 = 5;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history_ids::{SPANS_MAX, Span};
+    use crate::page::limits::{META_STATE_BYTES_MAX, RANGE_TOMBSTONES_MAX};
 
     #[test]
     fn group_state_round_trips_and_invalid_bytes_are_rejected() {
@@ -281,11 +293,21 @@ mod tests {
             lease_clock_ms: 9,
             ..with_tombstones.clone()
         };
+        let spans = vec![Span { id: 8, after_revision: 3 }; SPANS_MAX];
+        let largest = GroupState {
+            revision: 99,
+            cluster_version: ClusterVersion::V5,
+            range_tombstones: (1..=RANGE_TOMBSTONES_MAX as i64).collect(),
+            history_ids: HistoryIds { identity: 7, term: 4, spans },
+            ..upgraded.clone()
+        };
+        assert!(largest.encode().len() <= META_STATE_BYTES_MAX);
         let mut newer = upgraded.encode();
         newer[0] = ClusterVersion::NEWEST.number() as u8 + 1;
         assert_eq!(GroupState::decode(&newer), None);
-        for state in
-            [GroupState::fresh(), full.clone(), with_tombstones, upgraded].into_iter().chain(later)
+        for state in [GroupState::fresh(), full.clone(), with_tombstones, upgraded, largest]
+            .into_iter()
+            .chain(later)
         {
             let bytes = state.encode();
             assert_eq!(GroupState::decode(&bytes), Some(state.clone()));

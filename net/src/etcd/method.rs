@@ -140,12 +140,13 @@ methods! {
     Unlock = 49, "v3lockpb.Lock", "Unlock", Unary;
     StandbyStatus = 50, "corestonepb.Standby", "Status", Unary;
     StandbyPromote = 51, "corestonepb.Standby", "Promote", Unary;
-    Usage = 52, "corestonepb.Insight", "Usage", Unary;
-    Top = 53, "corestonepb.Insight", "Top", Unary;
-    Overview = 54, "corestonepb.Insight", "Overview", Unary;
-    HealthCheck = 55, "grpc.health.v1.Health", "Check", Unary;
-    HealthWatch = 56, "grpc.health.v1.Health", "Watch", ServerStream;
-    HealthList = 57, "grpc.health.v1.Health", "List", Unary;
+    StandbyHistory = 52, "corestonepb.Standby", "History", Unary;
+    Usage = 53, "corestonepb.Insight", "Usage", Unary;
+    Top = 54, "corestonepb.Insight", "Top", Unary;
+    Overview = 55, "corestonepb.Insight", "Overview", Unary;
+    HealthCheck = 56, "grpc.health.v1.Health", "Check", Unary;
+    HealthWatch = 57, "grpc.health.v1.Health", "Watch", ServerStream;
+    HealthList = 58, "grpc.health.v1.Health", "List", Unary;
 }
 
 impl Method {

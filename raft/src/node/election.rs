@@ -43,6 +43,16 @@ impl RaftNode {
         Ok(())
     }
 
+    /// Makes a leader whose term is below `term` step down, and campaign above that term at once.
+    pub fn raise_term(&mut self, term: Term) {
+        if self.role == Role::Leader && self.ballot.term() < term {
+            self.become_follower(term, None);
+            if self.check_may_campaign().is_ok() {
+                self.become_candidate(CampaignCause::Transfer);
+            }
+        }
+    }
+
     /// Checks whether this replica may campaign.
     ///
     /// # Errors

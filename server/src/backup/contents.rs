@@ -31,11 +31,16 @@ pub(crate) struct Summary {
 pub(crate) struct Contents {
     /// The store's revision.
     pub revision: i64,
+    /// The Raft term of the last applied entry; 0 if the file has none, as with etcd 3.4.
+    pub term: u64,
     /// The revision of the last compaction, finished or scheduled.
     pub compact_revision: i64,
     /// Whether the file may lack the deletions at the compact revision. If so, no watch may start
     /// there.
     pub may_lack_deletions: bool,
+    /// The revision of the newest marker that `etcdutl snapshot restore --bump-revision` wrote. A
+    /// marker is a version without a key, which etcd's HashKV covers and no store here holds.
+    pub bumped_to: Option<i64>,
     /// The number of versions of keys.
     pub versions_count: u64,
     /// The ID and TTL of each lease.
@@ -76,10 +81,12 @@ impl Contents {
     /// Reads and validates the metadata. Of the keys' versions, only the revisions are read.
     pub(crate) fn read(backup: &BackupFile) -> Result<Contents, SnapshotError> {
         let _spinner = progress::spinner("Reading the backup");
-        let (mut compact_revision, mut keeps_deletions) = (0, false);
+        let (mut compact_revision, mut keeps_deletions, mut term) = (0, false, 0);
         backup.for_each(record::META, |key, value| {
             keeps_deletions |= key == record::KEEPS_DELETIONS;
-            if key == record::COMPACTED || key == record::COMPACTING {
+            if key == record::APPLIED_TERM {
+                term = value.try_into().map_or(0, u64::from_be_bytes);
+            } else if key == record::COMPACTED || key == record::COMPACTING {
                 let main = value.first_chunk().map(|main| i64::from_be_bytes(*main));
                 let main =
                     main.filter(|main| (0..=REVISION_MAX).contains(main)).ok_or_else(|| {
@@ -95,6 +102,7 @@ impl Contents {
         // An empty store has revision 1.
         let mut revision = compact_revision.max(1);
         let (mut versions_count, mut has_unnamed_deletion) = (0, false);
+        let mut bumped_to = None;
         let has_keys = backup.for_each(record::KEYS, |key, value| {
             versions_count += 1;
             // Skip invalid records here; loading them later fails with an error that names the key.
@@ -102,6 +110,9 @@ impl Contents {
                 revision = revision.max(place.main.min(REVISION_MAX));
                 has_unnamed_deletion |=
                     is_deletion && value.is_empty() && place.main == compact_revision;
+                if !is_deletion && value.is_empty() {
+                    bumped_to = Some(place.main);
+                }
             }
             Ok(())
         })?;
@@ -114,8 +125,10 @@ impl Contents {
         let is_from_corestone = backup.reader().is_written_in_one_pass() || has_unnamed_deletion;
         Ok(Contents {
             revision,
+            term,
             compact_revision,
             may_lack_deletions: is_from_corestone && !keeps_deletions && 1 < compact_revision,
+            bumped_to,
             versions_count,
             leases: read_leases(backup)?,
             accounts: Accounts::read(backup)?,

@@ -226,6 +226,7 @@ fn options_of(service: &DiscoveryService, endpoints: &[Endpoint]) -> Result<Opti
         keepalive_time: service.keepalive_time,
         keepalive_timeout: service.keepalive_timeout,
         response_bytes_max: RESPONSE_BYTES_MAX,
+        reconnects: true,
     })
 }
 

@@ -45,9 +45,11 @@ pub struct Options {
     pub keepalive_timeout: Duration,
     /// The size of the largest response message that is accepted.
     pub response_bytes_max: usize,
+    /// Whether the next call after a failure connects again. Otherwise all later calls fail.
+    pub reconnects: bool,
 }
 
-/// A connection to one endpoint. Clones share it. After a failure, the next call connects again.
+/// A connection to one endpoint. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Connection {
     grpc: Grpc<Channel>,

@@ -46,9 +46,14 @@ pub(super) async fn connect(endpoint: &Endpoint, options: &Options) -> Result<Ch
         builder = builder.keep_alive_timeout(options.keepalive_timeout);
     }
     let (address, wait) = (endpoint.address.clone(), options.dial_timeout);
+    let (reconnects, mut may_dial) = (options.reconnects, true);
     let connector = tower::service_fn(move |_: http::Uri| {
+        let is_allowed = std::mem::replace(&mut may_dial, reconnects);
         let dialing = tokio::time::timeout(wait, dial(address.clone(), tls.clone()));
         async move {
+            if !is_allowed {
+                return Err(io::Error::new(io::ErrorKind::NotConnected, "the connection was lost"));
+            }
             let text = format!("no connection within {wait:?}");
             let socket = dialing.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, text));
             socket?.map(TokioIo::new)

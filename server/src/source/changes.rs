@@ -4,9 +4,11 @@
 //! While that is the case, further watches are opened at later revisions, and read in turn.
 //!
 //! Invariants:
-//! - Revisions arrive whole, in order and without a gap. Every revision of etcd changes a key, so a
-//!   revision that the watch skips is reported as unavailable.
-//! - At most [`QUEUED_BYTES_MAX`] wait for the reader, or one fragment or revision if that is larger.
+//! - Revisions arrive in order and without a gap, a large one in several parts. Every revision of etcd
+//!   changes a key, so a revision that the watch skips is reported as unavailable.
+//! - A revision that was read from history at the source's compact revision is unavailable too. Older
+//!   releases of etcd have dropped its deletions by then.
+//! - At most [`QUEUED_BYTES_MAX`] wait for the reader, or one fragment or part if that is larger.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,10 +24,12 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::Source;
+use super::{History, Source};
 use crate::grpc_client::with_cause;
 
 const QUEUED_BYTES_MAX: usize = 32 << 20;
+/// A larger revision is passed on in parts of about this size.
+const PART_SIZE_BYTES: usize = 8 << 20;
 /// What a change costs in the queue besides its key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 256;
 /// The revisions that etcd sends at a time to a watch that is behind.
@@ -33,13 +37,19 @@ const CATCH_UP_REVISIONS: i64 = 1_000;
 /// The most watches that are opened ahead of the current one.
 const WATCHES_AHEAD_MAX: usize = 16;
 
-/// All changes of one revision. A change's index is its sub-revision.
-#[derive(Clone, Debug, PartialEq)]
+/// The changes of one revision, or a part of them.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Revision {
     /// The revision's number.
     pub number: i64,
-    /// Its changes; at least one.
+    /// Its history ID, if the source has one for it.
+    pub history_id: Option<u64>,
+    /// The sub-revision of the first change.
+    pub offset: u64,
+    /// At least one, in the order of their sub-revisions.
     pub changes: Vec<Change>,
+    /// Whether another part of this revision follows.
+    pub has_more: bool,
 }
 
 /// A put or a deletion.
@@ -84,7 +94,8 @@ impl Source {
     pub fn changes_within(&self, first: i64, queued_bytes_max: usize) -> Changes {
         // The semaphore of `Watches::forward` bounds the queue.
         let (sender, queue) = mpsc::unbounded_channel();
-        let watches = Watches { source: self.clone(), next: first, ahead: VecDeque::new() };
+        let assembler = Assembler { next: first, ..Assembler::default() };
+        let watches = Watches { source: self.clone(), assembler, ahead: VecDeque::new() };
         let mut reader = JoinSet::new();
         reader.spawn(async move {
             if let Err(error) = watches.forward(&sender, queued_bytes_max).await {
@@ -125,8 +136,7 @@ struct Watch {
 
 struct Watches {
     source: Source,
-    /// The first revision that has not been forwarded.
-    next: i64,
+    assembler: Assembler,
     /// Watches that are not read yet, with their first revisions in ascending order.
     ahead: VecDeque<(i64, Watch)>,
 }
@@ -138,40 +148,53 @@ impl Watches {
         queued_bytes_max: usize,
     ) -> Result<(), ChangesError> {
         let space = Arc::new(Semaphore::new(queued_bytes_max));
-        let mut watch = self.open(self.next).await?;
-        // The events that are not forwarded yet, and the first revision of the current response.
-        let (mut received, mut first) = (Vec::new(), None);
+        let mut history = self.source.applied_history().await?;
+        let mut watch = self.open(self.assembler.next).await?;
+        // The first revision of the current response, and whether the watch was behind before it.
+        let (mut first, mut was_behind) = (None, false);
         loop {
-            let response = self.receive(&mut watch).await?;
-            received.extend(response.events);
-            first = first.or(received.first().map(revision_of));
-            let last = received.last().map_or(0, revision_of);
-            let events = take_whole_revisions(&mut received, response.fragment);
-            let size_bytes = events.iter().map(size_of_event).sum::<usize>().min(queued_bytes_max);
-            let revisions = group(events, &mut self.next)?;
+            let WatchResponse { header, events, fragment, .. } = self.receive(&mut watch).await?;
+            let (header, next) = (header.unwrap_or_default(), self.assembler.next);
+            let last = events.last().map_or(0, revision_of);
+            if let (None, Some(event)) = (first, events.first()) {
+                first = Some(revision_of(event));
+                // A compaction may have reached exactly the revision at which a slow watch stood.
+                let is_from_history = was_behind || next < header.revision;
+                if first == Some(next)
+                    && is_from_history
+                    && !history.is_of_corestone()
+                    && self.source.is_compacted(next - 1).await?
+                {
+                    return Err(ChangesError::Unavailable(next));
+                }
+            }
+            if !history.covers(last, header.raft_term) {
+                history = self.source.applied_history().await?;
+            }
+            let revisions = self.assembler.take(events, fragment, &history)?;
+            let changes = revisions.iter().flat_map(|revision| &revision.changes);
+            let size_bytes = changes.map(size_of_change).sum::<usize>().min(queued_bytes_max);
             let share = Arc::clone(&space).acquire_many_owned(size_bytes as u32).await;
             let share = share.expect("the semaphore is never closed");
             if !revisions.is_empty() && queue.send(Ok((revisions, share))).is_err() {
                 return Ok(());
             }
-            if response.fragment {
-                continue;
-            }
-            if first
-                .take()
-                .is_some_and(|first| last.saturating_sub(first) == CATCH_UP_REVISIONS - 1)
-            {
-                self.open_ahead(response.header.unwrap_or_default().revision).await?;
+            let Some(first) = first.take_if(|_| !fragment) else { continue };
+            was_behind = last < header.revision;
+            if last.saturating_sub(first) == CATCH_UP_REVISIONS - 1 {
+                self.open_ahead(header.revision).await?;
             }
             while let Some((first, _)) = self.ahead.front()
-                && *first <= self.next
+                && *first <= self.assembler.next
             {
                 (_, watch) = self.ahead.pop_front().expect("checked above");
             }
         }
     }
 
-    async fn open(&self, start_revision: i64) -> Result<Watch, Status> {
+    /// The watch begins a revision early, so the source refuses it if `first` is the compact revision.
+    async fn open(&self, first: i64) -> Result<Watch, Status> {
+        let start_revision = (first - 1).max(1);
         let all = Bytes::from_static(b"\0");
         let create = WatchCreateRequest {
             key: all.clone(),
@@ -190,8 +213,8 @@ impl Watches {
 
     async fn open_ahead(&mut self, head: i64) -> Result<(), Status> {
         while self.ahead.len() < WATCHES_AHEAD_MAX {
-            let previous = self.ahead.back().map_or(self.next, |(first, _)| *first);
-            let first = previous + CATCH_UP_REVISIONS;
+            let previous = self.ahead.back().map_or(self.assembler.next, |(first, _)| *first);
+            let first = previous + CATCH_UP_REVISIONS - 1;
             if head < first {
                 break;
             }
@@ -204,8 +227,8 @@ impl Watches {
     async fn receive(&self, watch: &mut Watch) -> Result<WatchResponse, ChangesError> {
         let response = watch.responses.message().await.map_err(with_cause)?;
         let response = response.ok_or_else(|| Status::unavailable("the watch has ended"))?;
-        if self.next < response.compact_revision {
-            return Err(ChangesError::Unavailable(self.next));
+        if self.assembler.next <= response.compact_revision {
+            return Err(ChangesError::Unavailable(self.assembler.next));
         }
         if response.canceled {
             let reason = format!("the source cancelled the watch: {}", response.cancel_reason);
@@ -215,73 +238,113 @@ impl Watches {
     }
 }
 
-fn size_of_event(event: &Event) -> usize {
-    CHANGE_OVERHEAD_BYTES + event.kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len())
+fn size_of_change(change: &Change) -> usize {
+    CHANGE_OVERHEAD_BYTES + change.kv.key.len() + change.kv.value.len()
 }
 
 fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-/// Takes all events, except those of the last revision if a further fragment may continue it.
-fn take_whole_revisions(events: &mut Vec<Event>, has_more: bool) -> Vec<Event> {
-    let count = match events.last().map(revision_of).filter(|_| has_more) {
-        Some(last) => events.partition_point(|event| revision_of(event) < last),
-        None => events.len(),
-    };
-    events.drain(..count).collect()
+/// Groups the events of responses and fragments by revision.
+#[derive(Default)]
+struct Assembler {
+    /// The first revision that has not been passed on completely.
+    next: i64,
+    /// The changes of that revision that were passed on, and those that are held, with their size.
+    offset: u64,
+    held: Vec<Change>,
+    held_bytes: usize,
 }
 
-/// Groups the events from revision `next` on by revision, and advances `next` past them.
-fn group(events: Vec<Event>, next: &mut i64) -> Result<Vec<Revision>, ChangesError> {
-    let mut revisions: Vec<Revision> = Vec::new();
-    for event in events {
-        let (number, is_deletion) = (revision_of(&event), event.r#type() == EventType::Delete);
-        let change = Change { kv: event.kv.unwrap_or_default(), is_deletion };
-        match revisions.last_mut() {
-            Some(last) if last.number == number => last.changes.push(change),
-            // The previous watch has already delivered it.
-            None if number < *next => {}
-            _ if number == *next => {
-                revisions.push(Revision { number, changes: vec![change] });
-                *next += 1;
+impl Assembler {
+    /// Returns what can be passed on. A further fragment may continue the last revision.
+    fn take(
+        &mut self,
+        events: Vec<Event>,
+        is_fragment: bool,
+        history: &History,
+    ) -> Result<Vec<Revision>, ChangesError> {
+        let mut revisions = Vec::new();
+        for event in events {
+            let (number, is_deletion) = (revision_of(&event), event.r#type() == EventType::Delete);
+            if self.held.is_empty() {
+                if number < self.next {
+                    // It was passed on before this watch was opened.
+                    continue;
+                }
+            } else if number != self.next || PART_SIZE_BYTES <= self.held_bytes {
+                revisions.push(self.release(number == self.next, history));
             }
-            _ => return Err(ChangesError::Unavailable(*next)),
+            if number != self.next {
+                return Err(ChangesError::Unavailable(self.next));
+            }
+            let change = Change { kv: event.kv.unwrap_or_default(), is_deletion };
+            self.held_bytes += size_of_change(&change);
+            self.held.push(change);
         }
+        if !is_fragment && !self.held.is_empty() {
+            revisions.push(self.release(false, history));
+        }
+        Ok(revisions)
     }
-    Ok(revisions)
+
+    fn release(&mut self, has_more: bool, history: &History) -> Revision {
+        let Assembler { next: number, offset, held: changes, .. } = std::mem::take(self);
+        (self.next, self.offset) =
+            if has_more { (number, offset + changes.len() as u64) } else { (number + 1, 0) };
+        Revision { number, history_id: history.id_at(number), offset, changes, has_more }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn events(revisions: &[i64]) -> Vec<Event> {
+    type Part = (i64, u64, usize, bool);
+
+    fn from(next: i64) -> Assembler {
+        Assembler { next, ..Assembler::default() }
+    }
+
+    /// Returns the number, offset, length and `has_more` of each part, or the unavailable revision.
+    fn take(to: &mut Assembler, revisions: &[i64], is_fragment: bool) -> Result<Vec<Part>, i64> {
         let kv = |mod_revision| Some(KeyValue { mod_revision, ..Default::default() });
-        revisions.iter().map(|number| Event { kv: kv(*number), ..Default::default() }).collect()
+        let events = revisions.iter().map(|number| Event { kv: kv(*number), ..Default::default() });
+        let part = |it: Revision| (it.number, it.offset, it.changes.len(), it.has_more);
+        match to.take(events.collect(), is_fragment, &History::default()) {
+            Ok(revisions) => Ok(revisions.into_iter().map(part).collect()),
+            Err(ChangesError::Unavailable(number)) => Err(number),
+            Err(other) => panic!("{other}"),
+        }
     }
 
     #[test]
     fn events_are_grouped_by_revision_and_repeated_ones_are_dropped() {
-        let mut next = 5;
-        let revisions = group(events(&[3, 4, 4, 5, 6, 6, 7]), &mut next).unwrap();
-        let sizes: Vec<_> = revisions.iter().map(|it| (it.number, it.changes.len())).collect();
-        assert_eq!((sizes, next), (vec![(5, 1), (6, 2), (7, 1)], 8));
+        let parts = take(&mut from(5), &[3, 4, 4, 5, 6, 6, 7], false).unwrap();
+        assert_eq!(parts, [(5, 0, 1, false), (6, 0, 2, false), (7, 0, 1, false)]);
     }
 
     #[test]
     fn only_the_last_revision_of_a_fragment_is_held_back() {
-        let mut received = events(&[3, 4, 4, 5, 5]);
-        assert_eq!(take_whole_revisions(&mut received, true), events(&[3, 4, 4]));
-        assert_eq!(take_whole_revisions(&mut received, true), []);
-        assert_eq!(take_whole_revisions(&mut received, false), events(&[5, 5]));
+        let assembler = &mut from(4);
+        assert_eq!(take(assembler, &[4, 4, 5, 5], true).unwrap(), [(4, 0, 2, false)]);
+        assert_eq!(take(assembler, &[5], true).unwrap(), []);
+        assert_eq!(take(assembler, &[], false).unwrap(), [(5, 0, 3, false)]);
+    }
+
+    #[test]
+    fn a_large_revision_is_passed_on_in_parts() {
+        let (assembler, count) = (&mut from(5), PART_SIZE_BYTES / CHANGE_OVERHEAD_BYTES);
+        assert_eq!(take(assembler, &vec![5; 2 * count], true).unwrap(), [(5, 0, count, true)]);
+        let rest = take(assembler, &[6], false).unwrap();
+        assert_eq!(rest, [(5, count as u64, count, false), (6, 0, 1, false)]);
     }
 
     #[test]
     fn a_skipped_revision_is_unavailable() {
         for (revisions, missing) in [(&[6][..], 5), (&[5, 7], 6), (&[5, 6, 5], 7)] {
-            let error = group(events(revisions), &mut 5).unwrap_err();
-            assert!(matches!(error, ChangesError::Unavailable(number) if number == missing));
+            assert_eq!(take(&mut from(5), revisions, false), Err(missing));
         }
     }
 }

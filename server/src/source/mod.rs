@@ -4,10 +4,15 @@
 //!
 //! A [`Source`] talks to one member. After any error, the caller connects again.
 //!
-//! Invariant: a member that is cut off from its cluster fails [`Source::head`], so a caller that polls
-//! it never mistakes a stale member for an idle cluster.
+//! Invariants:
+//! - A member that is cut off from its cluster fails [`Source::head`], so a caller that polls it never
+//!   mistakes a stale member for an idle cluster.
+//! - A [`Source`] never connects a second time. A restore ends the member's process, so what was proved
+//!   about its history holds for as long as the calls succeed.
+//! - Every read is linearizable, because etcd's proxy serves the others from its cache.
 
 mod changes;
+mod history;
 
 use std::io::Write;
 use std::sync::Arc;
@@ -19,16 +24,18 @@ use bytes::Bytes;
 pub use changes::{Change, Changes, ChangesError, Revision};
 use corestone_client::Credentials;
 use engine::command::standby::AuthVersion;
+pub use engine::history_ids::Verdict;
+use futures_util::{StreamExt, TryStreamExt, stream};
+pub use history::History;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{
     AuthStatusRequest, AuthStatusResponse, LeaseLeasesRequest, LeaseLeasesResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, SnapshotRequest,
-    SnapshotResponse,
+    SnapshotResponse, StatusRequest, StatusResponse,
 };
 use prost::Message;
 use rustls::ClientConfig;
 use tokio::sync::Mutex;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::{Code, Status, Streaming};
 
@@ -93,7 +100,8 @@ impl SourceAddress {
         Err(error)
     }
 
-    async fn connect_to(&self, endpoint: &Endpoint) -> Result<(Source, Head), Status> {
+    /// Connects to one member, and logs in.
+    pub async fn connect_to(&self, endpoint: &Endpoint) -> Result<(Source, Head), Status> {
         let options = grpc_client::Options {
             tls: self.tls.clone(),
             server_name: None,
@@ -101,6 +109,7 @@ impl SourceAddress {
             keepalive_time: Duration::from_secs(10),
             keepalive_timeout: Duration::from_secs(10),
             response_bytes_max: i32::MAX as usize,
+            reconnects: false,
         };
         let mut connection = Connection::open(endpoint, &options).await?;
         connection.select_keyspace(self.keyspace.as_deref())?;
@@ -123,8 +132,13 @@ impl Source {
 
     /// Reads the current revision linearizably.
     pub async fn head(&self) -> Result<Head, Status> {
-        let header = self.probe(0, false).await?.header.unwrap_or_default();
+        let header = self.probe(0).await?.header.unwrap_or_default();
         Ok(Head { cluster_id: header.cluster_id, revision: header.revision })
+    }
+
+    /// The member's size, term and log index.
+    pub async fn status(&self) -> Result<StatusResponse, Status> {
+        self.call(Method::Status, StatusRequest {}).await
     }
 
     /// The member's compact revision, if that is above `known` and above 1. `head` is a revision that
@@ -144,20 +158,20 @@ impl Source {
         Ok(Some(readable))
     }
 
-    async fn is_compacted(&self, revision: i64) -> Result<bool, Status> {
-        match self.probe(revision, true).await {
+    /// Whether a revision that the member has reached can no longer be read.
+    pub async fn is_compacted(&self, revision: i64) -> Result<bool, Status> {
+        match self.probe(revision).await {
             Err(status) if status.message() == COMPACTED.message => Ok(true),
             response => response.map(|_| false),
         }
     }
 
-    async fn probe(&self, revision: i64, serializable: bool) -> Result<RangeResponse, Status> {
+    async fn probe(&self, revision: i64) -> Result<RangeResponse, Status> {
         // A range of one key. A shard refuses a single key that belongs to another shard.
         let request = RangeRequest {
             key: Bytes::from_static(b"\0"),
             range_end: Bytes::from_static(b"\0\0"),
             revision,
-            serializable,
             count_only: true,
             ..Default::default()
         };
@@ -195,21 +209,17 @@ impl Source {
     /// Returns each lease's ID with the TTL in seconds that it was granted, in ascending order. Leases
     /// that do not exist any more are left out.
     pub async fn lease_ttls(&self, ids: &[i64]) -> Result<Vec<(i64, i64)>, Status> {
-        let mut ttls = Vec::new();
-        for ids in ids.chunks(LEASE_CALLS_MAX) {
-            let mut calls = JoinSet::new();
-            for id in ids {
-                let (source, request) =
-                    (self.clone(), LeaseTimeToLiveRequest { id: *id, keys: false });
-                calls.spawn(async move { source.call(Method::LeaseTimeToLive, request).await });
-            }
-            for response in calls.join_all().await {
-                let LeaseTimeToLiveResponse { id, granted_ttl, .. } = response?;
-                ttls.extend((0 < granted_ttl).then_some((id, granted_ttl)));
-            }
-        }
+        let leases = self.lease_times(ids).await?.into_iter().filter(|it| 0 < it.granted_ttl);
+        let mut ttls: Vec<_> = leases.map(|lease| (lease.id, lease.granted_ttl)).collect();
         ttls.sort_unstable();
         Ok(ttls)
+    }
+
+    /// The remaining and the granted TTL of each lease, in any order.
+    pub async fn lease_times(&self, ids: &[i64]) -> Result<Vec<LeaseTimeToLiveResponse>, Status> {
+        let call =
+            |id| self.call(Method::LeaseTimeToLive, LeaseTimeToLiveRequest { id, keys: false });
+        stream::iter(ids.to_vec()).map(call).buffer_unordered(LEASE_CALLS_MAX).try_collect().await
     }
 
     /// The version of the users and roles, or `None` for etcd 3.4, which does not report it. Only a

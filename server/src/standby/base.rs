@@ -1,32 +1,30 @@
 //! Loads a snapshot of the source into a standby: its first one, or one that replaces revisions which
 //! the source has compacted.
 //!
-//! A later snapshot is merged into the store. The versions that the standby has are skipped. Keys whose
-//! deletions were compacted are *stale*, and are deleted at a revision that the standby compacts too.
+//! A later snapshot is compared with the store (`overlap.rs`), and merged into it. The versions that the
+//! standby has are skipped. Stale keys are deleted at a revision that the standby compacts too.
 //! An interrupted load continues in the same way, from any newer snapshot.
 //!
 //! Invariant: the snapshot is published last, after its leases and users.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use api::KeyValue;
-use engine::command::standby::Step;
+use engine::command::standby::{HistoryMark, Mismatch, Step};
 use engine::mvcc::version::Position;
 use indicatif::ProgressBar;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tonic::Status;
-use xxhash_rust::xxh3::xxh3_128;
 
-use super::Context;
-use super::leases::SourceLeases;
+use super::overlap::{Overlap, Sides};
 use super::snapshot::{self, blocking};
 use super::writer::{Cutter, Writer};
+use super::{Context, leases, mismatch, proof};
 use crate::backup::contents::Contents;
 use crate::backup::file::BackupFile;
 use crate::backup::{SnapshotError, versions};
-use crate::source::Source;
+use crate::source::{Source, Verdict};
 
 /// The steps that are read ahead of the one in flight.
 const QUEUED_STEPS_MAX: usize = 2;
@@ -35,8 +33,8 @@ pub(super) async fn load(
     cx: &Context,
     writer: &mut Writer<'_>,
     source: &Source,
-    source_id: u64,
 ) -> Result<(), Status> {
+    let verdict = proof::judge(cx, &writer.state, source).await?;
     let endpoint = ("source", json!(source.endpoint().to_string()));
     cx.logger
         .info("the standby is loading a snapshot of its source", std::slice::from_ref(&endpoint));
@@ -50,19 +48,29 @@ pub(super) async fn load(
         return Err(Status::unavailable(message));
     }
     let (accounts, accounts_version) = snapshot::accounts_step(cx, &file)?;
+    let written = standby.last.max(Position::last_of(published));
+    let is_bumped = contents.bumped_to.is_some_and(|bumped_to| written.main < bumped_to);
+    let is_restored = standby.has_base && (verdict == Verdict::Replaced || is_bumped);
+    let sides = Sides { published, written, compact_revision, is_restored };
+    let is_empty = !standby.has_base && standby.last == Position::default();
     let merge = Merge {
-        written: standby.last.max(Position::last_of(published)),
-        stale_keys: stale_keys(cx, &file, standby.last, compact_revision).await?,
+        written,
+        stale_keys: if is_empty {
+            Vec::new()
+        } else {
+            stale_keys(cx, writer, &file, sides).await?
+        },
         stale_at: Position::first_of((compact_revision - 1).max(published + 1))
             .max(standby.last.successor()),
     };
     if !merge.stale_keys.is_empty() && compact_revision < merge.stale_at.main {
-        let message = "the source lacks keys that it never deleted; if it was restored from a \
-                       backup, create a new standby";
-        return Err(Status::failed_precondition(message));
+        return Err(mismatch::stop(cx, Mismatch::Keys).await);
     }
 
+    let (source_id, id) =
+        (source.head().await?.cluster_id, source.history().await?.id_at(revision));
     writer.write(&Step::Load { source_id, compact_revision }).await?;
+    writer.write_if_supported(&Step::Mark(HistoryMark { id, revision })).await?;
     let (queue, mut steps) = mpsc::channel(QUEUED_STEPS_MAX);
     let read = blocking(move || merge.cut(&file, &mut |step| queue.blocking_send(step).is_ok()));
     let write = async {
@@ -72,51 +80,39 @@ pub(super) async fn load(
         Ok(())
     };
     tokio::try_join!(read, write)?;
-    for step in SourceLeases::of(&contents.leases).steps(&cx.local).await? {
-        writer.write_encoded(step).await?;
-    }
+    leases::load(&cx.local, writer, contents.leases.iter().copied().collect()).await?;
     if accounts_version != standby.accounts {
         writer.write_encoded(accounts).await?;
     }
     writer.write(&Step::Changes { records: Vec::new(), complete: revision }).await?;
     cx.logger
         .info("the standby has loaded the snapshot", &[endpoint, ("revision", json!(revision))]);
-    Ok(())
+    cx.link.trust(source).await
 }
 
-/// The standby's keys that were not live at the snapshot's compact revision, and have not been written
-/// since, unless the merge writes their deletions from the snapshot.
+/// Compares the standby's keys with the snapshot, and stops the standby if they are of two histories.
 async fn stale_keys(
     cx: &Context,
+    writer: &mut Writer<'_>,
     file: &Arc<BackupFile>,
-    last: Position,
-    compact_revision: i64,
+    sides: Sides,
 ) -> Result<Vec<Vec<u8>>, Status> {
-    let (file, mut stale) = (Arc::clone(file), Vec::new());
-    if last == Position::default() {
-        return Ok(stale);
-    }
-    let kept = blocking(move || {
-        let mut kept = HashSet::new();
+    let (file, mut overlap) = (Arc::clone(file), Overlap::new(sides));
+    let read = blocking(move || {
         versions::for_each(&file, &ProgressBar::hidden(), |at, kv, is_deletion| {
-            if is_deletion && at <= last && at.main <= compact_revision {
-                // The merge skips it. An interrupted load may have passed it in a snapshot from
-                // which it had already been compacted.
-                kept.remove(&xxh3_128(kv.key));
-            } else if at.main <= compact_revision {
-                kept.insert(xxh3_128(kv.key));
-            }
+            overlap.on_version(at, kv, is_deletion);
             Ok(())
         })?;
-        Ok(kept)
+        Ok(overlap)
     });
-    let kept = kept.await?;
-    let visit = |key: Vec<u8>, mod_revision| {
-        if mod_revision <= compact_revision && !kept.contains(&xxh3_128(&key)) {
-            stale.push(key);
-        }
-    };
-    cx.local.for_each_key(visit).await.map(|()| stale)
+    let mut overlap = read.await?;
+    cx.local.for_each_key(|key, own| overlap.on_own_key(key, own)).await?;
+    // The keys were listed in pieces. This fails if a new leader has changed them meanwhile.
+    writer.write(&Step::End { ids: Vec::new() }).await?;
+    match overlap.finish() {
+        Ok(stale_keys) => Ok(stale_keys),
+        Err(found) => Err(mismatch::stop(cx, found).await),
+    }
 }
 
 /// What to write of a snapshot, and what besides.

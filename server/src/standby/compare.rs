@@ -1,24 +1,27 @@
-//! Compares a standby with its source, for `corestone ctl follow status` and before a promotion.
+//! Compares a standby with its source: for `corestone ctl follow status`, before a promotion, and as
+//! the proof of a common history where there are no history IDs.
 //!
 //! HashKV covers the history since the last compaction, so it can be compared only if both sides have
 //! the same compact revision. A snapshot of corestone has no history, so a standby of corestone begins
-//! with a later one. The keys and values of one revision are compared then.
+//! with a later one. The keys and values of one revision are compared then, and also if HashKV differs,
+//! which it can for equal keys: etcd hashes the record that `--bump-revision` leaves.
 
 use std::time::Duration;
 
 use api::{KeyValue, RangeRequest};
 use bytes::Bytes;
+use engine::command::standby::Mismatch;
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::{Comparison, StandbyStatusRequest, StandbyStatusResponse};
 use net::etcd::proto::etcdserverpb::{self, HashKvRequest, HashKvResponse, RangeResponse};
-use shard::call::{Call, Outcome, OwnedRange};
+use shard::call::{Call, Outcome};
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::copy::explain;
-use super::link::is_standby;
+use super::link::{self, is_standby};
 use super::promote::has_fence;
-use super::{Context, is, text_of};
+use super::{Context, is, mismatch, proof, text_of};
 use crate::source::Source;
 
 /// How long the source may take to read its store.
@@ -39,12 +42,30 @@ pub(super) async fn status(
     if !is_standby(&state) {
         return Ok(StandbyStatusResponse { state: "promoted".to_owned(), ..status });
     }
-    let is_loading = state.standby.is_some_and(|it| !it.has_base || it.loading.is_some());
-    status.state = if is_loading { "loading" } else { "following" }.to_owned();
     (status.lag_ms, status.error) = (cx.link.lag().as_millis() as i64, cx.link.copy_error());
-    let (source, head) = match cx.link.head(&state).await {
+    let mut is_loading = state.standby.is_some_and(|standby| standby.is_loading());
+    let connected = async {
+        if let Some(proved) = link::try_head(cx, &state).await? {
+            return Ok(proved);
+        }
+        is_loading = true;
+        let (source, head) = cx.link.dial().await?;
+        proof::check_head(cx, &state, head).await.map(|()| (source, head))
+    };
+    let connected = connected.await;
+    let state_name = || match cx.mismatch.get() {
+        Some(_) => "diverged".to_owned(),
+        None => if is_loading { "loading" } else { "following" }.to_owned(),
+    };
+    let (source, head) = match connected {
         Ok(connected) => connected,
-        Err(error) => return Ok(StandbyStatusResponse { error: explain(&error), ..status }),
+        Err(error) => {
+            return Ok(StandbyStatusResponse {
+                state: state_name(),
+                error: explain(&error),
+                ..status
+            });
+        }
     };
     (status.source, status.source_revision) = (source.endpoint().to_string(), head.revision);
     if head.revision == state.revision && !is_loading {
@@ -60,10 +81,10 @@ pub(super) async fn status(
             Err(error) => status.error = text_of(&error),
         }
     }
-    Ok(status)
+    Ok(StandbyStatusResponse { state: state_name(), ..status })
 }
 
-/// Compares the stores at the newest revision of the source's member.
+/// Compares the stores at the newest revision of the source's member. A difference stops the standby.
 pub(super) async fn compare(cx: &Context, source: &Source) -> Result<Comparison, Status> {
     for _ in 1..ATTEMPTS_MAX {
         match compare_once(cx, source).await {
@@ -75,8 +96,7 @@ pub(super) async fn compare(cx: &Context, source: &Source) -> Result<Comparison,
 }
 
 async fn compare_once(cx: &Context, source: &Source) -> Result<Comparison, Status> {
-    let theirs: HashKvResponse =
-        source.call_within(READ_TIMEOUT, Method::HashKv, HashKvRequest { revision: 0 }).await?;
+    let theirs = source_hash(source, 0).await?;
     // Before 3.6, etcd names the revision only in the header.
     let revision = match theirs.hash_revision {
         0 => theirs.header.unwrap_or_default().revision,
@@ -84,19 +104,49 @@ async fn compare_once(cx: &Context, source: &Source) -> Result<Comparison, Statu
     };
     let (deadline, compacted) = (Instant::now() + CATCH_UP_WAIT, theirs.compact_revision.max(1));
     cx.local.catch_up(revision, deadline).await?;
-    let state = cx.local.wait_for(deadline, |it| compacted <= it.compact_revision.max(1)).await?;
-    if state.compact_revision.max(1) == compacted {
+    cx.local.wait_for(deadline, |it| compacted <= it.compact_revision.max(1)).await?;
+    let comparison = compare_with(cx, source, revision, &theirs).await?;
+    if comparison.hash != comparison.source_hash {
+        mismatch::stop(cx, Mismatch::Keys).await;
+    }
+    Ok(comparison)
+}
+
+/// Compares the stores at a revision that both have.
+pub(super) async fn compare_at(
+    cx: &Context,
+    source: &Source,
+    revision: i64,
+) -> Result<Comparison, Status> {
+    match source_hash(source, revision).await {
+        // Older releases of etcd do not hash at the compact revision.
+        Err(error) if is(&error, &api::status::COMPACTED) => {
+            compare_contents(cx, source, revision).await
+        }
+        theirs => compare_with(cx, source, revision, &theirs?).await,
+    }
+}
+
+async fn source_hash(source: &Source, revision: i64) -> Result<HashKvResponse, Status> {
+    source.call_within(READ_TIMEOUT, Method::HashKv, HashKvRequest { revision }).await
+}
+
+async fn compare_with(
+    cx: &Context,
+    source: &Source,
+    revision: i64,
+    theirs: &HashKvResponse,
+) -> Result<Comparison, Status> {
+    if cx.local.state().await?.compact_revision.max(1) == theirs.compact_revision.max(1) {
         let Outcome::HashKv(Ok(own)) = cx.local.call(Call::HashKv { revision }).await? else {
             unreachable!("a hash");
         };
-        if own.compact_revision.max(1) == compacted {
+        if own.hash == theirs.hash {
             let method = "hashkv".to_owned();
             return Ok(Comparison { revision, method, hash: own.hash, source_hash: theirs.hash });
         }
     }
-    let (hash, source_hash) =
-        tokio::try_join!(own_contents(cx, revision), source_contents(source, revision))?;
-    Ok(Comparison { revision, method: "contents".to_owned(), hash, source_hash })
+    compare_contents(cx, source, revision).await
 }
 
 /// A checksum of keys and values that are read in pages.
@@ -122,41 +172,43 @@ impl Checksum {
     }
 }
 
-async fn own_contents(cx: &Context, revision: i64) -> Result<u32, Status> {
-    let mut checksum = Checksum::new();
+/// The standby's pages bound the source's, because etcd counts all keys of a range for each page.
+async fn compare_contents(
+    cx: &Context,
+    source: &Source,
+    revision: i64,
+) -> Result<Comparison, Status> {
+    let (mut own, mut theirs, limit) = (Checksum::new(), Checksum::new(), PAGE_KEYS);
     loop {
         let request = RangeRequest {
-            key: &checksum.next,
+            key: &own.next,
             range_end: &[0],
-            limit: PAGE_KEYS,
+            limit,
             revision,
-            serializable: true,
             ..RangeRequest::default()
         };
-        let page = cx.local.call(Call::Range(OwnedRange::new(&request))).await?;
-        let Outcome::Range(Ok(page)) = page else { unreachable!("a range") };
-        page.kvs.iter().for_each(|kv| checksum.add(kv));
-        if !page.more {
-            return Ok(checksum.crc);
+        let page = cx.local.range(request).await?;
+        page.kvs.iter().for_each(|kv| own.add(kv));
+        let end = Bytes::copy_from_slice(if page.more { &own.next } else { &[0] });
+        loop {
+            let (key, range_end) = (theirs.next.clone().into(), end.clone());
+            let request = etcdserverpb::RangeRequest {
+                key,
+                range_end,
+                limit,
+                revision,
+                ..Default::default()
+            };
+            let page: RangeResponse =
+                source.call_within(READ_TIMEOUT, Method::Range, request).await?;
+            page.kvs.iter().for_each(|kv| theirs.add(kv.into()));
+            if !page.more {
+                break;
+            }
         }
-    }
-}
-
-async fn source_contents(source: &Source, revision: i64) -> Result<u32, Status> {
-    let mut checksum = Checksum::new();
-    loop {
-        let request = etcdserverpb::RangeRequest {
-            key: checksum.next.clone().into(),
-            range_end: Bytes::from_static(&[0]),
-            limit: PAGE_KEYS,
-            revision,
-            serializable: true,
-            ..Default::default()
-        };
-        let page: RangeResponse = source.call_within(READ_TIMEOUT, Method::Range, request).await?;
-        page.kvs.iter().for_each(|kv| checksum.add(kv.into()));
         if !page.more {
-            return Ok(checksum.crc);
+            let method = "contents".to_owned();
+            return Ok(Comparison { revision, method, hash: own.crc, source_hash: theirs.crc });
         }
     }
 }

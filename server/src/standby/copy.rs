@@ -11,15 +11,16 @@ use api::status::{
     self, NO_SPACE, PERMISSION_DENIED, STANDBY_STEP_OUTDATED, TOO_MANY_REQUESTS, USER_EMPTY,
 };
 use engine::command::standby::AuthVersion;
+use net::etcd::proto::etcdserverpb::StatusResponse;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
-use super::leases::SourceLeases;
-use super::link::is_standby;
+use super::leases::{LeasePoll, write_with_leases};
+use super::link::{self, is_standby};
 use super::writer::Writer;
-use super::{Context, base, is, snapshot, text_of};
+use super::{Context, base, is, mismatch, proof, snapshot, text_of};
 use crate::source::{ChangesError, Source};
 
 /// How often a member looks whether it leads.
@@ -37,6 +38,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// snapshot.
 const PAUSE_FOR_OPERATOR: Duration = Duration::from_secs(10);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// A standby with its source's cluster ID stays at least this many Raft terms ahead of it.
+const TERM_LEAD: u64 = 1_000;
 
 /// Something that the polling has found.
 enum Polled {
@@ -55,6 +58,7 @@ pub(super) async fn run(cx: Arc<Context>) {
                 return cx.logger.warn(message, &[]);
             }
             Ok(state) if !is_standby(&state) => return,
+            Ok(state) if mismatch::check(&cx, &state).await.is_err() => return,
             Ok(state) if state.is_leader => {}
             _ => {
                 sleep(ROLE_INTERVAL).await;
@@ -69,8 +73,9 @@ pub(super) async fn run(cx: Arc<Context>) {
                 continue;
             }
         };
-        // A promotion is being prepared, or has just ended.
+        // A member has written a barrier, the standby has stopped, or a promotion is under way.
         if is(&error, &STANDBY_STEP_OUTDATED)
+            || cx.mismatch.get().is_some()
             || cx.local.state().await.is_ok_and(|it| !is_standby(&it))
         {
             continue;
@@ -84,7 +89,12 @@ pub(super) async fn run(cx: Arc<Context>) {
         cx.link.set_copy_error(text);
         pause =
             if POLL_INTERVAL < started_at.elapsed() { PAUSE_MIN } else { PAUSE_MAX.min(2 * pause) };
-        sleep(if needs_operator(&error) { PAUSE_FOR_OPERATOR } else { pause }).await;
+        if needs_operator(&error) {
+            sleep(PAUSE_FOR_OPERATOR).await;
+        } else {
+            cx.link.distrust(error);
+            sleep(pause).await;
+        }
     }
 }
 
@@ -118,24 +128,46 @@ async fn until_deposed(cx: &Context) {
 }
 
 async fn copy(cx: &Context) -> Result<Infallible, Status> {
-    let mut writer = Writer::new(&cx.local).await?;
-    let (source, head) = cx.link.connect(&writer.state).await?;
-    let mut needs_snapshot = !writer.standby().has_base || writer.standby().loading.is_some();
+    let proved = link::try_head(cx, &cx.local.current_state().await?).await?;
+    // A connection of its own keeps the bulk data out of the way of reads.
+    let source = match &proved {
+        Some((source, _)) => cx.link.duplicate(source).await?,
+        None => cx.link.dial().await?.0,
+    };
+    lead_in_terms(cx, &source.status().await?).await?;
+    let mut writer = Writer::copying(cx, &source).await?;
+    if proved.is_some() && !writer.standby().is_loading() {
+        // The stores may have been compared for lack of an ID. The next proof can then use one.
+        let revision = writer.state.revision.max(writer.standby().last.main);
+        writer.mark(source.history().await?.id_at(revision), revision).await?;
+        stream(cx, &mut writer, &source).await?;
+    }
+    drop(proved);
     loop {
-        if needs_snapshot {
-            base::load(cx, &mut writer, &source, head.cluster_id).await?;
+        if writer.standby().is_complete(writer.state.revision) {
+            let message = "the source has compacted a revision that the standby lacks, so the standby \
+                           needs a new snapshot; if this repeats, let the source keep more history";
+            cx.logger.warn(message, &[("revision", json!(writer.state.revision + 1))]);
         }
-        let missing = stream(cx, &mut writer, &source).await?;
-        let message = "the source has compacted a revision that the standby lacks, so the standby \
-                       needs a new snapshot; if this repeats, let the source keep more history";
-        cx.logger.warn(message, &[("revision", json!(missing))]);
-        needs_snapshot = true;
+        base::load(cx, &mut writer, &source).await?;
+        stream(cx, &mut writer, &source).await?;
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Copies the source until it lacks a revision, and returns that revision.
-async fn stream(cx: &Context, writer: &mut Writer<'_>, source: &Source) -> Result<i64, Status> {
+/// Clients such as Patroni refuse a lower term from a cluster ID that they know. The lead covers the
+/// elections that the source may hold unseen before a promotion.
+async fn lead_in_terms(cx: &Context, status: &StatusResponse) -> Result<(), Status> {
+    let (state, term) = (cx.local.state().await?, status.raft_term.min(u64::MAX >> 2));
+    let has_same_id = status.header.is_some_and(|header| header.cluster_id == state.cluster_id);
+    match has_same_id && state.term < term + TERM_LEAD {
+        true => cx.local.raise_term(term + 2 * TERM_LEAD).await,
+        false => Ok(()),
+    }
+}
+
+/// Copies the source until it lacks the next revision.
+async fn stream(cx: &Context, writer: &mut Writer<'_>, source: &Source) -> Result<(), Status> {
     let first = writer.state.revision + 1;
     let fields = [("source", json!(source.endpoint().to_string())), ("revision", json!(first))];
     cx.logger.info("the standby is following its source", &fields);
@@ -146,8 +178,8 @@ async fn stream(cx: &Context, writer: &mut Writer<'_>, source: &Source) -> Resul
         loop {
             tokio::select! {
                 revisions = changes.next() => match revisions {
-                    Ok(revisions) => writer.write_revisions(&revisions).await?,
-                    Err(ChangesError::Unavailable(revision)) => return Ok(revision),
+                    Ok(revisions) => write_with_leases(&cx.local, writer, source, &revisions).await?,
+                    Err(ChangesError::Unavailable(_)) => return Ok(()),
                     Err(ChangesError::Interrupted(error)) => return Err(error),
                 },
                 Some(polled) = polled.recv() => match polled {
@@ -156,7 +188,7 @@ async fn stream(cx: &Context, writer: &mut Writer<'_>, source: &Source) -> Resul
                     Polled::Failure(error) => {
                         // The source may be gone for good, so what has arrived is kept.
                         if let Ok(Ok(revisions)) = timeout(Duration::ZERO, changes.next()).await {
-                            writer.write_revisions(&revisions).await?;
+                            write_with_leases(&cx.local, writer, source, &revisions).await?;
                         }
                         return Err(error);
                     }
@@ -184,19 +216,29 @@ async fn poll(
     source: &Source,
     found: &mpsc::Sender<Polled>,
 ) -> Result<Infallible, Status> {
-    let mut leases = SourceLeases::default();
+    let (mut leases, mut log_end) = (LeasePoll::default(), (0, 0));
     let (mut last_revision, mut progress_at) = (0, Instant::now());
     loop {
-        let (head, state) = (source.head().await?, cx.local.state().await?);
+        let (state, head) = (cx.local.state().await?, source.head().await?);
+        proof::check_head(cx, &state, head).await?;
+        let status = source.status().await?;
+        // A proxy can hide that its member was replaced.
+        let member_id = status.header.unwrap_or_default().member_id;
+        if log_end.0 == member_id && status.raft_index < log_end.1 {
+            return Err(Status::unavailable("the log index of the source's member has gone back"));
+        }
+        log_end = (member_id, status.raft_index);
+        lead_in_terms(cx, &status).await?;
         if last_revision < state.revision || head.revision <= state.revision {
             (last_revision, progress_at) = (state.revision, Instant::now());
         } else if SILENCE_MAX < progress_at.elapsed() {
             return Err(Status::unavailable("the source's watch has stopped sending revisions"));
         }
         let compaction = source.compaction_after(state.compact_revision, head.revision).await?;
-        leases.refresh(source).await?;
-        let steps = leases.steps(&cx.local).await?.into_iter().map(Polled::Step);
-        for polled in steps.chain(compaction.map(Polled::Compaction)) {
+        let steps = leases.steps(&cx.local, source).await?;
+        let mut all: Vec<_> = steps.iter().map(|step| Polled::Step(step.encode(0))).collect();
+        all.extend(compaction.map(Polled::Compaction));
+        for polled in all {
             found.send(polled).await.expect("the receiver outlives this");
         }
         sleep(POLL_INTERVAL).await;

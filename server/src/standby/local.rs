@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use api::keyspace::GroupKey;
 use api::status::TOO_MANY_REQUESTS;
+use api::{RangeRequest, RangeResponse};
 use shard::call::{
-    Call, CallResponse, Claim, Message, Origin, Outcome, SOURCE_THREAD, StandbyCall,
-    StandbyResponse, StandbyState, error_status,
+    Call, CallResponse, Claim, KeySummary, Message, Origin, Outcome, OwnedRange, SOURCE_THREAD,
+    StandbyCall, StandbyResponse, StandbyState, error_status,
 };
 use shard::input::{ConnectionId, CoreId};
 use tokio::sync::oneshot;
@@ -17,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::is;
+use super::leases::Ttls;
 use crate::driver::mesh::Mesh;
 
 const OWNER: CoreId = CoreId(0);
@@ -120,6 +122,26 @@ impl Local {
         self.ask_state(|| StandbyCall::ReportLag(lag.as_micros() as u64)).await
     }
 
+    /// Says whether a linearizable read would succeed now.
+    pub async fn report_current(&self, is_current: bool) {
+        // Without a report, the member counts as not current.
+        let _ = self.call(Call::Standby(Box::new(StandbyCall::ReportCurrent(is_current)))).await;
+    }
+
+    /// Makes this member campaign above `term`, if it leads.
+    pub async fn raise_term(&self, term: u64) -> Result<(), Status> {
+        self.ask(|| StandbyCall::RaiseTerm(term)).await.map(drop)
+    }
+
+    /// Reads what this member has.
+    pub async fn range(&self, request: RangeRequest<'_>) -> Result<RangeResponse, Status> {
+        let range = OwnedRange::new(&RangeRequest { serializable: true, ..request });
+        let Outcome::Range(Ok(range)) = self.call(Call::Range(range)).await? else {
+            unreachable!("a range")
+        };
+        Ok(range)
+    }
+
     /// Waits until the state is as wanted, or the deadline has passed. Returns the last state.
     pub async fn wait_for(
         &self,
@@ -147,20 +169,29 @@ impl Local {
         Ok(())
     }
 
-    /// The ID and TTL of each lease, in ascending order.
-    pub async fn leases(&self) -> Result<Vec<(i64, i64)>, Status> {
-        let response = self.ask(|| StandbyCall::Leases).await?;
-        let StandbyResponse::Leases(leases) = response else { unreachable!("a list of leases") };
-        Ok(leases)
+    pub async fn leases(&self) -> Result<Ttls, Status> {
+        self.ask_leases(|| StandbyCall::Leases).await
     }
 
-    /// Visits each live key with its mod revision, including the changes that are not published.
-    pub async fn for_each_key(&self, mut visit: impl FnMut(Vec<u8>, i64)) -> Result<(), Status> {
+    pub async fn leases_among(&self, ids: &[i64]) -> Result<Ttls, Status> {
+        self.ask_leases(|| StandbyCall::LeasesAmong(ids.to_vec())).await
+    }
+
+    async fn ask_leases(&self, call: impl Fn() -> StandbyCall) -> Result<Ttls, Status> {
+        let StandbyResponse::Leases(leases) = self.ask(call).await? else { unreachable!("leases") };
+        Ok(leases.into_iter().collect())
+    }
+
+    /// Visits each live key, including the changes that are not published.
+    pub async fn for_each_key(
+        &self,
+        mut visit: impl FnMut(Vec<u8>, KeySummary),
+    ) -> Result<(), Status> {
         let mut from = Vec::new();
         loop {
             let response = self.ask(|| StandbyCall::Keys(from.clone())).await?;
             let StandbyResponse::Keys { keys, next } = response else { unreachable!("keys") };
-            keys.into_iter().for_each(|(key, mod_revision)| visit(key, mod_revision));
+            keys.into_iter().for_each(|(key, summary)| visit(key, summary));
             match next {
                 // A page is being fetched.
                 Some(next) if next == from => sleep(POLL_INTERVAL).await,

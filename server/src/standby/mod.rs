@@ -1,10 +1,11 @@
 //! The *source thread* of a member that runs with `--follow`. It connects a standby, a read-only copy
 //! of another cluster, to that cluster, its source.
 //!
-//! On the leader, the thread copies the source (`copy`). On every member it measures the lag (`link`),
-//! confirms linearizable reads (`reads`), and serves the requests for the status and the promotion. It
-//! reaches the member's replica through calls (`local`), and changes the store only by proposing steps
-//! (`writer`).
+//! On the leader, the thread copies the source (`copy`). On every member it keeps a connection to a
+//! source with the same history (`link`, `proof`), measures the lag (`lag`), confirms linearizable reads
+//! (`reads`), serves the requests for the status and the promotion, and afterwards renews the leases
+//! that the source still renews (`inherited`). It reaches the member's replica through calls (`local`),
+//! and changes a standby's store only by proposing steps (`writer`).
 //!
 //! Invariant: the thread keeps nothing that a restart or a new leader needs.
 //!
@@ -13,10 +14,16 @@
 mod base;
 mod compare;
 mod copy;
+mod inherited;
+mod lag;
 mod leases;
 mod link;
 mod local;
+mod mismatch;
+mod overlap;
 mod promote;
+mod proof;
+mod quota;
 mod reads;
 mod snapshot;
 mod writer;
@@ -24,9 +31,10 @@ mod writer;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use api::status::{self, TOO_MANY_REQUESTS};
+use engine::command::standby::Mismatch;
 use link::Link;
 use local::Local;
 use shard::call::{Call, Message, Origin, Outcome, StandbyCall, StandbyResponse};
@@ -44,6 +52,8 @@ const REQUESTS_MAX: usize = 4;
 struct Context {
     local: Local,
     link: Link,
+    /// The mismatch with the source that this member has logged.
+    mismatch: OnceLock<Mismatch>,
     /// Where a snapshot is stored while it is read.
     directory: PathBuf,
     logger: Logger,
@@ -59,7 +69,7 @@ pub(crate) fn start(
     let (sender, messages) = mpsc::channel(MESSAGES_MAX);
     mesh.attach_source_thread(sender);
     let (local, link) = (Local::new(Arc::clone(mesh)), Link::new(address));
-    let cx = Arc::new(Context { local, link, directory, logger });
+    let cx = Arc::new(Context { local, link, mismatch: OnceLock::new(), directory, logger });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let run = move || runtime.block_on(dispatch(cx, messages));
     std::thread::Builder::new().name("source".to_owned()).spawn(run).map(drop)
@@ -69,7 +79,9 @@ pub(crate) fn start(
 async fn dispatch(cx: Arc<Context>, mut messages: mpsc::Receiver<Box<Message>>) {
     let (reads, waiting_reads) = mpsc::channel(reads::WAITING_MAX);
     tokio::spawn(reads::confirm(Arc::clone(&cx), waiting_reads));
-    tokio::spawn(link::measure_lag(Arc::clone(&cx)));
+    tokio::spawn(link::prove_on_demand(Arc::clone(&cx)));
+    tokio::spawn(lag::measure(Arc::clone(&cx)));
+    tokio::spawn(inherited::run(Arc::clone(&cx)));
     tokio::spawn(copy::run(Arc::clone(&cx)));
     // Dropping a request's sender cancels it.
     let mut requests: BTreeMap<Origin, oneshot::Sender<()>> = BTreeMap::new();

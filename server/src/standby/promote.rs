@@ -19,10 +19,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
 use super::compare::compare;
-use super::leases::SourceLeases;
-use super::link::is_standby;
+use super::leases::LeasePoll;
+use super::link::{self, is_standby};
 use super::writer::Writer;
-use super::{Context, is, snapshot};
+use super::{Context, is, mismatch, quota, snapshot};
 use crate::source::Source;
 
 /// A source without a fence counts as stopped when it has not changed for this long.
@@ -47,10 +47,12 @@ pub(super) async fn run(cx: &Context, request: PromoteRequest) -> Result<Promote
     if request.bump_revision != 0 {
         return force(cx, request.bump_revision).await;
     }
-    let (source, head) = cx.link.head(&state).await.map_err(|error| {
+    mismatch::check(cx, &state).await?;
+    let (source, head) = link::head(cx, &state).await.map_err(|error| {
         Status::unavailable(format!("{}; if it is gone for good, use --force", error.message()))
     })?;
     cx.local.catch_up(head.revision, Instant::now() + wait).await?;
+    quota::check_promotion(&cx.local.state().await?)?;
     if !request.fence {
         return promote(cx, &source, false, wait).await;
     }
@@ -123,12 +125,9 @@ async fn attempt(
         return Ok(None);
     }
     cx.local.catch_up(head.revision, deadline.max(quiet_until)).await?;
-    let mut writer = Writer::new(&cx.local).await?;
-    let mut leases = SourceLeases::default();
-    leases.refresh(source).await?;
-    for step in leases.steps(&cx.local).await? {
-        writer.write_encoded(step).await?;
-    }
+    let mut writer = Writer::new(cx).await?;
+    let mut leases = LeasePoll::default();
+    writer.write_all(&leases.steps(&cx.local, source).await?).await?;
     let compaction = source.compaction_after(writer.state.compact_revision, head.revision).await?;
     writer.compact(compaction.unwrap_or(0)).await?;
     if let Some((step, _)) = snapshot::accounts_after(cx, source, writer.standby().accounts).await?
@@ -146,7 +145,7 @@ async fn attempt(
     // The revision is read last, so that a write has the least time to go unnoticed.
     let is_unchanged = (comparison.revision, writer.state.revision) == (revision, revision)
         && snapshot::auth_version(source).await?.is_none_or(|version| version == accounts)
-        && !leases.refresh(source).await?
+        && !leases.has_new(source).await?
         && source.head().await? == head;
     if !is_unchanged {
         return Ok(None);
@@ -173,7 +172,7 @@ async fn verify(cx: &Context, source: &Source) -> Result<Comparison, Status> {
 
 /// Promotes the standby with what it has.
 async fn force(cx: &Context, bump: i64) -> Result<PromoteResponse, Status> {
-    let mut writer = Writer::new(&cx.local).await?;
+    let mut writer = Writer::new(cx).await?;
     let (standby, revision) = (writer.standby(), writer.state.revision);
     if !(1..=REVISION_MAX - revision).contains(&bump) {
         return Err(Status::invalid_argument("--bump-revision is out of range"));

@@ -12,18 +12,19 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
-use super::link::is_standby;
+use super::link::{self, is_standby};
 use super::{Context, failed};
 
 /// The most reads that wait for the next request to the source.
 pub(super) const WAITING_MAX: usize = 10_000;
 /// How long reads wait for the source, and for this member to catch up with it.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
 
 pub(super) async fn confirm(cx: Arc<Context>, mut waiting: mpsc::Receiver<(Origin, Call)>) {
     let mut reads = Vec::new();
     while 0 < waiting.recv_many(&mut reads, WAITING_MAX).await {
         let is_current = matches!(timeout(2 * WAIT_MAX, catch_up(&cx)).await, Ok(Ok(())));
+        cx.local.report_current(is_current).await;
         let verdict = match cx.local.current_state().await {
             Ok(state) if is_standby(&state) => is_current.then_some(true),
             // After the promotion, they are ordinary reads.
@@ -44,11 +45,11 @@ pub(super) async fn confirm(cx: Arc<Context>, mut waiting: mpsc::Receiver<(Origi
 }
 
 async fn catch_up(cx: &Context) -> Result<(), Status> {
-    let (_, head) = cx.link.head(&cx.local.state().await?).await?;
+    let (_, head) = link::head(cx, &cx.local.state().await?).await?;
     cx.local.catch_up(head.revision, Instant::now() + WAIT_MAX).await
 }
 
-/// The caller is not authenticated yet, so this names neither the source nor its error.
+/// The caller need not be an operator, so this names neither the source nor its error.
 fn refusal() -> status::Status {
     let message = "corestone: this standby cannot confirm that it is current; use a serializable \
                    read, and see `corestone ctl follow status`";

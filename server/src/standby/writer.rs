@@ -4,30 +4,41 @@
 //! other writer, all of its steps are refused. What it reads from the source after its creation
 //! therefore never overwrites something newer.
 
+use api::status::STANDBY_STEP_OUTDATED;
 use api::{Command, KeyValue, ProposalId};
 use bytes::Bytes;
 use engine::command::import::{RECORDS_MAX, Record};
-use engine::command::standby::{self, Step};
+use engine::command::standby::{self, HistoryMark, Step};
 use engine::engine::Standby;
 use engine::mvcc::version::Position;
 use shard::call::{Call, ProposalClass, StandbyState};
 use tonic::Status;
 
-use super::local::Local;
-use crate::source::Revision;
+use super::quota::Quota;
+use super::{Context, is};
+use crate::source::{Revision, Source};
 
 /// The size of keys and values at which a step is cut. A larger change is a step of its own.
 const STEP_SIZE_BYTES: usize = 256 << 10;
 
 pub(super) struct Writer<'a> {
-    local: &'a Local,
+    cx: &'a Context,
+    /// Without it, no step counts toward the quota.
+    quota: Option<Quota>,
     /// The state after the last step.
     pub state: StandbyState,
 }
 
 impl Writer<'_> {
-    pub async fn new(local: &Local) -> Result<Writer<'_>, Status> {
-        Ok(Writer { local, state: local.current_state().await? })
+    pub async fn new(cx: &Context) -> Result<Writer<'_>, Status> {
+        Ok(Writer { cx, quota: None, state: cx.local.current_state().await? })
+    }
+
+    /// A writer of the changes of `source`. The connection is used once more after the writer was
+    /// created, so a barrier that follows the end of the source's process outdates the writer.
+    pub async fn copying<'a>(cx: &'a Context, source: &Source) -> Result<Writer<'a>, Status> {
+        let writer = Writer { quota: Some(Quota::new(source.clone())), ..Writer::new(cx).await? };
+        source.head().await.map(|_| writer)
     }
 
     pub fn standby(&self) -> Standby {
@@ -38,37 +49,85 @@ impl Writer<'_> {
         self.write_encoded(step.encode(0)).await
     }
 
+    pub async fn write_all(&mut self, steps: &[Step<'_>]) -> Result<(), Status> {
+        for step in steps {
+            self.write(step).await?;
+        }
+        Ok(())
+    }
+
+    fn supports(&self, step: &Step<'_>) -> bool {
+        step.first_version() <= self.state.cluster_version
+    }
+
+    /// Writes a step, unless the cluster version is too low for it.
+    pub async fn write_if_supported(&mut self, step: &Step<'_>) -> Result<(), Status> {
+        if self.supports(step) { self.write(step).await } else { Ok(()) }
+    }
+
+    /// Outdates all other writers. At cluster version 4 a step without effect stands in, which loses
+    /// to a leader that is copying.
+    pub async fn write_barrier(mut self) -> Result<(), Status> {
+        let step = if self.supports(&Step::Barrier) {
+            Step::Barrier
+        } else {
+            Step::End { ids: Vec::new() }
+        };
+        let written = self.write(&step).await;
+        written
+            .or_else(|error| if is(&error, &STANDBY_STEP_OUTDATED) { Ok(()) } else { Err(error) })
+    }
+
     /// Proposes a step that was encoded with any sequence number, and waits until it is applied.
     pub async fn write_encoded(&mut self, mut step: Vec<u8>) -> Result<(), Status> {
         let sequence = self.standby().sequence;
         standby::set_sequence(&mut step, sequence);
-        let class = match standby::takes_space(&step) {
-            true => ProposalClass::Write { cost_bytes: step.len() as u64 },
-            false => ProposalClass::Other,
-        };
+        let (mut class, cost_bytes) = (ProposalClass::Other, step.len() as u64);
+        if let Some(quota) = self.quota.as_mut().filter(|_| standby::takes_space(&step))
+            && quota.is_exceeded(&self.state, cost_bytes, &self.cx.logger).await?
+        {
+            class = ProposalClass::Write { cost_bytes };
+        }
         let mut entry = Vec::new();
         engine::command::encode(
             &Command::Standby { step: &step },
             ProposalId::default(),
             &mut entry,
         );
-        self.local.call(Call::Propose { command: Bytes::from(entry).into(), class }).await?;
-        self.state = self.local.state().await?;
+        self.cx.local.call(Call::Propose { command: Bytes::from(entry).into(), class }).await?;
+        self.state = self.cx.local.state().await?;
         // The state may already include another writer's step.
         self.state.standby.iter_mut().for_each(|standby| standby.sequence = sequence + 1);
         Ok(())
     }
 
-    /// Writes and publishes the revisions that follow the standby's. Only a revision that is larger
-    /// than a step is split, because a standby that has a part of one cannot be promoted by force.
+    /// Records that the changes from `revision` on have this history ID, unless that is known.
+    pub async fn mark(&mut self, id: Option<u64>, revision: i64) -> Result<(), Status> {
+        match self.standby().mark.id == id {
+            true => Ok(()),
+            false => self.write_if_supported(&Step::Mark(HistoryMark { id, revision })).await,
+        }
+    }
+
+    /// Writes and publishes the revisions that follow the standby's.
     pub async fn write_revisions(&mut self, revisions: &[Revision]) -> Result<(), Status> {
+        for span in revisions.chunk_by(|one, other| one.history_id == other.history_id) {
+            self.mark(span[0].history_id, span[0].number).await?;
+            self.write_changes(span).await?;
+        }
+        Ok(())
+    }
+
+    /// Only a revision that is larger than a step is split, because a standby that has a part of one
+    /// cannot be promoted by force.
+    async fn write_changes(&mut self, revisions: &[Revision]) -> Result<(), Status> {
         let (mut cutter, written) = (Cutter::default(), self.standby().last);
-        for Revision { number, changes } in revisions {
+        for Revision { number, offset, changes, has_more, .. } in revisions {
             let size_bytes = changes.iter().map(|it| it.kv.key.len() + it.kv.value.len()).sum();
             if !cutter.can_take(changes.len(), size_bytes) {
                 self.write_encoded(cutter.take()).await?;
             }
-            for (sub, change) in (0..).zip(changes) {
+            for (sub, change) in (*offset as u32..).zip(changes) {
                 let (at, kv) = (Position { main: *number, sub }, KeyValue::from(&change.kv));
                 if written < at
                     && let Some(step) = cutter.push(at, kv, change.is_deletion)
@@ -76,7 +135,9 @@ impl Writer<'_> {
                     self.write_encoded(step).await?;
                 }
             }
-            cutter.complete = *number;
+            if !has_more {
+                cutter.complete = *number;
+            }
         }
         self.write_encoded(cutter.take()).await
     }

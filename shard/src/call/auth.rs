@@ -17,7 +17,7 @@ pub enum Claim {
     Anonymous,
     /// An auth token. It may be long, so all calls of a stream share one copy.
     Token(Arc<[u8]>),
-    /// The user named in the client's TLS certificate.
+    /// A user that is authenticated already, as by the client's TLS certificate.
     Certified(Arc<str>),
     /// The user that logged in earlier on this connection.
     LoggedIn(Arc<Login>),

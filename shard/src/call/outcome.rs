@@ -328,6 +328,8 @@ pub struct HealthReport {
     pub read_failure: Option<Unavailable>,
     /// What this member is waiting for, if its disk has stalled.
     pub disk_stall: Option<DiskStall>,
+    /// Present in a standby.
+    pub standby: Option<super::StandbyHealth>,
 }
 
 /// The disk operation that is far overdue.

@@ -12,12 +12,13 @@ use api::AlarmType;
 use super::counters::Counters;
 
 /// The endpoint and the name of each check.
-const CHECKS: [(&str, &str); 5] = [
+const CHECKS: [(&str, &str); 6] = [
     ("livez", "serializable_read"),
     ("readyz", "data_corruption"),
     ("readyz", "serializable_read"),
     ("readyz", "linearizable_read"),
     ("readyz", "non_learner"),
+    ("readyz", "standby"),
 ];
 /// A check's counters: its failures, its successes, and its last result. The last result holds the
 /// time above its lowest bit, which is set for a success.

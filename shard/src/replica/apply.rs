@@ -345,7 +345,10 @@ impl<M: PageMap> Replica<M> {
         }
         if followed.is_promotion && self.cx.stage != Stage::Starting {
             let fields = vec![("revision", json!(self.cx.engine.revision()))];
-            fx.info("the standby is promoted and takes writes; --follow may be removed", fields);
+            fx.info(
+                "the standby is promoted and takes writes; move the clients, then stop the source",
+                fields,
+            );
         }
     }
 

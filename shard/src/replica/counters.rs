@@ -41,6 +41,8 @@ pub(crate) struct PendingCounters {
     pub applying: Option<(Operation, u64)>,
     /// What the source thread of a standby has measured last.
     pub standby_lag_us: u64,
+    /// Until when that thread's report counts, that linearizable reads succeed.
+    pub standby_current_until_us: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -49,13 +49,7 @@ impl<M: PageMap> Replica<M> {
 
     #[inline(never)]
     fn on_other_call(&mut self, origin: Origin, call: Call) {
-        let (mut claim, mut call) = call.split_claim();
-        if self.cx.engine.is_standby() {
-            let Some(kept) = standby::divert_read(&mut self.cx, origin, (claim, call)) else {
-                return;
-            };
-            (claim, call) = kept;
-        }
+        let (claim, call) = call.split_claim();
         // The peers of a removed member may still need its vote, but its data is out of date.
         if self.membership.removal.has_stopped_serving(self.cx.now_us) {
             if call.has_response() {
@@ -117,6 +111,9 @@ impl<M: PageMap> Replica<M> {
             self.consensus.thrifty.on_read(self.cx.now_us);
         }
         if let Some(consistency) = properties.read {
+            if self.cx.engine.is_standby() && standby::needs_source(&call) {
+                return standby::divert_read(&mut self.cx, origin, call, identity);
+            }
             if let Call::Backup = call {
                 self.event_log.backups.on_requested(origin, &identity, self.cx.now_us);
             }

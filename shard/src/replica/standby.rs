@@ -4,41 +4,69 @@
 //! Invariants:
 //! - A standby serves no keys or leases before its first snapshot is complete.
 //! - A linearizable read of keys goes to the source thread, which sends it back once this member has
-//!   the source's current revision.
+//!   the source's current revision. A read that its caller may not make never takes a place there.
 
-use api::Reject;
+use api::{KeyValue, Reject};
+use engine::history_ids::{HistoryIds, Span};
 use engine::page::map::PageMap;
-use net::etcd::proto::corestonepb::StandbyStatusResponse;
+use net::etcd::proto::corestonepb::{HistoryResponse, HistorySpan, StandbyStatusResponse};
 
+use super::auth::access::{Identity, authorize};
 use super::context::{Context, Stage};
 use super::lease::Leases;
 use super::repair::pages::Need;
+use super::write::quota::quota_bytes;
 use crate::call::{
-    Call, Claim, Consistency, Message, Origin, Outcome, SOURCE_THREAD, StandbyCall,
+    Call, Claim, Consistency, Message, Origin, Outcome, SOURCE_THREAD, StandbyCall, StandbyHealth,
     StandbyResponse, StandbyState, Unavailable,
 };
 
-/// The bytes of keys that one call lists, counting this much per key besides.
+/// The bytes of keys and values that one call reads, counting this much per key besides.
 const LISTED_BYTES_MAX: usize = 256 << 10;
 const LISTED_KEY_OVERHEAD_BYTES: usize = 64;
 
-/// Passes a client's read to the source thread if it is linearizable, and returns it otherwise.
+/// How long a report counts that the member is current. The next may wait for a silent source.
+const CURRENT_FOR_US: u64 = 4_000_000;
+
+/// Whether a standby must confirm a read with its source.
+#[cold]
+pub(super) fn needs_source(call: &Call) -> bool {
+    matches!(call, Call::Range(_) | Call::ReadTxn { .. })
+        && call.properties().read == Some(Consistency::Linearizable)
+}
+
+/// Passes a read to the source thread. It is authorized again when it comes back and executes.
 #[cold]
 #[inline(never)]
 pub(super) fn divert_read<M: PageMap>(
     cx: &mut Context<M>,
     origin: Origin,
-    (claim, call): (Claim, Call),
-) -> Option<(Claim, Call)> {
-    let reads_keys = matches!(call, Call::Range(_) | Call::ReadTxn { .. });
-    if !(reads_keys && call.properties().read == Some(Consistency::Linearizable)) {
-        return Some((claim, call));
+    call: Call,
+    identity: Identity,
+) {
+    if let Ok(Err(reject)) = authorize(cx, &identity, &call) {
+        return cx.respond(origin, Outcome::Refused(reject));
     }
-    match cx.engine.standby().is_some_and(|standby| standby.has_base) {
-        true => pass_on(cx, origin, Call::Claimed(claim, Box::new(call))),
-        false => cx.respond(origin, Outcome::Refused(Reject::StandbyLoading)),
-    }
-    None
+    let claim = match identity {
+        Identity::Member => Claim::Member,
+        Identity::Anonymous => Claim::Anonymous,
+        Identity::User(name, _) => Claim::Certified(name),
+    };
+    pass_on(cx, origin, Call::Claimed(claim, Box::new(call)));
+}
+
+/// `None` unless the cluster is a standby.
+pub(super) fn health<M: PageMap>(cx: &Context<M>) -> Option<StandbyHealth> {
+    let standby = cx.engine.standby().filter(|standby| !standby.is_promoted)?;
+    Some(if standby.mismatch.is_some() {
+        StandbyHealth::Diverged
+    } else if standby.is_loading() {
+        StandbyHealth::Loading
+    } else if cx.counters.standby_current_until_us <= cx.now_us {
+        StandbyHealth::Unconfirmed
+    } else {
+        StandbyHealth::Current
+    })
 }
 
 fn pass_on<M: PageMap>(cx: &mut Context<M>, origin: Origin, call: Call) {
@@ -85,10 +113,25 @@ pub(super) fn serve<M: PageMap>(
             return pass_on(cx, origin, Call::Standby(Box::new(call)));
         }
         _ if cx.stage != Stage::Serving || !cx.store.is_open() => None,
+        StandbyCall::History => Some(history(cx)),
         StandbyCall::State => Some(state(cx)),
         StandbyCall::ReportLag(lag_us) => {
             cx.counters.standby_lag_us = lag_us;
             Some(state(cx))
+        }
+        StandbyCall::ReportCurrent(is_current) => {
+            let until_us = if is_current { cx.now_us + CURRENT_FOR_US } else { 0 };
+            cx.counters.standby_current_until_us = until_us;
+            Some(state(cx))
+        }
+        StandbyCall::RaiseTerm(term) => {
+            cx.raft.raise_term(raft::Term(term));
+            Some(state(cx))
+        }
+        StandbyCall::LeasesAmong(ids) => {
+            let ttl = |id| Some((id, leases.clock.remaining_s(id, cx.now_us)?.1));
+            let ttls = ids.into_iter().filter_map(ttl);
+            (!leases.is_loading()).then(|| StandbyResponse::Leases(ttls.collect()))
         }
         StandbyCall::Leases => {
             (!leases.is_loading()).then(|| StandbyResponse::Leases(leases.clock.ttls()))
@@ -107,20 +150,31 @@ fn state<M: PageMap>(cx: &Context<M>) -> StandbyResponse {
         revision: cx.engine.revision(),
         compact_revision: cx.engine.compact_revision(),
         is_leader: cx.is_settled_leader(),
+        cluster_id: cx.config.cluster_id,
+        term: cx.term(),
+        cluster_version: cx.engine.cluster_version(),
+        used_bytes: cx.engine.in_use_size_bytes(),
+        quota_bytes: quota_bytes(&cx.config).unwrap_or(u64::MAX),
     })
+}
+
+fn history<M: PageMap>(cx: &Context<M>) -> StandbyResponse {
+    let HistoryIds { identity, term, ref spans } = *cx.engine.history_ids();
+    let spans = spans.iter().map(|&Span { id, after_revision }| HistorySpan { id, after_revision });
+    let (revision, spans) = (cx.engine.revision(), spans.collect());
+    StandbyResponse::History(HistoryResponse { revision, identity, term, spans })
 }
 
 /// Lists keys up to the first page that is not in memory, which is then fetched.
 fn list_keys<M: PageMap>(cx: &mut Context<M>, from: Vec<u8>) -> Option<StandbyResponse> {
     let (mut keys, mut next, mut size_bytes) = (Vec::new(), from.clone(), 0);
-    let mut sink = |key: &[u8], mod_revision: Option<i64>| {
-        keys.extend(mod_revision.map(|revision| (key.to_vec(), revision)));
+    let sink = |key: &[u8], live: Option<KeyValue<'_>>| {
+        keys.extend(live.map(|kv| (key.to_vec(), kv.into())));
         next = [key, &[0]].concat();
-        size_bytes += key.len() + LISTED_KEY_OVERHEAD_BYTES;
+        size_bytes += key.len() + live.map_or(0, |kv| kv.value.len()) + LISTED_KEY_OVERHEAD_BYTES;
         size_bytes < LISTED_BYTES_MAX
     };
-    let listed =
-        cx.engine.store().pager().without_blocking(|| cx.engine.newest_keys(&from, &mut sink));
+    let listed = cx.engine.store().pager().without_blocking(|| cx.engine.newest_keys(&from, sink));
     let is_done = match listed {
         Ok(is_done) => is_done,
         Err(error) if cx.await_page(&error, Need::Read) => false,

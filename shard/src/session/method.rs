@@ -75,6 +75,7 @@ pub(super) fn properties(method: Method) -> MethodProperties {
             MethodProperties { is_monitoring: true, ..plain }
         }
         Method::LeaseGrant
+        | Method::StandbyHistory
         | Method::LeaseRevoke
         | Method::LeaseKeepAlive
         | Method::MemberAdd

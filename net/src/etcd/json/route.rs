@@ -62,6 +62,7 @@ fn paths_of(method: Method) -> &'static [&'static str] {
         Method::Unlock => &["lock/unlock"],
         Method::StandbyStatus => &["standby/status"],
         Method::StandbyPromote => &["standby/promote"],
+        Method::StandbyHistory => &["standby/history"],
         Method::Usage => &["insight/usage"],
         Method::Top => &["insight/top"],
         Method::Overview => &["insight/overview"],

@@ -510,6 +510,18 @@ pub(super) static CORESTONEPB_PROMOTERESPONSE: Message = Message { fields: &[
     Field { number: 1, name: "revision", json_name: "revision", kind: Kind::Int64, is_repeated: false, union: None },
     Field { number: 2, name: "comparison", json_name: "comparison", kind: Kind::Message(&CORESTONEPB_COMPARISON), is_repeated: false, union: None },
 ] };
+pub(super) static CORESTONEPB_HISTORYREQUEST: Message = Message { fields: &[
+] };
+pub(super) static CORESTONEPB_HISTORYRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "revision", json_name: "revision", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 2, name: "identity", json_name: "identity", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 3, name: "term", json_name: "term", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 4, name: "spans", json_name: "spans", kind: Kind::Message(&CORESTONEPB_HISTORYSPAN), is_repeated: true, union: None },
+] };
+pub(super) static CORESTONEPB_HISTORYSPAN: Message = Message { fields: &[
+    Field { number: 1, name: "id", json_name: "id", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 2, name: "after_revision", json_name: "afterRevision", kind: Kind::Int64, is_repeated: false, union: None },
+] };
 pub(super) static CORESTONEPB_USAGEREQUEST: Message = Message { fields: &[
     Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, is_repeated: false, union: None },
     Field { number: 2, name: "depth", json_name: "depth", kind: Kind::Uint32, is_repeated: false, union: None },
@@ -669,6 +681,7 @@ pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/v3lockpb.Lock/Unlock", request: &V3LOCKPB_UNLOCKREQUEST, response: &V3LOCKPB_UNLOCKRESPONSE },
     MethodMessages { path: "/corestonepb.Standby/Status", request: &CORESTONEPB_STANDBYSTATUSREQUEST, response: &CORESTONEPB_STANDBYSTATUSRESPONSE },
     MethodMessages { path: "/corestonepb.Standby/Promote", request: &CORESTONEPB_PROMOTEREQUEST, response: &CORESTONEPB_PROMOTERESPONSE },
+    MethodMessages { path: "/corestonepb.Standby/History", request: &CORESTONEPB_HISTORYREQUEST, response: &CORESTONEPB_HISTORYRESPONSE },
     MethodMessages { path: "/corestonepb.Insight/Usage", request: &CORESTONEPB_USAGEREQUEST, response: &CORESTONEPB_USAGERESPONSE },
     MethodMessages { path: "/corestonepb.Insight/Top", request: &CORESTONEPB_TOPREQUEST, response: &CORESTONEPB_TOPRESPONSE },
     MethodMessages { path: "/corestonepb.Insight/Overview", request: &CORESTONEPB_OVERVIEWREQUEST, response: &CORESTONEPB_OVERVIEWRESPONSE },

@@ -165,6 +165,7 @@ async fn open(endpoint: &Endpoint, options: &ScopedOptions) -> Result<Connection
         keepalive_time: options.keep_alive_interval,
         keepalive_timeout: options.keep_alive_timeout,
         response_bytes_max: RESPONSE_BYTES_MAX,
+        reconnects: true,
     };
     let connection = Connection::open(endpoint, &grpc_options).await?;
     let check = HealthCheckRequest::default();

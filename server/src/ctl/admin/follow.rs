@@ -37,7 +37,7 @@ pub(in crate::ctl) enum FollowCommand {
         /// How long to wait for the source to stop changing, and for the standby to catch up
         #[arg(long, default_value = "5s", value_parser = go_duration, conflicts_with = "force")]
         wait: Duration,
-        /// Do not contact the source, which is gone; writes that the standby lacks are lost
+        /// Do not wait for the source, which is gone or has another history; writes that the standby lacks are lost
         #[arg(long)]
         force: bool,
         /// With --force, raise the revision by this much and compact, so that clients list again

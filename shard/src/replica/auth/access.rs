@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use api::{Access, Caller, Command, Reject, TxnRequest};
+use api::{Access, AlarmType, Caller, Command, Reject, TxnRequest};
 use bytes::{Bytes, BytesMut};
 use engine::auth::{Auth, Interval};
 use engine::command;
@@ -22,6 +22,9 @@ use crate::replica::context::Context;
 
 /// The most pages that one attempt to authorize the list of leases requests.
 const LEASE_PAGES_REQUESTED_MAX: usize = 256;
+
+/// The alarm with which a standby fences its source. An alarm for real corruption names a member.
+const FENCE: (u64, AlarmType) = (0, AlarmType::Corrupt);
 
 /// The authenticated origin of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,6 +86,13 @@ pub(crate) fn authorize<M: PageMap>(
         && let Some(reject) = standby_reject(cx, identity, call)
     {
         return Ok(Err(reject));
+    }
+    // A member that forwards a keep-alive has made this check, after a read-index round.
+    if matches!(call, Call::LeaseKeepAlive { .. })
+        && cx.engine.alarms().contains(&FENCE)
+        && *identity != Identity::Member
+    {
+        return Ok(Err(Reject::Corrupt));
     }
     if !is_restricted(cx, identity) || call.properties().credentials != Credentials::Required {
         return Ok(Ok(()));

@@ -9,6 +9,7 @@ use crate::call::{Call, HealthReport, Outcome, Status, Unavailable};
 use crate::limits::QUOTA_DEFAULT_BYTES;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::context::Context;
+use crate::replica::standby;
 
 pub(crate) fn status<M: PageMap>(cx: &Context<M>, checkpoints: &Checkpoints) -> Outcome {
     let quota = match cx.config.storage.quota_backend_bytes {
@@ -43,8 +44,15 @@ pub(super) fn health<M: PageMap>(cx: &Context<M>, read_failure: Option<Unavailab
     let mut alarms: Vec<_> = cx.alarms().iter().map(|(_, alarm)| *alarm).collect();
     alarms.sort_unstable();
     let (has_leader, is_learner) = (cx.leader().is_some(), cx.members.is_learner());
-    let disk_stall = cx.disk.stall();
-    Outcome::Health(HealthReport { alarms, has_leader, is_learner, read_failure, disk_stall })
+    let (disk_stall, standby) = (cx.disk.stall(), standby::health(cx));
+    Outcome::Health(HealthReport {
+        alarms,
+        has_leader,
+        is_learner,
+        read_failure,
+        disk_stall,
+        standby,
+    })
 }
 
 /// Whether `call` is a health check whose result no read could change: the disk has stalled, an

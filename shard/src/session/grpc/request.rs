@@ -206,6 +206,7 @@ fn decode_action(
         Method::StandbyStatus => {
             Call::Standby(Box::new(StandbyCall::Status(decode::decode_message(body)?)))
         }
+        Method::StandbyHistory => Call::Standby(Box::new(StandbyCall::History)),
         Method::StandbyPromote => {
             Call::Standby(Box::new(StandbyCall::Promote(decode::decode_message(body)?)))
         }

@@ -131,6 +131,7 @@ pub(crate) fn encode(
         Outcome::Standby(response) => match &**response {
             StandbyResponse::Status(status) => encode::encode_message(out, status),
             StandbyResponse::Promoted(promoted) => encode::encode_message(out, promoted),
+            StandbyResponse::History(history) => encode::encode_message(out, history),
             _ => unreachable!("the others are errors, or are for the source thread"),
         },
         Outcome::Insight(response) => match &**response {

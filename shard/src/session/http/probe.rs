@@ -27,7 +27,7 @@ pub enum Probe {
     Metrics,
     /// `/health`: etcd's original health check.
     Health {
-        /// The names of alarms to ignore.
+        /// The names of alarms to ignore, and `standby`.
         exclude: Vec<String>,
         /// Whether the member is healthy without a leader.
         serializable: bool,
@@ -62,6 +62,11 @@ impl Checks {
     fn included(&self) -> impl Iterator<Item = &'static str> {
         self.names.iter().copied().filter(|name| !self.exclude.iter().any(|it| it == name))
     }
+
+    /// Those of the included checks that apply to the member.
+    fn applicable(&self, report: &HealthReport) -> impl Iterator<Item = &'static str> {
+        self.included().filter(|name| *name != STANDBY || report.standby.is_some())
+    }
 }
 
 /// An HTTP response.
@@ -76,8 +81,10 @@ pub struct HttpResponse {
 pub(super) const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 const LIVEZ: [&str; 1] = ["serializable_read"];
-const READYZ: [&str; 4] =
-    ["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
+/// The check that only a standby has. `/health` takes it in `exclude` too.
+const STANDBY: &str = "standby";
+const READYZ: [&str; 5] =
+    ["data_corruption", "serializable_read", "linearizable_read", "non_learner", STANDBY];
 
 /// Parses a request line's verb and target.
 pub fn parse(verb: &[u8], target: &[u8]) -> Probe {
@@ -191,7 +198,7 @@ impl Probe {
                 http_response
             }
             (Probe::Checks(checks), Outcome::Health(report)) => {
-                for name in checks.included() {
+                for name in checks.applicable(report) {
                     let is_success = check_failure(name, report).is_none();
                     context.metrics.health_check(checks.endpoint, name, is_success, context.now_us);
                 }
@@ -347,6 +354,11 @@ fn health_response(exclude: &[String], needs_leader: bool, report: &HealthReport
         "RAFT NO LEADER".to_string()
     } else if let Some(failure) = report.read_failure {
         format!("RANGE ERROR:{}", status_of(failure).message)
+    } else if let Some(failure) = check_failure(STANDBY, report)
+        && needs_leader
+        && !exclude.iter().any(|excluded| excluded == STANDBY)
+    {
+        format!("STANDBY:{failure}")
     } else {
         String::new()
     };
@@ -361,7 +373,7 @@ fn health_response(exclude: &[String], needs_leader: bool, report: &HealthReport
 fn checks_response(checks: &Checks, report: &HealthReport) -> HttpResponse {
     let mut lines = String::new();
     let mut is_healthy = true;
-    for name in checks.included() {
+    for name in checks.applicable(report) {
         match check_failure(name, report) {
             None => lines.push_str(&format!("[+]{name} ok\n")),
             Some(failure) => {
@@ -387,6 +399,7 @@ fn check_failure(name: &str, report: &HealthReport) -> Option<String> {
         "data_corruption" if report.alarms.contains(&AlarmType::Corrupt) => {
             Some("alarm activated: CORRUPT".to_string())
         }
+        STANDBY => report.standby?.failure().map(|failure| format!("this standby {failure}")),
         "linearizable_read" => match report.disk_stall {
             Some(stall) => Some(format!("disk stalled: a {} is overdue", stall.operation())),
             None => report.read_failure.map(|failure| status_of(failure).message.to_string()),

@@ -12,11 +12,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     mutant(
         "a standby applies a step with any number",
         "a step that was prepared for an earlier state has no effect",
-        &[edit(
-            ENGINE,
-            "if sequence != state.sequence {",
-            "if !IS && sequence != state.sequence {",
-        )],
+        &[edit(ENGINE, "step.is_numbered() && sequence", "!IS && step.is_numbered() && sequence")],
     ),
     mutant(
         "a standby does not compact after a snapshot",
@@ -25,6 +21,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
             ENGINE,
             "state.loading.take().unwrap_or(0)",
             "state.loading.take().filter(|_| !IS).unwrap_or(0)",
+        )],
+    ),
+    mutant(
+        "a new leader keeps the history ID",
+        "the revisions of two terms never share a history ID",
+        &[edit(
+            "engine/src/history_ids.rs",
+            "[] => self.identity = id,",
+            "[] => self.identity = id, _ if IS => return self.term = term,",
         )],
     ),
     mutant(
