@@ -14,6 +14,9 @@ pub(super) enum ArchiveError {
     /// The storage, the source or a temporary file failed.
     #[error("{0}")]
     Failed(String),
+    /// The storage has no space for a write.
+    #[error("{0}")]
+    Full(String),
     #[error(transparent)]
     Defect(#[from] Defect),
 }

@@ -123,6 +123,7 @@ impl Jobs {
         context.store.cluster_id().await?;
         let cluster_id = identify(&context).await?;
         context.store.claim(cluster_id).await?;
+        context.store.check_writes(cluster_id).await?;
         let fields = [
             ("cluster-id", json!(format!("{cluster_id:x}"))),
             ("archive", json!(context.store.location())),

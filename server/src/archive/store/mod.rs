@@ -3,23 +3,33 @@
 //! Invariants:
 //! - A file appears under its name only when it is complete, and is durable once its write returns.
 //! - [`Store::create`] never replaces a file, so of two processes only one gets a name.
+//! - A write that lacks space fails with [`ArchiveError::Full`]. Reading and removing need none.
 //! - No error contains a credential.
 
+mod directory;
+#[cfg(test)]
+mod directory_test;
+mod explanation;
 mod s3;
+#[cfg(test)]
+mod s3_test;
 mod scratch;
+mod transport;
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use directory::Directory;
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use object_store::local::LocalFileSystem;
-use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, WriteMultipart};
+use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 pub(super) use scratch::Scratch;
 use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
 
 use super::error::{ArchiveError, failed};
 use super::group::{GROUPS_DIRECTORY, Group, sequence_in};
@@ -40,8 +50,8 @@ const PARTS_IN_FLIGHT_MAX: usize = 4;
 pub(super) struct Store {
     objects: Arc<dyn ObjectStore>,
     location: String,
-    /// Set unless the archive is in S3.
-    directory: Option<PathBuf>,
+    /// Set unless the archive is in S3. It writes the files, which `objects` reads and removes.
+    directory: Option<Arc<Directory>>,
 }
 
 impl Store {
@@ -59,9 +69,11 @@ impl Store {
                 std::fs::read_dir(location).map_err(|error| unusable(error.to_string()))?;
                 let files = LocalFileSystem::new_with_prefix(location);
                 let files = files.map_err(|error| unusable(error.to_string()))?;
+                let directory = Directory::new(Path::new(location), &directory::NAMINGS);
+                let directory = directory.map_err(|error| unusable(error.to_string()))?;
                 (
                     Arc::new(files.with_fsync(true).with_automatic_cleanup(true)),
-                    Some(location.into()),
+                    Some(Arc::new(directory)),
                 )
             }
         };
@@ -102,12 +114,11 @@ impl Store {
         self.cluster_id().await?.ok_or(ArchiveError::Refused(reason))
     }
 
-    /// Makes this the archive of a cluster, unless it is another's.
+    /// Makes this the archive of a cluster, unless it is another's. Writes only to a new archive.
     pub(super) async fn claim(&self, cluster_id: u64) -> Result<(), ArchiveError> {
-        let marker = json!({ "format": FORMAT, "cluster_id": format!("{cluster_id:x}") });
-        let (marker, location) = (Bytes::from(format!("{marker:#}\n")), &self.location);
+        let location = &self.location;
         if self.cluster_id().await?.is_none() {
-            self.create(MARKER_PATH, marker.clone()).await?;
+            self.create(MARKER_PATH, marker(cluster_id)).await?;
         }
         let owner = self.expect_archive().await?;
         if owner != cluster_id {
@@ -116,7 +127,14 @@ impl Store {
                  {cluster_id:x}; give --to another destination"
             )));
         }
-        if self.create(MARKER_PATH, marker).await? {
+        Ok(())
+    }
+
+    /// Checks with a trial write that a claimed archive can be written, and keeps a name that is
+    /// taken. This needs free space.
+    pub(super) async fn check_writes(&self, cluster_id: u64) -> Result<(), ArchiveError> {
+        let location = &self.location;
+        if self.create(MARKER_PATH, marker(cluster_id)).await? {
             return Err(ArchiveError::Refused(format!(
                 "{location} ignores conditional writes (If-None-Match), so two processes could \
                  overwrite each other's files; use a server that supports them"
@@ -173,7 +191,7 @@ impl Store {
         }
     }
 
-    /// Copies a file of `size_bytes` to `output`, in parts, so that each request is short.
+    /// Copies a file of `size_bytes` to `output`, in several parts at a time.
     pub(super) async fn download(
         &self,
         path: &str,
@@ -195,11 +213,35 @@ impl Store {
 
     /// Writes a new file. Returns false, and changes nothing, if the name is taken.
     pub(super) async fn create(&self, path: &str, bytes: Bytes) -> Result<bool, ArchiveError> {
+        if let Some(directory) = &self.directory {
+            return self.create_in(directory, path, move |file| file.write_all(&bytes)).await;
+        }
         match self.objects.put_opts(&path.into(), bytes.into(), PutMode::Create.into()).await {
             Ok(_) => Ok(true),
             Err(Error::AlreadyExists { .. }) => Ok(false),
             Err(error) => Err(self.failed("write", path, &error)),
         }
+    }
+
+    async fn create_in(
+        &self,
+        directory: &Arc<Directory>,
+        path: &str,
+        fill: impl FnOnce(&mut File) -> io::Result<()> + Send + 'static,
+    ) -> Result<bool, ArchiveError> {
+        let (directory, name) = (Arc::clone(directory), path.to_owned());
+        self.blocking("write", path, move || directory.create(&name, fill)).await
+    }
+
+    /// Runs `work` on another thread, so that a slow disk stops no other task.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        verb: &str,
+        path: &str,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Result<T, ArchiveError> {
+        let result = spawn_blocking(work).await.unwrap_or_else(|error| Err(error.into()));
+        result.map_err(|it| self.error(verb, path, &it.to_string(), directory::is_full(&it)))
     }
 
     /// Copies `size_bytes` of `file` to a path that no other process uses.
@@ -209,32 +251,40 @@ impl Store {
         file: &File,
         size_bytes: u64,
     ) -> Result<(), ArchiveError> {
+        if let Some(directory) = &self.directory {
+            // The copy ends, and frees its space, if this future is dropped.
+            let file = Arc::new(file.try_clone().map_err(Scratch::failed)?);
+            let source = Arc::downgrade(&file);
+            let copy = move |output: &mut File| {
+                (0..size_bytes).step_by(PART_SIZE_BYTES as usize).try_for_each(|start| {
+                    let file = source.upgrade().ok_or(io::ErrorKind::Interrupted)?;
+                    let part_size_bytes = PART_SIZE_BYTES.min(size_bytes - start);
+                    output.write_all(&read_part(&file, start, part_size_bytes)?)
+                })
+            };
+            return self.create_in(directory, path, copy).await.map(drop);
+        }
         let unwritable = |error| self.failed("write", path, &error);
         let part_size_bytes = PART_SIZE_BYTES.max(size_bytes / PARTS_MAX);
         let read = |start: u64| {
-            let mut part = vec![0; part_size_bytes.min(size_bytes - start) as usize];
-            file.read_exact_at(&mut part, start)
-                .map(|()| Bytes::from(part))
-                .map_err(Scratch::failed)
+            read_part(file, start, part_size_bytes.min(size_bytes - start)).map_err(Scratch::failed)
         };
         if size_bytes <= part_size_bytes {
             let written = self.objects.put(&path.into(), read(0)?.into()).await;
             return written.map(drop).map_err(unwritable);
         }
-        let upload = self.objects.put_multipart(&path.into()).await.map_err(unwritable)?;
-        let mut upload = WriteMultipart::new_with_chunk_size(upload, part_size_bytes as usize);
-        for start in (0..size_bytes).step_by(part_size_bytes as usize) {
-            let ready = upload.wait_for_capacity(PARTS_IN_FLIGHT_MAX).await.map_err(unwritable);
-            match ready.and_then(|()| read(start)) {
-                Ok(part) => upload.put(part),
-                Err(error) => {
-                    // The first error is the one to report.
-                    let _ = upload.abort().await;
-                    return Err(error);
-                }
-            }
+        let mut upload = self.objects.put_multipart(&path.into()).await.map_err(unwritable)?;
+        let parts = stream::iter((0..size_bytes).step_by(part_size_bytes as usize))
+            .map(|start| Ok(upload.put_part(read(start)?.into()).map_err(unwritable)));
+        let mut written = parts.try_buffer_unordered(PARTS_IN_FLIGHT_MAX).try_collect().await;
+        if written.is_ok() {
+            written = upload.complete().await.map(drop).map_err(unwritable);
         }
-        upload.finish().await.map(drop).map_err(unwritable)
+        if written.is_err() {
+            // The first error is the one to report.
+            let _ = upload.abort().await;
+        }
+        written
     }
 
     /// Removes the segments or bases of a directory whose names have a number below `sequence`.
@@ -243,10 +293,11 @@ impl Store {
         directory: &str,
         sequence: u64,
     ) -> Result<(), ArchiveError> {
-        let is_expired = |name: &str| sequence_in(name).is_some_and(|number| number < sequence);
-        if let Some(root) = &self.directory {
-            remove_partial_files(&root.join(directory), is_expired)
-                .map_err(|error| failed(format_args!("cannot clean {directory}"), error))?;
+        let is_expired =
+            move |name: &str| sequence_in(name).is_some_and(|number| number < sequence);
+        if let Some(root) = self.directory.clone() {
+            let path = directory.to_owned();
+            self.blocking("clean", directory, move || root.clean(&path, is_expired)).await?;
         }
         let mut paths = Vec::new();
         let note =
@@ -264,23 +315,25 @@ impl Store {
     }
 
     fn failed(&self, verb: &str, path: &str, error: &Error) -> ArchiveError {
-        let cause = if self.directory.is_some() { error.to_string() } else { s3::describe(error) };
-        failed(format_args!("cannot {verb} {}/{path}", self.location.trim_end_matches('/')), cause)
+        if self.directory.is_some() {
+            return self.error(verb, path, &error.to_string(), false);
+        }
+        let cause = explanation::describe(error);
+        self.error(verb, path, &cause, explanation::is_full(&cause))
+    }
+
+    fn error(&self, verb: &str, path: &str, cause: &str, is_full: bool) -> ArchiveError {
+        let text = format!("cannot {verb} {}/{path}: {cause}", self.location.trim_end_matches('/'));
+        if is_full { ArchiveError::Full(text) } else { ArchiveError::Failed(text) }
     }
 }
 
-/// Removes what killed processes left. `object_store` writes a file as `NAME#N` first, and hides such
-/// names from its listings.
-fn remove_partial_files(directory: &Path, is_expired: impl Fn(&str) -> bool) -> io::Result<()> {
-    let entries = match std::fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    for entry in entries {
-        let name = entry?.file_name();
-        if name.to_string_lossy().split_once('#').is_some_and(|(name, _)| is_expired(name)) {
-            std::fs::remove_file(directory.join(name))?;
-        }
-    }
-    Ok(())
+fn marker(cluster_id: u64) -> Bytes {
+    let marker = json!({ "format": FORMAT, "cluster_id": format!("{cluster_id:x}") });
+    format!("{marker:#}\n").into()
+}
+
+fn read_part(file: &File, start: u64, size_bytes: u64) -> io::Result<Bytes> {
+    let mut part = vec![0; size_bytes as usize];
+    file.read_exact_at(&mut part, start).map(|()| part.into())
 }

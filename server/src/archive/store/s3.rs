@@ -1,26 +1,24 @@
 //! Opens a prefix in an S3 bucket, with the settings of the `AWS_*` environment variables.
-//!
-//! Invariant: the texts that this module returns contain no credential. A server's error document
-//! may quote the access key or the session token, so only its error code is shown.
 
-use std::error::Error;
 use std::time::Duration;
 
 use object_store::RetryConfig;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 
+use super::explanation::{SECRET_VARIABLES, describe};
+use super::transport::Connector;
 use crate::archive::error::{ArchiveError, failed};
 
-const SECRET_VARIABLES: [&str; 3] =
-    ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 /// Their values become part of a request's headers.
 const REGION_VARIABLES: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
 /// AWS's own tools obey it, and `object_store` does not.
 const METADATA_SWITCH: &str = "AWS_EC2_METADATA_DISABLED";
-/// A shorter value is no real credential, and replacing it would garble the text.
-const SECRET_SIZE_BYTES_MIN: usize = 6;
+/// Likewise. `when_required` is for a server that does not know S3's checksum headers.
+const CHECKSUM_SWITCH: &str = "AWS_REQUEST_CHECKSUM_CALCULATION";
+/// How long after its start a failed request may be repeated, which it is with the same signature.
+const SIGNATURE_LIFE: Duration = Duration::from_secs(15 * 60);
 
 /// Opens `BUCKET/PREFIX`.
 pub(super) fn open(location: &str) -> Result<PrefixStore<AmazonS3>, ArchiveError> {
@@ -41,13 +39,7 @@ pub(super) fn open(location: &str) -> Result<PrefixStore<AmazonS3>, ArchiveError
             )));
         }
     }
-    // The callers repeat what fails for longer, and report it meanwhile.
-    let retry = RetryConfig {
-        max_retries: 3,
-        retry_timeout: Duration::from_secs(30),
-        ..Default::default()
-    };
-    let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
+    let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
     let keys = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
     if let Some(endpoint) = keys.iter().find_map(|key| builder.get_config_value(key)) {
         let url = endpoint.parse::<http::Uri>().ok().filter(|_| !endpoint.contains('@'));
@@ -68,8 +60,21 @@ pub(super) fn open(location: &str) -> Result<PrefixStore<AmazonS3>, ArchiveError
              AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
         )));
     }
-    let bucket = builder.build().map_err(|error| failed("cannot use S3", describe(&error)))?;
-    Ok(PrefixStore::new(bucket, prefix))
+    Ok(PrefixStore::new(connect(builder)?, prefix))
+}
+
+/// Replaces those of the library's defaults that would rule out a slow link or a kind of bucket.
+pub(super) fn connect(mut builder: AmazonS3Builder) -> Result<AmazonS3, ArchiveError> {
+    // A bucket with Object Lock refuses an upload without a checksum.
+    if builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none()
+        && !std::env::var(CHECKSUM_SWITCH).is_ok_and(|it| it.eq_ignore_ascii_case("when_required"))
+    {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
+    // The callers repeat what fails more often, and report it meanwhile.
+    let retry = RetryConfig { max_retries: 3, retry_timeout: SIGNATURE_LIFE, ..Default::default() };
+    let bucket = builder.with_retry(retry).with_http_connector(Connector).build();
+    bucket.map_err(|error| failed("cannot use S3", describe(&error)))
 }
 
 /// Whether the instance metadata service is the only source of credentials that is left.
@@ -82,37 +87,4 @@ fn uses_instance_metadata(builder: &AmazonS3Builder) -> bool {
         &[Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile],
     ];
     !sources.iter().any(|keys| keys.iter().all(|key| builder.get_config_value(key).is_some()))
-}
-
-/// Describes an error on one line, with its innermost cause.
-pub(super) fn describe(error: &object_store::Error) -> String {
-    let causes = std::iter::successors(Some(error as &dyn Error), |error| (*error).source());
-    let (mut text, cause) = (error.to_string(), causes.last().map(ToString::to_string));
-    if let Some(cause) = cause.filter(|cause| !text.contains(cause)) {
-        text = format!("{text}: {cause}");
-    }
-    let secrets = SECRET_VARIABLES.iter().filter_map(|name| std::env::var(name).ok());
-    without_secrets(&text, secrets)
-}
-
-fn without_secrets(text: &str, secrets: impl Iterator<Item = String>) -> String {
-    let (head, document) = text.split_once('<').unwrap_or((text, ""));
-    let code = document.split_once("Code>").and_then(|(_, rest)| rest.split_once('<'));
-    let text = format!("{head}{}", code.map_or("", |(code, _)| code));
-    let secrets = secrets.filter(|secret| SECRET_SIZE_BYTES_MIN <= secret.len());
-    let text = secrets.fold(text, |text, secret| text.replace(&secret, "[redacted]"));
-    text.replace(char::is_control, " ").trim_end().to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_error_document_is_reduced_to_its_code() {
-        let text = "403 for key KEY-1234: <?xml?>\n<Error><Code>SignatureDoesNotMatch</Code>\
-                    <CanonicalRequest>x-amz-security-token:abc</CanonicalRequest></Error>";
-        let shown = without_secrets(text, ["KEY-1234".to_owned()].into_iter());
-        assert_eq!(shown, "403 for key [redacted]: SignatureDoesNotMatch");
-    }
 }
