@@ -13,6 +13,7 @@ mod transport;
 
 use std::error::Error;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 pub use endpoint::{Endpoint, InvalidEndpoint};
@@ -55,6 +56,7 @@ pub struct Connection {
     grpc: Grpc<Channel>,
     token: Option<AsciiMetadataValue>,
     keyspace: Option<AsciiMetadataValue>,
+    received_bytes: Arc<AtomicUsize>,
 }
 
 impl Connection {
@@ -63,9 +65,16 @@ impl Connection {
     /// # Errors
     /// The connection failed. The status is `Unavailable`, and its message gives the cause.
     pub async fn open(endpoint: &Endpoint, options: &Options) -> Result<Connection, Status> {
-        let channel = transport::connect(endpoint, options).await.map_err(Status::unavailable)?;
+        let received_bytes = Arc::default();
+        let channel = transport::connect(endpoint, options, Arc::clone(&received_bytes)).await;
+        let channel = channel.map_err(Status::unavailable)?;
         let grpc = Grpc::new(channel).max_decoding_message_size(options.response_bytes_max);
-        Ok(Connection { grpc, token: None, keyspace: None })
+        Ok(Connection { grpc, token: None, keyspace: None, received_bytes })
+    }
+
+    /// Counts the bytes that have arrived for all calls.
+    pub fn received_bytes(&self) -> Arc<AtomicUsize> {
+        Arc::clone(&self.received_bytes)
     }
 
     /// Names the keyspace of later calls. This ends the login, because each keyspace has its own

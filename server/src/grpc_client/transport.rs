@@ -8,6 +8,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
@@ -16,6 +17,7 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
+use tokio_util::io::InspectReader;
 use tonic::transport::Channel;
 
 use super::endpoint::Address;
@@ -28,8 +30,12 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
 type Tls = (TlsConnector, ServerName<'static>);
 
-/// Connects to an endpoint. The error gives the cause.
-pub(super) async fn connect(endpoint: &Endpoint, options: &Options) -> Result<Channel, String> {
+/// Connects to an endpoint, and counts what it receives. The error gives the cause.
+pub(super) async fn connect(
+    endpoint: &Endpoint,
+    options: &Options,
+    received_bytes: Arc<AtomicUsize>,
+) -> Result<Channel, String> {
     let uses_tls = endpoint.uses_tls(options.tls.is_some());
     let tls = uses_tls.then(|| tls_for(endpoint, options)).transpose()?;
     let uri = |scheme: &str| {
@@ -50,13 +56,16 @@ pub(super) async fn connect(endpoint: &Endpoint, options: &Options) -> Result<Ch
     let connector = tower::service_fn(move |_: http::Uri| {
         let is_allowed = std::mem::replace(&mut may_dial, reconnects);
         let dialing = tokio::time::timeout(wait, dial(address.clone(), tls.clone()));
+        let received_bytes = Arc::clone(&received_bytes);
+        let count =
+            move |bytes: &[u8]| _ = received_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
         async move {
             if !is_allowed {
                 return Err(io::Error::new(io::ErrorKind::NotConnected, "the connection was lost"));
             }
             let text = format!("no connection within {wait:?}");
             let socket = dialing.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, text));
-            socket?.map(TokioIo::new)
+            socket?.map(|socket| TokioIo::new(InspectReader::new(socket, count)))
         }
     });
     builder.connect_with_connector(connector).await.map_err(|error| root_cause(&error))

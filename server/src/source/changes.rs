@@ -149,11 +149,24 @@ impl Watches {
     ) -> Result<(), ChangesError> {
         let space = Arc::new(Semaphore::new(queued_bytes_max));
         let mut history = self.source.applied_history().await?;
-        let mut watch = self.open(self.assembler.next).await?;
+        let mut is_early = !history.is_of_corestone();
+        let mut watch = match is_early {
+            true => self.open_early(self.assembler.next).await?,
+            false => self.open_checked().await?,
+        };
         // The first revision of the current response, and whether the watch was behind before it.
         let (mut first, mut was_behind) = (None, false);
         loop {
-            let WatchResponse { header, events, fragment, .. } = self.receive(&mut watch).await?;
+            let WatchResponse { header, events, fragment, .. } =
+                match self.receive(&mut watch).await {
+                    // An older corestone says the same if the early revision is too large for a watch.
+                    Err(ChangesError::Unavailable(_)) if std::mem::take(&mut is_early) => {
+                        watch = self.open_checked().await?;
+                        continue;
+                    }
+                    response => response?,
+                };
+            is_early &= events.is_empty();
             let (header, next) = (header.unwrap_or_default(), self.assembler.next);
             let last = events.last().map_or(0, revision_of);
             if let (None, Some(event)) = (first, events.first()) {
@@ -193,8 +206,20 @@ impl Watches {
     }
 
     /// The watch begins a revision early, so the source refuses it if `first` is the compact revision.
-    async fn open(&self, first: i64) -> Result<Watch, Status> {
-        let start_revision = (first - 1).max(1);
+    async fn open_early(&self, first: i64) -> Result<Watch, Status> {
+        self.open((first - 1).max(1)).await
+    }
+
+    /// For a source whose own compactions keep their revision whole, so that they cannot race with this.
+    async fn open_checked(&self) -> Result<Watch, ChangesError> {
+        let next = self.assembler.next;
+        match self.source.is_compacted(next - 1).await? {
+            true => Err(ChangesError::Unavailable(next)),
+            false => Ok(self.open(next).await?),
+        }
+    }
+
+    async fn open(&self, start_revision: i64) -> Result<Watch, Status> {
         let all = Bytes::from_static(b"\0");
         let create = WatchCreateRequest {
             key: all.clone(),
@@ -218,7 +243,7 @@ impl Watches {
             if head < first {
                 break;
             }
-            self.ahead.push_back((first, self.open(first).await?));
+            self.ahead.push_back((first, self.open_early(first).await?));
         }
         Ok(())
     }

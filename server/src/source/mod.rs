@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use api::status::{AUTH_OLD_REVISION, COMPACTED, INVALID_AUTH_TOKEN};
+use api::status::{AUTH_OLD_REVISION, COMPACTED, INVALID_AUTH_TOKEN, NOT_STANDBY};
 use bytes::Bytes;
 pub use changes::{Change, Changes, ChangesError, Revision};
 use corestone_client::Credentials;
@@ -28,6 +28,7 @@ pub use engine::history_ids::Verdict;
 use futures_util::{StreamExt, TryStreamExt, stream};
 pub use history::History;
 use net::etcd::method::Method;
+use net::etcd::proto::corestonepb::{StandbyStatusRequest, StandbyStatusResponse};
 use net::etcd::proto::etcdserverpb::{
     AuthStatusRequest, AuthStatusResponse, LeaseLeasesRequest, LeaseLeasesResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, SnapshotRequest,
@@ -36,7 +37,7 @@ use net::etcd::proto::etcdserverpb::{
 use prost::Message;
 use rustls::ClientConfig;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::sleep;
 use tonic::{Code, Status, Streaming};
 
 use crate::grpc_client::{self, Connection, Endpoint, with_cause};
@@ -46,7 +47,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The wait for each piece of a snapshot. corestone reads its whole store before it sends the first.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// The leases whose TTLs are requested at the same time.
-const LEASE_CALLS_MAX: usize = 64;
+const LEASE_CALLS_MAX: usize = 256;
+/// More than pings and small responses amount to in one wait.
+const TRANSFER_BYTES_MIN: usize = 8 << 10;
 
 /// Where a source is, and how to log in. Clones share the choice of the next endpoint.
 #[derive(Clone, Debug)]
@@ -68,6 +71,7 @@ pub struct SourceAddress {
 pub struct Source {
     endpoint: Endpoint,
     connection: Arc<Mutex<Connection>>,
+    received_bytes: Arc<AtomicUsize>,
     credentials: Option<Credentials>,
 }
 
@@ -78,6 +82,15 @@ pub struct Head {
     pub cluster_id: u64,
     /// Every write that was acknowledged before the call has this revision or a lower one.
     pub revision: i64,
+}
+
+/// What a source is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Kind {
+    Etcd,
+    Corestone,
+    Standby,
 }
 
 impl SourceAddress {
@@ -115,6 +128,7 @@ impl SourceAddress {
         connection.select_keyspace(self.keyspace.as_deref())?;
         let source = Source {
             endpoint: endpoint.clone(),
+            received_bytes: connection.received_bytes(),
             connection: Arc::new(Mutex::new(connection)),
             credentials: self.credentials.clone(),
         };
@@ -134,6 +148,16 @@ impl Source {
     pub async fn head(&self) -> Result<Head, Status> {
         let header = self.probe(0).await?.header.unwrap_or_default();
         Ok(Head { cluster_id: header.cluster_id, revision: header.revision })
+    }
+
+    /// Finds out what the source is. Behind etcd's proxy, corestone looks like etcd.
+    pub async fn kind(&self) -> Result<Kind, Status> {
+        match self.call(Method::StandbyStatus, StandbyStatusRequest { skip_hash: true }).await {
+            Ok(StandbyStatusResponse { state, .. }) if state != "promoted" => Ok(Kind::Standby),
+            Err(error) if error.code() == Code::Unimplemented => Ok(Kind::Etcd),
+            Err(error) if error.message() != NOT_STANDBY.message => Err(error),
+            _ => Ok(Kind::Corestone),
+        }
     }
 
     /// The member's size, term and log index.
@@ -184,11 +208,11 @@ impl Source {
         // A call that is refused for its token logs in again, which a stream does not.
         self.head().await?;
         let request = tokio_stream::once(SnapshotRequest {});
-        let mut pieces: Streaming<SnapshotResponse> =
-            within(PIECE_TIMEOUT, self.connection().await.stream(Method::Snapshot, request))
-                .await?;
+        let mut pieces: Streaming<SnapshotResponse> = self
+            .within(PIECE_TIMEOUT, self.connection().await.stream(Method::Snapshot, request))
+            .await?;
         while let Some(piece) =
-            within(PIECE_TIMEOUT, async { pieces.message().await.map_err(with_cause) }).await?
+            self.within(PIECE_TIMEOUT, async { pieces.message().await.map_err(with_cause) }).await?
         {
             output.write_all(&piece.blob).map_err(|error| {
                 Status::resource_exhausted(format!("cannot write the snapshot: {error}"))
@@ -251,7 +275,7 @@ impl Source {
         request: impl Message + Clone + 'static,
     ) -> Result<R, Status> {
         let attempt = || async {
-            within(limit, self.connection().await.unary(method, request.clone())).await
+            self.within(limit, self.connection().await.unary(method, request.clone())).await
         };
         match attempt().await {
             Err(status) if self.credentials.is_some() && needs_login(&status) => {
@@ -262,13 +286,35 @@ impl Source {
         }
     }
 
+    /// Waits for `time`, and returns whether bulk data has arrived meanwhile.
+    pub async fn transfers_during(&self, time: Duration) -> bool {
+        let before = self.received_bytes.load(Ordering::Relaxed);
+        sleep(time).await;
+        TRANSFER_BYTES_MIN <= self.received_bytes.load(Ordering::Relaxed).wrapping_sub(before)
+    }
+
+    /// Limits the time without progress. On a slow link, a response waits behind a watch or a snapshot.
+    async fn within<T>(
+        &self,
+        limit: Duration,
+        call: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        tokio::select! {
+            biased;
+            response = call => response,
+            () = async { while self.transfers_during(limit).await {} } => {
+                Err(Status::deadline_exceeded(format!("no response within {limit:?}")))
+            }
+        }
+    }
+
     async fn connection(&self) -> Connection {
         self.connection.lock().await.clone()
     }
 
     async fn log_in(&self) -> Result<(), Status> {
         let Some(Credentials { name, password }) = &self.credentials else { return Ok(()) };
-        within(CALL_TIMEOUT, self.connection.lock().await.log_in(name, password)).await
+        self.within(CALL_TIMEOUT, self.connection.lock().await.log_in(name, password)).await
     }
 }
 
@@ -277,12 +323,4 @@ fn needs_login(status: &Status) -> bool {
     [INVALID_AUTH_TOKEN, AUTH_OLD_REVISION, api::status::USER_EMPTY]
         .iter()
         .any(|refusal| refusal.message == status.message())
-}
-
-async fn within<T>(
-    limit: Duration,
-    call: impl Future<Output = Result<T, Status>>,
-) -> Result<T, Status> {
-    let timed_out = |_| Status::deadline_exceeded(format!("no response within {limit:?}"));
-    timeout(limit, call).await.map_err(timed_out)?
 }

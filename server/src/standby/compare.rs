@@ -16,7 +16,7 @@ use net::etcd::proto::corestonepb::{Comparison, StandbyStatusRequest, StandbySta
 use net::etcd::proto::etcdserverpb::{self, HashKvRequest, HashKvResponse, RangeResponse};
 use shard::call::{Call, Outcome};
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::copy::explain;
 use super::link::{self, is_standby};
@@ -30,7 +30,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(600);
 const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
 /// The attempts, of which each may be overtaken by a compaction.
 const ATTEMPTS_MAX: usize = 3;
-const PAGE_KEYS: i64 = 100;
+/// Each page costs a round trip, so their number of keys follows the size of the values.
+const PAGE_SIZE_BYTES: usize = 2 << 20;
+const PAGE_KEYS_MAX: i64 = 8_192;
 
 pub(super) async fn status(
     cx: &Context,
@@ -178,7 +180,7 @@ async fn compare_contents(
     source: &Source,
     revision: i64,
 ) -> Result<Comparison, Status> {
-    let (mut own, mut theirs, limit) = (Checksum::new(), Checksum::new(), PAGE_KEYS);
+    let (mut own, mut theirs, mut limit) = (Checksum::new(), Checksum::new(), 64);
     loop {
         let request = RangeRequest {
             key: &own.next,
@@ -187,7 +189,17 @@ async fn compare_contents(
             revision,
             ..RangeRequest::default()
         };
-        let page = cx.local.range(request).await?;
+        let page = cx.local.range(request).await;
+        let size_bytes = match &page {
+            Ok(page) => page.kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum(),
+            Err(error) if error.code() == Code::ResourceExhausted => usize::MAX,
+            Err(_) => 0,
+        };
+        if 2 * PAGE_SIZE_BYTES < size_bytes && 1 < limit {
+            limit /= 2;
+            continue;
+        }
+        let page = page?;
         page.kvs.iter().for_each(|kv| own.add(kv));
         let end = Bytes::copy_from_slice(if page.more { &own.next } else { &[0] });
         loop {
@@ -209,6 +221,9 @@ async fn compare_contents(
         if !page.more {
             let method = "contents".to_owned();
             return Ok(Comparison { revision, method, hash: own.crc, source_hash: theirs.crc });
+        }
+        if size_bytes < PAGE_SIZE_BYTES {
+            limit = PAGE_KEYS_MAX.min(2 * limit);
         }
     }
 }

@@ -217,7 +217,7 @@ async fn poll(
     found: &mpsc::Sender<Polled>,
 ) -> Result<Infallible, Status> {
     let (mut leases, mut log_end) = (LeasePoll::default(), (0, 0));
-    let (mut last_revision, mut progress_at) = (0, Instant::now());
+    let (mut last_position, mut progress_at) = ((0, None), Instant::now());
     loop {
         let (state, head) = (cx.local.state().await?, source.head().await?);
         proof::check_head(cx, &state, head).await?;
@@ -229,8 +229,9 @@ async fn poll(
         }
         log_end = (member_id, status.raft_index);
         lead_in_terms(cx, &status).await?;
-        if last_revision < state.revision || head.revision <= state.revision {
-            (last_revision, progress_at) = (state.revision, Instant::now());
+        let position = (state.revision, state.standby.map(|standby| standby.last));
+        if last_position < position || head.revision <= state.revision {
+            (last_position, progress_at) = (position, Instant::now());
         } else if SILENCE_MAX < progress_at.elapsed() {
             return Err(Status::unavailable("the source's watch has stopped sending revisions"));
         }
@@ -241,7 +242,9 @@ async fn poll(
         for polled in all {
             found.send(polled).await.expect("the receiver outlives this");
         }
-        sleep(POLL_INTERVAL).await;
+        if source.transfers_during(POLL_INTERVAL).await {
+            progress_at = Instant::now();
+        }
         cx.link.set_copy_error(String::new());
     }
 }

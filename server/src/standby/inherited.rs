@@ -5,25 +5,23 @@
 //! that a silent source delays no renewal.
 //!
 //! Invariants:
-//! - A lease is renewed only after the source has shown it alive, and at most [`SILENCE_MAX`] after the
-//!   next check was due.
+//! - A lease is renewed only if the source has shown it alive, or is responding about more urgent ones.
+//!   That ends [`SILENCE_MAX`] after a check has failed.
 //! - A lease that has run out on either side is not looked at again by this process.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use api::AlarmType;
 use engine::engine::Standby;
 use futures_util::{StreamExt, stream};
-use net::etcd::method::Method;
-use net::etcd::proto::corestonepb::{StandbyStatusRequest, StandbyStatusResponse};
 use shard::call::{Call, Outcome};
-use tokio::time::{Instant, sleep};
-use tonic::{Code, Status};
+use tokio::time::{Instant, sleep, sleep_until};
+use tonic::Status;
 
-use super::{Context, is};
-use crate::source::{Source, Verdict};
+use super::Context;
+use crate::source::{Kind, Verdict};
 
 const TICK: Duration = Duration::from_millis(100);
 /// How long a lease is still renewed while the source does not respond, as during its election.
@@ -37,14 +35,15 @@ const BATCH_MAX: usize = 1_024;
 struct Lease {
     ttl_s: i64,
     check_at: Instant,
-    /// `None` until the source has shown it alive.
-    renew_at: Option<Instant>,
+    renew_at: Instant,
+    /// `None` until the source has responded.
+    held_until: Option<Instant>,
     zero_since: Option<Instant>,
 }
 
 impl Lease {
     fn new(ttl_s: i64, now: Instant) -> Lease {
-        Lease { ttl_s, check_at: now, renew_at: None, zero_since: None }
+        Lease { ttl_s, check_at: now, renew_at: now, held_until: None, zero_since: None }
     }
 
     fn interval(&self) -> Duration {
@@ -57,18 +56,26 @@ impl Lease {
         let may_be_over = remaining_s == 0 && !(is_etcd && self.ttl_s == 1);
         self.zero_since = may_be_over.then(|| self.zero_since.unwrap_or(now));
         let left = Duration::from_secs(remaining_s.unsigned_abs() + 1);
-        (self.check_at, self.renew_at) = (now + self.interval().min(left), Some(now));
+        (self.check_at, self.renew_at) = (now + self.interval().min(left), now);
+        self.held_until = Some(self.check_at + SILENCE_MAX);
         0 <= remaining_s && self.zero_since.is_none_or(|since| now < since + ZERO_TIME_MAX)
     }
 
+    /// The source has responded about other leases. If that has kept this one waiting, it counts as alive.
+    fn on_passed_over(&mut self, now: Instant) {
+        if self.check_at + self.interval() <= now {
+            self.held_until = Some(now + SILENCE_MAX);
+        }
+    }
+
     fn is_renewal_due(&self, now: Instant) -> bool {
-        self.renew_at.is_some_and(|at| at <= now && at <= self.check_at + SILENCE_MAX)
+        self.renew_at <= now && Some(self.renew_at) <= self.held_until
     }
 
     /// The source may renew the lease until the next check, so a renewal follows if that check fails.
     fn on_renewed(&mut self, now: Instant) {
-        let next = if now < self.check_at { self.check_at + TICK } else { now + self.interval() };
-        self.renew_at = Some(next);
+        self.renew_at =
+            if now < self.check_at { self.check_at + TICK } else { now + self.interval() };
     }
 }
 
@@ -97,7 +104,7 @@ pub(super) async fn run(cx: Arc<Context>) {
     let inherited = Inherited { cx: &cx, standby, leases: Mutex::new(leases.collect()) };
     tokio::select! {
         () = inherited.check_all() => {}
-        never = inherited.renew_all() => match never {},
+        () = inherited.renew_all() => {}
     }
     cx.logger.info("the former source keeps no lease alive; --follow may be removed", &[]);
 }
@@ -107,14 +114,10 @@ impl Inherited<'_> {
         self.leases.lock().expect("a panic ends the process")
     }
 
-    /// The leases that are due, shortest first.
-    fn due(&self, is_due: impl Fn(&Lease) -> bool) -> Vec<i64> {
-        let mut due: Vec<_> = self
-            .leases()
-            .iter()
-            .filter(|(_, it)| is_due(it))
-            .map(|(id, it)| (it.ttl_s, *id))
-            .collect();
+    /// The leases that are due, given since when, with the most urgent first.
+    fn due(&self, due_since: impl Fn(&Lease) -> Option<Instant>) -> Vec<i64> {
+        let urgency = |(id, it): (&i64, &Lease)| Some((due_since(it)? + it.interval(), *id));
+        let mut due: Vec<_> = self.leases().iter().filter_map(urgency).collect();
         due.sort_unstable();
         due.into_iter().take(BATCH_MAX).map(|(_, id)| id).collect()
     }
@@ -132,7 +135,7 @@ impl Inherited<'_> {
     /// Succeeds when nothing is left to check.
     async fn check_on_one_member(&self, seen_at: &mut Instant) -> Result<(), Status> {
         let (source, head) = self.cx.link.dial().await?;
-        let (mark, kind) = (self.standby.mark, kind_of(&source).await?);
+        let (mark, kind) = (self.standby.mark, source.kind().await?);
         let verdict = source.history().await?.judge(mark.id, mark.revision);
         // The old cluster may have become a standby of this one, which shows every lease alive.
         if head.cluster_id != self.standby.source_id
@@ -143,7 +146,7 @@ impl Inherited<'_> {
         }
         while !self.leases().is_empty() {
             let now = Instant::now();
-            let due = self.due(|lease| lease.check_at <= now);
+            let due = self.due(|lease| Some(lease.check_at).filter(|at| *at <= now));
             for shown in source.lease_times(&due).await? {
                 let (leases, is_etcd) = (&mut *self.leases(), kind == Kind::Etcd);
                 *seen_at = Instant::now();
@@ -154,18 +157,29 @@ impl Inherited<'_> {
             }
             if due.len() < BATCH_MAX {
                 sleep(TICK).await;
+            } else {
+                self.leases().values_mut().for_each(|lease| lease.on_passed_over(*seen_at));
             }
         }
         Ok(())
     }
 
-    async fn renew_all(&self) -> Infallible {
+    async fn renew_all(&self) {
         loop {
             let now = Instant::now();
-            let due = stream::iter(self.due(|lease| lease.is_renewal_due(now)));
-            due.for_each_concurrent(None, |id| self.renew(id, now)).await;
-            sleep(TICK).await;
+            let due = self.due(|lease| lease.is_renewal_due(now).then_some(lease.renew_at));
+            // The cluster that has replaced this one renews what is alive here.
+            if !due.is_empty() && self.is_fenced().await {
+                return;
+            }
+            stream::iter(due).for_each_concurrent(None, |id| self.renew(id, now)).await;
+            sleep_until(now + TICK).await;
         }
+    }
+
+    async fn is_fenced(&self) -> bool {
+        let status = self.cx.local.call(Call::Status).await;
+        matches!(status, Ok(Outcome::Status(status)) if status.alarms.contains(&(0, AlarmType::Corrupt)))
     }
 
     /// A renewal that fails stays due.
@@ -175,22 +189,6 @@ impl Inherited<'_> {
             Ok(_) => drop(self.leases().entry(id).and_modify(|lease| lease.on_renewed(now))),
             Err(_) => {}
         }
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Etcd,
-    Corestone,
-    Standby,
-}
-
-async fn kind_of(source: &Source) -> Result<Kind, Status> {
-    match source.call(Method::StandbyStatus, StandbyStatusRequest { skip_hash: true }).await {
-        Ok(StandbyStatusResponse { state, .. }) if state != "promoted" => Ok(Kind::Standby),
-        Err(error) if error.code() == Code::Unimplemented => Ok(Kind::Etcd),
-        Err(error) if !is(&error, &api::status::NOT_STANDBY) => Err(error),
-        _ => Ok(Kind::Corestone),
     }
 }
 
@@ -222,6 +220,16 @@ mod tests {
         assert_eq!(last_renewal_s(60, |s| Some(50 - s)), Some(45));
         assert_eq!(last_renewal_s(60, |s| Some((50 - s).max(0))), Some(52));
         assert_eq!(last_renewal_s(60, |_| Some(-1)), None);
+    }
+
+    #[test]
+    fn a_lease_that_waits_for_its_first_check_is_renewed_in_time() {
+        let (start, second) = (Instant::now(), Duration::from_secs(1));
+        let mut lease = Lease::new(8, start);
+        for (now, is_due) in [(start + second, false), (start + 2 * second, true)] {
+            lease.on_passed_over(now);
+            assert_eq!(lease.is_renewal_due(now), is_due);
+        }
     }
 
     #[test]

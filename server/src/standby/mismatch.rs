@@ -34,7 +34,9 @@ fn remember(cx: &Context, mismatch: Mismatch) -> Status {
         Mismatch::Behind => "its revision was behind the standby's",
         Mismatch::HistoryId => "it has given the standby's last revision to another write",
         Mismatch::Keys => "it has other keys than the standby at the same revision",
-        Mismatch::Restored => "it begins after the standby's revision, without all of its keys",
+        Mismatch::Restored => {
+            "it begins after the standby's revision, and has changed or lost some of its keys"
+        }
     };
     let text = format!(
         "the source has another history, as after a restore or a rebuild: {cause}; the standby keeps \

@@ -23,7 +23,7 @@ use super::leases::LeasePoll;
 use super::link::{self, is_standby};
 use super::writer::Writer;
 use super::{Context, is, mismatch, quota, snapshot};
-use crate::source::Source;
+use crate::source::{Kind, Source};
 
 /// A source without a fence counts as stopped when it has not changed for this long.
 const QUIET_TIME: Duration = Duration::from_secs(1);
@@ -55,6 +55,11 @@ pub(super) async fn run(cx: &Context, request: PromoteRequest) -> Result<Promote
     quota::check_promotion(&cx.local.state().await?)?;
     if !request.fence {
         return promote(cx, &source, false, wait).await;
+    }
+    if source.kind().await? == Kind::Standby {
+        return Err(Status::failed_precondition(
+            "the source is a standby itself, so a fence on it would stop no client; promote it first",
+        ));
     }
     // What can fail or take long is tried while the source still serves its clients.
     verify(cx, &source).await?;

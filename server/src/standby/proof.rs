@@ -14,7 +14,7 @@ use api::status::COMPACTED;
 use api::{KeyValue, RangeRequest};
 use engine::command::standby::Mismatch;
 use shard::call::StandbyState;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::compare::compare_at;
@@ -26,6 +26,8 @@ use crate::source::{ChangesError, Head, Source, Verdict};
 const LAST_CHANGES_MAX: usize = 16;
 /// If they take longer to arrive, the stores are compared instead.
 const LAST_CHANGES_WAIT: Duration = Duration::from_secs(10);
+/// Each attempt interrupts the leader with its barrier, so a failed one is not repeated at once.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns a connection whose history contains the standby's, or `None` if that takes a snapshot.
 pub(super) async fn connect(cx: &Context) -> Result<Option<Source>, Status> {
@@ -36,6 +38,14 @@ pub(super) async fn connect(cx: &Context) -> Result<Option<Source>, Status> {
         return Ok(None);
     }
     writer.write_barrier().await?;
+    let proved = prove(cx, source).await;
+    if proved.is_err() && cx.mismatch.get().is_none() {
+        sleep(FAILURE_PAUSE).await;
+    }
+    proved
+}
+
+async fn prove(cx: &Context, source: Source) -> Result<Option<Source>, Status> {
     let state = cx.local.current_state().await?;
     let Some(verdict) = provable(cx, &state, &source).await? else { return Ok(None) };
     if verdict == Verdict::Contained && has_last_changes(cx, &source, state.revision).await? {

@@ -1,5 +1,5 @@
-//! Decides whether a standby's steps count toward its quota. The same data can take twice as much space
-//! here as in etcd, so they count only while the source is above that quota too.
+//! Decides whether a standby's steps count toward its quota. The same data can take up to three times the
+//! space that it takes in etcd, so they count only while the source is above that quota too.
 
 use std::time::Duration;
 
