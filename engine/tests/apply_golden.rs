@@ -24,7 +24,7 @@ use common::naive::Naive;
 use common::random::Pool;
 use common::{Random, Replica, genesis_with_range_tombstones, with_layout};
 use engine::command::import::Record;
-use engine::command::standby::{AuthVersion, Step};
+use engine::command::standby::{AuthVersion, HistoryMark, Mismatch, Step};
 use engine::lease::Lease;
 use engine::mvcc::version::Position;
 use xxhash_rust::xxh3::xxh3_64;
@@ -74,7 +74,9 @@ fn a_log_can_be_recorded() {
     let logs = (0..).zip(forms).map(|(seed, (version_layout, version))| {
         record(&with_layout(genesis_with_range_tombstones(3), version_layout), version, seed)
     });
-    for (number, log) in logs.chain([record_standby()]).enumerate() {
+    for (number, log) in
+        logs.chain([ClusterVersion::V4, ClusterVersion::V5].map(record_standby)).enumerate()
+    {
         assert!(1_000 < decode(&log).len());
         if let Some(directory) = std::env::var_os("RECORD_LOGS") {
             let name = format!("apply-{}.log", number + 1);
@@ -172,7 +174,7 @@ fn of_version_3(random: &mut Random) -> Command<'static> {
 }
 
 /// Records random steps of a standby, valid or not, and clients' commands before and after its promotion.
-fn record_standby() -> Vec<u8> {
+fn record_standby(version: ClusterVersion) -> Vec<u8> {
     let (mut random, pool) = (Random::new(5), Pool::new());
     let mut replica = Replica::with_genesis(&genesis_with_range_tombstones(3), 100);
     replica.apply(&Command::ClusterUpgrade(ClusterVersion::V4));
@@ -180,12 +182,21 @@ fn record_standby() -> Vec<u8> {
     let mut revisions = vec![1; 3];
     for number in 0..1_200 {
         let (standby, revision) = (replica.engine.standby().unwrap(), replica.engine.revision());
+        let is_v5 = ClusterVersion::V5 <= version;
         let step = match number {
+            1_050..1_100 if is_v5 && standby.is_complete(revision) && random.chance(20) => {
+                Step::Stop(Mismatch::Keys)
+            }
+            _ if is_v5 && random.chance(3) => Step::Barrier,
+            _ if is_v5 && random.chance(3) => {
+                Step::Mark(HistoryMark { id: Some(number), revision })
+            }
             1_100.. if standby.is_complete(revision) => Step::Promote { bump: 10 },
             _ => standby_step(&mut random, &pool, revision, standby.last.main),
         };
         let step = &step.encode(standby.sequence - u64::from(random.chance(3)));
         replica.apply(&match replica.engine.compact_pending() {
+            _ if is_v5 && number == 300 => Command::ClusterUpgrade(version),
             Some(mark) if random.chance(50) => {
                 Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub }
             }

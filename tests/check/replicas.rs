@@ -8,10 +8,14 @@
 //! root pages, and each page holds those of its children. So equal meta pages imply equal
 //! checkpoints.
 //!
+//! It also checks the history IDs of consecutive checkpoints: a copy of the earlier one is never judged
+//! to be of another history, and a later term has an ID of its own.
+//!
 //! Source: docs/design/storage.md.
 
 use std::collections::BTreeMap;
 
+use engine::history_ids::{HistoryIds, SPANS_MAX, Verdict};
 use engine::page::meta::check_meta;
 
 use super::history::Violation;
@@ -51,6 +55,27 @@ impl Checkpoints {
                 "interval {interval} differs: member {first} wrote {other:?}, \
                  member {member} writes {meta:?}"
             );
+            return Err(Violation::new(CHECK, what));
+        }
+        self.check_history_ids(interval)
+    }
+
+    fn check_history_ids(&self, interval: u64) -> Result<(), Violation> {
+        let ids_of = |interval: u64| {
+            HistoryIds::of_checkpoint(&check_meta(&self.first.get(&interval)?.1, interval % 2)?)
+        };
+        let earlier = ids_of(interval - 1).filter(|(ids, _)| !ids.spans.is_empty());
+        let Some(((earlier, copied), (later, head))) = earlier.zip(ids_of(interval)) else {
+            return Ok(());
+        };
+        let verdict = later.judge(earlier.id_at(copied), copied, head);
+        let is_forgotten = verdict == Verdict::Unknown && later.spans.len() == SPANS_MAX;
+        let last_id = |ids: &HistoryIds| ids.spans.last().map(|span| span.id);
+        if (verdict != Verdict::Contained && !is_forgotten)
+            || earlier.identity != later.identity
+            || (earlier.term == later.term) != (last_id(&earlier) == last_id(&later))
+        {
+            let what = format!("interval {interval} has {later:?}, after {earlier:?} at {copied}");
             return Err(Violation::new(CHECK, what));
         }
         Ok(())

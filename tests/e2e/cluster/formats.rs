@@ -11,7 +11,8 @@ use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, metric, retry_rpc, rpc, wait_for_metric};
 use crate::{TIMEOUT, corestone, run_exclusively};
 
-const FORMAT_VERSIONS: [u64; 4] = [1, 2, 3, 4];
+const NEWEST: u64 = api::ClusterVersion::NEWEST as u64;
+const FORMAT_VERSIONS: std::ops::RangeInclusive<u64> = 1..=NEWEST;
 const ALL: [usize; 3] = [0, 1, 2];
 const CLUSTER_VERSION: &str = "corestone_cluster_version";
 
@@ -106,8 +107,8 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
         assert_eq!(refusal.is_some(), format == 1, "{refusal:?}");
         assert!(refusal.is_none_or(|text| text.contains("needs a newer cluster version")));
         let upgraded = ctl(&member, &["cluster", "upgrade"]).unwrap();
-        assert!(upgraded.ends_with("is at cluster version 4\n"), "{upgraded}");
-        urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, 4));
+        assert!(upgraded.ends_with(&format!("is at cluster version {NEWEST}\n")), "{upgraded}");
+        urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, NEWEST));
         rpc(&urls[0], "KV.Put", &large_put).unwrap();
         member.kill();
         member.restart();
@@ -117,14 +118,17 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
         }
         ctl(&member, &["--command-timeout=30s", "keyspace", "create", "added"]).unwrap();
         let status = ctl(&member, &["endpoint", "status"]).unwrap();
-        assert!(status.ends_with(&format!(", {}, 4, 4\n", shard::config::RELEASE)), "{status}");
+        assert!(
+            status.ends_with(&format!(", {}, {NEWEST}, {NEWEST}\n", shard::config::RELEASE)),
+            "{status}"
+        );
     }
 }
 
 #[test]
 fn the_data_directory_of_a_standby_opens_and_is_promoted() {
     let _guard = run_exclusively();
-    for format in FORMAT_VERSIONS.into_iter().filter(|format| 4 <= *format) {
+    for format in 4..=NEWEST {
         let (mut member, place) = unpacked(format);
         std::fs::rename(place.join("standby"), member.data_directory()).unwrap();
         // Its source is gone. The member's own peer port stands for it.
@@ -134,6 +138,29 @@ fn the_data_directory_of_a_standby_opens_and_is_promoted() {
         ctl(&member, &["follow", "promote", "--force"]).unwrap();
         assert_contents(&member.client_url());
         ctl(&member, &["put", "~", "v"]).unwrap();
+    }
+}
+
+#[test]
+fn the_data_directory_of_a_standby_goes_on_following_through_upgrades() {
+    let _guard = run_exclusively();
+    for format in 4..=NEWEST {
+        let ((mut source, place), mut standby) =
+            (unpacked(format), Member::unstarted(&corestone(), &[]));
+        std::fs::rename(place.join("data"), source.data_directory()).unwrap();
+        std::fs::rename(place.join("standby"), standby.data_directory()).unwrap();
+        standby.add_flag(&format!("--follow={}", source.client_url()));
+        for round in 0..3 {
+            source.restart();
+            standby.restart();
+            retry_rpc(&source.client_url(), "KV.Put", &format!(r#"key: "~{round}""#));
+            let found = retry_rpc(&standby.client_url(), "KV.Range", r#"key: "~" range_end: "~~""#);
+            assert_eq!(number(&found, "count"), round + 1);
+            assert_contents(&standby.client_url());
+            ctl(if round == 0 { &source } else { &standby }, &["cluster", "upgrade"]).unwrap();
+            standby.kill();
+            source.kill();
+        }
     }
 }
 
@@ -148,7 +175,7 @@ fn a_backup_of_every_format_restores() {
         assert!(output.status.success(), "{output:?}");
         member.restart();
         assert_contents(&member.client_url());
-        wait_for_metric(&member.client_url(), CLUSTER_VERSION, 4);
+        wait_for_metric(&member.client_url(), CLUSTER_VERSION, NEWEST);
     }
 }
 
@@ -187,12 +214,12 @@ fn a_cluster_of_the_previous_release_upgrades_member_by_member_under_load() {
     assert!(refusal.contains("runs an older release"), "{refusal}");
     let status = ctl(cluster.member(0), &["endpoint", "status", "--cluster"]).unwrap();
     assert_eq!(status.matches(", 0.1.0, 1, 1\n").count(), 1, "{status}");
-    assert_eq!(status.matches(", 1, 4\n").count(), 2, "{status}");
+    assert_eq!(status.matches(&format!(", 1, {NEWEST}\n")).count(), 2, "{status}");
     change_release(&mut cluster, &load, 2, None);
     change_release(&mut cluster, &load, 1, Some(&previous));
     change_release(&mut cluster, &load, 1, None);
     ctl(cluster.member(2), &["cluster", "upgrade"]).unwrap();
-    urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, 4));
+    urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, NEWEST));
     load.wait_for_new(100);
 
     // After the upgrade, the previous release refuses to start and leaves the directory intact.

@@ -79,16 +79,17 @@ pub fn wait_for_metric(url: &str, name: &str, at_least: u64) {
 
 /// The value of the metric `name`, or 0 if it is missing or the member is unreachable.
 pub fn metric(url: &str, name: &str) -> u64 {
-    let text = metrics(url).unwrap_or_default();
+    let text = http_get(url, "/metrics").unwrap_or_default();
     let values = text.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     values.into_iter().next().unwrap_or(0)
 }
 
-fn metrics(url: &str) -> std::io::Result<String> {
+/// The whole response, with its status line.
+pub fn http_get(url: &str, path: &str) -> std::io::Result<String> {
     let address = url.trim_start_matches("http://");
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
-    write!(stream, "GET /metrics HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
     Ok(text)

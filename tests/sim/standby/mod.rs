@@ -2,13 +2,15 @@
 //!
 //! Each member has a model of the server's source thread. Unlike the real ones, all of them propose
 //! steps, so that steps often race. They also read and watch as clients do. The source stops changing
-//! with the faults, and the standby is promoted in the quiet phase.
+//! with the faults, and the standby is promoted in the quiet phase. In some runs it is stopped first, as
+//! after a mismatch, and then promoted by force.
 //!
 //! The checks:
 //! - A read returns the source's keys at its revision, and none before the first snapshot is complete.
 //! - A watch gets the source's events, each once and in order, until it is cancelled.
 //! - At most one step per sequence number is acknowledged, and no write of a client before the
 //!   promotion.
+//! - No step that was prepared for a stopped standby is acknowledged, except the forced promotion.
 //! - In the end every member is promoted at the source's last revision, and its leases have expired.
 
 mod source;
@@ -19,7 +21,7 @@ use api::keyspace::GroupKey;
 use api::{
     Command, EventType, ProposalId, PutRequest, RangeRequest, RangeResponse, Reject, Response,
 };
-use engine::command::standby::Step;
+use engine::command::standby::{HistoryMark, Mismatch, Step};
 use shard::call::{
     Call, Message, Origin, Outcome, OwnedRange, ProposalClass, SOURCE_THREAD, StandbyCall,
     StandbyResponse, StandbyState, WatchBatch, WatchCreate, WatchNoticeKind,
@@ -47,6 +49,8 @@ pub struct Standby {
     acknowledged: BTreeSet<u64>,
     /// A promotion has been proposed, so the cluster may take writes.
     may_be_promoted: bool,
+    /// What the promotion adds to the revision. If that is not 0, the standby is stopped first.
+    bump: i64,
     /// The members that have served the source's last revision after the promotion, and whether their
     /// leases have expired since.
     promoted: BTreeMap<usize, bool>,
@@ -66,9 +70,16 @@ struct Thread {
 #[derive(Clone, Copy)]
 enum Purpose {
     State,
-    Step { sequence: u64 },
+    Step {
+        sequence: u64,
+    },
+    /// A step that takes any number.
+    Unnumbered,
+    AfterStop,
     Write,
-    Read { revision: i64 },
+    Read {
+        revision: i64,
+    },
     Leases(StandbyState),
 }
 
@@ -77,7 +88,8 @@ impl Standby {
     pub fn new(plan: &Plan) -> Standby {
         let (source, threads, acknowledged, promoted) = Default::default();
         let random = Random::new(plan.seed ^ 0x57a9_0000);
-        Standby { source, threads, acknowledged, may_be_promoted: false, promoted, random }
+        let bump = if plan.seed.is_multiple_of(3) { 10 } else { 0 };
+        Standby { source, threads, acknowledged, may_be_promoted: false, bump, promoted, random }
     }
 
     /// Checks that each of the `present` members was promoted, and has expired its leases.
@@ -91,15 +103,27 @@ impl Standby {
     /// Chooses a thread's next call from its member's state.
     fn on_state(&mut self, state: StandbyState, phase: Phase) -> (Purpose, Call) {
         let standby = state.standby.expect("the cluster began as a standby");
-        let propose = |step: Step<'_>| {
-            let (sequence, step) = (standby.sequence, &step.encode(standby.sequence));
-            (Purpose::Step { sequence }, proposal(&Command::Standby { step }))
-        };
+        let propose = |step: Step<'_>| step_proposal(&step, standby.sequence);
         let leases = || (Purpose::Leases(state), Call::Standby(Box::new(StandbyCall::Leases)));
         match self.random.between(0, 10) {
             0..5 if standby.is_promoted => leases(),
             // The newest revision is read as 0, which takes other paths than a past one.
-            _ if standby.is_promoted => read(self.source.store.revision()),
+            _ if standby.is_promoted => read(self.source.store.revision() + self.bump),
+            0..5 if standby.mismatch.is_some() => propose(Step::Promote { bump: self.bump }),
+            _ if standby.mismatch.is_some() => {
+                (Purpose::AfterStop, propose(self.source.lease_step(&mut self.random)).1)
+            }
+            4 if phase == Phase::Faults => match self.random.between(0, 100) {
+                0 => (
+                    Purpose::State,
+                    Call::Standby(Box::new(StandbyCall::RaiseTerm(state.term + 9))),
+                ),
+                1..20 => propose(Step::Barrier),
+                id @ 20..40 => {
+                    propose(Step::Mark(HistoryMark { id: Some(id), revision: state.revision }))
+                }
+                _ => read(0),
+            },
             0..2 => read(0),
             2 if phase == Phase::Faults => {
                 let put = PutRequest { key: b"key-000", ..PutRequest::default() };
@@ -128,13 +152,14 @@ impl Standby {
         }
         let is_equal = leases == self.source.leases();
         self.may_be_promoted |= is_equal;
-        let step = if is_equal {
+        let step = if is_equal && self.bump != 0 {
+            Step::Stop(Mismatch::Behind)
+        } else if is_equal {
             Step::Promote { bump: 0 }
         } else {
             self.source.lease_step(&mut self.random)
         };
-        let (sequence, step) = (standby.sequence, &step.encode(standby.sequence));
-        Some((Purpose::Step { sequence }, proposal(&Command::Standby { step })))
+        Some(step_proposal(&step, standby.sequence))
     }
 
     fn check_read(
@@ -144,8 +169,10 @@ impl Standby {
         range: &RangeResponse,
         plan: &Plan,
     ) -> Result<(), Violation> {
-        let (revision, last) =
-            (if asked == 0 { range.revision } else { asked }, self.source.store.revision());
+        let (revision, last) = (
+            if asked == 0 { range.revision } else { asked - self.bump },
+            self.source.store.revision(),
+        );
         if last < revision && self.may_be_promoted {
             return Ok(());
         }
@@ -257,11 +284,11 @@ fn on_response(world: &mut World, slot: usize, outcome: Outcome) -> Result<(), V
             world.coverage.add(Counter::StandbyStep);
             None
         }
-        (Purpose::Step { .. }, Outcome::Applied(Response::Rejected { reject, .. }))
-            if reject != Reject::StandbyStepInvalid =>
-        {
-            None
-        }
+        (Purpose::Unnumbered, Outcome::Applied(Response::Done { .. })) => None,
+        (
+            Purpose::Step { .. } | Purpose::Unnumbered | Purpose::AfterStop,
+            Outcome::Applied(Response::Rejected { reject, .. }),
+        ) if reject != Reject::StandbyStepInvalid => None,
         (Purpose::Write, Outcome::Applied(Response::Rejected { reject: Reject::Standby, .. })) => {
             None
         }
@@ -303,6 +330,11 @@ fn read(revision: i64) -> (Purpose, Call) {
         ..RangeRequest::default()
     };
     (Purpose::Read { revision }, Call::Range(OwnedRange::new(&all)))
+}
+
+fn step_proposal(step: &Step<'_>, sequence: u64) -> (Purpose, Call) {
+    let purpose = if step.is_numbered() { Purpose::Step { sequence } } else { Purpose::Unnumbered };
+    (purpose, proposal(&Command::Standby { step: &step.encode(sequence) }))
 }
 
 fn proposal(command: &Command<'_>) -> Call {

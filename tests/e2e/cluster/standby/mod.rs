@@ -2,6 +2,8 @@
 //! This file starts the two sides and compares them.
 
 mod copying;
+mod divergence;
+mod handover;
 mod promotion;
 mod security;
 mod serving;
@@ -15,7 +17,7 @@ use prost_reflect::DynamicMessage;
 use serde_json::Value;
 
 use crate::fields::{list, number, text};
-use crate::query::{RETRY_INTERVAL, retry_rpc, rpc};
+use crate::query::{RETRY_INTERVAL, http_get, retry_rpc, rpc};
 use crate::{TIMEOUT, corestone, run_exclusively};
 
 const QUICK_ELECTIONS: [&str; 2] = ["--heartbeat-interval=30", "--election-timeout=300"];
@@ -93,6 +95,15 @@ fn eventually<T, E: std::fmt::Debug>(mut attempt: impl FnMut() -> Result<T, E>) 
 fn wait_for_refusal(member: &Member, words: &str, reason: &str) {
     eventually(|| match ctl(member, words) {
         Err(error) if error.contains(reason) => Ok(()),
+        other => Err(other),
+    });
+}
+
+/// Waits until a probe responds with this status and text.
+#[track_caller]
+fn assert_probe(url: &str, path: &str, status: u16, text: &str) {
+    eventually(|| match http_get(url, path) {
+        Ok(it) if it.starts_with(&format!("HTTP/1.1 {status} ")) && it.contains(text) => Ok(()),
         other => Err(other),
     });
 }

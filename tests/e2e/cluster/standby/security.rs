@@ -88,6 +88,11 @@ fn users_and_roles_are_those_of_the_source_at_the_promotion() {
         for words in ["get closed", "follow status", "follow promote --force"] {
             assert_refused(ctl(member, &format!("--user=ann:first {words}")), "permission denied");
         }
+        // A read that waited for the source would fail for another reason now.
+        source.pause();
+        assert_refused(ctl(member, "get open"), "user name is empty");
+        assert_refused(ctl(member, "--user=ann:first get closed"), "permission denied");
+        source.resume();
 
         call_as_root(&url, "Auth.UserChangePassword", r#"name: "ann" password: "second""#);
         call_as_root(&url, "Auth.UserDelete", r#"name: "bob""#);

@@ -7,8 +7,9 @@ use prost_reflect::DynamicMessage;
 
 use super::writes::Writes;
 use super::{
-    ALL_KEYS, READ_ONLY, assert_refused, ctl, delete_prefix, eventually, for_each_source, get,
-    grant, head, leases, put, put_hundreds, start_source, start_standby, urls,
+    ALL_KEYS, READ_ONLY, assert_probe, assert_refused, ctl, delete_prefix, eventually,
+    for_each_source, get, grant, head, leases, put, put_hundreds, start_source, start_standby,
+    urls,
 };
 use crate::client::{Client, Metadata, Method};
 use crate::fields::{is_set, list, number, text};
@@ -49,6 +50,7 @@ fn reads_see_the_sources_last_write_and_writes_are_refused() {
             assert_refused(ctl(member, words), READ_ONLY);
         }
         assert_eq!((head(&url), metric(&url, "corestone_is_standby")), (21, 1));
+        assert_probe(&url, "/readyz?verbose", 200, "[+]standby ok");
 
         source.member(0).kill();
         let reason = "use a serializable read";
@@ -58,7 +60,18 @@ fn reads_see_the_sources_last_write_and_writes_are_refused() {
         assert_refused(ctl(member, "get k"), reason);
         assert_eq!(ctl(member, "get k --consistency=s").unwrap(), "k\nctl 9\n");
         assert_refused(ctl(member, "follow status"), "cannot read the source");
+        assert_probe(&url, "/health", 503, "STANDBY:this standby cannot confirm");
+        assert_probe(&url, "/readyz", 503, "[-]standby failed");
+        for path in [
+            "/livez",
+            "/readyz?exclude=standby",
+            "/health?exclude=standby",
+            "/health?serializable=true",
+        ] {
+            assert_probe(&url, path, 200, "");
+        }
         source.member(0).restart();
+        assert_probe(&url, "/health", 200, "");
         put(&source.client_url(0), "k", "back");
         assert_eq!(get(&url, "k").unwrap(), "back");
     });
