@@ -22,6 +22,7 @@ mod outcome;
 mod preflight;
 mod preload;
 mod read;
+mod removal;
 mod standby;
 
 use api::{AlarmType, ClusterVersion};
@@ -52,7 +53,6 @@ pub struct Engine<M> {
     trees: Trees<M>,
     /// The published revision, which reads see.
     revision: i64,
-    compact_mark: Position,
     applied_index: u64,
     applied_term: u64,
     genesis: Option<Genesis>,
@@ -139,13 +139,13 @@ impl<M: PageMap> Engine<M> {
         trees.store.reopen(meta)?;
         trees.restore(meta.trees, range_tombstones);
         trees.compact_revision = state.compact_revision;
+        trees.compact_mark = state.compact_mark;
         if let Some(genesis) = state.genesis {
             trees.configure(&genesis);
         }
         self.alarms = system::alarms(&trees.store, &trees.system)?;
         self.auth = Auth::load(&trees.store, &trees.system)?;
         self.revision = state.revision;
-        self.compact_mark = state.compact_mark;
         self.applied_index = meta.applied_index;
         self.applied_term = state.applied_term;
         self.genesis = state.genesis;
@@ -177,10 +177,10 @@ impl<M: PageMap> Engine<M> {
         if let Some(genesis) = state.genesis {
             trees.configure(&genesis);
         }
+        trees.compact_mark = state.compact_mark;
         Engine {
             trees,
             revision: state.revision,
-            compact_mark: state.compact_mark,
             applied_index,
             applied_term: state.applied_term,
             genesis: state.genesis,
@@ -229,8 +229,8 @@ impl<M: PageMap> Engine<M> {
 
     /// The mark that the next `CompactStep` must name, or `None` if nothing is left to remove.
     pub fn compact_pending(&self) -> Option<CompactMark> {
-        let Position { main, sub } = self.compact_mark;
-        (self.compact_mark < compaction::end(&self.trees))
+        let Position { main, sub } = self.trees.compact_mark;
+        (self.trees.compact_mark < compaction::end(&self.trees))
             .then_some(CompactMark { main, sub: i64::from(sub) })
     }
 
@@ -368,7 +368,7 @@ impl<M: PageMap> Engine<M> {
         let state = GroupState {
             revision: self.revision,
             compact_revision: self.compact_revision(),
-            compact_mark: self.compact_mark,
+            compact_mark: self.trees.compact_mark,
             applied_term: self.applied_term,
             genesis: self.genesis,
             cluster_version: self.cluster_version,

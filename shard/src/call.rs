@@ -30,8 +30,8 @@ use bytes::BytesMut;
 pub use insight::{InsightCall, InsightResponse, TopQuery};
 pub use keyspace::{KeyspaceCall, KeyspaceResponse};
 pub use outcome::{
-    BackupPiece, CallResponse, DiskStall, HashKv, HealthReport, LeaseTimeToLive, Outcome, PutAck,
-    Status, Unavailable,
+    BackupPiece, CallResponse, DiskStall, HashKv, HealthReport, LeaseTimeToLive, Outcome, PinLoss,
+    PutAck, Status, Unavailable,
 };
 pub(crate) use properties::{Consistency, Credentials, Need};
 pub use standby::{

@@ -94,9 +94,10 @@ impl<M: PageMap> Engine<M> {
         self.long_entry.is_some()
     }
 
-    /// Whether a compaction step is in progress.
-    pub(super) fn is_compacting(&self) -> bool {
-        self.long_entry.as_ref().is_some_and(|entry| matches!(*entry.stage, Stage::Compact(_)))
+    /// The compaction step that is in progress.
+    pub(super) fn compact_step(&self) -> Option<&StepInProgress> {
+        let Stage::Compact(step) = &*self.long_entry.as_ref()?.stage else { return None };
+        Some(step)
     }
 
     /// Advances past an entry that is not for the state machine, such as a configuration change.
@@ -385,7 +386,7 @@ impl<M: PageMap> Engine<M> {
             Command::Genesis { .. } => self.apply_genesis(command)?,
             Command::Compact { revision } => self.apply_compact(*revision),
             Command::CompactStep { .. } if self.is_next_compact_step(command) => {
-                let step = StepInProgress::begin(&mut self.trees, self.compact_mark, budget)?;
+                let step = StepInProgress::begin(&mut self.trees, budget)?;
                 return Ok(Some(Box::new(Stage::Compact(step))));
             }
             Command::CompactStep { .. } => self.done(),
@@ -664,8 +665,8 @@ impl<M: PageMap> Engine<M> {
         }
         // Events at the previous compact revision are now due for removal, so the mark moves back
         // to them.
-        self.compact_mark =
-            self.compact_mark.min(Position::first_of(self.compact_revision().max(0)));
+        self.trees.compact_mark =
+            self.trees.compact_mark.min(Position::first_of(self.compact_revision().max(0)));
         self.trees.compact_revision = revision;
         Response::Compact { revision: self.revision }
     }
@@ -739,8 +740,8 @@ impl<M: PageMap> Engine<M> {
         let context = self.context(outcome.proposal);
         if let Stage::Compact(step) = stage {
             let mark = step.finish(&mut self.trees)?;
-            assert!(self.compact_mark <= mark);
-            self.compact_mark = mark;
+            assert!(self.trees.compact_mark <= mark);
+            self.trees.compact_mark = mark;
         } else if let Stage::Revoke { executor } = stage {
             let Command::LeaseRevoke { id, .. } = command else {
                 panic!("a revoke is in progress");

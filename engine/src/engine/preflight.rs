@@ -46,7 +46,7 @@ impl<M: PageMap> Engine<M> {
         let (caller, command) = split_caller(&command);
         self.auth_reject(caller, command)?;
         if self.is_next_compact_step(command) {
-            compaction::preflight(&self.trees, self.compact_mark, true, budget)?;
+            compaction::preflight(&self.trees, self.trees.compact_mark, true, budget)?;
             return Ok(true);
         }
         if let Command::Import { batch } = command {
@@ -84,7 +84,7 @@ impl<M: PageMap> Engine<M> {
                 ahead.revocation(*id, &[0]);
             }
             _ if self.is_next_compact_step(command) => {
-                compaction::preflight(&self.trees, self.compact_mark, false, budget)?;
+                compaction::preflight(&self.trees, self.trees.compact_mark, false, budget)?;
             }
             // What an auth change edits depends on the entries before it.
             Command::Auth(_) => {}
@@ -128,7 +128,7 @@ impl<M: PageMap> Engine<M> {
             }
             Command::CompactStep { .. } => {
                 if self.is_next_compact_step(command) {
-                    compaction::plan(trees, self.compact_mark)?;
+                    compaction::plan(trees, self.trees.compact_mark)?;
                 }
             }
             Command::ImportBegin => self.check_import(&[])?,
@@ -170,7 +170,7 @@ impl<M: PageMap> Engine<M> {
     /// Whether a command is the compaction step that is due, and has not begun.
     pub(super) fn is_next_compact_step(&self, command: &Command<'_>) -> bool {
         let Command::CompactStep { mark_main, mark_sub } = *command else { return false };
-        !self.is_compacting()
+        self.compact_step().is_none()
             && self.compact_pending().is_some_and(|it| (it.main, it.sub) == (mark_main, mark_sub))
     }
 }

@@ -134,6 +134,20 @@ impl<M: PageMap> Engine<M> {
         history::scan(&self.trees, from, to.min(self.revision), budget, sink).map(Ok)
     }
 
+    /// Like [`Engine::history`] for the rest of one revision, which may have been compacted since
+    /// the caller began to read it. Rejects a revision that is no longer intact.
+    pub fn revision_events(
+        &self,
+        from: Position,
+        budget: &mut WorkBudget,
+        sink: &mut dyn EventSink,
+    ) -> Result<Result<HistoryProgress, Reject>, PageError> {
+        if !self.is_intact(from.main)? {
+            return Ok(Err(Reject::Compacted));
+        }
+        history::scan(&self.trees, from, from.main, budget, sink).map(Ok)
+    }
+
     /// Requests the pages that an unfinished [`Engine::history`] will need next. It will read the
     /// values of the keys that it `wants`.
     pub fn read_events_ahead(
@@ -154,14 +168,14 @@ impl<M: PageMap> Engine<M> {
     }
 
     /// Continues a versions read until the budget is spent or `sink` is full. The read is rejected
-    /// once its revision is compacted.
+    /// once its revision is no longer intact.
     pub fn versions_step(
         &self,
         read: &mut VersionsRead,
         budget: &mut WorkBudget,
         sink: &mut dyn FnMut(Position, KeyValue<'_>) -> SinkState,
     ) -> Result<Result<Step<()>, Reject>, PageError> {
-        if read.revision() < self.compact_revision() {
+        if !self.is_intact(read.revision())? {
             return Ok(Err(Reject::Compacted));
         }
         let is_done = read.step(&self.trees, budget, sink)?;
@@ -173,14 +187,14 @@ impl<M: PageMap> Engine<M> {
         SizesRead::new(self.revision, window_size_bytes_max, size_of)
     }
 
-    /// Continues a sizes read. The read is rejected once its revision is compacted.
+    /// Continues a sizes read. The read is rejected once its revision is no longer intact.
     pub fn sizes_step(
         &self,
         read: &mut SizesRead,
         budget: &mut WorkBudget,
         sink: &mut dyn FnMut(Position, u32),
     ) -> Result<Result<Step<()>, Reject>, PageError> {
-        if read.revision() < self.compact_revision() {
+        if !self.is_intact(read.revision())? {
             return Ok(Err(Reject::Compacted));
         }
         let is_done = read.step(&self.trees, budget, sink)?;

@@ -8,7 +8,7 @@
 //! Invariants:
 //! - A jump leads to an older change of the same key.
 //! - A read follows only jumps to changes that are newer than the state being read. It therefore
-//!   never reaches a compacted change.
+//!   never reaches a removed change.
 //! - Jumps affect only the speed of a read, never its result.
 //!
 //! Source: `docs/format/versions.md`; Myers, An applicative random-access stack (1983).
@@ -22,14 +22,14 @@ use crate::page::map::{PageError, PageMap};
 
 impl<M: PageMap> Trees<M> {
     /// Walks back from `newest` to the last version at or before `last`. Returns `None` if the key
-    /// was not live then. `last` must not be before the compact revision, so every event on the way
+    /// was not live then. `last` must be in an intact revision, so every event on the way
     /// still exists.
     pub(super) fn version_up_to<'s>(
         &'s self,
         newest: Version<'s>,
         last: Position,
     ) -> Result<Option<Version<'s>>, PageError> {
-        assert!(self.compact_revision <= last.main);
+        assert!(self.is_intact(last.main));
         let (mut version, mut jump) = (newest, None);
         while last < version.at {
             let links = [jump, version.chain.jump, version.chain.next_jump].into_iter().flatten();

@@ -72,6 +72,7 @@ fn old_reads_stay_cheap_with_and_without_compactions() {
             let mut trees = empty(version_layout);
             for main in 1..=changes {
                 trees.compact_revision = (main / 300 * 300 - kept).max(0);
+                trees.compact_mark = Position::first_of(trees.compact_revision);
                 put(&mut trees, main);
             }
             checkpoint(&mut trees);

@@ -46,8 +46,10 @@ pub(crate) struct Trees<M> {
     pub(crate) system: Tree,
     /// The range tombstones, oldest first.
     pub(crate) range_tombstones: Vec<RangeTombstone>,
-    /// Events before this main revision may be gone, so no read goes below it.
+    /// Events before this main revision may be gone, so no read begins below it.
     pub(crate) compact_revision: i64,
+    /// The position up to which compaction has removed old versions.
+    pub(crate) compact_mark: Position,
     /// Longest value kept inline, from the group's first entry.
     pub(crate) value_inline_bytes_max: usize,
     /// The version layout, from the group's first entry.
@@ -131,6 +133,7 @@ impl<M: PageMap> Trees<M> {
             system,
             range_tombstones: Vec::new(),
             compact_revision,
+            compact_mark: Position::default(),
             value_inline_bytes_max: VALUE_INLINE_BYTES_MAX,
             version_layout: VersionLayout::FullEvents,
             memory: MemoryBudget::default(),
@@ -194,6 +197,12 @@ impl<M: PageMap> Trees<M> {
 
     // ---- reads ----
 
+    /// Whether no finished removal step has reached `revision`, though it may be compacted.
+    #[inline]
+    pub(crate) fn is_intact(&self, revision: i64) -> bool {
+        self.compact_revision <= revision || self.compact_mark <= Position::first_of(revision)
+    }
+
     /// The newest version of a key, which may be a tombstone.
     pub(crate) fn newest(&self, key: &[u8]) -> Result<Option<Version<'_>>, PageError> {
         Ok(self.keys.get(&self.store, key)?.map(Version::decode))
@@ -242,7 +251,7 @@ impl<M: PageMap> Trees<M> {
         }
     }
 
-    /// The content written by the put at `at`, which must not be compacted. A bare event does not
+    /// The content written by the put at `at`, which must not be removed. A bare event does not
     /// store it, so it is looked up among the key's versions.
     pub(crate) fn content_of(&self, key: &[u8], at: Position) -> Result<Content<'_>, PageError> {
         let version = self.get_up_to(key, at)?.filter(|version| version.at == at);
@@ -250,11 +259,11 @@ impl<M: PageMap> Trees<M> {
         Ok(version.content.expect("a put is no deletion"))
     }
 
-    /// The event at a position that cannot have been compacted.
+    /// The event at a position that cannot have been removed.
     pub(crate) fn record(&self, at: Position) -> Result<Record<'_>, PageError> {
-        assert!(self.compact_revision <= at.main);
+        assert!(self.is_intact(at.main));
         let bytes = self.history.get(&self.store, &at.to_key())?;
-        Ok(Record::decode(bytes.expect("an event from the compact revision on is in history")))
+        Ok(Record::decode(bytes.expect("an event of an intact revision is in history")))
     }
 
     /// The bytes of a value.

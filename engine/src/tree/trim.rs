@@ -79,6 +79,31 @@ pub fn preflight_trim_before<M: PageMap>(
     Ok(())
 }
 
+/// Whether at least `count` leaves lie wholly below `key`. It reads only branches.
+pub fn has_leaves_before<M: PageMap>(
+    tree: &Tree,
+    store: &Store<M>,
+    key: &[u8],
+    count: usize,
+) -> Result<bool, PageError> {
+    // The subtrees that begin at or below the key, with their heights. The leftmost is last.
+    let mut subtrees = vec![((tree.root, tree.checksum), tree.height)];
+    // The last leaf that is counted may straddle the key.
+    let mut leaves = 0;
+    while leaves <= count
+        && let Some(((page, checksum), height)) = subtrees.pop()
+    {
+        if height <= 1 {
+            leaves += 1;
+            continue;
+        }
+        let branch = Node::new(store.page(page, checksum)?);
+        let slots = 0..=search_branch(store, branch, key)?;
+        subtrees.extend(slots.rev().map(|slot| (branch.child(slot), height - 1)));
+    }
+    Ok(count < leaves)
+}
+
 /// Removes up to `leaves_max` leaves from the left edge and returns the number of entries
 /// removed. Each key and value is passed to `on_entry` first. This frees the runs of long keys;
 /// the caller frees the runs that values refer to.

@@ -275,6 +275,7 @@ fn every_kind_uses_the_expected_lane() {
             | MessageKind::EntriesRequest
             | MessageKind::Checkpoint
             | MessageKind::Watermark
+            | MessageKind::Pin
             | MessageKind::RecoveryRequest
             | MessageKind::Hosted
             | MessageKind::RecoveryReport => Lane::Control,

@@ -356,6 +356,7 @@ impl PeerConnection {
             | PeerMessage::Entries { .. }
             | PeerMessage::Checkpoint { .. }
             | PeerMessage::Watermark(_)
+            | PeerMessage::Pin(_)
             | PeerMessage::RecoveryRequest
             | PeerMessage::Hosted(_)
             | PeerMessage::RecoveryReport(_) => Ok(Delivery::New),

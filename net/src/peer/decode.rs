@@ -96,6 +96,7 @@ fn decode_kind(
             PeerMessage::Entries { sequence: fields.sequence.get(), entries }
         }
         MessageKind::Watermark => PeerMessage::Watermark(Watermark::from_bytes(part.fixed()?)),
+        MessageKind::Pin => PeerMessage::Pin(super::PinNotice::decode(part)?),
         MessageKind::RecoveryRequest => PeerMessage::RecoveryRequest,
         MessageKind::Hosted => PeerMessage::Hosted(super::HostedMessage::decode(part)?),
         MessageKind::RecoveryReport => {
@@ -203,6 +204,7 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
         | MessageKind::Entries
         | MessageKind::Checkpoint
         | MessageKind::Watermark
+        | MessageKind::Pin
         | MessageKind::RecoveryRequest
         | MessageKind::Hosted
         | MessageKind::RecoveryReport => return Err(PeerError::Kind),

@@ -41,6 +41,7 @@ pub(super) fn check_size_bytes(message: &PeerMessage) -> Option<usize> {
         | PeerMessage::Entries { .. }
         | PeerMessage::Checkpoint { .. }
         | PeerMessage::Watermark(_)
+        | PeerMessage::Pin(_)
         | PeerMessage::Hosted(_)
         | PeerMessage::RecoveryRequest
         | PeerMessage::RecoveryReport(_) => 0,
@@ -64,6 +65,7 @@ fn size_bytes(message: &PeerMessage) -> usize {
         }
         PeerMessage::MetaRequest | PeerMessage::RecoveryRequest => 0,
         PeerMessage::Watermark(_) => super::Watermark::SIZE_BYTES,
+        PeerMessage::Pin(_) => super::PinNotice::SIZE_BYTES,
         PeerMessage::Hosted(_) => super::HostedMessage::SIZE_BYTES,
         PeerMessage::RecoveryReport(report) => {
             let configuration = configuration_size_bytes(&report.configuration);
@@ -188,6 +190,7 @@ pub(super) fn encode(group: u64, message: &PeerMessage, size_bytes: usize, outpu
         }
         PeerMessage::Watermark(watermark) => output.extend_from_slice(&watermark.to_bytes()),
         PeerMessage::RecoveryRequest => {}
+        PeerMessage::Pin(notice) => notice.encode(output),
         PeerMessage::Hosted(message) => message.encode(output),
         PeerMessage::RecoveryReport(report) => {
             push(output, &U64::new(report.term.0));

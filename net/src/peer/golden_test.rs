@@ -20,16 +20,17 @@ use super::message::PeerMessage;
 use super::sample::{FROM, TO, hello};
 use super::{
     KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, NotAppended, PageRun,
-    PageRunRequest, VERSION_MAX,
+    PageRunRequest, PinNotice, VERSION_MAX,
 };
 
 /// Each line is the name of a message or handshake, followed by its bytes in hex.
-const GOLDEN: [&str; 5] = [
+const GOLDEN: [&str; 6] = [
     include_str!("../../testdata/peer-v1.txt"),
     include_str!("../../testdata/peer-v2.txt"),
     include_str!("../../testdata/peer-v3.txt"),
     include_str!("../../testdata/peer-v4.txt"),
     include_str!("../../testdata/peer-v5.txt"),
+    include_str!("../../testdata/peer-v6.txt"),
 ];
 
 fn id(index: u64, term: u64) -> EntryId {
@@ -150,6 +151,8 @@ fn messages() -> Vec<PeerMessage> {
     messages.push(PeerMessage::RecoveryRequest);
     messages.push(PeerMessage::RecoveryReport(Box::new(report)));
     messages.extend(super::sample::hosted_messages(watermark, last).map(PeerMessage::Hosted));
+    let pins = [PinNotice::Revision(7), PinNotice::Released, PinNotice::NeedsSpace];
+    messages.extend(pins.map(PeerMessage::Pin));
     messages
 }
 

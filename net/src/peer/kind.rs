@@ -104,6 +104,8 @@ kinds! {
     RecoveryRequest = 0x38 since 4,
     /// The response to a recovery request.
     RecoveryReport = 0x39 since 4,
+    /// What the sender needs of the removal of compacted versions.
+    Pin = 0x3a since 6,
     /// A message of a connection that hosted groups share.
     Hosted = 0x40 since 5,
 }
@@ -129,6 +131,7 @@ impl MessageKind {
             PeerMessage::Watermark(_) => MessageKind::Watermark,
             PeerMessage::RecoveryRequest => MessageKind::RecoveryRequest,
             PeerMessage::RecoveryReport(_) => MessageKind::RecoveryReport,
+            PeerMessage::Pin(_) => MessageKind::Pin,
             PeerMessage::Hosted(_) => MessageKind::Hosted,
         }
     }

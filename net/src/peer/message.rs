@@ -99,6 +99,8 @@ pub enum PeerMessage {
     RecoveryRequest,
     /// The response to a [`PeerMessage::RecoveryRequest`].
     RecoveryReport(Box<raft::RecoveryReport>),
+    /// What the sender needs of the removal of compacted versions.
+    Pin(super::PinNotice),
     /// A message of a connection that hosted groups share.
     Hosted(super::HostedMessage),
     /// Announces the sender's durable checkpoint. Index 0 means that it has none.
@@ -255,6 +257,7 @@ impl PeerMessage {
             | PeerMessage::PageRequest { .. }
             | PeerMessage::EntriesRequest { .. }
             | PeerMessage::Watermark(_)
+            | PeerMessage::Pin(_)
             | PeerMessage::RecoveryRequest
             | PeerMessage::Hosted(_)
             | PeerMessage::RecoveryReport(_)

@@ -24,6 +24,7 @@ mod layout;
 pub mod limits;
 mod message;
 mod outbox;
+mod pin;
 mod reader;
 mod watermark;
 
@@ -38,6 +39,7 @@ pub use message::{
     KeysWanted, Lane, LeaderRequest, LeaderRequestError, LeaderResponse, NotAppended, PageRun,
     PageRunRequest, PeerMessage,
 };
+pub use pin::PinNotice;
 pub use watermark::Watermark;
 
 #[cfg(test)]

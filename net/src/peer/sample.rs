@@ -274,6 +274,11 @@ impl Sample {
                 let (incarnation, start_id, term, index) = (3, sequence, 5, self.below(100) as u64);
                 PeerMessage::Watermark(super::Watermark { incarnation, start_id, term, index })
             }
+            MessageKind::Pin => PeerMessage::Pin(match sequence % 3 {
+                0 => super::PinNotice::Released,
+                1 => super::PinNotice::NeedsSpace,
+                _ => super::PinNotice::Revision((sequence / 2) as i64),
+            }),
             MessageKind::RecoveryRequest => PeerMessage::RecoveryRequest,
             MessageKind::Hosted => {
                 let last = self.entry_id();

@@ -85,7 +85,7 @@ pub enum Outcome {
     /// The hash of the key-value history.
     HashKv(Result<HashKv, api::Reject>),
     /// A piece of a backup.
-    Backup(Result<BackupPiece, api::Reject>),
+    Backup(Result<BackupPiece, PinLoss>),
     /// The active alarms.
     AlarmList {
         /// Store revision.
@@ -313,6 +313,21 @@ pub struct BackupPiece {
     pub remaining_bytes: u64,
     /// The checksum of the entire file. Only the last piece has it.
     pub checksum: Option<[u8; CHECKSUM_SIZE_BYTES]>,
+}
+
+/// Why compaction removed the revision that a backup was reading, in spite of its pin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PinLoss {
+    /// The client stopped reading.
+    Stalled,
+    /// The backup took too long.
+    TooOld,
+    /// The store grew too much.
+    StoreGrew,
+    /// A member was short of space.
+    NoSpace,
+    /// The leader did not receive the pin in time.
+    UnknownToLeader,
 }
 
 /// A member's health, for `/health`, `/livez` and `/readyz`.

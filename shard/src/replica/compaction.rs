@@ -5,16 +5,19 @@
 //! Invariants:
 //! - Versions are removed only through the log, because removing them changes replicated state.
 //! - Each such entry removes one batch of versions, and the entries are proposed one at a time.
+//! - No step is proposed that could remove a revision which an export has pinned (`pins.rs`).
 //! - A compaction request with etcd's `physical` flag gets its response when the removal is
-//!   complete, or an error if the removal stalls.
+//!   complete or has to wait for an export, or an error if the removal stalls.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use api::{Command, Response};
+use engine::command::{self, Operation};
 use engine::engine::CompactMark;
 use engine::mvcc::budget::WorkBudget;
-use engine::page::map::PageMap;
+use engine::page::map::{PageError, PageMap};
+use raft::{Index, LogError};
 use serde_json::json;
 
 use super::context::{Context, Stage};
@@ -50,6 +53,8 @@ pub(super) struct Compaction {
     /// The check of the next removal step, and whether that waits for a page.
     check: PageCheck,
     parked: Parked<()>,
+    /// The mark and the pinned revision for which a step was last found to go too far.
+    too_far: Option<(CompactMark, i64)>,
     /// When a check that waits is retried.
     next_removal_us: u64,
     /// When the removal continues even if no client's write shares its sync.
@@ -85,10 +90,11 @@ impl Compaction {
         &mut self,
         cx: &mut Context<M>,
         proposals: &mut Proposals,
+        pinned: Option<i64>,
         fx: &mut Effects,
     ) {
         if let Some(mark) = cx.engine.compact_pending() {
-            self.remove_compacted(cx, proposals, mark, fx);
+            self.remove_compacted(cx, proposals, mark, pinned, fx);
         }
         if let Some(revision) = self.automatic_revision(cx)
             && 0 < revision
@@ -182,6 +188,7 @@ impl Compaction {
         cx: &mut Context<M>,
         proposals: &mut Proposals,
         mark: CompactMark,
+        pinned: Option<i64>,
         fx: &mut Effects,
     ) {
         if proposals.is_task_pending() || cx.now_us < self.next_removal_us {
@@ -195,9 +202,14 @@ impl Compaction {
         }
         let step = Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub };
         self.parked = Parked::default();
-        if preflight::is_needed(cx)
-            && let Err(error) = self.check.step(cx, &encoded(&step), &mut WorkBudget::unlimited())
-        {
+        let checked = match pinned.map_or(Ok(true), |pinned| self.spares(cx, mark, pinned)) {
+            Ok(false) => return,
+            Ok(true) if preflight::is_needed(cx) => {
+                self.check.step(cx, &encoded(&step), &mut WorkBudget::unlimited()).map(drop)
+            }
+            spared => spared.map(drop),
+        };
+        if let Err(error) = checked {
             if cx.await_page(&error, Need::Read) {
                 self.next_removal_us = cx.now_us + REMOVAL_RETRY_US;
                 return self.parked.park(error.page.0, ());
@@ -209,6 +221,25 @@ impl Compaction {
         self.check = PageCheck::default();
         self.lone_removal_us = cx.now_us + REMOVAL_INTERVAL_US;
         proposals.propose_task(cx, &step);
+    }
+
+    /// Whether the step at `mark`, if it is proposed now, leaves the `pinned` revision intact.
+    #[cold]
+    fn spares<M: PageMap>(
+        &mut self,
+        cx: &Context<M>,
+        mark: CompactMark,
+        pinned: i64,
+    ) -> Result<bool, PageError> {
+        if self.too_far != Some((mark, pinned)) {
+            let pager = cx.engine.store().pager();
+            if pager.without_blocking(|| cx.engine.next_step_spares(pinned))? {
+                return Ok(true);
+            }
+            self.too_far = Some((mark, pinned));
+        }
+        // A step stops at the compact revision that holds when it is applied.
+        Ok(cx.engine.compact_revision() <= pinned && !may_compact_soon(cx))
     }
 
     /// Resumes the removal if it waits for one of `pages`.
@@ -266,18 +297,19 @@ impl Compaction {
     }
 
     /// Sends the held responses if the removal is complete. Fails them if it has stalled, at a
-    /// corrupt page or without a quorum.
+    /// corrupt page or without a quorum. As in etcd, they do not wait for an export.
     #[inline]
-    pub fn respond_to_held<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn respond_to_held<M: PageMap>(&mut self, cx: &mut Context<M>, pinned: Option<i64>) {
         if !self.held.is_empty() {
-            self.check_removal(cx);
+            self.check_removal(cx, pinned);
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn check_removal<M: PageMap>(&mut self, cx: &mut Context<M>) {
-        let mark = cx.engine.compact_pending();
+    fn check_removal<M: PageMap>(&mut self, cx: &mut Context<M>, pinned: Option<i64>) {
+        let is_withheld = pinned.is_some_and(|pinned| pinned < cx.engine.compact_revision());
+        let mark = cx.engine.compact_pending().filter(|_| !is_withheld);
         if self.held_mark != mark {
             (self.held_mark, self.held_deadline_us) = (mark, cx.request_deadline_us());
         }
@@ -295,6 +327,18 @@ impl Compaction {
 
     pub fn next_wake_us(&self) -> Option<u64> {
         (!self.held.is_empty()).then_some(self.held_deadline_us)
+    }
+}
+
+/// Whether an entry that is in the log, and not yet applied, may raise the compact revision.
+fn may_compact_soon<M: PageMap>(cx: &Context<M>) -> bool {
+    let mut entries = Vec::new();
+    match cx.raft.entries(Index(cx.engine.applied_index() + 1), usize::MAX, &mut entries) {
+        Ok(()) => entries.iter().any(|entry| {
+            cx.engine.is_standby() || command::operation(&entry.data) == Some(Operation::Compaction)
+        }),
+        Err(LogError::Unavailable) => false,
+        Err(LogError::Compacted) => true,
     }
 }
 

@@ -327,6 +327,7 @@ impl<M: PageMap> Replica<M> {
             PeerEvent::Opened { member, cluster_version_max, .. } => {
                 self.membership.versions.on_opened(member, cluster_version_max);
                 rollback.on_opened(member);
+                self.pins.on_connected();
                 cx.members.on_connected(member, cx.now_us);
                 self.comparison.on_connected(cx.config.member_id, member, peers);
             }
@@ -392,6 +393,7 @@ impl<M: PageMap> Replica<M> {
                 rollback.on_watermark(member, watermark, &mut cx.raft);
                 peers.on_watermark(member, watermark);
             }
+            PeerMessage::Pin(notice) => self.pins.on_notice(member, notice, cx.now_us),
             PeerMessage::RecoveryRequest => {
                 let report = Box::new(cx.raft.recovery_report(ReplicaId(member)));
                 // The member repeats its request if the report is lost.

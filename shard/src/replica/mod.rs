@@ -37,6 +37,7 @@ mod lifecycle;
 mod membership;
 mod messages;
 mod paging;
+mod pins;
 mod read;
 mod repair;
 mod snapshot;
@@ -69,6 +70,7 @@ use membership::{Membership, force};
 use messages::Messages;
 use paging::Paging;
 use paging::budget::{Budget, ComponentBytes};
+use pins::Pins;
 use raft::{Ready, ReadyNumber};
 use read::execute::Executor;
 use read::queue::ReadQueue;
@@ -112,6 +114,7 @@ pub(crate) struct Replica<M> {
     leases: Leases,
     watches: Watches,
     compaction: Compaction,
+    pins: Pins,
     membership: Membership,
     checkpoints: Checkpoints,
     schedule: Schedule,
@@ -177,6 +180,7 @@ impl<M: PageMap> Replica<M> {
             leases: Leases::default(),
             watches,
             compaction: Compaction::default(),
+            pins: Pins::default(),
             membership: Membership::new(config),
             checkpoints: Checkpoints::default(),
             schedule: Schedule::new(config),
@@ -296,6 +300,7 @@ impl<M: PageMap> Replica<M> {
         self.submit_requests(wal, peers, fx);
         self.tick(wal, peers, fx);
         self.run_repairs(peers, metrics, fx);
+        self.pins.run(&mut self.cx, peers);
         if self.cx.store.is_open() {
             self.run_background(wal, metrics, fx);
         }
@@ -415,7 +420,7 @@ impl<M: PageMap> Replica<M> {
             self.writes.quota.raise_alarm_if_due(cx, proposals);
             self.compaction.sample_revision(cx);
             if cx.is_settled_leader() {
-                self.compaction.run(cx, proposals, fx);
+                self.compaction.run(cx, proposals, self.pins.oldest(), fx);
                 let is_disk_full = self.writes.quota.is_disk_full();
                 self.schedule.run(cx, &mut self.checkpoints, proposals, is_disk_full, wal);
             }
@@ -536,7 +541,7 @@ impl<M: PageMap> Replica<M> {
                 proposals.release_additions(cx, peers);
             }
         }
-        self.compaction.respond_to_held(cx);
+        self.compaction.respond_to_held(cx, self.pins.oldest());
     }
 
     /// Serves reads, leases and watches from the open store.
@@ -549,7 +554,8 @@ impl<M: PageMap> Replica<M> {
         let (cx, writes) = (&mut self.cx, &mut self.writes);
         if !self.reads.has_nothing_to_execute() {
             let (queue, leases, auth) = (&mut self.reads, &mut self.leases, &mut self.auth);
-            Executor { cx, queue, leases, auth, proposals: &mut writes.proposals }.run(metrics);
+            let (pins, proposals) = (&mut self.pins, &mut writes.proposals);
+            Executor { cx, queue, leases, auth, pins, proposals }.run(metrics);
         }
         // After the reads, so that a renewal that arrived in this step prevents the expiry.
         self.leases.run(cx, writes, &mut self.reads, metrics);
@@ -624,6 +630,7 @@ impl<M: PageMap> Replica<M> {
         or_at(self.membership.moves.next_wake_us());
         or_at(self.membership.mirror.next_wake_us(cx));
         or_at(self.compaction.next_wake_us());
+        or_at(self.pins.next_wake_us());
         or_at(self.watches.next_wake_us());
         or_at(self.paging.next_wake_us());
         or_at(self.sender.next_wake_us());

@@ -6,7 +6,7 @@
 use api::status::{Code, Status};
 use api::{Response, status};
 
-use crate::call::{Outcome, StandbyResponse, Unavailable};
+use crate::call::{Outcome, PinLoss, StandbyResponse, Unavailable};
 
 pub(super) const OK: Status = Status::fixed(Code::Ok, "");
 
@@ -80,8 +80,8 @@ pub fn error_status(outcome: &Outcome) -> Option<Status> {
         | Outcome::Refused(reject)
         | Outcome::Range(Err(reject))
         | Outcome::ReadTxn(Err(reject))
-        | Outcome::HashKv(Err(reject))
-        | Outcome::Backup(Err(reject)) => Some(status::from_reject(*reject)),
+        | Outcome::HashKv(Err(reject)) => Some(status::from_reject(*reject)),
+        Outcome::Backup(Err(loss)) => Some(backup_compacted(*loss)),
         Outcome::Failed(why) => Some(status_of(*why)),
         Outcome::Standby(response) => match &**response {
             StandbyResponse::Failed(status) => Some(status.clone()),
@@ -163,6 +163,25 @@ pub(super) fn status_of(why: Unavailable) -> Status {
         Unavailable::BadDowngradeVersion => status::WRONG_DOWNGRADE_VERSION_FORMAT,
         Unavailable::BadDowngradeTarget => status::INVALID_DOWNGRADE_TARGET_VERSION,
     }
+}
+
+/// etcd never ends a backup for a compaction, so its text for a compacted revision can be extended.
+fn backup_compacted(loss: PinLoss) -> Status {
+    let why = match loss {
+        PinLoss::Stalled => "the client stopped reading it for too long; save it again",
+        PinLoss::TooOld => "it took too long; use a faster link, or pause compaction meanwhile",
+        PinLoss::StoreGrew => "the store more than doubled meanwhile; save it again",
+        PinLoss::NoSpace => {
+            "a member was near its quota or out of disk space; free some space or raise the quota, \
+             and save it again"
+        }
+        PinLoss::UnknownToLeader => {
+            "the leader did not know of it: this member was cut off or behind, or the leader runs \
+             an older release; save it again"
+        }
+    };
+    let Status { code, message } = status::from_reject(api::Reject::Compacted);
+    Status::new(code, format!("{message}: compaction did not wait for the backup, because {why}"))
 }
 
 fn upgrade_refused(member_id: u64, why: &str) -> Status {

@@ -84,6 +84,20 @@ pub(crate) fn end<M: PageMap>(trees: &Trees<M>) -> Position {
     }
 }
 
+/// Whether the next step ends before `revision`, however far the compact revision moves first.
+pub(crate) fn next_step_spares<M: PageMap>(
+    trees: &Trees<M>,
+    revision: i64,
+) -> Result<bool, PageError> {
+    // No step goes beyond the oldest range tombstone.
+    if trees.range_tombstones.first().is_some_and(|oldest| oldest.revision < revision) {
+        return Ok(true);
+    }
+    // One more leaf must stay, because its first event becomes the mark.
+    let bound = Position::first_of(revision).to_key();
+    trim::has_leaves_before(&trees.history, &trees.store, &bound, COMPACT_STEP_PAGES_MAX + 1)
+}
+
 /// Reads what [`StepInProgress::begin`] reads at `mark`, and returns the step's cleanups.
 pub(crate) fn plan<M: PageMap>(
     trees: &Trees<M>,
@@ -138,9 +152,9 @@ impl StepInProgress {
     /// reduces the budget for later work.
     pub(crate) fn begin<M: PageMap>(
         trees: &mut Trees<M>,
-        mark: Position,
         budget: &mut WorkBudget,
     ) -> Result<StepInProgress, PageError> {
+        let mark = trees.compact_mark;
         assert!(mark < end(trees));
         let (cleanups, ending) = match Phase::of(trees, mark) {
             Phase::History(bound) => {
@@ -179,11 +193,20 @@ impl StepInProgress {
             cleanup.apply(trees)?;
             self.done += 1;
         }
+        let mark = trees.read_or_wait(|| self.next_mark(trees))?;
+        if let Ending::AfterRangeTombstone = self.ending {
+            trees.range_tombstones.remove(0);
+        }
+        Ok(mark)
+    }
+
+    /// The mark after this step.
+    pub(crate) fn next_mark<M: PageMap>(&self, trees: &Trees<M>) -> Result<Position, PageError> {
         match self.ending {
             Ending::At(mark) => Ok(mark),
-            Ending::AtFirstEvent(bound) => trees.read_or_wait(|| first_event_up_to(trees, bound)),
+            Ending::AtFirstEvent(bound) => first_event_up_to(trees, bound),
             Ending::AfterRangeTombstone => {
-                Ok(Position::first_of(trees.range_tombstones.remove(0).revision + 1))
+                Ok(Position::first_of(trees.range_tombstones[0].revision + 1))
             }
         }
     }

@@ -21,7 +21,7 @@ pub(crate) struct KeysAhead {
 }
 
 impl KeysAhead {
-    /// Reads ahead of a scan at `revision`, which must not be compacted.
+    /// Reads ahead of a scan at `revision`, which must be intact.
     pub(crate) fn run<M: PageMap>(
         &mut self,
         trees: &Trees<M>,

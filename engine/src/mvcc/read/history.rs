@@ -77,7 +77,7 @@ fn scan_from<M: PageMap>(
     budget: &mut WorkBudget,
     sink: &mut dyn EventSink,
 ) -> Result<HistoryProgress, PageError> {
-    assert!(trees.compact_revision <= next.main);
+    assert!(trees.is_intact(next.main));
     let mut cursor = EventCursor::new(trees);
     let mut on_event = cursor.seek(*next)?;
     budget.spend(1);

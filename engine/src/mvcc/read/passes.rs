@@ -79,14 +79,14 @@ impl Passes {
     }
 
     /// One slice of filling the window, which must have no chunk to take. `as_payload` writes what is
-    /// kept of a version. The revision must not be compacted.
+    /// kept of a version. The revision must be intact.
     pub(super) fn refill<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
         budget: &mut WorkBudget,
         as_payload: impl Fn(&[u8], &Version<'_>, &mut Vec<u8>),
     ) -> Result<Supply, PageError> {
-        assert!(trees.compact_revision <= self.at);
+        assert!(trees.is_intact(self.at));
         if self.scan.is_none() {
             let Some(cut) = self.window.cut() else { return Ok(Supply::Exhausted) };
             (self.from, self.window) = (cut, Window::new(self.window.size_bytes_max()));

@@ -90,7 +90,7 @@ impl VersionsRead {
         self.passes.has_live_key()
     }
 
-    /// Reads one slice and returns true at the end. The revision must not be compacted.
+    /// Reads one slice and returns true at the end. The revision must be intact.
     pub(crate) fn step<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -211,7 +211,7 @@ impl SizesRead {
         self.passes.place()
     }
 
-    /// Reads one slice and returns true at the end. The revision must not be compacted.
+    /// Reads one slice and returns true at the end. The revision must be intact.
     pub(crate) fn step<M: PageMap>(
         &mut self,
         trees: &Trees<M>,

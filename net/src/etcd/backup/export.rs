@@ -9,7 +9,8 @@
 //! Invariants:
 //! - Both passes see the same key versions.
 //! - After a call has failed on a page, the next one resumes where it stopped.
-//! - A compaction past the backup's revision ends the export with an error.
+//! - A compaction does not change the file. The export ends with an error once the removal of the
+//!   compacted versions has reached its revision.
 
 use api::{Event, EventType, KeyValue, Reject};
 use engine::auth::Auth;
@@ -134,7 +135,7 @@ impl Export {
     /// Works on the next piece; `None` if the budget ends first.
     ///
     /// # Errors
-    /// Outer: a page cannot be read yet. Inner: the revision was compacted.
+    /// Outer: a page cannot be read yet. Inner: the revision was compacted and removed.
     pub fn step<M: PageMap>(
         &mut self,
         engine: &Engine<M>,
@@ -196,7 +197,7 @@ impl Export {
         let next = RevisionKey { main: revision, sub: events.scanned };
         let mut sink = EventWriter { output, next, written: &mut events.written };
         let pager = engine.store().pager();
-        let progress = pager.scanning(|| engine.history(events.from, revision, budget, &mut sink));
+        let progress = pager.scanning(|| engine.revision_events(events.from, budget, &mut sink));
         if let Ok(Ok(HistoryProgress::More { next })) = progress {
             (events.from, events.scanned) = (next, sink.next.sub);
         }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::Line;
-use crate::call::{Message, Origin, Outcome};
+use crate::call::{Message, Origin, Outcome, error_status};
 use crate::effect::Effects;
 use crate::log_fields::{duration, text};
 use crate::log_limiter::LogLimiter;
@@ -113,8 +113,8 @@ impl Backups {
                     }
                     None
                 }
-                Outcome::Backup(Err(reject)) | Outcome::Refused(reject) => {
-                    Some(api::status::from_reject(*reject).message.to_string())
+                Outcome::Backup(Err(_)) | Outcome::Refused(_) => {
+                    error_status(&response.outcome).map(|status| status.message.into_owned())
                 }
                 Outcome::Failed(why) => Some(format!("{why:?}")),
                 _ => continue,

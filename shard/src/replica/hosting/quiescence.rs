@@ -73,6 +73,7 @@ impl Quiescence {
                 })
                 | PeerMessage::Hosted(_)
                 | PeerMessage::Watermark(_)
+                | PeerMessage::Pin(_)
                 | PeerMessage::Checkpoint { .. }
                 | PeerMessage::CommitNoticeMode { .. } => return,
                 // Only a leader's heartbeats let a follower quiesce again, and these bring none.

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A piece is made only when the client requests it, so a slow client occupies only one piece's
 //!   worth of memory.
+//! - A backup pins its revision for as long as it exists.
 
 use api::{Charge, MemoryBudget, Reject};
 use engine::engine::Engine;
@@ -12,6 +13,7 @@ use net::etcd::backup::{Export, Piece};
 
 use crate::call::BackupPiece;
 use crate::replica::context::Context;
+use crate::replica::pins::{Pin, Pins};
 
 /// Maximum number of concurrent backups.
 pub(crate) const BACKUPS_MAX: usize = 4;
@@ -28,15 +30,29 @@ pub(crate) struct Backup {
     /// The charge for the window.
     charge: Charge,
     pub started_us: u64,
+    pub pin: Pin,
+    /// Whether a piece has been returned.
+    pub has_output: bool,
 }
 
 impl Backup {
     /// Starts a backup of the applied state. Each of the `others` in progress halves its window.
-    pub(crate) fn new<M: PageMap>(cx: &Context<M>, others: usize) -> Result<Backup, PageError> {
+    pub(crate) fn new<M: PageMap>(
+        cx: &Context<M>,
+        pins: &mut Pins,
+        others: usize,
+    ) -> Result<Backup, PageError> {
         let share_bytes = (cx.config.storage.memory_budget_bytes / WINDOW_SHARE) >> others;
         let window_bytes = share_bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
         let export = Export::with_window(&cx.engine, window_bytes as usize)?;
-        Ok(Backup { export, charge: Charge::default(), started_us: cx.now_us })
+        let pin = pins.add(cx.engine.revision(), cx.engine.in_use_size_bytes(), cx.now_us);
+        Ok(Backup {
+            export,
+            charge: Charge::default(),
+            started_us: cx.now_us,
+            pin,
+            has_output: false,
+        })
     }
 
     /// A number that changes when the backup advances.
@@ -63,6 +79,7 @@ impl Backup {
         };
         let piece = self.export.step(engine, budget);
         windows.resize(&mut self.charge, self.export.window_size_bytes());
+        self.has_output |= matches!(piece, Ok(Ok(Some(_))));
         Ok(piece?.map(|piece| piece.map(message)))
     }
 }

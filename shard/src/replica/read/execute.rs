@@ -35,6 +35,7 @@ use crate::replica::context::Context;
 use crate::replica::counters::count_operations;
 use crate::replica::lease::{self, Leases};
 use crate::replica::membership::keyspaces;
+use crate::replica::pins::Pins;
 use crate::replica::repair::pages::Need;
 use crate::replica::write::forward::{ForwardedRequest, leader_request_of};
 use crate::replica::write::propose::Proposals;
@@ -52,6 +53,7 @@ pub(crate) struct Executor<'a, M> {
     pub queue: &'a mut ReadQueue,
     pub leases: &'a mut Leases,
     pub auth: &'a mut Authenticator,
+    pub pins: &'a mut Pins,
     pub proposals: &'a mut Proposals,
 }
 
@@ -381,7 +383,11 @@ impl<M: PageMap> Executor<'_, M> {
             return Ok(Some(queue.backups.swap_remove(slot).1));
         }
         let others = queue.backup_count();
-        (others < BACKUPS_MAX).then(|| Backup::new(self.cx, others).map(Box::new)).transpose()
+        // The next step announces the pin.
+        self.cx.needs_step = true;
+        (others < BACKUPS_MAX)
+            .then(|| Backup::new(self.cx, self.pins, others).map(Box::new))
+            .transpose()
     }
 
     /// Runs one slice of a read, and charges what it has collected to the memory budget.
@@ -440,12 +446,17 @@ impl<M: PageMap> Executor<'_, M> {
         self.queue.finish(self.cx, running.origin, outcome, running.charge);
     }
 
-    /// Sends a read of a lease's keys back to the start, because its revision is no longer readable.
+    /// Sends a read back to the start, because its revision is no longer readable.
     #[cold]
     fn begin_again(&mut self, Running { origin, identity, work, deadline_us, .. }: Running) {
-        let Work::LeaseKeys { lease, .. } = work else { unreachable!("other reads restart alone") };
-        let call = Call::LeaseTimeToLive { id: lease.id, keys: true };
-        self.queue.arrived.push(Read { origin, call, identity, deadline_us });
+        let (call, queue) = match work {
+            Work::LeaseKeys { lease, .. } => {
+                (Call::LeaseTimeToLive { id: lease.id, keys: true }, &mut self.queue.arrived)
+            }
+            Work::Backup { .. } => (Call::Backup, &mut self.queue.local),
+            _ => unreachable!("other reads restart alone"),
+        };
+        queue.push(Read { origin, call, identity, deadline_us });
     }
 
     /// Authorizes a read again if a compaction is about to move it to the newest revision.
@@ -464,11 +475,11 @@ impl<M: PageMap> Executor<'_, M> {
     }
 
     /// Does the work of one slice.
-    fn work(&self, running: &mut Running, budget: &mut WorkBudget) -> Result<Slice, PageError> {
+    fn work(&mut self, running: &mut Running, budget: &mut WorkBudget) -> Result<Slice, PageError> {
         if let Err(reject) = self.authorize_restart(running) {
             return Ok(Slice::Done(Outcome::Refused(reject)));
         }
-        let (engine, Running { identity, work, .. }) = (&self.cx.engine, running);
+        let (engine, Running { identity, work, deadline_us, .. }) = (&self.cx.engine, running);
         let outcome = match work {
             Work::Range { read } => match engine.range_step(read, budget)? {
                 Ok(Step::More) => return Ok(Slice::More),
@@ -527,10 +538,15 @@ impl<M: PageMap> Executor<'_, M> {
             },
             Work::Deferred { .. } => unreachable!("a deferred read begins again when it resumes"),
             Work::Backup { backup } => {
+                self.pins.on_advanced(&backup.pin, self.cx.now_us);
                 match backup.step(engine, budget, &self.queue.backup_windows)? {
                     Ok(Some(piece)) => Outcome::Backup(Ok(piece)),
                     Ok(None) => return Ok(Slice::More),
-                    Err(reject) => Outcome::Backup(Err(reject)),
+                    // The removal was already in the log when the backup began.
+                    Err(_) if !backup.has_output && self.cx.now_us < *deadline_us => {
+                        return Ok(Slice::Outdated);
+                    }
+                    Err(_) => Outcome::Backup(Err(self.pins.loss_of(&backup.pin))),
                 }
             }
         };

@@ -18,6 +18,8 @@ use crate::replica::context::Context;
 
 /// The most refusals that wait for the alarm. Further ones are sent at once.
 const REFUSED_MAX: usize = 4096;
+/// Space is short when the quota leaves less than this many of the largest requests.
+const MARGIN_REQUESTS_MIN: u64 = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct Quota {
@@ -113,6 +115,15 @@ pub(crate) fn quota_bytes(config: &Config) -> Option<u64> {
 pub(super) fn is_exceeded<M: PageMap>(cx: &Context<M>, cost_bytes: u64) -> bool {
     let in_use = cx.engine.in_use_size_bytes();
     quota_bytes(&cx.config).is_some_and(|quota| quota <= in_use.saturating_add(cost_bytes))
+}
+
+/// Whether NOSPACE is raised, or so near that compacted versions must go at once. The margin is a
+/// tenth of the quota, or a few of the largest requests if that is more, but at most half.
+pub(crate) fn is_space_short<M: PageMap>(cx: &Context<M>) -> bool {
+    let requests_bytes = MARGIN_REQUESTS_MIN * cx.config.clients.max_request_bytes as u64;
+    let is_near = |quota: u64| is_exceeded(cx, requests_bytes.clamp(quota / 10, quota / 2));
+    quota_bytes(&cx.config).is_some_and(is_near)
+        || cx.engine.alarms().iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace)
 }
 
 fn has_alarm<M: PageMap>(cx: &Context<M>) -> bool {
