@@ -70,13 +70,13 @@ fn catch_up(
     let all = WatcherSpec { key: b"0", range_end: b"\0", start_revision, ..Default::default() };
     registry.add(&WatcherSpec { prev_kv, ..all }).unwrap();
     let (mut scan, mut received, mut waits) = (CatchUp::new(), EventList::default(), 0);
-    while scan.is_active() || scan.begin(&mut registry, &mut |_| true, &mut |_| unreachable!()) {
+    while scan.is_active() || scan.begin(&mut registry, &mut |_, _| true, &mut |_| unreachable!()) {
         match scan.scan(engine, to, &mut WorkBudget::new(200)) {
             Err(miss) => {
                 waits += 1;
                 assert!(!miss.is_corruption() && waits < 100_000);
                 let suspended = scan.suspend();
-                assert!(!scan.begin(&mut registry, &mut |_| true, &mut |_| unreachable!()));
+                assert!(!scan.begin(&mut registry, &mut |_, _| true, &mut |_| unreachable!()));
                 fetch_all(engine);
                 scan.resume(suspended);
             }

@@ -169,7 +169,7 @@ fn catch_up_reads_prev_kv_only_for_watchers_that_want_it() {
     registry.add(&some).unwrap();
 
     let mut catch_up = CatchUp::new();
-    assert!(catch_up.begin(&mut registry, &mut |_| true, &mut |_| panic!("not compacted")));
+    assert!(catch_up.begin(&mut registry, &mut |_, _| true, &mut |_| panic!("not compacted")));
     let (from, mut budget) = (catch_up.position(), WorkBudget::unlimited());
     let progress = replica.engine.history(from, revision, &mut budget, &mut catch_up).unwrap();
     assert_eq!(catch_up.on_scanned(progress.unwrap(), revision), CatchUpState::Ready);

@@ -193,7 +193,7 @@ impl World {
         if !catch_up.is_active() {
             let begun = catch_up.begin(
                 registry,
-                &mut |owner| 0 < *credit.entry(owner).or_default(),
+                &mut |owner, _| 0 < *credit.entry(owner).or_default(),
                 &mut |gone| {
                     let client = clients.remove(&gone.watcher).unwrap();
                     let received = client.received.last().map_or(0, |change| change.revision + 1);
@@ -466,7 +466,7 @@ fn the_compact_revision_itself_can_be_watched() {
     let below = registry.add(&WatcherSpec { start_revision: 5, ..prefix_spec() }).unwrap();
     let mut catch_up = CatchUp::new();
     let mut gone = Vec::new();
-    let begun = catch_up.begin(&mut registry, &mut |_| true, &mut |compacted| {
+    let begun = catch_up.begin(&mut registry, &mut |_, _| true, &mut |compacted| {
         assert_eq!(compacted.compact_revision, 6);
         gone.push(compacted.watcher);
     });
@@ -493,7 +493,7 @@ fn one_response_holds_a_thousand_revisions() {
     registry.add(&WatcherSpec { start_revision: 1, ..prefix_spec() }).unwrap();
     let mut catch_up = CatchUp::new();
     let mut responses = Vec::new();
-    while catch_up.begin(&mut registry, &mut |_| true, &mut |_| panic!("nothing is compacted")) {
+    while catch_up.begin(&mut registry, &mut |_, _| true, &mut |_| panic!("nothing is compacted")) {
         let from = catch_up.position().main;
         let mut progress = HistoryProgress::Done;
         for revision in from..=5000 {
@@ -549,9 +549,9 @@ fn a_watcher_without_credit_costs_no_memory_and_no_event() {
     }
     assert_eq!(registry.unsynced_count(), 1);
     let mut catch_up = CatchUp::new();
-    assert!(!catch_up.begin(&mut registry, &mut |_| false, &mut |_| panic!("not compacted")));
+    assert!(!catch_up.begin(&mut registry, &mut |_, _| false, &mut |_| panic!("not compacted")));
     catch_up.on_credit();
-    assert!(catch_up.begin(&mut registry, &mut |_| true, &mut |_| panic!("not compacted")));
+    assert!(catch_up.begin(&mut registry, &mut |_, _| true, &mut |_| panic!("not compacted")));
     assert_eq!(catch_up.position(), Position::first_of(2));
 }
 
@@ -564,7 +564,7 @@ fn search_queue(
 ) -> (usize, bool) {
     let mut calls = 0;
     while catch_up.may_find(registry) {
-        let mut has_credit = |owner: WatchOwner| {
+        let mut has_credit = |owner: WatchOwner, _| {
             calls += 1;
             Some(owner.0) == rich
         };

@@ -12,11 +12,12 @@
 //! `suspend`, so that other scans can run meanwhile.
 //!
 //! Invariants:
-//! - Only whole revisions are delivered.
+//! - Only whole revisions are delivered, except that a watcher which accepts fragments gets a large
+//!   revision in *parts*. Each part is a scan for that watcher alone, and has at least one event.
 //! - A watcher advances only past events that its client stream accepted.
 //! - Unsynced watchers wait in a queue, and are served in its order.
 //! - A scan holds a bounded number of bytes. The bound causes a watcher to be canceled only if one
-//!   revision's events for that watcher alone exceed it.
+//!   revision's events for that watcher alone exceed it, and it does not accept fragments.
 //!
 //! Source: etcd's `server/storage/mvcc/watchable_store.go`.
 
@@ -26,6 +27,7 @@ use super::index::Index;
 use super::registry::{Registry, passes};
 use super::watcher::*;
 use crate::engine::Engine;
+use crate::limits::ENTRY_EVENTS_SIZE_BYTES_MAX;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::read::ahead::EventsAhead;
 use crate::mvcc::read::history::{EventSink, HistoryProgress, SinkState};
@@ -44,6 +46,14 @@ struct Selected {
     is_served: bool,
 }
 
+/// The part of a revision that a scan reads.
+#[derive(Clone, Copy, Debug)]
+struct Part {
+    first_sub: u32,
+    /// The part is full, and the revision has another event for the watcher.
+    has_more: bool,
+}
+
 /// One scan of history for some watchers; reused for the next one.
 #[derive(Debug, Default)]
 pub struct CatchUp {
@@ -55,6 +65,9 @@ pub struct CatchUp {
     /// First revision of the scan.
     first: i64,
     position: Position,
+    part: Option<Part>,
+    /// All selected watchers want the same events and accept fragments.
+    prefers_parts: bool,
     /// The revision of the last event seen, and where its events begin in the list.
     last: i64,
     last_mark: EventListMark,
@@ -129,6 +142,13 @@ impl EventSink for CatchUp {
         self.prev_kv_index.wants(key)
     }
 
+    fn declines(&mut self, event_type: EventType) -> bool {
+        let Some(part) = &mut self.part else { return false };
+        part.has_more =
+            PART_SIZE_BYTES <= self.events.size_bytes() && self.filters.passes(event_type);
+        part.has_more
+    }
+
     fn on_event(&mut self, event: Event<'_>) -> SinkState {
         self.push(event)
     }
@@ -155,6 +175,11 @@ impl CatchUp {
         !self.selected.is_empty()
     }
 
+    /// Whether the scan has read a part of a revision that is not the last.
+    pub fn has_more_parts(&self) -> bool {
+        self.part.is_some_and(|part| part.has_more)
+    }
+
     /// Whether pages are kept in memory for the next scan.
     pub fn holds_pages(&self) -> bool {
         0 < self.hold.pages()
@@ -175,14 +200,14 @@ impl CatchUp {
 
     /// Selects the watchers for a scan: the first in the queue that has credit, and others at
     /// nearby revisions. Watchers that need compacted history are removed and passed to
-    /// `on_compacted`.
+    /// `on_compacted`. `has_credit` gets a watcher's owner and tag.
     ///
     /// Returns whether there is anything to scan. If not, [`CatchUp::may_find`] says whether to
     /// call this again.
     pub fn begin(
         &mut self,
         registry: &mut Registry,
-        has_credit: &mut dyn FnMut(WatchOwner) -> bool,
+        has_credit: &mut dyn FnMut(WatchOwner, i64) -> bool,
         on_compacted: &mut dyn FnMut(CompactedWatcher),
     ) -> bool {
         assert!(!self.is_active());
@@ -196,6 +221,7 @@ impl CatchUp {
         self.index.clear();
         self.prev_kv_index.clear();
         self.filters = WatchFilters { drops_puts: true, drops_deletes: true };
+        self.part = None;
         let mut anchor = None;
         // The watchers already examined without result are at the end of the queue.
         let unexamined = registry.queue_len() - self.examined_without_result;
@@ -212,7 +238,9 @@ impl CatchUp {
             let anchor_next = *anchor.get_or_insert(next);
             let is_near = next.abs_diff(anchor_next) <= CATCH_UP_REVISIONS_MAX as u64;
             let is_full = (CATCH_UP_WATCHERS_MAX >> self.halvings).max(1) <= self.selected.len();
-            if !is_near || is_full || !has_credit(watcher.owner) {
+            let next_part = registry.next_parts.get(&id).copied();
+            let may_join = self.selected.is_empty() || (self.part.is_none() && next_part.is_none());
+            if !is_near || is_full || !may_join || !has_credit(watcher.owner, watcher.tag) {
                 if self.selected.is_empty() {
                     anchor = None;
                 }
@@ -220,6 +248,7 @@ impl CatchUp {
                 registry.push_unsynced(id);
                 continue;
             }
+            self.part = next_part.map(|first_sub| Part { first_sub, has_more: false });
             let (key, range_end) = registry.range(watcher);
             self.index.add(key, range_end, self.selected.len() as u32);
             if watcher.prev_kv == PrevKv::Include {
@@ -235,6 +264,8 @@ impl CatchUp {
         };
         self.examined_without_result = 0;
         (self.first, self.hold) = (first, hold);
+        self.prefers_parts = self.selected.iter().all(|one| accepts_parts(registry, one.id))
+            && self.are_watchers_alike(registry);
         self.rewind();
         true
     }
@@ -246,6 +277,9 @@ impl CatchUp {
         self.events = EventList::default();
         self.index.drop_matches_from(0);
         self.position = Position::first_of(first);
+        if let Some(part) = &mut self.part {
+            (self.position.sub, part.has_more) = (part.first_sub, false);
+        }
         self.last = 0;
         self.last_mark = self.events.mark();
         self.last_slot = 0;
@@ -292,6 +326,7 @@ impl CatchUp {
         to: i64,
         budget: &mut WorkBudget,
     ) -> Result<Result<HistoryProgress, Reject>, PageError> {
+        let to = if self.part.is_some() { self.first } else { to };
         let (pager, from) = (engine.store().pager(), self.position);
         let mut read = || pager.without_blocking(|| engine.history(from, to, budget, self));
         // If pages compete for memory, those of old events must not displace hot ones.
@@ -343,7 +378,7 @@ impl CatchUp {
             self.last_mark = self.events.mark();
             self.last_slot = self.events.len() as u32;
             self.last_size_bytes = self.size_bytes();
-        } else if let Some(size_bytes_max) = self.revision_size_bytes_max
+        } else if let Some(size_bytes_max) = self.whole_size_bytes_max()
             && size_bytes_max < self.size_bytes() - self.last_size_bytes + event.packed_size_bytes()
         {
             (self.stopped_at, self.has_overflowed) = (Some(revision), true);
@@ -356,9 +391,21 @@ impl CatchUp {
         SinkState::Ready
     }
 
+    /// The size beyond which this scan gives up on holding a whole revision.
+    fn whole_size_bytes_max(&self) -> Option<usize> {
+        let limit = self.revision_size_bytes_max.filter(|_| self.part.is_none())?;
+        Some(if self.prefers_parts { limit.min(ENTRY_EVENTS_SIZE_BYTES_MAX) } else { limit })
+    }
+
     /// Records the progress of a scan up to revision `to`.
     pub fn on_scanned(&mut self, progress: HistoryProgress, to: i64) -> CatchUpState {
         assert!(self.is_active());
+        if let Some(part) = self.part {
+            self.complete = self.first;
+            let HistoryProgress::More { next } = progress else { return CatchUpState::Ready };
+            self.position = next;
+            return if part.has_more { CatchUpState::Ready } else { CatchUpState::Scanning };
+        }
         let complete = match (self.stopped_at, progress) {
             (Some(stopped_at), _) => stopped_at - 1,
             (None, HistoryProgress::Done) => to,
@@ -384,23 +431,27 @@ impl CatchUp {
         CatchUpState::Ready
     }
 
-    /// Ends a scan whose first revision is too large. If all its watchers want the same events,
-    /// those that need the revision are removed and reported to `on_canceled`; their clients can
-    /// resume after it. Otherwise later scans select fewer watchers, until the events fit or the
-    /// watchers are all alike.
+    /// Whether the selected watchers want the same events. One that has left meanwhile differs,
+    /// because it may have been the one that wanted them.
+    fn are_watchers_alike(&self, registry: &Registry) -> bool {
+        let wants = |selected: &Selected| {
+            let watcher = registry.watcher(selected.id)?;
+            Some((watcher.target, watcher.filters, watcher.prev_kv))
+        };
+        self.selected.iter().all(|selected| wants(selected) == wants(&self.selected[0]))
+    }
+
+    /// Ends a scan whose first revision is too large. If its watchers want different events, later
+    /// scans select fewer watchers, until the events fit or the watchers are all alike. Those that
+    /// need the revision then get it in parts, or are removed and reported to `on_canceled`; their
+    /// clients can resume after it.
     pub fn on_too_large(
         &mut self,
         registry: &mut Registry,
         on_canceled: &mut dyn FnMut(CompactedWatcher),
     ) {
         assert!(self.is_active() && self.has_overflowed);
-        let watchers = self.selected.iter().map(|selected| {
-            let watcher = registry.watcher(selected.id)?;
-            Some((watcher.target, watcher.filters, watcher.prev_kv))
-        });
-        // A watcher that left meanwhile may have been the one that wanted the events.
-        let wants: Vec<_> = watchers.collect();
-        if wants.iter().any(|want| *want != wants[0]) {
+        if !self.are_watchers_alike(registry) {
             let half = self.selected.len().div_ceil(2).next_power_of_two();
             self.halvings = (CATCH_UP_WATCHERS_MAX / half).ilog2();
             for selected in self.selected.drain(..).rev() {
@@ -410,7 +461,10 @@ impl CatchUp {
         }
         let compact_revision = self.first + 1;
         for Selected { id, .. } in self.selected.extract_if(.., |one| one.next < compact_revision) {
-            if let Some((owner, tag)) = registry.owner(id) {
+            if accepts_parts(registry, id) {
+                registry.next_parts.insert(id, 0);
+                registry.push_unsynced(id);
+            } else if let Some((owner, tag)) = registry.owner(id) {
                 on_canceled(CompactedWatcher { watcher: id, owner, tag, compact_revision });
                 registry.remove(id);
             }
@@ -493,16 +547,26 @@ impl CatchUp {
                 Credit::Refused => next = revision_of(*first),
             }
         }
+        if had_events && self.part.is_some_and(|part| part.has_more) {
+            registry.next_parts.insert(selected.id, self.position.sub);
+            next = self.first;
+        }
         registry.caught_up(selected.id, next, had_events);
     }
+}
+
+fn accepts_parts(registry: &Registry, id: WatcherId) -> bool {
+    registry.watcher(id).is_some_and(|watcher| watcher.framing.fragment)
 }
 
 /// The most revisions with events that one scan delivers, as in etcd.
 pub const CATCH_UP_REVISIONS_MAX: usize = 1000;
 
-/// Bytes of events after which a scan takes no further revision. One revision may be larger: it is
-/// never split.
+/// Bytes of events after which a scan takes no further revision. One revision may be larger.
 pub const CATCH_UP_SIZE_BYTES_MAX: usize = 1 << 20;
+
+/// Bytes of events after which a part takes no further event.
+const PART_SIZE_BYTES: usize = 512 << 10;
 
 /// The fetched pages that stay in memory from one event to the next: 512 KiB. Each event of a key
 /// with many versions is found through a dozen pages, which the key's next event mostly needs too.

@@ -9,7 +9,7 @@
 //! - An unsynced watcher is either in the queue or being served by a history scan
 //!   ([`CatchUp`](super::catch_up::CatchUp)).
 //! - No events are buffered for an unsynced watcher.
-//! - The events of one revision are delivered together or not at all.
+//! - The events of one revision are published together or not at all.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -85,6 +85,9 @@ pub struct Registry {
     unsynced: usize,
     /// Incremented whenever the queue may have a new watcher to serve.
     queue_version: u64,
+    /// The watchers that get their next revision in parts, each with the sub-revision at which its
+    /// next part begins.
+    pub(super) next_parts: BTreeMap<WatcherId, u32>,
     target_slots: Vec<u32>,
     passed_slots: Vec<u32>,
 }
@@ -214,6 +217,7 @@ impl Registry {
             owner.unsynced -= 1;
             self.unsynced -= 1;
             self.queue_version += 1;
+            self.next_parts.remove(&id);
         }
         if owner.watchers == 0 {
             self.owners.remove(&watcher.owner);
@@ -270,7 +274,7 @@ impl Registry {
         }
     }
 
-    /// Call this after a snapshot replaced the store. Watchers read the skipped revisions from
+    /// Call this after the store has skipped ahead. Watchers read the skipped revisions from
     /// history.
     pub fn reset(&mut self, revision: i64, compact_revision: i64) {
         assert!(self.revision <= revision && self.compact_revision <= compact_revision);
@@ -378,6 +382,9 @@ impl Registry {
         }
         watcher.had_events |= had_events;
         assert!(matches!(watcher.state, WatcherState::Unsynced { next: old } if old <= next));
+        if watcher.state != (WatcherState::Unsynced { next }) {
+            self.next_parts.remove(&id);
+        }
         if revision < next {
             watcher.state = WatcherState::Synced;
             self.unsynced -= 1;

@@ -14,11 +14,11 @@ pub struct WatcherId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatchOwner(pub usize);
 
-/// How the caller sends a watcher's events, opaque here. Each delivery carries it, so that the
-/// caller need not look the watcher up.
+/// How the caller sends a watcher's events. Each delivery carries it, so that the caller need not
+/// look the watcher up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Framing {
-    /// A large response is split into fragments.
+    /// A large response is split into fragments, so a revision may be delivered in parts.
     pub fragment: bool,
     /// The stream can send encoded events that it shares with other streams.
     pub shares_events: bool,
@@ -122,7 +122,7 @@ pub(crate) struct Watcher {
 }
 
 /// Events for one watcher, in order. It has all of the watcher's events of each revision that it
-/// covers.
+/// covers, unless [`CatchUp`](super::catch_up::CatchUp) delivers a revision in parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delivery<'a> {
     /// The receiving watcher.

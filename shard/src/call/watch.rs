@@ -50,6 +50,8 @@ pub struct WatchBatch {
     pub slots: Vec<u32>,
     /// The events that each watch receives.
     pub deliveries: Vec<WatchDelivery>,
+    /// The batch is for one watch, and a later batch continues its revision.
+    pub has_more: bool,
 }
 
 /// One watch's share of a batch.

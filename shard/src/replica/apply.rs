@@ -328,7 +328,7 @@ impl<M: PageMap> Replica<M> {
     #[cold]
     #[inline(never)]
     fn on_followed(&mut self, followed: &Followed, fx: &mut Effects) {
-        self.watches.reset(&self.cx);
+        self.watches.skip_ahead(&self.cx);
         // The other members serve reads and watches too, so the commit notice is not held back.
         self.cx.raft.broadcast_commit();
         self.cx.needs_step = true;

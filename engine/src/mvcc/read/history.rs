@@ -43,6 +43,11 @@ pub trait EventSink {
     fn wants_prev_kv(&self, _key: &[u8]) -> bool {
         true
     }
+    /// Whether the scan must stop before a wanted event of this type. Unlike with
+    /// [`SinkState::Full`], the sink then knows that another event follows.
+    fn declines(&mut self, _event_type: EventType) -> bool {
+        false
+    }
     /// Takes the next wanted event.
     fn on_event(&mut self, event: Event<'_>) -> SinkState;
 }
@@ -101,6 +106,9 @@ fn scan_from<M: PageMap>(
             continue;
         }
         let stored = cursor.event()?;
+        if sink.declines(event_type(&stored)) {
+            return Ok(HistoryProgress::More { next: at });
+        }
         // As in etcd, events at the compact revision have no previous value, even if it is still
         // stored.
         let has_prev_kv = trees.compact_revision < at.main && sink.wants_prev_kv(stored.key);

@@ -32,7 +32,8 @@ pub use lease::{
 pub use pieces::ResponsePieces;
 pub use txn::encode_txn;
 pub use watch::{
-    WatchFragments, WatchHead, WatchTemplate, encode_events, encode_watch, encode_watch_events,
+    WatchFragments, WatchHead, WatchTemplate, encode_events, encode_fragment_flag, encode_watch,
+    encode_watch_events,
 };
 
 /// The protobuf key of the header in every response: field 1, length-delimited.

@@ -77,6 +77,11 @@ pub fn encode_events<'a>(out: &mut Vec<u8>, events: impl IntoIterator<Item = Eve
     }
 }
 
+/// Marks the `etcdserverpb.WatchResponse` at the end of `out` as a fragment that others follow.
+pub fn encode_fragment_flag(out: &mut Vec<u8>) {
+    writer::boolean(out, FRAGMENT_FIELD, true);
+}
+
 /// An encoded `etcdserverpb.WatchResponse` with events, but without a watch ID. Watches that get the
 /// same events each copy it, which costs far less than encoding them again.
 #[derive(Debug)]
@@ -139,7 +144,7 @@ impl<'a, I: Iterator<Item = Event<'a>>> WatchFragments<'a, I> {
 
     /// Writes the next fragment as an `etcdserverpb.WatchResponse`. Returns false if none is left.
     pub fn encode_next(&mut self, out: &mut Vec<u8>) -> bool {
-        if self.peek_filtered().is_none() {
+        if self.is_finished() {
             return false;
         }
         let start = out.len();
@@ -149,7 +154,7 @@ impl<'a, I: Iterator<Item = Event<'a>>> WatchFragments<'a, I> {
         while let Some(event) = self.peek_filtered() {
             let size = out.len() - start + event_field_size_bytes(&event) + FRAGMENT_SIZE_BYTES;
             if 0 < count && self.size_max_bytes <= size {
-                writer::boolean(out, FRAGMENT_FIELD, true);
+                encode_fragment_flag(out);
                 break;
             }
             write_event(out, &event);
@@ -158,6 +163,11 @@ impl<'a, I: Iterator<Item = Event<'a>>> WatchFragments<'a, I> {
         }
         assert!(0 < count, "every piece holds an event");
         true
+    }
+
+    /// Whether all events are written. The last fragment has no flag, but space for one.
+    pub fn is_finished(&mut self) -> bool {
+        self.peek_filtered().is_none()
     }
 
     /// Returns the next event that passes the filters, without consuming it.

@@ -29,6 +29,8 @@ const FRAMED_BYTES_MAX: usize = 2 * UNSENT_BYTES_MAX;
 pub(crate) struct Batches<'m> {
     raft_term: u64,
     header_revision: i64,
+    /// See [`WatchBatch::has_more`].
+    pub has_more: bool,
     memory: &'m MemoryBudget,
     /// Of the budget, with the deliveries so far and without the list itself.
     used_bytes: usize,
@@ -59,7 +61,14 @@ impl<'m> Batches<'m> {
     /// The list must not be charged to `memory` at this point.
     pub fn new(raft_term: u64, header_revision: i64, memory: &'m MemoryBudget) -> Batches<'m> {
         let used_bytes = memory.used_bytes();
-        Batches { raft_term, header_revision, memory, used_bytes, by_core: Vec::new() }
+        Batches {
+            raft_term,
+            header_revision,
+            has_more: false,
+            memory,
+            used_bytes,
+            by_core: Vec::new(),
+        }
     }
 
     pub fn deliver(
@@ -69,7 +78,7 @@ impl<'m> Batches<'m> {
         events: &EventList,
     ) -> Credit {
         let stream = &mut streams[delivery.owner];
-        if stream.credit_bytes <= 0 {
+        if !stream.takes_events(delivery.tag) {
             return Credit::Refused;
         }
         let (origin, Framing { fragment, shares_events }) = (stream.origin, delivery.framing);
@@ -130,7 +139,7 @@ impl<'m> Batches<'m> {
         let events = Arc::new(std::mem::take(events));
         for (core, CoreBatch { mut batch, cost_bytes, .. }) in self.by_core {
             (batch.raft_term, batch.header_revision) = (self.raft_term, self.header_revision);
-            batch.events = Arc::clone(&events);
+            (batch.events, batch.has_more) = (Arc::clone(&events), self.has_more);
             let size_bytes = cost_bytes + events.size_bytes();
             if UNCHARGED_RESPONSE_BYTES_MAX < size_bytes {
                 batch.charge = self.memory.charge(size_bytes);

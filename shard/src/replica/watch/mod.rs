@@ -12,6 +12,7 @@
 //! - A scan of history never blocks. While it waits for a page, the scans of other watches run.
 
 mod batches;
+mod parts;
 mod slow;
 mod streams;
 mod waiting;
@@ -27,7 +28,7 @@ use engine::page::map::{PageError, PageMap};
 use engine::watch::catch_up::{CatchUp, CatchUpState, CompactedWatcher};
 use engine::watch::registry::{Registry, WatchReject};
 use engine::watch::watcher::{
-    Framing, PrevKv, ProgressNotify, WatchFilters, WatchOwner, WatcherSpec,
+    Credit, Framing, PrevKv, ProgressNotify, WatchFilters, WatchOwner, WatcherSpec,
 };
 use net::etcd::proto::corestonepb::SlowWatcher;
 use serde_json::json;
@@ -36,7 +37,7 @@ use waiting::{LOST_RETRY_US, WaitingScans};
 
 use super::context::Context;
 use super::repair::pages::Need;
-use crate::call::{Message, Origin, WatchCreate, WatchNotice, WatchNoticeKind};
+use crate::call::{Origin, WatchCreate, WatchNotice, WatchNoticeKind};
 use crate::effect::Effects;
 use crate::limits::WATCH_CREDIT_BYTES;
 use crate::metrics::{Metrics, Scalar};
@@ -174,7 +175,12 @@ impl Watches {
     }
 
     /// Notifies a stream that its watch was not created.
-    pub fn refuse<M: PageMap>(&self, cx: &mut Context<M>, origin: Origin, why: WatchNoticeKind) {
+    pub fn refuse<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        origin: Origin,
+        why: WatchNoticeKind,
+    ) {
         self.notify(cx, origin, NO_WATCH, why);
     }
 
@@ -228,7 +234,7 @@ impl Watches {
     }
 
     fn notify<M: PageMap>(
-        &self,
+        &mut self,
         cx: &mut Context<M>,
         origin: Origin,
         watch_id: i64,
@@ -236,7 +242,7 @@ impl Watches {
     ) {
         let (raft_term, revision) = (cx.term(), self.registry.revision());
         let notice = WatchNotice { origin, watch_id, raft_term, revision, kind };
-        cx.outbox.push((origin.core, Message::Watch(notice)));
+        self.send_notice(notice, &mut cx.outbox);
     }
 
     /// Ends every watch as if it were compacted, which makes its client read the current state
@@ -264,6 +270,12 @@ impl Watches {
     /// Continues from the revision of a store that was just opened.
     pub fn reset<M: PageMap>(&mut self, cx: &Context<M>) {
         self.waiting.abort_all(&mut self.catch_up, &mut self.registry);
+        self.skip_ahead(cx);
+    }
+
+    /// Lets the watches read from history the revisions that were added without events. The scans
+    /// in progress continue, since a long one might otherwise never end.
+    pub fn skip_ahead<M: PageMap>(&mut self, cx: &Context<M>) {
         self.registry.reset(cx.engine.revision(), compact_revision(cx));
     }
 
@@ -363,6 +375,7 @@ impl Watches {
             self.next_progress_us = cx.now_us + self.progress_interval_us;
             let mut due = Vec::new();
             self.registry.tick_progress(&mut |_, owner, tag, _| due.push((owner, tag)));
+            due.retain(|(owner, _)| self.streams[*owner].unfinished.is_none());
             for (owner, tag) in due {
                 self.notify(cx, self.streams[owner].origin, tag, WatchNoticeKind::Progress);
             }
@@ -402,16 +415,29 @@ impl Watches {
         match self.catch_up.on_scanned(progress, to) {
             CatchUpState::Scanning => {}
             CatchUpState::TooLarge => self.on_revision_too_large(cx, fx),
-            CatchUpState::Ready => {
-                let Watches { registry, catch_up, streams, memory, .. } = self;
-                let mut batches = Batches::new(cx.term(), registry.revision(), memory);
-                catch_up.deliver(registry, &mut |delivery, events| {
-                    batches.deliver(streams, &delivery, events)
-                });
-                batches.send(&mut catch_up.take_events(), &mut cx.outbox);
-            }
+            CatchUpState::Ready => self.deliver_scanned(cx),
         }
         true
+    }
+
+    fn deliver_scanned<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        let Watches { registry, catch_up, streams, memory, .. } = self;
+        let (has_more, revision) = (catch_up.has_more_parts(), catch_up.position().main);
+        let mut batches = Batches::new(cx.term(), registry.revision(), memory);
+        batches.has_more = has_more;
+        // A part is the only delivery of its scan.
+        let mut last_taken = None;
+        catch_up.deliver(registry, &mut |delivery, events| {
+            let credit = batches.deliver(streams, &delivery, events);
+            last_taken = (credit == Credit::Taken).then_some((delivery.owner, delivery.tag));
+            credit
+        });
+        batches.send(&mut catch_up.take_events(), &mut cx.outbox);
+        match last_taken {
+            Some((owner, watch_id)) if has_more => self.reserve_stream(owner, watch_id, revision),
+            Some((owner, _)) => self.release_stream(owner, &mut cx.outbox),
+            None => {}
+        }
     }
 
     fn begin_scan<M: PageMap>(&mut self, cx: &mut Context<M>) -> bool {
@@ -423,7 +449,7 @@ impl Watches {
         let mut compacted = Vec::new();
         let has_begun = catch_up.begin(
             registry,
-            &mut |owner| 0 < streams[owner].credit_bytes,
+            &mut |owner, watch_id| streams[owner].takes_events(watch_id),
             &mut |watcher| compacted.push(watcher),
         );
         self.cancel_compacted(cx, compacted, false);
@@ -453,7 +479,8 @@ impl Watches {
                 ("watches", json!(canceled.len())),
             ];
             let message = "canceled watches because the events of one revision exceed the memory for \
-                           responses; change fewer keys at once or raise --response-memory-bytes";
+                           responses; watch with `fragment`, change fewer keys at once or raise \
+                           --response-memory-bytes";
             fx.warn(message, fields);
         }
         self.cancel_compacted(cx, canceled, true);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use engine::watch::watcher::{WatchOwner, WatcherId};
 use slab::Slab;
 
-use crate::call::Origin;
+use crate::call::{Origin, WatchNotice};
 use crate::limits::WATCH_CREDIT_BYTES;
 
 /// The most watches of a stream that are remembered after compaction ended them. A client that never
@@ -38,6 +38,16 @@ pub(super) struct Stream {
     pub compacted: BTreeSet<i64>,
     pub next_watch_id: i64,
     pub credit_bytes: i64,
+    pub unfinished: Option<Box<Unfinished>>,
+}
+
+/// A response of which a stream has received only the first fragments.
+#[derive(Debug)]
+pub(super) struct Unfinished {
+    pub watch_id: i64,
+    pub revision: i64,
+    /// The stream's notices that wait for the end of the response, oldest first.
+    pub notices: Vec<WatchNotice>,
 }
 
 impl Streams {
@@ -56,6 +66,7 @@ impl Streams {
                 compacted: BTreeSet::new(),
                 next_watch_id: 0,
                 credit_bytes: WATCH_CREDIT_BYTES as i64,
+                unfinished: None,
             }))
         })
     }
@@ -90,6 +101,12 @@ impl IndexMut<WatchOwner> for Streams {
 }
 
 impl Stream {
+    /// Whether events of this watch may be sent now.
+    #[inline]
+    pub fn takes_events(&self, watch_id: i64) -> bool {
+        0 < self.credit_bytes && self.unfinished.as_ref().is_none_or(|it| it.watch_id == watch_id)
+    }
+
     pub fn has_id(&self, watch_id: i64) -> bool {
         self.watches.contains_key(&watch_id) || self.compacted.contains(&watch_id)
     }

@@ -273,7 +273,7 @@ pub(crate) fn send_events(
     let stream = StreamId(id);
     let method = Method::Watch.id() as usize - 1;
     let header = context.responder(batch.raft_term).at(batch.header_revision);
-    if delivery.size_bytes < SHARED_EVENTS_BYTES_MIN {
+    if delivery.size_bytes < SHARED_EVENTS_BYTES_MIN && !batch.has_more {
         context.metrics.grpc_sent(method);
         let template = shared.template(batch, delivery, &header);
         return transmit.send(stream, |out| template.encode(out, delivery.watch_id));
@@ -304,6 +304,9 @@ pub(crate) fn send_events(
         WatchFragments::new(header, watch_id, filters, prev_kv, size_bytes_max, events);
     let mut piece = Vec::new();
     while pieces.encode_next(&mut piece) {
+        if batch.has_more && pieces.is_finished() {
+            encode::encode_fragment_flag(&mut piece);
+        }
         context.metrics.grpc_sent(method);
         transmit.send(stream, |out| out.extend_from_slice(&piece));
         piece.clear();
@@ -322,6 +325,9 @@ pub(crate) fn encode_events(
     let (watch_id, prev_kv) = (delivery.watch_id, delivery.prev_kv);
     let sent = encode::encode_watch_events(out, &header, watch_id, filters, prev_kv, events);
     assert!(0 < sent, "a delivery holds events of its watch");
+    if batch.has_more {
+        encode::encode_fragment_flag(out);
+    }
 }
 
 /// etcd fragments a watch response at the request size limit plus this.

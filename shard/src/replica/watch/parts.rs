@@ -1,0 +1,66 @@
+//! Keeps a stream to one watch while that watch receives a large revision in parts, which its client
+//! sees as the fragments of one response.
+//!
+//! etcd's Go client joins fragments per stream, not per watch. It drops other watches' events that
+//! come between two fragments, and drops the fragments if any watch is created or canceled.
+//!
+//! Invariants:
+//! - A fragment is followed by the next one, or by the cancellation of its own watch.
+//! - Meanwhile the stream's other watches fall behind, and its notices wait. The notices are sent in
+//!   their order, before any further event.
+
+use engine::watch::watcher::WatchOwner;
+
+use super::Watches;
+use super::streams::Unfinished;
+use crate::call::{Message, WatchNotice, WatchNoticeKind};
+use crate::replica::context::Outbox;
+
+/// The most notices that wait on a stream. One more cancels the watch that they wait for.
+const WAITING_NOTICES_MAX: usize = 4_096;
+
+impl Watches {
+    /// A watch was sent a part of `revision` that is not the last.
+    pub(super) fn reserve_stream(&mut self, owner: WatchOwner, watch_id: i64, revision: i64) {
+        let begun = || Box::new(Unfinished { watch_id, revision, notices: Vec::new() });
+        self.streams[owner].unfinished.get_or_insert_with(begun);
+    }
+
+    /// The stream's unfinished response, if it had one, has ended.
+    pub(super) fn release_stream(&mut self, owner: WatchOwner, outbox: &mut Outbox) {
+        if let Some(unfinished) = self.streams[owner].unfinished.take() {
+            unfinished.notices.into_iter().for_each(|notice| send(notice, outbox));
+            self.catch_up.on_credit();
+        }
+    }
+
+    /// Sends a notice, or lets it wait for its stream's unfinished response.
+    pub(super) fn send_notice(&mut self, notice: WatchNotice, outbox: &mut Outbox) {
+        let Some(owner) = self.streams.find(notice.origin) else { return send(notice, outbox) };
+        let stream = &mut self.streams[owner];
+        let Some(unfinished) = &mut stream.unfinished else { return send(notice, outbox) };
+        let Unfinished { watch_id, revision, .. } = **unfinished;
+        let is_end =
+            matches!(notice.kind, WatchNoticeKind::Canceled | WatchNoticeKind::Compacted { .. });
+        if is_end && notice.watch_id == watch_id {
+            send(notice, outbox);
+            return self.release_stream(owner, outbox);
+        }
+        let kind =
+            WatchNoticeKind::Compacted { compact_revision: revision + 1, is_too_large: true };
+        let cancellation = WatchNotice { watch_id, kind, ..notice };
+        unfinished.notices.push(notice);
+        // If the watch is gone already, its own notice is about to follow.
+        if WAITING_NOTICES_MAX < unfinished.notices.len()
+            && stream.watches.get(&watch_id).is_some_and(|watcher| self.registry.remove(*watcher))
+        {
+            stream.on_compacted(watch_id);
+            send(cancellation, outbox);
+            self.release_stream(owner, outbox);
+        }
+    }
+}
+
+fn send(notice: WatchNotice, outbox: &mut Outbox) {
+    outbox.push((notice.origin.core, Message::Watch(notice)));
+}
