@@ -53,6 +53,7 @@ pub enum Counter {
     PeerPortQueried,
     MaintenanceRequest,
     HashCompared,
+    BackupOutlivedCompaction,
     CrossCoreMessage,
     GrpcCall,
     GrpcWatch,

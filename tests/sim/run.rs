@@ -142,6 +142,7 @@ fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
         match &mut slot.program {
             Program::Watcher(watcher) => verify_watcher(watcher, &replayed, &compactions)?,
             Program::Maintainer(maintainer) => maintainer.check()?,
+            Program::Downloader(downloader) => downloader.check(&replayed.store)?,
             _ => {}
         }
     }

@@ -106,6 +106,23 @@ fn a_standby_copies_its_source_and_is_promoted() {
 }
 
 #[test]
+fn backups_outlive_compactions() {
+    let mut coverage = Coverage::default();
+    for seed in 0..2 {
+        let mut plan = Plan::focused(seed, 3, Focus::Watches);
+        plan.faults = vec![(FaultKind::PowerCut, 2_000_000)];
+        (plan.churn, plan.maintenance_us) = (None, Some(2_000_000));
+        (plan.keys, plan.value_size_bytes_max) = (200, 40_000);
+        (plan.shares.delete, plan.shares.txn, plan.watchers) = (0, 0, 0);
+        plan.think_us = (20_000, 100_000);
+        let report = run(plan, Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        coverage.merge(&report.coverage);
+    }
+    assert!(0 < coverage.count(Counter::BackupOutlivedCompaction));
+}
+
+#[test]
 fn stores_larger_than_memory_are_served_without_blocking() {
     let mut coverage = Coverage::default();
     for seed in 0..2 {

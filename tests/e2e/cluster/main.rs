@@ -35,6 +35,7 @@ mod membership;
 mod open_loop;
 mod partition;
 mod pause;
+mod pins;
 mod query;
 #[path = "../crash/random.rs"]
 mod random;

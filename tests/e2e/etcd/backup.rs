@@ -162,7 +162,7 @@ pub fn check_mounted() {
 }
 
 /// Backups to slow readers are streamed piece by piece. A fifth concurrent backup is refused, and a
-/// compaction past a backup's revision ends that backup.
+/// compaction past a backup's revision does not end that backup.
 pub fn check_bounds() {
     let member = Member::start(&Program::Corestone(IoDriver::Auto), &[]);
     block_on(async {
@@ -196,13 +196,9 @@ pub fn check_bounds() {
         let put = client.rpc("KV.Put", r#"key: "k0""#).await.unwrap();
         let compact = format!("revision: {} physical: true", number(&put, "header.revision"));
         client.rpc("KV.Compact", &compact).await.unwrap();
-        let ended = loop {
-            match with_timeout(backups[0].receive()).await {
-                Some(Ok(_)) => {}
-                ended => break ended.unwrap().unwrap_err(),
-            }
-        };
-        assert_eq!(ended.message(), "etcdserver: mvcc: required revision has been compacted");
+        while let Some(piece) = with_timeout(backups[0].receive()).await {
+            piece.unwrap();
+        }
     });
 }
 

@@ -1,12 +1,13 @@
 //! The clients of a simulator run. [`Clients`] creates them from the run's randomly drawn settings
 //! (its plan), and holds their timers and the record of their calls.
 //!
-//! There are seven kinds of client:
+//! There are eight kinds of client:
 //! - `caller` sends key-value and lease requests.
 //! - `watcher` keeps a watch open.
 //! - `operator` changes the membership.
 //! - `leader_mover` requests leadership transfers.
 //! - `maintainer` requests hashes, backups and defragmentations.
+//! - `downloader` reads backups slowly, and keeps them for the checker.
 //! - `administrator` creates and drops keyspaces, each of which gets clients of its own (`tenant`).
 //! - `auth_switch` turns authentication on and off.
 //!
@@ -16,6 +17,7 @@ pub mod administrator;
 pub mod auth_switch;
 pub mod binary;
 pub mod caller;
+pub mod downloader;
 pub mod grpc;
 pub mod keyspaces;
 pub mod leader_mover;
@@ -34,6 +36,7 @@ use administrator::Administrator;
 use api::keyspace::KeyspaceRecord;
 use auth_switch::AuthSwitch;
 use caller::Caller;
+use downloader::Downloader;
 use keyspaces::Keyspaces;
 use leader_mover::LeaderMover;
 use maintainer::Maintainer;
@@ -90,6 +93,7 @@ pub enum Program {
     LeaderMover(Box<LeaderMover>),
     Operator(Box<Operator>),
     Maintainer(Box<Maintainer>),
+    Downloader(Box<Downloader>),
     Administrator(Box<Administrator>),
     AuthSwitch(Box<AuthSwitch>),
 }
@@ -102,6 +106,7 @@ impl Program {
             Program::LeaderMover(mover) => &mut **mover,
             Program::Operator(operator) => &mut **operator,
             Program::Maintainer(maintainer) => &mut **maintainer,
+            Program::Downloader(downloader) => &mut **downloader,
             Program::Administrator(administrator) => &mut **administrator,
             Program::AuthSwitch(switch) => &mut **switch,
         }
@@ -258,6 +263,7 @@ fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
     if let Some(mean_us) = plan.maintenance_us.filter(|_| !plan.has(FaultKind::Force)) {
         let maintainer = Maintainer::new(separate.fork(), mean_us);
         clients.push(slot(Program::Maintainer(Box::new(maintainer))));
+        clients.push(slot(Program::Downloader(Box::new(Downloader::new(separate.fork())))));
     }
     if let Some(keyspaces) = &plan.keyspaces {
         let administrator = Administrator::new(separate.fork(), keyspaces.clone());

@@ -154,14 +154,55 @@ fn a_cold_store_that_is_written_to_gives_the_same_file_through_a_small_window() 
     assert!(file == intact);
 }
 
+fn remove_while(
+    engine: &mut Engine<HeapPages>,
+    may_step: impl Fn(&Engine<HeapPages>) -> bool,
+) -> usize {
+    let mut steps = 0;
+    while let Some(mark) = engine.compact_pending().filter(|_| may_step(engine)) {
+        apply(engine, &Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub });
+        steps += 1;
+    }
+    steps
+}
+
 #[test]
-fn a_compaction_ends_an_export_only_if_it_passes_its_revision() {
-    let mut engine = open(pages_after_deletion(0));
-    let revision = engine.revision();
-    let [kept, mut ended] = [0; 2].map(|_| Export::new(&engine).unwrap());
-    apply(&mut engine, &Command::Put(PutRequest { key: b"later", ..PutRequest::default() }));
-    apply(&mut engine, &Command::Compact { revision });
-    assert!(!export(&mut engine, kept, 100).0.is_empty());
-    apply(&mut engine, &Command::Compact { revision: revision + 1 });
-    assert_eq!(ended.step(&engine, &mut WorkBudget::new(100)), Ok(Err(Reject::Compacted)));
+fn compactions_do_not_change_the_file_until_their_removal_reaches_its_revision() {
+    let write = |engine: &mut Engine<HeapPages>, count: usize| {
+        for number in 0..count {
+            let key = format!("k{:04}", number * number % 301);
+            let value = vec![number as u8; [900, 700, 5_000][number % 3]];
+            let put = PutRequest { key: key.as_bytes(), value: &value, ..PutRequest::default() };
+            apply(engine, &Command::Put(put));
+        }
+    };
+    let delete =
+        Command::DeleteRange(DeleteRangeRequest { key: b"k0100", range_end: b"l", prev_kv: false });
+    for round in 0..24 {
+        let mut engine = open(pages_after_deletion([0, 50][round % 2]));
+        write(&mut engine, 1_000 + 9 * round);
+        if round % 3 == 0 {
+            apply(&mut engine, &delete);
+        }
+        let revision = engine.revision();
+        let [first, second, mut third] = [0; 3].map(|_| Export::new(&engine).unwrap());
+        let (intact, _) = export(&mut engine, first, 100);
+        let mut steps = 0;
+        if round % 5 == 0 {
+            apply(&mut engine, &Command::Compact { revision });
+            steps += remove_while(&mut engine, |_| true);
+        }
+        for _ in 0..2 {
+            write(&mut engine, 400);
+            apply(&mut engine, &delete);
+            let newest = engine.revision();
+            apply(&mut engine, &Command::Compact { revision: newest });
+            steps += remove_while(&mut engine, |it| it.next_step_spares(revision).unwrap());
+        }
+        assert!(2 < steps, "round {round}: older history is removed meanwhile");
+        assert!(export(&mut engine, second, 100).0 == intact, "round {round}");
+        let withheld = remove_while(&mut engine, |it| !it.is_removed(revision));
+        assert!((1..=3).contains(&withheld), "round {round}: {withheld} steps");
+        assert_eq!(third.step(&engine, &mut WorkBudget::new(100)), Ok(Err(Reject::Compacted)));
+    }
 }

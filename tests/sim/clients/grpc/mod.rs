@@ -1,6 +1,7 @@
 //! A gRPC client for the simulator, without I/O.
 //!
 //! `http2` handles frames, flow control and header blocks. `session` handles calls and watches.
+//! `slow_call` handles one streaming call whose client sets the pace.
 //! `request` and `response` convert between the types of the tests' reference model of etcd
 //! (`model`) and etcd's protobuf messages.
 //!
@@ -14,5 +15,6 @@ pub mod http2;
 pub mod request;
 pub mod response;
 pub mod session;
+pub mod slow_call;
 
 pub use session::{GrpcOptions, Session};

@@ -103,7 +103,8 @@ fn decode<M: Message + Default>(message: &[u8]) -> M {
     M::decode(message).expect("members' messages decode")
 }
 
-fn kvs<'a>(decoded: impl IntoIterator<Item = &'a mvccpb::KeyValue>) -> KvList {
+/// Packs decoded key-values.
+pub fn kvs<'a>(decoded: impl IntoIterator<Item = &'a mvccpb::KeyValue>) -> KvList {
     decoded.into_iter().map(kv).collect()
 }
 

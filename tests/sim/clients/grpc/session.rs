@@ -348,7 +348,7 @@ impl Session {
     }
 }
 
-fn decode_percents(text: &str) -> String {
+pub(super) fn decode_percents(text: &str) -> String {
     let mut bytes = Vec::new();
     let mut rest = text.as_bytes();
     while let Some((&first, behind)) = rest.split_first() {

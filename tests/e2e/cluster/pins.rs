@@ -1,0 +1,169 @@
+//! Tests backups that a compaction overtakes: of a shard, from a learner, from a standby, and beside
+//! members of the last release.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use ::tests::check::backups::Backup;
+use ::tests::process::{Cluster, Member, corestone_binary};
+use prost_reflect::DynamicMessage;
+use tonic::Status;
+
+use crate::client::{Client, Metadata, Method};
+use crate::fields::{number, value};
+use crate::query::{RETRY_INTERVAL, assert_same_hash, leader, member_id, retry_rpc};
+use crate::{block_on, corestone, run_exclusively, three_members_on_tmpfs, with_timeout};
+
+/// The keys take more than the flow-control window and what a member sends ahead of it.
+const KEYS: usize = 10;
+const VALUE_BYTES: usize = 500_000;
+const ALL: [usize; 3] = [0, 1, 2];
+
+/// One keyspace or shard of one member.
+struct Target {
+    client: Client,
+    metadata: Metadata,
+}
+
+impl Target {
+    fn new(member: &Member, keyspace: &str) -> Target {
+        let metadata = vec![("corestone-keyspace".to_owned(), keyspace.to_owned())];
+        Target { client: Client::lazy(&member.client_url()), metadata }
+    }
+
+    async fn rpc(&self, name: &str, text: &str) -> Result<DynamicMessage, Status> {
+        let method = Method::named(name);
+        with_timeout(self.client.call(&method, method.request(text), &self.metadata)).await
+    }
+
+    /// Puts the first keys that belong to the shard, and returns the revision.
+    async fn fill(&self, value: &str) -> i64 {
+        let mut revisions = Vec::new();
+        for key in 0..10 * KEYS {
+            match self.rpc("KV.Put", &format!(r#"key: "k{key}" value: "{value}""#)).await {
+                Ok(put) => revisions.push(number(&put, "header.revision")),
+                Err(error) => assert!(error.message().contains("shard"), "{error}"),
+            }
+            if revisions.len() == KEYS {
+                break;
+            }
+        }
+        revisions[KEYS - 1]
+    }
+
+    /// Waits until a read of `revision` succeeds, or is refused as compacted.
+    async fn wait_for(&self, revision: i64, is_compacted: bool) {
+        let range = format!(r#"key: "a" range_end: "b" serializable: true revision: {revision}"#);
+        let is_reached = async || match self.rpc("KV.Range", &range).await {
+            Ok(_) => !is_compacted,
+            Err(error) => is_compacted && error.message().contains("compacted"),
+        };
+        with_timeout(async {
+            while !is_reached().await {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        })
+        .await;
+    }
+
+    async fn wait_for_removal(&self) {
+        let in_use =
+            async || number(&self.rpc("Maintenance.Status", "").await.unwrap(), "dbSizeInUse");
+        with_timeout(async {
+            while VALUE_BYTES as i64 <= in_use().await {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        })
+        .await;
+    }
+}
+
+/// Downloads a backup from `exporter`, while all keys are replaced and compacted through `writer`.
+fn overtaken_backup(writer: &Member, exporter: &Member, keyspace: &str) -> Result<(), Status> {
+    block_on(async {
+        let [writer, reader, exporter] =
+            [writer, exporter, exporter].map(|it| Target::new(it, keyspace));
+        let old = "o".repeat(VALUE_BYTES);
+        let revision = writer.fill(&old).await;
+        reader.wait_for(revision, false).await;
+        let mut pieces =
+            exporter.client.open(&Method::named("Maintenance.Snapshot"), &exporter.metadata);
+        pieces.send("").await;
+        pieces.half_close();
+        let mut next = with_timeout(pieces.receive()).await;
+
+        let compact = format!("revision: {} physical: true", writer.fill("new").await);
+        writer.rpc("KV.Compact", &compact).await.unwrap();
+        reader.wait_for(revision, true).await;
+        // A removal that was not withheld is in the log before these writes.
+        reader.wait_for(writer.fill("newer").await, false).await;
+
+        let mut file = Vec::new();
+        while let Some(piece) = next {
+            file.extend_from_slice(value(&piece?, "blob").as_bytes().unwrap());
+            next = with_timeout(pieces.receive()).await;
+        }
+        let backup = Backup::read(&file).unwrap();
+        assert_eq!((backup.revision, backup.kvs.len()), (revision, KEYS));
+        assert!(backup.kvs.iter().all(|kv| kv.value == old.as_bytes()));
+        reader.wait_for_removal().await;
+        Ok(())
+    })
+}
+
+#[test]
+fn a_backup_of_a_shard_or_from_a_learner_outlasts_a_compaction() {
+    let _guard = run_exclusively();
+    let mut cluster = three_members_on_tmpfs();
+    let (host, port) = cluster.members()[0].binary_address();
+    let mut create = Command::new(corestone_binary());
+    create.args(["ctl", &format!("--endpoints={host}:{port}"), "--command-timeout=30s"]);
+    let created = create.args(["keyspace", "create", "orders", "--shards=2"]).output().unwrap();
+    assert!(created.status.success(), "{created:?}");
+    for exporter in cluster.members() {
+        overtaken_backup(&cluster.members()[0], exporter, "orders/1").unwrap();
+    }
+
+    let candidate = cluster.candidate();
+    let add = format!(r#"peerURLs: "{}" isLearner: true"#, candidate.peer_url());
+    retry_rpc(&cluster.client_url(0), "Cluster.MemberAdd", &add);
+    let learner = cluster.join(&ALL, candidate);
+    cluster.member(learner).wait_until_ready().unwrap();
+    overtaken_backup(&cluster.members()[0], &cluster.members()[learner], "default").unwrap();
+}
+
+#[test]
+fn a_backup_from_a_standby_outlasts_its_sources_compaction() {
+    let _guard = run_exclusively();
+    let source = Member::start(&corestone(), &[]);
+    let standby = Member::start(&corestone(), &[&format!("--follow={}", source.client_url())]);
+    overtaken_backup(&source, &standby, "default").unwrap();
+}
+
+#[test]
+fn members_of_the_last_release_are_sent_no_pins() {
+    let Some(released) = std::env::var_os("CORESTONE_TEST_RELEASED").map(PathBuf::from) else {
+        return println!("skipped: CORESTONE_TEST_RELEASED does not name the last release's build");
+    };
+    let _guard = run_exclusively();
+    let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
+    cluster.use_tmpfs();
+    ALL.iter().for_each(|number| cluster.member(*number).set_binary(Some(&released)));
+    cluster.bootstrap().unwrap();
+    for number in [1, 2] {
+        let member = cluster.member(number);
+        member.terminate();
+        member.set_binary(None);
+        member.restart();
+    }
+    let [old_leader, new_leader] = [0, 1].map(|number| {
+        let target = format!("targetID: {}", member_id(&cluster.client_url(number)));
+        retry_rpc(&cluster.client_url(leader(&cluster, &ALL)), "Maintenance.MoveLeader", &target);
+        overtaken_backup(&cluster.members()[number], &cluster.members()[2], "default")
+    });
+    let error = old_leader.unwrap_err();
+    assert!(error.message().contains("the leader runs an older release"), "{error}");
+    new_leader.unwrap();
+    assert_same_hash(&cluster, &ALL);
+    assert!(!cluster.members()[0].log().contains("protocol error"));
+}
