@@ -25,11 +25,11 @@ use super::quoted::Quoted;
 /// The authentication state of a backup.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Accounts {
-    is_enabled: bool,
-    revision: u64,
-    /// Sorted by name.
-    roles: Vec<Role>,
-    users: Vec<User>,
+    pub is_enabled: bool,
+    pub revision: u64,
+    /// Sorted by name, as the users are.
+    pub roles: Vec<Role>,
+    pub users: Vec<User>,
 }
 
 /// The user or role that an error or warning is about.

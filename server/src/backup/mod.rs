@@ -110,8 +110,8 @@ pub(crate) struct MemberArguments {
     /// Further keyspaces that the member will run with, as NAME=URL,...; they start empty
     #[arg(long)]
     listen_keyspace_urls: Option<String>,
-    /// Raise the revision by this much, so that it does not go back for clients of the old cluster;
-    /// requires --mark-compacted
+    /// Raise the revision by this much, and the term by a million, so that neither goes back for
+    /// clients of the old cluster; requires --mark-compacted
     #[arg(long, default_value_t = 0)]
     bump_revision: u64,
     /// Compact at the raised revision, so that watchers must list again; requires --bump-revision
@@ -226,7 +226,7 @@ pub(crate) fn restore_member(
     let destination = destination.prepare(&settings)?;
     let fill = |store: &mut _| restore::fill(store, &backup, &contents, bump);
     let built = restore::build_member(&settings, &destination, fill);
-    let restore::Restored { revision, warnings } = built
+    let restore::Restored { revision, warnings, .. } = built
         .and_then(|restored| destination.finish().map(|()| restored))
         .inspect_err(|_| destination.roll_back())?;
     for warning in warnings {

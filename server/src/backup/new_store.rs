@@ -17,7 +17,8 @@ use crate::driver::pages::page_file::PageFileMap;
 use crate::driver::pages::page_worker::{PageJob, PageWorker};
 use crate::driver::workers::thread::Worker;
 
-/// The Raft term of everything restored from a backup. Every elected leader has a higher term.
+/// The Raft term of the entries that fill a store. The member's own term is only in its WAL, so that
+/// members with different terms still have identical pages.
 pub(crate) const TERM: u64 = 1;
 
 /// A store that is being filled, and the worker that writes its pages synchronously.

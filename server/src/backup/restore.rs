@@ -33,11 +33,18 @@ use crate::identity::Identity;
 use crate::machine::Cpus;
 use crate::shard_config::shard_config;
 
+/// What `--bump-revision` adds to the term: more elections than a cluster has after a backup.
+const TERM_BUMP: u64 = 1_000_000;
+/// A higher term is from a corrupt file, and could overflow.
+const TERM_MAX: u64 = 1 << 62;
+
 /// The result of a restore.
 #[derive(Debug)]
 pub(crate) struct Restored {
     /// The new store's revision.
     pub revision: i64,
+    /// The Raft term that clients may have seen. The member's first election raises it.
+    pub term: u64,
     /// How and why the store differs from the backup.
     pub warnings: Vec<String>,
 }
@@ -79,8 +86,18 @@ pub(crate) fn build_as(
     store.checkpoint()?;
     let last = EntryId { index: store.engine.applied_index(), term: TERM };
     drop(store);
-    write_initial_wal(&wal_path, last)?;
+    write_initial_wal(&wal_path, Some(last), restored.term)?;
     Ok(restored)
+}
+
+/// Builds a member that has reached `term`, and will receive its store from the leader.
+pub(crate) fn build_empty(
+    destination: &Destination<'_>,
+    identity: Identity,
+    term: u64,
+) -> Result<(), SnapshotError> {
+    let (_directory, wal_path) = destination.begin_member(identity)?;
+    write_initial_wal(&wal_path, None, term)
 }
 
 /// Loads a backup into an empty store. A `revision` above the backup's is marked as compacted.
@@ -90,7 +107,27 @@ pub(crate) fn fill(
     contents: &Contents,
     revision: i64,
 ) -> Result<Restored, SnapshotError> {
-    let mut warnings = Vec::new();
+    let mut warnings = fill_keys(store, backup, contents, revision)?;
+    contents.accounts.restore(backup, store, &mut warnings)?;
+    let bump = if contents.revision < revision { TERM_BUMP } else { 0 };
+    let term = contents.term.saturating_add(bump);
+    Ok(Restored { revision: store.engine.revision(), term, warnings })
+}
+
+/// Like [`fill`], without the users and roles. Returns the warnings.
+pub(crate) fn fill_keys(
+    store: &mut NewStore,
+    backup: &BackupFile,
+    contents: &Contents,
+    revision: i64,
+) -> Result<Vec<String>, SnapshotError> {
+    let mut warnings = Vec::from_iter(contents.bumped_to.map(|bumped_to| {
+        format!(
+            "HashKV will differ from etcd's, although no key does: etcd also hashes a marker that \
+             --bump-revision left at revision {bumped_to}. To check the data, compare the output of \
+             `etcdctl get '' --prefix` instead"
+        )
+    }));
     for (id, ttl_s) in &contents.leases {
         store.apply(&Command::LeaseGrant { id: *id, ttl_s: *ttl_s })?;
     }
@@ -104,12 +141,11 @@ pub(crate) fn fill(
     let (revision, compact_revision) = contents.revisions(revision, &mut warnings);
     store.engine.load_revision(revision);
     store.compact(compact_revision)?;
-    contents.accounts.restore(backup, store, &mut warnings)?;
-    Ok(Restored { revision: store.engine.revision(), warnings })
+    Ok(warnings)
 }
 
-/// Writes a WAL that only records that everything up to `last` is in the page file.
-fn write_initial_wal(path: &Path, last: EntryId) -> Result<(), SnapshotError> {
+/// Writes a WAL that only records the term, and that everything up to `last` is in the page file.
+fn write_initial_wal(path: &Path, last: Option<EntryId>, term: u64) -> Result<(), SnapshotError> {
     let directory = WalDirectory::open(path, None).map_err(system("open the WAL directory"))?;
     let log_id = LogId(random_u64().map_err(system("read /dev/urandom"))?);
     let mut writer = Writer::new(Start::fresh(log_id, RunNumber(1)));
@@ -119,8 +155,11 @@ fn write_initial_wal(path: &Path, last: EntryId) -> Result<(), SnapshotError> {
     let ready = directory.worker(None).work(job)?.expect("a Prepare job returns a segment");
     writer.segment_ready(segment);
     let group = GroupId(DEFAULT_GROUP);
-    writer.append_hard_state(group, HardState { term: last.term, vote: 0, commit: last.index });
-    writer.append_checkpoint(group, last);
+    let (term, commit) = (term.clamp(TERM, TERM_MAX), last.map_or(0, |last| last.index));
+    writer.append_hard_state(group, HardState { term, vote: 0, commit });
+    if let Some(last) = last {
+        writer.append_checkpoint(group, last);
+    }
     let fault = |error| Fault::WalSegment { segment: segment.0, error };
     // End with an empty frame, which proves to recovery that the previous frame was synced.
     while !writer.is_empty() || writer.needs_sync_marker() {

@@ -154,6 +154,18 @@ fn events_from(store: &NewStore, revision: i64) -> Result<Vec<String>, Reject> {
 }
 
 #[test]
+fn a_bump_marker_is_reported_and_an_unnamed_deletion_is_not() {
+    let marked = |backup: Backup, main| {
+        backup.with(record::KEYS, &RevisionKey { main, sub: 0 }.encode(), b"").compacted(main)
+    };
+    let (_, bumped) =
+        marked(marked(Backup::new(), 50), 90).put(91, 0, b"a", b"").restore().unwrap();
+    assert!(bumped.warnings[0].contains("--bump-revision left at revision 90"), "{bumped:?}");
+    let (_, plain) = Backup::new().delete(5, 0, b"").compacted(5).restore().unwrap();
+    assert!(plain.warnings.is_empty(), "{plain:?}");
+}
+
+#[test]
 fn deletions_at_the_compact_revision_are_events_until_the_next_compaction() {
     let long = [b'l'; 600];
     let backup = Backup::new().put(2, 0, b"old", b"").delete(3, 0, b"older").compacted(9);

@@ -2,8 +2,9 @@
 //!
 //! Before 3.6, etcd takes its members from the *v2 store*, a JSON tree in the newest `.snap` file,
 //! and from the membership changes after it. The database's copy may be wrong there: it can miss a
-//! promotion, or keep the members from before a restore. Later releases still write that file, so
-//! the database's copy is used only where the file is missing.
+//! promotion, or keep the members from before a restore. Later releases still write that file. Like
+//! etcd, this module passes over a missing or corrupt file, and takes an older one or the whole log.
+//! The database's copy is the last resort.
 //!
 //! Invariants:
 //! - A change that etcd rejects when it applies it has no effect here either.
@@ -21,6 +22,7 @@ use serde::Deserialize;
 
 use super::ImportError;
 use super::original::Original;
+use super::wal::Position;
 use crate::backup::file::BackupFile;
 use crate::identity::KnownMember;
 
@@ -109,19 +111,8 @@ impl Membership {
         learners_max: usize,
     ) -> Result<Membership, ImportError> {
         let (log, stored) = (&original.log, Membership::in_database(&original.database)?);
-        let name = format!("snap/{:016x}-{:016x}.snap", log.snapshot.term, log.snapshot.index);
-        let file = path.join(name);
-        let (mut membership, index) = match std::fs::read(&file) {
-            _ if log.snapshot.index == 0 => (Membership::default(), 0),
-            Ok(bytes) => {
-                let corrupt = || ImportError::corrupt(&file)("it is corrupt".to_owned());
-                (Membership::in_snapshot(&bytes).ok_or_else(corrupt)?, log.snapshot.index)
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                (stored.clone(), original.applied.index)
-            }
-            Err(error) => return Err(ImportError::unreadable(&file, error)),
-        };
+        let (mut membership, index) = Membership::in_newest_snapshot(&log.usable_snapshots, path)?
+            .unwrap_or_else(|| (stored.clone(), original.applied.index));
         for entry in log.entries.iter().filter(|it| it.is_member_change() && index < it.index) {
             let reason = || format!("the membership change in entry {} is corrupt", entry.index);
             let applied = membership.apply(&entry.data, &stored, learners_max);
@@ -155,6 +146,26 @@ impl Membership {
             Ok(())
         })?;
         Ok(membership)
+    }
+
+    /// The members in the first of `snapshots` that has an intact file, and its index.
+    fn in_newest_snapshot(
+        snapshots: &[Position],
+        path: &Path,
+    ) -> Result<Option<(Membership, u64)>, ImportError> {
+        for &Position { term, index } in snapshots {
+            let file = path.join(format!("snap/{term:016x}-{index:016x}.snap"));
+            let found = match std::fs::read(&file) {
+                _ if index == 0 => Some(Membership::default()),
+                Ok(bytes) => Membership::in_snapshot(&bytes),
+                Err(error) if error.kind() == ErrorKind::NotFound => None,
+                Err(error) => return Err(ImportError::unreadable(&file, error)),
+            };
+            if let Some(membership) = found {
+                return Ok(Some((membership, index)));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns `None` if the file is corrupt.

@@ -8,6 +8,8 @@
 //! - etcd's files are only read.
 //! - The member is built in a staging directory, and its identity file is put in place last. An
 //!   import that is killed at any point leaves no member, and the next start repeats it.
+//! - Every member continues from its own term in etcd, even if it starts empty. A majority has seen
+//!   the term of etcd's last leader, so the next leader's term is higher.
 //! - A member does not start beside etcd's data if that has changed since the import.
 //!
 //! Source: docs/import.md.
@@ -167,7 +169,8 @@ impl Import<'_> {
             return Err(ImportError::OtherBackup);
         } else {
             self.destination.clear()?;
-            self.destination.begin_member(Identity { epoch, ..self.identity(true)? })?;
+            let identity = Identity { epoch, ..self.identity(true)? };
+            restore::build_empty(&self.destination, identity, self.original.term())?;
             let message = "etcd's data on this member differs from the store that the members \
                            agreed on; receiving that store from the leader";
             self.logger.info(message, &fields);
@@ -197,7 +200,7 @@ impl Import<'_> {
         let voters: Vec<_> = membership.voters().map(initial).collect();
         let mut fingerprint = 0;
         let fill = |new: &mut NewStore| {
-            let restored = store::fill(new, original, membership, settings.password_cost)?;
+            let restored = store::fill(new, original, membership, settings)?;
             fingerprint = new.fingerprint()?;
             Ok(restored)
         };

@@ -100,6 +100,11 @@ impl Location {
 }
 
 impl Original {
+    /// The highest Raft term that the member has seen.
+    pub fn term(&self) -> u64 {
+        self.log.term.max(self.log.last.term).max(self.applied.term)
+    }
+
     /// The end of the member's log. A database from the leader may be ahead of the WAL.
     pub fn last(&self) -> Position {
         let Position { term, index } = self.log.last;

@@ -6,25 +6,23 @@
 //!
 //! Invariant: the members have no client URLs until they have run as corestone and published them.
 
-use api::{AlarmAction, AlarmType, Command, Response};
-use engine::auth::ROOT;
-use net::etcd::proto::etcdserverpb::AlarmMember;
-use prost::Message;
+use api::{Command, Response};
 
 use super::members::Membership;
 use super::original::Original;
-use super::replay::{self, alarm_type, apply_as};
+use super::replay::Replay;
 use crate::backup::SnapshotError;
 use crate::backup::contents::Contents;
 use crate::backup::new_store::NewStore;
 use crate::backup::restore::{self, Restored};
+use crate::config::Settings;
 
 /// Loads `original` into `store`, which lists the voters of `membership` and is otherwise empty.
 pub(super) fn fill(
     store: &mut NewStore,
     original: &Original,
     membership: &Membership,
-    password_cost: u32,
+    settings: &Settings,
 ) -> Result<Restored, SnapshotError> {
     let database = &original.database;
     for command in other_members(membership) {
@@ -32,29 +30,18 @@ pub(super) fn fill(
             return Err(database.refuse("its members have conflicting IDs or peer URLs"));
         }
     }
-    let mut warnings = restore::fill(store, database, &Contents::read(database)?, 0)?.warnings;
-    // The alarms decide which of the later entries etcd rejects.
-    database.for_each("alarm", |key, _| {
-        let corrupt = |_| database.refuse("an alarm's record is corrupt");
-        let AlarmMember { member_id, alarm } = AlarmMember::decode(key).map_err(corrupt)?;
-        let Some(alarm) = alarm_type(alarm) else { return Ok(()) };
-        apply_as(store, ROOT, Command::Alarm { action: AlarmAction::Activate, member_id, alarm })
-    })?;
+    let contents = Contents::read(database)?;
+    let mut warnings = restore::fill_keys(store, database, &contents, 0)?;
+    let mut replay = Replay::new(store, database, contents, settings)?;
     let entries = original.log.entries.iter().filter(|entry| !entry.is_member_change());
     for entry in entries.filter(|entry| original.applied.index < entry.index) {
-        replay::apply(store, &entry.data, password_cost).map_err(|error| {
-            database.refuse(format_args!(
-                "it lacks entry {} of the WAL, which cannot be applied: {error}; start etcd, wait \
-                 until it is healthy, and stop it with SIGTERM",
-                entry.index
-            ))
-        })?;
+        replay.apply(entry)?;
     }
-    review_alarms(store, &mut warnings)?;
-    if membership.has_v2_keys {
+    replay.finish(&mut warnings)?;
+    if membership.has_v2_keys || original.log.has_v2_writes {
         warnings.push("the keys of etcd's v2 API are left out".to_owned());
     }
-    Ok(Restored { revision: store.engine.revision(), warnings })
+    Ok(Restored { revision: store.engine.revision(), term: original.term(), warnings })
 }
 
 /// The commands that record the removed IDs and the learners.
@@ -73,22 +60,4 @@ fn other_members(membership: &Membership) -> Vec<Command<'_>> {
         commands.push(Command::MemberPublish { member_id, name, client_urls, binary_urls });
     }
     commands
-}
-
-/// Clears NOSPACE, which was about the size of etcd's file. CORRUPT is about the data, and stays.
-fn review_alarms(store: &mut NewStore, warnings: &mut Vec<String>) -> Result<(), SnapshotError> {
-    for (member_id, alarm) in store.engine.alarms().to_vec() {
-        let outcome = match alarm {
-            AlarmType::NoSpace => {
-                let action = AlarmAction::Deactivate;
-                apply_as(store, ROOT, Command::Alarm { action, member_id, alarm })?;
-                "NOSPACE is cleared; it is raised again if the new store exceeds its quota"
-            }
-            AlarmType::Corrupt => {
-                "CORRUPT is kept; check the data, then run `corestone ctl alarm disarm`"
-            }
-        };
-        warnings.push(format!("member {member_id:x}: the alarm {outcome}"));
-    }
-    Ok(())
 }

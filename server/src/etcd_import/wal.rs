@@ -37,6 +37,21 @@ impl Entry {
     pub fn is_member_change(&self) -> bool {
         self.kind == ENTRY_MEMBER_CHANGE
     }
+
+    /// The keys of clients are below `/1` in the v2 store.
+    fn is_v2_write(&self) -> bool {
+        let request = V2Request::decode(&self.data[..]);
+        request
+            .is_ok_and(|it| ["PUT", "POST"].contains(&&*it.method) && it.path.starts_with(b"/1/"))
+    }
+}
+
+#[derive(Message)]
+struct V2Request {
+    #[prost(string, tag = "2")]
+    method: String,
+    #[prost(bytes, tag = "3")]
+    path: Vec<u8>,
 }
 
 /// A place in etcd's log. The order is Raft's: the greater one is more up to date.
@@ -55,11 +70,17 @@ pub(super) struct Log {
     pub cluster_id: u64,
     /// The newest committed snapshot; zeros if there is none.
     pub snapshot: Position,
+    /// The snapshots after which the WAL has every entry, newest first.
+    pub usable_snapshots: Vec<Position>,
+    /// The member's current term.
+    pub term: u64,
+    /// Whether a client has written a key with the v2 API.
+    pub has_v2_writes: bool,
     /// The end of the log.
     pub last: Position,
     /// The highest index that this member knew to be committed.
     pub commit_index: u64,
-    /// The membership changes after the snapshot, and all entries above the database's index.
+    /// The membership changes, and all entries above the database's index.
     pub entries: Vec<Entry>,
     /// Whether the WAL is as `etcdutl snapshot restore` writes it, with no election since.
     pub is_fresh_restore: bool,
@@ -176,6 +197,9 @@ struct LogReader {
     ids: Option<(u64, u64)>,
     state: HardState,
     snapshots: Vec<Position>,
+    /// The indexes of the snapshots that came from a leader, and replaced the log before them.
+    received: Vec<u64>,
+    has_v2_writes: bool,
     /// The entries from this index to `last` were read without a gap.
     first_index: u64,
     last: Position,
@@ -237,7 +261,13 @@ impl LogReader {
                 self.on_entry(Entry::decode(data).ok().filter(is_valid)?);
             }
             RECORD_STATE => self.state = HardState::decode(data).ok()?,
-            RECORD_SNAPSHOT => self.snapshots.push(Position::decode(data).ok()?),
+            RECORD_SNAPSHOT => {
+                let snapshot = Position::decode(data).ok()?;
+                let is_own = snapshot.index <= self.state.commit.min(self.last.index)
+                    && snapshot.term <= self.last.term;
+                self.received.extend((!is_own).then_some(snapshot.index));
+                self.snapshots.push(snapshot);
+            }
             RECORD_CRC => {}
             _ => return None,
         }
@@ -254,6 +284,7 @@ impl LogReader {
             self.kept_bytes -= old.data.len() as u64;
         }
         self.last = Position { term: entry.term, index: entry.index };
+        self.has_v2_writes |= entry.is_v2_write();
         if entry.is_member_change() || self.applied_index < entry.index {
             self.kept_bytes += entry.data.len() as u64;
             self.kept.push(entry);
@@ -267,7 +298,10 @@ impl LogReader {
         let committed = self.snapshots.iter().filter(|it| it.index <= commit_index);
         let snapshot = committed.max_by_key(|it| it.index).copied().unwrap_or_default();
         // Entries of an earlier term are left from a log that the snapshot has replaced.
-        self.kept.retain(|entry| snapshot.index < entry.index && snapshot.term <= entry.term);
+        self.kept.retain(|entry| match entry.index <= snapshot.index {
+            true => entry.is_member_change(),
+            false => snapshot.term <= entry.term,
+        });
         let last = self.last.max(snapshot);
         if snapshot.index < last.index && snapshot.index + 1 < self.first_index {
             let (first, end) = (snapshot.index + 1, self.first_index - 1);
@@ -277,8 +311,21 @@ impl LogReader {
             return Err(format!("the committed entries after {} are missing", last.index));
         }
         let is_fresh_restore = self.state.term == 1 && 0 < snapshot.index && snapshot == last;
-        let entries = self.kept;
-        Ok(Log { member_id, cluster_id, snapshot, last, commit_index, entries, is_fresh_restore })
+        let received = self.received.iter().copied().filter(|index| *index <= snapshot.index);
+        let oldest = received.fold(self.first_index.saturating_sub(1), u64::max);
+        let older = self.snapshots.iter().filter(|it| (oldest..snapshot.index).contains(&it.index));
+        Ok(Log {
+            member_id,
+            cluster_id,
+            snapshot,
+            usable_snapshots: [snapshot].into_iter().chain(older.rev().copied()).collect(),
+            term: self.state.term,
+            has_v2_writes: self.has_v2_writes,
+            last,
+            commit_index,
+            entries: self.kept,
+            is_fresh_restore,
+        })
     }
 }
 
@@ -372,6 +419,28 @@ mod tests {
         assert_eq!((places(&log), log.last), (vec![], Position { term: 3, index: 4 }));
         let log = parse(&writer.snapshot(3, 20).commit(3, 20).entries(3, 21..=21).bytes, 2, true);
         assert_eq!(places(&log.unwrap()), [(3, 21)]);
+    }
+
+    #[test]
+    fn older_snapshots_are_usable_back_to_one_from_the_leader() {
+        let usable = |writer: &Writer| {
+            let snapshots = parse(&writer.bytes, 9, true).unwrap().usable_snapshots;
+            Vec::from_iter(snapshots.iter().map(|it| it.index))
+        };
+        let mut writer = Writer::new();
+        writer.entries(2, 1..=6).commit(2, 4).snapshot(2, 2).snapshot(2, 4).snapshot(3, 6);
+        assert_eq!(usable(&writer), [4, 2, 0]);
+        assert_eq!(usable(writer.entries(3, 7..=8).commit(3, 8).snapshot(3, 8)), [8, 6]);
+    }
+
+    #[test]
+    fn a_clients_write_to_the_v2_store_is_noticed() {
+        for (path, is_noticed) in [("/0/version", false), ("/1/key", true)] {
+            let data = V2Request { method: "PUT".into(), path: path.into() }.encode_to_vec();
+            let entry = Entry { kind: ENTRY_NORMAL, term: 2, index: 1, data }.encode_to_vec();
+            let log = parse(&Writer::new().record(RECORD_ENTRY, entry).bytes, 1, true).unwrap();
+            assert_eq!(log.has_v2_writes, is_noticed);
+        }
     }
 
     #[test]

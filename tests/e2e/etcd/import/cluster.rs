@@ -15,7 +15,7 @@ use crate::fields::id;
 use crate::{block_on, real_etcd};
 
 const KEPT: &str = "imported etcd's data";
-const REPLACED: &str = "receiving that store from the leader";
+pub(super) const REPLACED: &str = "receiving that store from the leader";
 
 fn start(etcd: &Program) -> Cluster {
     let cluster = Cluster::start(etcd, 3, FLAGS);
@@ -30,7 +30,7 @@ fn start(etcd: &Program) -> Cluster {
 }
 
 /// Starts these members as corestone, and waits until they serve.
-fn import(cluster: &mut Cluster, numbers: &[usize]) {
+pub(super) fn import(cluster: &mut Cluster, numbers: &[usize]) {
     for &number in numbers {
         let member = cluster.member(number);
         if !member.is_running() {

@@ -1,10 +1,13 @@
 //! Tests starting corestone on the data directories of real etcd members.
 //!
 //! Each test asks etcd for everything that an import must keep, and expects the same responses from
-//! corestone. `CORESTONE_TEST_OLDER_ETCD` adds older releases, as binaries separated by colons.
+//! corestone. `CORESTONE_TEST_OLDER_ETCD` adds older releases, as binaries separated by colons, and
+//! `CORESTONE_TEST_ETCD_3_4` adds etcd 3.4.
 
 mod cluster;
+mod rules;
 mod single;
+mod terms;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,7 +28,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The installed releases of etcd.
 fn releases() -> Vec<Program> {
     let older = std::env::var_os("CORESTONE_TEST_OLDER_ETCD").unwrap_or_default();
-    let older = std::env::split_paths(&older).filter(|path| !path.as_os_str().is_empty());
+    let oldest = std::env::var_os("CORESTONE_TEST_ETCD_3_4").map(PathBuf::from);
+    let older =
+        std::env::split_paths(&older).chain(oldest).filter(|path| !path.as_os_str().is_empty());
     real_etcd().into_iter().chain(older.map(Program::Etcd)).collect()
 }
 

@@ -63,7 +63,7 @@ fn change_everything(member: &Member) {
     });
 }
 
-fn database_of(member: &Member) -> PathBuf {
+pub(super) fn database_of(member: &Member) -> PathBuf {
     member.data_directory().join("member/snap/db")
 }
 
@@ -281,6 +281,28 @@ fn an_import_that_is_killed_at_any_moment_is_finished_by_the_next_start() {
 }
 
 #[test]
+fn empty_and_corrupt_snap_files_are_passed_over() {
+    for etcd in releases() {
+        let mut member = Member::start(&etcd, &[FLAGS, &["--snapshot-count=7"]].concat());
+        change_everything(&member);
+        let expected = state_of(&member);
+        member.terminate();
+        switch_to_corestone(&mut member);
+        let data = member.data_directory();
+        let files = etcd_files(&[&data.join("member/snap")]).into_keys().rev();
+        let files =
+            Vec::from_iter(files.filter(|it| it.extension().is_some_and(|it| it == "snap")));
+        for (broken, contents) in [(&files[..1], ""), (&files[..], "noise")] {
+            broken.iter().for_each(|path| std::fs::write(path, contents).unwrap());
+            member.restart();
+            assert_eq!(state_of(&member), expected, "{etcd:?}");
+            member.kill();
+            remove_import(&member, &data);
+        }
+    }
+}
+
+#[test]
 fn corrupt_files_are_refused_without_a_panic_and_leave_no_member() {
     let Some(etcd) = real_etcd() else { return };
     let mut member = Member::unstarted(&etcd, FLAGS);
@@ -292,7 +314,7 @@ fn corrupt_files_are_refused_without_a_panic_and_leave_no_member() {
     let data = member.data_directory();
     let files = etcd_files(&[&data]);
     let newest = |end: &str| files.keys().rfind(|it| it.to_str().unwrap().ends_with(end)).unwrap();
-    for path in [newest("/db"), newest(".snap"), newest(".wal")] {
+    for path in [newest("/db"), newest(".wal")] {
         let mut whole = std::fs::read(path).unwrap();
         // Drop the zeros that etcd allocates ahead.
         whole.truncate(1 << 20);
