@@ -137,3 +137,60 @@ groups:
           severity: info
         annotations:
           summary: "All members of {{ $labels.job }} support a higher cluster version. Run `corestone ctl cluster upgrade`."
+
+  # These need a scrape of `corestone backup run --listen-metrics`.
+  - name: corestone-backup
+    rules:
+      - alert: CorestoneBackupNotRestorable
+        expr: corestone_backup_restorable == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The archive of keyspace {{ $labels.keyspace }} lacks a file that a restore of its current data needs. Read the backup's log."
+
+      - alert: CorestoneBackupLagging
+        expr: corestone_backup_lag_seconds > 60
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The archive of keyspace {{ $labels.keyspace }} is over 60 s behind. Read the backup's log."
+
+      - alert: CorestoneBackupFilesMissing
+        expr: corestone_backup_missing_files > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The archive of keyspace {{ $labels.keyspace }} has lost files. Run `corestone backup verify`."
+
+      - alert: CorestoneBackupGap
+        expr: increase(corestone_backup_gaps_total[1h]) > 0 or (corestone_backup_gaps_total > 0 unless corestone_backup_gaps_total offset 1h)
+        labels:
+          severity: warning
+        annotations:
+          summary: "The archive of keyspace {{ $labels.keyspace }} has a gap or a new timeline. Run `corestone backup list`."
+
+      - alert: CorestoneBackupClockWrong
+        expr: corestone_backup_clock_trusted == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Restores of keyspace {{ $labels.keyspace }} to the current time are refused. Check the clocks of the backup's host and storage."
+
+      - alert: CorestoneBackupKeyspacesUnknown
+        expr: corestone_backup_keyspace_list_age_seconds > 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot list the keyspaces, so new ones are not backed up. Check its --endpoints."
+
+      - alert: CorestoneBackupDown
+        expr: up == 0 and on (job, instance) max_over_time(corestone_backup_keyspace_list_age_seconds[7d])
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The continuous backup at {{ $labels.instance }} is down. Read the end of its log, and start it."

@@ -241,3 +241,95 @@ tests:
             exp_annotations:
               summary: "a dropped lines of its audit log. Check the disk of --audit-log."
       - { alertname: CorestoneAuditLinesDropped, eval_time: 80m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_backup_restorable{job="c",instance="a",keyspace="k"}', values: 1 0x20 }
+      - { series: 'corestone_backup_restorable{job="c",instance="b",keyspace="k"}', values: 1 0 0 1x18 }
+    alert_rule_test:
+      - { alertname: CorestoneBackupNotRestorable, eval_time: 4m, exp_alerts: [] }
+      - alertname: CorestoneBackupNotRestorable
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: c, instance: a, keyspace: k }
+            exp_annotations:
+              summary: "The archive of keyspace k lacks a file that a restore of its current data needs. Read the backup's log."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_backup_lag_seconds{job="c",instance="a",keyspace="k"}', values: 0+60x20 }
+      - { series: 'corestone_backup_lag_seconds{job="c",instance="b",keyspace="k"}', values: 0 90 2x18 }
+    alert_rule_test:
+      - { alertname: CorestoneBackupLagging, eval_time: 4m, exp_alerts: [] }
+      - alertname: CorestoneBackupLagging
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: c, instance: a, keyspace: k }
+            exp_annotations:
+              summary: "The archive of keyspace k is over 60 s behind. Read the backup's log."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_backup_missing_files{job="c",instance="a",keyspace="k"}', values: 0x5 3x15 }
+      - { series: 'corestone_backup_missing_files{job="c",instance="b",keyspace="k"}', values: 0x20 }
+    alert_rule_test:
+      - { alertname: CorestoneBackupFilesMissing, eval_time: 4m, exp_alerts: [] }
+      - alertname: CorestoneBackupFilesMissing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a, keyspace: k }
+            exp_annotations:
+              summary: "The archive of keyspace k has lost files. Run `corestone backup verify`."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_backup_gaps_total{job="c",instance="a",keyspace="k"}', values: _x5 1x15 }
+      - { series: 'corestone_backup_gaps_total{job="c",instance="b",keyspace="k"}', values: 0x20 }
+    alert_rule_test:
+      - { alertname: CorestoneBackupGap, eval_time: 4m, exp_alerts: [] }
+      - alertname: CorestoneBackupGap
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a, keyspace: k }
+            exp_annotations:
+              summary: "The archive of keyspace k has a gap or a new timeline. Run `corestone backup list`."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_backup_clock_trusted{job="c",instance="a",keyspace="k"}', values: 1 0x20 }
+      - { series: 'corestone_backup_clock_trusted{job="c",instance="b",keyspace="k"}', values: 1 0 1x18 }
+    alert_rule_test:
+      - { alertname: CorestoneBackupClockWrong, eval_time: 4m, exp_alerts: [] }
+      - alertname: CorestoneBackupClockWrong
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a, keyspace: k }
+            exp_annotations:
+              summary: "Restores of keyspace k to the current time are refused. Check the clocks of the backup's host and storage."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_backup_keyspace_list_age_seconds{job="c",instance="a"}', values: 0+60x20 }
+      - { series: 'corestone_backup_keyspace_list_age_seconds{job="c",instance="b"}', values: 1x20 }
+    alert_rule_test:
+      - { alertname: CorestoneBackupKeyspacesUnknown, eval_time: 4m, exp_alerts: [] }
+      - alertname: CorestoneBackupKeyspacesUnknown
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a }
+            exp_annotations:
+              summary: "a cannot list the keyspaces, so new ones are not backed up. Check its --endpoints."
+
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="c",instance="a"}', values: 1 0x20 }
+      - { series: 'up{job="c",instance="b"}', values: 1 0x20 }
+      - { series: 'corestone_backup_keyspace_list_age_seconds{job="c",instance="a"}', values: 1 stale }
+    alert_rule_test:
+      - { alertname: CorestoneBackupDown, eval_time: 4m, exp_alerts: [] }
+      - alertname: CorestoneBackupDown
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: c, instance: a }
+            exp_annotations:
+              summary: "The continuous backup at a is down. Read the end of its log, and start it."

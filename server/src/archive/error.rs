@@ -57,3 +57,8 @@ pub(super) fn defect_of<T>(
         other => other.map(Ok),
     }
 }
+
+/// Runs long work on another thread, so that the other groups are followed meanwhile.
+pub(super) async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(work).await.expect("a panic ends the process")
+}

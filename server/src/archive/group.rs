@@ -1,7 +1,8 @@
 //! The name of a *group*, which is an unsharded keyspace or one shard, and the paths of its files in
 //! an archive.
 //!
-//! Invariant: a keyspace that is dropped and created again has another ID, and so other paths.
+//! A keyspace that is dropped and created again has another ID, and so other paths. A restored cluster
+//! may use an ID again; that keyspace then begins a timeline under the same paths.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,8 +20,8 @@ pub(super) struct Group {
     pub keyspace: String,
     /// The ID that `corestone ctl keyspace list` shows, or 0 for the default keyspace.
     pub id: u64,
-    pub shard: u16,
     pub shards: u16,
+    pub shard: u16,
 }
 
 impl Group {
@@ -30,6 +31,11 @@ impl Group {
 
     pub(super) fn is_default(&self) -> bool {
         self.keyspace == DEFAULT_KEYSPACE
+    }
+
+    /// Whether both are shards of one keyspace. Such groups are neighbours when sorted.
+    pub(super) fn is_sibling_of(&self, other: &Group) -> bool {
+        (&self.keyspace, self.id, self.shards) == (&other.keyspace, other.id, other.shards)
     }
 
     pub(super) fn directory_name(&self) -> String {

@@ -3,15 +3,18 @@
 //!
 //! Each keyspace or shard, here called a *group*, has its own series of numbered *segments*. They
 //! hold its revisions, and refer to *bases*, which are ordinary backup files. A restore applies the
-//! segments to a base. `docs/format/archive.md` describes the files.
+//! segments to a base. When the group's history is replaced, the series begins a new *timeline*.
+//! `docs/format/archive.md` describes the files.
 //!
 //! Invariants:
-//! - A file in the archive never changes, and only `run` creates or removes files.
+//! - A segment or base never changes, and only `run` creates or removes files.
 //! - A missing or corrupt file that a restore needs ends the restore with an error that names it.
 
+mod choice;
 mod error;
 mod group;
 mod moment;
+mod periods;
 mod rebuild;
 mod report;
 mod restore;
@@ -39,7 +42,7 @@ use survey::Depth;
 #[command(name = "corestone backup", subcommand_required = true, arg_required_else_help = true)]
 #[command(max_term_width = 100)]
 struct BackupArguments {
-    /// Where to keep temporary files; it needs space for two backups [default: $TMPDIR, or /tmp]
+    /// Where to keep temporary files; it needs space for three backups [default: $TMPDIR, or /tmp]
     #[arg(long, global = true, value_name = "DIR")]
     temp_dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -71,6 +74,9 @@ struct SurveyArguments {
     /// Only this keyspace, or NAME/SHARD for one of its shards [default: all]
     #[arg(long, value_name = "NAME")]
     keyspace: Option<group::Selector>,
+    /// Only this timeline [default: all]
+    #[arg(long, value_name = "NAME", value_parser = series::parse_timeline)]
+    timeline: Option<u64>,
     /// The output format
     #[arg(short, long, value_name = "FORMAT", default_value = "simple")]
     write_out: report::Format,
@@ -122,8 +128,9 @@ fn execute(arguments: BackupArguments) -> Result<ExitCode, ArchiveError> {
 
 async fn show(arguments: &SurveyArguments, depth: Depth<'_>) -> Result<ExitCode, ArchiveError> {
     let store = Store::open(&arguments.from)?;
-    let survey = survey::survey(&store, arguments.keyspace.as_ref(), depth).await?;
+    let survey =
+        survey::survey(&store, arguments.keyspace.as_ref(), arguments.timeline, depth).await?;
     let _ = report::print(&survey, arguments.write_out, &mut io::stdout());
-    let is_intact = survey.groups.iter().all(|group| group.defects.is_empty());
+    let is_intact = survey.timelines().all(|timeline| timeline.defects.is_empty());
     Ok(ExitCode::from(u8::from(!is_intact)))
 }

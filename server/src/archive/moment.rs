@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The result for a revision or a time depends only on the segments up to the one that holds that
-//!   moment. It therefore stays the same while the archive grows.
+//!   moment. It therefore stays the same while the archive grows, unless it becomes a refusal.
 //! - A restore to a time has no write that was made after that time, and lacks none that was made
 //!   more than [`UNCERTAINTY_US_MAX`] before it. If the archive cannot promise that, it refuses.
 
@@ -14,7 +14,7 @@ use futures_util::TryStreamExt;
 use super::error::ArchiveError;
 use super::segment::{Base, Header, Lease, Mark, Record, Revision};
 use super::series::{SEGMENT_UNRELATED, Series, Span};
-use super::time;
+use super::{periods, time};
 use crate::ctl::progress;
 
 const UNCERTAINTY_US_MAX: i64 = 5_000_000;
@@ -24,7 +24,11 @@ const UNCERTAINTY_US_MAX: i64 = 5_000_000;
 pub(super) enum Target {
     /// The first moment at which the archive has this revision.
     Revision(i64),
-    Time(i64),
+    /// With `trusts_clock`, times that may be wrong are used too.
+    Time {
+        time_us: i64,
+        trusts_clock: bool,
+    },
     Latest,
 }
 
@@ -35,9 +39,20 @@ pub(super) struct Moment {
     pub base: Base,
     /// The last segment to read.
     sequence: u64,
+    /// The times of earlier segments cannot be compared with the target.
+    timed_from: u64,
 }
 
 impl Moment {
+    fn new(target: Target, base: &Base, sequence: u64) -> Moment {
+        Moment { target, base: base.clone(), sequence, timed_from: 0 }
+    }
+
+    /// A revision that the segments from a base up to `sequence` reach.
+    pub(super) fn at(base: &Base, revision: i64, sequence: u64) -> Moment {
+        Moment::new(Target::Revision(revision), base, sequence)
+    }
+
     /// With `base`, the restore starts from the base that this segment added.
     pub(super) async fn find(
         series: &Series,
@@ -55,7 +70,7 @@ impl Moment {
         if let Target::Revision(revision) = target
             && (base.revision..=base.first_revision).contains(&revision)
         {
-            return Ok(Moment { target, base: base.clone(), sequence });
+            return Ok(Moment::at(base, revision, sequence));
         }
         let own = Moment::with_own_base(series, target).await?;
         let is_earlier = sequence <= own.base.sequence
@@ -64,15 +79,43 @@ impl Moment {
     }
 
     async fn with_own_base(series: &Series, target: Target) -> Result<Moment, ArchiveError> {
+        let Target::Time { time_us, trusts_clock } = target else {
+            return Moment::search(series, target).await;
+        };
+        let periods = periods::read(series).await?;
+        if periods.is_empty() || series.spans.is_empty() {
+            return Moment::search(series, target).await;
+        }
+        let period = periods::find(&periods, time_us, trusts_clock).map_err(|reason| {
+            let name = series.name();
+            ArchiveError::Refused(format!(
+                "the revision of {name} at that time is unknown, because {reason}"
+            ))
+        })?;
+        let mut part = series.clone();
+        part.spans.retain_mut(|span| {
+            if span.sequence < period.sequence {
+                (span.sequence, span.from_us) = (period.sequence, period.from_us);
+            }
+            if period.last.sequence < span.last.sequence {
+                span.last = period.last.clone();
+            }
+            span.sequence <= span.last.sequence
+        });
+        Ok(Moment { timed_from: period.sequence, ..Moment::search(&part, target).await? })
+    }
+
+    /// Searches spans in which the revisions, or the times if the target is one, only rise.
+    async fn search(series: &Series, target: Target) -> Result<Moment, ArchiveError> {
         let spans = &series.spans;
         let begun = |span: &&Span| match target {
             Target::Revision(revision) => span.first_revision <= revision,
-            Target::Time(time_us) => span.base.time_us <= time_us,
+            Target::Time { time_us, .. } => span.from_us <= time_us,
             Target::Latest => true,
         };
         let reaches = |header: &Header| match target {
             Target::Revision(revision) => revision <= header.last_revision,
-            Target::Time(time_us) => time_us <= header.time_us,
+            Target::Time { time_us, .. } => time_us <= header.time_us,
             Target::Latest => false,
         };
         let span = match spans.iter().filter(begun).find(|span| reaches(&span.last)) {
@@ -81,7 +124,7 @@ impl Moment {
         };
         // A binary search. If it passes over the segment with the target because that is unreadable,
         // the replay reports it.
-        let (mut first, mut sequence) = (span.base.sequence, span.last.sequence);
+        let (mut first, mut sequence) = (span.sequence, span.last.sequence);
         while first < sequence {
             let middle = first + (sequence - first) / 2;
             match series.readable_header(first, middle, &mut Vec::new()).await? {
@@ -89,7 +132,7 @@ impl Moment {
                 _ => first = middle + 1,
             }
         }
-        Ok(Moment { target, base: span.base.clone(), sequence })
+        Ok(Moment::new(target, &span.base, sequence))
     }
 
     /// Handles a target that is after the end of `span` and before the next, or before all spans.
@@ -99,23 +142,23 @@ impl Moment {
         span: Option<&Span>,
     ) -> Result<Moment, ArchiveError> {
         let end = span.map_or(0, |span| span.last.sequence);
-        let next = series.spans.iter().find(|next| end < next.base.sequence);
-        let between = end + 1..next.map_or(u64::MAX, |next| next.base.sequence);
+        let next = series.spans.iter().find(|next| end < next.sequence);
+        let between = end + 1..next.map_or(u64::MAX, |next| next.sequence);
         if let Some(defect) = series.defects.iter().find(|it| between.contains(&it.sequence)) {
             return Err(defect.clone().into());
         }
-        let from = |span: &Span| place(span.first_revision, span.base.time_us);
+        let from = |span: &Span| place(span.first_revision, span.from_us);
         let to = |Span { last, .. }: &Span| place(last.last_revision, last.time_us);
         let reason = match (span, next, target) {
             (Some(span), _, Target::Latest) => {
-                return Ok(Moment { target, base: span.base.clone(), sequence: end });
+                return Ok(Moment::new(target, &span.base, end));
             }
             // Only the addition of the next base lies between them.
-            (Some(span), Some(next), Target::Time(time_us))
+            (Some(span), Some(next), Target::Time { time_us, .. })
                 if span.last.chain == next.last.chain =>
             {
                 check_certainty(series, time_us, span.last.mark_us, span.last.last_revision)?;
-                return Ok(Moment { target, base: span.base.clone(), sequence: end });
+                return Ok(Moment::new(target, &span.base, end));
             }
             (Some(span), Some(next), _) => {
                 format!("covers nothing between {} and {}", to(span), from(next))
@@ -125,13 +168,13 @@ impl Moment {
             (None, None, _) => "has no base yet".to_owned(),
         };
         Err(ArchiveError::Refused(format!(
-            "the archive of keyspace {} {reason}; `corestone backup list` shows what it can restore",
-            series.group
+            "the archive of {} {reason}; `corestone backup list` shows what it can restore",
+            series.name()
         )))
     }
 
     /// Passes each revision after the base's and up to the moment to `visit`. `leases` are those of
-    /// the base, with their TTLs.
+    /// the base, with their TTLs. The parts of a revision may begin again, or end unfinished.
     pub(super) async fn replay(
         &self,
         series: &Series,
@@ -145,6 +188,7 @@ impl Moment {
         let bar = progress::percent("Reading the segments", self.sequence + 1 - replay_from);
         let mut segments = pin!(series.segments(replay_from..=self.sequence));
         let mut previous: Option<Header> = None;
+        let mut next_offset = 0;
         while self.target != Target::Revision(state.revision)
             && let Some(segment) = segments.try_next().await?
         {
@@ -161,21 +205,33 @@ impl Moment {
                     state.other_ttls.insert(*id, *ttl_s);
                 }
             }
-            let mut mark_us = previous.map_or(0, |previous| previous.mark_us);
+            let end_us = match self.target {
+                Target::Time { time_us, .. } if self.timed_from <= header.sequence => time_us,
+                _ => i64::MAX,
+            };
+            let timed = previous.filter(|previous| self.timed_from <= previous.sequence);
+            let mut mark_us = timed.map_or(0, |previous| previous.mark_us);
             let mut position = header.after_revision;
             for record in &segment.records {
                 match (record, self.target) {
                     (_, Target::Revision(last)) if last == state.revision => break,
-                    (Record::Mark(mark), Target::Time(end_us)) if end_us < mark.time_us => break,
-                    (Record::Revision(next), Target::Time(end_us)) if end_us < next.time_us => {
+                    (Record::Mark(mark), _) if end_us < mark.time_us => break,
+                    (Record::Revision(next), _) if end_us < next.time_us => {
                         check_certainty(series, end_us, mark_us, position)?;
                         break;
                     }
                     (Record::Revision(next), _) => {
-                        position = next.number;
-                        if revision < position {
+                        position = next.number - i64::from(next.has_more);
+                        if revision < next.number {
+                            if ![0, next_offset].contains(&next.offset) {
+                                return Err(series
+                                    .defect(header.sequence, SEGMENT_UNRELATED)
+                                    .into());
+                            }
                             visit(next)?;
-                            state.revision = position;
+                            let end = next.offset + next.changes.len() as u64;
+                            (state.revision, next_offset) =
+                                (position, if next.has_more { end } else { 0 });
                         }
                     }
                     (Record::Mark(mark), _) => {
@@ -220,7 +276,10 @@ impl Replayed {
 }
 
 fn place(revision: i64, time_us: i64) -> String {
-    format!("revision {revision} ({})", time::show(time_us))
+    match time_us {
+        0 => format!("revision {revision}"),
+        _ => format!("revision {revision} ({})", time::show(time_us)),
+    }
 }
 
 /// Refuses a time if the revision after `revision` may have been written long before it. All that is

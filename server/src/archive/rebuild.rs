@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 
 use api::KeyValue;
 use aws_lc_rs::digest::{SHA256, digest};
@@ -19,7 +19,7 @@ use net::etcd::backup::record::{self, RevisionKey};
 use net::etcd::backup::{Checksum, Plan, Writer, users};
 use prost::Message;
 
-use super::error::ArchiveError;
+use super::error::{ArchiveError, in_thread};
 use super::moment::{Moment, Replayed};
 use super::segment::{Change, Revision};
 use super::series::Series;
@@ -61,6 +61,36 @@ struct Versions {
     changes: File,
 }
 
+/// Writes the file of changes, and leaves out the parts of revisions that were not finished.
+struct ChangesWriter {
+    file: BufWriter<File>,
+    size_bytes: u64,
+    /// Where the last whole revision ends.
+    whole_bytes: u64,
+}
+
+impl ChangesWriter {
+    fn add(&mut self, part: &Revision) -> io::Result<()> {
+        if part.offset == 0 && self.whole_bytes < self.size_bytes {
+            self.size_bytes = self.file.seek(SeekFrom::Start(self.whole_bytes))?;
+        }
+        for change in part.changes.iter().map(Message::encode_to_vec) {
+            self.file.write_all(&(change.len() as u32).to_le_bytes())?;
+            self.file.write_all(&change)?;
+            self.size_bytes += (size_of::<u32>() + change.len()) as u64;
+        }
+        if !part.has_more {
+            self.whole_bytes = self.size_bytes;
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> io::Result<File> {
+        let file = self.file.into_inner()?;
+        file.set_len(self.whole_bytes).map(|()| file)
+    }
+}
+
 impl Rebuilt {
     pub(super) async fn read(
         series: &Series,
@@ -68,19 +98,14 @@ impl Rebuilt {
         scratch: &Scratch,
     ) -> Result<Rebuilt, ArchiveError> {
         let (base, contents) = series.fetch_base(&moment.base, scratch).await?;
-        let mut changes = BufWriter::new(scratch.file()?);
-        let keep = |revision: &Revision| {
-            let mut encoded = revision.changes.iter().map(Message::encode_to_vec);
-            let written = encoded.try_for_each(|change| {
-                changes.write_all(&(change.len() as u32).to_le_bytes())?;
-                changes.write_all(&change)
-            });
-            written.map_err(Scratch::failed)
-        };
+        let file = BufWriter::new(scratch.file()?);
+        let mut changes = ChangesWriter { file, size_bytes: 0, whole_bytes: 0 };
+        let keep = |part: &Revision| changes.add(part).map_err(Scratch::failed);
         let state = moment.replay(series, &contents.leases, keep).await?;
-        let changes = changes.into_inner().map_err(|error| Scratch::failed(error.into_error()))?;
-        let versions = Versions { base, changes };
-        let (live, used_leases) = versions.find_live()?;
+        let versions = Versions { base, changes: changes.finish().map_err(Scratch::failed)? };
+        let (found, versions) = in_thread(move || (versions.find_live(), versions)).await;
+        let (live, used_leases) =
+            found.map_err(|error| series.unusable_base(&moment.base, error))?;
         let mut warnings = Vec::new();
         if state.has_newer_users {
             warnings.push(format!(
@@ -95,6 +120,20 @@ impl Rebuilt {
             leases: leases_of(&state, &used_leases, &mut warnings),
             keeps_deletions: !contents.may_lack_deletions || contents.revision < state.revision,
             warnings,
+        })
+    }
+
+    /// Visits the live keys, in the order of their revisions.
+    pub(super) fn for_each_key(
+        &self,
+        mut visit: impl FnMut(&KeyValue<'_>),
+    ) -> Result<(), SnapshotError> {
+        let mut live = self.live.iter().peekable();
+        self.versions.for_each(&mut |at, kv, _| {
+            if live.next_if_eq(&&at).is_some() {
+                visit(&kv);
+            }
+            Ok(())
         })
     }
 

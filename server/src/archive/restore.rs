@@ -1,4 +1,4 @@
-//! `corestone backup restore`: chooses the keyspace, rebuilds the moment as a backup file, and either
+//! `corestone backup restore`: rebuilds the chosen moment as a backup file, and either
 //! saves that file or restores a member from it as `corestone snapshot restore` does.
 //!
 //! Invariant: the members of one cluster are never restored from a target that moves as the archive
@@ -10,11 +10,12 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args};
 use tokio::runtime::Runtime;
 
+use super::choice::{Choice, Request};
 use super::error::{ArchiveError, failed};
 use super::group::{Group, Selector};
-use super::moment::{Moment, Target};
+use super::moment::Target;
 use super::rebuild::Rebuilt;
-use super::series::Series;
+use super::series::parse_timeline;
 use super::store::{Scratch, Store};
 use super::time;
 use crate::backup::file::BackupFile;
@@ -42,6 +43,13 @@ pub(super) struct RestoreArguments {
     /// The keyspace's ID in hexadecimal, if the archive has several of that name
     #[arg(long, value_name = "ID", value_parser = |text: &str| u64::from_str_radix(text, 16))]
     keyspace_id: Option<u64>,
+    /// The timeline, if the keyspace has had several histories [default: the newest for --latest, or
+    /// the only one that has the moment]
+    #[arg(long, value_name = "NAME", value_parser = parse_timeline)]
+    timeline: Option<u64>,
+    /// Let --to-time use times that were recorded while the backup's clock may have been wrong
+    #[arg(long, conflicts_with_all = ["to_revision", "latest"])]
+    trust_clock: bool,
     /// Start from this base, if a file that the moment's own needs is missing or corrupt
     #[arg(long, value_name = "NUMBER")]
     base: Option<u64>,
@@ -61,7 +69,8 @@ pub(super) fn restore(
 ) -> Result<String, ArchiveError> {
     let refused = |reason: &str| Err(ArchiveError::Refused(reason.to_owned()));
     let target = arguments.to_revision.map(Target::Revision);
-    let target = target.or(arguments.to_time.map(Target::Time)).unwrap_or(Target::Latest);
+    let at_time = |time_us| Target::Time { time_us, trusts_clock: arguments.trust_clock };
+    let target = target.or(arguments.to_time.map(at_time)).unwrap_or(Target::Latest);
     if arguments.latest && arguments.member.has_other_members() {
         return refused(
             "with --latest, the members could be restored to different moments; give each the same \
@@ -69,11 +78,18 @@ pub(super) fn restore(
         );
     }
     let store = Store::open(&arguments.from)?;
-    let groups = runtime.block_on(choose(&store, arguments, target))?;
+    let &RestoreArguments { ref keyspace, keyspace_id, timeline, base, .. } = arguments;
+    let request = Request { keyspace, keyspace_id, timeline, target, base };
+    let Choice { groups, timeline, has_others } = runtime.block_on(request.choose(&store))?;
+    if has_others && request.timeline.is_none() {
+        let _ = writeln!(
+            io::stderr(),
+            "Note: using timeline {timeline} of keyspace {keyspace}; --timeline selects another"
+        );
+    }
     let rebuild = |group: &Group| {
         let rebuilt = runtime.block_on(async {
-            let series = Series::open(&store, group).await?;
-            let moment = Moment::find(&series, target, arguments.base).await?;
+            let (series, moment) = request.moment_in(&store, group, timeline).await?;
             Rebuilt::read(&series, &moment, scratch).await
         })?;
         for warning in &rebuilt.warnings {
@@ -107,10 +123,6 @@ pub(super) fn restore(
             "a sharded keyspace cannot be a member's data directory; give --output a directory, and \
              load that with `corestone ctl keyspace restore`",
         ),
-        _ if arguments.to_revision.is_some() || arguments.base.is_some() => refused(
-            "each shard has its own revisions and bases; give --to-time or --latest, or name one \
-             shard as NAME/SHARD",
-        ),
         (groups, Some(path)) => {
             let unwritable = |error| failed(format_args!("cannot write {}", path.display()), error);
             let directory = PartDirectory::create(path).map_err(unwritable)?;
@@ -120,49 +132,6 @@ pub(super) fn restore(
             let Group { keyspace, shards, .. } = &groups[0];
             directory.commit(keyspace, *shards).map_err(unwritable)?;
             Ok(format!("saved the {shards} shards of keyspace {keyspace} in {}", path.display()))
-        }
-    }
-}
-
-/// Returns the groups to restore: one, or all shards of a keyspace.
-async fn choose(
-    store: &Store,
-    arguments: &RestoreArguments,
-    target: Target,
-) -> Result<Vec<Group>, ArchiveError> {
-    store.expect_archive().await?;
-    let selector = &arguments.keyspace;
-    let mut keyspaces = store.groups().await?;
-    keyspaces
-        .retain(|it| selector.matches(it) && arguments.keyspace_id.is_none_or(|id| id == it.id));
-    keyspaces.dedup_by_key(|group| (group.id, group.shards));
-    if let (Target::Time(time_us), [_, _, ..]) = (target, &keyspaces[..]) {
-        // The keyspace that had the name then is the last to have begun before.
-        let mut begun = Vec::new();
-        for group in &keyspaces {
-            let series = Series::open(store, group).await?;
-            if let Some(defect) = series.defects.first().filter(|_| series.spans.is_empty()) {
-                return Err(defect.clone().into());
-            }
-            let start_us = series.spans.first().map(|span| span.base.time_us);
-            begun.extend(start_us.filter(|start_us| *start_us <= time_us).zip(Some(group)));
-        }
-        if let Some((_, group)) = begun.into_iter().max() {
-            keyspaces = vec![group.clone()];
-        }
-    }
-    match &keyspaces[..] {
-        [_] if selector.shard.is_some() => Ok(keyspaces),
-        [group] => Ok((0..group.shards).map(|shard| Group { shard, ..group.clone() }).collect()),
-        [] => Err(ArchiveError::Refused(format!(
-            "the archive has no keyspace {selector}; `corestone backup list` shows its keyspaces"
-        ))),
-        several => {
-            let ids: Vec<_> = several.iter().map(|group| format!("{:x}", group.id)).collect();
-            Err(ArchiveError::Refused(format!(
-                "the archive has several keyspaces called {selector}; give --keyspace-id one of {}",
-                ids.join(", ")
-            )))
         }
     }
 }

@@ -8,14 +8,14 @@
 use bytes::Bytes;
 use engine::command::import::REVISION_MAX;
 use net::etcd::proto::mvccpb::KeyValue;
-use prost::{Message, Oneof};
+use prost::{Enumeration, Message, Oneof};
+
+use crate::source;
 
 /// The version of the archive's format.
-pub(super) const FORMAT: u32 = 1;
+pub(super) const FORMAT: u32 = 2;
 /// Reading this much of a segment is enough for its header.
 pub(super) const HEAD_SIZE_BYTES_MAX: u64 = 1024;
-/// The largest revision that a segment takes. A larger one is covered by a new base.
-pub(super) const REVISION_SIZE_BYTES_MAX: usize = 1 << 30;
 /// A larger file is not read.
 pub(super) const SEGMENT_SIZE_BYTES_MAX: u64 = 2 << 30;
 
@@ -50,10 +50,10 @@ pub(super) struct Header {
     pub after_revision: i64,
     #[prost(int64, tag = "8")]
     pub last_revision: i64,
-    /// The [`Revision::digest`] of the last revision, if the writer has seen its changes.
+    /// The digest of the last revision, if the writer has seen its changes.
     #[prost(fixed32, optional, tag = "9")]
     pub last_digest: Option<u32>,
-    /// The latest time in this and all earlier segments.
+    /// The latest time in this and the earlier segments of its era.
     #[prost(int64, tag = "10")]
     pub time_us: i64,
     /// The time of the latest [`Mark`].
@@ -69,6 +69,60 @@ pub(super) struct Header {
     pub body_size_bytes: u64,
     #[prost(fixed32, tag = "15")]
     pub body_checksum: u32,
+    /// Counts the group's histories from 1. It is 0 in format 1; see [`Header::timeline()`].
+    #[prost(uint64, tag = "16")]
+    pub timeline: u64,
+    /// The group's random identity, if the source reports one.
+    #[prost(fixed64, optional, tag = "17")]
+    pub identity: Option<u64>,
+    /// The history ID of the last revision, if the source reports one.
+    #[prost(fixed64, optional, tag = "18")]
+    pub history_id: Option<u64>,
+    #[prost(message, optional, tag = "19")]
+    pub era: Option<Era>,
+    /// See [`Header::series_age_us`].
+    #[prost(int64, optional, tag = "20")]
+    pub age_us: Option<i64>,
+    /// For how long backups have seen that the keyspace does not exist.
+    #[prost(int64, tag = "21")]
+    pub dropped_for_us: i64,
+}
+
+/// The segments that one process has written with one setting of its clock.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Era {
+    /// The first segment.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    /// The first time that it covers.
+    #[prost(int64, tag = "2")]
+    pub from_us: i64,
+    /// A random number for the process.
+    #[prost(fixed64, tag = "3")]
+    pub run: u64,
+    #[prost(enumeration = "Doubt", tag = "4")]
+    pub doubt: i32,
+}
+
+/// Why the times of an era may be wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+#[repr(i32)]
+pub(super) enum Doubt {
+    None = 0,
+    StorageDiffers = 1,
+    Jumped = 2,
+    WentBack = 3,
+}
+
+impl Doubt {
+    pub(super) fn reason(self) -> &'static str {
+        match self {
+            Doubt::None => "the clocks agreed",
+            Doubt::StorageDiffers => "the clocks of the backup's host and of the storage differed",
+            Doubt::Jumped => "the clock jumped while the backup ran",
+            Doubt::WentBack => "the clock went back between two runs of the backup",
+        }
+    }
 }
 
 /// A backup file from which a restore starts.
@@ -102,6 +156,15 @@ pub(super) struct Base {
     pub auth_revision: Option<u64>,
     #[prost(bool, tag = "10")]
     pub is_auth_enabled: bool,
+    #[prost(int64, optional, tag = "11")]
+    pub age_us: Option<i64>,
+}
+
+impl Base {
+    /// The [`Header::series_age_us`] at which it was added.
+    pub(super) fn series_age_us(&self) -> i64 {
+        self.age_us.unwrap_or(self.time_us)
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -128,16 +191,30 @@ pub(super) enum Record {
     LeaseTtl(Lease),
 }
 
-/// The changes of one revision.
+/// The changes of one revision, or a part of them. The parts may lie in several segments.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Revision {
     #[prost(int64, tag = "1")]
     pub number: i64,
-    /// When the backup first knew of it. It was written before.
+    /// When the backup first knew of it. It was written before. Only the last part has this.
     #[prost(int64, tag = "2")]
     pub time_us: i64,
     #[prost(message, repeated, tag = "3")]
     pub changes: Vec<Change>,
+    /// The index of the first change. A part at 0 replaces the revision's earlier parts.
+    #[prost(uint64, tag = "4")]
+    pub offset: u64,
+    #[prost(bool, tag = "5")]
+    pub has_more: bool,
+}
+
+impl From<source::Revision> for Revision {
+    fn from(part: source::Revision) -> Revision {
+        let source::Revision { number, changes, offset, has_more, .. } = part;
+        let convert = |source::Change { kv, is_deletion }| Change { kv, is_deletion };
+        let changes = changes.into_iter().map(convert).collect();
+        Revision { number, time_us: 0, changes, offset, has_more }
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -184,9 +261,9 @@ impl Record {
 }
 
 impl Revision {
-    /// A checksum of the changes, which shows whether a cluster still has the same history.
-    pub(super) fn digest(&self) -> u32 {
-        self.changes.iter().fold(0, |digest, Change { kv, is_deletion }| {
+    /// Extends the checksum of the revision's `earlier` changes, which begins at 0.
+    pub(super) fn digest_after(&self, earlier: u32) -> u32 {
+        self.changes.iter().fold(earlier, |digest, Change { kv, is_deletion }| {
             let (deletion, key_size) = (i64::from(*is_deletion), kv.key.len() as i64);
             let numbers = [deletion, key_size, kv.create_revision, kv.version, kv.lease];
             let parts = [numbers.map(i64::to_le_bytes).as_flattened(), &kv.key, &kv.value]
@@ -197,6 +274,37 @@ impl Revision {
 }
 
 impl Header {
+    pub(super) fn timeline(&self) -> u64 {
+        self.timeline.max(1)
+    }
+
+    /// A time that advances only while a backup runs, and that no clock's setting changes.
+    pub(super) fn series_age_us(&self) -> i64 {
+        self.age_us.unwrap_or(self.time_us)
+    }
+
+    /// The header of an empty segment that continues this one, in the current format.
+    pub(super) fn next(&self) -> Header {
+        Header {
+            sequence: self.sequence + 1,
+            previous_checksum: self.checksum(),
+            after_revision: self.last_revision,
+            timeline: self.timeline(),
+            ..self.clone()
+        }
+    }
+
+    /// Makes this the first segment of a chain that begins after `revision`.
+    pub(super) fn begin_chain(&mut self, revision: i64) {
+        (self.chain, self.previous_checksum) = (self.sequence, 0);
+        (self.after_revision, self.last_revision) = (revision, revision);
+        (self.last_digest, self.base) = (None, None);
+    }
+
+    fn format(&self) -> u32 {
+        if self.timeline == 0 { 1 } else { FORMAT }
+    }
+
     /// Returns the segment that has this header and `body`, which the header then describes.
     pub(super) fn seal(&mut self, body: &[u8]) -> Bytes {
         (self.body_size_bytes, self.body_checksum) = (body.len() as u64, crc32c::crc32c(body));
@@ -211,7 +319,7 @@ impl Header {
 
     fn head(&self) -> Vec<u8> {
         let size_bytes = self.encoded_len() as u32;
-        [&MAGIC[..], &FORMAT.to_le_bytes(), &size_bytes.to_le_bytes(), &self.encode_to_vec()]
+        [&MAGIC[..], &self.format().to_le_bytes(), &size_bytes.to_le_bytes(), &self.encode_to_vec()]
             .concat()
     }
 
@@ -235,7 +343,7 @@ impl Header {
         if HEAD_SIZE_BYTES_MAX < end as u64 || number_at(end)? != crc32c::crc32c(&bytes[..end]) {
             return Err("the segment's header fails its checksum");
         }
-        if number_at(8)? != FORMAT {
+        if !(1..=FORMAT).contains(&number_at(8)?) {
             return Err("this release cannot read the segment's format");
         }
         let header = Header::decode(&bytes[PREFIX_SIZE_BYTES..end]).ok();
@@ -251,6 +359,10 @@ impl Header {
             && [1, self.retained_from, self.sequence].is_sorted()
             && [1, self.after_revision, self.last_revision, REVISION_MAX].is_sorted()
             && [0, self.mark_us, self.time_us, i64::MAX / 2].is_sorted()
+            && [0, self.series_age_us(), i64::MAX / 2].is_sorted()
+            && [0, self.dropped_for_us, i64::MAX / 2].is_sorted()
+            && self.timeline <= u64::from(u32::MAX)
+            && self.era.is_none_or(|it| it.sequence <= self.sequence && Doubt::is_valid(it.doubt))
             && self.base.as_ref().is_none_or(is_valid)
     }
 }
@@ -283,10 +395,13 @@ impl Segment {
     fn is_consistent(&self) -> bool {
         let mut last = self.header.after_revision;
         let is_valid = |record: &Record| match record {
-            Record::Revision(Revision { number, changes, .. }) => {
-                last += 1;
-                let belongs = |it: &Change| it.kv.mod_revision == last && !it.kv.key.is_empty();
-                *number == last && !changes.is_empty() && changes.iter().all(belongs)
+            Record::Revision(Revision { number, changes, offset, has_more, .. }) => {
+                let next = last + 1;
+                last += i64::from(!has_more);
+                let belongs = |it: &Change| it.kv.mod_revision == next && !it.kv.key.is_empty();
+                *number == next
+                    && (0 < *offset || !changes.is_empty())
+                    && changes.iter().all(belongs)
             }
             Record::Mark(mark) => mark.granted.iter().all(|lease| lease.id != 0),
             Record::LeaseTtl(lease) => lease.id != 0,

@@ -8,6 +8,7 @@
 //! - The newest readable header decides what has expired. An expired file is never a defect.
 
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
-use super::error::{ArchiveError, Defect, defect_of};
+use super::error::{ArchiveError, Defect, defect_of, in_thread};
 use super::group::{Group, sequence_in};
 use super::segment::{Base, HEAD_SIZE_BYTES_MAX, Header, SEGMENT_SIZE_BYTES_MAX, Segment};
 use super::store::{Scratch, Store};
@@ -35,12 +36,15 @@ pub(super) struct Span {
     /// The first revision that a restore by number takes from this span. The revision at which a base
     /// was added belongs to the span before, for as long as that is retained.
     pub first_revision: i64,
+    /// The segment and the time of the first moment.
+    pub sequence: u64,
+    pub from_us: i64,
     /// The last readable segment that names the base.
     pub last: Header,
 }
 
-/// A group's series, as it was when it was opened.
-#[derive(Debug)]
+/// A group's series, as it was when it was opened, or one timeline of it.
+#[derive(Clone, Debug)]
 pub(super) struct Series {
     store: Store,
     pub group: Group,
@@ -48,6 +52,10 @@ pub(super) struct Series {
     pub sequences: Vec<u64>,
     /// The newest readable header.
     pub tail: Option<Header>,
+    /// The name and the first segment of each of the group's timelines, oldest first.
+    pub timelines: Vec<(u64, u64)>,
+    /// The segments to which `spans` and `defects` are limited.
+    pub scope: Range<u64>,
     /// Oldest first.
     pub spans: Vec<Span>,
     /// The missing segments, and those whose headers were needed and are corrupt. In order.
@@ -55,14 +63,20 @@ pub(super) struct Series {
 }
 
 impl Series {
+    /// A series whose files can be read by their numbers. Sends no request.
+    pub(super) fn unlisted(store: &Store, group: &Group) -> Series {
+        let (sequences, tail, timelines, spans, defects) = Default::default();
+        let (store, group) = (store.clone(), group.clone());
+        Series { store, group, sequences, tail, timelines, scope: 0..u64::MAX, spans, defects }
+    }
+
     pub(super) async fn open(store: &Store, group: &Group) -> Result<Series, ArchiveError> {
         let mut sequences = Vec::new();
         let note = |name: &str, _| sequences.extend(sequence_in(name).filter(|it| 0 < *it));
         store.list(&group.segments_directory(), note).await?;
         sequences.sort_unstable();
         sequences.dedup();
-        let (store, group, spans, defects) = (store.clone(), group.clone(), Vec::new(), Vec::new());
-        let mut series = Series { store, group, sequences, tail: None, spans, defects };
+        let mut series = Series { sequences, ..Series::unlisted(store, group) };
         let mut defects = Vec::new();
         series.tail = series.readable_header(1, u64::MAX, &mut defects).await?;
         series.find_missing(&mut defects).await?;
@@ -70,6 +84,49 @@ impl Series {
         defects.sort();
         series.defects = defects;
         Ok(series)
+    }
+
+    /// The newest timeline within the scope.
+    pub(super) fn timeline(&self) -> u64 {
+        self.timelines.iter().rfind(|(_, first)| *first < self.scope.end).map_or(1, |it| it.0)
+    }
+
+    /// Each timeline by itself, oldest first. A series without a readable header has one.
+    pub(super) fn by_timeline(&self) -> impl Iterator<Item = Series> {
+        let borders = self.timelines.iter().skip(1).map(|(_, first)| *first);
+        let scopes = [0].into_iter().chain(borders.clone()).zip(borders.chain([u64::MAX]));
+        scopes.map(|(start, end)| {
+            let mut series = Series { scope: start..end, ..self.clone() };
+            series.spans.retain(|span| series.scope.contains(&span.sequence));
+            // A run of missing segments is reported by its first, and may cross a border.
+            let is_cut =
+                self.retained_from() <= start && self.sequences.binary_search(&start).is_err();
+            series.defects.extend(is_cut.then(|| self.defect(start, SEGMENT_MISSING)));
+            series.defects.retain(|defect| series.scope.contains(&defect.sequence));
+            series.defects.sort_by_key(|defect| defect.sequence);
+            series.defects.dedup_by_key(|defect| defect.sequence);
+            series
+        })
+    }
+
+    /// The group, and the timeline if it has several, for a message.
+    pub(super) fn name(&self) -> String {
+        match self.timelines.len() {
+            0 | 1 => format!("keyspace {}", self.group),
+            _ => format!("keyspace {} in timeline {}", self.group, self.timeline()),
+        }
+    }
+
+    /// The number of the last segment, or 0.
+    pub(super) fn last_sequence(&self) -> u64 {
+        self.sequences.last().copied().unwrap_or(0)
+    }
+
+    /// Whether this is what remains of a dropped keyspace whose files could not be removed yet.
+    pub(super) fn has_expired(&self) -> bool {
+        self.tail
+            .as_ref()
+            .is_some_and(|it| 0 < it.dropped_for_us && it.retained_from == it.sequence)
     }
 
     /// The first segment that has not expired.
@@ -114,16 +171,20 @@ impl Series {
         let (first, mut next) = (self.retained_from(), self.tail.clone());
         while let Some(last) = next {
             let start = last.base.as_ref().map_or(last.chain, |base| base.sequence);
+            self.timelines.pop_if(|(name, _)| *name == last.timeline());
+            self.timelines.push((last.timeline(), last.chain));
             if let Some(base) = last.base.clone().filter(|base| first <= base.replay_from) {
                 if let Some(later) = self.spans.last_mut().filter(|it| it.last.chain == last.chain)
                 {
                     later.first_revision += 1;
                 }
-                self.spans.push(Span { first_revision: base.first_revision, base, last });
+                let Base { first_revision, sequence, time_us: from_us, .. } = base;
+                self.spans.push(Span { base, first_revision, sequence, from_us, last });
             }
             next = self.readable_header(first, start - 1, defects).await?;
         }
         self.spans.reverse();
+        self.timelines.reverse();
         Ok(())
     }
 
@@ -210,7 +271,8 @@ impl Series {
         let (path, mut file) = (self.base_path(base), scratch.file()?);
         self.store.download(&path, base.size_bytes, &mut file).await?;
         let is_expected = stated_checksum(&file, base.size_bytes).is_ok_and(|it| it == base.sha256);
-        let opened = open_backup(file, &path).map_err(|error| self.unusable_base(base, error))?;
+        let opened = in_thread(move || open_backup(file, &path)).await;
+        let opened = opened.map_err(|error| self.unusable_base(base, error))?;
         if !is_expected || opened.1.revision != base.revision {
             return Err(self.base_defect(base, "the file holds another base".to_owned()));
         }
@@ -226,6 +288,17 @@ impl Series {
         };
         self.base_defect(base, reason)
     }
+}
+
+/// Parses the value of `--timeline`.
+pub(super) fn parse_timeline(text: &str) -> Result<u64, &'static str> {
+    text.parse().map_err(|_| "give a name that `corestone backup list` shows, such as 2")
+}
+
+pub(super) fn no_timeline(name: u64) -> ArchiveError {
+    ArchiveError::Refused(format!(
+        "the archive has no timeline {name} of that keyspace; `corestone backup list` shows its timelines"
+    ))
 }
 
 /// Verifies a backup file's checksum, and reads its metadata. Errors call it `name`.

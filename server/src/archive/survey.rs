@@ -9,8 +9,9 @@ use futures_util::StreamExt;
 
 use super::error::{ArchiveError, Defect, defect_of};
 use super::group::{Group, Selector};
-use super::segment::{Base, Header};
-use super::series::{SEGMENT_UNRELATED, Series, Span};
+use super::periods::{self, Period};
+use super::segment::{Base, Doubt, Header};
+use super::series::{SEGMENT_UNRELATED, Series, Span, no_timeline};
 use super::store::{Scratch, Store};
 use crate::backup::versions;
 use crate::ctl::progress;
@@ -34,6 +35,15 @@ pub(super) struct Survey {
 #[derive(Debug)]
 pub(super) struct GroupSurvey {
     pub group: Group,
+    /// Oldest first.
+    pub timelines: Vec<TimelineSurvey>,
+    /// The periods whose times may be wrong.
+    pub doubtful: Vec<Period>,
+}
+
+#[derive(Debug)]
+pub(super) struct TimelineSurvey {
+    pub name: u64,
     /// What can be restored, oldest first.
     pub ranges: Vec<Range>,
     /// Each with its path, oldest first.
@@ -50,7 +60,13 @@ pub(super) struct Range {
     pub times_us: (i64, i64),
 }
 
-impl GroupSurvey {
+impl Survey {
+    pub(super) fn timelines(&self) -> impl Iterator<Item = &TimelineSurvey> {
+        self.groups.iter().flat_map(|group| &group.timelines)
+    }
+}
+
+impl TimelineSurvey {
     /// The revisions between the ranges, as the first and the last of each gap.
     pub(super) fn uncovered(&self) -> Vec<(i64, i64)> {
         let gaps = self.ranges.windows(2).map(|it| (it[0].revisions.1 + 1, it[1].revisions.0 - 1));
@@ -61,18 +77,19 @@ impl GroupSurvey {
 pub(super) async fn survey(
     store: &Store,
     selector: Option<&Selector>,
+    timeline: Option<u64>,
     depth: Depth<'_>,
 ) -> Result<Survey, ArchiveError> {
-    let cluster_id = store.expect_archive().await?;
+    let cluster_id = store.expect_readable().await?;
     let mut groups = store.groups().await?;
     // A shard whose directory is gone must not go unnoticed.
     let siblings =
         |group: Group| (0..group.shards).map(move |shard| Group { shard, ..group.clone() });
-    groups.dedup_by(|a, b| (&a.keyspace, a.id, a.shards) == (&b.keyspace, b.id, b.shards));
+    groups.dedup_by(|a, b| a.is_sibling_of(b));
     let groups = groups.into_iter().flat_map(siblings);
     let mut surveys = Vec::new();
     for group in groups.filter(|group| selector.is_none_or(|it| it.matches(group))) {
-        surveys.push(survey_group(store, group, depth).await?);
+        surveys.push(survey_group(store, group, timeline, depth).await?);
     }
     if surveys.is_empty() {
         return Err(ArchiveError::Refused(match selector {
@@ -80,15 +97,35 @@ pub(super) async fn survey(
             None => "the archive has no keyspace, so nothing can be restored".to_owned(),
         }));
     }
+    surveys.retain(|group| !group.timelines.is_empty());
+    if let Some(name) = timeline.filter(|_| surveys.is_empty()) {
+        return Err(no_timeline(name));
+    }
     Ok(Survey { cluster_id, is_verified: matches!(depth, Depth::Contents(_)), groups: surveys })
 }
 
 async fn survey_group(
     store: &Store,
     group: Group,
+    timeline: Option<u64>,
     depth: Depth<'_>,
 ) -> Result<GroupSurvey, ArchiveError> {
-    let mut series = Series::open(store, &group).await?;
+    let (whole, mut timelines) = (Series::open(store, &group).await?, Vec::new());
+    for series in whole.by_timeline().filter(|it| timeline.is_none_or(|name| name == it.timeline()))
+    {
+        timelines.push(survey_timeline(store, series, depth).await?);
+    }
+    let mut doubtful = periods::read(&whole).await?;
+    doubtful.retain(|period| period.doubt != Doubt::None && period.from_us <= period.last.time_us);
+    Ok(GroupSurvey { group, timelines, doubtful })
+}
+
+async fn survey_timeline(
+    store: &Store,
+    mut series: Series,
+    depth: Depth<'_>,
+) -> Result<TimelineSurvey, ArchiveError> {
+    series.sequences.retain(|sequence| series.scope.contains(sequence));
     let (mut defects, mut bad_bases) = (series.defects.clone(), Vec::new());
     if let Depth::Contents(_) = depth {
         check_segments(&series, &mut defects).await?;
@@ -98,7 +135,7 @@ async fn survey_group(
     }
     if !defects.is_empty() || !bad_bases.is_empty() {
         // Files that expired while they were examined are not missing.
-        let first = Series::open(store, &group).await?.retained_from();
+        let first = Series::open(store, &series.group).await?.retained_from();
         if series.retained_from() < first {
             series.spans.retain(|span| first <= span.base.replay_from);
             defects.retain(|defect| first <= defect.sequence);
@@ -112,7 +149,7 @@ async fn survey_group(
     defects.extend(bad_bases);
     let bases = series.spans.iter().map(|span| (span.base.clone(), series.base_path(&span.base)));
     let (bases, segments) = (bases.collect(), series.sequences.len());
-    Ok(GroupSurvey { group, ranges, bases, segments, defects })
+    Ok(TimelineSurvey { name: series.timeline(), ranges, bases, segments, defects })
 }
 
 async fn check_segments(series: &Series, defects: &mut Vec<Defect>) -> Result<(), ArchiveError> {
@@ -152,7 +189,7 @@ async fn ranges_of(
     bad_bases: &[Defect],
 ) -> Result<Vec<Range>, ArchiveError> {
     let (mut ranges, mut continues_at): (Vec<Range>, _) = (Vec::new(), 0);
-    for Span { base, first_revision, last } in &series.spans {
+    for Span { base, first_revision, last, .. } in &series.spans {
         let is_whole = |sequence: &u64| series.sequences.binary_search(sequence).is_ok();
         let needed = base.replay_from..=last.sequence;
         let first_defect = defects.iter().map(|it| it.sequence).find(|it| needed.contains(it));

@@ -172,15 +172,19 @@ impl Backup {
         self.log.contains(text)
     }
 
-    pub fn metric(&self, name: &str, keyspace: &str, shard: u16) -> Option<f64> {
+    pub fn metrics(&self) -> String {
         let line: Value = serde_json::from_str(&self.wait_for("serving metrics")).unwrap();
         let address = line["url"].as_str().unwrap().split('/').nth(2).unwrap();
         let (mut socket, mut text) = (TcpStream::connect(address).unwrap(), String::new());
         socket.write_all(b"GET /metrics HTTP/1.1\r\nHost: test\r\n\r\n").unwrap();
         socket.read_to_string(&mut text).unwrap();
+        text
+    }
+
+    pub fn metric(&self, name: &str, keyspace: &str, shard: u16) -> Option<f64> {
         let series =
             format!("corestone_backup_{name}{{keyspace=\"{keyspace}\",shard=\"{shard}\"}} ");
-        text.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok())
+        self.metrics().lines().find_map(|line| line.strip_prefix(&series)?.parse().ok())
     }
 
     /// Waits until the archive has every earlier write of a group, and a list of leases that was made

@@ -51,6 +51,12 @@ impl Client {
         response.unwrap().into_inner()
     }
 
+    /// Puts an empty value.
+    pub fn put(&self, key: &str) {
+        let request = pb::PutRequest { key: key.to_owned().into(), ..Default::default() };
+        let _: pb::PutResponse = self.call(Method::Put, request);
+    }
+
     pub fn compact(&self, revision: i64) {
         let request = pb::CompactionRequest { revision, physical: true };
         let _: pb::CompactionResponse = self.call(Method::Compact, request);

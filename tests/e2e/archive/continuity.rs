@@ -1,5 +1,5 @@
 //! What happens to an archive when the backup process is killed, falls behind a compaction, meets
-//! another process or another cluster, or outlives the retention.
+//! another process, or outlives the retention.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use ::tests::process::Cluster;
 use crate::archive::{Archive, OFTEN, revisions_in};
 use crate::client::Client;
 use crate::model::Model;
-use crate::{CORESTONE, ctl, endpoint_of, eventually, now_us, random, start, to_time};
+use crate::{CORESTONE, endpoint_of, eventually, now_us, random, start, to_time};
 
 #[test]
 fn a_kill_loses_at_most_five_seconds_with_the_default_settings() {
@@ -131,30 +131,6 @@ fn two_processes_share_a_directory() {
 #[test]
 fn two_processes_share_s3() {
     Archive::in_s3().iter().for_each(two_processes_share);
-}
-
-#[test]
-fn another_cluster_or_another_history_is_refused() {
-    let (mut member, archive) = (start(), Archive::in_directory());
-    let backup = archive.follow(&member, &[]);
-    Model::new("history").write(&Client::of(&member), 9);
-    backup.catch_up("default", 0);
-
-    // The same flags give the restored cluster the same ID.
-    member.kill();
-    std::fs::remove_dir_all(member.data_directory()).unwrap();
-    let mut restore = archive.command("restore", &["--to-revision=5", "--data-dir"]);
-    restore
-        .arg(member.data_directory())
-        .args(["--initial-advertise-peer-urls", &member.peer_url()]);
-    crate::Outcome::of(&mut restore).succeeds();
-    member.restart();
-    backup.fails_with("is at revision 5, and the archive at 10");
-    let before = archive.survey("verify");
-    (0..7).for_each(|_| drop(ctl(&member, "put other history")));
-    archive.spawn(&member, &[OFTEN]).fails_with("has other changes in revision 10");
-    archive.spawn(&start(), &[OFTEN]).fails_with("is the archive of cluster");
-    assert_eq!(archive.survey("verify"), before);
 }
 
 fn retention_keeps_what_retained_moments_need(archive: &Archive) {

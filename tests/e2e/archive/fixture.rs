@@ -1,18 +1,19 @@
-//! Reads `tests/fixtures/archive-1`, an archive of format 1 that every later release must restore, both
-//! intact and with each of its files missing or corrupt.
+//! Reads `tests/fixtures/archive-1` and `archive-2`, which every later release must restore. The first is
+//! also continued, and read with each of its files missing or corrupt.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::archive::{Archive, revisions_in};
+use crate::client::Client;
 use crate::model::State;
-use crate::{Outcome, ctl};
+use crate::{Outcome, ctl, skip, unstarted};
 
 const GROUP: &str = "keyspaces/default.0000000000000000.0-of-1";
 
-fn copy_of_fixture() -> Archive {
-    let (archive, fixture) =
-        (Archive::in_directory(), concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/archive-1"));
+fn copy_of_fixture(format: u32) -> Archive {
+    let archive = Archive::in_directory();
+    let fixture = format!("{}/fixtures/archive-{format}", env!("CARGO_MANIFEST_DIR"));
     Outcome::of(Command::new("cp").arg("-r").arg(fixture).arg(archive.directory())).succeeds();
     archive
 }
@@ -36,7 +37,7 @@ fn keys_of(state: &State) -> String {
 
 #[test]
 fn the_first_format_is_restored() {
-    let archive = copy_of_fixture();
+    let archive = copy_of_fixture(1);
     assert_eq!(archive.verified_ranges(), [(2, 6), (8, 9)]);
     assert_eq!(revisions_in(&archive.survey("list")[0]["uncovered"]), [(7, 7)]);
     for (moment, revision, keys, leases) in [
@@ -51,12 +52,48 @@ fn the_first_format_is_restored() {
     }
     let bumped = archive.restore(&["--to-revision=6", "--bump-revision=1000", "--mark-compacted"]);
     assert_eq!(ctl(&bumped, "role list"), "reader\n");
-    assert_eq!(crate::client::Client::of(&bumped).state().revision, 1006);
+    assert_eq!(Client::of(&bumped).state().revision, 1006);
+}
+
+#[test]
+fn the_second_format_is_restored() {
+    let archive = copy_of_fixture(2);
+    assert_eq!(archive.verified_ranges(), [(2, 6), (8, 9), (4, 5)]);
+    for (flags, keys) in [
+        (&["--to-revision=5", "--timeline=1"][..], "leased=2@1 second=4@2"),
+        (&["--to-revision=9"], "leased=2@1 third=7@3"),
+        (&["--to-time=2026-12-28T03:36:20.244Z"], "leased=2@1 third=7@3"),
+        (&["--latest"], "fourth=8@1 leased=2@1 second=3@1"),
+    ] {
+        assert_eq!(keys_of(&Client::of(&archive.restore(flags)).state()), keys);
+    }
+}
+
+#[test]
+fn the_first_format_is_continued_and_then_refused_by_its_release() {
+    // The default flags give the cluster ID of the fixture.
+    let (archive, mut member) = (copy_of_fixture(1), unstarted());
+    let mut restore = archive.command("restore", &["--latest", "--data-dir"]);
+    Outcome::of(restore.arg(member.data_directory())).succeeds();
+    member.restart();
+    let client = Client::of(&member);
+    client.put("tenth");
+    let expected = client.state();
+    client.put("eleventh");
+    archive.follow(&member, &[]).stop();
+    assert_eq!(archive.verified_ranges(), [(2, 6), (8, 11)]);
+    assert_eq!(archive.state_at_revision(10), expected);
+
+    let Some(released) = std::env::var_os("CORESTONE_TEST_RELEASED") else {
+        return skip("CORESTONE_TEST_RELEASED is not set, so no earlier release reads the archive");
+    };
+    Outcome::of(Command::new(released).args(["backup", "list", "--from"]).arg(archive.directory()))
+        .fails_with("use a newer release");
 }
 
 #[test]
 fn a_moment_that_the_archive_cannot_give_is_refused_with_the_reason() {
-    let archive = copy_of_fixture();
+    let archive = copy_of_fixture(1);
     for (flags, reason) in [
         (&["--to-revision=1"][..], "begins at revision 2 (2026-12-27T01:01:59.304949Z)"),
         (&["--to-revision=10"], "ends at revision 9 "),
@@ -75,7 +112,7 @@ fn a_moment_that_the_archive_cannot_give_is_refused_with_the_reason() {
     std::fs::remove_dir_all(archive.directory().join("keyspaces")).unwrap();
     Outcome::of(&mut archive.command("verify", &[])).fails_with("nothing can be restored");
     let marker = archive.directory().join("corestone-archive.json");
-    for (text, reason) in [(r#"{"format":2}"#, "use a newer release"), ("", "is corrupt")] {
+    for (text, reason) in [(r#"{"format":3}"#, "use a newer release"), ("", "is corrupt")] {
         std::fs::write(&marker, text).unwrap();
         Outcome::of(&mut archive.command("list", &[])).fails_with(reason);
     }
@@ -94,7 +131,7 @@ fn rebuilt(archive: &Archive, flags: &[&str]) -> Result<Vec<u8>, String> {
 
 #[test]
 fn a_missing_or_corrupt_file_is_named_and_never_skipped() {
-    let archive = copy_of_fixture();
+    let archive = copy_of_fixture(1);
     let restore = |revision: i64| rebuilt(&archive, &[&format!("--to-revision={revision}")]);
     let intact = [5, 6, 9].map(|revision| (revision, restore(revision).unwrap()));
     let (segments, bases) = (files_of(&archive, "segments"), files_of(&archive, "bases"));
@@ -134,12 +171,12 @@ fn relative<'a>(path: &'a Path, archive: &Archive) -> &'a str {
 
 #[test]
 fn an_earlier_base_stands_in_for_a_lost_one_with_a_warning_about_users() {
-    let archive = copy_of_fixture();
+    let archive = copy_of_fixture(1);
     let expected = archive.state_at_revision(6);
     std::fs::remove_file(&files_of(&archive, "bases")[1]).unwrap();
     archive.try_restore(&["--to-revision=6"]).1.fails_with("the base is missing");
     let (mut member, outcome) = archive.try_restore(&["--to-revision=6", "--base=3"]);
     assert!(outcome.succeeds().stderr.contains("users or roles changed"));
     member.restart();
-    assert_eq!(crate::client::Client::of(&member).state(), expected);
+    assert_eq!(Client::of(&member).state(), expected);
 }

@@ -8,14 +8,20 @@
 mod accounts;
 mod archive;
 mod client;
+mod clocks;
 mod continuity;
 mod fixture;
 mod keyspaces;
 mod model;
 mod moments;
+#[allow(dead_code, reason = "the network tests use more of it")]
+#[path = "../operations/network/namespace.rs"]
+mod namespace;
 #[allow(dead_code, reason = "the crash tests use more of it")]
 #[path = "../crash/random.rs"]
 mod random;
+mod storage;
+mod timelines;
 
 use std::io::Write;
 use std::process::{Command, Stdio};

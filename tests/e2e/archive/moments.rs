@@ -7,6 +7,8 @@ use std::path::Path;
 use std::process::Command;
 
 use ::tests::process::{Member, Program, etcd_binary};
+use net::etcd::method::Method;
+use net::etcd::proto::etcdserverpb as pb;
 
 use crate::archive::{Archive, OFTEN, S3_KEY, S3_SECRET};
 use crate::client::Client;
@@ -138,6 +140,44 @@ fn large_files_are_split_in_s3_and_errors_show_no_credentials() {
         let refused = Outcome::of(&mut archive.command("list", &[])).fails_with(error);
         assert!(!refused.stderr.contains(S3_KEY) && !refused.stderr.contains(S3_SECRET));
     }
+}
+
+#[test]
+fn a_revision_that_is_larger_than_a_segment_is_restored_and_continued() {
+    let (mut member, archive) = (crate::unstarted(), Archive::in_directory());
+    member.restart();
+    let (client, count) = (Client::of(&member), 500);
+    (0..count).for_each(|number| client.put(&format!("long/{number:040000}")));
+    let backup = archive.follow(&member, &[]);
+    crate::ctl(&member, "del --prefix long/");
+    backup.catch_up("default", 0);
+    backup.stop();
+    client.put("after");
+    archive.follow(&member, &[]).stop();
+    assert_eq!(archive.verified_ranges(), [(count + 1, count + 3)]);
+    assert!(archive.state_at("--latest") == client.state());
+    let segments = archive.directory().join("keyspaces/default.0000000000000000.0-of-1/segments");
+    let sizes = segments.read_dir().unwrap().map(|it| it.unwrap().metadata().unwrap().len());
+    assert!(sizes.max().unwrap() < count as u64 * 40_000);
+}
+
+#[test]
+fn a_lease_that_is_granted_again_between_two_polls_gets_its_new_ttl() {
+    let (member, archive) = (start(), Archive::in_directory());
+    let client = Client::of(&member);
+    let grant = |ttl| {
+        let _: pb::LeaseGrantResponse =
+            client.call(Method::LeaseGrant, pb::LeaseGrantRequest { id: 7, ttl });
+    };
+    grant(9_000);
+    let backup = archive.follow(&member, &[]);
+    backup.paused(|| {
+        crate::ctl(&member, "lease revoke 7");
+        grant(600);
+    });
+    backup.catch_up("default", 0);
+    backup.stop();
+    assert_eq!(archive.state_at("--latest").leases, [(7, 600)].into());
 }
 
 #[test]

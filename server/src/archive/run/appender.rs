@@ -1,13 +1,12 @@
-//! Appends segments to one group's series, and decides what has expired.
+//! Appends segments to one group's series. Callers give times as uptimes.
 //!
 //! Invariants:
 //! - A segment is created under the next number, or not at all. If another process has taken that
 //!   number, this appender ends, so the series never forks.
-//! - Each revision and base gets a later time than everything before it.
-//! - A file is removed only after a segment that declares it expired is durable. The newest base
-//!   that is older than the retention stays, with every segment that it needs.
+//! - Each revision and base gets a later time than everything before it in its era.
+//! - A file is removed after a segment has declared it expired, or when no segment can be written.
 
-use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,82 +14,82 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::context::{Context, Warning};
-use super::metrics::GroupMetrics;
-use crate::archive::error::{ArchiveError, failed};
-use crate::archive::group::Group;
-use crate::archive::segment::{Base, Header, Lease, Mark, Record, Revision};
+use super::clock::{Setting, TOLERANCE_US, host_offset_us, uptime_us};
+use super::context::{Job, Warning};
+use super::health::Health;
+use super::retention::Retention;
+use super::session::End;
+use crate::archive::error::{ArchiveError, Defect, failed};
+use crate::archive::segment::{Base, Doubt, Era, Header, Lease, Mark, Record, Revision};
 use crate::archive::series::Series;
-use crate::archive::store::Store;
-use crate::archive::time::{microseconds, now_us};
+use crate::archive::time::microseconds;
 use crate::data_directory::random_u64;
-use crate::log::{LogLevel, Logger};
+use crate::log::LogLevel;
+use crate::source::History;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How far the storage may round a file's time down.
+const FILE_TIME_STEP_US: i64 = 1_000_000;
 
 /// Another process has written the next segment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Overtaken;
 
 pub(super) struct Appender {
-    context: Arc<Context>,
-    group: Group,
-    metrics: Arc<GroupMetrics>,
-    logger: Logger,
+    job: Job,
     /// The header of the open segment.
     header: Header,
     body: Vec<u8>,
     /// Whether the open segment can continue a chain. If not, [`Appender::begin_chain`] is needed.
     has_chain: bool,
+    /// The digest of the next revision's parts, if some have been added.
+    partial_digest: Option<u32>,
+    /// `None` until [`Appender::check_clock`], which must precede the first record.
+    setting: Option<Setting>,
+    /// The uptime of the latest mark.
+    marked_at_us: Option<i64>,
     /// The time of a mark without changes. A later one replaces it, unless a revision comes between.
     held_mark_us: Option<i64>,
-    /// The bases that have not expired, oldest first.
-    bases: VecDeque<Base>,
     bytes_since_base: u64,
-    needs_base: bool,
     written_at: Instant,
-    /// The files before this segment are known to be gone.
-    removed_before: u64,
-    removal: JoinSet<Option<u64>>,
+    retention: Retention,
+    health: Arc<Health>,
+    _checks: JoinSet<()>,
 }
 
 impl Appender {
-    /// Continues the series after its last segment.
+    /// Continues the series after its last segment. `defects` include that of its newest base.
     pub(super) fn new(
-        context: &Arc<Context>,
-        series: Series,
-        metrics: Arc<GroupMetrics>,
+        job: &Job,
+        series: &Series,
+        defects: &[Defect],
     ) -> Result<Appender, ArchiveError> {
-        let last = series.sequences.last().copied().unwrap_or(0);
-        let has_chain = series.tail.as_ref().is_some_and(|tail| tail.sequence == last);
-        let tail = series.tail.clone().unwrap_or_default();
+        let last = series.last_sequence();
         let header = Header {
+            cluster_id: job.route.cluster_id,
             group: series.group.directory_name(),
             sequence: last + 1,
             writer: random_u64().map_err(|error| failed("cannot read /dev/urandom", error))?,
-            previous_checksum: tail.checksum(),
-            after_revision: tail.last_revision,
             retained_from: series.retained_from(),
-            ..tail
+            dropped_for_us: 0,
+            ..series.tail.clone().unwrap_or_default().next()
         };
-        if let Some(span) = series.spans.last() {
-            publish(&metrics, &span.last);
-        }
+        let (health, mut checks) = (Arc::new(Health::new(job, series, defects)), JoinSet::new());
+        checks.spawn(Arc::clone(&health).watch());
         Ok(Appender {
-            context: Arc::clone(context),
-            logger: context.logger.for_keyspace(&series.group.to_string()),
-            group: series.group,
-            metrics,
+            job: job.clone(),
             header,
             body: Vec::new(),
-            has_chain,
+            has_chain: series.tail.as_ref().is_some_and(|tail| tail.sequence == last),
+            partial_digest: None,
+            setting: None,
+            marked_at_us: None,
             held_mark_us: None,
-            bases: series.spans.into_iter().map(|span| span.base).collect(),
             bytes_since_base: 0,
-            needs_base: false,
             written_at: Instant::now(),
-            removed_before: 1,
-            removal: JoinSet::new(),
+            retention: Retention::new(job, series),
+            health,
+            _checks: checks,
         })
     }
 
@@ -104,7 +103,7 @@ impl Appender {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.context.buffer_size_bytes() <= self.body.len()
+        self.job.context.buffer_size_bytes() <= self.body.len()
     }
 
     /// The size of the revisions that this process has added since the newest base.
@@ -112,64 +111,147 @@ impl Appender {
         self.bytes_since_base
     }
 
-    /// Notes that a file is lost which a restore from the newest base needs.
-    pub(super) fn require_base(&mut self) {
-        self.needs_base = true;
+    /// The time since a base was added. A wrong clock can only make it too long.
+    pub(super) fn time_since_us(&self, base: &Base) -> i64 {
+        let by_clock_us = self.time_at(uptime_us()).saturating_sub(base.time_us);
+        by_clock_us.max(self.retention.age_us().saturating_sub(base.series_age_us()))
     }
 
     /// Whether new revisions cannot be restored until a base is added.
     pub(super) fn needs_base(&self) -> bool {
-        self.needs_base
+        !self.health.is_restorable()
     }
 
-    /// Begins a chain after `revision`, which was the newest at `time_us`. The open segment must be
-    /// empty.
+    /// The newest revision of which any part has been added.
+    pub(super) fn begun_revision(&self) -> i64 {
+        self.header.last_revision + i64::from(self.partial_digest.is_some())
+    }
+
+    /// The uptime of the latest mark.
+    pub(super) fn marked_at_us(&self) -> Option<i64> {
+        self.marked_at_us
+    }
+
+    /// Begins a chain after `revision` of `history`. The open segment must be empty.
     pub(super) async fn begin_chain(
         &mut self,
-        cluster_id: u64,
+        timeline: u64,
         revision: i64,
-        time_us: i64,
+        history: &History,
     ) -> Result<(), Overtaken> {
-        let header = &mut self.header;
-        (header.cluster_id, header.chain, header.previous_checksum) =
-            (cluster_id, header.sequence, 0);
-        (header.after_revision, header.last_revision) = (revision, revision);
-        (header.last_digest, header.base) = (None, None);
-        (header.mark_us, header.time_us) = (time_us, header.time_us.max(time_us));
-        self.has_chain = true;
+        self.header.begin_chain(revision);
+        (self.header.timeline, self.has_chain) = (timeline, true);
+        self.resume(history);
         self.write().await
     }
 
-    /// Records the digest of the last revision, which was not known.
-    pub(super) fn set_last_digest(&mut self, digest: u32) {
-        self.header.last_digest = Some(digest);
+    /// Continues the chain from a source whose `history` is proved to contain it.
+    pub(super) fn resume(&mut self, history: &History) {
+        self.header.identity = history.identity();
+        self.header.history_id = history.id_at(self.header.last_revision);
+        self.partial_digest = None;
     }
 
-    /// Adds the next revision.
-    pub(super) fn add_revision(&mut self, mut revision: Revision) {
-        assert!(self.has_chain && revision.number == self.header.last_revision + 1);
+    /// Begins an era if the clock's setting has changed. It costs no request while the clocks agree.
+    pub(super) async fn check_clock(&mut self) -> Result<(), End> {
+        let stale_before_us = uptime_us() - microseconds(self.job.context.check_interval());
+        let known = self.job.context.clock().setting(host_offset_us(), stale_before_us);
+        let setting = match known {
+            Some(setting) => setting,
+            None => {
+                let storage_us = self.measure_storage_offset().await?;
+                self.job.context.compare_clocks(storage_us)
+            }
+        };
+        if self.setting.is_none_or(|earlier| !setting.continues(earlier)) {
+            self.flush().await?;
+            self.begin_era(setting);
+        }
+        self.setting = Some(setting);
+        Ok(())
+    }
+
+    /// Writes a segment, and returns the bounds of the storage's clock minus the uptime.
+    async fn measure_storage_offset(&mut self) -> Result<RangeInclusive<i64>, End> {
+        let (mut before_us, mut after_us) = (0, 0);
+        // A slow write says little about the clock.
+        for _ in 0..3 {
+            self.release_mark();
+            before_us = uptime_us();
+            self.write().await?;
+            after_us = uptime_us();
+            if after_us - before_us <= FILE_TIME_STEP_US {
+                break;
+            }
+        }
+        let path = self.job.route.group.segment_path(self.header.sequence - 1);
+        let time_us = self.job.context.store.written_at_us(&path).await?;
+        Ok(time_us - after_us..=time_us + FILE_TIME_STEP_US - before_us)
+    }
+
+    fn begin_era(&mut self, Setting { offset_us, mut doubt }: Setting) {
+        let (header, now_us) = (&mut self.header, (uptime_us() + offset_us).max(1));
+        let are_trusted = [doubt, header.era.unwrap_or_default().doubt()] == [Doubt::None; 2];
+        if are_trusted && now_us + TOLERANCE_US < header.time_us {
+            doubt = Doubt::WentBack;
+        }
+        let mut from_us = header.time_us;
+        if !are_trusted || doubt != Doubt::None || header.time_us == 0 {
+            (header.time_us, header.mark_us, from_us) = (now_us, 0, now_us + 1);
+        }
+        let (sequence, run) = (header.sequence, self.job.context.run);
+        header.era = Some(Era { sequence, from_us, run, doubt: doubt.into() });
+        self.job.metrics.doubts_clock.set((doubt != Doubt::None).into());
+        if doubt != Doubt::None {
+            let message = "the clock may be wrong, so restores to these times need --trust-clock; \
+                           correct the clocks, or restart the backup if they are right";
+            self.job.logger.log(LogLevel::Warn, message, &[("reason", json!(doubt.reason()))]);
+        }
+    }
+
+    fn time_at(&self, uptime_us: i64) -> i64 {
+        uptime_us + self.setting.expect("a session checks the clock first").offset_us
+    }
+
+    /// Adds the next revision or its next part, which was known at the uptime `known_at_us`.
+    pub(super) fn add_revision(
+        &mut self,
+        mut part: Revision,
+        history_id: Option<u64>,
+        known_at_us: i64,
+    ) {
+        assert!(self.has_chain && part.number == self.header.last_revision + 1);
         self.release_mark();
-        revision.time_us = self.advance_to(revision.time_us);
-        (self.header.last_revision, self.header.last_digest) =
-            (revision.number, Some(revision.digest()));
+        let earlier = self.partial_digest.take().filter(|_| 0 < part.offset);
+        let digest = Some(part.digest_after(earlier.unwrap_or(0)));
+        if part.has_more {
+            self.partial_digest = digest;
+        } else {
+            part.time_us = self.advance_to(known_at_us);
+            let header = &mut self.header;
+            (header.last_revision, header.last_digest, header.history_id) =
+                (part.number, digest, history_id);
+        }
         let size_bytes = self.body.len();
-        Record::Revision(revision).append_to(&mut self.body);
+        Record::Revision(part).append_to(&mut self.body);
         self.bytes_since_base += (self.body.len() - size_bytes) as u64;
     }
 
-    pub(super) fn add_mark(&mut self, mark: Mark) {
-        let header = &mut self.header;
-        header.mark_us = header.mark_us.max(mark.time_us);
-        header.time_us = header.time_us.max(mark.time_us);
-        if mark != (Mark { time_us: mark.time_us, ..Mark::default() }) {
+    /// Adds a mark, and gives it the time of the uptime `asked_at_us`.
+    pub(super) fn add_mark(&mut self, mark: Mark, asked_at_us: i64) {
+        let time_us = self.time_at(asked_at_us);
+        self.marked_at_us = Some(asked_at_us);
+        self.header.mark_us = self.header.mark_us.max(time_us);
+        self.header.time_us = self.header.time_us.max(time_us);
+        if mark != Mark::default() {
             self.release_mark();
-            Record::Mark(mark).append_to(&mut self.body);
+            Record::Mark(Mark { time_us, ..mark }).append_to(&mut self.body);
             return;
         }
-        self.held_mark_us = Some(mark.time_us);
+        self.held_mark_us = self.held_mark_us.max(Some(time_us));
         if self.body.is_empty() {
             // Nothing has changed since the last segment, so the archive lacks nothing.
-            publish(&self.metrics, header);
+            self.health.publish(self.marked_at_us);
         }
     }
 
@@ -183,8 +265,8 @@ impl Appender {
         }
     }
 
-    fn advance_to(&mut self, time_us: i64) -> i64 {
-        self.header.time_us = time_us.max(self.header.time_us + 1);
+    fn advance_to(&mut self, uptime_us: i64) -> i64 {
+        self.header.time_us = self.time_at(uptime_us).max(self.header.time_us + 1);
         self.header.time_us
     }
 
@@ -193,17 +275,18 @@ impl Appender {
         self.flush().await?;
         let is_first = self.header.base.is_none();
         base.first_revision = if is_first { base.revision } else { self.header.last_revision };
-        (base.sequence, base.time_us) = (self.header.sequence, self.advance_to(now_us()));
-        self.header.base = Some(base.clone());
-        self.bases.push_back(base);
-        (self.bytes_since_base, self.needs_base) = (0, false);
-        self.write().await
+        (base.sequence, base.time_us) = (self.header.sequence, self.advance_to(uptime_us()));
+        base.age_us = Some(self.retention.age_us());
+        (self.header.base, self.bytes_since_base) = (Some(base.clone()), 0);
+        self.write().await?;
+        self.retention.add(base);
+        Ok(())
     }
 
     /// Writes the open segment if it has changes, or if none was written for a long time.
     pub(super) async fn flush_if_due(&mut self) -> Result<(), Overtaken> {
         let is_due =
-            !self.body.is_empty() || self.context.idle_interval() <= self.written_at.elapsed();
+            !self.body.is_empty() || self.job.context.idle_interval() <= self.written_at.elapsed();
         if is_due { self.flush().await } else { Ok(()) }
     }
 
@@ -215,93 +298,44 @@ impl Appender {
 
     /// Writes the open segment, however long the archive is unavailable.
     async fn write(&mut self) -> Result<(), Overtaken> {
-        let limit_us = now_us().saturating_sub(microseconds(self.context.retention));
-        while let Some(next) = self.bases.get(1).filter(|next| next.time_us <= limit_us) {
-            self.header.retained_from = self.header.retained_from.max(next.replay_from);
-            self.bases.pop_front();
-        }
+        // An empty segment declares what was removed while this one waited for space.
+        while self.write_one().await? != self.header.retained_from {}
+        self.health.publish(self.marked_at_us);
+        Ok(())
+    }
+
+    /// Returns the first segment that has not expired.
+    async fn write_one(&mut self) -> Result<u64, Overtaken> {
+        let mut retained_from = self.retention.advance().await;
+        (self.header.retained_from, self.header.age_us) =
+            (retained_from, Some(self.retention.age_us()));
         let segment = self.header.seal(&std::mem::take(&mut self.body));
-        let (store, path) = (&self.context.store, self.group.segment_path(self.header.sequence));
+        let path = self.job.route.group.segment_path(self.header.sequence);
         let mut warning = Warning::default();
         loop {
-            match create(store, &path, &segment).await {
+            match self.job.context.create_segment(&path, &segment).await {
                 Ok(true) => break,
                 Ok(false) => return Err(Overtaken),
                 Err(error) => {
-                    self.metrics.errors.add(1);
+                    self.job.metrics.errors.add(1);
                     let message =
                         "cannot write to the archive; the backup falls behind until it can";
-                    warning.log(&self.logger, message, error);
+                    warning.log(&self.job.logger, message, error);
+                    retained_from = self.retention.advance().await;
+                    self.remove_before(retained_from);
                     sleep(RETRY_DELAY).await;
                 }
             }
         }
-        self.metrics.written_bytes.add(segment.len() as i64);
-        publish(&self.metrics, &self.header);
-        self.written_at = Instant::now();
-        self.header.previous_checksum = self.header.checksum();
-        self.header.after_revision = self.header.last_revision;
-        self.header.sequence += 1;
-        self.remove_expired();
-        Ok(())
+        self.job.metrics.written_bytes.add(segment.len() as i64);
+        self.health.note_written(&self.header);
+        (self.header, self.written_at) = (self.header.next(), Instant::now());
+        self.remove_before(retained_from);
+        Ok(retained_from)
     }
 
-    /// Starts to remove the expired files, unless that is under way.
-    fn remove_expired(&mut self) {
-        if let Some(Ok(Some(sequence))) = self.removal.try_join_next() {
-            self.removed_before = sequence;
-        }
-        let sequence = self.header.retained_from;
-        if sequence <= self.removed_before || !self.removal.is_empty() {
-            return;
-        }
-        let (context, group) = (Arc::clone(&self.context), self.group.clone());
-        let (logger, metrics) = (self.logger.clone(), Arc::clone(&self.metrics));
-        self.removal.spawn(async move {
-            let Err(error) = remove_before(&context.store, &group, sequence).await else {
-                return Some(sequence);
-            };
-            metrics.errors.add(1);
-            let fields = [("error", json!(error.to_string()))];
-            logger.log(LogLevel::Warn, "cannot remove expired files from the archive", &fields);
-            sleep(context.idle_interval()).await;
-            None
-        });
-    }
-
-    /// Removes the whole series. An interrupted attempt leaves one that is empty but intact.
-    pub(super) async fn remove_all(mut self) -> Result<(), ArchiveError> {
-        let Header { cluster_id, last_revision, time_us, sequence, .. } = self.header;
-        (self.header.retained_from, self.removed_before) = (sequence, sequence);
-        self.bases.clear();
-        if self.begin_chain(cluster_id, last_revision.max(1), time_us).await.is_ok() {
-            remove_before(&self.context.store, &self.group, sequence).await?;
-            remove_before(&self.context.store, &self.group, sequence + 1).await?;
-        }
-        Ok(())
-    }
-}
-
-/// Returns whether the path now has this segment. An earlier attempt may have failed only seemingly.
-async fn create(store: &Store, path: &str, segment: &bytes::Bytes) -> Result<bool, ArchiveError> {
-    if store.create(path, segment.clone()).await? {
-        return Ok(true);
-    }
-    let found = store.read_start(path, segment.len() as u64).await?;
-    // S3 also refuses a write while another to the same name is in progress, which may yet fail.
-    found.map(|found| found == segment).ok_or_else(|| failed(path, "the name is in use"))
-}
-
-async fn remove_before(store: &Store, group: &Group, sequence: u64) -> Result<(), ArchiveError> {
-    store.remove_before(&group.bases_directory(), sequence).await?;
-    store.remove_before(&group.segments_directory(), sequence).await
-}
-
-/// Reports what a durable header makes restorable.
-fn publish(metrics: &GroupMetrics, header: &Header) {
-    if let Some(base) = &header.base {
-        metrics.safe_until_us.set(header.mark_us);
-        metrics.archived_revision.set(header.last_revision);
-        metrics.base_time_us.set(base.time_us);
+    fn remove_before(&self, retained_from: u64) {
+        self.health.note_expired(retained_from);
+        self.retention.remove_expired();
     }
 }

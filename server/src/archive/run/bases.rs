@@ -3,22 +3,24 @@
 //! Invariants:
 //! - A base is verified before it is uploaded, and uploaded before a segment refers to it.
 //! - The segments from a base's `replay_from` on have every revision after the base's.
+//! - A base has the history of the connection from which the chain got the base's revision.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use engine::command::standby::AuthVersion;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 
 use super::appender::Appender;
-use super::cluster::Route;
-use super::context::Context;
-use crate::archive::error::{ArchiveError, failed};
+use super::clock::uptime_us;
+use super::context::Job;
+use super::proof::is_same_history;
+use crate::archive::error::{ArchiveError, failed, in_thread};
 use crate::archive::segment::Base;
 use crate::archive::series::{open_backup, stated_checksum};
 use crate::archive::store::Scratch;
-use crate::archive::time::{microseconds, now_us};
+use crate::archive::time::microseconds;
 use crate::data_directory::random_u64;
+use crate::source::Source;
 
 /// A base is due early once the changes since the last are this large, and four times its size. That
 /// bounds the work of a restore.
@@ -36,7 +38,13 @@ pub(super) struct Bases {
     saving: JoinSet<Result<(Base, Duration), ArchiveError>>,
     /// A base that waits for the series to reach its revision.
     uploaded: Option<Base>,
+    /// The series' revision when the connection was lost with which the base in progress began.
+    proved_until: Option<i64>,
+    /// The uptime at which this process last added a base.
+    added_at_us: Option<i64>,
     has_newer_users: bool,
+    /// Until then, only a base that a restore needs is begun.
+    paused_until: Instant,
     not_before: Instant,
     retry_delay: Duration,
 }
@@ -46,7 +54,10 @@ impl Bases {
         Bases {
             saving: JoinSet::new(),
             uploaded: None,
+            proved_until: None,
+            added_at_us: None,
             has_newer_users: false,
+            paused_until: Instant::now(),
             not_before: Instant::now(),
             retry_delay: RETRY_DELAY_MIN,
         }
@@ -57,20 +68,20 @@ impl Bases {
     pub(super) fn note_users(&mut self, base: &Base, auth: AuthVersion, time_us: i64) -> bool {
         let is_same =
             (base.auth_revision, base.is_auth_enabled) == (Some(auth.revision), auth.is_enabled);
-        let is_first = !is_same && base.time_us < time_us && !self.has_newer_users;
+        let is_first = !is_same && self.added_at_us < Some(time_us) && !self.has_newer_users;
         self.has_newer_users |= is_first;
         is_first
     }
 
-    pub(super) fn start_if_due(
-        &mut self,
-        context: &Arc<Context>,
-        route: &Route,
-        series: &Appender,
-    ) {
-        let header = series.header();
+    /// Notes that a session has ended at `revision`. The next one proves the history only up to there.
+    pub(super) fn note_disconnection(&mut self, revision: i64) {
+        self.proved_until.get_or_insert(revision);
+    }
+
+    pub(super) fn start_if_due(&mut self, job: &Job, source: &Source, series: &Appender) {
+        let (context, header) = (&job.context, series.header());
         let is_due = header.base.as_ref().is_none_or(|base| {
-            let age_us = now_us().saturating_sub(base.time_us);
+            let age_us = series.time_since_us(base);
             // A series without changes still needs a base now and then, or nothing would expire.
             let has_changed = base.revision < header.last_revision || base.auth_revision.is_none();
             let interval = match has_changed {
@@ -78,15 +89,20 @@ impl Bases {
                 false => context.base_interval.max(context.retention),
             };
             self.has_newer_users
-                || series.needs_base()
                 || microseconds(interval) <= age_us
                 || CHANGES_SIZE_BYTES_MIN.max(base.size_bytes.saturating_mul(4))
                     < series.bytes_since_base()
         });
+        let is_due = series.needs_base() || (is_due && self.paused_until <= Instant::now());
         let is_busy = !self.saving.is_empty() || self.uploaded.is_some();
         if is_due && !is_busy && self.not_before <= Instant::now() {
-            let (context, route) = (Arc::clone(context), route.clone());
-            self.saving.spawn(save(context, route, header.sequence, header.after_revision));
+            self.proved_until = None;
+            self.saving.spawn(save(
+                job.clone(),
+                source.clone(),
+                header.sequence,
+                series.begun_revision(),
+            ));
         }
     }
 
@@ -98,7 +114,7 @@ impl Bases {
         match ended.unwrap_or_else(|error| Err(failed("the task has ended", error))) {
             Ok((base, took)) => {
                 (self.uploaded, self.retry_delay) = (Some(base), RETRY_DELAY_MIN);
-                self.not_before = Instant::now() + took * PAUSE_FACTOR;
+                self.paused_until = Instant::now() + took * PAUSE_FACTOR;
                 Ok(())
             }
             Err(error) => {
@@ -111,23 +127,27 @@ impl Bases {
 
     /// Returns the uploaded base, if a series at `revision` can add it.
     pub(super) fn take_ready(&mut self, revision: i64) -> Option<Base> {
+        self.uploaded.take_if(|base| self.proved_until.is_some_and(|last| last < base.revision));
         let base = self.uploaded.take_if(|base| base.revision <= revision)?;
-        self.has_newer_users = false;
+        (self.has_newer_users, self.added_at_us) = (false, Some(uptime_us()));
         Some(base)
     }
 }
 
-/// Saves a base over a connection of its own. Segment `replay_from` begins after `after_revision`.
+/// Saves a base of the history that `followed` has. The segments from `replay_from` on have all
+/// revisions after `after_revision`.
 async fn save(
-    context: Arc<Context>,
-    route: Route,
+    Job { context, route, .. }: Job,
+    followed: Source,
     replay_from: u64,
     after_revision: i64,
 ) -> Result<(Base, Duration), ArchiveError> {
     let _slot = context.base_slots.acquire().await;
     let started_at = Instant::now();
     let mut file = context.scratch.file()?;
-    let (source, _) = context.cluster.connect(&route).await?;
+    // Over a connection of its own, the download does not delay the revisions.
+    let (own, _) = context.cluster.connect(&route).await?;
+    let source = if is_same_history(&followed, &own).await? { own } else { followed };
     // If it is unknown, the next observation that knows it asks for another base.
     let auth = source.auth_version().await.ok().flatten();
     source.download(&mut file).await?;
@@ -135,7 +155,7 @@ async fn save(
     context.cluster.confirm(&route).await?;
     let copy = file.try_clone().map_err(Scratch::failed)?;
     let verify = || open_backup(copy, "the member's backup").map(|(_, contents)| contents.revision);
-    let revision = spawn_blocking(verify).await.map_err(|it| failed("cannot verify it", it))??;
+    let revision = in_thread(verify).await?;
     if revision < after_revision {
         let reason = format!("it has revision {revision}, and the archive has {after_revision}");
         return Err(failed("the member's backup is stale", reason));

@@ -157,7 +157,10 @@ impl Cluster {
         let _permit = self.connects.acquire().await;
         let (source, head) = route.address.connect().await?;
         if head.cluster_id != route.cluster_id {
-            return Err(ArchiveError::Refused(format!(
+            // A fixed keyspace has its own endpoints, and a mistake in them affects no other.
+            let is_fixed = !route.can_be_dropped && !route.group.is_default();
+            let error = if is_fixed { ArchiveError::Failed } else { ArchiveError::Refused };
+            return Err(error(format!(
                 "{} serves keyspace {} with the cluster ID {:x}, and the archive belongs to {:x}; \
                  correct the endpoints, or give --to another destination",
                 source.endpoint(),

@@ -1,29 +1,32 @@
-//! Keeps one group's series going: connects, checks that the cluster still has the series' history,
+//! Keeps one group's series going: connects, proves that the cluster still has the series' history,
 //! runs a session, and decides what to do when that ends.
 //!
 //! Invariants:
-//! - Nothing is added to a chain from a cluster whose history is known to differ from the chain's.
+//! - A chain continues only over a connection whose history is proved to contain it. Without proof, a
+//!   new chain begins. After a mismatch in any shard of the keyspace, a new timeline does.
 //! - A process that another has overtaken writes nothing until the series has been quiet for a while.
 
 use std::time::Duration;
 
 use serde_json::json;
-use tokio::time::{sleep, timeout};
-use tonic::Status;
+use tokio::time::sleep;
 
 use super::appender::Appender;
 use super::bases::Bases;
-use super::context::Warning;
-use super::session::{End, Job, Session, stored};
+use super::clock::uptime_us;
+use super::context::{Job, Warning};
+use super::health::{self, Health};
+use super::proof::{self, Finding};
+use super::session::{End, Session};
 use crate::archive::error::{ArchiveError, defect_of};
+use crate::archive::group::Group;
 use crate::archive::series::{Series, Span};
-use crate::archive::time::now_us;
 use crate::log::LogLevel;
-use crate::source::{Changes, Revision, Source};
+use crate::source::{History, Source};
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// The longest wait for the revision that shows whether the history is the same.
-const HISTORY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a shard waits for another before it logs that.
+const SIBLING_WARNING_US: i64 = 30_000_000;
 
 /// Follows a group until the job is stopped.
 ///
@@ -41,6 +44,7 @@ pub(super) async fn follow(job: Job) -> Result<(), ArchiveError> {
             match attempt(&job, &mut series, &mut bases, &mut gap).await {
                 End::Stopped => return Ok(()),
                 End::Overtaken => break,
+                End::Superseded => {}
                 End::Gap(reason) => gap = Some(reason),
                 End::Error(error @ ArchiveError::Refused(_)) => return Err(error),
                 End::Error(error) => {
@@ -78,32 +82,41 @@ async fn try_open(job: &Job, is_overtaken: bool) -> Result<Appender, ArchiveErro
     let (context, group) = (&job.context, &job.route.group);
     loop {
         let series = Series::open(&context.store, group).await?;
-        let (mut defects, mut is_broken) = (series.defects.clone(), false);
+        let mut defects = series.defects.clone();
         if let Some(Span { base, .. }) = series.spans.last() {
             defects.extend(defect_of(series.find_base(base).await)?.err());
-            is_broken = defects.iter().any(|defect| base.replay_from <= defect.sequence);
-        }
-        let mut series = Appender::new(context, series, job.metrics.clone())?;
-        if is_broken {
-            series.require_base();
         }
         if is_overtaken {
+            // This sets the metrics to what the other process has written.
+            Health::new(job, &series, &defects);
             sleep(context.idle_interval() * 2).await;
             // Retention may have removed the next segment again, so look at the end as well.
-            let next = series.header().sequence;
+            let next = series.last_sequence() + 1;
             let is_quiet = context.store.size_of(&group.segment_path(next)).await?.is_none()
-                && Series::open(&context.store, group).await?.sequences.last() < Some(&next);
+                && Series::open(&context.store, group).await?.last_sequence() < next;
             if !is_quiet {
                 continue;
             }
         }
-        for defect in defects.iter().take(10) {
-            let message =
-                "a file of the archive is missing or corrupt; run `corestone backup verify`";
-            job.logger.log(LogLevel::Error, message, &[("error", json!(defect.to_string()))]);
+        defects.iter().take(10).for_each(|defect| health::report(job, &defect.to_string()));
+        job.siblings.raise_timeline(series.timeline());
+        if group.shard == 0 && !group.is_default() {
+            supersede_namesakes(job).await?;
         }
-        return Ok(series);
+        return Appender::new(job, &series, &defects);
     }
+}
+
+/// Puts the keyspace in a later timeline than those that had its name and ID, but another number of
+/// shards and so other paths.
+async fn supersede_namesakes(job: &Job) -> Result<(), ArchiveError> {
+    let (store, own) = (&job.context.store, &job.route.group);
+    for other in store.groups().await? {
+        if other != *own && other == (Group { shards: other.shards, ..own.clone() }) {
+            job.siblings.raise_timeline(Series::open(store, &other).await?.timeline() + 1);
+        }
+    }
+    Ok(())
 }
 
 /// Runs one session. `gap` says why the last one could not continue the chain, if so.
@@ -114,90 +127,94 @@ async fn attempt(
     gap: &mut Option<String>,
 ) -> End {
     let connected = tokio::select! {
-        connected = connect(job, series, gap.is_some()) => connected,
+        connected = connect(job, series) => connected,
         () = job.stopped() => return End::Stopped,
     };
-    let Connected { source, revision, asked_at_us, first, changes } = match connected {
+    let Connected { source, finding, timeline, revision, history } = match connected {
         Ok(connected) => connected,
-        Err(end) => return end,
+        Err(error) => return error.into(),
     };
-    if gap.is_some() || !series.has_chain() {
-        if let Some(reason) = gap.take() {
+    let reason = match (finding, gap.take()) {
+        (Finding::Differs(reason) | Finding::Unproved(reason), _) => Some(reason),
+        (Finding::Contained, gap) => gap,
+    };
+    let header = series.header();
+    let is_new_timeline = header.timeline < timeline;
+    if is_new_timeline || reason.is_some() || !series.has_chain() {
+        let message = match is_new_timeline {
+            true => "the keyspace has another history than the archive; beginning a new timeline",
+            false => "the archive has a gap and continues with a new base; keep more history",
+        };
+        if is_new_timeline || (reason.is_some() && header.base.is_some()) {
             job.metrics.gaps.add(1);
             let fields = [
-                ("reason", json!(reason)),
-                ("archived-revision", json!(series.header().last_revision)),
+                ("reason", json!(reason.as_deref().unwrap_or("one of its shards differs"))),
+                ("timeline", json!(timeline.to_string())),
+                ("archived-revision", json!(header.last_revision)),
                 ("revision", json!(revision)),
             ];
-            let message = "the archive has a gap and continues with a new base; keep more history";
             job.logger.log(LogLevel::Warn, message, &fields);
         }
         *bases = Bases::new();
-        if let Err(overtaken) =
-            series.begin_chain(job.route.cluster_id, revision, asked_at_us).await
-        {
+        if let Err(overtaken) = series.begin_chain(timeline, revision, &history).await {
             return overtaken.into();
         }
+    } else {
+        series.resume(&history);
     }
     let fields = [
         ("endpoint", json!(source.endpoint().to_string())),
         ("revision", json!(series.header().last_revision)),
     ];
     job.logger.log(LogLevel::Info, "following the keyspace", &fields);
-    Session::new(job, series, bases, source).run(first, changes).await
+    Session::new(job, series, bases, source).run().await
 }
 
 struct Connected {
     source: Source,
-    /// The group's revision, and a time before it was requested.
+    finding: Finding,
+    /// The timeline that the source's revisions belong to.
+    timeline: u64,
+    /// The group's revision, and its history up to there.
     revision: i64,
-    asked_at_us: i64,
-    /// The revisions that `changes` has delivered already.
-    first: Vec<Revision>,
-    changes: Changes,
+    history: History,
 }
 
-/// Starts to watch where the chain ends, or at the group's revision if a new chain is needed.
-async fn connect(job: &Job, series: &Appender, has_gap: bool) -> Result<Connected, End> {
-    let (cluster, header, asked_at_us) = (&job.context.cluster, series.header(), now_us());
+async fn connect(job: &Job, series: &Appender) -> Result<Connected, ArchiveError> {
+    let (cluster, header) = (&job.context.cluster, series.header());
     let (source, head) = cluster.connect(&job.route).await?;
-    let (revision, is_continued) = (head.revision, series.has_chain() && !has_gap);
-    if revision < header.last_revision.max(1) {
-        let fact =
-            format!("is at revision {revision}, and the archive at {}", header.last_revision);
-        return Err(diverged(job, &fact).await.into());
-    }
-    let last = if is_continued { header.last_revision } else { revision };
-    // The watch repeats the last revision, unless a compaction may have removed a part of it.
-    let start = match source.compaction_after(last - 1, revision).await? {
-        Some(compacted) if last < compacted => {
-            return Err(End::Gap(format!("the cluster has compacted at revision {compacted}")));
-        }
-        None if 1 < last => last,
-        _ => last + 1,
+    let connected_at_us = uptime_us();
+    let finding = match header.last_revision {
+        0 => Finding::Contained,
+        _ => proof::judge(job, header, &source, head.revision).await?,
     };
-    let mut changes = source.changes_within(start, job.context.buffer_size_bytes());
-    let mut first = Vec::new();
-    if let Some(digest) = header.last_digest.filter(|_| is_continued && start == last) {
-        let silent = |_| Status::deadline_exceeded("the watch delivers nothing");
-        first = timeout(HISTORY_TIMEOUT, changes.next()).await.map_err(silent)??;
-        if first.first().is_some_and(|first| stored(first.clone(), 0).digest() != digest) {
-            let fact = format!("has other changes in revision {last} than the archive");
-            return Err(diverged(job, &fact).await.into());
-        }
+    if let Finding::Differs(_) = finding {
+        // A new keyspace of the same name has another history too, but gets a series of its own.
+        cluster.confirm(&job.route).await?;
+        job.siblings.raise_timeline(header.timeline + 1);
     }
+    wait_for_siblings(job, &source, connected_at_us).await?;
+    let timeline = job.siblings.timeline();
+    let (revision, history) = (source.head().await?.revision, source.history().await?);
     cluster.confirm(&job.route).await?;
-    Ok(Connected { source, revision, asked_at_us, first, changes })
+    if revision < head.revision.max(1) {
+        return Err(ArchiveError::Failed("the revision has gone back".to_owned()));
+    }
+    Ok(Connected { source, finding, timeline, revision, history })
 }
 
-/// The error for a group whose history differs from the series'.
-async fn diverged(job: &Job, fact: &str) -> ArchiveError {
-    // A new keyspace of the same name has another history too, and that is no reason to stop.
-    job.context.cluster.confirm(&job.route).await.err().unwrap_or_else(|| {
-        ArchiveError::Refused(format!(
-            "keyspace {} {fact}, so the cluster was restored or replaced; keep this archive for the \
-             old history, and give --to a new destination",
-            job.route.group
-        ))
-    })
+/// Waits until every shard of the keyspace has judged the history that it had after `since_us`.
+async fn wait_for_siblings(job: &Job, source: &Source, since_us: i64) -> Result<(), ArchiveError> {
+    let mut warning = Warning::default();
+    loop {
+        let asked_at_us = uptime_us();
+        source.head().await?;
+        job.siblings.confirm(job.route.group.shard, asked_at_us);
+        let Some(shard) = job.siblings.silent_since(since_us) else { return Ok(()) };
+        if since_us + SIBLING_WARNING_US < asked_at_us {
+            let error = format!("the history of shard {shard} must be checked first");
+            warning.log(&job.logger, "cannot follow the keyspace; trying again", error);
+        }
+        sleep(job.context.poll_interval() / 4).await;
+    }
 }

@@ -13,9 +13,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::clock::uptime_us;
 use super::context::Context;
 use crate::archive::group::Group;
-use crate::archive::time::now_us;
 
 const CONNECTIONS_MAX: usize = 16;
 const REQUEST_SIZE_BYTES_MAX: usize = 8 << 10;
@@ -33,14 +33,14 @@ impl Number {
         self.0.fetch_add(value, Ordering::Relaxed);
     }
 
-    fn get(&self) -> i64 {
+    pub(super) fn get(&self) -> i64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct GroupMetrics {
-    /// Every write before this time can be restored. Until there is such a time, it is the start.
+    /// Every write before this uptime can be restored. Until there is such a time, it is the start.
     pub safe_until_us: Number,
     pub archived_revision: Number,
     pub source_revision: Number,
@@ -48,6 +48,11 @@ pub(super) struct GroupMetrics {
     pub written_bytes: Number,
     pub gaps: Number,
     pub errors: Number,
+    pub is_restorable: Number,
+    pub missing_files: Number,
+    pub timeline: Number,
+    pub doubts_clock: Number,
+    lacks_marker: Arc<Number>,
 }
 
 #[derive(Debug, Default)]
@@ -55,12 +60,13 @@ pub(super) struct Metrics {
     groups: Mutex<BTreeMap<Group, Arc<GroupMetrics>>>,
     /// When the keyspaces were last known.
     pub listed_at_us: Number,
+    pub lacks_marker: Arc<Number>,
 }
 
 /// A name after `corestone_backup_`, a description, and the value at a given time.
 type Family = (&'static str, &'static str, fn(&GroupMetrics, i64) -> f64);
 
-const FAMILIES: [Family; 7] = [
+const FAMILIES: [Family; 11] = [
     ("lag_seconds", "The age of the oldest write that the archive may lack.", |group, now_us| {
         seconds((now_us - group.safe_until_us.get()).max(0))
     }),
@@ -82,6 +88,18 @@ const FAMILIES: [Family; 7] = [
     ("errors_total", "Failed attempts to read the cluster or to use the archive.", |group, _| {
         group.errors.get() as f64
     }),
+    (
+        "restorable",
+        "Whether the archive has the files that its newest moment needs.",
+        |group, _| f64::from(group.is_restorable.get() == 1 && group.lacks_marker.get() == 0),
+    ),
+    ("missing_files", "Segments and bases within the retention that are lost.", |group, _| {
+        group.missing_files.get() as f64
+    }),
+    ("timeline", "The newest timeline.", |group, _| group.timeline.get() as f64),
+    ("clock_trusted", "Whether the times that are being recorded can be restored.", |group, _| {
+        f64::from(group.doubts_clock.get() == 0)
+    }),
 ];
 
 fn seconds(microseconds: i64) -> f64 {
@@ -90,8 +108,9 @@ fn seconds(microseconds: i64) -> f64 {
 
 impl Metrics {
     pub(super) fn add(&self, group: &Group) -> Arc<GroupMetrics> {
-        let metrics = Arc::new(GroupMetrics::default());
-        metrics.safe_until_us.set(now_us());
+        let lacks_marker = Arc::clone(&self.lacks_marker);
+        let metrics = Arc::new(GroupMetrics { lacks_marker, ..GroupMetrics::default() });
+        metrics.safe_until_us.set(uptime_us());
         self.groups().insert(group.clone(), Arc::clone(&metrics));
         metrics
     }
@@ -105,7 +124,7 @@ impl Metrics {
     }
 
     fn write(&self, text: &mut String) -> std::fmt::Result {
-        let (groups, now_us) = (self.groups(), now_us());
+        let (groups, now_us) = (self.groups(), uptime_us());
         let begin = |text: &mut String, name: &str, help: &str| {
             let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
             writeln!(

@@ -9,13 +9,21 @@
 mod appender;
 mod arguments;
 mod bases;
+mod clock;
 mod cluster;
 mod context;
+mod dropped;
 mod follower;
+mod health;
+mod key_digest;
 mod leases;
+mod marker;
 mod metrics;
 mod observer;
+mod proof;
+mod retention;
 mod session;
+mod siblings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -23,13 +31,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use appender::Appender;
 pub(super) use arguments::RunArguments;
+use clock::uptime_us;
 use cluster::{Cluster, Route};
-use context::{Context, Warning};
+use context::{Context, Job, Warning};
+use dropped::Dropped;
 use rustix::fs::Mode;
 use serde_json::json;
-use session::Job;
+use siblings::Siblings;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -38,14 +47,15 @@ use tonic::Code;
 
 use super::error::{ArchiveError, failed};
 use super::group::Group;
-use super::series::Series;
 use super::store::{Scratch, Store};
-use super::time::{microseconds, now_us};
 use crate::ctl::StopSignals;
+use crate::data_directory::random_u64;
 use crate::log::{LogLevel, Logger};
 
 /// A member serves four backups at a time, and its operators may need some of them.
 const BASES_IN_PROGRESS_MAX: usize = 2;
+/// Each needs as much memory and temporary space as a restore.
+const COMPARISONS_MAX: usize = 1;
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time between two searches for dropped keyspaces that have expired.
 const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(3600);
@@ -65,16 +75,21 @@ pub(super) async fn run(
     let context = Arc::new(Context {
         cluster: Cluster::new(&arguments)?,
         store: Store::open_or_create(&arguments.to)?,
+        marker: Default::default(),
+        clock: Default::default(),
+        clock_warning: Default::default(),
+        run: random_u64().map_err(|error| failed("cannot read /dev/urandom", error))?,
         scratch,
         retention: arguments.retention,
         base_interval: arguments.base_interval,
         flush_interval: arguments.flush_interval,
         base_slots: Semaphore::new(BASES_IN_PROGRESS_MAX),
+        comparison_slots: Semaphore::new(COMPARISONS_MAX),
         groups: 0.into(),
         metrics: Default::default(),
         logger: logger.map_err(|error| failed("cannot start the log", error))?,
     });
-    context.metrics.listed_at_us.set(now_us());
+    context.metrics.listed_at_us.set(uptime_us());
     let mut signals =
         StopSignals::catch().map_err(|error| failed("cannot catch signals", error))?;
     let mut server = JoinSet::new();
@@ -103,7 +118,7 @@ struct Jobs {
     /// Dropping a sender stops its task.
     running: BTreeMap<Group, watch::Sender<()>>,
     tasks: JoinSet<Result<(), ArchiveError>>,
-    expiry: JoinSet<()>,
+    expiry: JoinSet<Dropped>,
 }
 
 impl Jobs {
@@ -120,10 +135,11 @@ impl Jobs {
             context.metrics.add(&default);
         }
         // A mistake in the destination is reported without waiting for the cluster.
-        context.store.cluster_id().await?;
+        marker::owner(&context.store).await?;
         let cluster_id = identify(&context).await?;
-        context.store.claim(cluster_id).await?;
-        context.store.check_writes(cluster_id).await?;
+        context.marker.claim(&context.store, cluster_id).await?;
+        let mut marker = JoinSet::new();
+        marker.spawn(marker::keep(Arc::clone(&context), cluster_id));
         let fields = [
             ("cluster-id", json!(format!("{cluster_id:x}"))),
             ("archive", json!(context.store.location())),
@@ -138,7 +154,7 @@ impl Jobs {
         loop {
             match if wants_others { finder.routes(&context).await } else { Ok(None) } {
                 Ok(others) => {
-                    context.metrics.listed_at_us.set(now_us());
+                    context.metrics.listed_at_us.set(uptime_us());
                     if let Some(others) = others {
                         self.expire_all_but(
                             others.iter().map(|route| route.group.clone()).collect(),
@@ -165,6 +181,7 @@ impl Jobs {
             tokio::select! {
                 () = sleep(context.poll_interval()) => {}
                 Some(ended) = self.tasks.join_next() => outcome(ended)?,
+                Some(ended) = marker.join_next() => return outcome(ended.map(Err)),
             }
             while self.tasks.try_join_next().map(outcome).transpose()?.is_some() {}
         }
@@ -190,12 +207,18 @@ impl Jobs {
             }
             exists
         });
+        // The shards of a keyspace start and stop together.
+        let mut keyspaces = BTreeMap::new();
         for route in routes {
             self.running.entry(route.group.clone()).or_insert_with(|| {
                 let (sender, stop) = watch::channel(());
                 let metrics = context.metrics.add(&route.group);
                 let logger = context.logger.for_keyspace(&route.group.to_string());
-                let job = Job { context: Arc::clone(context), route, metrics, logger, stop };
+                let new = || Arc::new(Siblings::new(route.group.shards));
+                let siblings =
+                    Arc::clone(keyspaces.entry(route.group.keyspace.clone()).or_insert_with(new));
+                let job =
+                    Job { context: Arc::clone(context), route, siblings, metrics, logger, stop };
                 self.tasks.spawn(follower::follow(job));
                 sender
             });
@@ -204,21 +227,15 @@ impl Jobs {
 
     /// Starts a search for expired keyspaces other than `existing`, unless there was one recently.
     fn expire_all_but(&mut self, existing: BTreeSet<Group>) {
-        self.expiry.try_join_next();
+        let mut dropped = self.expiry.try_join_next().and_then(Result::ok).unwrap_or_default();
         if !self.expiry.is_empty() {
             return;
         }
         let context = Arc::clone(&self.context);
         self.expiry.spawn(async move {
-            if let Err(error) = remove_dropped(&context, &existing).await {
-                let fields = [("error", json!(error.to_string()))];
-                context.logger.log(
-                    LogLevel::Warn,
-                    "cannot remove expired files from the archive",
-                    &fields,
-                );
-            }
+            dropped.expire_all_but(&context, &existing).await;
             sleep(EXPIRY_INTERVAL_MAX.min(context.retention / 4)).await;
+            dropped
         });
     }
 
@@ -288,32 +305,4 @@ async fn identify(context: &Context) -> Result<u64, ArchiveError> {
             }
         }
     }
-}
-
-/// Removes the series of the keyspaces that no longer exist, once their last moment has expired.
-async fn remove_dropped(
-    context: &Arc<Context>,
-    existing: &BTreeSet<Group>,
-) -> Result<(), ArchiveError> {
-    let limit_us = now_us().saturating_sub(microseconds(context.retention));
-    let groups = context.store.groups().await?;
-    let dropped: Vec<_> =
-        groups.into_iter().filter(|it| !it.is_default() && !existing.contains(it)).collect();
-    // The shards of a keyspace go together, because a restore needs all of them.
-    for shards in dropped.chunk_by(|a, b| (&a.keyspace, a.id) == (&b.keyspace, b.id)) {
-        let mut expired = Vec::new();
-        for group in shards {
-            let series = Series::open(&context.store, group).await?;
-            let is_expired = series.tail.as_ref().is_some_and(|tail| tail.time_us < limit_us);
-            expired.extend(is_expired.then_some(series));
-        }
-        if expired.len() == shards.len() {
-            for series in expired {
-                Appender::new(context, series, Arc::default())?.remove_all().await?;
-            }
-            let logger = context.logger.for_keyspace(&shards[0].keyspace);
-            logger.log(LogLevel::Info, "removed a dropped keyspace from the archive", &[]);
-        }
-    }
-    Ok(())
 }

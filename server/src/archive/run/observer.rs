@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tonic::Status;
 
-use crate::archive::time::now_us;
+use super::clock::uptime_us;
 use crate::source::Source;
 
 /// The observations that may wait for the reader.
@@ -22,10 +22,13 @@ const QUEUED_MAX: usize = 8;
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The TTLs that are requested before those received are kept.
 const TTLS_PER_STEP: usize = 512;
+/// The known TTLs that each poll reads again. An ID can be revoked and granted between two polls.
+const RECHECKS_PER_POLL: usize = 32;
 
 /// The TTLs of leases, by their IDs.
 pub(super) type LeaseTable = Arc<BTreeMap<i64, i64>>;
 
+/// Its times are uptimes.
 #[derive(Debug)]
 pub(super) struct Observation {
     /// Every later revision was written after this time.
@@ -53,12 +56,12 @@ impl Observer {
         task.spawn(async move {
             let (mut ticks, mut leases) = (interval(period), LeaseTable::default());
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            loop {
+            for poll in 0.. {
                 tokio::select! {
                     _ = ticks.tick() => {}
                     () = hurried.notified() => {}
                 }
-                if sender.send(observe(&source, &mut leases).await).await.is_err() {
+                if sender.send(observe(&source, &mut leases, poll).await).await.is_err() {
                     return;
                 }
             }
@@ -77,17 +80,21 @@ impl Observer {
     }
 }
 
-async fn observe(source: &Source, leases: &mut LeaseTable) -> Result<Observation, Status> {
-    let started_at_us = now_us();
+async fn observe(
+    source: &Source,
+    leases: &mut LeaseTable,
+    poll: usize,
+) -> Result<Observation, Status> {
+    let started_at_us = uptime_us();
     let (listed, auth) = tokio::join!(
-        timeout(DETAILS_TIMEOUT, update_leases(source, leases)),
+        timeout(DETAILS_TIMEOUT, update_leases(source, leases, poll)),
         timeout(DETAILS_TIMEOUT, source.auth_version())
     );
-    let asked_at_us = now_us();
+    let asked_at_us = uptime_us();
     let revision = source.head().await?.revision;
     Ok(Observation {
         asked_at_us,
-        received_at_us: now_us(),
+        received_at_us: uptime_us(),
         revision,
         leases: matches!(listed, Ok(Ok(()))).then(|| Arc::clone(leases)),
         auth: auth.ok().and_then(Result::ok).flatten().map(|auth| (auth, started_at_us)),
@@ -95,8 +102,19 @@ async fn observe(source: &Source, leases: &mut LeaseTable) -> Result<Observation
 }
 
 /// If it is cancelled, the next call goes on where it stopped.
-async fn update_leases(source: &Source, leases: &mut LeaseTable) -> Result<(), Status> {
+async fn update_leases(
+    source: &Source,
+    leases: &mut LeaseTable,
+    poll: usize,
+) -> Result<(), Status> {
     let mut ids = source.lease_ids().await?;
+    let turn = poll % ids.len().div_ceil(RECHECKS_PER_POLL).max(1);
+    let due = ids.chunks(RECHECKS_PER_POLL).nth(turn).unwrap_or_default();
+    for (id, ttl_s) in source.lease_ttls(due).await? {
+        if id != 0 && leases.get(&id) != Some(&ttl_s) {
+            Arc::make_mut(leases).insert(id, ttl_s);
+        }
+    }
     if leases.keys().eq(&ids) {
         return Ok(());
     }

@@ -7,27 +7,22 @@
 //! - Whatever has arrived is written before the session ends, unless another process has overtaken it.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
-use prost::Message;
 use serde_json::json;
-use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tonic::Status;
 
 use super::appender::{Appender, Overtaken};
 use super::bases::Bases;
-use super::cluster::Route;
-use super::context::{Context, Warning};
+use super::clock::uptime_us;
+use super::context::{Job, Warning};
 use super::leases::Leases;
-use super::metrics::GroupMetrics;
 use super::observer::{Observation, Observer};
 use crate::archive::error::ArchiveError;
-use crate::archive::segment::{Change, Mark, REVISION_SIZE_BYTES_MAX, Revision};
-use crate::archive::time::now_us;
-use crate::log::{LogLevel, Logger};
-use crate::source::{self, Changes, ChangesError, Source};
+use crate::archive::segment::{Mark, Revision};
+use crate::log::LogLevel;
+use crate::source::{self, ChangesError, Source};
 
 /// The observations that may wait for their revisions. Later ones are dropped.
 const PENDING_MAX: usize = 64;
@@ -39,6 +34,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) enum End {
     Stopped,
     Overtaken,
+    /// Another shard of the keyspace has begun a timeline.
+    Superseded,
     /// The series cannot be continued, for this reason.
     Gap(String),
     Error(ArchiveError),
@@ -71,27 +68,11 @@ impl From<ChangesError> for End {
     }
 }
 
-/// What stays the same for a group from one session to the next.
-pub(super) struct Job {
-    pub context: Arc<Context>,
-    pub route: Route,
-    pub metrics: Arc<GroupMetrics>,
-    pub logger: Logger,
-    /// Its sender is dropped to stop the job.
-    pub stop: watch::Receiver<()>,
-}
-
-impl Job {
-    /// Waits until the job is to stop.
-    pub(super) async fn stopped(&self) {
-        while self.stop.clone().changed().await.is_ok() {}
-    }
-}
-
 pub(super) struct Session<'a> {
     job: &'a Job,
     series: &'a mut Appender,
     bases: &'a mut Bases,
+    source: Source,
     leases: Leases,
     observer: Observer,
     /// Observations of revisions that have not arrived, oldest first.
@@ -114,38 +95,40 @@ impl<'a> Session<'a> {
             series,
             bases,
             leases: Leases::new(source.clone()),
-            observer: Observer::start(source, job.context.poll_interval()),
+            observer: Observer::start(source.clone(), job.context.poll_interval()),
+            source,
             pending: VecDeque::new(),
             base_warning: Warning::default(),
         }
     }
 
-    /// Copies `first`, and then what `changes` delivers. They may begin with the series' last revision.
-    pub(super) async fn run(mut self, first: Vec<source::Revision>, changes: Changes) -> End {
-        let end = self.copy(first, changes).await.err().unwrap_or(End::Stopped);
+    /// Copies the revisions after the series' last.
+    pub(super) async fn run(mut self) -> End {
+        let end = self.copy().await.err().unwrap_or(End::Stopped);
+        self.bases.note_disconnection(self.series.header().last_revision);
         match end {
             End::Overtaken => end,
             end => self.flush().await.map_or(End::Overtaken, |()| end),
         }
     }
 
-    async fn copy(
-        &mut self,
-        first: Vec<source::Revision>,
-        mut changes: Changes,
-    ) -> Result<(), End> {
-        let job = self.job;
+    async fn copy(&mut self) -> Result<(), End> {
+        let (job, first) = (self.job, self.series.header().last_revision + 1);
+        let mut changes = self.source.changes_within(first, job.context.buffer_size_bytes());
         let mut ticks = interval(job.context.flush_interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // When the stop was asked for, and until when it waits.
         let mut stop: Option<(i64, Instant)> = None;
-        self.add_revisions(first).await?;
-        while stop.is_none_or(|(time_us, _)| self.series.header().mark_us < time_us) {
-            self.bases.start_if_due(&job.context, &job.route, self.series);
+        self.series.check_clock().await?;
+        while stop.is_none_or(|(time_us, _)| self.series.marked_at_us() < Some(time_us)) {
+            if self.series.header().timeline < job.siblings.timeline() {
+                return Err(End::Superseded);
+            }
+            self.bases.start_if_due(job, &self.source, self.series);
             tokio::select! {
                 biased;
                 () = job.stopped(), if stop.is_none() => {
-                    stop = Some((now_us(), Instant::now() + DRAIN_TIMEOUT));
+                    stop = Some((uptime_us(), Instant::now() + DRAIN_TIMEOUT));
                     self.observer.hurry();
                 }
                 () = wait_until(stop.map(|(_, deadline)| deadline)) => break,
@@ -159,6 +142,7 @@ impl<'a> Session<'a> {
                 }
                 revisions = changes.next() => self.add_revisions(revisions?).await?,
             }
+            self.series.check_clock().await?;
             self.add_marks();
             self.add_base().await?;
         }
@@ -171,6 +155,7 @@ impl<'a> Session<'a> {
             return Err(Status::aborted("the revision has gone back"));
         }
         self.head = observation.revision;
+        self.job.siblings.confirm(self.job.route.group.shard, observation.asked_at_us);
         self.job.metrics.source_revision.set(self.head);
         if self.pending.len() < PENDING_MAX {
             self.pending.push_back(observation);
@@ -179,21 +164,15 @@ impl<'a> Session<'a> {
     }
 
     async fn add_revisions(&mut self, revisions: Vec<source::Revision>) -> Result<(), End> {
-        let received_at_us = now_us();
+        let received_at_us = uptime_us();
+        self.series.check_clock().await?;
         for revision in revisions {
             self.add_marks();
             // An observation that waits for this revision may have known of it earlier.
             let observed_at_us = self.pending.front().map_or(i64::MAX, |it| it.received_at_us);
-            let revision = stored(revision, received_at_us.min(observed_at_us));
-            if revision.number == self.series.header().last_revision {
-                self.series.set_last_digest(revision.digest());
-                continue;
-            }
-            if REVISION_SIZE_BYTES_MAX < revision.encoded_len() {
-                return Err(End::Gap(format!("revision {} is too large", revision.number)));
-            }
+            let (history_id, revision) = (revision.history_id, Revision::from(revision));
             self.leases.note(&revision);
-            self.series.add_revision(revision);
+            self.series.add_revision(revision, history_id, received_at_us.min(observed_at_us));
             if self.series.is_full() {
                 self.flush().await?;
             }
@@ -209,7 +188,7 @@ impl<'a> Session<'a> {
             if revision < observation.revision {
                 return self.pending.push_front(observation);
             }
-            let mut mark = Mark { time_us: observation.asked_at_us, ..Mark::default() };
+            let mut mark = Mark::default();
             if let Some(table) = observation.leases {
                 self.leases.record(table, &mut mark);
             }
@@ -218,7 +197,7 @@ impl<'a> Session<'a> {
             {
                 mark.has_newer_users = self.bases.note_users(base, auth, time_us);
             }
-            self.series.add_mark(mark);
+            self.series.add_mark(mark, observation.asked_at_us);
         }
     }
 
@@ -258,15 +237,5 @@ async fn wait_until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,
-    }
-}
-
-/// Converts a revision to the form that a segment has.
-pub(super) fn stored(revision: source::Revision, time_us: i64) -> Revision {
-    let convert = |source::Change { kv, is_deletion }| Change { kv, is_deletion };
-    Revision {
-        number: revision.number,
-        time_us,
-        changes: revision.changes.into_iter().map(convert).collect(),
     }
 }

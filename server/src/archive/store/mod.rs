@@ -10,11 +10,13 @@ mod directory;
 #[cfg(test)]
 mod directory_test;
 mod explanation;
+mod file_time;
 mod s3;
 #[cfg(test)]
 mod s3_test;
 mod scratch;
 mod transport;
+mod upgrade;
 
 use std::fs::File;
 use std::io::{self, Write};
