@@ -72,8 +72,10 @@ pub(super) fn find(
     let (trusted, doubted): (Vec<_>, Vec<_>) =
         periods.iter().filter(has_time).partition(is_trusted);
     let remedy = "give --to-revision, or --trust-clock to go by the times as they were recorded";
+    // A period that only a later clock has put in doubt may have been the right one.
+    let has_rival = doubted.iter().any(|it| it.last.era.unwrap_or_default().doubt() == Doubt::None);
     match (&trusted[..], &doubted[..]) {
-        ([period], _) => Ok(period),
+        ([period], _) if !has_rival => Ok(period),
         ([.., period], _) | ([], [.., period]) if trusts_clock => Ok(period),
         ([_, ..], _) => Err(format!("the backup's clock showed it more than once; {remedy}")),
         ([], [.., period]) => Err(format!("{}; {remedy}", period.describe())),
@@ -150,5 +152,8 @@ mod tests {
             (4, 10, 25, Doubt::None),
         ];
         assert_eq!(found(&eras, [7, 15, 22, 28, 50], false), [None, Some(4), None, Some(1), None]);
+        // A restart with the same wrong clock reaches the times of the run that was right.
+        let eras = [(1, 30, 90, Doubt::None), (2, 5, 9, Doubt::WentBack), (3, 10, 60, Doubt::None)];
+        assert_eq!(found(&eras, [50], false), [None]);
     }
 }

@@ -294,7 +294,7 @@ impl Source {
     }
 
     /// Limits the time without progress. On a slow link, a response waits behind a watch or a snapshot.
-    async fn within<T>(
+    pub async fn within<T>(
         &self,
         limit: Duration,
         call: impl Future<Output = Result<T, Status>>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ::tests::process::Cluster;
 
-use crate::archive::{Archive, OFTEN, revisions_in};
+use crate::archive::{Archive, revisions_in};
 use crate::client::Client;
 use crate::model::Model;
 use crate::{CORESTONE, endpoint_of, eventually, now_us, random, start, to_time};

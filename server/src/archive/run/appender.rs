@@ -296,8 +296,21 @@ impl Appender {
         if self.body.is_empty() { Ok(()) } else { self.write().await }
     }
 
+    /// Removes what has expired while no session runs. The proof that precedes one needs space too.
+    pub(super) async fn expire(&mut self) -> Result<(), Overtaken> {
+        let is_due = self.has_chain && self.header.retained_from < self.retention.advance().await;
+        if is_due { self.write().await } else { Ok(()) }
+    }
+
     /// Writes the open segment, however long the archive is unavailable.
     async fn write(&mut self) -> Result<(), Overtaken> {
+        // Another process may have taken over so long ago that this segment's number is free again.
+        if 2 * self.job.context.idle_interval() <= self.written_at.elapsed()
+            && let Ok(series) = Series::open(&self.job.context.store, &self.job.route.group).await
+            && self.header.sequence <= series.last_sequence()
+        {
+            return Err(Overtaken);
+        }
         // An empty segment declares what was removed while this one waited for space.
         while self.write_one().await? != self.header.retained_from {}
         self.health.publish(self.marked_at_us);

@@ -50,6 +50,9 @@ pub(super) async fn follow(job: Job) -> Result<(), ArchiveError> {
                 End::Error(error) => {
                     job.metrics.errors.add(1);
                     warning.log(&job.logger, "cannot follow the keyspace; trying again", error);
+                    if series.expire().await.is_err() {
+                        break;
+                    }
                 }
             }
             tokio::select! {
@@ -188,7 +191,11 @@ async fn connect(job: &Job, series: &Appender) -> Result<Connected, ArchiveError
         0 => Finding::Contained,
         _ => proof::judge(job, header, &source, head.revision).await?,
     };
-    if let Finding::Differs(_) = finding {
+    // Until every shard has a new base, a restore would combine the two sides of an unproved gap.
+    let may_mix = 1 < job.route.group.shards
+        && header.base.is_some()
+        && matches!(finding, Finding::Unproved(_));
+    if may_mix || matches!(finding, Finding::Differs(_)) {
         // A new keyspace of the same name has another history too, but gets a series of its own.
         cluster.confirm(&job.route).await?;
         job.siblings.raise_timeline(header.timeline + 1);

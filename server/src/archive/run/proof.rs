@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{HashKvRequest, HashKvResponse};
-use tokio::time::timeout;
 use tonic::Status;
 
 use super::context::Job;
@@ -16,7 +15,7 @@ use crate::archive::error::{ArchiveError, defect_of};
 use crate::archive::segment::{Header, Revision};
 use crate::source::{ChangesError, Source, Verdict};
 
-/// The longest wait for each part of the last revision.
+/// The longest wait for the last revision without progress.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -72,8 +71,7 @@ async fn digest_of(job: &Job, source: &Source, number: i64) -> Result<Option<u32
     let (mut changes, mut digest) =
         (source.changes_within(number, job.context.buffer_size_bytes()), 0);
     loop {
-        let silent = |_| Status::deadline_exceeded("the watch delivers nothing");
-        let parts = match timeout(WATCH_TIMEOUT, changes.next()).await.map_err(silent)? {
+        let parts = match source.within(WATCH_TIMEOUT, async { Ok(changes.next().await) }).await? {
             Ok(parts) => parts,
             Err(ChangesError::Unavailable(_)) => return Ok(None),
             Err(ChangesError::Interrupted(status)) => return Err(status),
