@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - The result for a revision or a time depends only on the segments up to the one that holds that
-//!   moment. It therefore stays the same while the archive grows, unless it becomes a refusal.
+//!   moment. It therefore stays the same while the archive grows, unless it becomes a refusal or
+//!   a new chain begins at that very revision.
 //! - A restore to a time has no write that was made after that time, and lacks none that was made
 //!   more than [`UNCERTAINTY_US_MAX`] before it. If the archive cannot promise that, it refuses.
 
@@ -11,7 +12,7 @@ use std::pin::pin;
 
 use futures_util::TryStreamExt;
 
-use super::error::ArchiveError;
+use super::error::{ArchiveError, defect_of};
 use super::segment::{Base, Header, Lease, Mark, Record, Revision};
 use super::series::{SEGMENT_UNRELATED, Series, Span};
 use super::{periods, time};
@@ -118,10 +119,20 @@ impl Moment {
             Target::Time { time_us, .. } => time_us <= header.time_us,
             Target::Latest => false,
         };
-        let span = match spans.iter().filter(begun).find(|span| reaches(&span.last)) {
-            Some(span) => span,
-            None => return Moment::after_span(series, target, spans.iter().rfind(begun)),
+        let holders: Vec<_> = spans.iter().filter(begun).filter(|it| reaches(&it.last)).collect();
+        let Some(mut span) = holders.first() else {
+            return Moment::after_span(series, target, spans.iter().rfind(begun));
         };
+        // A chain begins at the last revision of the one before if that one has lost a file.
+        for later in holders.iter().filter(|_| matches!(target, Target::Revision(_))) {
+            let exists = |sequence| series.sequences.binary_search(&sequence).is_ok();
+            if span.last.chain < later.last.chain
+                && (later.base.replay_from..=later.base.sequence).all(exists)
+                && defect_of(series.find_base(&later.base).await)?.is_ok()
+            {
+                span = later;
+            }
+        }
         // A binary search. If it passes over the segment with the target because that is unreadable,
         // the replay reports it.
         let (mut first, mut sequence) = (span.sequence, span.last.sequence);

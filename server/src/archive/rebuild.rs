@@ -43,6 +43,8 @@ type Visitor<'a> = &'a mut dyn FnMut(Position, KeyValue<'_>, bool) -> Result<(),
 pub(super) struct Rebuilt {
     versions: Versions,
     pub revision: i64,
+    /// The base's Raft term.
+    term: u64,
     /// The positions of the versions that are live, in order.
     live: Vec<Position>,
     /// By their IDs' bits, which is the order in the file.
@@ -116,6 +118,7 @@ impl Rebuilt {
         Ok(Rebuilt {
             versions,
             revision: state.revision,
+            term: contents.term.max(1),
             live,
             leases: leases_of(&state, &used_leases, &mut warnings),
             keeps_deletions: !contents.may_lack_deletions || contents.revision < state.revision,
@@ -199,9 +202,10 @@ impl Rebuilt {
         writer.end_bucket(record::LEASES, bytes);
         let (compacted, one) =
             (RevisionKey { main: self.revision, sub: 0 }.encode(), 1_u64.to_be_bytes());
+        let term = self.term.to_be_bytes();
         let mut meta = BTreeMap::<&[u8], &[u8]>::from([
             (record::APPLIED_INDEX, &one[..]),
-            (record::APPLIED_TERM, &one),
+            (record::APPLIED_TERM, &term),
             (record::COMPACTED, &compacted),
             (record::COMPACTING, &compacted),
             (record::STORAGE_VERSION, b"3.6.0"),
