@@ -160,6 +160,7 @@ impl<'a> Backup<'a> {
             ("has no keyspace", self.has_lost_files),
             ("has no timeline", self.has_expiry),
             ("several timelines", !self.is_lossless),
+            ("the restore began with timeline", !self.is_lossless),
             ("leads to that moment", self.has_lost_files),
             ("has no base yet", true),
             ("begins at", true),
