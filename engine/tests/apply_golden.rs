@@ -30,7 +30,7 @@ use engine::mvcc::version::Position;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The logs, each with the checksum of the pages that it produces.
-const RECORDED: [(&[u8], u64); 6] = [
+const RECORDED: [(&[u8], u64); 7] = [
     // Full events, as in the oldest groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
     // Bare events, and compaction of replaced versions.
@@ -43,6 +43,8 @@ const RECORDED: [(&[u8], u64); 6] = [
     (include_bytes!("../testdata/apply-5.log"), 0x5a16672ea094e870),
     // A standby of cluster version 4.
     (include_bytes!("../testdata/apply-6.log"), 0x3a7b629b26e396e7),
+    // A standby that switches to cluster version 5, with its steps and a history ID.
+    (include_bytes!("../testdata/apply-7.log"), 0x05e598faf30892bf),
 ];
 
 #[test]

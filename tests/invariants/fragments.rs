@@ -204,7 +204,7 @@ fn the_gateway_marks_the_fragments_too() {
             "prev_kv":true,"fragment":true}}}}"#
     );
     let text = group.http_post(0, "/v3/watch", &watch);
-    assert_eq!(text.matches("DELETE").count(), KEYS);
+    assert_eq!(text.matches(r#""DELETE""#).count(), KEYS);
     let responses = text.split(r#"{"result":"#).skip(2);
     let flags: Vec<_> = responses.map(|it| it.contains(r#""fragment":true"#)).collect();
     assert!(matches!(&flags[..], [true, rest @ .., false] if !rest.contains(&false)), "{flags:?}");

@@ -75,7 +75,7 @@ impl Request<'_> {
         let series = series.ok_or_else(|| {
             ArchiveError::Refused(format!(
                 "keyspace {group} is in timeline {}, and the restore began with timeline {timeline}; \
-                 let the backup catch up, or give --timeline one that all shards have",
+                 run it again once the backup has caught up, or give --timeline",
                 whole.timeline()
             ))
         })?;
