@@ -13,14 +13,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use api::AlarmType;
+use api::status::CORRUPT_CLUSTER;
 use engine::engine::Standby;
 use futures_util::{StreamExt, stream};
 use shard::call::{Call, Outcome};
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 
-use super::Context;
+use super::{Context, is};
 use crate::source::{Kind, Verdict};
 
 const TICK: Duration = Duration::from_millis(100);
@@ -168,18 +168,9 @@ impl Inherited<'_> {
         loop {
             let now = Instant::now();
             let due = self.due(|lease| lease.is_renewal_due(now).then_some(lease.renew_at));
-            // The cluster that has replaced this one renews what is alive here.
-            if !due.is_empty() && self.is_fenced().await {
-                return;
-            }
             stream::iter(due).for_each_concurrent(None, |id| self.renew(id, now)).await;
             sleep_until(now + TICK).await;
         }
-    }
-
-    async fn is_fenced(&self) -> bool {
-        let status = self.cx.local.call(Call::Status).await;
-        matches!(status, Ok(Outcome::Status(status)) if status.alarms.contains(&(0, AlarmType::Corrupt)))
     }
 
     /// A renewal that fails stays due.
@@ -187,6 +178,8 @@ impl Inherited<'_> {
         match self.cx.local.call(Call::LeaseKeepAlive { id }).await {
             Ok(Outcome::LeaseKeepAlive { ttl_s: 0, .. }) => drop(self.leases().remove(&id)),
             Ok(_) => drop(self.leases().entry(id).and_modify(|lease| lease.on_renewed(now))),
+            // This cluster is fenced in its turn.
+            Err(error) if is(&error, &CORRUPT_CLUSTER) => drop(self.leases().remove(&id)),
             Err(_) => {}
         }
     }

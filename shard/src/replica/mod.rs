@@ -311,6 +311,8 @@ impl<M: PageMap> Replica<M> {
         self.run_leadership(peers, fx);
         if self.cx.store.is_open() {
             self.serve_from_store(metrics, fx);
+            // A new export's pin must leave no later than its first piece.
+            self.pins.run(&mut self.cx, peers);
         }
         self.run_checkpoints(wal, peers, fx);
         self.report(wal, peers, metrics, fx);

@@ -5,7 +5,7 @@
 //! authorized when its log entry is applied. The entry names the caller, so that every member
 //! reaches the same decision.
 //!
-//! Invariant: requests that come from a cluster member rather than a client are always allowed.
+//! Invariant: requests that come from a cluster member rather than a client need no permission.
 //! This includes the member's own internal requests.
 
 use std::sync::Arc;
@@ -72,6 +72,14 @@ fn is_restricted<M: PageMap>(cx: &Context<M>, identity: &Identity) -> bool {
     cx.rules().is_enabled() && *identity != Identity::Member
 }
 
+/// Whether [`authorize`] refuses any call in the store's current state.
+pub(crate) fn may_refuse<M: PageMap>(cx: &Context<M>) -> bool {
+    cx.rules().is_enabled()
+        || cx.engine.is_importing()
+        || cx.engine.is_standby()
+        || cx.engine.alarms().contains(&FENCE)
+}
+
 /// Checks a call against the current rules. Checking a lease reads its keys, and so may fail on a
 /// page that is corrupt or not in memory. It never waits for the disk.
 pub(crate) fn authorize<M: PageMap>(
@@ -87,11 +95,7 @@ pub(crate) fn authorize<M: PageMap>(
     {
         return Ok(Err(reject));
     }
-    // A member that forwards a keep-alive has made this check, after a read-index round.
-    if matches!(call, Call::LeaseKeepAlive { .. })
-        && cx.engine.alarms().contains(&FENCE)
-        && *identity != Identity::Member
-    {
+    if matches!(call, Call::LeaseKeepAlive { .. }) && cx.engine.alarms().contains(&FENCE) {
         return Ok(Err(Reject::Corrupt));
     }
     if !is_restricted(cx, identity) || call.properties().credentials != Credentials::Required {

@@ -383,8 +383,6 @@ impl<M: PageMap> Executor<'_, M> {
             return Ok(Some(queue.backups.swap_remove(slot).1));
         }
         let others = queue.backup_count();
-        // The next step announces the pin.
-        self.cx.needs_step = true;
         (others < BACKUPS_MAX)
             .then(|| Backup::new(self.cx, self.pins, others).map(Box::new))
             .transpose()

@@ -25,7 +25,7 @@ use engine::page::map::PageMap;
 use queue::{Read, ReadQueue};
 use work::{Running, Work};
 
-use super::auth::access::Identity;
+use super::auth::access::{Identity, may_refuse};
 use super::context::Context;
 use super::write::forward::{ForwardedRequest, call_of, leader_request_of};
 use super::write::propose::Proposals;
@@ -223,8 +223,8 @@ impl ReadQueue {
     }
 }
 
-/// Whether a request for the leader is forwarded without a round. With authentication on, a follower
-/// first needs a round, so that it authorizes the caller by the current rules.
+/// Whether a request for the leader is forwarded without a round. If it may be refused, a follower
+/// first needs a round, so that it authorizes the caller by the current state.
 fn forwards_at_once<M: PageMap>(cx: &Context<M>) -> bool {
-    !cx.is_leader() && !cx.rules().is_enabled()
+    !cx.is_leader() && !may_refuse(cx)
 }

@@ -537,6 +537,8 @@ fn leader_response_of(outcome: Outcome) -> LeaderResponse {
             keys: lease.keys.into_iter().map(Bytes::from).collect(),
         },
         Outcome::Done => LeaderResponse::Moved,
+        // The peer has not applied the cause yet, such as a fence. It refuses the next request itself.
+        Outcome::Refused(_) => LeaderResponse::Failed { reason: LeaderRequestError::TimedOut },
         Outcome::Failed(why) => LeaderResponse::Failed {
             reason: match why {
                 Unavailable::TooManyRequests | Unavailable::ResponseTooLarge => {

@@ -26,6 +26,9 @@ fn a_lock_is_held_for_as_long_as_the_source_renews_it() {
         let (mut standby, source_url) = (start_standby(&source, 3, &[]), source.client_url(0));
         let url = standby.client_url(0);
         head(&url);
+        for url in urls(&standby) {
+            assert_refused(rpc(&url, "Lease.LeaseKeepAlive", "ID: 1"), super::READ_ONLY);
+        }
         lock(&source_url, 1, 3);
         std::thread::scope(|scope| {
             let cut_over = scope.spawn(|| {
@@ -63,6 +66,7 @@ fn a_fenced_corestone_renews_no_lease_and_keeps_none_alive() {
     lock(&source.client_url(0), 2, 2);
     ctl(&standby.members()[0], "follow promote --fence").unwrap();
     for url in urls(&source) {
+        head(&url);
         assert_refused(rpc(&url, "Lease.LeaseKeepAlive", "ID: 1"), "corrupt");
     }
     assert_refused(ctl(&source.members()[0], "lease keep-alive --once 1"), "corrupt");
