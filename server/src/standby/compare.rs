@@ -75,7 +75,7 @@ pub(super) async fn status(
     }
     match has_fence(&source).await {
         Ok(is_fenced) => status.is_source_fenced = is_fenced,
-        Err(error) => status.error = explain(&error),
+        Err(error) => status.error = explain(&link::unreadable(error)),
     }
     if !request.skip_hash && !is_loading && status.error.is_empty() {
         match compare(cx, &source).await {

@@ -180,7 +180,7 @@ async fn stream(cx: &Context, writer: &mut Writer<'_>, source: &Source) -> Resul
                 revisions = changes.next() => match revisions {
                     Ok(revisions) => write_with_leases(&cx.local, writer, source, &revisions).await?,
                     Err(ChangesError::Unavailable(_)) => return Ok(()),
-                    Err(ChangesError::Interrupted(error)) => return Err(error),
+                    Err(ChangesError::Interrupted(error)) => return Err(link::unreadable(error)),
                 },
                 Some(polled) = polled.recv() => match polled {
                     Polled::Step(step) => writer.write_encoded(step).await?,

@@ -116,7 +116,7 @@ impl Link {
     }
 }
 
-fn unreadable(error: Status) -> Status {
+pub(super) fn unreadable(error: Status) -> Status {
     Status::unavailable(format!("cannot read the source: {}", error.message()))
 }
 

@@ -15,11 +15,11 @@ use api::{KeyValue, RangeRequest};
 use engine::command::standby::Mismatch;
 use shard::call::StandbyState;
 use tokio::time::{sleep, timeout};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::compare::compare_at;
 use super::writer::Writer;
-use super::{Context, is, mismatch};
+use super::{Context, is, link, mismatch};
 use crate::source::{ChangesError, Head, Source, Verdict};
 
 /// The changes of the standby's last revision that are compared besides its history ID.
@@ -32,29 +32,33 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 /// Returns a connection whose history contains the standby's, or `None` if that takes a snapshot.
 pub(super) async fn connect(cx: &Context) -> Result<Option<Source>, Status> {
     let (source, _) = cx.link.dial().await?;
-    let writer = Writer::new(cx).await?;
-    // A barrier would interrupt the leader's download, so it is written only if a proof can follow.
-    if provable(cx, &writer.state, &source).await?.is_none() {
-        return Ok(None);
+    match prove(cx, &source).await {
+        Ok(is_proved) => Ok(is_proved.then_some(source)),
+        Err(error) if error.code() == Code::FailedPrecondition => Err(error),
+        Err(error) if source.head().await.is_err() => Err(link::unreadable(error)),
+        Err(error) => {
+            sleep(FAILURE_PAUSE).await;
+            Err(error)
+        }
     }
-    writer.write_barrier().await?;
-    let proved = prove(cx, source).await;
-    if proved.is_err() && cx.mismatch.get().is_none() {
-        sleep(FAILURE_PAUSE).await;
-    }
-    proved
 }
 
-async fn prove(cx: &Context, source: Source) -> Result<Option<Source>, Status> {
-    let state = cx.local.current_state().await?;
-    let Some(verdict) = provable(cx, &state, &source).await? else { return Ok(None) };
-    if verdict == Verdict::Contained && has_last_changes(cx, &source, state.revision).await? {
-        return Ok(Some(source));
+async fn prove(cx: &Context, source: &Source) -> Result<bool, Status> {
+    let writer = Writer::new(cx).await?;
+    // A barrier would interrupt the leader's download, so it is written only if a proof can follow.
+    if provable(cx, &writer.state, source).await?.is_none() {
+        return Ok(false);
     }
-    match compare_at(cx, &source, state.revision).await {
-        Ok(comparison) if comparison.hash == comparison.source_hash => Ok(Some(source)),
+    writer.write_barrier().await?;
+    let state = cx.local.current_state().await?;
+    let Some(verdict) = provable(cx, &state, source).await? else { return Ok(false) };
+    if verdict == Verdict::Contained && has_last_changes(cx, source, state.revision).await? {
+        return Ok(true);
+    }
+    match compare_at(cx, source, state.revision).await {
+        Ok(comparison) if comparison.hash == comparison.source_hash => Ok(true),
         Ok(_) => Err(mismatch::stop(cx, Mismatch::Keys).await),
-        Err(error) if is(&error, &COMPACTED) => Ok(None),
+        Err(error) if is(&error, &COMPACTED) => Ok(false),
         Err(error) => Err(error),
     }
 }

@@ -176,6 +176,10 @@ impl<'a> Source<'a> {
     }
 
     pub fn save_backup(&mut self) {
+        // etcdutl bumps a store that was never written from revision 0.
+        if self.state.revision == 1 {
+            self.write(Write::Heartbeat);
+        }
         let saved = self.saved_as(format!("backup-{}", self.backups.len()));
         let flags = ["ctl", "--command-timeout=60s", "--endpoints", &endpoint_of(&self.member)];
         Outcome::of(corestone().args(flags).args(["snapshot", "save"]).arg(&saved.path)).succeeds();
