@@ -137,6 +137,7 @@ const NAMES: &[&str] = &[
     "peer port queries",
     "maintenance requests",
     "hashes compared",
+    "backups that outlived a compaction",
     "messages between cores",
     "calls over gRPC",
     "watches over gRPC",
