@@ -120,6 +120,13 @@ pub fn corestone() -> Command {
     command
 }
 
+pub fn ctl(member: &Member) -> Command {
+    let mut command = corestone();
+    command.args(["ctl", "--command-timeout=60s", "--dial-timeout=60s"]);
+    command.args(["--endpoints", &endpoint_of(member)]);
+    command
+}
+
 /// What a command printed, and whether it succeeded.
 #[derive(Debug)]
 pub struct Outcome {

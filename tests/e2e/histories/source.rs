@@ -18,7 +18,7 @@ use crate::client::Client;
 use crate::model::State;
 use crate::oracle::Oracle;
 use crate::plan::{Loss, between, pick};
-use crate::programs::{Outcome, SourceTools, corestone, endpoint_of, freeze, start};
+use crate::programs::{Outcome, SourceTools, ctl, freeze, start};
 use crate::writes::Write;
 
 /// A backup file or a copy of the data directory.
@@ -181,8 +181,7 @@ impl<'a> Source<'a> {
             self.write(Write::Heartbeat);
         }
         let saved = self.saved_as(format!("backup-{}", self.backups.len()));
-        let flags = ["ctl", "--command-timeout=60s", "--endpoints", &endpoint_of(&self.member)];
-        Outcome::of(corestone().args(flags).args(["snapshot", "save"]).arg(&saved.path)).succeeds();
+        Outcome::of(ctl(&self.member).args(["snapshot", "save"]).arg(&saved.path)).succeeds();
         self.backups.push(saved);
     }
 

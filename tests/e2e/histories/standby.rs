@@ -14,7 +14,7 @@ use crate::client::{Client, Read};
 use crate::model::State;
 use crate::oracle::{Oracle, Violation};
 use crate::plan::between;
-use crate::programs::{Outcome, corestone, endpoint_of, start};
+use crate::programs::{Outcome, ctl, start};
 use crate::source::Source;
 use crate::{TIMEOUT, now_us};
 
@@ -85,9 +85,8 @@ impl<'a> Standby<'a> {
 
     /// The output of `ctl follow status`, and its error if it has failed.
     fn status(&self, flags: &[&str]) -> (Value, Option<String>) {
-        let mut command = corestone();
-        command.args(["ctl", "--command-timeout=60s", "--dial-timeout=60s", "-w", "json"]);
-        command.args(["--endpoints", &endpoint_of(&self.member), "follow", "status"]);
+        let mut command = ctl(&self.member);
+        command.args(["follow", "status", "-w", "json"]);
         let Outcome { is_success, stdout, stderr } = Outcome::of(command.args(flags));
         (serde_json::from_str(&stdout).unwrap_or_default(), (!is_success).then_some(stderr))
     }
