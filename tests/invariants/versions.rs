@@ -63,7 +63,7 @@ fn the_version_rises_only_when_every_member_supports_it() {
 
     let upgraded = Scripted::dial(&mut member, &Hello { incarnation: 2, ..hello_of(3) });
     for _ in 0..2 {
-        assert_eq!(request_version(&mut member, &mut peer, VersionRequest::Upgrade), Ok(4));
+        assert_eq!(request_version(&mut member, &mut peer, VersionRequest::Upgrade), Ok(5));
     }
     member.disconnect(upgraded.connection);
     let gone_back = Scripted::dial(&mut member, &Hello { incarnation: 3, ..old_release(3) });
