@@ -71,3 +71,11 @@ build_commit() {
     (cd "$tools/$1/server" && RUSTC_WORKSPACE_WRAPPER=/usr/bin/env cargo build --locked --quiet --target-dir "$target")
     mv "$target/debug/corestone" "$tools/corestone-$1"
 }
+
+# Builds the quick suites. Every suite then uses the server that was built with them, instead of
+# building one of its own. It is copied, because later builds replace the file.
+build_tests() {
+    cargo test --workspace --no-run --quiet
+    cp "$target/debug/corestone" "$tools/corestone"
+    export CORESTONE_TEST_BINARY="$tools/corestone"
+}

@@ -276,7 +276,7 @@ fn only_the_listed_files_use_unsafe() {
 
 #[test]
 fn ci_runs_every_long_suite() {
-    let manifests = ["tests/Cargo.toml", "bench/Cargo.toml"];
+    let manifests = ["tests/Cargo.toml", "tests/e2e/Cargo.toml", "bench/Cargo.toml"];
     let manifests = manifests.map(|path| text_of(path).expect("the manifest exists")).concat();
     let long_suite = regex(r#"\[\[test\]\]\nname = "(\w+)"\npath = .*\ntest = false"#);
     let long: Vec<_> = long_suite.captures_iter(&manifests).map(|it| it[1].to_owned()).collect();

@@ -15,6 +15,7 @@ use server::{archive, backup, ctl, doctor, generate, inspect};
 const CANNOT_START: &str = "the member cannot start";
 
 fn main() -> ExitCode {
+    abort_on_panic();
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     server::static_resolver::restrict_sources();
     let mut words = words_after_program();
@@ -45,6 +46,15 @@ fn main() -> ExitCode {
         Ok(settings) => std::process::exit(run(&settings)),
         Err(error) => fail(&error),
     }
+}
+
+/// Makes a broken invariant in any thread end the process, also in a build that unwinds.
+fn abort_on_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        std::process::abort();
+    }));
 }
 
 /// The command line without the program's name. Commands that were written for etcd's image begin

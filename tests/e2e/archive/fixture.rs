@@ -13,7 +13,7 @@ const GROUP: &str = "keyspaces/default.0000000000000000.0-of-1";
 
 fn copy_of_fixture(format: u32) -> Archive {
     let archive = Archive::in_directory();
-    let fixture = format!("{}/fixtures/archive-{format}", env!("CARGO_MANIFEST_DIR"));
+    let fixture = format!("{}/../fixtures/archive-{format}", env!("CARGO_MANIFEST_DIR"));
     Outcome::of(Command::new("cp").arg("-r").arg(fixture).arg(archive.directory())).succeeds();
     archive
 }

@@ -21,7 +21,8 @@ fn unpacked(format: u64) -> (Member, PathBuf) {
     let member = Member::unstarted(&corestone(), &[]);
     let place = member.data_directory().with_file_name("fixture");
     std::fs::create_dir(&place).unwrap();
-    let archive = format!("{}/fixtures/format-{format}/fixture.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let archive =
+        format!("{}/../fixtures/format-{format}/fixture.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let mut tar = Command::new("tar");
     assert!(
         tar.args(["--no-same-owner", "-xzf", &archive, "-C"])

@@ -23,7 +23,7 @@ const PROTO_FILES: [&str; 6] =
 fn descriptors() -> &'static DescriptorPool {
     static POOL: OnceLock<DescriptorPool> = OnceLock::new();
     POOL.get_or_init(|| {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../net/proto");
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../net/proto");
         let files = protox::compile(PROTO_FILES, [folder]).unwrap();
         DescriptorPool::decode(files.encode_to_vec().as_slice()).unwrap()
     })

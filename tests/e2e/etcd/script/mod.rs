@@ -22,7 +22,7 @@
 //! what changed it.
 //!
 //! ```text
-//! UPDATE=1 CORESTONE_TEST_ETCD=path cargo test -p corestone-tests --test etcd real_etcd
+//! UPDATE=1 CORESTONE_TEST_ETCD=path cargo test -p corestone-e2e --test etcd real_etcd
 //! ```
 
 mod expand;
@@ -39,8 +39,7 @@ use tests::process::{Cluster, Member, Program};
 
 /// The path of the script `name`.
 pub fn script_path(name: &str) -> PathBuf {
-    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/e2e/etcd/scripts"))
-        .join(format!("{name}.txt"))
+    PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/etcd/scripts")).join(format!("{name}.txt"))
 }
 
 /// Runs a script against a fresh member of `program` and compares every response.

@@ -37,7 +37,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 }
 
 fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
 }
 
 fn read(path: &str) -> String {
