@@ -13,7 +13,7 @@ use protox::prost_reflect::prost_types::{
     FileDescriptorSet,
 };
 
-const PROTO_FILES: [&str; 8] = [
+const PROTO_FILES: [&str; 9] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
@@ -21,6 +21,7 @@ const PROTO_FILES: [&str; 8] = [
     "v3lock.proto",
     "standby.proto",
     "insight.proto",
+    "keyspaces.proto",
     "health.proto",
 ];
 

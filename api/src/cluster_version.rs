@@ -25,11 +25,13 @@ pub enum ClusterVersion {
     V4 = 4,
     /// Adds history IDs, and the steps with which a standby proves that it shares its source's history.
     V5 = 5,
+    /// Adds changes to a keyspace's quota and retention.
+    V6 = 6,
 }
 
 impl ClusterVersion {
     /// The highest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V5;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V6;
 
     /// The version with this number, if this release supports it.
     pub fn from_number(number: u16) -> Option<ClusterVersion> {
@@ -44,7 +46,8 @@ impl ClusterVersion {
             ClusterVersion::V2 => Some(ClusterVersion::V3),
             ClusterVersion::V3 => Some(ClusterVersion::V4),
             ClusterVersion::V4 => Some(ClusterVersion::V5),
-            ClusterVersion::V5 => None,
+            ClusterVersion::V5 => Some(ClusterVersion::V6),
+            ClusterVersion::V6 => None,
         }
     }
 
@@ -86,6 +89,7 @@ impl Command<'_> {
                 ClusterVersion::V2
             }
             Command::KeyspaceCreate { .. } | Command::KeyspaceDrop { .. } => ClusterVersion::V3,
+            Command::KeyspaceUpdate { .. } => ClusterVersion::V6,
         }
     }
 }

@@ -151,6 +151,15 @@ impl KeyspaceOptions {
     }
 }
 
+/// A change to the settings of an existing keyspace. `None` keeps a setting.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SettingsChange {
+    /// The new value of [`KeyspaceOptions::quota_bytes`].
+    pub quota_bytes: Option<i64>,
+    /// The new value of [`KeyspaceOptions::retention`].
+    pub retention: Option<Retention>,
+}
+
 /// How a keyspace came to exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyspaceKind {
@@ -175,7 +184,7 @@ pub struct KeyspaceInfo {
     pub options: KeyspaceOptions,
 }
 
-/// A keyspace in the catalog. It does not change after its creation.
+/// A keyspace in the catalog. Only its quota and its retention change after its creation.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyspaceRecord {
     /// Its name.

@@ -410,6 +410,11 @@ pub enum Command<'a> {
     KeyspaceDrop {
         name: &'a str,
     },
+    /// Changes the settings of a keyspace in the catalog. Since cluster version 6.
+    KeyspaceUpdate {
+        name: &'a str,
+        change: keyspace::SettingsChange,
+    },
     /// Ends the checkpoint interval after this entry. A member proposes it when it needs a
     /// checkpoint.
     Checkpoint,

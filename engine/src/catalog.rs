@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::Reject;
-use api::keyspace::{GROUPS_MAX, KeyspaceOptions, KeyspaceRecord, is_valid_name};
+use api::keyspace::{GROUPS_MAX, KeyspaceOptions, KeyspaceRecord, SettingsChange, is_valid_name};
 
 use crate::auth::{Auth, ROOT};
 use crate::command::keyspace::{decode_record, encode_record};
@@ -91,6 +91,25 @@ impl Catalog {
         Ok(Ok(()))
     }
 
+    /// Changes a keyspace's settings. Its record keeps its size.
+    pub(crate) fn update<M: PageMap>(
+        &mut self,
+        (store, system): (&mut Store<M>, &mut Tree),
+        name: &str,
+        change: SettingsChange,
+    ) -> Result<Result<(), Reject>, PageError> {
+        let Some(listed) = self.0.get_mut(name) else { return Ok(Err(Reject::KeyspaceNotFound)) };
+        let mut record = KeyspaceRecord::clone(listed);
+        record.options.quota_bytes = change.quota_bytes.unwrap_or(record.options.quota_bytes);
+        record.options.retention = change.retention.unwrap_or(record.options.retention);
+        if let Err(reject) = record.options.check() {
+            return Ok(Err(reject));
+        }
+        system.insert(store, &key_of(name), &encode_record(&record), EntryFlags::default())?;
+        *listed = Arc::new(record);
+        Ok(Ok(()))
+    }
+
     /// Removes a keyspace, which frees its name and its slots.
     pub(crate) fn remove<M: PageMap>(
         &mut self,
@@ -131,7 +150,7 @@ impl Catalog {
     }
 }
 
-/// Reads the pages that adding or removing the record of `name` may read.
+/// Reads the pages that adding, changing or removing the record of `name` may read.
 pub(crate) fn preflight<M: PageMap>(
     store: &Store<M>,
     system: &Tree,

@@ -110,6 +110,14 @@ fn samples() -> Vec<Command<'static>> {
             },
         },
         Command::KeyspaceDrop { name: "events" },
+        Command::KeyspaceUpdate {
+            name: "events",
+            change: api::keyspace::SettingsChange {
+                quota_bytes: Some(-1),
+                retention: Some(Retention::Revisions(7)),
+            },
+        },
+        Command::KeyspaceUpdate { name: "events", change: Default::default() },
         Command::Checkpoint,
         Command::AsUser {
             caller: Caller { name: "ann", revision: 9 },

@@ -15,7 +15,7 @@ mod common;
 
 use std::path::Path;
 
-use api::keyspace::{KeyspaceOptions, Retention};
+use api::keyspace::{KeyspaceOptions, Retention, SettingsChange};
 use api::{
     Access, AlarmAction, AuthChange, BootstrapMember, Caller, ClusterVersion, Command, KeyValue,
     PutRequest, RangeRequest, RequestOp, TxnRequest, VersionLayout,
@@ -30,7 +30,7 @@ use engine::mvcc::version::Position;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The logs, each with the checksum of the pages that it produces.
-const RECORDED: [(&[u8], u64); 7] = [
+const RECORDED: [(&[u8], u64); 8] = [
     // Full events, as in the oldest groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
     // Bare events, and compaction of replaced versions.
@@ -45,6 +45,8 @@ const RECORDED: [(&[u8], u64); 7] = [
     (include_bytes!("../testdata/apply-6.log"), 0x3a7b629b26e396e7),
     // A standby that switches to cluster version 5, with its steps and a history ID.
     (include_bytes!("../testdata/apply-7.log"), 0x05e598faf30892bf),
+    // The switch to cluster version 6, and updates of keyspaces.
+    (include_bytes!("../testdata/apply-8.log"), 0xa9543c2dcd22fbe1),
 ];
 
 #[test]
@@ -76,9 +78,9 @@ fn a_log_can_be_recorded() {
     let logs = (0..).zip(forms).map(|(seed, (version_layout, version))| {
         record(&with_layout(genesis_with_range_tombstones(3), version_layout), version, seed)
     });
-    for (number, log) in
-        logs.chain([ClusterVersion::V4, ClusterVersion::V5].map(record_standby)).enumerate()
-    {
+    let logs = logs.chain([ClusterVersion::V4, ClusterVersion::V5].map(record_standby));
+    let genesis = with_layout(genesis_with_range_tombstones(3), VersionLayout::NEWEST);
+    for (number, log) in logs.chain([record(&genesis, ClusterVersion::V6, 6)]).enumerate() {
         assert!(1_000 < decode(&log).len());
         if let Some(directory) = std::env::var_os("RECORD_LOGS") {
             let name = format!("apply-{}.log", number + 1);
@@ -113,6 +115,7 @@ fn record(genesis: &Command<'_>, version: ClusterVersion, seed: u64) -> Vec<u8> 
             }
             None if ClusterVersion::V2 <= version && random.chance(10) => of_version_2(&mut random),
             None if ClusterVersion::V3 <= version && random.chance(30) => of_version_3(&mut random),
+            None if ClusterVersion::V6 <= version && random.chance(30) => of_version_6(&mut random),
             // Authentication is on for a part of the time.
             None if random.chance(10) => {
                 Command::Auth(change(&mut random, &pool, (500..900).contains(&step)))
@@ -173,6 +176,17 @@ fn of_version_3(random: &mut Random) -> Command<'static> {
         is_restored: random.chance(20),
     };
     Command::KeyspaceCreate { name, options }
+}
+
+fn of_version_6(random: &mut Random) -> Command<'static> {
+    match of_version_3(random) {
+        Command::KeyspaceCreate { name, options } => {
+            let quota_bytes = random.chance(60).then_some(options.quota_bytes);
+            let retention = random.chance(60).then_some(options.retention);
+            Command::KeyspaceUpdate { name, change: SettingsChange { quota_bytes, retention } }
+        }
+        other => other,
+    }
 }
 
 /// Records random steps of a standby, valid or not, and clients' commands before and after its promotion.

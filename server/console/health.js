@@ -11,6 +11,12 @@ import { sum } from "./metrics.js";
 /** @typedef {{level: "warning" | "critical", text: string}} Problem */
 
 const QUOTA_WARNING_SHARE = 0.8;
+const KEYSPACE_TROUBLES = new Map([
+  ["failed", "has failed on this member"],
+  ["no_quorum", "has no leader"],
+  ["alarmed", "refuses writes"],
+  ["catching_up", "is catching up on this member"],
+]);
 
 /** @type {Record<string, string>} */
 const ALARM_EFFECTS = {
@@ -113,11 +119,13 @@ function* storeProblems(reading) {
   const alarmed = metrics
     .get("corestone_keyspace_alarm")
     ?.map(({ labels }) => `Keyspace ${labels.keyspace} has the alarm ${labels.alarm_type}.`);
-  const leaderless = metrics
-    .get("corestone_keyspace_has_leader")
-    ?.filter(({ value }) => !value)
-    .map(({ labels }) => `Keyspace ${labels.keyspace} has no leader.`);
-  yield* [...new Set([...(alarmed ?? []), ...(leaderless ?? [])])].slice(0, 5).map(warning);
+  const troubled = (metrics.get("corestone_keyspace_state") ?? []).flatMap(({ labels }) => {
+    const { keyspace = "", state = "" } = labels;
+    const isNamed = state === "alarmed" && sum(metrics, "corestone_keyspace_alarm", { keyspace });
+    const trouble = keyspace !== "default" && !isNamed && KEYSPACE_TROUBLES.get(state);
+    return trouble ? [`Keyspace ${keyspace} ${trouble}.`] : [];
+  });
+  yield* [...new Set([...(alarmed ?? []), ...troubled])].slice(0, 5).map(warning);
 }
 
 /**

@@ -8,6 +8,15 @@ import { badge, bar, card, link, nameText, table } from "./widgets.js";
 
 /** @import { Metrics } from "./metrics.js" */
 
+/** From the worst to the best. @type {[string, "good" | "warning" | "critical", string][]} */
+const STATES = [
+  ["failed", "critical", "Failed"],
+  ["no_quorum", "critical", "No leader"],
+  ["alarmed", "critical", "Refuses writes"],
+  ["catching_up", "warning", "Catching up"],
+  ["running", "good", "Up"],
+];
+
 /** @param {KeyspaceSummary} summary */
 function opener({ name, shards = 1, is_fixed }) {
   if (is_fixed) return nameText(name);
@@ -27,19 +36,17 @@ function measurements({ name: keyspace, is_fixed }, metrics) {
     (metrics.get(`corestone_keyspace_${name}`) ?? []).filter(
       ({ labels }) => labels.keyspace === keyspace,
     );
+  const states = seriesOf("state").map(({ labels }) => labels.state);
+  const worst = STATES.find(([name]) => states.includes(name));
+  const alarm = worst?.[0] === "alarmed" && seriesOf("alarm")[0]?.labels.alarm_type;
+  const state = worst ? badge(worst[1], alarm || worst[2]) : "–";
   const sizes = seriesOf("size_in_use_bytes");
-  if (sizes.length === 0) return [is_fixed ? "On its own port" : "–", "–", "–", "–"];
-  const alarm = seriesOf("alarm")[0]?.labels.alarm_type;
-  const hasLeaders = seriesOf("has_leader").every(({ value }) => value);
+  if (sizes.length === 0) return [state, "–", "–", is_fixed ? "On its own port" : "–"];
   // Each shard has the same quota, so the fullest one decides.
   const quota = seriesOf("quota_bytes")[0]?.value ?? 0;
   const share = Math.max(...sizes.map(({ value }) => value)) / quota;
   return [
-    alarm
-      ? badge("critical", alarm)
-      : hasLeaders
-        ? badge("good", "Up")
-        : badge("critical", "No leader"),
+    state,
     count(sum(metrics, "corestone_keyspace_keys", { keyspace })),
     size(sum(metrics, "corestone_keyspace_size_in_use_bytes", { keyspace })),
     quota > 0 ? [`${percent(share)} of ${size(quota)}`, bar(share)] : "None",

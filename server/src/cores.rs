@@ -235,7 +235,13 @@ fn open_owner(
     parts.pages = Some(worker);
     let (client_urls, binary_urls) = (client_urls.clone(), binary_urls.clone());
     let config = Config { client_urls, binary_urls, ..config };
-    let refused = |error: shard::StartError| StartError::Shard(error.with_remedy());
+    let place = if config.follows_default() {
+        format!("keyspace {}: ", keyspace.name)
+    } else {
+        String::new()
+    };
+    let refused =
+        |error: shard::StartError| StartError::Shard(format!("{place}{}", error.with_remedy()));
     let recovered = if config.follows_default() {
         parts.segments = Some(wal.worker(wal_reserve));
         (RecoveredWal::read(&config, &wal, Some(&meta)).map_err(refused)?, HostOptions::default())

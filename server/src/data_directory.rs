@@ -175,6 +175,12 @@ impl DataDirectory {
         }
     }
 
+    /// Removes a fixed keyspace from the identity.
+    pub fn remove_keyspace(&mut self, name: &str) {
+        self.identity.keyspaces.retain(|fixed| fixed != name);
+        self.is_changed = true;
+    }
+
     /// Records which names in the flags stand for keyspaces that were created at run time.
     pub fn set_hosted_keyspaces(&mut self, names: &[&str]) {
         let before = self.identity.clone();

@@ -39,6 +39,9 @@ pub(crate) fn apply(
     directory: &mut DataDirectory,
     logger: &Logger,
 ) -> Result<(), StartError> {
+    if settings.is_force_new_cluster && !directory.is_new {
+        give_up_empty(settings, directory, logger);
+    }
     let names = settings.keyspaces.iter().map(|keyspace| keyspace.name.as_str());
     let was_hosted = |name: &&str| directory.identity.hosted_keyspaces.iter().any(|it| it == name);
     let (mut hosted, mut undecided): (Vec<&str>, Vec<&str>) = names.partition(was_hosted);
@@ -76,6 +79,20 @@ pub(crate) fn apply(
     };
     undecided.iter().for_each(|name| logger.warn(message, &[("keyspace", json!(name))]));
     Ok(())
+}
+
+/// A forced start is refused with a fixed keyspace that this member never received. Leaving its name
+/// out of the flags gives it up.
+fn give_up_empty(settings: &Settings, directory: &mut DataDirectory, logger: &Logger) {
+    for name in directory.identity.keyspaces.clone() {
+        let is_named = settings.keyspaces.iter().any(|keyspace| keyspace.name == name);
+        if !is_named && !is_fixed_for_good(directory, &name) {
+            directory.remove_keyspace(&name);
+            let message = "the forced cluster lacks a fixed keyspace that this member never received; \
+                           restore it from a backup with `corestone ctl keyspace restore`";
+            logger.warn(message, &[("keyspace", json!(name))]);
+        }
+    }
 }
 
 /// A joining member cannot found a keyspace, so its fixed one means nothing until it has data.

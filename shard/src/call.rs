@@ -29,6 +29,7 @@ pub use auth::{AuthCall, AuthResponse, Claim, Login};
 use bytes::BytesMut;
 pub use insight::{InsightCall, InsightResponse, TopQuery};
 pub use keyspace::{KeyspaceCall, KeyspaceResponse};
+use net::etcd::proto::corestonepb::GroupSummary;
 pub use outcome::{
     BackupPiece, CallResponse, DiskStall, HashKv, HealthReport, LeaseTimeToLive, Outcome, PinLoss,
     PutAck, Status, Unavailable,
@@ -84,6 +85,8 @@ pub enum Message {
     Catalog(Arc<Catalog>),
     /// The state of a core's hosted groups, sent to core 0 whenever it changes.
     HostReport(CoreId, Box<HostReport>),
+    /// The state of one group, sent to core 0 for the member's summary whenever it changes.
+    GroupState(Box<GroupSummary>),
     /// The named keyspace on this core no longer needs this removed member. Sent to the owner of
     /// the default keyspace.
     LeftGroup(CoreId),
@@ -227,7 +230,7 @@ pub enum Call {
     MemberChange(MemberChange),
     /// Switch to the newest cluster version.
     ClusterUpgrade,
-    /// Create, drop or list keyspaces.
+    /// Manage or describe the keyspaces.
     Keyspace(KeyspaceCall),
     /// A call about a standby.
     Standby(Box<StandbyCall>),
@@ -353,7 +356,7 @@ pub enum ProposalClass {
     Members(MemberChangeKind),
     /// A cluster version upgrade. Its outcome is `Upgraded`.
     ClusterUpgrade,
-    /// The creation or drop of a keyspace. Its outcome is `Keyspace`.
+    /// The creation, update or drop of a keyspace. Its outcome is `Keyspace`.
     Keyspace,
 }
 
@@ -434,12 +437,12 @@ impl OwnedRange {
 /// then the peer connection, and its `stream` is that member's request number.
 pub const REMOTE_CORE: CoreId = CoreId(u16::MAX);
 
-/// Set in the `connection` of a call that a replica itself makes to the default keyspace. The low
+/// Set in the `connection` of a call that a replica itself makes to another group. The low
 /// bits are the replica's slot.
 const REPLICA_BIT: u64 = 1 << 63;
 
 impl Origin {
-    /// The origin of a call that the replica with this configuration makes to the default keyspace.
+    /// The origin of a call that the replica with this configuration makes to another group.
     pub(crate) fn of_replica(config: &Config, stream: u64) -> Origin {
         let slot = HostedId::from_group(config.group).map_or(0, HostedId::slot);
         let connection = ConnectionId(REPLICA_BIT | u64::from(slot));

@@ -33,6 +33,7 @@ mod replica;
 mod session;
 mod shard;
 pub mod shared_budget;
+pub mod summary;
 mod wal;
 
 pub use hosted::{HostOptions, HostedReplica};

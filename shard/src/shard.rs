@@ -35,6 +35,7 @@ use crate::limits::MEMORY_POLL_US;
 use crate::log_fields;
 use crate::metrics::hosted::GroupMetrics;
 use crate::metrics::method::MethodLabels;
+use crate::metrics::states::StateGauge;
 use crate::metrics::{Metrics, Scalar};
 use crate::observer::{ObservedCall, Observer, Sample};
 use crate::peers::{Diverted, GroupPeers, HandshakeContext, Peers};
@@ -289,6 +290,11 @@ impl<M: PageMap> Shard<M> {
         hosted.on_store_opened((group, map, meta_pages));
     }
 
+    /// The driver cannot open that page file now. The group counts as failed until it can.
+    pub fn on_store_refused(&mut self, group: HostedId) {
+        self.hosted.as_mut().expect("only a hosting core opens stores").report_failed(group);
+    }
+
     /// The hosted groups that run on this core.
     pub fn hosted_replicas(&self) -> impl Iterator<Item = HostedReplica<'_, M>> {
         self.hosted.iter().flat_map(|hosted| hosted.replicas())
@@ -298,6 +304,12 @@ impl<M: PageMap> Shard<M> {
     #[inline]
     pub fn take_hosted_metrics(&mut self) -> Option<Vec<GroupMetrics>> {
         self.hosted.as_mut()?.take_metrics()
+    }
+
+    /// On core 0, the gauges of the member's summary, if a group was added or dropped since the last call.
+    #[inline]
+    pub fn take_state_gauges(&mut self) -> Option<Vec<StateGauge>> {
+        self.local.as_mut()?.replica.take_state_gauges()
     }
 
     /// A hosted group's page map, for the driver and the simulator.
@@ -588,6 +600,7 @@ impl<M: PageMap> Shard<M> {
             (Message::KeyspaceMembers(core, ids), Some(local)) => {
                 local.replica.on_keyspace_members(core, ids);
             }
+            (Message::GroupState(state), Some(local)) => local.replica.on_group_state(*state),
             (Message::LeftGroup(core), Some(_)) => self.on_removed(core, fx),
             (Message::SlowCall(call), Some(_)) => self.log_slow_call(*call, fx),
             (Message::Samples(samples), _) => {
@@ -612,7 +625,7 @@ impl<M: PageMap> Shard<M> {
             (Message::Response(response), local) if response.origin.replica_slot().is_some() => {
                 match (response.origin.replica_slot(), local, &mut self.hosted) {
                     (Some(0), Some(LocalReplica { replica, peers, .. }), _) => {
-                        replica.on_default_response(response, &GroupPeers::Own(peers));
+                        replica.on_response(response, &GroupPeers::Own(peers));
                     }
                     (Some(slot), _, Some(hosted)) => hosted.on_default_response(slot, response),
                     _ => unreachable!("the replica that called is on this core"),
@@ -700,6 +713,7 @@ impl<M: PageMap> Shard<M> {
         // The responses leave through the outbox, and so after the catalog.
         replica.on_catalog_due(catalog.as_ref().map(|catalog| catalog.index));
         let Some(catalog) = catalog.map(Arc::new) else { return };
+        replica.on_catalog(&catalog);
         for to in self.sessions.context.config.hosting_cores().into_iter().skip(1) {
             fx.push(Effect::Forward { to, message: Box::new(Message::Catalog(catalog.clone())) });
         }
@@ -802,7 +816,10 @@ impl<M: PageMap> Shard<M> {
         }
         for (core, message) in messages.iter_mut() {
             let core = *core;
-            let is_for_replica = matches!(message, Message::Call(..) | Message::HostReport(..));
+            let is_for_replica = matches!(
+                message,
+                Message::Call(..) | Message::HostReport(..) | Message::GroupState(_)
+            );
             if core == self.core && !is_for_replica {
                 self.deliver(message);
                 continue;

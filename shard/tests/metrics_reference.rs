@@ -12,6 +12,7 @@ use shard::config::HostedShard;
 use shard::method_labels;
 use shard::metrics::hosted::{self, GroupMetrics};
 use shard::metrics::process::{ProcessUsage, render_audit_drops};
+use shard::metrics::states::{self, StateGauge};
 use shard::metrics::{Identity, Metrics, Series, render};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
@@ -235,7 +236,9 @@ fn served_text() -> String {
     });
     let (mut of_group, group) = GroupMetrics::new(HostedShard { keyspace, shard: 0 }, &metrics);
     of_group.set_alarms(&[(1, AlarmType::NoSpace), (1, AlarmType::Corrupt)]);
-    render(&[metrics.counters().snapshot()], &identity) + &hosted::render(&[group])
+    render(&[metrics.counters().snapshot()], &identity)
+        + &hosted::render(&[group])
+        + &states::render(&[StateGauge::new("example", 0)])
 }
 
 fn parse(text: &str) -> Vec<Family<'_>> {

@@ -103,7 +103,7 @@ fn the_response_to_a_change_follows_the_catalog_that_has_it() {
         assert!(matches!(&outcome, Outcome::Keyspace(it) if *it == created), "{outcome:?}");
         send(group.member(slot), "", drop_of("events"));
         let (outcome, catalog) = wait(&mut group, slot);
-        assert!(matches!(outcome, Outcome::Keyspace(KeyspaceResponse::Dropped)), "{outcome:?}");
+        assert!(matches!(outcome, Outcome::Keyspace(KeyspaceResponse::Done)), "{outcome:?}");
         assert!(catalog.unwrap().keyspaces.is_empty());
     }
 }

@@ -12,6 +12,7 @@ use shard::config::{Config, MemberOrigin};
 use shard::input::{CoreId, ListenerKind};
 use shard::keyspace::Keyspace;
 use tests::sim::clients::binary::Failure;
+use tests::sim::member::{SimMember, Storage};
 use tests::sim::random::Random;
 
 use super::group::{Group, id_of, initial_members, url_of};
@@ -647,21 +648,23 @@ fn members_are_changed_only_in_the_default_keyspace() {
     assert!(matches!(&response, Answer::Range(found) if found.count == 0), "{response:?}");
 }
 
-/// Other members hold the default keyspace's data, so bootstrapping an empty one would look like
-/// data loss.
+/// Other members hold the data, so an empty keyspace would look like data loss, and have no users.
 #[test]
-fn a_forced_member_bootstraps_missing_keyspaces_but_not_the_default_one() {
-    for (core, is_founded) in [(DEFAULT, false), (EVENTS, true)] {
-        let mut group = Group::new(1);
-        group.configs[0].origin =
-            MemberOrigin::Joined { members: initial_members(3)[1..].to_vec() };
-        group.configs[0].raft.is_force_new_cluster = true;
-        group.configs[0] = config_on(core, &group.configs[0]);
-        group.start(0);
-        group.advance(SOON_US);
-        assert_eq!(group.member(0).is_serving, is_founded, "{core:?}");
-        assert_eq!(group.member(0).has_exited, !is_founded, "{core:?}");
+fn a_forced_member_founds_no_keyspace_that_it_never_received() {
+    let mut group = Group::new(1);
+    let mut config = group.configs[0].clone();
+    config.raft.is_force_new_cluster = true;
+    let joined = MemberOrigin::Joined { members: initial_members(3)[1..].to_vec() };
+    for origin in [MemberOrigin::Initial { members: initial_members(3) }, joined] {
+        config.origin = origin;
+        let started =
+            SimMember::start_on_disk(config_on(EVENTS, &config), Storage::default(), 0, false);
+        assert!(matches!(started, Err(shard::StartError::NeverReceived)));
     }
+    group.configs[0] = config_on(DEFAULT, &config);
+    group.start(0);
+    group.advance(SOON_US);
+    assert!(!group.member(0).is_serving && group.member(0).has_exited);
 }
 
 /// All keyspaces share the peer port. The dialer's hello names the keyspace.

@@ -48,7 +48,7 @@ spec:
           cpu: 100m
           memory: 128Mi
       startupProbe:
-        httpGet: {host: 127.0.0.1, port: 2381, path: /readyz}
+        httpGet: {host: 127.0.0.1, port: 2381, path: /livez}
         failureThreshold: 24
       livenessProbe:
         httpGet: {host: 127.0.0.1, port: 2381, path: /livez}

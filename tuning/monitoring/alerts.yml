@@ -22,6 +22,38 @@ groups:
         annotations:
           summary: "Member {{ $labels.server_id }} of {{ $labels.job }} has raised the {{ $labels.alarm_type }} alarm."
 
+      - alert: CorestoneKeyspaceFailed
+        expr: max by (job, instance, keyspace) (corestone_keyspace_state{keyspace!="default",state="failed"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Keyspace {{ $labels.keyspace }} has failed on {{ $labels.instance }}. Read its log."
+
+      - alert: CorestoneKeyspaceNoQuorum
+        expr: max by (job, instance, keyspace) (corestone_keyspace_state{keyspace!="default",state="no_quorum"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Keyspace {{ $labels.keyspace }} has no leader at {{ $labels.instance }}. Run corestone ctl cluster check."
+
+      - alert: CorestoneKeyspaceAlarmed
+        expr: max by (job, instance, keyspace) (corestone_keyspace_state{keyspace!="default",state="alarmed"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Keyspace {{ $labels.keyspace }} is full or has an alarm at {{ $labels.instance }}. Run corestone ctl alarm list."
+
+      - alert: CorestoneKeyspaceCatchingUp
+        expr: max by (job, instance, keyspace) (corestone_keyspace_state{keyspace!="default",state="catching_up"}) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Keyspace {{ $labels.keyspace }} is still catching up on {{ $labels.instance }}. Stop no other member."
+
       - alert: CorestoneCorruptPagesFound
         expr: increase(corestone_pages_broken_total[1h]) > 0
         labels:

@@ -333,3 +333,55 @@ tests:
           - exp_labels: { severity: critical, job: c, instance: a }
             exp_annotations:
               summary: "The continuous backup at a is down. Read the end of its log, and start it."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_keyspace_state{job="c",instance="a",keyspace="k",shard="1",state="failed"}', values: 1x40 }
+      - { series: 'corestone_keyspace_state{job="c",instance="b",keyspace="k",shard="1",state="running"}', values: 1x40 }
+    alert_rule_test:
+      - { alertname: CorestoneKeyspaceFailed, eval_time: 0m, exp_alerts: [] }
+      - alertname: CorestoneKeyspaceFailed
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: c, instance: a, keyspace: k }
+            exp_annotations:
+              summary: "Keyspace k has failed on a. Read its log."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_keyspace_state{job="c",instance="a",keyspace="k",shard="1",state="no_quorum"}', values: 1x40 }
+      - { series: 'corestone_keyspace_state{job="c",instance="b",keyspace="k",shard="1",state="running"}', values: 1x40 }
+    alert_rule_test:
+      - { alertname: CorestoneKeyspaceNoQuorum, eval_time: 0m, exp_alerts: [] }
+      - alertname: CorestoneKeyspaceNoQuorum
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: c, instance: a, keyspace: k }
+            exp_annotations:
+              summary: "Keyspace k has no leader at a. Run corestone ctl cluster check."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_keyspace_state{job="c",instance="a",keyspace="k",shard="1",state="alarmed"}', values: 1x40 }
+      - { series: 'corestone_keyspace_state{job="c",instance="b",keyspace="k",shard="1",state="running"}', values: 1x40 }
+    alert_rule_test:
+      - { alertname: CorestoneKeyspaceAlarmed, eval_time: 0m, exp_alerts: [] }
+      - alertname: CorestoneKeyspaceAlarmed
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: c, instance: a, keyspace: k }
+            exp_annotations:
+              summary: "Keyspace k is full or has an alarm at a. Run corestone ctl alarm list."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_keyspace_state{job="c",instance="a",keyspace="k",shard="1",state="catching_up"}', values: 1x40 }
+      - { series: 'corestone_keyspace_state{job="c",instance="b",keyspace="k",shard="1",state="running"}', values: 1x40 }
+    alert_rule_test:
+      - { alertname: CorestoneKeyspaceCatchingUp, eval_time: 29m, exp_alerts: [] }
+      - alertname: CorestoneKeyspaceCatchingUp
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a, keyspace: k }
+            exp_annotations:
+              summary: "Keyspace k is still catching up on a. Stop no other member."

@@ -254,6 +254,7 @@ impl Auth {
             | Command::Alarm { .. }
             | Command::Auth(_)
             | Command::KeyspaceCreate { .. }
+            | Command::KeyspaceUpdate { .. }
             | Command::KeyspaceDrop { .. } => self.check_root(caller),
             // The rest are internal commands, or are checked before they are proposed.
             Command::LeaseRevoke { cause: RevokeCause::Expired, .. }

@@ -111,6 +111,10 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
             name: reader.text("name")?,
             options: keyspace::take_options(reader)?,
         },
+        KIND_KEYSPACE_UPDATE => Command::KeyspaceUpdate {
+            name: reader.text("name")?,
+            change: keyspace::take_change(reader)?,
+        },
         KIND_KEYSPACE_DROP => Command::KeyspaceDrop { name: reader.text("name")? },
         KIND_AUTH => Command::Auth(auth::take(reader)?),
         other => return Err(Malformed::Kind(other)),

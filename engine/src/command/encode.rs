@@ -112,6 +112,10 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             put_bytes(name.as_bytes(), out);
             keyspace::put_options(options, out);
         }
+        Command::KeyspaceUpdate { name, change } => {
+            put_bytes(name.as_bytes(), out);
+            keyspace::put_change(change, out);
+        }
         Command::KeyspaceDrop { name } => put_bytes(name.as_bytes(), out),
         Command::Checkpoint => {}
         Command::Auth(change) => auth::put(change, out),
@@ -206,6 +210,7 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::LeaseTick { .. } => KIND_LEASE_TICK,
         Command::LeaseRenew { .. } => KIND_LEASE_RENEW,
         Command::KeyspaceCreate { .. } => KIND_KEYSPACE_CREATE,
+        Command::KeyspaceUpdate { .. } => KIND_KEYSPACE_UPDATE,
         Command::KeyspaceDrop { .. } => KIND_KEYSPACE_DROP,
         Command::Auth(_) => KIND_AUTH,
         Command::AsUser { .. } => KIND_AS_USER,

@@ -5,7 +5,7 @@
 //!
 //! Source: `docs/format/command.md` and `docs/format/versions.md`.
 
-use api::keyspace::{KeyspaceOptions, KeyspaceRecord, Retention};
+use api::keyspace::{KeyspaceOptions, KeyspaceRecord, Retention, SettingsChange};
 use bytes::BufMut;
 
 use super::Malformed;
@@ -13,30 +13,55 @@ use super::encode::put_bytes;
 use super::reader::Reader;
 
 pub(super) fn put_options(options: &KeyspaceOptions, out: &mut Vec<u8>) {
-    let (mode, amount) = match options.retention {
-        Retention::Inherited => (0, 0),
-        Retention::Unlimited => (1, 0),
-        Retention::Seconds(seconds) => (2, seconds),
-        Retention::Revisions(count) => (3, count),
-    };
     out.put_u8(options.is_restored.into());
     out.put_u16_le(options.shards);
     out.put_i64_le(options.quota_bytes);
-    out.put_u8(mode);
-    out.put_u64_le(amount);
+    put_retention(options.retention, out);
 }
 
 pub(super) fn take_options(reader: &mut Reader<'_>) -> Result<KeyspaceOptions, Malformed> {
     let [is_restored] = reader.flags("keyspace flags")?;
     let (shards, quota_bytes) = (u16::from_le_bytes(reader.array()?), reader.i64()?);
-    let retention = match (reader.u8()?, reader.u64()?) {
+    Ok(KeyspaceOptions { shards, quota_bytes, retention: take_retention(reader)?, is_restored })
+}
+
+pub(super) fn put_change(change: &SettingsChange, out: &mut Vec<u8>) {
+    out.put_u8(u8::from(change.quota_bytes.is_some()) | u8::from(change.retention.is_some()) << 1);
+    if let Some(quota_bytes) = change.quota_bytes {
+        out.put_i64_le(quota_bytes);
+    }
+    if let Some(retention) = change.retention {
+        put_retention(retention, out);
+    }
+}
+
+pub(super) fn take_change(reader: &mut Reader<'_>) -> Result<SettingsChange, Malformed> {
+    let [has_quota, has_retention] = reader.flags("keyspace change flags")?;
+    Ok(SettingsChange {
+        quota_bytes: has_quota.then(|| reader.i64()).transpose()?,
+        retention: has_retention.then(|| take_retention(reader)).transpose()?,
+    })
+}
+
+fn put_retention(retention: Retention, out: &mut Vec<u8>) {
+    let (mode, amount) = match retention {
+        Retention::Inherited => (0, 0),
+        Retention::Unlimited => (1, 0),
+        Retention::Seconds(seconds) => (2, seconds),
+        Retention::Revisions(count) => (3, count),
+    };
+    out.put_u8(mode);
+    out.put_u64_le(amount);
+}
+
+fn take_retention(reader: &mut Reader<'_>) -> Result<Retention, Malformed> {
+    Ok(match (reader.u8()?, reader.u64()?) {
         (0, 0) => Retention::Inherited,
         (1, 0) => Retention::Unlimited,
         (2, seconds) => Retention::Seconds(seconds),
         (3, count) => Retention::Revisions(count),
         _ => return Err(Malformed::Field("retention")),
-    };
-    Ok(KeyspaceOptions { shards, quota_bytes, retention, is_restored })
+    })
 }
 
 /// The record without its name, which is in its key.

@@ -53,6 +53,9 @@ pub(super) const KIND_IMPORT: u8 = 31;
 // Cluster version 4.
 pub(super) const KIND_STANDBY: u8 = 32;
 
+// Cluster version 6.
+pub(super) const KIND_KEYSPACE_UPDATE: u8 = 33;
+
 pub(super) const OP_RANGE: u8 = 1;
 pub(super) const OP_PUT: u8 = 2;
 pub(super) const OP_DELETE_RANGE: u8 = 3;

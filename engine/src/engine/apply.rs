@@ -433,7 +433,9 @@ impl<M: PageMap> Engine<M> {
                 outcome.members_changed = true;
                 self.apply_member(command)?
             }
-            Command::KeyspaceCreate { .. } | Command::KeyspaceDrop { .. } => {
+            Command::KeyspaceCreate { .. }
+            | Command::KeyspaceUpdate { .. }
+            | Command::KeyspaceDrop { .. } => {
                 let response = self.apply_keyspace(command)?;
                 outcome.catalog_changed = matches!(response, Response::Done { .. });
                 response
@@ -505,6 +507,7 @@ impl<M: PageMap> Engine<M> {
             Command::DeleteRange(_)
             | Command::Compact { .. }
             | Command::LeaseRevoke { .. }
+            | Command::KeyspaceUpdate { .. }
             | Command::KeyspaceDrop { .. } => false,
             // No alarm forbids these.
             Command::Genesis { .. }
@@ -569,6 +572,9 @@ impl<M: PageMap> Engine<M> {
             Command::KeyspaceCreate { name, options } => {
                 let index = self.applied_index + 1;
                 self.catalog.create((store, system), (name, options), index, &self.auth)?
+            }
+            Command::KeyspaceUpdate { name, change } => {
+                self.catalog.update((store, system), name, change)?
             }
             Command::KeyspaceDrop { name } => self.catalog.remove((store, system), name)?,
             _ => unreachable!("{command:?} does not change the catalog"),

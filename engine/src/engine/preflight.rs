@@ -146,7 +146,7 @@ impl<M: PageMap> Engine<M> {
                 misses.note(members::members(&trees.store, &trees.system));
                 misses.note(catalog::preflight(&trees.store, &trees.system, name));
             }
-            Command::KeyspaceDrop { name } => {
+            Command::KeyspaceUpdate { name, .. } | Command::KeyspaceDrop { name } => {
                 catalog::preflight(&trees.store, &trees.system, name)?
             }
             // These read no page before they can wait.

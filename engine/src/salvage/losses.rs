@@ -141,6 +141,7 @@ impl Losses {
             | Command::LeaseTick { .. }
             | Command::LeaseRenew { .. }
             | Command::KeyspaceCreate { .. }
+            | Command::KeyspaceUpdate { .. }
             | Command::KeyspaceDrop { .. }
             | Command::Checkpoint => false,
         }

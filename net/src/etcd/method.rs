@@ -144,9 +144,12 @@ methods! {
     Usage = 53, "corestonepb.Insight", "Usage", Unary;
     Top = 54, "corestonepb.Insight", "Top", Unary;
     Overview = 55, "corestonepb.Insight", "Overview", Unary;
-    HealthCheck = 56, "grpc.health.v1.Health", "Check", Unary;
-    HealthWatch = 57, "grpc.health.v1.Health", "Watch", ServerStream;
-    HealthList = 58, "grpc.health.v1.Health", "List", Unary;
+    KeyspacesSummary = 56, "corestonepb.Keyspaces", "Summary", Unary;
+    KeyspacesUpdate = 57, "corestonepb.Keyspaces", "Update", Unary;
+    KeyspacesDisarm = 58, "corestonepb.Keyspaces", "Disarm", Unary;
+    HealthCheck = 59, "grpc.health.v1.Health", "Check", Unary;
+    HealthWatch = 60, "grpc.health.v1.Health", "Watch", ServerStream;
+    HealthList = 61, "grpc.health.v1.Health", "List", Unary;
 }
 
 impl Method {

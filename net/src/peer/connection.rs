@@ -357,6 +357,8 @@ impl PeerConnection {
             | PeerMessage::Checkpoint { .. }
             | PeerMessage::Watermark(_)
             | PeerMessage::Pin(_)
+            | PeerMessage::SummaryRequest { .. }
+            | PeerMessage::Summary { .. }
             | PeerMessage::RecoveryRequest
             | PeerMessage::Hosted(_)
             | PeerMessage::RecoveryReport(_) => Ok(Delivery::New),

@@ -20,7 +20,7 @@ use zerocopy::little_endian::{U16, U32, U64};
 use super::error::PeerError;
 use super::kind::MessageKind;
 use super::layout::*;
-use super::limits::{PAGE_RUN_PAGES_MAX, PAGE_RUNS_MAX};
+use super::limits::{PAGE_RUN_PAGES_MAX, PAGE_RUNS_MAX, SUMMARY_SIZE_BYTES_MAX};
 use super::message::{
     KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, NotAppended, PageRun,
     PageRunRequest, PeerMessage,
@@ -96,6 +96,19 @@ fn decode_kind(
             PeerMessage::Entries { sequence: fields.sequence.get(), entries }
         }
         MessageKind::Watermark => PeerMessage::Watermark(Watermark::from_bytes(part.fixed()?)),
+        MessageKind::SummaryRequest => {
+            PeerMessage::SummaryRequest { sequence: part.fixed::<U64>()?.get() }
+        }
+        MessageKind::Summary if SUMMARY_SIZE_BYTES_MAX < size_bytes => {
+            return Err(PeerError::Field("summary"));
+        }
+        MessageKind::Summary => {
+            let sequence = part.fixed::<U64>()?.get();
+            PeerMessage::Summary {
+                sequence,
+                summary: part.shared_bytes(size_bytes - size_of::<U64>())?,
+            }
+        }
         MessageKind::Pin => PeerMessage::Pin(super::PinNotice::decode(part)?),
         MessageKind::RecoveryRequest => PeerMessage::RecoveryRequest,
         MessageKind::Hosted => PeerMessage::Hosted(super::HostedMessage::decode(part)?),
@@ -205,6 +218,8 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
         | MessageKind::Checkpoint
         | MessageKind::Watermark
         | MessageKind::Pin
+        | MessageKind::SummaryRequest
+        | MessageKind::Summary
         | MessageKind::RecoveryRequest
         | MessageKind::Hosted
         | MessageKind::RecoveryReport => return Err(PeerError::Kind),

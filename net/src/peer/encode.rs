@@ -42,6 +42,8 @@ pub(super) fn check_size_bytes(message: &PeerMessage) -> Option<usize> {
         | PeerMessage::Checkpoint { .. }
         | PeerMessage::Watermark(_)
         | PeerMessage::Pin(_)
+        | PeerMessage::SummaryRequest { .. }
+        | PeerMessage::Summary { .. }
         | PeerMessage::Hosted(_)
         | PeerMessage::RecoveryRequest
         | PeerMessage::RecoveryReport(_) => 0,
@@ -65,6 +67,8 @@ fn size_bytes(message: &PeerMessage) -> usize {
         }
         PeerMessage::MetaRequest | PeerMessage::RecoveryRequest => 0,
         PeerMessage::Watermark(_) => super::Watermark::SIZE_BYTES,
+        PeerMessage::SummaryRequest { .. } => size_of::<U64>(),
+        PeerMessage::Summary { summary, .. } => size_of::<U64>() + summary.len(),
         PeerMessage::Pin(_) => super::PinNotice::SIZE_BYTES,
         PeerMessage::Hosted(_) => super::HostedMessage::SIZE_BYTES,
         PeerMessage::RecoveryReport(report) => {
@@ -190,6 +194,11 @@ pub(super) fn encode(group: u64, message: &PeerMessage, size_bytes: usize, outpu
         }
         PeerMessage::Watermark(watermark) => output.extend_from_slice(&watermark.to_bytes()),
         PeerMessage::RecoveryRequest => {}
+        PeerMessage::SummaryRequest { sequence } => push(output, &U64::new(*sequence)),
+        PeerMessage::Summary { sequence, summary } => {
+            push(output, &U64::new(*sequence));
+            output.extend_from_slice(summary);
+        }
         PeerMessage::Pin(notice) => notice.encode(output),
         PeerMessage::Hosted(message) => message.encode(output),
         PeerMessage::RecoveryReport(report) => {

@@ -24,13 +24,14 @@ use super::{
 };
 
 /// Each line is the name of a message or handshake, followed by its bytes in hex.
-const GOLDEN: [&str; 6] = [
+const GOLDEN: [&str; 7] = [
     include_str!("../../testdata/peer-v1.txt"),
     include_str!("../../testdata/peer-v2.txt"),
     include_str!("../../testdata/peer-v3.txt"),
     include_str!("../../testdata/peer-v4.txt"),
     include_str!("../../testdata/peer-v5.txt"),
     include_str!("../../testdata/peer-v6.txt"),
+    include_str!("../../testdata/peer-v7.txt"),
 ];
 
 fn id(index: u64, term: u64) -> EntryId {
@@ -153,6 +154,8 @@ fn messages() -> Vec<PeerMessage> {
     messages.extend(super::sample::hosted_messages(watermark, last).map(PeerMessage::Hosted));
     let pins = [PinNotice::Revision(7), PinNotice::Released, PinNotice::NeedsSpace];
     messages.extend(pins.map(PeerMessage::Pin));
+    messages.push(PeerMessage::SummaryRequest { sequence: 9 });
+    messages.push(PeerMessage::Summary { sequence: 9, summary: Bytes::from_static(&[8, 1]) });
     messages
 }
 

@@ -106,6 +106,10 @@ kinds! {
     RecoveryReport = 0x39 since 4,
     /// What the sender needs of the removal of compacted versions.
     Pin = 0x3a since 6,
+    /// Requests the states of the receiver's groups.
+    SummaryRequest = 0x3b since 7,
+    /// The response to a summary request.
+    Summary = 0x3c since 7,
     /// A message of a connection that hosted groups share.
     Hosted = 0x40 since 5,
 }
@@ -132,6 +136,8 @@ impl MessageKind {
             PeerMessage::RecoveryRequest => MessageKind::RecoveryRequest,
             PeerMessage::RecoveryReport(_) => MessageKind::RecoveryReport,
             PeerMessage::Pin(_) => MessageKind::Pin,
+            PeerMessage::SummaryRequest { .. } => MessageKind::SummaryRequest,
+            PeerMessage::Summary { .. } => MessageKind::Summary,
             PeerMessage::Hosted(_) => MessageKind::Hosted,
         }
     }

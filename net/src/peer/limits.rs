@@ -33,6 +33,9 @@ pub const PEER_URLS_MAX: usize = 16;
 /// copied, so that its buffer can be reused.
 pub const SHARED_SIZE_BYTES_MIN: usize = 16 * 1024;
 
+/// Largest summary of a member's groups. That is about 1 KiB for each of the most groups.
+pub const SUMMARY_SIZE_BYTES_MAX: usize = 2 << 20;
+
 /// Most runs in a page request or its response.
 pub const PAGE_RUNS_MAX: usize = 4096;
 

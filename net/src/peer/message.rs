@@ -101,6 +101,18 @@ pub enum PeerMessage {
     RecoveryReport(Box<raft::RecoveryReport>),
     /// What the sender needs of the removal of compacted versions.
     Pin(super::PinNotice),
+    /// Asks the receiver to prove that it is current in all its groups, and to send their states.
+    SummaryRequest {
+        /// A number chosen by the requester.
+        sequence: u64,
+    },
+    /// The response to a [`PeerMessage::SummaryRequest`].
+    Summary {
+        /// The sequence number of the request.
+        sequence: u64,
+        /// A `corestonepb.MemberSummary` in protobuf's encoding.
+        summary: Bytes,
+    },
     /// A message of a connection that hosted groups share.
     Hosted(super::HostedMessage),
     /// Announces the sender's durable checkpoint. Index 0 means that it has none.
@@ -258,6 +270,7 @@ impl PeerMessage {
             | PeerMessage::EntriesRequest { .. }
             | PeerMessage::Watermark(_)
             | PeerMessage::Pin(_)
+            | PeerMessage::SummaryRequest { .. }
             | PeerMessage::RecoveryRequest
             | PeerMessage::Hosted(_)
             | PeerMessage::RecoveryReport(_)
@@ -271,6 +284,7 @@ impl PeerMessage {
             PeerMessage::Propose { .. }
             | PeerMessage::Meta { .. }
             | PeerMessage::Pages { .. }
+            | PeerMessage::Summary { .. }
             | PeerMessage::Entries { .. } => Lane::Bulk,
         }
     }

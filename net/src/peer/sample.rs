@@ -274,6 +274,8 @@ impl Sample {
                 let (incarnation, start_id, term, index) = (3, sequence, 5, self.below(100) as u64);
                 PeerMessage::Watermark(super::Watermark { incarnation, start_id, term, index })
             }
+            MessageKind::SummaryRequest => PeerMessage::SummaryRequest { sequence },
+            MessageKind::Summary => PeerMessage::Summary { sequence, summary: self.bytes(100) },
             MessageKind::Pin => PeerMessage::Pin(match sequence % 3 {
                 0 => super::PinNotice::Released,
                 1 => super::PinNotice::NeedsSpace,

@@ -116,10 +116,10 @@ pub(super) enum CtlCommand {
         #[arg(num_args = 0.., value_name = "ID")]
         words: Vec<String>,
     },
-    /// Manage the cluster version
+    /// Check that all keyspaces are fully replicated, or raise the cluster version
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Create, list and drop keyspaces
+    /// Create, list, update and drop keyspaces
     #[command(subcommand)]
     Keyspace(KeyspaceCommand),
     #[command(flatten)]
@@ -130,8 +130,13 @@ pub(super) enum CtlCommand {
     Elect(ElectArguments),
 }
 
-#[derive(Clone, Copy, Debug, Subcommand)]
+#[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
+    /// Show whether each keyspace is fully replicated, and which members can be stopped
+    ///
+    /// The exit status is 0 if every keyspace is current on every member and takes writes. Run this
+    /// before you go on to the next member in a rolling restart or a replacement.
+    Check(super::admin::check::CheckArguments),
     /// Switch to the newest cluster version once all members support it; this cannot be undone
     Upgrade,
 }

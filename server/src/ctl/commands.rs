@@ -51,13 +51,18 @@ pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(),
         CtlCommand::Status => status::run_status(options, &mut printer).await?,
         CtlCommand::Endpoint(endpoint) => status::run(endpoint, options, &mut printer).await?,
         CtlCommand::Member(command) => member::run(command, options, &mut printer).await?,
+        CtlCommand::Cluster(ClusterCommand::Check(check)) => {
+            admin::check::run(&check, &without_keyspace(&options), &mut printer).await?
+        }
         CtlCommand::Cluster(ClusterCommand::Upgrade) => {
             let response = connect(without_keyspace(&options))?.cluster_upgrade().await?;
             printer.show(&response.header, &Printable::Upgraded(&response.body))?;
         }
         CtlCommand::Keyspace(command) => keyspace::run(command, &options, &mut printer).await?,
         CtlCommand::MoveLeader { words } => {
-            member::move_leader(&words, options, &mut printer).await?;
+            member::move_leader(&words, options.clone(), &mut printer).await?;
+            admin::others::note_left_out(&options, "only the default keyspace's leader moved")
+                .await;
         }
         CtlCommand::Admin(command) => {
             admin::run(command, options, arguments.command_timeout, &mut printer).await?;
@@ -76,6 +81,7 @@ fn check_format(format: Format, command: &CtlCommand) -> Result<(), Failure> {
         (_, CtlCommand::Admin(command)) => command.supports(format),
         (Format::Table, CtlCommand::Keyspace(KeyspaceCommand::List)) => true,
         (_, CtlCommand::Keyspace(_)) => false,
+        (format, CtlCommand::Cluster(ClusterCommand::Check(_))) => format == Format::Table,
         (_, CtlCommand::Lock(lock)) if lock.has_program() => true,
         (Format::Protobuf, _) => false,
         (_, CtlCommand::Member(MemberCommand::List { .. })) => true,

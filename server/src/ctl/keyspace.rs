@@ -1,4 +1,4 @@
-//! The `corestone ctl keyspace` commands, which create, restore, list and drop keyspaces.
+//! The `corestone ctl keyspace` commands, which create, restore, list, update and drop keyspaces.
 //!
 //! Invariant: nothing is dropped unless `--yes` was given, or its name was typed at a terminal.
 
@@ -9,8 +9,12 @@ use clap::{Args, Subcommand, ValueEnum};
 use corestone_client::{
     KeyspaceInfo, KeyspaceKind, KeyspaceOptions, ResponseHeader, Retention, ScopedOptions,
 };
+use net::etcd::method::Method;
+use net::etcd::proto::corestonepb::{UpdateRequest, update_request};
 use serde::Serialize;
 
+use super::admin::client::AdminClient;
+use super::admin::others::{Others, note, warn_of_trouble};
 use super::connection::{connect, without_keyspace};
 use super::printer::{Format, Printer};
 use super::size::human_size;
@@ -38,6 +42,14 @@ pub(super) enum KeyspaceCommand {
     },
     /// Print each keyspace's name and settings
     List,
+    /// Change a keyspace's quota or retention while it runs
+    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["quota_backend_bytes", "auto_compaction_retention"]))]
+    Update {
+        /// The keyspace's name
+        name: String,
+        #[command(flatten)]
+        limits: Limits,
+    },
     /// Delete a keyspace with all its keys, leases and users; this cannot be undone
     Drop {
         /// The keyspace's name
@@ -54,14 +66,21 @@ pub(super) struct Settings {
     /// Spread the keys over this many Raft groups; etcd's clients cannot use more than one
     #[arg(long, default_value_t = 1)]
     shards: u16,
+    #[command(flatten)]
+    limits: Limits,
+}
+
+/// The settings that can be changed later. A new keyspace has the members' unless it is given its own.
+#[derive(Debug, Args)]
+pub(super) struct Limits {
     /// Storage quota of each shard; 0 means the members' setting, and a negative value none
-    #[arg(long, default_value_t = 0, allow_negative_numbers = true, value_name = "BYTES")]
-    quota_backend_bytes: i64,
+    #[arg(long, allow_negative_numbers = true, value_name = "BYTES")]
+    quota_backend_bytes: Option<i64>,
     /// Whether the retention is a time or a number of revisions [default: periodic]
     #[arg(long, requires = "auto_compaction_retention", value_name = "MODE")]
     auto_compaction_mode: Option<CompactionMode>,
-    /// History to keep: hours or a duration such as 10m, or revisions; 0 keeps all of it [default:
-    /// the members' setting]
+    /// History to keep: hours or a duration such as 10m, or revisions; 0 keeps all of it, and
+    /// `inherited` means the members' setting
     #[arg(long, value_name = "AMOUNT")]
     auto_compaction_retention: Option<String>,
 }
@@ -74,13 +93,34 @@ enum CompactionMode {
 
 impl Settings {
     fn options(&self) -> Result<KeyspaceOptions, Failure> {
-        let (shards, quota_bytes) = (self.shards, self.quota_backend_bytes);
-        let retention = self.retention()?;
+        let (shards, quota_bytes) = (self.shards, self.limits.quota_backend_bytes.unwrap_or(0));
+        let retention = self.limits.retention()?;
         Ok(KeyspaceOptions { shards, quota_bytes, retention, ..KeyspaceOptions::default() })
+    }
+}
+
+impl Limits {
+    fn update_of(&self, name: &str) -> Result<UpdateRequest, Failure> {
+        use update_request::Retention as Mode;
+        let (mode, retention_amount) = match self.retention()? {
+            _ if self.auto_compaction_retention.is_none() => (Mode::Unchanged, 0),
+            Retention::Inherited => (Mode::Inherited, 0),
+            Retention::Unlimited => (Mode::Unlimited, 0),
+            Retention::Seconds(seconds) => (Mode::Seconds, seconds),
+            Retention::Revisions(count) => (Mode::Revisions, count),
+        };
+        Ok(UpdateRequest {
+            name: name.to_owned(),
+            changes_quota: self.quota_backend_bytes.is_some(),
+            quota_bytes: self.quota_backend_bytes.unwrap_or(0),
+            retention: mode.into(),
+            retention_amount,
+        })
     }
 
     fn retention(&self) -> Result<Retention, Failure> {
-        let Some(text) = &self.auto_compaction_retention else { return Ok(Retention::Inherited) };
+        let text = self.auto_compaction_retention.as_ref().filter(|text| *text != "inherited");
+        let Some(text) = text else { return Ok(Retention::Inherited) };
         let count: Option<u64> = text.parse().ok();
         let (retention, expected) = if self.auto_compaction_mode == Some(CompactionMode::Revision) {
             (count.map(Retention::Revisions), "a number of revisions")
@@ -121,8 +161,20 @@ pub(super) async fn run<W: Write>(
             show_change(&header, &name, "restored", printer)
         }
         KeyspaceCommand::List => {
-            let list = connect(options)?.keyspace_list().await?;
-            show_list(&list.header, &list.body, printer)
+            let list = connect(options.clone())?.keyspace_list().await?;
+            show_list(&list.header, &list.body, printer)?;
+            warn_of_trouble(&options).await;
+            Ok(())
+        }
+        KeyspaceCommand::Update { name, limits } => {
+            let request = limits.update_of(&name)?;
+            let mut client = AdminClient::connect(&options).await?;
+            client.call::<()>(Method::KeyspacesUpdate, request).await?;
+            let groups = Others::fetch(&mut client).await.visible();
+            if groups.iter().any(|group| group.keyspace == name && !group.alarms.is_empty()) {
+                note("the keyspace refuses writes until you run `corestone ctl alarm disarm`");
+            }
+            show_change(&ResponseHeader::default(), &name, "updated", printer)
         }
         KeyspaceCommand::Drop { name, yes } => {
             if !yes {

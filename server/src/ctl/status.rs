@@ -8,6 +8,7 @@ use corestone_client::{
     Client, Error, MemberStatus, RangeRequest, Response, ResponseHeader, ScopedOptions, Versions,
 };
 
+use super::admin::others::warn_of_trouble;
 use super::arguments::{EndpointArguments, EndpointCommand};
 use super::connection::{connect, connect_to_first_shard, shards_of, with_endpoint, with_shard};
 use super::printable::{EndpointHealth, EndpointStatus, Printable};
@@ -83,7 +84,7 @@ pub(super) async fn run_status<W: Write>(
             status_of(endpoint, shard, &client).await.map(|status| statuses.push(status))
         };
         match for_each_shard(&with_endpoint(&options, endpoint), ask).await? {
-            Ok(()) => {}
+            Ok(()) => warn_of_trouble(&with_endpoint(&options, endpoint)).await,
             Err(error) => {
                 failed += 1;
                 let line = format!("Failed to get the status of endpoint {endpoint} ({error})");
@@ -155,6 +156,9 @@ async fn run_health<W: Write>(
             let line = format!("{endpoint} is unhealthy: failed to commit proposal: {error}");
             // If the message cannot be written, the exit code still reports the failure.
             let _ = writeln!(io::stderr(), "{line}");
+        }
+        if error.is_empty() {
+            warn_of_trouble(&with_endpoint(&options, endpoint)).await;
         }
         healths.push(EndpointHealth { endpoint: endpoint.clone(), took, error });
     }

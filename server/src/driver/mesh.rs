@@ -19,6 +19,7 @@ use shard::call::{Message, SOURCE_THREAD};
 use shard::input::{CoreId, Input};
 use shard::metrics::counters::Counters;
 use shard::metrics::hosted::GroupMetrics;
+use shard::metrics::states::StateGauge;
 use tokio::sync::mpsc;
 
 use super::net::connection::{Arrival, MovedClient, MovedConnection};
@@ -31,6 +32,7 @@ pub struct Mesh {
     cores: Vec<Mailbox>,
     client_slots: Arc<ClientSlots>,
     shutdown: AtomicBool,
+    state_gauges: Mutex<Arc<[StateGauge]>>,
     source_thread: OnceLock<mpsc::Sender<Box<Message>>>,
 }
 
@@ -81,6 +83,7 @@ impl Mesh {
             cores,
             client_slots,
             shutdown: AtomicBool::new(false),
+            state_gauges: Mutex::default(),
             source_thread: OnceLock::new(),
         })
     }
@@ -217,6 +220,16 @@ impl Mesh {
             Arc::clone(&self.mailbox(*core).groups.lock().expect("a panic ends the process"))
         };
         cores.iter().map(of_core).collect::<Vec<_>>().concat()
+    }
+
+    /// Makes the gauges of the member's summary readable by all cores, in place of earlier ones.
+    pub fn publish_states(&self, gauges: Vec<StateGauge>) {
+        *self.state_gauges.lock().expect("a panic ends the process") = gauges.into();
+    }
+
+    /// The gauges of the member's summary.
+    pub fn states(&self) -> Arc<[StateGauge]> {
+        Arc::clone(&self.state_gauges.lock().expect("a panic ends the process"))
     }
 
     /// Requests a clean shutdown of all cores.

@@ -10,6 +10,7 @@ use shard::input::Input;
 use shard::metrics::counters::Counters;
 use shard::metrics::hosted::GroupMetrics;
 use shard::metrics::process::render_audit_drops;
+use shard::metrics::states::StateGauge;
 use shard::metrics::{Histogram, Identity, render};
 use shard::{Shard, method_labels};
 
@@ -45,8 +46,16 @@ impl Program for ShardProgram {
         self.shard.on_store_opened(group, map, meta);
     }
 
+    fn on_store_refused(&mut self, group: HostedId) {
+        self.shard.on_store_refused(group);
+    }
+
     fn take_hosted_metrics(&mut self) -> Option<Vec<GroupMetrics>> {
         self.shard.take_hosted_metrics()
+    }
+
+    fn take_state_gauges(&mut self) -> Option<Vec<StateGauge>> {
+        self.shard.take_state_gauges()
     }
 
     fn hosted_page_map(&mut self, group: HostedId) -> Option<&mut PageFileMap> {

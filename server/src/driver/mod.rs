@@ -43,6 +43,7 @@ use shard::input::{CoreId, Input};
 use shard::metrics::Histogram;
 use shard::metrics::counters::Counters;
 use shard::metrics::hosted::GroupMetrics;
+use shard::metrics::states::StateGauge;
 use wal::faults::WalFaults;
 use wal::files::SegmentWorker;
 use workers::token::TokenKeys;
@@ -60,8 +61,14 @@ pub trait Program {
     fn observe(&self, _histogram: Histogram, _took: Duration) {}
     /// Takes the page file that an `Effect::StoreOpen` asked for, with its two meta pages.
     fn on_store_opened(&mut self, _group: HostedId, _map: PageFileMap, _: [Option<Vec<u8>>; 2]) {}
+    /// That page file cannot be opened now.
+    fn on_store_refused(&mut self, _group: HostedId) {}
     /// The metrics of the program's hosted groups, if one has started or stopped since the last call.
     fn take_hosted_metrics(&mut self) -> Option<Vec<GroupMetrics>> {
+        None
+    }
+    /// The gauges of the member's summary, if a group was added or dropped since the last call.
+    fn take_state_gauges(&mut self) -> Option<Vec<StateGauge>> {
         None
     }
     /// The map of a hosted group, if the program still has it.

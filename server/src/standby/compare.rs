@@ -12,7 +12,9 @@ use api::{KeyValue, RangeRequest};
 use bytes::Bytes;
 use engine::command::standby::Mismatch;
 use net::etcd::method::Method;
-use net::etcd::proto::corestonepb::{Comparison, StandbyStatusRequest, StandbyStatusResponse};
+use net::etcd::proto::corestonepb::{
+    Comparison, OverviewRequest, OverviewResponse, StandbyStatusRequest, StandbyStatusResponse,
+};
 use net::etcd::proto::etcdserverpb::{self, HashKvRequest, HashKvResponse, RangeResponse};
 use shard::call::{Call, Outcome};
 use tokio::time::Instant;
@@ -72,6 +74,12 @@ pub(super) async fn status(
     (status.source, status.source_revision) = (source.endpoint().to_string(), head.revision);
     if head.revision == state.revision && !is_loading {
         status.lag_ms = 0;
+    }
+    // etcd has no other keyspaces, and lacks the method.
+    if let Ok(OverviewResponse { keyspaces, .. }) =
+        source.call(Method::Overview, OverviewRequest {}).await
+    {
+        status.other_keyspaces = keyspaces.into_iter().skip(1).map(|it| it.name).collect();
     }
     match has_fence(&source).await {
         Ok(is_fenced) => status.is_source_fenced = is_fenced,

@@ -1,7 +1,10 @@
-//! The calls that create, drop and list a cluster's keyspaces (its independent stores), and their
-//! responses. Only the default keyspace serves them, and only to root while authentication is on.
+//! The calls that manage and describe a cluster's keyspaces (its independent stores), and their
+//! responses. Only the default keyspace serves them, and all but `Summary` only to root.
 
-use api::keyspace::{KeyspaceInfo, KeyspaceOptions};
+use api::keyspace::{KeyspaceInfo, KeyspaceOptions, Retention, SettingsChange};
+use net::etcd::proto::corestonepb::{
+    DisarmRequest, SummaryRequest, SummaryResponse, UpdateRequest, update_request,
+};
 
 /// A request about the cluster's keyspaces. The replica validates it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,15 +23,52 @@ pub enum KeyspaceCall {
     },
     /// List the keyspaces, linearizably.
     List,
+    /// Change a keyspace's settings. The response follows the catalog that has them.
+    Update {
+        /// Its name.
+        name: String,
+        /// The settings to change.
+        change: SettingsChange,
+    },
+    /// Get the state of this member's groups.
+    Summary,
+    /// Get the state of all members' groups, with a proof that they are current.
+    Survey,
+    /// Clear an alarm of any group.
+    Disarm(DisarmRequest),
+}
+
+impl KeyspaceCall {
+    pub(crate) fn summary(request: SummaryRequest) -> KeyspaceCall {
+        if request.survey { KeyspaceCall::Survey } else { KeyspaceCall::Summary }
+    }
+
+    pub(crate) fn update(request: UpdateRequest) -> KeyspaceCall {
+        let amount = request.retention_amount;
+        let retention = match request.retention() {
+            update_request::Retention::Unchanged => None,
+            update_request::Retention::Inherited => Some(Retention::Inherited),
+            update_request::Retention::Unlimited => Some(Retention::Unlimited),
+            update_request::Retention::Seconds => Some(Retention::Seconds(amount)),
+            update_request::Retention::Revisions => Some(Retention::Revisions(amount)),
+        };
+        let quota_bytes = request.changes_quota.then_some(request.quota_bytes);
+        KeyspaceCall::Update {
+            name: request.name,
+            change: SettingsChange { quota_bytes, retention },
+        }
+    }
 }
 
 /// The result of a [`KeyspaceCall`] that succeeded.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum KeyspaceResponse {
     /// The keyspace was created.
     Created(Box<KeyspaceInfo>),
-    /// The keyspace was dropped.
-    Dropped,
+    /// The keyspace was dropped or updated, or its alarm was cleared.
+    Done,
+    /// The states of the groups.
+    Summary(SummaryResponse),
     /// The default keyspace, and then the others in the order of their names.
     List(Vec<KeyspaceInfo>),
 }

@@ -242,6 +242,8 @@ pub enum Unavailable {
     DropOfDefaultKeyspace,
     /// A keyspace that a flag created at bootstrap cannot be dropped.
     DropOfFixedKeyspace,
+    /// The default keyspace and the fixed ones take their settings from the members' flags.
+    SettingsFromFlags,
     /// This member could not open the keyspace's files.
     KeyspaceFailed,
     /// The call needs the source of a standby, and this member has not been given its address.
@@ -345,6 +347,8 @@ pub struct HealthReport {
     pub disk_stall: Option<DiskStall>,
     /// Present in a standby.
     pub standby: Option<super::StandbyHealth>,
+    /// The number of other groups that are in their first catch-up, if the member has other groups.
+    pub first_catch_ups: Option<usize>,
 }
 
 /// The disk operation that is far overdue.

@@ -123,13 +123,16 @@ impl Call {
                 }
             },
             Call::Keyspace(KeyspaceCall::List) => LINEARIZABLE,
-            Call::Status => Properties::IMMEDIATE.on_learners(true),
+            Call::Status | Call::Keyspace(KeyspaceCall::Summary | KeyspaceCall::Survey) => {
+                Properties::IMMEDIATE.on_learners(true)
+            }
             Call::Defragment
             | Call::Standby(_)
             | Call::Downgrade(_)
             | Call::MemberChange(_)
             | Call::ClusterUpgrade
             | Call::Keyspace(KeyspaceCall::Create { .. } | KeyspaceCall::Drop { .. })
+            | Call::Keyspace(KeyspaceCall::Update { .. } | KeyspaceCall::Disarm(_))
             | Call::MoveLeader { .. } => Properties::IMMEDIATE,
             Call::WatchCreate(_) => Properties { has_response: false, ..Properties::IMMEDIATE },
             Call::WatchCancel { .. } | Call::WatchProgress { .. } => Properties::STREAM,

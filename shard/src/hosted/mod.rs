@@ -33,6 +33,8 @@ pub(crate) use group::log_fields;
 use group::{DiskState, Group};
 use held::{HeldCalls, refusal};
 use log_gate::LogGate;
+use net::etcd::proto::corestonepb::GroupSummary;
+use net::etcd::proto::corestonepb::group_summary::State;
 use net::peer::{HostedMessage, PeerMessage};
 use running::Running;
 use serde_json::json;
@@ -240,6 +242,7 @@ impl<M: PageMap> HostedGroups<M> {
             self.stopped.remove(id, log, fx);
         }
         self.open_listed(fx);
+        self.update_settings();
         let settings = |it: &Catalog| (it.cluster_version, it.is_auth_enabled, it.is_removed);
         if (&earlier.members, settings(&earlier)) != (&catalog.members, settings(&catalog)) {
             for slot in self.slots() {
@@ -252,6 +255,18 @@ impl<M: PageMap> HostedGroups<M> {
             self.accounts.on_members(&catalog.members, self.config.member_id);
         }
         self.is_report_due = !catalog.keyspaces.is_empty();
+    }
+
+    /// Gives the running groups the quota and the retention that the catalog has for them.
+    fn update_settings(&mut self) {
+        for (id, hosted) in &self.listed {
+            let running = self.running.get(id.key());
+            if running.is_some_and(|it| it.hosted.keyspace.options != hosted.keyspace.options) {
+                let group = self.running.for_input(id.slot(), self.now_us).expect("it is running");
+                group.hosted = hosted.clone();
+                group.replica.on_settings(self.config.for_hosted(hosted.clone(), &[]));
+            }
+        }
     }
 
     /// Whether a group that belongs on this core has been dropped.
@@ -277,6 +292,15 @@ impl<M: PageMap> HostedGroups<M> {
     pub fn on_store_opened(&mut self, store: OpenedStore<M>) {
         if self.stopped.stage_of(store.0) == Some(Stage::Opening) {
             self.opened.push(store);
+        }
+    }
+
+    /// Reports to the member's summary that a group does not run.
+    pub fn report_failed(&mut self, id: HostedId) {
+        if !self.running.has(id) {
+            let state =
+                GroupSummary { id: id.group(), state: State::Failed.into(), ..Default::default() };
+            self.outbox.push((DEFAULT_OWNER, Message::GroupState(Box::new(state))));
         }
     }
 
@@ -311,6 +335,7 @@ impl<M: PageMap> HostedGroups<M> {
                                    this member, or drop the keyspace and restore it from a backup";
                     fx.error(message, fields);
                     self.stopped.on_failed(id, stopped);
+                    self.report_failed(id);
                 }
             }
             self.is_report_due = true;
@@ -445,8 +470,7 @@ impl<M: PageMap> HostedGroups<M> {
     pub fn on_default_response(&mut self, slot: u16, response: &CallResponse) {
         if let Some(Group { replica, attachments, .. }) = self.running.for_input(slot, self.now_us)
         {
-            replica
-                .on_default_response(response, &GroupPeers::Shared(&mut self.peers, attachments));
+            replica.on_response(response, &GroupPeers::Shared(&mut self.peers, attachments));
         }
     }
 

@@ -12,13 +12,14 @@ use api::AlarmType;
 use super::counters::Counters;
 
 /// The endpoint and the name of each check.
-const CHECKS: [(&str, &str); 6] = [
+const CHECKS: [(&str, &str); 7] = [
     ("livez", "serializable_read"),
     ("readyz", "data_corruption"),
     ("readyz", "serializable_read"),
     ("readyz", "linearizable_read"),
     ("readyz", "non_learner"),
     ("readyz", "standby"),
+    ("readyz", "keyspaces"),
 ];
 /// A check's counters: its failures, its successes, and its last result. The last result holds the
 /// time above its lowest bit, which is set for a success.

@@ -20,6 +20,7 @@ pub mod hosted;
 pub mod method;
 pub mod peer;
 pub mod process;
+pub mod states;
 mod step_work;
 
 use std::fmt::Write;

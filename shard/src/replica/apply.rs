@@ -25,7 +25,7 @@ use super::counters::count_operations;
 use super::membership::members::verify_records;
 use super::repair::pages::Need;
 use super::write::pending::Waiter;
-use crate::call::{Origin, Outcome, ProposalClass, Unavailable};
+use crate::call::{MemberChangeKind, Origin, Outcome, ProposalClass, Unavailable};
 use crate::effect::Effects;
 use crate::limits::SEAL_PAGES_PER_STEP_MAX;
 use crate::metrics::{Histogram, Metrics, Scalar, Series};
@@ -366,6 +366,9 @@ impl<M: PageMap> Replica<M> {
             ProposalClass::Members(kind) => {
                 cx.counters.on_change_applied(kind, &outcome.response);
                 if is_done(&outcome.response) {
+                    if kind == MemberChangeKind::Promoted {
+                        return self.on_promoted(origin);
+                    }
                     let members = cx.members.list().to_vec();
                     return cx.respond(origin, Outcome::MembersChanged { kind, members });
                 }

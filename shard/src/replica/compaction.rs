@@ -249,6 +249,11 @@ impl Compaction {
         }
     }
 
+    /// The waits that followed from the earlier retention no longer apply.
+    pub fn on_retention_changed(&mut self) {
+        (self.next_auto_us, self.next_sample_us) = (0, 0);
+    }
+
     /// The revision to compact to, if an automatic compaction is due.
     fn automatic_revision<M: PageMap>(&mut self, cx: &Context<M>) -> Option<i64> {
         match cx.config.storage.auto_compaction {

@@ -27,6 +27,7 @@ use crate::config::Config;
 use crate::input::CoreId;
 use crate::limits::REQUEST_TIMEOUT_BASE_US;
 use crate::shared_budget::Tenant;
+use crate::summary::Summary;
 
 /// The responses, events and notices that a replica produced in a step, each with its core.
 pub(crate) type Outbox = Vec<(CoreId, Message)>;
@@ -51,6 +52,8 @@ pub(crate) struct Context<M> {
     pub committed: VecDeque<Entry>,
     pub apply_wait: ApplyWait,
     pub members: Members,
+    /// In the default keyspace: the state of all groups of this member.
+    pub summary: Summary,
     pub durable: Durable,
     pub store: StoreState,
     /// Set while entries that the WAL lost are fetched from other members.

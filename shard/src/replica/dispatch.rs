@@ -19,15 +19,17 @@ use raft::{Body, CommitNoticeMode, Message, ReplicaId};
 
 use super::auth::Admission;
 use super::auth::access::{Identity, authorize};
-use super::membership::{change, keyspaces};
+use super::membership::keyspaces;
 use super::read::maintenance;
 use super::write::add_gate::PeerProposal;
 use super::write::forward::call_of;
 use super::{Replica, insight, messages, repair, standby};
 use crate::call::{
-    Call, CallResponse, Need, Origin, Outcome, REMOTE_CORE, Unavailable, WatchNoticeKind,
+    Call, CallResponse, KeyspaceCall, Need, Origin, Outcome, REMOTE_CORE, Unavailable,
+    WatchNoticeKind,
 };
 use crate::catalog::Publisher;
+use crate::config::Config;
 use crate::effect::Effects;
 use crate::input::{ConnectionId, CoreId, PasswordOutcome, TokenOutcome};
 use crate::peers::{GroupPeers, PeerEvent};
@@ -155,18 +157,14 @@ impl<M: PageMap> Replica<M> {
             Call::MemberChange(_) | Call::ClusterUpgrade if cx.config.follows_default() => {
                 cx.fail(origin, Unavailable::NotDefaultKeyspace);
             }
-            Call::MemberChange(request) => {
-                match change::prepare(cx, &request, self.membership.draw_member_id()) {
-                    Ok((command, class)) => {
-                        writes.submit(cx, origin, command, class, &Identity::Member)
-                    }
-                    Err(why) => cx.fail(origin, why),
-                }
-            }
+            Call::MemberChange(change) => self.change_members(origin, change),
             Call::ClusterUpgrade => self.membership.versions.upgrade(cx, writes, origin),
-            Call::Keyspace(_) if cx.config.follows_default() => {
+            Call::Keyspace(_) if cx.config.follows_default() && origin.replica_slot().is_none() => {
                 cx.fail(origin, Unavailable::KeyspacesOfDefaultOnly);
             }
+            Call::Keyspace(KeyspaceCall::Summary) => self.serve_summary(origin, &identity),
+            Call::Keyspace(KeyspaceCall::Survey) => self.serve_survey(origin),
+            Call::Keyspace(KeyspaceCall::Disarm(request)) => self.disarm(origin, request),
             Call::Keyspace(call) => keyspaces::change(cx, writes, origin, &call, &identity),
             Call::Standby(call) => standby::serve(cx, &self.leases, origin, *call),
             Call::MoveLeader { target } => self.membership.moves.begin(cx, origin, target),
@@ -217,6 +215,7 @@ impl<M: PageMap> Replica<M> {
         // Failing is the safe default for a new call, so this match has a wildcard.
         let outcome = match call {
             Call::Status => return false,
+            Call::Keyspace(KeyspaceCall::Summary | KeyspaceCall::Survey) => return false,
             Call::Insight(_) if call.properties().read.is_none() => return false,
             Call::AlarmList { alarm } => maintenance::alarm_list(cx, *alarm),
             Call::MemberList { serializable: true } => maintenance::member_list(cx),
@@ -271,14 +270,24 @@ impl<M: PageMap> Replica<M> {
         self.cx.needs_step = true;
     }
 
+    /// The quota or the retention of this hosted group's keyspace has changed.
+    pub fn on_settings(&mut self, config: Config) {
+        (self.cx.config.storage, self.cx.config.hosted) = (config.storage, config.hosted);
+        self.compaction.on_retention_changed();
+        self.cx.next_gauges_us = 0;
+    }
+
     /// The default keyspace turned authentication on or off.
     pub fn on_default_auth(&mut self, is_enabled: bool) {
         self.auth.open_keyspace.on_default_auth(is_enabled);
     }
 
-    /// The default keyspace responded to this replica's request for its members.
+    /// Another group of this member responded to a call of this replica.
     #[cold]
-    pub fn on_default_response(&mut self, response: &CallResponse, peers: &GroupPeers<'_>) {
+    pub fn on_response(&mut self, response: &CallResponse, peers: &GroupPeers<'_>) {
+        if !self.cx.config.follows_default() {
+            return self.on_group_response(response);
+        }
         let (writes, checkpoints) = (&mut self.writes, &mut self.checkpoints);
         self.membership.mirror.on_response(&mut self.cx, writes, checkpoints, response, peers);
     }
@@ -392,6 +401,12 @@ impl<M: PageMap> Replica<M> {
             PeerMessage::Watermark(watermark) => {
                 rollback.on_watermark(member, watermark, &mut cx.raft);
                 peers.on_watermark(member, watermark);
+            }
+            PeerMessage::SummaryRequest { sequence } => {
+                self.on_summary_request(connection, sequence)
+            }
+            PeerMessage::Summary { sequence, summary } => {
+                self.on_peer_summary(member, sequence, &summary)
             }
             PeerMessage::Pin(notice) => self.pins.on_notice(member, notice, cx.now_us),
             PeerMessage::RecoveryRequest => {

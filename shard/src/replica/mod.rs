@@ -3,7 +3,7 @@
 //!
 //! Each subdirectory holds one component, which owns its state and borrows the shared [`Context`].
 //! [`Replica`] coordinates the components in *steps*, one per pass of its thread's event loop. The
-//! methods of `Replica` are in four files:
+//! methods of `Replica` are in these places:
 //!
 //! | file | job |
 //! |---|---|
@@ -11,6 +11,7 @@
 //! | `dispatch.rs` | routes calls and peer messages to the components |
 //! | `apply.rs` | applies committed entries and notifies the components |
 //! | `lifecycle.rs` | moves the store between the states in `store_state.rs` |
+//! | `oversight/` | reports to the member's summary, and serves the calls about all groups |
 //!
 //! Invariants:
 //! - A proposal gets its response only after its entry is applied.
@@ -36,6 +37,7 @@ mod lease;
 mod lifecycle;
 mod membership;
 mod messages;
+mod oversight;
 mod paging;
 mod pins;
 mod read;
@@ -68,6 +70,7 @@ use lease::Leases;
 use membership::bootstrap::{self, Progress};
 use membership::{Membership, force};
 use messages::Messages;
+use oversight::Oversight;
 use paging::Paging;
 use paging::budget::{Budget, ComponentBytes};
 use pins::Pins;
@@ -116,6 +119,7 @@ pub(crate) struct Replica<M> {
     compaction: Compaction,
     pins: Pins,
     membership: Membership,
+    oversight: Oversight,
     checkpoints: Checkpoints,
     schedule: Schedule,
     comparison: Comparison,
@@ -182,6 +186,7 @@ impl<M: PageMap> Replica<M> {
             compaction: Compaction::default(),
             pins: Pins::default(),
             membership: Membership::new(config),
+            oversight: Oversight::default(),
             checkpoints: Checkpoints::default(),
             schedule: Schedule::new(config),
             comparison: Comparison::new(now_us),
@@ -297,6 +302,7 @@ impl<M: PageMap> Replica<M> {
         self.cx.is_wal_full = wal.is_full();
         self.cx.work_units_left = STEP_WORK_UNITS;
         self.cx.needs_step = false;
+        self.run_oversight(peers, fx);
         self.submit_requests(wal, peers, fx);
         self.tick(wal, peers, fx);
         self.run_repairs(peers, metrics, fx);
@@ -612,6 +618,7 @@ impl<M: PageMap> Replica<M> {
             self.budget.update(cx, components, metrics);
             self.paging.review(cx, metrics);
             metrics.set(Scalar::OpenReads, self.reads.open_count() as u64);
+            self.report_state();
         }
     }
 

@@ -61,6 +61,12 @@ const KEYSPACES_OF_DEFAULT_ONLY: Status = Status::fixed(
 const DROP_OF_DEFAULT_KEYSPACE: Status =
     Status::fixed(Code::FailedPrecondition, "corestone: the default keyspace cannot be dropped");
 
+const SETTINGS_FROM_FLAGS: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: this keyspace takes its settings from the members' flags; restart each member with \
+     another --quota-backend-bytes or --auto-compaction-retention",
+);
+
 const DROP_OF_FIXED_KEYSPACE: Status = Status::fixed(
     Code::FailedPrecondition,
     "corestone: a keyspace that --listen-keyspace-urls created at bootstrap cannot be dropped; to \
@@ -153,6 +159,7 @@ pub(super) fn status_of(why: Unavailable) -> Status {
         Unavailable::KeyspacesOfDefaultOnly => KEYSPACES_OF_DEFAULT_ONLY,
         Unavailable::DropOfDefaultKeyspace => DROP_OF_DEFAULT_KEYSPACE,
         Unavailable::DropOfFixedKeyspace => DROP_OF_FIXED_KEYSPACE,
+        Unavailable::SettingsFromFlags => SETTINGS_FROM_FLAGS,
         Unavailable::ClusterVersionTooOld => CLUSTER_VERSION_TOO_OLD,
         Unavailable::UpgradeMemberUnreachable { member_id } => {
             upgrade_refused(member_id, "is not connected; start it or remove it")

@@ -71,11 +71,16 @@ pub(super) fn properties(method: Method) -> MethodProperties {
         Method::StandbyStatus | Method::StandbyPromote => {
             MethodProperties { held: Held::Read, may_block: true, ..plain }
         }
+        Method::KeyspacesSummary => {
+            MethodProperties { is_monitoring: true, may_block: true, ..plain }
+        }
         Method::Status | Method::Top | Method::Overview | Method::HealthCheck => {
             MethodProperties { is_monitoring: true, ..plain }
         }
         Method::LeaseGrant
         | Method::StandbyHistory
+        | Method::KeyspacesUpdate
+        | Method::KeyspacesDisarm
         | Method::LeaseRevoke
         | Method::LeaseKeepAlive
         | Method::MemberAdd

@@ -278,6 +278,7 @@ impl SessionLayer {
             Message::Catalog(catalog) => self.on_catalog(Arc::clone(catalog)),
             Message::Call(..)
             | Message::HostReport(..)
+            | Message::GroupState(_)
             | Message::MembersChanged { .. }
             | Message::DefaultAuth { .. }
             | Message::KeyspaceMembers(..)

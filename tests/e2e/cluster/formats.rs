@@ -115,6 +115,9 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
         member.restart();
         assert_contents(&urls[0]);
         if 3 <= format {
+            let settings =
+                if 6 <= format { "plain, 1, 200 MB, 10m" } else { "plain, 1, 100 MB, 10m" };
+            assert!(ctl(&member, &["keyspace", "list"]).unwrap().contains(settings));
             assert_keyspaces(&member);
         }
         ctl(&member, &["--command-timeout=30s", "keyspace", "create", "added"]).unwrap();

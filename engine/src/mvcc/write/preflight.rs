@@ -87,6 +87,7 @@ impl Preflight {
             | Command::LeaseTick { .. }
             | Command::LeaseRenew { .. }
             | Command::KeyspaceCreate { .. }
+            | Command::KeyspaceUpdate { .. }
             | Command::KeyspaceDrop { .. }
             | Command::Checkpoint
             | Command::Auth(_)

@@ -62,6 +62,7 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         | Command::LeaseTick { .. }
         | Command::LeaseRenew { .. }
         | Command::KeyspaceCreate { .. }
+        | Command::KeyspaceUpdate { .. }
         | Command::KeyspaceDrop { .. }
         | Command::Checkpoint
         | Command::Auth(_) => return false,

@@ -66,6 +66,9 @@ fn paths_of(method: Method) -> &'static [&'static str] {
         Method::Usage => &["insight/usage"],
         Method::Top => &["insight/top"],
         Method::Overview => &["insight/overview"],
+        Method::KeyspacesSummary => &["keyspaces/summary"],
+        Method::KeyspacesUpdate => &["keyspaces/update"],
+        Method::KeyspacesDisarm => &["keyspaces/disarm"],
         Method::RangeStream | Method::HealthCheck | Method::HealthWatch | Method::HealthList => &[],
     }
 }

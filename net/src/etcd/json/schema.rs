@@ -494,6 +494,7 @@ pub(super) static CORESTONEPB_STANDBYSTATUSRESPONSE: Message = Message { fields:
     Field { number: 6, name: "comparison", json_name: "comparison", kind: Kind::Message(&CORESTONEPB_COMPARISON), is_repeated: false, union: None },
     Field { number: 7, name: "error", json_name: "error", kind: Kind::String, is_repeated: false, union: None },
     Field { number: 8, name: "is_source_fenced", json_name: "isSourceFenced", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 9, name: "other_keyspaces", json_name: "otherKeyspaces", kind: Kind::String, is_repeated: true, union: None },
 ] };
 pub(super) static CORESTONEPB_COMPARISON: Message = Message { fields: &[
     Field { number: 1, name: "revision", json_name: "revision", kind: Kind::Int64, is_repeated: false, union: None },
@@ -629,6 +630,54 @@ pub(super) static CORESTONEPB_KEYSPACESUMMARY: Message = Message { fields: &[
     Field { number: 3, name: "quota_bytes", json_name: "quotaBytes", kind: Kind::Int64, is_repeated: false, union: None },
     Field { number: 4, name: "is_fixed", json_name: "isFixed", kind: Kind::Bool, is_repeated: false, union: None },
 ] };
+pub(super) static CORESTONEPB_SUMMARYREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "survey", json_name: "survey", kind: Kind::Bool, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_SUMMARYRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "members", json_name: "members", kind: Kind::Message(&CORESTONEPB_MEMBERSUMMARY), is_repeated: true, union: None },
+    Field { number: 2, name: "omitted_groups", json_name: "omittedGroups", kind: Kind::Uint32, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_MEMBERSUMMARY: Message = Message { fields: &[
+    Field { number: 1, name: "id", json_name: "id", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 2, name: "name", json_name: "name", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 3, name: "is_learner", json_name: "isLearner", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 4, name: "presence", json_name: "presence", kind: Kind::Enum(&CORESTONEPB_MEMBERSUMMARY_PRESENCE), is_repeated: false, union: None },
+    Field { number: 5, name: "groups", json_name: "groups", kind: Kind::Message(&CORESTONEPB_GROUPSUMMARY), is_repeated: true, union: None },
+] };
+pub(super) static CORESTONEPB_MEMBERSUMMARY_PRESENCE: Enum = Enum { values: &[(0, "UNREACHABLE"), (1, "REPORTED"), (2, "OLDER_RELEASE"), ] };
+pub(super) static CORESTONEPB_GROUPSUMMARY: Message = Message { fields: &[
+    Field { number: 1, name: "id", json_name: "id", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 2, name: "keyspace", json_name: "keyspace", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 3, name: "shard", json_name: "shard", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 4, name: "shards", json_name: "shards", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 5, name: "state", json_name: "state", kind: Kind::Enum(&CORESTONEPB_GROUPSUMMARY_STATE), is_repeated: false, union: None },
+    Field { number: 6, name: "leader", json_name: "leader", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 7, name: "voters", json_name: "voters", kind: Kind::Uint64, is_repeated: true, union: None },
+    Field { number: 8, name: "learners", json_name: "learners", kind: Kind::Uint64, is_repeated: true, union: None },
+    Field { number: 9, name: "alarms", json_name: "alarms", kind: Kind::Message(&CORESTONEPB_GROUPALARM), is_repeated: true, union: None },
+    Field { number: 10, name: "is_restoring", json_name: "isRestoring", kind: Kind::Bool, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_GROUPSUMMARY_STATE: Enum = Enum { values: &[(0, "CATCHING_UP"), (1, "RUNNING"), (2, "NO_QUORUM"), (3, "ALARMED"), (4, "FAILED"), ] };
+pub(super) static CORESTONEPB_GROUPALARM: Message = Message { fields: &[
+    Field { number: 1, name: "member_id", json_name: "memberId", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 2, name: "is_corrupt", json_name: "isCorrupt", kind: Kind::Bool, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_UPDATEREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 2, name: "changes_quota", json_name: "changesQuota", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 3, name: "quota_bytes", json_name: "quotaBytes", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 4, name: "retention", json_name: "retention", kind: Kind::Enum(&CORESTONEPB_UPDATEREQUEST_RETENTION), is_repeated: false, union: None },
+    Field { number: 5, name: "retention_amount", json_name: "retentionAmount", kind: Kind::Uint64, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_UPDATEREQUEST_RETENTION: Enum = Enum { values: &[(0, "UNCHANGED"), (1, "INHERITED"), (2, "UNLIMITED"), (3, "SECONDS"), (4, "REVISIONS"), ] };
+pub(super) static CORESTONEPB_UPDATERESPONSE: Message = Message { fields: &[
+] };
+pub(super) static CORESTONEPB_DISARMREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "group", json_name: "group", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 2, name: "alarm", json_name: "alarm", kind: Kind::Message(&CORESTONEPB_GROUPALARM), is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_DISARMRESPONSE: Message = Message { fields: &[
+] };
 pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/etcdserverpb.KV/Range", request: &ETCDSERVERPB_RANGEREQUEST, response: &ETCDSERVERPB_RANGERESPONSE },
     MethodMessages { path: "/etcdserverpb.KV/RangeStream", request: &ETCDSERVERPB_RANGEREQUEST, response: &ETCDSERVERPB_RANGESTREAMRESPONSE },
@@ -685,4 +734,7 @@ pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/corestonepb.Insight/Usage", request: &CORESTONEPB_USAGEREQUEST, response: &CORESTONEPB_USAGERESPONSE },
     MethodMessages { path: "/corestonepb.Insight/Top", request: &CORESTONEPB_TOPREQUEST, response: &CORESTONEPB_TOPRESPONSE },
     MethodMessages { path: "/corestonepb.Insight/Overview", request: &CORESTONEPB_OVERVIEWREQUEST, response: &CORESTONEPB_OVERVIEWRESPONSE },
+    MethodMessages { path: "/corestonepb.Keyspaces/Summary", request: &CORESTONEPB_SUMMARYREQUEST, response: &CORESTONEPB_SUMMARYRESPONSE },
+    MethodMessages { path: "/corestonepb.Keyspaces/Update", request: &CORESTONEPB_UPDATEREQUEST, response: &CORESTONEPB_UPDATERESPONSE },
+    MethodMessages { path: "/corestonepb.Keyspaces/Disarm", request: &CORESTONEPB_DISARMREQUEST, response: &CORESTONEPB_DISARMRESPONSE },
 ];

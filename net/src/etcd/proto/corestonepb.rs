@@ -22,6 +22,8 @@ pub struct StandbyStatusResponse {
     pub error: ::prost::alloc::string::String,
     #[prost(bool, tag = "8")]
     pub is_source_fenced: bool,
+    #[prost(string, repeated, tag = "9")]
+    pub other_keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Comparison {
@@ -310,3 +312,220 @@ pub struct KeyspaceSummary {
     #[prost(bool, tag = "4")]
     pub is_fixed: bool,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SummaryRequest {
+    #[prost(bool, tag = "1")]
+    pub survey: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SummaryResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub members: ::prost::alloc::vec::Vec<MemberSummary>,
+    #[prost(uint32, tag = "2")]
+    pub omitted_groups: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberSummary {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub is_learner: bool,
+    #[prost(enumeration = "member_summary::Presence", tag = "4")]
+    pub presence: i32,
+    #[prost(message, repeated, tag = "5")]
+    pub groups: ::prost::alloc::vec::Vec<GroupSummary>,
+}
+/// Nested message and enum types in `MemberSummary`.
+pub mod member_summary {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Presence {
+        Unreachable = 0,
+        Reported = 1,
+        OlderRelease = 2,
+    }
+    impl Presence {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unreachable => "UNREACHABLE",
+                Self::Reported => "REPORTED",
+                Self::OlderRelease => "OLDER_RELEASE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNREACHABLE" => Some(Self::Unreachable),
+                "REPORTED" => Some(Self::Reported),
+                "OLDER_RELEASE" => Some(Self::OlderRelease),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupSummary {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub shard: u32,
+    #[prost(uint32, tag = "4")]
+    pub shards: u32,
+    #[prost(enumeration = "group_summary::State", tag = "5")]
+    pub state: i32,
+    #[prost(uint64, tag = "6")]
+    pub leader: u64,
+    #[prost(uint64, repeated, tag = "7")]
+    pub voters: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "8")]
+    pub learners: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "9")]
+    pub alarms: ::prost::alloc::vec::Vec<GroupAlarm>,
+    #[prost(bool, tag = "10")]
+    pub is_restoring: bool,
+}
+/// Nested message and enum types in `GroupSummary`.
+pub mod group_summary {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum State {
+        CatchingUp = 0,
+        Running = 1,
+        NoQuorum = 2,
+        Alarmed = 3,
+        Failed = 4,
+    }
+    impl State {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::CatchingUp => "CATCHING_UP",
+                Self::Running => "RUNNING",
+                Self::NoQuorum => "NO_QUORUM",
+                Self::Alarmed => "ALARMED",
+                Self::Failed => "FAILED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "CATCHING_UP" => Some(Self::CatchingUp),
+                "RUNNING" => Some(Self::Running),
+                "NO_QUORUM" => Some(Self::NoQuorum),
+                "ALARMED" => Some(Self::Alarmed),
+                "FAILED" => Some(Self::Failed),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupAlarm {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    #[prost(bool, tag = "2")]
+    pub is_corrupt: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub changes_quota: bool,
+    #[prost(int64, tag = "3")]
+    pub quota_bytes: i64,
+    #[prost(enumeration = "update_request::Retention", tag = "4")]
+    pub retention: i32,
+    #[prost(uint64, tag = "5")]
+    pub retention_amount: u64,
+}
+/// Nested message and enum types in `UpdateRequest`.
+pub mod update_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Retention {
+        Unchanged = 0,
+        Inherited = 1,
+        Unlimited = 2,
+        Seconds = 3,
+        Revisions = 4,
+    }
+    impl Retention {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unchanged => "UNCHANGED",
+                Self::Inherited => "INHERITED",
+                Self::Unlimited => "UNLIMITED",
+                Self::Seconds => "SECONDS",
+                Self::Revisions => "REVISIONS",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNCHANGED" => Some(Self::Unchanged),
+                "INHERITED" => Some(Self::Inherited),
+                "UNLIMITED" => Some(Self::Unlimited),
+                "SECONDS" => Some(Self::Seconds),
+                "REVISIONS" => Some(Self::Revisions),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DisarmRequest {
+    #[prost(uint64, tag = "1")]
+    pub group: u64,
+    #[prost(message, optional, tag = "2")]
+    pub alarm: ::core::option::Option<GroupAlarm>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DisarmResponse {}

@@ -1,30 +1,33 @@
-//! The `corestone ctl alarm` commands: list and disarm.
+//! The `corestone ctl alarm` commands: list and disarm. Without `--keyspace`, they cover all keyspaces.
 
 use std::io::Write;
 
 use clap::Subcommand;
 use corestone_client::ScopedOptions;
 use net::etcd::method::Method;
+use net::etcd::proto::corestonepb::{DisarmRequest, GroupAlarm};
 use net::etcd::proto::etcdserverpb::alarm_request::AlarmAction;
-use net::etcd::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse};
+use net::etcd::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use serde::Serialize;
+use shard::summary::verdict::{judge, name_of};
 
 use super::client::AdminClient;
 use super::exactly;
+use super::others::{Others, listed, note, survey};
 use super::report::Report;
 use super::shards::{Shards, in_shard};
-use crate::ctl::Failure;
 use crate::ctl::json::is_zero_unsigned;
 use crate::ctl::printer::Printer;
+use crate::ctl::{EXIT_ERROR, Failure};
 
 #[derive(Debug, Subcommand)]
 pub(in crate::ctl) enum AlarmCommand {
-    /// Print the alarms that are raised
+    /// Print the alarms that are raised, in all keyspaces unless --keyspace names one
     List {
         #[arg(hide = true)]
         words: Vec<String>,
     },
-    /// Clear all alarms, and print those that were cleared
+    /// Clear the alarms of all keyspaces, or of --keyspace, and print those that were cleared
     Disarm {
         #[arg(hide = true)]
         words: Vec<String>,
@@ -46,15 +49,79 @@ pub(super) async fn run<W: Write>(
             true
         }
     };
-    let (mut all, mut shards) = (AlarmResponse::default(), Vec::new());
-    for (shard, client) in &mut Shards::connect(options).await?.clients {
+    let (mut all, mut places) = (AlarmResponse::default(), Vec::new());
+    let mut shards = Shards::connect(options).await?;
+    for (shard, client) in &mut shards.clients {
         let response = if disarms { disarm(client).await } else { list(client).await };
         let response = response.map_err(|failure| in_shard(*shard, failure))?;
         all.header = all.header.or(response.header);
         all.alarms.extend(response.alarms);
-        shards.resize(all.alarms.len(), *shard);
+        places.resize(all.alarms.len(), Place { keyspace: None, shard: shard.map(u32::from) });
     }
-    report(&all, &shards, printer.style().hex).show(printer)
+    let mut outcome = Ok(());
+    if options.keyspace.is_none() {
+        let add = |alarm, place| {
+            all.alarms.push(alarm);
+            places.push(place);
+        };
+        outcome = cover_others(&mut shards.clients[0].1, disarms, add).await;
+    }
+    report(&all, &places, printer.style().hex).show(printer).and(outcome)
+}
+
+/// Where an alarm is, as far as the command line does not say so.
+#[derive(Clone, Serialize)]
+struct Place {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keyspace: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shard: Option<u32>,
+}
+
+/// The alarm with which a standby stops its source. Clearing it could leave two writable copies.
+const FENCE: GroupAlarm = GroupAlarm { member_id: 0, is_corrupt: true };
+
+/// Lists or clears the alarms of all keyspaces but the default one. A failure stops no other keyspace.
+async fn cover_others(
+    client: &mut AdminClient,
+    disarms: bool,
+    mut add: impl FnMut(AlarmMember, Place),
+) -> Result<(), Failure> {
+    if Others::fetch(client).await.visible().is_empty() {
+        return Ok(());
+    }
+    let (members, mut failed) = (survey(client).await?, Vec::new());
+    let verdicts = judge(&members);
+    for verdict in verdicts.iter().skip(1) {
+        let (group, name) = (verdict.group, name_of(verdict.group));
+        for alarm in verdict.alarms() {
+            if disarms && alarm == FENCE {
+                note(&format!(
+                    "a standby has fenced {name}; to lift the fence, add --keyspace {name}"
+                ));
+                continue;
+            }
+            let request = DisarmRequest { group: group.id, alarm: Some(alarm) };
+            if disarms
+                && let Err(failure) = client.call::<()>(Method::KeyspacesDisarm, request).await
+            {
+                failed.push(format!("{name} ({})", failure.message));
+                break;
+            }
+            let kind = if alarm.is_corrupt { AlarmType::Corrupt } else { AlarmType::Nospace };
+            let keyspace = Some(group.keyspace.escape_debug().to_string());
+            let place = Place { keyspace, shard: (1 < group.shards).then_some(group.shard) };
+            add(AlarmMember { member_id: alarm.member_id, alarm: kind.into() }, place);
+        }
+    }
+    let down = verdicts.iter().filter(|it| !it.is_available()).map(|it| name_of(it.group));
+    if let Some(names) = listed(down) {
+        note(&format!("these keyspaces do not serve: {names}; see `corestone ctl cluster check`"));
+    }
+    match listed(failed.into_iter()) {
+        Some(names) => Err(Failure::new(EXIT_ERROR, format!("alarms remain in {names}"))),
+        None => Ok(()),
+    }
 }
 
 async fn list(client: &mut AdminClient) -> Result<AlarmResponse, Failure> {
@@ -72,23 +139,30 @@ async fn disarm(client: &mut AdminClient) -> Result<AlarmResponse, Failure> {
     Ok(AlarmResponse { header: None, alarms })
 }
 
-/// `shards` has the shard of each alarm.
-fn report(response: &AlarmResponse, shards: &[Option<u16>], hex: bool) -> Report {
+/// `places` has the place of each alarm.
+fn report(response: &AlarmResponse, places: &[Place], hex: bool) -> Report {
     let mut report = Report::of(response, response.header);
     let mut alarms = Vec::new();
-    for (raised, &shard) in response.alarms.iter().zip(shards) {
+    for (raised, at @ Place { keyspace, shard }) in response.alarms.iter().zip(places) {
         let (member_id, name) = (raised.member_id, raised.alarm().as_str_name());
-        let place = shard.map(|shard| format!(" shard:{shard}")).unwrap_or_default();
+        let place: String = keyspace
+            .iter()
+            .map(|name| format!(" keyspace:{name}"))
+            .chain(shard.map(|shard| format!(" shard:{shard}")))
+            .collect();
         report.line(match member_id {
             0 => format!("alarm:{name}{place}"),
             _ => format!("memberID:{member_id} alarm:{name}{place}"),
         });
         let id = if hex { format!("{member_id:x}") } else { member_id.to_string() };
+        if let Some(keyspace) = keyspace {
+            report.fields_line(format_args!("\"Keyspace\" : \"{keyspace}\""));
+        }
         if let Some(shard) = shard {
             report.fields_line(format_args!("\"Shard\" : {shard}"));
         }
         report.fields_line(format_args!("\"MemberID\" : {id}\n\"AlarmType\" : {name}\n"));
-        alarms.push(JsonAlarm { member_id, alarm: raised.alarm, shard });
+        alarms.push(JsonAlarm { member_id, alarm: raised.alarm, place: at.clone() });
     }
     report.json("alarms", alarms);
     report
@@ -99,6 +173,6 @@ struct JsonAlarm {
     #[serde(rename = "memberID", skip_serializing_if = "is_zero_unsigned")]
     member_id: u64,
     alarm: i32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    shard: Option<u16>,
+    #[serde(flatten)]
+    place: Place,
 }

@@ -20,7 +20,7 @@ use crate::ctl::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
 use crate::grpc_client::{self, Connection, Endpoint};
 
 /// A connection to one member, logged in if there are credentials.
-pub(super) struct AdminClient {
+pub(in crate::ctl) struct AdminClient {
     connection: Connection,
     credentials: Option<Credentials>,
     request_timeout: Duration,
@@ -28,8 +28,14 @@ pub(super) struct AdminClient {
 
 impl AdminClient {
     /// Connects to the first endpoint that responds, waiting up to the command timeout for one.
-    pub(super) async fn connect(options: &ScopedOptions) -> Result<AdminClient, Failure> {
+    pub(in crate::ctl) async fn connect(options: &ScopedOptions) -> Result<AdminClient, Failure> {
         AdminClient::over(find_member(options).await?, options).await
+    }
+
+    /// Tries each endpoint once, for a request that only adds a note to a command's result.
+    pub(super) async fn try_connect(options: &ScopedOptions) -> Result<AdminClient, Failure> {
+        let endpoints: Vec<_> = options.endpoints.iter().map(parse).collect::<Result<_, _>>()?;
+        AdminClient::over(open_any(&endpoints, options).await?, options).await
     }
 
     /// Returns a client on the same connection for the keyspace or shard that `options` select.
@@ -60,7 +66,7 @@ impl AdminClient {
     }
 
     /// Sends a request and waits for its response.
-    pub(super) async fn call<R: Message + Default + 'static>(
+    pub(in crate::ctl) async fn call<R: Message + Default + 'static>(
         &mut self,
         method: Method,
         request: impl Message + Clone + 'static,

@@ -12,6 +12,7 @@ use net::etcd::proto::corestonepb::{
 use serde_json::{Value, json};
 
 use super::client::AdminClient;
+use super::others::{listed, note};
 use crate::ctl::arguments::go_duration;
 use crate::ctl::printer::{Format, Printer};
 use crate::ctl::{EXIT_ERROR, Failure};
@@ -61,6 +62,14 @@ pub(super) async fn run<W: Write>(
             show_status(&client.call(Method::StandbyStatus, request).await?, printer)
         }
         FollowCommand::Promote { fence, wait, force, bump_revision } => {
+            if force {
+                note("a standby holds one keyspace; restore any others of its source from backups");
+            } else {
+                let request = StandbyStatusRequest { skip_hash: true };
+                let status: StandbyStatusResponse =
+                    client.call(Method::StandbyStatus, request).await?;
+                note_not_copied(&status.other_keyspaces);
+            }
             let wait_ms = i64::try_from(wait.as_millis()).unwrap_or(i64::MAX).max(1);
             let bump_revision = if force { bump_revision } else { 0 };
             let request = PromoteRequest { wait_ms, fence, bump_revision };
@@ -82,6 +91,15 @@ pub(super) async fn run<W: Write>(
     }
 }
 
+fn note_not_copied(keyspaces: &[String]) {
+    if let Some(names) = listed(keyspaces.iter().map(|name| name.escape_debug().to_string())) {
+        note(&format!(
+            "a standby holds one keyspace, so these keyspaces of its source are neither copied nor \
+             fenced: {names}; move them with `snapshot save` and `keyspace restore`"
+        ));
+    }
+}
+
 fn show_status<W: Write>(
     status: &StandbyStatusResponse,
     printer: &mut Printer<W>,
@@ -95,7 +113,9 @@ fn show_status<W: Write>(
         comparison,
         error,
         is_source_fenced,
+        other_keyspaces,
     } = status;
+    note_not_copied(other_keyspaces);
     let lag_revisions = (!source.is_empty()).then(|| source_revision.saturating_sub(*revision));
     if printer.format() == Format::Json {
         printer.show_json(&json!({
@@ -108,6 +128,7 @@ fn show_status<W: Write>(
             "comparison": comparison.as_ref().map(json_of),
             "error": error,
             "is_source_fenced": is_source_fenced,
+            "other_keyspaces": other_keyspaces,
         }))?;
     } else {
         printer.show_line(&format!("State: {}\nRevision: {revision}", state.escape_debug()))?;

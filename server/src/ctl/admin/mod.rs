@@ -1,15 +1,17 @@
-//! The `corestone ctl` commands that the binary protocol has no calls for: `alarm`, `defrag`,
-//! `follow`, `snapshot`, `usage`, `top`, `auth`, `user` and `role`.
+//! The `corestone ctl` commands that the binary protocol has no calls for: `alarm`, `cluster check`,
+//! `defrag`, `follow`, `snapshot`, `usage`, `top`, `auth`, `user` and `role`.
 //!
 //! They use etcd's gRPC API, which a member serves on its binary port as well as on its client
 //! port. They therefore work with the same endpoints and flags as the other commands.
 
 mod alarm;
 mod auth;
-mod client;
+pub(super) mod check;
+pub(super) mod client;
 mod columns;
 mod defrag;
 mod follow;
+pub(super) mod others;
 mod report;
 mod role;
 mod shards;
@@ -92,14 +94,23 @@ pub(super) async fn run<W: Write>(
             snapshot::run(command, &options, command_timeout, printer).await
         }
         AdminCommand::Alarm(command) => alarm::run(command, &options, printer).await,
-        AdminCommand::Defrag(arguments) => defrag::run(&arguments, options, printer).await,
+        AdminCommand::Defrag(arguments) => {
+            defrag::run(&arguments, options.clone(), printer).await?;
+            others::note_left_out(&options, "only the default keyspace was defragmented").await;
+            Ok(())
+        }
         AdminCommand::Follow(command) => {
             follow::run(command, &options, command_timeout, printer).await
         }
         AdminCommand::Usage(arguments) => {
-            usage::run(arguments, &options, command_timeout, printer).await
+            usage::run(arguments, &options, command_timeout, printer).await?;
+            others::note_left_out(&options, "only the default keyspace was measured").await;
+            Ok(())
         }
-        AdminCommand::Top(arguments) => top::run(arguments, options, printer).await,
+        AdminCommand::Top(arguments) => {
+            others::note_left_out(&options, "only the default keyspace's load is shown").await;
+            top::run(arguments, options, printer).await
+        }
         AdminCommand::Auth(command) => auth::run(command, &options, printer).await,
         AdminCommand::User(command) => user::run(command, &options, printer).await,
         AdminCommand::Role(command) => role::run(command, &options, printer).await,

@@ -18,17 +18,12 @@ use net::etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 
 use super::client::{AdminClient, within};
 use super::exactly;
+use super::others::{self, note};
 use crate::backup::{PartDirectory, PartFile};
-use crate::ctl::connection::{connect, shards_of, with_shard, without_keyspace};
+use crate::ctl::connection::{shards_of, with_shard};
 use crate::ctl::printer::Printer;
 use crate::ctl::signals::StopSignals;
 use crate::ctl::{EXIT_INTERRUPTED, Failure, progress};
-use crate::data_directory::DEFAULT_KEYSPACE;
-
-/// The longest wait for the list of keyspaces, which only serves a note.
-const LIST_TIMEOUT_MAX: Duration = Duration::from_secs(10);
-/// The most keyspaces that the note names.
-const NAMES_SHOWN_MAX: usize = 10;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::ctl) enum SnapshotCommand {
@@ -69,7 +64,7 @@ pub(super) async fn run<W: Write>(
     if !version.is_empty() {
         printer.show_line(&format!("Server version {version}"))?;
     }
-    if let Some(others) = other_keyspaces(options).await {
+    if let Some(others) = others::names(options).await {
         note(&format!("the backup holds one keyspace; use --keyspace to save {others}"));
     }
     Ok(())
@@ -94,28 +89,6 @@ async fn save_keyspace(path: &Path, options: &ScopedOptions) -> Result<String, F
          unless writes were stopped"
     ));
     Ok(version)
-}
-
-/// Names the keyspaces that the backup leaves out, if there are any and the caller may list them.
-async fn other_keyspaces(options: &ScopedOptions) -> Option<String> {
-    let saved = options.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
-    let saved = saved.split_once('/').map_or(saved, |(name, _)| name);
-    let request_timeout = options.request_timeout.min(LIST_TIMEOUT_MAX);
-    let mut cluster = without_keyspace(options);
-    cluster.request_timeout = request_timeout;
-    let keyspaces = connect(cluster).ok()?.keyspace_list().await.ok()?;
-    let others = keyspaces.iter().filter(|keyspace| keyspace.name != saved);
-    let mut names: Vec<_> = others.map(|it| it.name.escape_default().to_string()).collect();
-    if NAMES_SHOWN_MAX < names.len() {
-        let rest = names.drain(NAMES_SHOWN_MAX..).count();
-        names.push(format!("and {rest} more"));
-    }
-    (!names.is_empty()).then(|| names.join(", "))
-}
-
-fn note(text: &str) {
-    // The backup is saved even if this cannot be written.
-    let _ = writeln!(io::stderr(), "Note: {text}");
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> Failure {

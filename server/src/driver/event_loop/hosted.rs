@@ -7,7 +7,7 @@
 use api::keyspace::HostedId;
 use shard::effect::Effect;
 use shard::input::Input;
-use shard::metrics::hosted;
+use shard::metrics::{hosted, states};
 
 use super::workers::completion_of;
 use super::{Context, Core};
@@ -62,6 +62,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         let mut text = render_metrics(&cores);
         if self.stores.is_some() {
             text.extend_from_slice(hosted::render(&groups).as_bytes());
+            text.extend_from_slice(states::render(&mesh.states()).as_bytes());
         }
         text
     }
@@ -85,6 +86,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                     let input = completion_of(report, &self.program, &self.context.logger);
                     self.inputs.extend(input.map(|input| of_group(Some(group), input)));
                 }
+                StoreEvent::Refused => self.program.on_store_refused(group),
                 StoreEvent::Removed => self.inputs.push(Input::StoreRemoved { group }),
             }
         }

@@ -212,6 +212,9 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         if let Some(groups) = self.program.take_hosted_metrics() {
             self.context.mesh.publish_groups(self.context.core, groups);
         }
+        if let Some(gauges) = self.program.take_state_gauges() {
+            self.context.mesh.publish_states(gauges);
+        }
         self.submit(now_us)?;
         Ok(self.next())
     }

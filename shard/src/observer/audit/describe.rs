@@ -49,6 +49,15 @@ pub(super) fn line_of(call: &Call) -> Option<AuditLine> {
         Call::Keyspace(KeyspaceCall::Drop { name }) => {
             line("keyspace-drop", [("name", text(name))])
         }
+        Call::Keyspace(KeyspaceCall::Update { name, .. }) => {
+            line("keyspace-update", [("name", text(name))])
+        }
+        Call::Keyspace(KeyspaceCall::Disarm(request)) => {
+            let alarm = request.alarm.unwrap_or_default();
+            let name = json!(if alarm.is_corrupt { "CORRUPT" } else { "NOSPACE" });
+            let (member, group) = (hex_id(alarm.member_id), hex_id(request.group));
+            line("alarm-disarm", [("member", member), ("alarm", name), ("group", group)])
+        }
         Call::Standby(call) => match &**call {
             StandbyCall::Promote(request) => {
                 let is_forced = request.bump_revision != 0;
@@ -72,7 +81,7 @@ pub(super) fn line_of(call: &Call) -> Option<AuditLine> {
             | AuthCall::RoleList
             | AuthCall::RoleGet { .. },
         )
-        | Call::Keyspace(KeyspaceCall::List)
+        | Call::Keyspace(KeyspaceCall::List | KeyspaceCall::Summary | KeyspaceCall::Survey)
         | Call::Range(_)
         | Call::ReadTxn { .. }
         | Call::LeaseKeepAlive { .. }

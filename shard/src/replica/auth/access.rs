@@ -17,7 +17,7 @@ use engine::command;
 use engine::engine::Engine;
 use engine::page::map::{PageError, PageMap};
 
-use crate::call::{AuthCall, Call, Credentials, InsightCall};
+use crate::call::{AuthCall, Call, Credentials, InsightCall, KeyspaceCall};
 use crate::replica::context::Context;
 
 /// The most pages that one attempt to authorize the list of leases requests.
@@ -123,6 +123,7 @@ pub(crate) fn authorize<M: PageMap>(
             }
         }
         Call::Auth(call) => authorize_auth_call(auth, caller, call),
+        Call::Keyspace(KeyspaceCall::Summary) => auth.check_authenticated(caller),
         Call::Hash
         | Call::HashKv { .. }
         | Call::Backup
@@ -161,6 +162,9 @@ fn needs_contents(call: &Call) -> bool {
         Call::Claimed(_, call) => needs_contents(call),
         Call::Status | Call::AlarmList { .. } | Call::MemberList { .. } => false,
         Call::MoveLeader { .. } | Call::Propose { .. } => false,
+        Call::Keyspace(KeyspaceCall::Summary | KeyspaceCall::Survey | KeyspaceCall::Disarm(_)) => {
+            false
+        }
         Call::Insight(call) => matches!(**call, InsightCall::Usage { .. }),
         call => call.properties().credentials == Credentials::Required,
     }

@@ -164,9 +164,11 @@ fn size_bytes_of(claim: &Claim, call: &Call) -> usize {
             | AuthCall::Login { name, password } => name.len() + password.len(),
             AuthCall::Status | AuthCall::UserList | AuthCall::RoleList => 0,
         },
-        Call::Keyspace(KeyspaceCall::Create { name, .. } | KeyspaceCall::Drop { name }) => {
-            name.len()
-        }
+        Call::Keyspace(
+            KeyspaceCall::Create { name, .. }
+            | KeyspaceCall::Drop { name }
+            | KeyspaceCall::Update { name, .. },
+        ) => name.len(),
         Call::Claimed(_, call) => size_bytes_of(&Claim::Anonymous, call),
         Call::MemberChange(MemberChange::Remove { .. } | MemberChange::Promote { .. })
         | Call::LeaseKeepAlive { .. }
@@ -183,7 +185,8 @@ fn size_bytes_of(claim: &Claim, call: &Call) -> usize {
         | Call::AlarmList { .. }
         | Call::MemberList { .. }
         | Call::ClusterUpgrade
-        | Call::Keyspace(KeyspaceCall::List)
+        | Call::Keyspace(KeyspaceCall::List | KeyspaceCall::Disarm(_))
+        | Call::Keyspace(KeyspaceCall::Summary | KeyspaceCall::Survey)
         | Call::MoveLeader { .. }
         | Call::Health { .. }
         | Call::WatchCancel { .. }

@@ -67,6 +67,16 @@ pub(super) fn of_keyspace(name: &str, record: Option<&KeyspaceRecord>) -> Line {
     Line::info("created a keyspace", fields)
 }
 
+/// The line for a keyspace whose settings were changed.
+pub(super) fn of_settings(KeyspaceRecord { name, options, .. }: &KeyspaceRecord) -> Line {
+    let fields = vec![
+        ("keyspace-name", text(name)),
+        ("quota-backend-bytes", json!(options.quota_bytes)),
+        ("retention", json!(format!("{:?}", options.retention))),
+    ];
+    Line::info("updated a keyspace", fields)
+}
+
 /// A member as an element of a list of members.
 pub(super) fn member_summary(member: &Member) -> Value {
     let Member { id, name, peer_urls, is_learner, .. } = member;
@@ -141,7 +151,8 @@ fn alarm_fields((member_id, alarm): (u64, AlarmType)) -> Vec<(&'static str, Valu
 pub(super) fn raised_alarm_fields(alarm: (u64, AlarmType)) -> Vec<(&'static str, Value)> {
     let remedy = match alarm.1 {
         AlarmType::NoSpace => {
-            "delete keys and compact, raise --quota-backend-bytes, or free disk space; then run \
+            "delete keys and compact, raise --quota-backend-bytes (for a created keyspace, with \
+             `corestone ctl keyspace update`), or free disk space; then run \
              `corestone ctl alarm disarm`"
         }
         AlarmType::Corrupt => {

@@ -179,6 +179,9 @@ impl EventLog {
             (Command::KeyspaceCreate { name, .. } | Command::KeyspaceDrop { name }, _) => {
                 vec![changes::of_keyspace(name, cx.engine.keyspace(name).map(|it| &**it))]
             }
+            (Command::KeyspaceUpdate { name, .. }, _) => {
+                cx.engine.keyspace(name).map(|it| changes::of_settings(it)).into_iter().collect()
+            }
             (Command::Alarm { .. }, _) => self.take_alarm_changes(cx),
             _ => {
                 let members = cx.engine.members().expect("the member records were verified");

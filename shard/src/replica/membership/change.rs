@@ -2,7 +2,8 @@
 //! Raft log.
 //!
 //! A request is checked in three places:
-//! 1. The member that receives the request makes the same checks as etcd.
+//! 1. The member that receives the request makes the same checks as etcd. `oversight/changes.rs`
+//!    extends them to the other keyspaces.
 //! 2. The leader checks what only it knows, such as whether a learner has caught up.
 //! 3. Every replica makes the final checks when it applies the log entry.
 //!
@@ -61,7 +62,8 @@ pub(crate) fn prepare<M: PageMap>(
     Ok((encoded(&command), ProposalClass::Members(kind)))
 }
 
-fn check<M: PageMap>(cx: &Context<M>, change: &MemberChange) -> Result<(), Unavailable> {
+/// The checks that etcd makes, which concern the default keyspace alone.
+pub(crate) fn check<M: PageMap>(cx: &Context<M>, change: &MemberChange) -> Result<(), Unavailable> {
     if let MemberChange::Remove { id: 0 } | MemberChange::Promote { id: 0 } = change {
         // No member has this ID, and Raft refuses a change that names it.
         return Err(Unavailable::MemberNotFound);

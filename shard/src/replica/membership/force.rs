@@ -9,6 +9,7 @@
 //! - Raft starts with this member as the only voter, whatever membership the log records.
 //! - New log entries remove the other members. Their term is far above any that the old cluster can
 //!   reach.
+//! - A keyspace whose data this member never received is not founded again.
 //! - Clients are served only after a checkpoint has made the new member list durable.
 //! - The default keyspace serves only after all hosted groups do. The operator may then restart without
 //!   the flag, and a group that still had other members would never elect a leader.
@@ -16,11 +17,13 @@
 //! Source: docs/disaster-recovery.md.
 
 use api::{BootstrapMember, ClusterVersion, Command};
+use engine::command;
 use engine::page::map::PageMap;
-use raft::{Configuration, EntryId, Index, ReplicaId, Restored, Term};
+use raft::{Configuration, Entry, EntryId, Index, ReplicaId, Restored, Term};
 
 use super::bootstrap;
 use super::cluster_version::Versions;
+use super::members::Members;
 use crate::config::{Config, MemberOrigin};
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
@@ -46,6 +49,28 @@ pub(crate) fn force(config: &Config, restored: &mut Restored) {
     hard_state.vote = None;
 }
 
+/// Whether a forced start would serve a keyspace that this member never became a member of. It then has
+/// nothing of it, or a snapshot of any age, which may be from before authentication was turned on.
+/// `members` come from the checkpoint, and `log` follows that.
+pub(crate) fn lacks_data(config: &Config, members: &Members, log: &[Entry]) -> bool {
+    let own = config.member_id;
+    let is_only_founder =
+        matches!(&config.origin, MemberOrigin::Initial { members } if members.len() == 1);
+    let lists_own = |entry: &Entry| match command::decode(&entry.data) {
+        Ok((_, Command::MembersBootstrap { initial_members: members })) => {
+            members.iter().any(|it| it.member_id == own)
+        }
+        Ok((_, Command::MemberAdd { member_id, .. })) => member_id == own,
+        _ => false,
+    };
+    let was_member =
+        || members.contains(own) || members.was_removed(own) || log.iter().any(lists_own);
+    config.raft.is_force_new_cluster
+        && config.follows_default()
+        && !is_only_founder
+        && !was_member()
+}
+
 /// Proposes the next entry of a forced start, or ends it.
 ///
 /// The last entry is a checkpoint, so that a later start without the flag does not have to replay
@@ -63,7 +88,7 @@ pub(crate) fn advance<M: PageMap>(
         return;
     }
     if cx.members.list().is_empty() {
-        if matches!(cx.config.origin, MemberOrigin::Joined { .. }) && !cx.config.follows_default() {
+        if matches!(cx.config.origin, MemberOrigin::Joined { .. }) {
             // The data is on the other members. An empty cluster would look as if it had been lost.
             let reason = "--force-new-cluster: this member was added to a cluster but has received \
                           none of its data; force another member, or restore a backup";

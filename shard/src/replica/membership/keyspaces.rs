@@ -1,4 +1,4 @@
-//! Serves the calls that create, drop and list a cluster's keyspaces (its independent stores).
+//! Serves the calls that create, update, drop and list a cluster's keyspaces (its independent stores).
 //!
 //! The default keyspace's store decides each change when it applies the log entry. This module
 //! refuses what the store cannot know of: the *fixed* keyspaces, which come from the flags. It then
@@ -24,7 +24,7 @@ use crate::replica::write::propose::encoded;
 /// The most responses that wait for a catalog. Further ones are sent at once.
 const HELD_MAX: usize = 4_096;
 
-/// Proposes to create or drop a keyspace, or refuses the call.
+/// Proposes to create, update or drop a keyspace, or refuses the call.
 #[cold]
 #[inline(never)]
 pub(crate) fn change<M: PageMap>(
@@ -61,8 +61,15 @@ fn command_of<'c, M: PageMap>(
         KeyspaceCall::Drop { name } if is_fixed(name) => {
             return failed(Unavailable::DropOfFixedKeyspace);
         }
+        KeyspaceCall::Update { name, .. } if is_fixed(name) => {
+            return failed(Unavailable::SettingsFromFlags);
+        }
         // This also bounds the size of the entry.
-        KeyspaceCall::Create { name, .. } | KeyspaceCall::Drop { name } if !is_valid_name(name) => {
+        KeyspaceCall::Create { name, .. }
+        | KeyspaceCall::Drop { name }
+        | KeyspaceCall::Update { name, .. }
+            if !is_valid_name(name) =>
+        {
             return refused(Reject::KeyspaceNameInvalid);
         }
         KeyspaceCall::Create { name, options } => {
@@ -70,7 +77,11 @@ fn command_of<'c, M: PageMap>(
             Command::KeyspaceCreate { name, options: *options }
         }
         KeyspaceCall::Drop { name } => Command::KeyspaceDrop { name },
-        KeyspaceCall::List => unreachable!("a list is a read"),
+        KeyspaceCall::Update { name, change } => Command::KeyspaceUpdate { name, change: *change },
+        KeyspaceCall::List
+        | KeyspaceCall::Summary
+        | KeyspaceCall::Survey
+        | KeyspaceCall::Disarm(_) => unreachable!("{call:?} does not change the catalog"),
     };
     if cx.engine.cluster_version() < command.first_version() {
         return failed(Unavailable::ClusterVersionTooOld);
@@ -113,7 +124,7 @@ struct Held {
 }
 
 impl CatalogWaiters {
-    /// The entry that was just applied has created or dropped a keyspace for `origin`.
+    /// The entry that was just applied has changed the catalog for `origin`.
     #[cold]
     #[inline(never)]
     pub fn hold<M: PageMap>(&mut self, cx: &mut Context<M>, origin: Origin) {
@@ -121,7 +132,7 @@ impl CatalogWaiters {
         let created = cx.engine.keyspaces().find(|keyspace| keyspace.created_index == index);
         let response = match created {
             Some(keyspace) => KeyspaceResponse::Created(Box::new(keyspace.info())),
-            None => KeyspaceResponse::Dropped,
+            None => KeyspaceResponse::Done,
         };
         if HELD_MAX <= self.0.len() {
             return cx.respond(origin, Outcome::Keyspace(response));

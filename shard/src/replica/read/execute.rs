@@ -336,7 +336,10 @@ impl<M: PageMap> Executor<'_, M> {
                 return self.finish(origin, maintenance::member_list(self.cx));
             }
             Call::Keyspace(_) => return self.finish(origin, keyspaces::list(self.cx)),
-            Call::Health { .. } => return self.finish(origin, maintenance::health(self.cx, None)),
+            Call::Health { serializable, .. } => {
+                let health = maintenance::health_after_read(self.cx, serializable);
+                return self.finish(origin, health);
+            }
             Call::Propose { .. }
             | Call::Status
             | Call::Defragment

@@ -45,6 +45,8 @@ pub(super) fn health<M: PageMap>(cx: &Context<M>, read_failure: Option<Unavailab
     alarms.sort_unstable();
     let (has_leader, is_learner) = (cx.leader().is_some(), cx.members.is_learner());
     let (disk_stall, standby) = (cx.disk.stall(), standby::health(cx));
+    let first_catch_ups = (0 < cx.summary.others_count())
+        .then(|| cx.summary.first_catch_ups(&cx.config, is_learner, cx.now_us));
     Outcome::Health(HealthReport {
         alarms,
         has_leader,
@@ -52,7 +54,19 @@ pub(super) fn health<M: PageMap>(cx: &Context<M>, read_failure: Option<Unavailab
         read_failure,
         disk_stall,
         standby,
+        first_catch_ups,
     })
+}
+
+/// The report of a health check whose read has succeeded.
+pub(super) fn health_after_read<M: PageMap>(cx: &mut Context<M>, serializable: bool) -> Outcome {
+    cx.summary.add_created(&cx.config, cx.engine.keyspaces());
+    if !serializable {
+        cx.summary.on_default_current(cx.engine.applied_index());
+        // The group's state is reported with the gauges, and a survey needs the one that was read.
+        cx.next_gauges_us = 0;
+    }
+    health(cx, None)
 }
 
 /// Whether `call` is a health check whose result no read could change: the disk has stalled, an

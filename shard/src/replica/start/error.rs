@@ -91,6 +91,9 @@ pub enum StartError {
         /// The snapshot's last entry.
         index: u64,
     },
+    /// `--force-new-cluster` would found the group again, empty and without its users.
+    #[error("--force-new-cluster: this member has never received a whole copy of the keyspace")]
+    NeverReceived,
     /// Raft rejected the recovered state.
     #[error("the recovered log is inconsistent: {0}")]
     Raft(String),
@@ -99,7 +102,12 @@ pub enum StartError {
 impl StartError {
     /// The error and its remedy, as the operator is shown them.
     pub fn with_remedy(&self) -> String {
-        if self.is_corruption() {
+        if let StartError::NeverReceived = self {
+            format!(
+                "{self}. Force another member; `corestone inspect compare` shows which ones have \
+                 it. If none does, see docs/disaster-recovery.md"
+            )
+        } else if self.is_corruption() {
             format!(
                 "{self}. If other members still serve, remove this member from the cluster and \
                  add it again with an empty data directory. Otherwise, {SALVAGE_REMEDY}"
@@ -109,11 +117,12 @@ impl StartError {
         }
     }
 
-    /// False for files that are intact, but were written by a newer release.
+    /// False for files that are intact, but are empty or were written by a newer release.
     pub(crate) fn is_corruption(&self) -> bool {
         !matches!(
             self,
-            StartError::UnknownEntry { .. }
+            StartError::NeverReceived
+                | StartError::UnknownEntry { .. }
                 | StartError::Pages(OpenError::State)
                 | StartError::Wal(RecoverError::OtherVersion(_))
         )

@@ -30,7 +30,7 @@ use super::checkpoint::durable::Durable;
 use super::context::{Context, Stage};
 use super::counters::PendingCounters;
 use super::disk_health::DiskMonitor;
-use super::membership::force::force;
+use super::membership::force::{force, lacks_data};
 use super::membership::members::{Members, configuration_of};
 use super::repair::alarm::CorruptPages;
 use super::repair::log::LogRepair;
@@ -40,6 +40,7 @@ use super::repair::scrub::PageScrub;
 use super::store_state::StoreState;
 use crate::config::{Config, MemberOrigin};
 use crate::shared_budget::{SharedBudget, Tenant};
+use crate::summary::Summary;
 use crate::wal::{GroupWal, kind_from_number};
 
 /// The longest Raft tick.
@@ -244,6 +245,9 @@ pub(super) fn open<M: PageMap>(
         }
         None => {
             members.load(&engine, config.member_id).map_err(StartError::Members)?;
+            if lacks_data(&config, &members, &group.entries) {
+                return Err(StartError::NeverReceived);
+            }
             let has_met_peers = peer_ids.iter().any(|id| !members.was_removed(*id));
             let recovered = RecoveredRaft::new(
                 &config,
@@ -258,6 +262,7 @@ pub(super) fn open<M: PageMap>(
     };
     let scrub = PageScrub::new(&config, meta.is_none(), now_us);
     Ok(Context {
+        summary: Summary::new(&config),
         tenant: Tenant::new(SharedBudget::new(config.keyspaces.len()), &config),
         config,
         now_us,

@@ -7,7 +7,7 @@
 //! client that then lists the alarms normally sees NOSPACE.
 
 use api::AlarmType;
-use engine::page::map::PageMap;
+use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 
 use super::propose::Proposals;
 use crate::call::{Origin, Unavailable};
@@ -34,6 +34,11 @@ pub(crate) struct Quota {
 impl Quota {
     pub fn is_disk_full(&self) -> bool {
         self.is_disk_full
+    }
+
+    /// Whether even a small write would be refused, or would raise the alarm.
+    pub fn is_full<M: PageMap>(&self, cx: &Context<M>) -> bool {
+        self.is_disk_full || is_exceeded(cx, PAGE_SIZE_BYTES as u64)
     }
 
     #[inline]

@@ -91,10 +91,11 @@ pub(super) fn send(
         }
         Outcome::Done => outbox.respond(id, term, WireResponse::MoveLeader),
         Outcome::Keyspace(done) => {
-            let reply = &match std::mem::replace(done, KeyspaceResponse::Dropped) {
+            let reply = &match std::mem::replace(done, KeyspaceResponse::Done) {
                 KeyspaceResponse::Created(keyspace) => KeyspaceReply::Create(*keyspace),
-                KeyspaceResponse::Dropped => KeyspaceReply::Drop,
+                KeyspaceResponse::Done => KeyspaceReply::Drop,
                 KeyspaceResponse::List(keyspaces) => KeyspaceReply::List(keyspaces),
+                KeyspaceResponse::Summary(_) => unreachable!("only gRPC has this request"),
             };
             outbox.respond(id, term, WireResponse::Keyspace { revision: 0, reply });
         }

@@ -18,7 +18,8 @@ use net::etcd::{check, encode};
 
 use super::auth::{self, AuthMethod};
 use crate::call::{
-    AuthCall, Call, InsightCall, MemberChange, OwnedRange, StandbyCall, Unavailable, WatchCreate,
+    AuthCall, Call, InsightCall, KeyspaceCall, MemberChange, OwnedRange, StandbyCall, Unavailable,
+    WatchCreate,
 };
 use crate::input::ConnectionId;
 use crate::session::call_record::CallRecord;
@@ -203,6 +204,15 @@ fn decode_action(
         Method::Usage => Call::Insight(InsightCall::usage(&decode::decode_message(body)?)?.into()),
         Method::Top => Call::Insight(InsightCall::top(&decode::decode_message(body)?)?.into()),
         Method::Overview => Call::Insight(InsightCall::Overview.into()),
+        Method::KeyspacesSummary => {
+            Call::Keyspace(KeyspaceCall::summary(decode::decode_message(body)?))
+        }
+        Method::KeyspacesUpdate => {
+            Call::Keyspace(KeyspaceCall::update(decode::decode_message(body)?))
+        }
+        Method::KeyspacesDisarm => {
+            Call::Keyspace(KeyspaceCall::Disarm(decode::decode_message(body)?))
+        }
         Method::StandbyStatus => {
             Call::Standby(Box::new(StandbyCall::Status(decode::decode_message(body)?)))
         }

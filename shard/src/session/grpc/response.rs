@@ -19,8 +19,8 @@ use super::shared_events::SharedEvents;
 use super::stream::{Stream, finish, respond};
 use super::{auth, backup, large_response};
 use crate::call::{
-    CallResponse, InsightResponse, MemberChangeKind, Outcome, StandbyResponse, WatchBatch,
-    WatchDelivery, WatchNotice, WatchNoticeKind,
+    CallResponse, InsightResponse, KeyspaceResponse, MemberChangeKind, Outcome, StandbyResponse,
+    WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
 };
 use crate::limits::SHARED_EVENTS_BYTES_MIN;
 use crate::session::Context;
@@ -124,7 +124,12 @@ pub(crate) fn encode(
         Outcome::MembersChanged { kind, members } => {
             encode_members_changed(out, responder, *kind, members);
         }
-        Outcome::Done => encode::encode_header_only(out, None),
+        Outcome::Done | Outcome::Keyspace(KeyspaceResponse::Done) => {
+            encode::encode_header_only(out, None)
+        }
+        Outcome::Keyspace(KeyspaceResponse::Summary(summary)) => {
+            encode::encode_message(out, summary)
+        }
         Outcome::Upgraded(_) | Outcome::Keyspace(_) => {
             unreachable!("only the binary protocol has this request")
         }

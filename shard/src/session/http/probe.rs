@@ -65,7 +65,11 @@ impl Checks {
 
     /// Those of the included checks that apply to the member.
     fn applicable(&self, report: &HealthReport) -> impl Iterator<Item = &'static str> {
-        self.included().filter(|name| *name != STANDBY || report.standby.is_some())
+        self.included().filter(|name| match *name {
+            STANDBY => report.standby.is_some(),
+            KEYSPACES => report.first_catch_ups.is_some(),
+            _ => true,
+        })
     }
 }
 
@@ -83,8 +87,16 @@ const JSON: &str = "application/json";
 const LIVEZ: [&str; 1] = ["serializable_read"];
 /// The check that only a standby has. `/health` takes it in `exclude` too.
 const STANDBY: &str = "standby";
-const READYZ: [&str; 5] =
-    ["data_corruption", "serializable_read", "linearizable_read", "non_learner", STANDBY];
+/// The check that only a member with further keyspaces has.
+const KEYSPACES: &str = "keyspaces";
+const READYZ: [&str; 6] = [
+    "data_corruption",
+    "serializable_read",
+    "linearizable_read",
+    "non_learner",
+    STANDBY,
+    KEYSPACES,
+];
 
 /// Parses a request line's verb and target.
 pub fn parse(verb: &[u8], target: &[u8]) -> Probe {
@@ -399,6 +411,10 @@ fn check_failure(name: &str, report: &HealthReport) -> Option<String> {
         "data_corruption" if report.alarms.contains(&AlarmType::Corrupt) => {
             Some("alarm activated: CORRUPT".to_string())
         }
+        KEYSPACES => report
+            .first_catch_ups
+            .filter(|count| 0 < *count)
+            .map(|count| format!("still catching up in {count} of the other keyspaces or shards")),
         STANDBY => report.standby?.failure().map(|failure| format!("this standby {failure}")),
         "linearizable_read" => match report.disk_stall {
             Some(stall) => Some(format!("disk stalled: a {} is overdue", stall.operation())),

@@ -41,6 +41,8 @@ const LOG_INTERVAL_US: u64 = 60_000_000;
 pub enum StoreEvent {
     /// The page file is open, with these meta pages.
     Opened(PageFileMap, [Option<Vec<u8>>; 2]),
+    /// The page file cannot be opened now, and is tried again later.
+    Refused,
     /// A job on the page file has finished.
     Pages(PageReport),
     /// The files are gone.
@@ -53,6 +55,8 @@ pub struct HostedStores {
     stores: BTreeMap<HostedId, Store>,
     /// The groups whose files wait to be opened, each with its unfinished install.
     waiting: BTreeMap<HostedId, Option<Install>>,
+    /// The groups that were just refused a descriptor, until that is reported.
+    refused: Vec<HostedId>,
     /// The jobs of this step.
     jobs: Vec<(HostedId, Job)>,
     slots: Arc<ClientSlots>,
@@ -89,6 +93,7 @@ impl HostedStores {
             pool: StorePool::new(Directory { path: directory, reserve }, waker),
             stores: BTreeMap::new(),
             waiting: BTreeMap::new(),
+            refused: Vec::new(),
             jobs: Vec::new(),
             slots,
             retry_at_us: None,
@@ -149,6 +154,7 @@ impl HostedStores {
         self.retry_at_us = None;
         while let Some(first) = self.waiting.first_entry() {
             let Some(slots) = self.slots.take_for_store() else {
+                self.refused = self.waiting.keys().copied().collect();
                 return self.wait("the limit on open files is reached", now_us);
             };
             let (group, install) = first.remove_entry();
@@ -206,14 +212,14 @@ impl HostedStores {
                     self.waiting.insert(group, install);
                     let Fault::Pages { error, .. } = fault else { return Err(fault) };
                     self.wait(&error.to_string(), now_us);
-                    continue;
+                    StoreEvent::Refused
                 }
                 (Report::Pages(report), _) => StoreEvent::Pages(report),
                 (report, stage) => unreachable!("{report:?} for a store in stage {stage:?}"),
             };
             return Ok(Some((group, event)));
         }
-        Ok(None)
+        Ok(self.refused.pop().map(|group| (group, StoreEvent::Refused)))
     }
 
     /// Whether all jobs have finished and been reported. Files that wait to be opened do not count.

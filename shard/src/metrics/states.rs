@@ -1,0 +1,42 @@
+//! The metric `corestone_keyspace_state`, which shows the member's summary: one series for every Raft
+//! group that the member should host, whether or not it runs.
+
+use std::fmt::Write;
+use std::sync::Arc;
+
+use net::etcd::proto::corestonepb::group_summary::State;
+
+use super::counters::Counters;
+
+/// The state of one group, which any thread may read. Clones share the value.
+#[derive(Clone, Debug)]
+pub struct StateGauge {
+    labels: Arc<str>,
+    state: Counters,
+}
+
+impl StateGauge {
+    /// The gauge of a group that is catching up.
+    pub fn new(keyspace: &str, shard: u16) -> StateGauge {
+        let labels = format!("keyspace=\"{}\",shard=\"{shard}\"", keyspace.escape_default());
+        StateGauge { labels: labels.into(), state: Counters::new(1) }
+    }
+
+    pub(crate) fn set(&self, state: State) {
+        self.state.set(0, state as u64);
+    }
+}
+
+/// Renders the gauges in the Prometheus text format.
+pub fn render(gauges: &[StateGauge]) -> String {
+    let name = "corestone_keyspace_state";
+    let help = "1 for the state of each group, including the default and the fixed keyspaces: running, \
+                catching_up, no_quorum, alarmed or failed.";
+    let mut text = format!("# HELP {name} {help}\n# TYPE {name} gauge\n");
+    for StateGauge { labels, state } in gauges {
+        let state = State::try_from(state.get(0) as i32).expect("only states are stored");
+        let state = state.as_str_name().to_ascii_lowercase();
+        let _ = writeln!(text, "{name}{{{labels},state=\"{state}\"}} 1");
+    }
+    text
+}

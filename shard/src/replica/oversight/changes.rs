@@ -1,0 +1,117 @@
+//! Extends etcd's checks of a membership change from the default keyspace to all Raft groups.
+//!
+//! Invariants:
+//! - A learner is promoted only if it is current in every group, and the client gets its response only
+//!   when it votes in all of them. The operator may stop another member at that moment.
+//! - A member that is not current in a group can be removed, as far as that group is concerned.
+
+use engine::page::map::PageMap;
+use net::etcd::proto::corestonepb::group_summary::State;
+use net::etcd::proto::corestonepb::{GroupSummary, MemberSummary};
+use serde_json::json;
+
+use super::survey::Requester;
+use crate::call::{MemberChange, MemberChangeKind, Origin, Outcome, Unavailable};
+use crate::effect::Effects;
+use crate::replica::Replica;
+use crate::replica::auth::access::Identity;
+use crate::replica::membership::change;
+use crate::summary::verdict::{Verdict, judge, name_of};
+
+impl<M: PageMap> Replica<M> {
+    pub(in crate::replica) fn change_members(&mut self, origin: Origin, change: MemberChange) {
+        let cx = &mut self.cx;
+        cx.summary.add_created(&cx.config, cx.engine.keyspaces());
+        let is_strict = cx.config.raft.is_strict_reconfig;
+        let concerns_groups = match change {
+            MemberChange::Promote { .. } => true,
+            MemberChange::Add { is_learner, .. } => is_strict && !is_learner,
+            MemberChange::Remove { id } => {
+                is_strict && (id == cx.config.member_id || cx.members.is_connected(id))
+            }
+            MemberChange::Update { .. } => false,
+        };
+        if concerns_groups && 0 < cx.summary.others_count() && change::check(cx, &change).is_ok() {
+            self.oversight.surveys.begin(cx, Requester::Client(origin, Some(change)));
+            return self.wake_oversight();
+        }
+        self.propose_change(origin, &change);
+    }
+
+    fn propose_change(&mut self, origin: Origin, change: &MemberChange) {
+        let cx = &mut self.cx;
+        match change::prepare(cx, change, self.membership.draw_member_id()) {
+            Ok((command, class)) => {
+                self.writes.submit(cx, origin, command, class, &Identity::Member)
+            }
+            Err(why) => cx.fail(origin, why),
+        }
+    }
+
+    pub(super) fn on_change_surveyed(
+        &mut self,
+        origin: Origin,
+        change: &MemberChange,
+        members: &[MemberSummary],
+        fx: &mut Effects,
+    ) {
+        let is_strict = self.cx.config.raft.is_strict_reconfig;
+        // With an outdated member list, this member would take a learner for a stranger.
+        let is_informed = matches!(members[0].groups[0].state(), State::Running | State::Alarmed);
+        let objects = |group: &&Verdict<'_>| match *change {
+            MemberChange::Promote { id } => {
+                let is_learner =
+                    !is_informed || members.iter().any(|it| it.id == id && it.is_learner);
+                is_learner && !group.current.contains(&id) && (is_strict || group.is_available())
+            }
+            MemberChange::Add { .. } => !group.is_available(),
+            MemberChange::Remove { id } => {
+                group.current.contains(&id) && !group.survives_removal_of(id)
+            }
+            MemberChange::Update { .. } => false,
+        };
+        let verdicts = judge(members);
+        let Some(verdict) = verdicts.iter().skip(1).find(objects) else {
+            return self.propose_change(origin, change);
+        };
+        let fields = vec![
+            ("keyspace-name", json!(name_of(verdict.group))),
+            ("problems", json!(verdict.problems())),
+        ];
+        let message = "refused a membership change that a keyspace is not ready for; try again when \
+                       `corestone ctl cluster check` shows that it is";
+        fx.warn(message, fields);
+        if let MemberChange::Promote { .. } = change {
+            self.cx.counters.on_promotion_refused(Unavailable::LearnerNotReady);
+            return self.cx.fail(origin, Unavailable::LearnerNotReady);
+        }
+        self.cx.fail(origin, Unavailable::Unhealthy);
+    }
+
+    /// The default keyspace has applied a client's promotion. There is at most one for each learner.
+    #[cold]
+    pub(in crate::replica) fn on_promoted(&mut self, origin: Origin) {
+        self.oversight.promotions.push((origin, self.cx.request_deadline_us()));
+        self.oversight.next_us = 0;
+        self.release_promotions();
+    }
+
+    pub(super) fn release_promotions(&mut self) {
+        let (cx, promotions) = (&mut self.cx, &mut self.oversight.promotions);
+        let is_behind = |group: &GroupSummary| {
+            let is_awaited = cx.config.raft.is_strict_reconfig || group.leader != 0;
+            is_awaited
+                && group.state() != State::Failed
+                && cx.members.voters().any(|voter| group.learners.contains(&voter.id))
+        };
+        let is_done = promotions.is_empty() || !cx.summary.reported().skip(1).any(is_behind);
+        let now_us = cx.now_us;
+        for (origin, _) in promotions.extract_if(.., |(_, at_us)| is_done || *at_us <= now_us) {
+            let (kind, members) = (MemberChangeKind::Promoted, cx.members.list().to_vec());
+            match is_done {
+                true => cx.respond(origin, Outcome::MembersChanged { kind, members }),
+                false => cx.fail(origin, Unavailable::TimedOut),
+            }
+        }
+    }
+}

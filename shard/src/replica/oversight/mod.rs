@@ -1,0 +1,203 @@
+//! Connects the replicas with the member's summary (`crate::summary`). Every replica reports its state
+//! (`state.rs`). The default keyspace's also serves the calls that concern all groups: surveys
+//! (`survey.rs`), the membership changes that need one (`changes.rs`), and disarming any group's alarm.
+//!
+//! Invariants:
+//! - Every call that waits here has a deadline, and their number is bounded.
+//! - A member with only the default keyspace changes its membership without a survey, as etcd does.
+//!
+//! Source: docs/design/keyspaces.md.
+
+mod changes;
+mod state;
+mod survey;
+
+use std::collections::BTreeMap;
+
+use api::{AlarmAction, AlarmType, Command, Reject, Response};
+use engine::auth::ROOT;
+use engine::page::map::PageMap;
+use net::etcd::proto::corestonepb::{DisarmRequest, GroupSummary, SummaryResponse};
+use survey::{Requester, Surveys};
+
+use super::Replica;
+use super::auth::access::{Identity, is_root};
+use super::context::{Context, Stage};
+use super::write::propose::encoded;
+use crate::call::{
+    Call, CallResponse, Claim, KeyspaceCall, KeyspaceResponse, Message, Origin, Outcome,
+    ProposalClass, Unavailable,
+};
+use crate::catalog::Catalog;
+use crate::effect::Effects;
+use crate::input::{ConnectionId, CoreId};
+use crate::keyspace::DEFAULT_GROUP;
+use crate::metrics::states::StateGauge;
+use crate::peers::GroupPeers;
+use crate::summary::Address;
+
+/// The most alarms that are being disarmed in other groups at a time.
+const DISARMS_MAX: usize = 64;
+
+#[derive(Debug, Default)]
+pub(super) struct Oversight {
+    /// What this replica last reported of itself.
+    reported: GroupSummary,
+    surveys: Surveys,
+    /// The promotions that the other groups have yet to follow, each with its deadline.
+    promotions: Vec<(Origin, u64)>,
+    /// The callers of the disarms that were passed on, with their deadlines, by the call's number.
+    disarms: BTreeMap<u64, (Origin, u64)>,
+    disarms_count: u64,
+    /// When there may be work next. The default keyspace's ticks are frequent enough to notice.
+    next_us: u64,
+}
+
+/// Makes a call to a group of this member. A read has the group's ID as its `number`.
+fn call_to(own: Origin, (core, group): Address, number: u64, call: Call) -> (CoreId, Message) {
+    let origin = Origin { group, stream: number, ..own };
+    (core, Message::Call(origin, Call::Claimed(Claim::Member, Box::new(call))))
+}
+
+fn respond_with_summary<M: PageMap>(cx: &mut Context<M>, origin: Origin, summary: SummaryResponse) {
+    cx.respond(origin, Outcome::Keyspace(KeyspaceResponse::Summary(summary)));
+}
+
+impl<M: PageMap> Replica<M> {
+    fn wake_oversight(&mut self) {
+        (self.oversight.next_us, self.cx.needs_step) = (0, true);
+    }
+
+    /// A catalog has been published.
+    pub fn on_catalog(&mut self, catalog: &Catalog) {
+        self.cx.summary.on_catalog(&self.cx.config, catalog);
+        self.oversight.next_us = 0;
+    }
+
+    /// The state of another group of this member has changed.
+    pub fn on_group_state(&mut self, state: GroupSummary) {
+        self.cx.summary.on_state(state, self.cx.now_us);
+        self.wake_oversight();
+    }
+
+    #[inline]
+    pub fn take_state_gauges(&mut self) -> Option<Vec<StateGauge>> {
+        self.cx.summary.take_gauges()
+    }
+
+    /// Responds with this member's summary. Only root is shown the other keyspaces.
+    pub(super) fn serve_summary(&mut self, origin: Origin, identity: &Identity) {
+        let cx = &mut self.cx;
+        cx.summary.add_created(&cx.config, cx.engine.keyspaces());
+        let omitted = if is_root(cx, identity) { 0 } else { cx.summary.others_count() };
+        let groups = cx.summary.groups_in(0).take(1 + cx.summary.others_count() - omitted);
+        let members = vec![survey::own_summary(cx, groups.collect())];
+        respond_with_summary(
+            cx,
+            origin,
+            SummaryResponse { members, omitted_groups: omitted as u32 },
+        );
+    }
+
+    pub(super) fn serve_survey(&mut self, origin: Origin) {
+        self.oversight.surveys.begin(&mut self.cx, Requester::Client(origin, None));
+        self.wake_oversight();
+    }
+
+    pub(super) fn on_summary_request(&mut self, connection: ConnectionId, sequence: u64) {
+        if !self.cx.config.follows_default() {
+            self.oversight.surveys.begin(&mut self.cx, Requester::Peer(connection, sequence));
+            self.wake_oversight();
+        }
+    }
+
+    pub(super) fn on_peer_summary(&mut self, member: u64, sequence: u64, summary: &[u8]) {
+        self.oversight.surveys.on_response(member, sequence, summary);
+        self.wake_oversight();
+    }
+
+    /// Clears an alarm for the default keyspace's root, who needs no account in the alarm's group.
+    /// The default keyspace passes the client's call to that group, which proposes the entry.
+    pub(super) fn disarm(&mut self, origin: Origin, request: DisarmRequest) {
+        let (cx, oversight) = (&mut self.cx, &mut self.oversight);
+        if origin.replica_slot().is_some() {
+            let raised = request.alarm.unwrap_or_default();
+            let alarm = if raised.is_corrupt { AlarmType::Corrupt } else { AlarmType::NoSpace };
+            let (action, member_id) = (AlarmAction::Deactivate, raised.member_id);
+            let command = encoded(&Command::Alarm { action, member_id, alarm });
+            let root = Identity::User(ROOT.into(), cx.rules().revision());
+            return self.writes.submit(cx, origin, command, ProposalClass::Other, &root);
+        }
+        let Some(address) = cx.summary.address_of(request.group) else {
+            return cx.respond(origin, Outcome::Refused(Reject::KeyspaceNotFound));
+        };
+        if DISARMS_MAX <= oversight.disarms.len() {
+            return cx.fail(origin, Unavailable::TooManyRequests);
+        }
+        // The IDs of all other groups are far higher.
+        oversight.disarms_count += 1;
+        let number = DEFAULT_GROUP + oversight.disarms_count;
+        oversight.disarms.insert(number, (origin, cx.request_deadline_us()));
+        let call = Call::Keyspace(KeyspaceCall::Disarm(request));
+        cx.outbox.push(call_to(Origin::of_replica(&cx.config, 0), address, number, call));
+        self.wake_oversight();
+    }
+
+    /// A group of this member has responded to a read or a disarm.
+    pub(super) fn on_group_response(
+        &mut self,
+        CallResponse { origin, outcome, .. }: &CallResponse,
+    ) {
+        if let Some((caller, _)) = self.oversight.disarms.remove(&origin.stream) {
+            let outcome = match *outcome {
+                Outcome::Failed(why) => Outcome::Failed(why),
+                Outcome::Refused(reject) | Outcome::Applied(Response::Rejected { reject, .. }) => {
+                    Outcome::Refused(reject)
+                }
+                _ => Outcome::Keyspace(KeyspaceResponse::Done),
+            };
+            return self.cx.respond(caller, outcome);
+        }
+        let has_succeeded = matches!(outcome,
+            Outcome::Health(report) if report.read_failure.is_none() && report.disk_stall.is_none());
+        self.cx.summary.on_read(origin.stream, has_succeeded, self.cx.now_us);
+        self.wake_oversight();
+    }
+
+    #[inline]
+    pub(super) fn run_oversight(&mut self, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
+        if self.oversight.next_us <= self.cx.now_us {
+            self.oversee(peers, fx);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn oversee(&mut self, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
+        for (origin, change, members) in self.oversight.surveys.run(&mut self.cx, peers) {
+            match change {
+                Some(change) => self.on_change_surveyed(origin, &change, &members, fx),
+                None => {
+                    let summary = SummaryResponse { members, omitted_groups: 0 };
+                    respond_with_summary(&mut self.cx, origin, summary);
+                }
+            }
+        }
+        self.release_promotions();
+        let (cx, Oversight { surveys, promotions, disarms, next_us, .. }) =
+            (&mut self.cx, &mut self.oversight);
+        while let Some(oldest) = disarms.first_entry().filter(|it| it.get().1 <= cx.now_us) {
+            cx.fail(oldest.remove().0, Unavailable::TimedOut);
+        }
+        let deadlines = promotions.iter().chain(disarms.values()).map(|(_, at_us)| *at_us);
+        *next_us = deadlines.chain(surveys.next_deadline_us()).min().unwrap_or(u64::MAX);
+        if cx.stage != Stage::Stopping {
+            let own = Origin::of_replica(&cx.config, 0);
+            let read = |group, address| {
+                let call = Call::Health { serializable: false, skip_read_on: None };
+                cx.outbox.push(call_to(own, address, group, call));
+            };
+            *next_us = cx.summary.start_reads(surveys.round(), cx.now_us, read).min(*next_us);
+        }
+    }
+}

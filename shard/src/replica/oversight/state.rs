@@ -1,0 +1,70 @@
+//! Determines a replica's state, and reports each change of it to the member's summary.
+//!
+//! Invariant: a state reaches the summary before the responses of the same step. The result of a health
+//! check therefore never overtakes the state that it saw.
+
+use api::AlarmType;
+use engine::page::map::PageMap;
+use net::etcd::proto::corestonepb::group_summary::State;
+use net::etcd::proto::corestonepb::{GroupAlarm, GroupSummary};
+
+use crate::call::Message;
+use crate::config::DEFAULT_OWNER;
+use crate::replica::Replica;
+use crate::replica::context::Stage;
+
+/// A keyspace's root can raise any number of alarms, and a summary must fit in one peer message.
+const ALARMS_MAX: usize = 16;
+
+impl<M: PageMap> Replica<M> {
+    #[inline(never)]
+    pub(in crate::replica) fn report_state(&mut self) {
+        let state = self.describe();
+        if state == self.oversight.reported {
+            return;
+        }
+        self.oversight.reported = state.clone();
+        let cx = &mut self.cx;
+        if !cx.config.follows_default() {
+            cx.summary.on_state(state, cx.now_us);
+            self.oversight.next_us = 0;
+        } else if cx.stage != Stage::Stopping {
+            cx.outbox.insert(0, (DEFAULT_OWNER, Message::GroupState(Box::new(state))));
+        }
+    }
+
+    fn describe(&self) -> GroupSummary {
+        let (cx, alarms) = (&self.cx, self.cx.alarms());
+        let is_repairing = cx.is_out_of_raft() && cx.members.connected().next().is_some();
+        let state = if cx.store.outage().is_some() {
+            State::Failed
+        } else if cx.leader().is_none() && !is_repairing {
+            State::NoQuorum
+        } else if cx.stage != Stage::Serving
+            || !cx.store.is_open()
+            || cx.is_out_of_raft()
+            || self.receiver.holds_pages()
+            || self.consensus.rollback.is_recovering()
+        {
+            State::CatchingUp
+        } else if !alarms.is_empty() || self.writes.quota.is_full(cx) {
+            State::Alarmed
+        } else {
+            State::Running
+        };
+        let alarms = alarms.into_iter().rev().take(ALARMS_MAX).rev();
+        let alarm =
+            |(member_id, alarm)| GroupAlarm { member_id, is_corrupt: alarm == AlarmType::Corrupt };
+        let configuration = cx.raft.configuration();
+        GroupSummary {
+            id: cx.config.group,
+            state: state.into(),
+            leader: cx.leader().unwrap_or(0),
+            voters: configuration.voters.iter().map(|id| id.0).collect(),
+            learners: configuration.learners.iter().map(|id| id.0).collect(),
+            alarms: alarms.map(alarm).collect(),
+            is_restoring: cx.engine.is_importing(),
+            ..GroupSummary::default()
+        }
+    }
+}

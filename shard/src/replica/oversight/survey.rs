@@ -1,0 +1,157 @@
+//! Runs *surveys*: every member proves that it is current in each of its groups, and sends its summary
+//! to the member that asked.
+//!
+//! Invariants:
+//! - A survey holds only proofs that began after it, so a member that has stopped, is frozen or is cut
+//!   off never counts as current.
+//! - A survey ends at its deadline with what it has.
+
+use std::collections::BTreeMap;
+
+use engine::page::map::PageMap;
+use net::etcd::proto::corestonepb::member_summary::Presence;
+use net::etcd::proto::corestonepb::{GroupSummary, MemberSummary};
+use net::etcd::{decode, encode};
+use net::peer::{PeerMessage, SendError};
+
+use crate::call::{MemberChange, Origin, Unavailable};
+use crate::input::ConnectionId;
+use crate::peers::GroupPeers;
+use crate::replica::context::Context;
+
+/// How long a member waits for its groups' reads.
+const READS_WAIT_US: u64 = 1_500_000;
+/// How long it waits for the other members. This is well within the usual timeout of clients.
+const PEERS_WAIT_US: u64 = 2_500_000;
+/// The most surveys of clients at a time. Other members have as many places again.
+const SURVEYS_MAX: usize = 16;
+
+/// Who waits for a survey.
+#[derive(Debug)]
+pub(super) enum Requester {
+    /// A client, for all members' summaries or for a change that they must allow.
+    Client(Origin, Option<MemberChange>),
+    /// Another member, for this member's summary.
+    Peer(ConnectionId, u64),
+}
+
+#[derive(Debug)]
+struct Survey {
+    requester: Requester,
+    round: u64,
+    began_us: u64,
+    own: Option<Vec<GroupSummary>>,
+    /// The members that were asked. `None` stands for a response that is awaited.
+    others: BTreeMap<u64, Option<MemberSummary>>,
+}
+
+/// The surveys in progress, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Surveys(Vec<Survey>);
+
+impl Surveys {
+    pub fn begin<M: PageMap>(&mut self, cx: &mut Context<M>, requester: Requester) {
+        match requester {
+            Requester::Client(origin, _) if SURVEYS_MAX <= self.0.len() => {
+                cx.fail(origin, Unavailable::TooManyRequests);
+            }
+            Requester::Peer(..) if 2 * SURVEYS_MAX <= self.0.len() => {}
+            requester => {
+                let (round, began_us) = (cx.summary.begin_round(), cx.now_us);
+                self.0.push(Survey {
+                    requester,
+                    round,
+                    began_us,
+                    own: None,
+                    others: BTreeMap::new(),
+                });
+            }
+        }
+    }
+
+    /// The round in which the groups must be current. Without a survey, that is the start.
+    pub fn round(&self) -> u64 {
+        self.0.last().map_or(0, |survey| survey.round)
+    }
+
+    pub fn next_deadline_us(&self) -> Option<u64> {
+        let wait_us = |it: &Survey| if it.own.is_none() { READS_WAIT_US } else { PEERS_WAIT_US };
+        self.0.iter().map(|survey| survey.began_us + wait_us(survey)).min()
+    }
+
+    /// A response that cannot be decoded counts as none.
+    pub fn on_response(&mut self, member: u64, round: u64, summary: &[u8]) {
+        let survey = self.0.iter_mut().find(|survey| survey.round == round);
+        if let Some(awaited @ None) = survey.and_then(|survey| survey.others.get_mut(&member)) {
+            *awaited = Some(decode::decode_message(summary).unwrap_or_default());
+        }
+    }
+
+    /// Responds to the other members, and returns the clients' surveys that have ended.
+    pub fn run<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        peers: &mut GroupPeers<'_>,
+    ) -> Vec<(Origin, Option<MemberChange>, Vec<MemberSummary>)> {
+        if !self.0.is_empty() {
+            cx.summary.add_created(&cx.config, cx.engine.keyspaces());
+        }
+        let ended: Vec<_> = self.0.extract_if(.., |survey| survey.advance(cx, peers)).collect();
+        let finish = |Survey { requester, own, mut others, .. }| {
+            let own = own_summary(cx, own.expect("a survey ends after this member's part"));
+            match requester {
+                Requester::Peer(connection, sequence) => {
+                    let summary = encode::message_bytes(&own).into();
+                    let message = PeerMessage::Summary { sequence, summary };
+                    // The member that asked has a deadline.
+                    let _ = peers.send_on(connection, &message);
+                    None
+                }
+                Requester::Client(origin, change) => {
+                    let listed = cx.members.list().iter().filter(|it| it.id != cx.config.member_id);
+                    let others = listed.map(|member| MemberSummary {
+                        id: member.id,
+                        name: member.name.clone(),
+                        is_learner: member.is_learner,
+                        ..others.remove(&member.id).flatten().unwrap_or_default()
+                    });
+                    Some((origin, change, std::iter::once(own).chain(others).collect()))
+                }
+            }
+        };
+        ended.into_iter().filter_map(finish).collect()
+    }
+}
+
+impl Survey {
+    /// Returns whether the survey has ended.
+    fn advance<M: PageMap>(&mut self, cx: &Context<M>, peers: &mut GroupPeers<'_>) -> bool {
+        if let Requester::Client(..) = self.requester {
+            let request = PeerMessage::SummaryRequest { sequence: self.round };
+            for member in cx.members.connected().filter(|id| cx.members.contains(*id)) {
+                self.others.entry(member).or_insert_with(|| {
+                    let presence = match peers.send(member, &request).err()? {
+                        SendError::Version => Presence::OlderRelease,
+                        _ => Presence::Unreachable,
+                    };
+                    Some(MemberSummary { presence: presence.into(), ..MemberSummary::default() })
+                });
+            }
+        }
+        let age_us = cx.now_us - self.began_us;
+        if self.own.is_none() && (READS_WAIT_US <= age_us || cx.summary.is_complete(self.round)) {
+            self.own = Some(cx.summary.groups_in(self.round).collect());
+        }
+        self.own.is_some() && (PEERS_WAIT_US <= age_us || self.others.values().all(Option::is_some))
+    }
+}
+
+pub(super) fn own_summary<M: PageMap>(cx: &Context<M>, groups: Vec<GroupSummary>) -> MemberSummary {
+    MemberSummary {
+        id: cx.config.member_id,
+        name: cx.config.name.clone(),
+        is_learner: cx.members.is_learner(),
+        presence: Presence::Reported.into(),
+        groups,
+    }
+}
