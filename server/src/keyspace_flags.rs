@@ -82,11 +82,12 @@ pub(crate) fn apply(
 }
 
 /// A forced start is refused with a fixed keyspace that this member never received. Leaving its name
-/// out of the flags gives it up.
+/// out of the flags gives it up, once any partial page file has been moved away.
 fn give_up_empty(settings: &Settings, directory: &mut DataDirectory, logger: &Logger) {
     for name in directory.identity.keyspaces.clone() {
         let is_named = settings.keyspaces.iter().any(|keyspace| keyspace.name == name);
-        if !is_named && !is_fixed_for_good(directory, &name) {
+        let is_empty = !is_fixed_for_good(directory, &name) || !directory.page_file(&name).exists();
+        if !is_named && is_empty {
             directory.remove_keyspace(&name);
             let message = "the forced cluster lacks a fixed keyspace that this member never received; \
                            restore it from a backup with `corestone ctl keyspace restore`";

@@ -337,7 +337,9 @@ pub enum MemberChangeKind {
     },
     Removed,
     Updated,
-    Promoted,
+    Promoted {
+        id: u64,
+    },
 }
 
 /// The properties of a proposal that decide whether it is admitted and how its response is built.

@@ -252,7 +252,6 @@ fn every_kind_uses_the_expected_lane() {
             | MessageKind::ProposeInTerm
             | MessageKind::Meta
             | MessageKind::Pages
-            | MessageKind::Summary
             | MessageKind::Entries => Lane::Bulk,
             // The lane depends on the response: a TTL response can carry many keys.
             MessageKind::LeaderResponse => continue,
@@ -278,6 +277,7 @@ fn every_kind_uses_the_expected_lane() {
             | MessageKind::Watermark
             | MessageKind::Pin
             | MessageKind::SummaryRequest
+            | MessageKind::Summary
             | MessageKind::RecoveryRequest
             | MessageKind::Hosted
             | MessageKind::RecoveryReport => Lane::Control,

@@ -262,6 +262,8 @@ impl PeerMessage {
     pub fn lane(&self) -> Lane {
         match self {
             PeerMessage::Raft(message) => raft_lane(message),
+            // A survey has a deadline, and a small summary holds up no heartbeat.
+            PeerMessage::Summary { summary, .. } if summary.len() <= 16 << 10 => Lane::Control,
             PeerMessage::NotAppended { .. }
             | PeerMessage::CommitNoticeMode { .. }
             | PeerMessage::LeaderRequest { .. }

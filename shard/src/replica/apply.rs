@@ -366,8 +366,8 @@ impl<M: PageMap> Replica<M> {
             ProposalClass::Members(kind) => {
                 cx.counters.on_change_applied(kind, &outcome.response);
                 if is_done(&outcome.response) {
-                    if kind == MemberChangeKind::Promoted {
-                        return self.on_promoted(origin);
+                    if let MemberChangeKind::Promoted { id } = kind {
+                        return self.on_promoted(origin, id);
                     }
                     let members = cx.members.list().to_vec();
                     return cx.respond(origin, Outcome::MembersChanged { kind, members });

@@ -117,7 +117,7 @@ impl PendingCounters {
 
     /// Counts a membership change that was applied or rejected.
     pub fn on_change_applied(&mut self, kind: MemberChangeKind, response: &Response) {
-        if kind != MemberChangeKind::Promoted {
+        if !matches!(kind, MemberChangeKind::Promoted { .. }) {
             return;
         }
         self.count(match response {
@@ -343,7 +343,7 @@ mod tests {
         counters.on_promotion_refused(Unavailable::LearnerNotReady);
         counters.on_promotion_refused(Unavailable::LearnerNotReady);
         let rejected = |reject| Response::Rejected { revision: 1, reject };
-        let kind = MemberChangeKind::Promoted;
+        let kind = MemberChangeKind::Promoted { id: 2 };
         counters.on_change_applied(kind, &rejected(Reject::MemberNotLearner));
         counters.on_change_applied(kind, &Response::Done { revision: 1 });
         counters.on_change_applied(MemberChangeKind::Removed, &Response::Done { revision: 1 });

@@ -23,7 +23,7 @@ use super::membership::keyspaces;
 use super::read::maintenance;
 use super::write::add_gate::PeerProposal;
 use super::write::forward::call_of;
-use super::{Replica, insight, messages, repair, standby};
+use super::{Replica, insight, messages, oversight, repair, standby};
 use crate::call::{
     Call, CallResponse, KeyspaceCall, Need, Origin, Outcome, REMOTE_CORE, Unavailable,
     WatchNoticeKind,
@@ -460,6 +460,9 @@ impl<M: PageMap> Replica<M> {
             }
             PeerMessage::EntriesRequest { sequence, first, last } => {
                 self.consensus.entry_server.respond(cx, connection, sequence, [first, last], peers);
+            }
+            PeerMessage::Entries { sequence, .. } if sequence & oversight::PING_BIT != 0 => {
+                self.on_peer_summary(member, sequence, &[]);
             }
             PeerMessage::Entries { sequence, entries } => {
                 repair::log::on_entries(cx, member, sequence, entries);

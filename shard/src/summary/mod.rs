@@ -27,6 +27,8 @@ use crate::input::CoreId;
 use crate::keyspace::DEFAULT_GROUP;
 use crate::metrics::states::StateGauge;
 
+/// The most alarms that a group reports. Its root can raise any number, and a summary is one message.
+pub const ALARMS_MAX: usize = 16;
 /// A group that finds no leader within this many election timeouts is taken to have none.
 const LEADER_WAIT_TIMEOUTS: u64 = 3;
 /// The pause after a read that failed.
@@ -187,9 +189,10 @@ impl Summary {
         mut read: impl FnMut(u64, Address),
     ) -> u64 {
         let mut next_us = u64::MAX;
+        let lacks_start = self.start_index.is_none() && 0 < self.others_count();
         for (id, entry) in &mut self.groups {
-            if Some(round) <= entry.current_in || entry.reading_in.is_some() || !entry.is_serving()
-            {
+            let is_needed = entry.current_in < Some(round) || (*id == DEFAULT_GROUP && lacks_start);
+            if !is_needed || entry.reading_in.is_some() || !entry.is_serving() {
                 continue;
             }
             if now_us < entry.next_read_us {

@@ -2,7 +2,7 @@
 //! membership changes and `corestone ctl cluster check` share it, so they cannot disagree.
 //!
 //! Invariants:
-//! - A member that has not reported a group is not current in it. The exception is a connected member
+//! - A member that has not reported a group is not current in it. The exception is a responding member
 //!   of an older release, which cannot report.
 //! - A quorum must hold under every list of voters that a current member has, and under the default
 //!   keyspace's, because the group may be on its way from one to another.

@@ -9,6 +9,7 @@ use net::etcd::proto::corestonepb::{DisarmRequest, GroupAlarm};
 use net::etcd::proto::etcdserverpb::alarm_request::AlarmAction;
 use net::etcd::proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use serde::Serialize;
+use shard::summary::ALARMS_MAX;
 use shard::summary::verdict::{judge, name_of};
 
 use super::client::AdminClient;
@@ -78,7 +79,8 @@ struct Place {
     shard: Option<u32>,
 }
 
-/// The alarm with which a standby stops its source. Clearing it could leave two writable copies.
+/// The alarm of a standby's fence, and of stores that differ. Clearing it by accident could leave two
+/// writable copies.
 const FENCE: GroupAlarm = GroupAlarm { member_id: 0, is_corrupt: true };
 
 /// Lists or clears the alarms of all keyspaces but the default one. A failure stops no other keyspace.
@@ -94,11 +96,13 @@ async fn cover_others(
     let verdicts = judge(&members);
     for verdict in verdicts.iter().skip(1) {
         let (group, name) = (verdict.group, name_of(verdict.group));
+        if group.alarms.len() == ALARMS_MAX {
+            note(&format!("{name} may have further alarms; name it with --keyspace to cover all"));
+        }
         for alarm in verdict.alarms() {
             if disarms && alarm == FENCE {
-                note(&format!(
-                    "a standby has fenced {name}; to lift the fence, add --keyspace {name}"
-                ));
+                failed.push(format!("{name} (a standby has fenced it, or its stores differ; once that is resolved, disarm \
+                     it with --keyspace, or at its own port)"));
                 continue;
             }
             let request = DisarmRequest { group: group.id, alarm: Some(alarm) };

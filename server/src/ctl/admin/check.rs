@@ -60,35 +60,41 @@ pub(in crate::ctl) async fn run<W: Write>(
     let older = members.iter().filter(|member| member.presence() == Presence::OlderRelease);
     if let Some(names) = listed(older.map(name_of_member)) {
         note(&format!(
-            "these members run an older release, and count as current because they are \
-             connected: {names}"
+            "these members run an older release, and count as current because they \
+             respond: {names}"
         ));
     }
     objection.map_or(Ok(()), |message| Err(Failure::new(EXIT_ERROR, message)))
 }
 
-/// Asks the member that responded last, or else each endpoint. Some may run an older release.
+/// Asks the member that responded last, or else each endpoint. Some may be cut off or too old.
 async fn survey_any(
     last: &mut Option<AdminClient>,
     options: &ScopedOptions,
 ) -> Result<Vec<MemberSummary>, Failure> {
     if let Some(client) = last
         && let Ok(members) = survey(client).await
+        && has_quorum(&members)
     {
         return Ok(members);
     }
     let mut outcome = Err(refuse("no endpoint was given"));
     for endpoint in &options.endpoints {
         *last = None;
-        outcome = match AdminClient::try_connect(&with_endpoint(options, endpoint)).await {
+        let next = match AdminClient::try_connect(&with_endpoint(options, endpoint)).await {
             Ok(client) => survey(last.insert(client)).await,
             Err(failure) => Err(failure),
         };
-        if outcome.as_ref().err().is_none_or(is_final) {
-            break;
+        if next.as_ref().map_or_else(is_final, |members| has_quorum(members)) {
+            return next;
         }
+        outcome = outcome.or(next);
     }
     outcome
+}
+
+fn has_quorum(members: &[MemberSummary]) -> bool {
+    judge(members).first().is_some_and(Verdict::is_available)
 }
 
 /// Whether neither waiting nor another endpoint would help.

@@ -81,9 +81,7 @@ impl AdminClient {
                 if status.code() == tonic::Code::Unimplemented
                     && method.path().starts_with("/corestonepb.") =>
             {
-                let message = "the endpoint is etcd or an older release of corestone, which lacks \
-                               this command; check --endpoints";
-                Err(tonic::Status::unimplemented(message).into())
+                Err(tonic::Status::unimplemented(LACKS_COMMAND).into())
             }
             response => Ok(response?),
         }
@@ -205,6 +203,8 @@ fn is_token_outdated(status: &Status) -> bool {
         .any(|refusal| refusal.message == status.message())
 }
 
+pub(super) const LACKS_COMMAND: &str = "the endpoint is etcd or an older release of corestone, which \
+                                        lacks this command; check --endpoints";
 const PORT_DEFAULT: u16 = 2378;
 /// etcdctl's limit.
 const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;

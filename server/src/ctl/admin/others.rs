@@ -13,12 +13,13 @@ use net::etcd::proto::corestonepb::{
 };
 use shard::summary::verdict::{name_of, trouble_of};
 
-use super::client::AdminClient;
+use super::client::{AdminClient, LACKS_COMMAND};
 use crate::config::secrets::redact;
 use crate::ctl::Failure;
 use crate::ctl::connection::without_keyspace;
 use crate::data_directory::DEFAULT_KEYSPACE;
 
+const CHOOSE: &str = "use --keyspace, or a fixed keyspace's own port,";
 /// The most items of a list in a note.
 const LISTED_MAX: usize = 10;
 
@@ -28,14 +29,16 @@ pub(in crate::ctl) enum Others {
     Groups(Vec<GroupSummary>),
     /// Their names, which is all that an older release has.
     Names(Vec<String>),
-    /// There are some, but the caller lacks the role root.
-    Hidden,
+    /// The words that stand for them in a note.
+    Unknown(String),
 }
 
 impl Others {
     pub async fn fetch(client: &mut AdminClient) -> Others {
         match client.call(Method::KeyspacesSummary, SummaryRequest { survey: false }).await {
-            Ok(SummaryResponse { omitted_groups: 1.., .. }) => Others::Hidden,
+            Ok(SummaryResponse { omitted_groups: 1.., .. }) => {
+                Others::Unknown("the others, which only root can list".to_owned())
+            }
             Ok(SummaryResponse { members, .. }) => {
                 Others::Groups(members.into_iter().flat_map(|it| it.groups).skip(1).collect())
             }
@@ -43,7 +46,11 @@ impl Others {
                 Ok(OverviewResponse { keyspaces, .. }) => {
                     Others::Names(keyspaces.into_iter().skip(1).map(|it| it.name).collect())
                 }
-                Err(_) => Others::Groups(Vec::new()),
+                Err(failure) if failure.message == LACKS_COMMAND => Others::Groups(Vec::new()),
+                Err(failure) => Others::Unknown(format!(
+                    "any others, which cannot be listed ({})",
+                    failure.message
+                )),
             },
         }
     }
@@ -54,7 +61,7 @@ impl Others {
             return groups;
         }
         if let Some(names) = self.names_except(DEFAULT_KEYSPACE) {
-            note(&format!("this covers only the default keyspace; use --keyspace for {names}"));
+            note(&format!("this covers only the default keyspace; {CHOOSE} for {names}"));
         }
         Vec::new()
     }
@@ -63,7 +70,7 @@ impl Others {
         let names: BTreeSet<_> = match self {
             Others::Groups(groups) => groups.into_iter().map(|group| group.keyspace).collect(),
             Others::Names(names) => names.into_iter().collect(),
-            Others::Hidden => return Some("the others, which only root can list".to_owned()),
+            Others::Unknown(words) => return Some(words),
         };
         let default = (!names.is_empty()).then_some(DEFAULT_KEYSPACE);
         let all = default.into_iter().chain(names.iter().map(String::as_str));
@@ -90,7 +97,7 @@ pub(in crate::ctl) async fn note_left_out(options: &ScopedOptions, what: &str) {
     if options.keyspace.is_none()
         && let Some(names) = names(options).await
     {
-        note(&format!("{what}; use --keyspace for {names}"));
+        note(&format!("{what}; {CHOOSE} for {names}"));
     }
 }
 

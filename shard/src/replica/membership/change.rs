@@ -56,7 +56,7 @@ pub(crate) fn prepare<M: PageMap>(
             (Command::MemberRemove { member_id: id }, MemberChangeKind::Removed)
         }
         MemberChange::Promote { id } => {
-            (Command::MemberPromote { member_id: id }, MemberChangeKind::Promoted)
+            (Command::MemberPromote { member_id: id }, MemberChangeKind::Promoted { id })
         }
     };
     Ok((encoded(&command), ProposalClass::Members(kind)))

@@ -90,28 +90,32 @@ impl<M: PageMap> Replica<M> {
 
     /// The default keyspace has applied a client's promotion. There is at most one for each learner.
     #[cold]
-    pub(in crate::replica) fn on_promoted(&mut self, origin: Origin) {
-        self.oversight.promotions.push((origin, self.cx.request_deadline_us()));
+    pub(in crate::replica) fn on_promoted(&mut self, origin: Origin, id: u64) {
+        self.oversight.promotions.insert(id, (origin, self.cx.request_deadline_us()));
         self.oversight.next_us = 0;
         self.release_promotions();
     }
 
     pub(super) fn release_promotions(&mut self) {
-        let (cx, promotions) = (&mut self.cx, &mut self.oversight.promotions);
-        let is_behind = |group: &GroupSummary| {
-            let is_awaited = cx.config.raft.is_strict_reconfig || group.leader != 0;
-            is_awaited
-                && group.state() != State::Failed
-                && cx.members.voters().any(|voter| group.learners.contains(&voter.id))
-        };
-        let is_done = promotions.is_empty() || !cx.summary.reported().skip(1).any(is_behind);
-        let now_us = cx.now_us;
-        for (origin, _) in promotions.extract_if(.., |(_, at_us)| is_done || *at_us <= now_us) {
-            let (kind, members) = (MemberChangeKind::Promoted, cx.members.list().to_vec());
-            match is_done {
-                true => cx.respond(origin, Outcome::MembersChanged { kind, members }),
-                false => cx.fail(origin, Unavailable::TimedOut),
+        let cx = &mut self.cx;
+        self.oversight.promotions.retain(|&id, &mut (origin, deadline_us)| {
+            // This member learns nothing more of a group that has failed here, or that does not exist.
+            let is_behind = |group: &GroupSummary| {
+                let may_elect = cx.config.raft.is_strict_reconfig && !group.voters.is_empty();
+                (may_elect || group.leader != 0)
+                    && group.state() != State::Failed
+                    && !group.voters.contains(&id)
+            };
+            if !cx.summary.reported().skip(1).any(is_behind) {
+                let (kind, members) =
+                    (MemberChangeKind::Promoted { id }, cx.members.list().to_vec());
+                cx.respond(origin, Outcome::MembersChanged { kind, members });
+            } else if deadline_us <= cx.now_us {
+                cx.fail(origin, Unavailable::TimedOut);
+            } else {
+                return true;
             }
-        }
+            false
+        });
     }
 }

@@ -18,6 +18,7 @@ use api::{AlarmAction, AlarmType, Command, Reject, Response};
 use engine::auth::ROOT;
 use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::{DisarmRequest, GroupSummary, SummaryResponse};
+pub(super) use survey::PING_BIT;
 use survey::{Requester, Surveys};
 
 use super::Replica;
@@ -44,8 +45,8 @@ pub(super) struct Oversight {
     /// What this replica last reported of itself.
     reported: GroupSummary,
     surveys: Surveys,
-    /// The promotions that the other groups have yet to follow, each with its deadline.
-    promotions: Vec<(Origin, u64)>,
+    /// The callers of the promotions that other groups have yet to follow, with deadlines, by member.
+    promotions: BTreeMap<u64, (Origin, u64)>,
     /// The callers of the disarms that were passed on, with their deadlines, by the call's number.
     disarms: BTreeMap<u64, (Origin, u64)>,
     disarms_count: u64,
@@ -189,7 +190,7 @@ impl<M: PageMap> Replica<M> {
         while let Some(oldest) = disarms.first_entry().filter(|it| it.get().1 <= cx.now_us) {
             cx.fail(oldest.remove().0, Unavailable::TimedOut);
         }
-        let deadlines = promotions.iter().chain(disarms.values()).map(|(_, at_us)| *at_us);
+        let deadlines = promotions.values().chain(disarms.values()).map(|(_, at_us)| *at_us);
         *next_us = deadlines.chain(surveys.next_deadline_us()).min().unwrap_or(u64::MAX);
         if cx.stage != Stage::Stopping {
             let own = Origin::of_replica(&cx.config, 0);

@@ -12,9 +12,7 @@ use crate::call::Message;
 use crate::config::DEFAULT_OWNER;
 use crate::replica::Replica;
 use crate::replica::context::Stage;
-
-/// A keyspace's root can raise any number of alarms, and a summary must fit in one peer message.
-const ALARMS_MAX: usize = 16;
+use crate::summary::ALARMS_MAX;
 
 impl<M: PageMap> Replica<M> {
     #[inline(never)]

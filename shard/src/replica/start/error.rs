@@ -57,6 +57,16 @@ pub enum StartError {
         /// The first index in the WAL.
         first_index: u64,
     },
+    /// The WAL is from an earlier time than the page file.
+    #[error(
+        "the WAL ends at entry {last_index}, before the checkpoint at entry {checkpoint_index}"
+    )]
+    WalBehind {
+        /// The applied index of the checkpoint.
+        checkpoint_index: u64,
+        /// The last index in the WAL.
+        last_index: u64,
+    },
     /// The log has an entry of a kind that this release does not know.
     #[error("entry {index} was written by a newer version")]
     UnknownEntry {
@@ -105,7 +115,8 @@ impl StartError {
         if let StartError::NeverReceived = self {
             format!(
                 "{self}. Force another member; `corestone inspect compare` shows which ones have \
-                 it. If none does, see docs/disaster-recovery.md"
+                 it. If none does, give the keyspace up: move its page file away, and leave its name \
+                 out of the flags"
             )
         } else if self.is_corruption() {
             format!(

@@ -245,6 +245,10 @@ pub(super) fn open<M: PageMap>(
         }
         None => {
             members.load(&engine, config.member_id).map_err(StartError::Members)?;
+            let (last_index, checkpoint_index) = (group.last_index, engine.applied_index());
+            if config.hosted.is_some() && last_index < checkpoint_index && group.install.is_none() {
+                return Err(StartError::WalBehind { checkpoint_index, last_index });
+            }
             if lacks_data(&config, &members, &group.entries) {
                 return Err(StartError::NeverReceived);
             }

@@ -232,7 +232,7 @@ impl Proposals {
     ) {
         if let Waiter::Call { origin, class } = waiter {
             cx.counters.on_proposal_failed();
-            if let ProposalClass::Members(MemberChangeKind::Promoted) = class {
+            if let ProposalClass::Members(MemberChangeKind::Promoted { .. }) = class {
                 cx.counters.on_promotion_refused(why);
             }
             return cx.fail(origin, why);

@@ -78,7 +78,7 @@ pub(super) fn send(
                 MemberChangeKind::Added { id } => WireResponse::MemberAdd { id, members },
                 MemberChangeKind::Removed => WireResponse::MemberRemove { members },
                 MemberChangeKind::Updated => WireResponse::MemberUpdate { members },
-                MemberChangeKind::Promoted => WireResponse::MemberPromote { members },
+                MemberChangeKind::Promoted { .. } => WireResponse::MemberPromote { members },
             };
             outbox.respond(id, term, changed);
         }

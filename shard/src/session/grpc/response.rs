@@ -260,7 +260,7 @@ fn encode_members_changed(
         MemberChangeKind::Updated => {
             encode::encode_message(out, &etcdserverpb::MemberUpdateResponse { header, members });
         }
-        MemberChangeKind::Promoted => {
+        MemberChangeKind::Promoted { .. } => {
             encode::encode_message(out, &etcdserverpb::MemberPromoteResponse { header, members });
         }
     }
