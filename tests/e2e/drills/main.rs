@@ -1,0 +1,105 @@
+//! Seeded drills: an operator performs the manual's procedures in random order, and goes on whenever the
+//! documented signal says so. The cluster has three members with several cores, a slow link between
+//! them, authentication, and a default, a fixed, a created and a sharded keyspace under constant writes.
+//!
+//! The oracle (`oracle.rs`) names what must not happen. tests/README.md says how to run more seeds.
+#![allow(clippy::unwrap_used)]
+
+mod faults;
+mod link;
+mod members;
+mod oracle;
+mod recovery;
+mod signals;
+mod site;
+
+use std::io::Write;
+use std::ops::Range;
+use std::panic::catch_unwind;
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::time::Instant;
+
+use api::random::Random;
+use site::Site;
+
+const SEEDS: Range<u64> = 0..3;
+/// A seed spends most of its time waiting.
+const SEEDS_PER_CPU: usize = 3;
+
+type Procedure = (&'static str, fn(&mut Site));
+
+const PROCEDURES: [Procedure; 7] = [
+    ("rolling restart", members::restart_each),
+    ("replacement", members::replace_each),
+    ("full disk", faults::fill_disk),
+    ("full keyspace", faults::fill_keyspace),
+    ("corruption", faults::corrupt),
+    ("forced recovery", recovery::force),
+    ("backup and restore", recovery::back_up_and_restore),
+];
+
+#[test]
+fn the_procedures_of_the_manual_keep_every_keyspace() {
+    let seeds = std::env::var("CORESTONE_TEST_SEEDS").map_or(SEEDS, |text| {
+        let (first, end) = text.split_once("..").expect("CORESTONE_TEST_SEEDS is a range");
+        first.parse().unwrap()..end.parse().unwrap()
+    });
+    assert!(!seeds.is_empty(), "CORESTONE_TEST_SEEDS does not include its end");
+    if released().is_none() {
+        show("skipped: the upgrade needs CORESTONE_TEST_RELEASED");
+    }
+    let (seeds, failed) = (Mutex::new(seeds), Mutex::new(Vec::new()));
+    let work = || {
+        for seed in std::iter::from_fn(|| seeds.lock().unwrap().next()) {
+            let began = Instant::now();
+            let result = catch_unwind(|| drill(seed)).unwrap_or_else(|panic| {
+                failed.lock().unwrap().push(seed);
+                format!("FAILED: {}", panic.downcast_ref::<String>().map_or("", String::as_str))
+            });
+            show(&format!("seed {seed}, after {:.0?}: {result}", began.elapsed()));
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..SEEDS_PER_CPU * std::thread::available_parallelism().unwrap().get() {
+            scope.spawn(work);
+        }
+    });
+    assert_eq!(failed.into_inner().unwrap(), [0; 0], "these seeds failed");
+}
+
+fn drill(seed: u64) -> String {
+    let (mut random, mut left) = (Random::new(seed), PROCEDURES.to_vec());
+    let mut plan = Vec::new();
+    while !left.is_empty() {
+        plan.push(left.swap_remove(random.below(left.len() as u64) as usize));
+    }
+    // The cluster version cannot go back, so an upgrade comes first.
+    let older = released().filter(|_| seed.is_multiple_of(2));
+    if older.is_some() {
+        plan.insert(0, ("upgrade", members::upgrade));
+    }
+    let mut site = Site::start(random, older.as_deref());
+    site.oracle.start_writers();
+    for (name, procedure) in plan {
+        site.trace(&format!("== seed {seed}: {name}"));
+        procedure(&mut site);
+        site.oracle.verify();
+    }
+    format!("passed, with {} writes", site.oracle.writes_count())
+}
+
+/// A build of commit 66df66a6.
+fn released() -> Option<PathBuf> {
+    std::env::var_os("CORESTONE_TEST_RELEASED").map(PathBuf::from)
+}
+
+/// Whether that release is under test. The operator then follows its manual, and the drills must fail.
+fn has_older_manual() -> bool {
+    released().is_some_and(|path| path == ::tests::process::corestone_binary())
+}
+
+/// Prints a line that the test harness does not capture.
+fn show(line: &str) {
+    std::io::stderr().write_all(format!("{line}\n").as_bytes()).unwrap();
+}

@@ -1,0 +1,105 @@
+//! The procedures of docs/disaster-recovery.md and docs/backup.md.
+
+use serde_json::Value;
+
+use crate::oracle::eventually;
+use crate::site::{ALL, QUOTA, Site};
+use crate::{has_older_manual, members};
+
+/// Loses the cluster and one of its three disks. Every acknowledged write is on one of the other two.
+pub fn force(site: &mut Site) {
+    let [lost, behind, other] = site.shuffled();
+    if site.toss() {
+        site.hosts[behind].member.kill();
+        site.oracle.assert_survives();
+    }
+    ALL.into_iter().for_each(|number| site.hosts[number].member.kill());
+    site.hosts[lost].lose();
+    site.oracle.stop_writers();
+    let base = match has_older_manual() {
+        true => force_longest_log(site, [behind, other]),
+        false => follow_comparison(site, [behind, other]),
+    };
+    site.wait_for_signal(base);
+    site.oracle.verify();
+    site.oracle.start_writers();
+    let rest = behind + other - base;
+    site.hosts[rest].lose();
+    members::add(site, base, lost, &[base, lost]);
+    members::add(site, lost, rest, &ALL);
+}
+
+pub fn start_forced(site: &mut Site, number: usize) -> Result<(), String> {
+    let member = &mut site.hosts[number].member;
+    member.add_flag("--force-new-cluster");
+    let started = member.try_restart();
+    member.add_flag("--force-new-cluster=false");
+    started.map_err(|error| format!("{error:?}"))
+}
+
+fn directory(site: &Site, number: usize) -> String {
+    site.hosts[number].member.data_directory().display().to_string()
+}
+
+fn force_longest_log(site: &mut Site, members: [usize; 2]) -> usize {
+    let pattern = regex::Regex::new(r"last entry (\d+) of term (\d+)").unwrap();
+    let end_of = |number: &usize| {
+        let report =
+            site.run(&format!("corestone inspect wal {}", directory(site, *number))).unwrap();
+        [2, 1].map(|at| pattern.captures(&report).unwrap()[at].parse::<u64>().unwrap())
+    };
+    let base = members.into_iter().max_by_key(end_of).unwrap();
+    start_forced(site, base).unwrap();
+    base
+}
+
+/// Does the steps that `inspect compare` prints. All hosts share one shell, so nothing is transferred.
+fn follow_comparison(site: &mut Site, members: [usize; 2]) -> usize {
+    let directories = members.map(|number| directory(site, number)).join(" ");
+    let plan = site.run(&format!("corestone inspect compare -w json {directories}")).unwrap();
+    let plan: Value = serde_json::from_str(&plan).unwrap();
+    let base = plan["member"].as_str().unwrap()[1..].parse().unwrap();
+    for step in plan["steps"].as_array().unwrap() {
+        let commands: Vec<Vec<String>> = serde_json::from_value(step["commands"].clone()).unwrap();
+        match step["action"].as_str().unwrap() {
+            "force" => start_forced(site, base).unwrap(),
+            "ctl" => commands.iter().for_each(|words| drop(site.ctl(base, &words[2..].join(" ")))),
+            "run" | "transfer" => {
+                commands.iter().for_each(|words| drop(site.run(&words.join(" ")).unwrap()))
+            }
+            other => panic!("intact members need no {other}: {plan}"),
+        }
+    }
+    base
+}
+
+/// Saves the default keyspace and those that the command names, loses everything, and restores them.
+pub fn back_up_and_restore(site: &mut Site) {
+    let ([at, ..], marks) = (site.shuffled(), site.oracle.marks());
+    // A backup holds what its member has applied.
+    site.wait_for_signal(at);
+    let said = site.ctl(at, "snapshot save default.db");
+    let others: Vec<_> = said.split_once("to save ").unwrap().1.trim().split(", ").collect();
+    for name in &others {
+        eventually("saving", || site.ctl_in(at, name, &format!("snapshot save {name}.db")));
+    }
+    site.oracle.stop_writers();
+    site.oracle.forget_after(marks);
+    let initial = site.initial_cluster(&ALL);
+    for number in ALL {
+        site.hosts[number].lose();
+        let (data, peer) = (directory(site, number), site.hosts[number].peer_url());
+        let restore = format!(
+            "corestone snapshot restore default.db --data-dir={data} --name=m{number} \
+             --initial-cluster={initial} --initial-advertise-peer-urls={peer}"
+        );
+        site.run(&restore).unwrap();
+    }
+    site.bootstrap();
+    for name in others {
+        let quota = if name == "users" { QUOTA } else { "" };
+        site.ctl(at, &format!("keyspace restore {name} {name}.db {quota}"));
+    }
+    site.wait_for_signal(at);
+    site.oracle.start_writers();
+}

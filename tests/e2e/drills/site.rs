@@ -1,0 +1,192 @@
+//! The three hosts of a drill, and the operator's shell.
+
+use std::cell::RefCell;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
+use std::time::Instant;
+
+use ::tests::process::{IoDriver, Member, Mount, Program, corestone_binary};
+use api::random::Random;
+
+use crate::has_older_manual;
+use crate::link::Link;
+use crate::oracle::{Oracle, TIMEOUT, eventually};
+
+pub const ALL: [usize; 3] = [0, 1, 2];
+pub const DISK_SIZE: &str = "2g";
+/// The quota of each shard of `users`.
+pub const QUOTA: &str = "--quota-backend-bytes=1000000";
+
+/// The fields are dropped in this order, so that the disk is unmounted before its directory is removed.
+pub struct Host {
+    /// `None` without the right to mount.
+    pub disk: Option<Mount>,
+    pub member: Member,
+    pub link: Link,
+}
+
+impl Host {
+    fn new(number: usize, random: &mut Random) -> Host {
+        let driver = [IoDriver::Auto, IoDriver::Portable][random.below(2) as usize];
+        let flags = ["--pin=false", "--bcrypt-cost=4", "--space-reserve-bytes=33554432"];
+        let mut member = Member::unstarted(&Program::Corestone(driver), &flags);
+        member.set_name(&format!("m{number}"));
+        member.add_keyspace("events");
+        member.add_flag(&format!("--cores={}", 3 + random.below(2)));
+        let disk = Mount::tmpfs(DISK_SIZE, member.data_directory().parent().unwrap());
+        let mut host = Host { disk, link: Link::to(&member.peer_url()), member };
+        host.member.add_flag(&format!("--initial-advertise-peer-urls={}", host.peer_url()));
+        host.member
+            .add_flag(&format!("--listen-keyspace-binary-urls=events={}", host.endpoint("events")));
+        host
+    }
+
+    pub fn peer_url(&self) -> String {
+        format!("http://{}", self.link.address)
+    }
+
+    /// The binary port of `events` has the number of its client port, on another loopback address.
+    pub fn endpoint(&self, keyspace: &str) -> String {
+        match (keyspace, self.member.binary_address()) {
+            ("events", _) => self.member.keyspace_url().replace("127.0.0.1", "127.0.0.2"),
+            (_, (host, port)) => format!("{host}:{port}"),
+        }
+    }
+
+    /// The response to an HTTP request. It is an error unless its status is 200.
+    pub fn get(&self, path: &str) -> Result<String, String> {
+        let (url, mut text) = (self.member.client_url(), String::new());
+        let mut stream =
+            TcpStream::connect(&url["http://".len()..]).map_err(|it| it.to_string())?;
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let request =
+            format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+        let sent = stream.write_all(request.as_bytes());
+        sent.and_then(|()| stream.read_to_string(&mut text)).map_err(|it| it.to_string())?;
+        if text.starts_with("HTTP/1.1 200") { Ok(text) } else { Err(text) }
+    }
+
+    /// Kills the member, and empties its disk.
+    pub fn lose(&mut self) {
+        self.member.kill();
+        std::fs::remove_dir_all(self.member.data_directory()).unwrap();
+    }
+}
+
+pub struct Site {
+    pub oracle: Oracle,
+    pub hosts: [Host; 3],
+    pub random: Random,
+    /// The operator's current directory.
+    directory: tempfile::TempDir,
+    began: Instant,
+    trace: RefCell<Vec<String>>,
+}
+
+impl Site {
+    /// Starts the cluster, with `binary` if that is given. Each keyspace turns authentication on after
+    /// its creation, so that only its own data says so.
+    pub fn start(mut random: Random, binary: Option<&Path>) -> Site {
+        let hosts = ALL.map(|number| Host::new(number, &mut random));
+        let endpoints = |keyspace| hosts.each_ref().map(|host| host.endpoint(keyspace));
+        let oracle = Oracle::new(&endpoints("default"), &endpoints("events"));
+        let (directory, began) = (tempfile::tempdir().unwrap(), Instant::now());
+        let mut site = Site { oracle, hosts, random, directory, began, trace: RefCell::default() };
+        site.hosts.iter_mut().for_each(|host| host.member.set_binary(binary));
+        site.bootstrap();
+        site.ctl(0, "keyspace create orders");
+        site.ctl(0, &format!("keyspace create users --shards=2 {QUOTA}"));
+        for keyspace in ["events", "orders", "users", "default"] {
+            for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
+                site.ctl_in(0, keyspace, words).unwrap();
+            }
+        }
+        let large = ["events", "orders"][site.random.below(2) as usize];
+        eventually("loading data", || site.oracle.group(large).fill(20));
+        site
+    }
+
+    pub fn bootstrap(&mut self) {
+        let initial = self.initial_cluster(&ALL);
+        for host in &mut self.hosts {
+            host.member.set_initial_cluster(&initial, false);
+            host.member.spawn();
+        }
+        self.hosts.iter_mut().for_each(|host| host.member.wait_until_ready().unwrap());
+    }
+
+    pub fn initial_cluster(&self, members: &[usize]) -> String {
+        let entry = |number: &usize| format!("m{number}={}", self.hosts[*number].peer_url());
+        members.iter().map(entry).collect::<Vec<_>>().join(",")
+    }
+
+    /// The members in a random order.
+    pub fn shuffled(&mut self) -> [usize; 3] {
+        let (first, step) = (self.random.below(3) as usize, 1 + self.random.below(2) as usize);
+        ALL.map(|at| (first + at * step) % 3)
+    }
+
+    pub fn toss(&mut self) -> bool {
+        self.random.below(2) == 0
+    }
+
+    pub fn trace(&self, line: &str) {
+        self.trace.borrow_mut().push(format!("{:6.1?} {line:.1500}", self.began.elapsed()));
+    }
+
+    /// Runs a command whose words have no spaces. Returns its standard output and then its standard error.
+    pub fn run(&self, line: &str) -> Result<String, String> {
+        let mut words = line.split_whitespace();
+        let mut command = match words.next().unwrap() {
+            "corestone" => Command::new(corestone_binary()),
+            program => Command::new(program),
+        };
+        let output = command.current_dir(self.directory.path()).args(words).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        self.trace(&format!(
+            "{line}: {}",
+            if output.status.success() { "ok" } else { text.trim() }
+        ));
+        if output.status.success() { Ok(text) } else { Err(text) }
+    }
+
+    pub fn ctl_in(&self, at: usize, keyspace: &str, words: &str) -> Result<String, String> {
+        let mut target = self.hosts[at].endpoint(keyspace);
+        if !["default", "events"].contains(&keyspace) {
+            target += &format!(" --keyspace={keyspace}");
+        }
+        self.run(&format!(
+            "corestone ctl --user=root:secret --command-timeout=20s --endpoints={target} {words}"
+        ))
+    }
+
+    pub fn try_ctl(&self, at: usize, words: &str) -> Result<String, String> {
+        self.ctl_in(at, "default", words)
+    }
+
+    #[track_caller]
+    pub fn ctl(&self, at: usize, words: &str) -> String {
+        self.try_ctl(at, words).unwrap_or_else(|error| panic!("{words}: {error}"))
+    }
+
+    /// Waits for the signal to go on, after work on member `at`.
+    pub fn wait_for_signal(&self, at: usize) {
+        if has_older_manual() {
+            eventually("endpoint health", || self.try_ctl(at, "endpoint health"));
+            eventually("/readyz", || self.hosts[at].get("/readyz"));
+        } else if let Err(error) = self.try_ctl(at, &format!("cluster check --wait {TIMEOUT:?}")) {
+            panic!("Endless: cluster check:\n{error}");
+        }
+        self.oracle.assert_writable();
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("the operator's commands:\n{}", self.trace.borrow().join("\n"));
+        }
+    }
+}
