@@ -69,9 +69,10 @@ impl Record {
         bytes
     }
 
+    /// A WAL that was copied from another member has a longer record here: that of a peer.
     fn decode(bytes: &[u8]) -> Option<Record> {
         let (flag, incarnation) = bytes.split_first()?;
-        let recovered_incarnation = u64::from_le_bytes(*incarnation.first_chunk()?);
+        let recovered_incarnation = u64::from_le_bytes(incarnation.try_into().ok()?);
         Some(Record { is_recovering: *flag != 0, recovered_incarnation })
     }
 }
