@@ -22,6 +22,15 @@ pub(crate) fn escaped(bytes: &[u8]) -> String {
     text
 }
 
+/// Quotes a word for a shell command, if it needs that.
+pub(crate) fn shell_word(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:=".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
 /// Encodes a value as JSON in printable ASCII.
 pub(crate) fn ascii_json(value: &impl Serialize) -> String {
     let json = serde_json::to_string(value).expect("the value has only strings as keys");
@@ -52,6 +61,12 @@ mod tests {
     use super::*;
 
     const HOSTILE: &str = "a\x1b[2J\n\x7f\u{9b}\u{202e}\\'é😀";
+
+    #[test]
+    fn a_path_stays_one_word_in_a_command() {
+        assert_eq!(shell_word("/var/lib/a-1"), "/var/lib/a-1");
+        assert_eq!(shell_word("/my disk/it's $x"), r"'/my disk/it'\''s $x'");
+    }
 
     #[test]
     fn only_printable_characters_reach_the_terminal() {

@@ -79,7 +79,7 @@ pub(crate) fn begin_log(log: &Path) -> Result<(), DirectoryError> {
 }
 
 /// Whether the directory holds a segment or the marker file.
-fn is_begun(log: &Path) -> Result<bool, DirectoryError> {
+pub(crate) fn is_begun(log: &Path) -> Result<bool, DirectoryError> {
     let entries = match std::fs::read_dir(log) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         entries => entries.map_err(failed(log, READ))?,

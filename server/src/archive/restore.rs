@@ -87,6 +87,9 @@ pub(super) fn restore(
             "Note: using timeline {timeline} of keyspace {keyspace}; --timeline selects another"
         );
     }
+    if arguments.output.is_none() || groups[0].is_default() {
+        runtime.block_on(name_others(&store, &groups))?;
+    }
     let rebuild = |group: &Group| {
         let rebuilt = runtime.block_on(async {
             let (series, moment) = request.moment_in(&store, group, timeline).await?;
@@ -104,16 +107,7 @@ pub(super) fn restore(
                 let opened = rebuild(group).and_then(|rebuilt| as_backup(&rebuilt, scratch));
                 opened.map_err(|error| SnapshotError::Usage(error.to_string()))
             };
-            let others = runtime.block_on(other_keyspaces(&store, group))?;
-            let line = backup::restore_member(&arguments.member, open)?;
-            if 0 < others {
-                let _ = writeln!(
-                    io::stderr(),
-                    "Note: the member holds keyspace {group} alone, and the archive has {others} \
-                     more; restore those with --keyspace and --output"
-                );
-            }
-            Ok(line)
+            Ok(backup::restore_member(&arguments.member, open)?)
         }
         ([group], Some(path)) => {
             let revision = save(path, || rebuild(group))?;
@@ -136,12 +130,22 @@ pub(super) fn restore(
     }
 }
 
-/// Counts the names of the archive's keyspaces other than that of `group`.
-async fn other_keyspaces(store: &Store, group: &Group) -> Result<usize, ArchiveError> {
-    let mut others = store.groups().await?;
-    others.retain(|other| other.keyspace != group.keyspace);
-    others.dedup_by(|a, b| a.keyspace == b.keyspace);
-    Ok(others.len())
+/// Names the archive's keyspaces that a restore of `groups` leaves out.
+async fn name_others(store: &Store, groups: &[Group]) -> Result<(), ArchiveError> {
+    let (all, restored) = (store.groups().await?, &groups[0].keyspace);
+    let mut others: Vec<&str> = all.iter().map(|group| group.keyspace.as_str()).collect();
+    others.retain(|other| other != restored);
+    others.dedup();
+    if !others.is_empty() {
+        // The restore goes on even if this cannot be written.
+        let _ = writeln!(
+            io::stderr(),
+            "Note: this restores keyspace {restored} alone, and leaves out {}; run it for each \
+             with --keyspace and --output, and load the result with `corestone ctl keyspace restore`",
+            others.join(", ")
+        );
+    }
+    Ok(())
 }
 
 /// Writes a new backup file, and returns its revision.

@@ -59,7 +59,7 @@ impl KeyspaceBackup {
     fn read(path: &Path, shards: u16) -> Result<KeyspaceBackup, SnapshotError> {
         let files = match path.is_dir() {
             true => {
-                let files = shards::open(path)?.into_iter().zip(0..);
+                let files = shards::open(path, shards)?.into_iter().zip(0..);
                 files.map(|(file, shard)| (file, shard..shard + 1)).collect()
             }
             false => vec![(BackupFile::open(path, false)?, 0..shards)],

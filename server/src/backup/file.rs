@@ -35,6 +35,11 @@ impl Source for FileSource {
 impl BackupFile {
     /// Opens a backup and verifies its checksum, unless `skips_checksum` is set.
     pub(crate) fn open(path: &Path, skips_checksum: bool) -> Result<BackupFile, SnapshotError> {
+        if path.is_dir() {
+            let reason = "it is a directory; name one shard's file in it, or load a sharded \
+                          keyspace's backup with `corestone ctl keyspace restore`";
+            return Err(SnapshotError::File(path.to_path_buf(), reason.to_owned()));
+        }
         let file = File::open(path)
             .map_err(|error| SnapshotError::File(path.to_path_buf(), error.to_string()))?;
         BackupFile::read(file, path, skips_checksum)

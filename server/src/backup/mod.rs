@@ -46,6 +46,7 @@ pub(crate) use shards::PartDirectory;
 
 use crate::config::{self, ConfigError, Invocation, Settings};
 use crate::error::{Fault, StartError};
+use crate::inspect::InspectError;
 
 /// Examine a backup, restore a member from one, or salvage one from a stopped member.
 #[derive(Debug, Parser)]
@@ -68,9 +69,9 @@ enum SnapshotCommand {
     },
     /// Create a member's data directory from a backup; run it once per member of the new cluster
     Restore(RestoreArguments),
-    /// Write a backup of everything readable in a stopped member's files, and list what is lost
-    #[command(after_help = "Exit status: 0 nothing is lost, 1 data is missing from the backup, \
-                            2 no backup was written")]
+    /// Write a backup of everything readable in one keyspace of a stopped member, and list what is lost
+    #[command(after_help = "Exit status: 0 nothing of the keyspace is lost, 1 data is missing \
+                            from the backup, 2 no backup was written")]
     Salvage(salvage::SalvageArguments),
 }
 
@@ -139,6 +140,12 @@ pub(crate) enum SnapshotError {
 impl From<ConfigError> for SnapshotError {
     fn from(error: ConfigError) -> SnapshotError {
         SnapshotError::Start(error.into())
+    }
+}
+
+impl From<InspectError> for SnapshotError {
+    fn from(error: InspectError) -> SnapshotError {
+        SnapshotError::Usage(error.to_string())
     }
 }
 
@@ -229,7 +236,14 @@ pub(crate) fn restore_member(
     let restore::Restored { revision, warnings, .. } = built
         .and_then(|restored| destination.finish().map(|()| restored))
         .inspect_err(|_| destination.roll_back())?;
-    for warning in warnings {
+    let empty = settings.keyspaces.iter().map(|keyspace| {
+        format!(
+            "keyspace {0} starts empty and without authentication. To fill it from a backup, \
+             restore and start without its name, and run `corestone ctl keyspace restore {0} FILE`",
+            keyspace.name
+        )
+    });
+    for warning in warnings.into_iter().chain(empty) {
         let _ = writeln!(io::stderr(), "Warning: {warning}");
     }
     let (name, path) = (&settings.name, settings.data_directory.display());

@@ -5,7 +5,7 @@
 //! - The directory gets its name only when it is complete and durable, and never replaces one that
 //!   has files.
 //! - A shard's file is opened only if the manifest has its checksum, so files of different backups
-//!   are not restored together by accident.
+//!   are not restored together by accident. A directory without a manifest needs `--shards`.
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, Read};
@@ -77,9 +77,19 @@ impl Drop for PartDirectory {
     }
 }
 
-/// Opens the files of a sharded backup, in the order of the shards.
-pub(super) fn open(directory: &Path) -> Result<Vec<BackupFile>, SnapshotError> {
+/// Opens the files of a sharded backup, in the order of the shards. Shards that were salvaged one by
+/// one have no manifest, and `shards` must then be their number.
+pub(super) fn open(directory: &Path, shards: u16) -> Result<Vec<BackupFile>, SnapshotError> {
     let manifest = directory.join(MANIFEST_NAME);
+    if manifest.try_exists().is_ok_and(|exists| !exists) {
+        if shards < 2 || file_of(directory, shards.into()).exists() {
+            let reason = "it does not exist; to restore the files without it, give their number \
+                          as --shards";
+            return Err(SnapshotError::File(manifest, reason.to_owned()));
+        }
+        let open = |shard| BackupFile::open(&file_of(directory, shard), false);
+        return (0..shards.into()).map(open).collect();
+    }
     let checksums = read_manifest(&manifest)
         .map_err(|error| SnapshotError::File(manifest, error.to_string()))?;
     let open_shard = |(shard, expected): (usize, &Value)| {

@@ -10,7 +10,7 @@ use engine::wal::limits::SEGMENT_SIZE_BYTES;
 use rustix::fs::{Access, AtFlags, CWD, accessat, major, minor, statvfs};
 use serde::{Deserialize, Serialize};
 
-use super::finding::{Check, Finding, shell_word};
+use super::finding::{Check, Finding};
 use super::host::{entries, name_of, text_of};
 use super::probe::ProbeError;
 use super::units::size;
@@ -21,6 +21,7 @@ use crate::driver::pages::{hosted, space_reserve};
 use crate::error::DirectoryError;
 use crate::identity::{KnownMember, StoredOrigin};
 use crate::inspect::{KeyspacePaths, recorded_members};
+use crate::safe_text::shell_word;
 use crate::wal_base;
 
 /// The member in a data directory.
@@ -61,9 +62,11 @@ pub(super) fn lock_holder(data: &Path) -> Option<u32> {
 /// default data directory.
 pub(super) fn conflict(data: &Path, wal: Option<&Path>, etcd: Option<&Path>) -> Option<String> {
     let wal = wal.unwrap_or(data);
+    let identity = read_identity(&data.join(IDENTITY_NAME)).ok().flatten();
+    let fixed = identity.iter().flat_map(|identity| &identity.keyspaces).map(String::as_str);
     let checked = etcd.map_or(Ok(()), |etcd| contents::check_etcd_default(etcd, data));
     let checked = checked.and_then(|()| match data.join(IDENTITY_NAME).try_exists() {
-        Ok(true) => wal_base::check_logs(wal, data, [DEFAULT_KEYSPACE].into_iter())
+        Ok(true) => wal_base::check_logs(wal, data, [DEFAULT_KEYSPACE].into_iter().chain(fixed))
             .and_then(|()| HostedFiles::new(data, wal).hosts_with_wals().map(drop)),
         Ok(false) => wal_base::check_unused(wal, data),
         // The data directory's own finding reports this.

@@ -4,8 +4,9 @@
 
 use std::path::Path;
 
-use super::finding::{Check, Finding, shell_word};
+use super::finding::{Check, Finding};
 use crate::machine::mounts::Mount;
+use crate::safe_text::shell_word;
 
 /// Finds the mount of `path`, which has no symbolic links and is on the file system `device`.
 pub(super) fn mount_of(mounts: &[Mount], path: &Path, device: &str) -> Option<Mount> {

@@ -133,15 +133,6 @@ impl Finding {
     }
 }
 
-/// Quotes a word for a shell command, if it needs that.
-pub(super) fn shell_word(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -154,11 +145,5 @@ mod tests {
             assert_eq!(serde_json::json!(check), check.name());
             assert!(manual.contains(&format!("| `{}` |", check.name())), "{check:?}");
         }
-    }
-
-    #[test]
-    fn a_path_stays_one_word_in_a_command() {
-        assert_eq!(shell_word("/var/lib/a-1"), "/var/lib/a-1");
-        assert_eq!(shell_word("/my disk/it's $x"), r"'/my disk/it'\''s $x'");
     }
 }

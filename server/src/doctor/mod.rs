@@ -20,6 +20,7 @@ mod file_system;
 mod finding;
 mod host;
 mod interrupts;
+mod keyspaces;
 mod limits;
 mod peers;
 mod probe;
@@ -38,6 +39,7 @@ use clap::{CommandFactory, Parser};
 use directory::StoredMember;
 use finding::{Check, Finding, Status};
 use host::Host;
+use keyspaces::Keyspaces;
 use probe::Job;
 use report::Report;
 use storage::Storage;
@@ -153,7 +155,10 @@ fn examine(settings: &Settings, skipped: &[Check]) -> Result<Report, ConfigError
     let limits = limits::Limits::read(&host);
     findings.push(limits.judge_memlock(settings.io_driver, &rings, placement.cores));
     findings.push(limits.judge_open_files(placement.cores));
-    findings.extend(storage.judge(settings));
+    let job = Job::ReadKeyspaces { data: data.clone(), wal: wal.clone() };
+    let held = member.map(|_| probe::run(&job).unwrap_or_else(Keyspaces::unknown));
+    let held = held.unwrap_or_default();
+    findings.extend(storage.judge(settings, &held));
     if let Err(error) = &stored {
         findings.push(directory::judge_unread_member(data, error));
     }
@@ -166,6 +171,7 @@ fn examine(settings: &Settings, skipped: &[Check]) -> Result<Report, ConfigError
         let conflict = probe::run::<Option<String>>(&job).ok().flatten();
         findings.extend(conflict.map(|conflict| directory::judge_conflict(data, &conflict)));
     }
+    findings.extend(held.judge().map(|finding| finding.about(data.display())));
     findings.push(cpu::judge_governors(&cpu::read_governors(&host, &placement)));
     let cgroups = cgroup::Cgroups::read(&host);
     findings.push(cgroups.judge_cpu(placement.cores));

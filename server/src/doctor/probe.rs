@@ -16,6 +16,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::keyspaces::Keyspaces;
 use super::{directory, sync, uring};
 
 /// The argument that makes `corestone doctor` run one job.
@@ -26,6 +27,8 @@ pub(super) const FLAG: &str = "--internal-probe";
 pub(super) enum Job {
     /// [`directory::read_member`].
     ReadMember { data: PathBuf, wal: Option<PathBuf> },
+    /// [`Keyspaces::read`].
+    ReadKeyspaces { data: PathBuf, wal: Option<PathBuf> },
     /// [`directory::lock_holder`].
     FindProcess { data: PathBuf },
     /// [`directory::conflict`].
@@ -86,6 +89,9 @@ pub(super) fn serve(job: &str) -> ExitCode {
     let printed = serde_json::from_str(job).and_then(|job| match job {
         Job::ReadMember { data, wal } => {
             serde_json::to_writer(out, &directory::read_member(&data, wal.as_deref()))
+        }
+        Job::ReadKeyspaces { data, wal } => {
+            serde_json::to_writer(out, &Keyspaces::read(&data, wal.as_deref()))
         }
         Job::FindProcess { data } => serde_json::to_writer(out, &directory::lock_holder(&data)),
         Job::FindConflict { data, wal, etcd } => {

@@ -12,6 +12,7 @@ use super::disk::{self, Disk, Stack};
 use super::file_system;
 use super::finding::{Check, Finding};
 use super::host::Host;
+use super::keyspaces::Keyspaces;
 use super::probe::{self, Job, ProbeError};
 use super::sync::{Medium, Syncs};
 use crate::config::Settings;
@@ -148,15 +149,18 @@ impl Storage {
         self.locations().flat_map(|location| location.stack.numbers.clone()).collect()
     }
 
-    pub(super) fn judge(&self, settings: &Settings) -> Vec<Finding> {
+    pub(super) fn judge(&self, settings: &Settings, held: &Keyspaces) -> Vec<Finding> {
         let quota_bytes = match settings.quota_backend_bytes {
             0 => QUOTA_DEFAULT_BYTES,
             // Without a quota, no amount of space is known to be enough.
             bytes => u64::try_from(bytes).unwrap_or(0),
         };
+        let created_bytes = held.quota_bytes(quota_bytes);
         let needs = Needs {
             wals: self.keyspaces,
-            quota_bytes: Some(quota_bytes.saturating_mul(self.keyspaces)),
+            quota_bytes: Some(
+                quota_bytes.saturating_mul(self.keyspaces).saturating_add(created_bytes),
+            ),
             reserve_bytes: settings.space_reserve_bytes,
         };
         let mut findings = Vec::new();

@@ -40,7 +40,7 @@ pub(super) fn inspect(
                 }
                 group = recovered.groups.remove(&paths.group()).unwrap_or_default();
             }
-            Err(RecoverError::NoFrames) if segments.is_empty() => {}
+            Err(RecoverError::NoFrames) if segments.is_new() => {}
             Err(error) => {
                 writeln!(notes, "{name}: {error}")?;
                 verdict = Verdict::Corrupt;

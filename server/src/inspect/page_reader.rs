@@ -17,6 +17,8 @@ use engine::page::map::{
     Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum,
 };
 use engine::page::meta::{Meta, check_meta};
+use engine::snapshot::manifest::Manifest;
+use engine::wal::record::Install;
 
 use super::{InspectError, READ_ATTEMPTS_MAX};
 
@@ -51,9 +53,25 @@ impl PageReader {
         }
     }
 
-    /// Makes reads also look in the staging file of an unfinished snapshot installation.
-    pub(crate) fn add_staging_file(&mut self, staging: File) {
+    /// Opens a page file at its newest valid checkpoint, which may be that of `install`.
+    pub(super) fn open_newest(path: &Path, install: Option<Install>) -> Option<(PageReader, Meta)> {
+        let mut reader = PageReader::open(path).ok()??;
+        let received = install.and_then(|install| reader.add_staging_file(path, install));
+        let metas = received.into_iter().chain(reader.newest());
+        Some((reader, metas.max_by_key(|meta| meta.applied_index)?))
+    }
+
+    /// Makes reads also look in the staging file of the page file at `path`, and returns its
+    /// checkpoint, if that is the unfinished snapshot that `install` identifies.
+    pub(crate) fn add_staging_file(&mut self, path: &Path, install: Install) -> Option<Meta> {
+        let staging = File::open(path.with_extension("pages.side")).ok()?;
+        let mut read = |first: u64, bytes: &mut [u8]| {
+            let offset = first.checked_mul(PAGE_SIZE_BYTES as u64);
+            offset.is_some_and(|offset| staging.read_exact_at(bytes, offset).is_ok())
+        };
+        let meta = Manifest::decode(install, &mut read)?.meta();
         self.staging = Some(staging);
+        Some(meta)
     }
 
     /// Reads both meta pages. A corrupt one is read again, because a running member may be writing

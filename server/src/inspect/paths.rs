@@ -6,24 +6,22 @@ use std::path::{Path, PathBuf};
 use engine::wal::position::GroupId;
 use shard::keyspace::{Keyspace, is_valid_name};
 
-use super::{InspectError, hosted};
-use crate::data_directory::hosted::HostedFiles;
+use super::InspectError;
 use crate::data_directory::{DEFAULT_KEYSPACE, IDENTITY_NAME, page_file_name, wal_name};
 
 /// The paths of one keyspace's page file and WAL.
 #[derive(Debug)]
 pub(crate) struct KeyspacePaths {
-    group: GroupId,
-    page_file: PathBuf,
-    wal_name: String,
-    wal: PathBuf,
+    pub(super) group: GroupId,
+    pub(super) page_file: PathBuf,
+    pub(super) wal: PathBuf,
 }
 
 impl KeyspacePaths {
-    /// Locates a keyspace in a data directory.
+    /// Locates the default keyspace or a fixed one. Its files need not exist.
     ///
     /// # Errors
-    /// Fails if the directory is not a member's data directory, or has no such keyspace.
+    /// Fails if the directory is not a member's data directory, or the name is invalid.
     pub(crate) fn open(
         data_dir: &Path,
         wal_dir: Option<&Path>,
@@ -32,34 +30,15 @@ impl KeyspacePaths {
         if !data_dir.join(IDENTITY_NAME).is_file() {
             return Err(InspectError::NoMember(data_dir.to_path_buf()));
         }
-        if keyspace != DEFAULT_KEYSPACE {
-            let default = KeyspacePaths::open(data_dir, wal_dir, DEFAULT_KEYSPACE)?;
-            if let Some(group) = hosted::group_of(keyspace, &default)? {
-                let files = HostedFiles::new(data_dir, wal_dir.unwrap_or(data_dir));
-                let wal = files.wal_directory(hosted::host_of(group, &files));
-                let wal_name = wal.file_name().unwrap_or_default().display().to_string();
-                let page_file = files.page_file(group);
-                return Ok(KeyspacePaths {
-                    group: GroupId(group.group()),
-                    page_file,
-                    wal_name,
-                    wal,
-                });
-            }
-        }
-        // The other keyspaces' group IDs depend only on their names, so any cluster ID will do.
+        // These keyspaces' group IDs depend only on their names, so any cluster ID will do.
         let group = match keyspace {
             DEFAULT_KEYSPACE => Keyspace::default_of(0).group,
             name if is_valid_name(name) => Keyspace::named(name, 0).group,
             name => return Err(InspectError::NoKeyspace(name.to_owned())),
         };
-        let wal_name = wal_name(keyspace);
-        let wal = wal_dir.unwrap_or(data_dir).join(&wal_name);
+        let wal = wal_dir.unwrap_or(data_dir).join(wal_name(keyspace));
         let page_file = data_dir.join(page_file_name(keyspace));
-        if keyspace != DEFAULT_KEYSPACE && !wal.is_dir() && !page_file.is_file() {
-            return Err(InspectError::NoKeyspace(keyspace.to_owned()));
-        }
-        Ok(KeyspacePaths { group: GroupId(group), page_file, wal_name, wal })
+        Ok(KeyspacePaths { group: GroupId(group), page_file, wal })
     }
 
     /// Returns the keyspace's Raft group.
@@ -75,6 +54,6 @@ impl KeyspacePaths {
     /// Returns the name and path of the WAL directory. It may not exist if the first start was
     /// interrupted.
     pub(crate) fn wal(&self) -> Option<(&str, &Path)> {
-        self.wal.is_dir().then_some((self.wal_name.as_str(), self.wal.as_path()))
+        self.wal.is_dir().then_some((self.wal.file_name()?.to_str()?, self.wal.as_path()))
     }
 }

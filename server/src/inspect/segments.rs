@@ -18,6 +18,7 @@ use indicatif::ProgressBar;
 use super::READ_ATTEMPTS_MAX;
 use crate::ctl::progress;
 use crate::segment_files::SegmentFiles;
+use crate::wal_base::is_begun;
 
 /// Read-only access to the segment files of one WAL.
 #[derive(Debug)]
@@ -30,9 +31,9 @@ impl Segments {
         Segments { files: SegmentFiles::new(path) }
     }
 
-    /// Whether the WAL has no segments.
-    pub(super) fn is_empty(&self) -> bool {
-        self.files.segments().is_empty()
+    /// Whether the WAL has been created, and has not had a segment yet.
+    pub(super) fn is_new(&self) -> bool {
+        self.files.segments().is_empty() && is_begun(self.files.directory()).unwrap_or(false)
     }
 
     /// Recovers the WAL's contents, and repeats that to confirm any corruption.

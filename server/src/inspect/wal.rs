@@ -1,27 +1,34 @@
 //! `corestone inspect wal`: prints the segments, Raft groups and corruption that recovery finds in
-//! a WAL.
+//! a member's WALs.
 
 use std::io::{self, Write};
+use std::path::Path;
 
 use engine::wal::position::GroupId;
 use engine::wal::recovered::{RecoverError, Recovered, RecoveredGroup};
 
-use super::paths::KeyspacePaths;
+use super::group::Group;
 use super::segments::{Segments, corrupt_gaps, is_corrupt, is_truncated};
 use super::{InspectError, Verdict};
 
+/// Prints one WAL. `groups` gives the groups their names.
 pub(super) fn inspect(
-    paths: &KeyspacePaths,
+    path: &Path,
+    groups: &[Group],
     out: &mut impl Write,
 ) -> Result<Verdict, InspectError> {
-    let Some((name, path)) = paths.wal() else { return Ok(Verdict::Intact) };
+    let name = &path.file_name().unwrap_or_default().to_string_lossy();
+    if !path.is_dir() {
+        writeln!(out, "{name}: MISSING: if the member runs with --wal-dir, pass the same flag")?;
+        return Ok(Verdict::Corrupt);
+    }
     let segments = Segments::new(path);
     match segments.recover() {
         Ok(recovered) => {
-            show(name, &recovered, out)?;
+            show(name, &recovered, groups, out)?;
             Ok(Verdict::corrupt_if(is_corrupt(&recovered)))
         }
-        Err(RecoverError::NoFrames) if segments.is_empty() => {
+        Err(RecoverError::NoFrames) if segments.is_new() => {
             writeln!(out, "{name}: no segments yet")?;
             Ok(Verdict::Intact)
         }
@@ -32,7 +39,12 @@ pub(super) fn inspect(
     }
 }
 
-fn show(name: &str, recovered: &Recovered, out: &mut impl Write) -> io::Result<()> {
+fn show(
+    name: &str,
+    recovered: &Recovered,
+    groups: &[Group],
+    out: &mut impl Write,
+) -> io::Result<()> {
     let Recovered { log_id, run, end, frames, records, .. } = recovered;
     writeln!(out, "{name}: log {:016x}, run {}, ends at {end}", log_id.0, run.0)?;
     writeln!(out, "  {frames} intact frames with {records} records")?;
@@ -42,7 +54,8 @@ fn show(name: &str, recovered: &Recovered, out: &mut impl Write) -> io::Result<(
         writeln!(out, "  segment {}: {} bytes{size_problem}", file.id.0, file.size_bytes)?;
     }
     for (id, group) in &recovered.groups {
-        show_group(*id, group, out)?;
+        let name = groups.iter().find(|it| it.paths.group == *id).map(Group::name);
+        show_group(*id, name.as_deref().unwrap_or("(dropped)"), group, out)?;
     }
     for (key, value) in &recovered.metadata {
         writeln!(out, "  note {key}: {} bytes", value.len())?;
@@ -61,13 +74,18 @@ fn show(name: &str, recovered: &Recovered, out: &mut impl Write) -> io::Result<(
     Ok(())
 }
 
-fn show_group(id: GroupId, group: &RecoveredGroup, out: &mut impl Write) -> io::Result<()> {
+fn show_group(
+    id: GroupId,
+    name: &str,
+    group: &RecoveredGroup,
+    out: &mut impl Write,
+) -> io::Result<()> {
     let state = &group.state;
     let hard_state = &state.hard_state;
     writeln!(
         out,
         "  group {}: term {}, vote {:x}, commit {}, checkpoint {} of term {}, last entry {} of \
-         term {}",
+         term {}, keyspace {name}",
         id.0,
         hard_state.term,
         hard_state.vote,

@@ -24,7 +24,7 @@ fn a_sharded_keyspace_is_restored_into_a_running_cluster() {
     backup.stop();
 
     let note = archive.try_restore(&["--latest"]).1.succeeds().stderr;
-    assert!(note.contains("holds keyspace default alone, and the archive has 1 more"), "{note}");
+    assert!(note.contains("keyspace default alone, and leaves out users;"), "{note}");
     let directory = archive.save("users", &["--keyspace=users", &moment]);
     ctl(&member, &format!("keyspace restore copy {}", directory.display()));
     assert_eq!(states("copy"), expected);

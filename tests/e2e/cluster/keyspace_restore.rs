@@ -170,7 +170,7 @@ fn a_sharded_keyspace_is_saved_restored_and_salvaged() {
     succeeded(&salvage.arg(&data).arg("salvaged.db").output().unwrap());
     assert_eq!(shell.summary("salvaged.db"), shell.summary("shards/shard-1.db"));
     assert!(succeeded(&offline("inspect log --keyspace split/2")).0.contains("\"index\":1,"));
-    let unnamed = String::from_utf8(offline("inspect pages --keyspace copy").stderr).unwrap();
+    let unnamed = String::from_utf8(offline("inspect log --keyspace copy").stderr).unwrap();
     assert!(unnamed.contains("from copy/0 to copy/2"), "{unnamed}");
 }
 

@@ -7,10 +7,13 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
+mod compare;
 mod corruption;
 mod files;
+mod keyspaces;
 mod log;
 mod salvage;
+mod shell;
 
 use std::path::Path;
 use std::process::Command;

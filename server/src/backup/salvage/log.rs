@@ -57,7 +57,9 @@ impl Log {
             Err(_) if has_read_errors => return Log::unknown("the WAL cannot be read".into()),
             Err(error) => return Log::unknown(error.to_string()),
         };
-        let group = recovered.groups.remove(&group).unwrap_or_default();
+        let Some(group) = recovered.groups.remove(&group) else {
+            return Log::unknown("no WAL has the keyspace's log".into());
+        };
         let truncation_risk = source.truncation_risk(&recovered).or_else(|| {
             let reason = "a WAL frame is unreadable, and so is the list of its contents";
             group.state.is_corrupt.then(|| reason.to_owned())

@@ -10,6 +10,7 @@
 //! - The member's files are opened read-only.
 //! - The log is applied without gaps, so every value in the backup is one that the member held.
 //! - Everything that is missing from the backup is reported as a loss.
+//! - Unless `--keyspace` is given, the keyspaces that the backup leaves out are named.
 
 mod log;
 mod output;
@@ -28,14 +29,15 @@ use engine::salvage::{Losses, Rebuild};
 use log::Log;
 use output::Output;
 use report::Report;
-use source::Source;
+use source::Checkpoints;
 
-use super::SnapshotError;
 use super::new_store::NewStore;
+use super::{PartDirectory, SnapshotError};
 use crate::ctl::progress;
 use crate::data_directory::DEFAULT_KEYSPACE;
 use crate::driver::pages::page_file::PageFileMap;
-use crate::inspect::{CopiedPages, PageReader};
+use crate::inspect::{CopiedPages, Group, Inventory, PageReader, lock_stopped};
+use crate::safe_text::shell_word;
 
 /// Exit code: the backup was written, but data is missing from it.
 const EXIT_LOSSES: u8 = 1;
@@ -46,14 +48,14 @@ pub(super) const EXIT_NO_BACKUP: u8 = 2;
 pub(super) struct SalvageArguments {
     /// The data directory of a stopped member; it is not modified
     data_dir: PathBuf,
-    /// The backup file to write; it must not exist yet
+    /// The backup file to write, or the directory for a sharded keyspace; it must not exist yet
     file: PathBuf,
     /// The WAL directory, if the member was started with --wal-dir
     #[arg(long)]
     wal_dir: Option<PathBuf>,
-    /// The keyspace to save: NAME, NAME/SHARD, or the ID of a page file in groups/
-    #[arg(long, default_value = DEFAULT_KEYSPACE)]
-    keyspace: String,
+    /// The keyspace to save: NAME, NAME/SHARD, or the ID of a page file in groups/ [default: default]
+    #[arg(long)]
+    keyspace: Option<String>,
 }
 
 /// Why an attempt to reconstruct the member's state failed.
@@ -128,9 +130,8 @@ impl WorkingStore for NewStore {
 pub(super) fn run(arguments: &SalvageArguments) -> ExitCode {
     // If the output cannot be written, the exit code still reports the outcome.
     match salvage(arguments) {
-        Ok(report) => {
-            let _ = write!(io::stdout(), "{report}");
-            ExitCode::from(if report.has_losses() { EXIT_LOSSES } else { 0 })
+        Ok(reports) => {
+            ExitCode::from(if reports.iter().any(Report::has_losses) { EXIT_LOSSES } else { 0 })
         }
         Err(error) => {
             let _ = writeln!(io::stderr(), "Error: {error}");
@@ -139,23 +140,66 @@ pub(super) fn run(arguments: &SalvageArguments) -> ExitCode {
     }
 }
 
-fn salvage(arguments: &SalvageArguments) -> Result<Report, SnapshotError> {
-    let source = Source::open(arguments)?;
-    let directories = [Some(&*arguments.data_dir), arguments.wal_dir.as_deref()];
-    let output = Output::new(&arguments.file, directories.into_iter().flatten())?;
-    let log = Log::read(&source.paths);
+fn salvage(arguments: &SalvageArguments) -> Result<Vec<Report>, SnapshotError> {
+    let (data, wal) = (&*arguments.data_dir, arguments.wal_dir.as_deref());
+    let _lock = lock_stopped(data, wal)?;
+    let inventory = Inventory::read(data, wal)?;
+    let groups = inventory.select(arguments.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE))?;
+    let output = Output::new(&arguments.file, [data].into_iter().chain(wal))?;
+    let reports = match groups[..] {
+        [group] => salvage_group(group, &output).map(|report| vec![report]),
+        _ => salvage_shards(&groups, &output),
+    };
+    // If the output cannot be written, the exit code still reports the outcome.
+    let _ = reports.iter().flatten().try_for_each(|report| write!(io::stdout(), "{report}"));
+    if arguments.keyspace.is_none() {
+        let _ = name_others(&inventory, arguments, &mut io::stderr());
+    }
+    reports
+}
+
+/// Prints the command that saves each keyspace other than the default one.
+fn name_others(
+    inventory: &Inventory,
+    arguments: &SalvageArguments,
+    notes: &mut impl Write,
+) -> io::Result<()> {
+    let others = inventory.other_keyspaces();
+    if !others.is_empty() {
+        writeln!(notes, "Note: this covers only the default keyspace. Save the others with:")?;
+    }
+    let word = |path: &PathBuf| shell_word(&path.to_string_lossy());
+    let wal = arguments.wal_dir.as_ref().map(|wal| format!(" --wal-dir {}", word(wal)));
+    let (data, wal) = (word(&arguments.data_dir), wal.unwrap_or_default());
+    others.iter().try_for_each(|name| {
+        let file = word(&arguments.file);
+        writeln!(notes, "  corestone snapshot salvage --keyspace {name} {data} {file}.{name}{wal}")
+    })
+}
+
+fn salvage_shards(shards: &[&Group], output: &Output) -> Result<Vec<Report>, SnapshotError> {
+    let directory = PartDirectory::create(output.final_path()).map_err(|it| output.failed(&it))?;
+    let save = |group: &&Group| salvage_group(group, &output.of_shard(&directory, group.shard));
+    let reports = shards.iter().map(save).collect::<Result<_, _>>()?;
+    let Group { keyspace, options, .. } = shards[0];
+    directory.commit(keyspace, options.shards).map_err(|error| output.failed(&error))?;
+    Ok(reports)
+}
+
+fn salvage_group(group: &Group, output: &Output) -> Result<Report, SnapshotError> {
+    let log = Log::read(&group.paths);
     let mut report = Report::default();
-    let checkpoints = source.checkpoints(log.install(), &mut report)?;
+    let checkpoints = Checkpoints::read(group.paths.page_file(), log.install(), &mut report)?;
     let newest = checkpoints.newest_first().next();
     let end = log.end_after(newest.map_or(0, |(_, meta)| meta.applied_index));
     if end == 0 {
-        let directory = arguments.data_dir.display();
+        let name = group.name();
         return Err(SnapshotError::Usage(format!(
-            "nothing in {directory} can be salvaged: it has no readable checkpoint, and {}",
+            "nothing of keyspace {name} can be salvaged: it has no readable checkpoint, and {}",
             log.truncation_risk().unwrap_or("the log's first entry is not in the WAL")
         )));
     }
-    let salvage = Salvage { log: &log, output: &output };
+    let salvage = Salvage { log: &log, output };
     for start in checkpoints.newest_first().map(Some).chain([None]) {
         if log.end_after(start.map_or(0, |(_, meta)| meta.applied_index)) < end {
             continue;
@@ -239,7 +283,7 @@ impl Salvage<'_> {
             report.lose("the source's data: the standby's first snapshot was not complete".into());
         }
         report.add_losses(losses, engine.auth().is_enabled());
-        report.summarize(engine, self.output.path())?;
+        report.summarize(engine, self.output.final_path())?;
         self.output.write(&mut store)?;
         Ok(report)
     }

@@ -11,7 +11,7 @@ use engine::mvcc::budget::WorkBudget;
 use net::etcd::backup::Export;
 
 use super::{Failure, NewStore, SnapshotError, WorkingStore};
-use crate::backup::PartFile;
+use crate::backup::{PartDirectory, PartFile};
 use crate::ctl::progress;
 
 /// The amount of export work between two chances to release memory.
@@ -21,6 +21,8 @@ const STEP_WORK_UNITS: u32 = 4_096;
 #[derive(Debug)]
 pub(super) struct Output {
     path: PathBuf,
+    /// Where the backup is when the command has ended.
+    final_path: PathBuf,
 }
 
 impl Output {
@@ -42,11 +44,17 @@ impl Output {
             let member = member.display();
             return Err(refused(format!("the backup must be written outside of {member}")));
         }
-        Ok(Output { path: path.to_path_buf() })
+        Ok(Output { path: path.to_path_buf(), final_path: path.to_path_buf() })
     }
 
-    pub(super) fn path(&self) -> &Path {
-        &self.path
+    /// The destination of one shard's backup, in the directory that will become this one.
+    pub(super) fn of_shard(&self, directory: &PartDirectory, shard: u16) -> Output {
+        let path = directory.file_of(shard);
+        Output { final_path: self.path.join(path.file_name().unwrap_or_default()), path }
+    }
+
+    pub(super) fn final_path(&self) -> &Path {
+        &self.final_path
     }
 
     /// Creates an empty store in an unlinked file, which disappears when the process ends.
@@ -76,7 +84,7 @@ impl Output {
         Ok(file.commit().map_err(|error| self.failed(&error))?)
     }
 
-    fn failed(&self, error: &io::Error) -> SnapshotError {
+    pub(super) fn failed(&self, error: &io::Error) -> SnapshotError {
         SnapshotError::File(self.path.clone(), format!("the backup cannot be written: {error}"))
     }
 }
