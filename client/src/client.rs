@@ -251,11 +251,23 @@ impl Client {
         self.lease_grant_with(0, ttl_s).await
     }
 
-    /// Grants a lease with the given ID. If `id` is 0, the server chooses one.
+    /// Grants a lease with the given ID. If `id` is 0, a new one is chosen.
     ///
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn lease_grant_with(&self, id: i64, ttl_s: i64) -> Result<Response<Granted>, Error> {
+        if id == 0 && self.route.as_ref().is_some_and(|(router, _)| 1 < router.shard_count()) {
+            return crate::sharded::lease::grant_local(self, ttl_s).await;
+        }
+        self.request_lease(id, ttl_s).await
+    }
+
+    /// Grants a lease. If `id` is 0, the server chooses one.
+    pub(crate) async fn request_lease(
+        &self,
+        id: i64,
+        ttl_s: i64,
+    ) -> Result<Response<Granted>, Error> {
         let outcome = self.call(Request::LeaseGrant { id, ttl_s }).await;
         expect_response!(outcome, Answer::LeaseGrant { id, ttl_s } => Granted { id, ttl_s })
     }

@@ -1,11 +1,17 @@
 //! Leases that span the shards of a keyspace. Such a lease is one lease in each shard, all with the
 //! same ID. Each of them expires by itself, and deletes the keys of its own shard.
 //!
+//! A *local* lease is granted in one shard alone. A shard cannot say whether it has lost a lease or
+//! never had it, so the ID of a local lease has a mark, which any client can read.
+//!
 //! Invariants:
-//! - A lease counts as alive only while every shard has it.
+//! - A lease counts as alive only while every shard has it, unless it is local.
 //! - A grant that fails revokes only what it granted itself.
 
-use api::status::LEASE_NOT_FOUND;
+use std::hash::{BuildHasher, Hasher, RandomState};
+
+use api::Reject;
+use api::status::{LEASE_NOT_FOUND, from_reject};
 use api::wire::LeaseTimeToLive;
 use futures_util::future::{join_all, try_join_all};
 
@@ -14,6 +20,24 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::response::{Granted, Response};
 
+/// The upper bits of a local lease's ID. Clients of all releases must agree on them.
+const LOCAL_MARK: i64 = 0x10_ca11;
+/// The number of random bits below the mark.
+const LOCAL_RANDOM_BITS: u32 = 40;
+
+/// Grants a lease in one shard alone, under a new ID that says so.
+pub(crate) async fn grant_local(shard: &Client, ttl_s: i64) -> Result<Response<Granted>, Error> {
+    let taken = Error::from_status(&from_reject(Reject::LeaseExists));
+    loop {
+        let random = RandomState::new().build_hasher().finish() >> (u64::BITS - LOCAL_RANDOM_BITS);
+        let id = (LOCAL_MARK << LOCAL_RANDOM_BITS) | random as i64;
+        match shard.request_lease(id, ttl_s).await {
+            Err(error) if error == taken => {}
+            outcome => return outcome,
+        }
+    }
+}
+
 /// Grants the lease in the first shard, which chooses the ID or finds it taken, and then in the
 /// others.
 pub(super) async fn grant(
@@ -21,9 +45,9 @@ pub(super) async fn grant(
     id: i64,
     ttl_s: i64,
 ) -> Result<Response<Granted>, Error> {
-    let first = shards[0].lease_grant_with(id, ttl_s).await?;
+    let first = shards[0].request_lease(id, ttl_s).await?;
     let id = first.id;
-    let others = join_all(shards[1..].iter().map(|shard| shard.lease_grant_with(id, ttl_s))).await;
+    let others = join_all(shards[1..].iter().map(|shard| shard.request_lease(id, ttl_s))).await;
     let outcomes: Vec<_> = std::iter::once(Ok(first)).chain(others).collect();
     if outcomes.iter().any(Result::is_err) {
         let granted = shards.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
@@ -36,10 +60,7 @@ pub(super) async fn grant(
 /// Renews the lease in every shard that can be reached, even if another fails.
 pub(super) async fn keep_alive(shards: &[Client], id: i64) -> Result<Response<Granted>, Error> {
     let outcomes = join_all(shards.iter().map(|shard| shard.lease_keep_alive(id))).await;
-    let renewals = match outcomes.iter().flatten().find(|lease| lease.ttl_s <= 0) {
-        Some(lost) => vec![lost.clone()],
-        None => outcomes.into_iter().collect::<Result<_, _>>()?,
-    };
+    let renewals = deciding(id, outcomes, |lease| 0 < lease.ttl_s)?;
     Ok(shortest(renewals, |lease| lease.ttl_s))
 }
 
@@ -55,10 +76,11 @@ pub(super) async fn time_to_live(
     id: i64,
     with_keys: bool,
 ) -> Result<Response<LeaseTimeToLive>, Error> {
-    let mut parts = try_join_all(shards.iter().map(|shard| async move {
+    let outcomes = join_all(shards.iter().map(|shard| async move {
         if with_keys { shard.lease_keys(id).await } else { shard.lease_time_to_live(id).await }
     }))
-    .await?;
+    .await;
+    let mut parts = deciding(id, outcomes, |lease| 0 <= lease.ttl_s)?;
     let mut keys: Vec<_> = parts.iter_mut().flat_map(|part| part.body.keys.drain(..)).collect();
     keys.sort_unstable();
     let mut lease = shortest(parts, |lease| lease.ttl_s);
@@ -73,6 +95,25 @@ pub(super) async fn list(shards: &[Client]) -> Result<Response<Vec<i64>>, Error>
     ids.sort_unstable();
     ids.dedup();
     Ok(Response { body: ids, ..shortest(parts, |_| 0) })
+}
+
+/// Keeps the responses that decide whether a lease is alive. A shard that fails matters only if the
+/// others leave that open.
+fn deciding<T>(
+    id: i64,
+    outcomes: Vec<Result<Response<T>, Error>>,
+    is_held: impl Fn(&T) -> bool,
+) -> Result<Vec<Response<T>>, Error> {
+    let responses = || outcomes.iter().flatten();
+    let holders = responses().filter(|part| is_held(part)).count();
+    let is_local = id >> LOCAL_RANDOM_BITS == LOCAL_MARK && holders <= 1;
+    if is_local && holders == 1 {
+        Ok(outcomes.into_iter().flatten().filter(|part| is_held(part)).collect())
+    } else if !is_local && holders < responses().count() {
+        Ok(outcomes.into_iter().flatten().collect())
+    } else {
+        outcomes.into_iter().collect()
+    }
 }
 
 /// Picks the response with the shortest time to live. The revision and the term are cleared,

@@ -8,7 +8,7 @@
 //! - Revisions of different shards are never compared.
 
 mod cursor;
-mod lease;
+pub(crate) mod lease;
 mod merge;
 pub(crate) mod router;
 mod routes;
@@ -290,7 +290,8 @@ impl ShardedClient {
         lease::revoke(&self.shards, id).await
     }
 
-    /// Renews a lease once in every shard. If any shard no longer has it, `ttl_s` is 0.
+    /// Renews a lease once in every shard that it was granted in. If any of them no longer has it,
+    /// `ttl_s` is 0.
     ///
     /// # Errors
     /// See [`ShardedClient`](ShardedClient#errors).
@@ -311,7 +312,7 @@ impl ShardedClient {
         })
     }
 
-    /// Returns the shortest time that a lease has left in any shard.
+    /// Returns the shortest time that a lease has left in any shard that it was granted in.
     ///
     /// # Errors
     /// See [`ShardedClient`](ShardedClient#errors).

@@ -59,7 +59,7 @@ impl Router {
         Ok(router)
     }
 
-    pub(super) fn shard_count(&self) -> u16 {
+    pub(crate) fn shard_count(&self) -> u16 {
         self.tracker.moved.len() as u16
     }
 

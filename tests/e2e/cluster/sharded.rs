@@ -152,6 +152,36 @@ fn a_sharded_keyspace_matches_a_model_through_a_killed_leader() {
     });
 }
 
+/// With two shards, both leases are in exactly one shard, so counting cannot distinguish them.
+#[test]
+fn a_lease_of_one_shard_is_alive_and_one_that_a_shard_has_lost_is_not() {
+    let _guard = run_exclusively();
+    let cluster = Cluster::start(&corestone(), 1, &[]);
+    let options = Options { request_timeout: TIMEOUT, ..Options::new(endpoints(&cluster)) };
+    block_on(async {
+        let settings = KeyspaceOptions { shards: 2, ..KeyspaceOptions::default() };
+        let default = Client::connect_with(options.clone()).await.unwrap();
+        default.keyspace_create("jobs", settings).await.unwrap();
+        let options = options.in_keyspace("jobs");
+        let holder = ShardedClient::connect(options.clone()).await.unwrap();
+        let other = ShardedClient::connect(options).await.unwrap();
+        let is_alive = async |id| {
+            let left_s = other.lease_time_to_live(id).await.unwrap().ttl_s;
+            [0 <= left_s, 0 < other.lease_keep_alive(id).await.unwrap().ttl_s]
+        };
+        for shard in 0..2 {
+            let local = holder.shard(shard).lease_grant(600).await.unwrap().id;
+            let everywhere = holder.lease_grant(600).await.unwrap().id;
+            assert_eq!(is_alive(everywhere).await, [true; 2]);
+            holder.shard(1 - shard).lease_revoke(everywhere).await.unwrap();
+            assert_eq!(is_alive(everywhere).await, [false; 2]);
+            assert_eq!(is_alive(local).await, [true; 2]);
+            other.lease_revoke(local).await.unwrap();
+            assert_eq!(is_alive(local).await, [false; 2]);
+        }
+    });
+}
+
 /// Waits until a shard's requests go straight to its leader, and returns the leader.
 async fn until_direct(shard: &Client) -> u64 {
     loop {
@@ -199,6 +229,10 @@ fn ctl_administers_every_shard() {
     fails("user list", "shard 1: its response differs");
     prints("user add root:secret");
     fails("user add root:secret", "user name already exists");
+    prints("role add half --keyspace=jobs/2");
+    fails("role get half", "shard 2: its response differs");
+    prints("role delete half");
+    fails("role get half", "role name not found");
     prints("auth enable");
     for shard in 0..3 {
         fails(&format!("get a z --keyspace=jobs/{shard}"), "user name is empty");

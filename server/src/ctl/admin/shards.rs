@@ -75,16 +75,20 @@ impl Shards {
     }
 
     /// Asks every shard, and returns the first response. Fails unless `content` is the same in all.
+    /// A user or role counts as missing only if every shard lacks it.
     pub(super) async fn read<R: Message + Default + 'static, C: PartialEq>(
         &mut self,
         method: Method,
         request: impl Message + Clone + 'static,
         content: impl Fn(&R) -> C,
     ) -> Result<R, Failure> {
-        let mut first: Option<R> = None;
+        let content = |response: &Result<R, Failure>| response.as_ref().ok().map(&content);
+        let mut first: Option<Result<R, Failure>> = None;
         for (shard, client) in &mut self.clients {
-            let response = client.call(method, request.clone()).await;
-            let response = response.map_err(|failure| in_shard(*shard, failure))?;
+            let response = match client.call(method, request.clone()).await {
+                Err(failure) if !is_absent(&failure) => return Err(in_shard(*shard, failure)),
+                response => response,
+            };
             if first.as_ref().is_some_and(|first| content(first) != content(&response)) {
                 let message = "its response differs from shard 0's; repeat the last change, or \
                                examine each shard with --keyspace NAME/SHARD";
@@ -92,8 +96,12 @@ impl Shards {
             }
             first.get_or_insert(response);
         }
-        Ok(first.expect("a keyspace has at least one shard"))
+        first.expect("a keyspace has at least one shard")
     }
+}
+
+fn is_absent(failure: &Failure) -> bool {
+    [USER_NOT_FOUND, ROLE_NOT_FOUND].iter().any(|absent| failure.message == absent.message)
 }
 
 /// Whether a failure says that the change of this method has been made before.
