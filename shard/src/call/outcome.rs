@@ -228,6 +228,8 @@ pub enum Unavailable {
     PeerUrlExists,
     /// The cluster has the maximum number of members.
     TooManyMembers,
+    /// No member advertises a URL that chooses the keyspace as the client's connection does.
+    NoKeyspaceUrl,
     /// No member has this ID.
     MemberNotFound,
     /// A learner to be promoted has not caught up.

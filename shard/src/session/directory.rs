@@ -7,6 +7,7 @@
 //! - A keyspace counts as dropped only if the catalog is newer than its creation. The catalogs of a
 //!   member's cores may differ for a moment.
 
+use std::fmt;
 use std::sync::Arc;
 
 use api::keyspace::{GroupKey, HostedId, KeyspaceRecord};
@@ -50,25 +51,37 @@ const SHARDED: Status = Status::fixed(
      API promises; use corestone-client or `corestone ctl`, or name one shard as NAME/SHARD",
 );
 
+/// A host name of the form `NAME.keyspace.DOMAIN`.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyspaceHost {
+    pub keyspace: Box<str>,
+    pub domain: Box<str>,
+}
+
+impl fmt::Display for KeyspaceHost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{SERVER_NAME_LABEL}.{}", self.keyspace, self.domain)
+    }
+}
+
 /// What a connection's port and TLS server name say about its keyspace.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Binding {
-    /// The keyspace of requests that name none.
-    default: Option<Box<str>>,
+    /// The server name, if it chooses the keyspace of requests that name none.
+    host: Option<Box<KeyspaceHost>>,
     /// The keyspace that the port is dedicated to.
     port: Option<Box<str>>,
 }
 
 impl Binding {
     pub fn on_dedicated_port(&mut self, keyspace: &str) {
-        self.default.get_or_insert_with(|| keyspace.into());
         self.port = Some(keyspace.into());
     }
 
     /// `NAME.keyspace.DOMAIN` chooses a keyspace, unless it is one of the member's own host names.
     pub fn on_server_name(&mut self, server_name: &str, config: &Config) {
         let mut labels = server_name.splitn(3, '.');
-        let (Some(name), Some(SERVER_NAME_LABEL), Some(_)) =
+        let (Some(name), Some(SERVER_NAME_LABEL), Some(domain)) =
             (labels.next(), labels.next(), labels.next())
         else {
             return;
@@ -76,14 +89,24 @@ impl Binding {
         let urls = config.client_urls.iter().chain(&config.binary_urls);
         let mut urls = urls.filter_map(|url| Url::parse(url).ok());
         if !urls.any(|url| url.server_name().eq_ignore_ascii_case(server_name)) {
-            self.default = Some(name.into());
+            self.host =
+                Some(Box::new(KeyspaceHost { keyspace: name.into(), domain: domain.into() }));
         }
+    }
+
+    pub fn host(&self) -> Option<&KeyspaceHost> {
+        self.host.as_deref()
+    }
+
+    pub fn has_dedicated_port(&self) -> bool {
+        self.port.is_some()
     }
 
     /// The name that applies to a request, or `None` for the core's own keyspace.
     #[inline]
     pub fn name_for<'a>(&'a self, named: Option<&'a [u8]>) -> Option<&'a [u8]> {
-        named.or(self.default.as_deref().map(str::as_bytes))
+        let default = self.host().map(|host| &*host.keyspace).or(self.port.as_deref());
+        named.or(default.map(str::as_bytes))
     }
 }
 

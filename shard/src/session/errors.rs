@@ -36,6 +36,12 @@ const PREV_KV_LOST: Status = Status::fixed(
 const TOO_MANY_MEMBERS: Status =
     Status::fixed(Code::FailedPrecondition, "etcdserver: too many members in cluster");
 
+const NO_KEYSPACE_URL: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: no member advertises a URL that leads to this keyspace; keep your endpoints, or \
+     list the members at a URL from --advertise-client-urls",
+);
+
 const KEYSPACE_FAILED: Status = Status::fixed(
     Code::Unavailable,
     "corestone: this member cannot open the keyspace; see its log, and use another member",
@@ -152,6 +158,7 @@ pub(super) fn status_of(why: Unavailable) -> Status {
         Unavailable::TooManyLearners => status::TOO_MANY_LEARNERS,
         Unavailable::PeerUrlExists => status::PEER_URL_EXISTS,
         Unavailable::TooManyMembers => TOO_MANY_MEMBERS,
+        Unavailable::NoKeyspaceUrl => NO_KEYSPACE_URL,
         Unavailable::MemberNotFound => status::MEMBER_NOT_FOUND,
         Unavailable::LearnerNotReady => status::LEARNER_NOT_READY,
         Unavailable::Learner => status::NOT_SUPPORTED_FOR_LEARNER,

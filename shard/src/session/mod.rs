@@ -9,6 +9,7 @@
 //! - A connection's unsent output is bounded, and a client that does not read it gets backpressure.
 //! - The replica is notified when a session closes, so no watch outlives its stream.
 
+mod addresses;
 mod admission;
 mod binary;
 mod by_connection;
@@ -327,6 +328,7 @@ impl SessionLayer {
         let connection = response.origin.connection;
         let Some(session) = self.sessions.get_mut(&connection) else { return };
         self.context.raft_term = response.raft_term;
+        addresses::adapt(response, &session.client, &self.context.directory);
         match &mut session.codec {
             Codec::Unknown(_) | Codec::Refused(_) => {
                 unreachable!("a session without a protocol makes no calls")

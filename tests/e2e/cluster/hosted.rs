@@ -167,6 +167,30 @@ fn members_restart_with_other_numbers_of_cores_under_load() {
     assert!(refusal.contains("the log of this member is missing"), "{refusal}");
 }
 
+#[test]
+fn the_port_of_a_keyspace_lists_no_url_of_a_member_without_such_a_port() {
+    let _guard = run_exclusively();
+    let mut cluster = Cluster::start(&corestone(), 3, &["--cores=2"]);
+    ctl(cluster.member(0), "keyspace create events");
+    for number in [0, 1] {
+        cluster.member(number).terminate();
+        cluster.member(number).add_keyspace(NAME);
+        cluster.member(number).restart();
+    }
+    // A member serves a keyspace once it has published its URLs there.
+    for member in cluster.members() {
+        ctl(member, "--keyspace events get key");
+    }
+    let urls = keyspace_urls(&cluster, &[0, 1]);
+    let listed = retry_rpc(&urls[0], "Cluster.MemberList", "linearizable: true");
+    assert_eq!(list(&listed, "members").len(), 3);
+    let listed = format!("{listed:?}");
+    assert!(urls.iter().all(|url| listed.contains(url)), "{listed}");
+    assert!(ALL.iter().all(|it| !listed.contains(&cluster.client_url(*it))), "{listed}");
+    let by_name = ctl(cluster.member(0), "--keyspace events member list");
+    assert!(by_name.contains(&cluster.client_url(2)), "{by_name}");
+}
+
 /// The flag would make a fixed keyspace on each of these members, if the name were not in the catalog.
 #[test]
 fn a_keyspace_with_a_port_follows_the_members_and_is_forced_with_them() {

@@ -10,6 +10,7 @@ use std::process::{Command, Output, Stdio};
 
 use ::tests::process::{Member, Program, corestone_binary};
 use rcgen::ExtendedKeyUsagePurpose;
+use serde_json::json;
 
 use crate::TIMEOUT;
 use crate::ca::CertificateAuthority;
@@ -17,6 +18,8 @@ use crate::etcdctl::etcdctl_binary;
 
 /// The hosts of two keyspaces on different cores, of a sharded one, and of the default keyspace.
 const HOSTS: [&str; 4] = ["a.keyspace.test", "b.keyspace.test", "wide.keyspace.test", "a.test"];
+/// A host that names the default keyspace, and one that names a keyspace at one member.
+const OTHER_HOSTS: [&str; 2] = ["default.keyspace.test", "a.keyspace.a.test"];
 
 pub fn check(program: &Program) {
     let Some(tool) = etcdctl_binary("3.7") else {
@@ -24,7 +27,7 @@ pub fn check(program: &Program) {
     };
     let ca = CertificateAuthority::new();
     let purposes = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    ca.sign_for_hosts("server", purposes, &["*.keyspace.test", "a.test"]);
+    ca.sign_for_hosts("server", purposes, &["*.keyspace.test", "*.keyspace.a.test", "a.test"]);
     let mut member = Member::unstarted(program, &[]);
     let urls = format!("{},unixs://{}", member.client_url(), ca.path("socket").display());
     member.add_flag(&format!("--listen-client-urls={urls}"));
@@ -33,7 +36,7 @@ pub fn check(program: &Program) {
     member.add_flag("--cores=2");
     member.spawn();
     member.wait_until_ready().unwrap();
-    for host in HOSTS {
+    for host in HOSTS.into_iter().chain(OTHER_HOSTS) {
         std::os::unix::fs::symlink(ca.path("socket"), ca.path(&format!("{host}:1"))).unwrap();
     }
     let etcdctl = |host: &str, arguments: &[&str]| {
@@ -70,6 +73,30 @@ pub fn check(program: &Program) {
     let unknown = &api::status::KEYSPACE_NOT_FOUND.message;
     assert_failed(watch.wait_with_output().unwrap(), unknown);
     assert_failed(run(b, &["get", "k"]), unknown);
+    check_member_urls(&mut member, run);
+}
+
+/// The URLs that a client is given have the host name that chose its keyspace.
+fn check_member_urls(member: &mut Member, run: impl Fn(&str, &[&str]) -> Output) {
+    assert_failed(run(HOSTS[0], &["member", "list"]), "no member advertises a URL");
+    member.terminate();
+    member.add_flag("--advertise-client-urls=http://a.test:1,https://a.test:2");
+    member.restart();
+    let first_member = |host: &str, arguments: &[&str]| {
+        let json = printed(run(host, &[&["member", "--write-out=json"], arguments].concat()));
+        serde_json::from_str::<serde_json::Value>(&json).unwrap()["members"][0].take()
+    };
+    for host in [HOSTS[0], OTHER_HOSTS[0], OTHER_HOSTS[1]] {
+        assert_eq!(
+            first_member(host, &["list"])["clientURLs"],
+            json!([format!("https://{host}:2")])
+        );
+    }
+    let listed = first_member("a.test", &["list"]);
+    assert_eq!(listed["clientURLs"], json!(["http://a.test:1", "https://a.test:2"]));
+    let id = format!("{:x}", listed["ID"].as_u64().unwrap());
+    let updated = first_member(OTHER_HOSTS[0], &["update", &id, "--peer-urls", &member.peer_url()]);
+    assert_eq!(updated["clientURLs"], json!(["https://default.keyspace.test:2"]));
 }
 
 fn keyspace_command(member: &Member, arguments: &[&str]) {
