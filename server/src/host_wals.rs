@@ -16,7 +16,6 @@ use api::keyspace::HostedId;
 use serde_json::json;
 use shard::RecoveredWal;
 use shard::config::Config;
-use shard::effect::SegmentOrigin;
 use shard::relocation::{HostWals, Task, WalStep, WalUpdate};
 
 use crate::data_directory::hosted::HostedFiles;
@@ -164,11 +163,7 @@ fn perform(update: WalUpdate, mut segments: SegmentWorker) -> Result<(), Fault> 
     let mut current = None;
     for step in update {
         match step {
-            WalStep::Create(file) => {
-                let (segment, size_bytes, origin) =
-                    (file.id, file.size_bytes, SegmentOrigin::Fresh);
-                current = segments.work(SegmentJob::Prepare { segment, size_bytes, origin })?;
-            }
+            WalStep::Create(file) => current = Some(segments.create(file)?),
             WalStep::Write(write) => {
                 let ready = current.as_ref().filter(|ready| ready.segment == write.segment);
                 ready.expect("a write goes to the newest segment").open.write_and_sync(&write)?;

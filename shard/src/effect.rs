@@ -41,6 +41,17 @@ pub enum SegmentOrigin {
     Recycled(SegmentId),
 }
 
+/// How much a WAL needs a segment, which decides the disk space that it may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SegmentNeed {
+    /// A smaller segment would do. This one is refused unless the disk has plenty of space.
+    Optional,
+    /// The WAL will need it when the current segment is full.
+    Ahead,
+    /// Records are waiting for it.
+    Urgent,
+}
+
 /// Identifies a `PageRead` in its completion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadId {
@@ -158,7 +169,7 @@ pub enum Effect {
     /// process.
     WalWrite(WalWrite),
     /// Create a segment file with every byte written, then sync it and its directory entry.
-    /// Completed by `WalSegmentReady`.
+    /// Completed by `WalSegmentReady` or `WalSegmentRefused`.
     WalSegmentPrepare {
         /// The new segment.
         segment: SegmentId,
@@ -166,6 +177,8 @@ pub enum Effect {
         size_bytes: u64,
         /// How the file is obtained.
         origin: SegmentOrigin,
+        /// Which disk space it may take.
+        need: SegmentNeed,
     },
     /// Delete the file of a released segment.
     WalSegmentDelete {

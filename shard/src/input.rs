@@ -134,6 +134,7 @@ impl Input {
             self,
             Input::WalSynced { .. }
                 | Input::WalSegmentReady { .. }
+                | Input::WalSegmentRefused
                 | Input::PageFetched { .. }
                 | Input::PageRead { .. }
                 | Input::PagesFaulted { .. }
@@ -242,6 +243,9 @@ pub enum Input {
         /// The segment.
         segment: SegmentId,
     },
+    /// The disk lacks the space for the segment that was requested. A file that was to be recycled
+    /// for it has been deleted.
+    WalSegmentRefused,
     /// A `PageFetch` has ended.
     PageFetched {
         /// The number of the first page.

@@ -395,11 +395,17 @@ impl<M: PageMap> Shard<M> {
                     wal.release(fx);
                 }
                 (Input::WalSegmentReady { segment }, _) => wal.on_segment_ready(*segment),
+                (Input::WalSegmentRefused, _) => wal.on_segment_refused(now_us, fx),
                 (Input::PagesFaulted { count }, Some(hosted)) => {
                     hosted.on_pages_faulted();
                     metrics.add(Scalar::PageFaults, if local.is_none() { *count } else { 0 });
                 }
-                (Input::DiskSpaceLow { is_low }, Some(hosted)) => hosted.on_disk_space(*is_low),
+                (Input::DiskSpaceLow { is_low }, hosted) => {
+                    wal.on_disk_space(*is_low);
+                    if let Some(hosted) = hosted {
+                        hosted.on_disk_space(*is_low);
+                    }
+                }
                 (input, _) if !input.is_disk_event() => return true,
                 _ => {}
             }
@@ -408,7 +414,7 @@ impl<M: PageMap> Shard<M> {
                 Input::WalSynced { .. } => {
                     log.on_synced(wal).into_iter().for_each(|number| replica.on_persisted(number));
                 }
-                Input::WalSegmentReady { .. } => {}
+                Input::WalSegmentReady { .. } | Input::WalSegmentRefused => {}
                 Input::PageFetched { .. } | Input::PageRead { .. } | Input::PagesFaulted { .. } => {
                     replica.on_read_input(input, now_us, metrics);
                 }
@@ -569,6 +575,7 @@ impl<M: PageMap> Shard<M> {
             }
             Input::WalSynced { .. }
             | Input::WalSegmentReady { .. }
+            | Input::WalSegmentRefused
             | Input::PageFetched { .. }
             | Input::PageRead { .. }
             | Input::PagesFaulted { .. }

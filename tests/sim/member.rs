@@ -567,7 +567,7 @@ impl SimMember {
                 self.disk_ops.push(DiskOp::WalWrite);
                 self.unsynced.push(write);
             }
-            Effect::WalSegmentPrepare { segment, size_bytes, origin } => {
+            Effect::WalSegmentPrepare { segment, size_bytes, origin, .. } => {
                 match origin {
                     SegmentOrigin::Fresh => self.storage.wal.prepare(segment, size_bytes),
                     SegmentOrigin::Recycled(old) => self.storage.wal.recycle(old, segment),

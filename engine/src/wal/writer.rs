@@ -71,9 +71,9 @@ pub struct Start {
 /// Sizes of segments. The default is what a server uses; entries must be smaller than a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentSizes {
-    /// The size of a run's first segment.
+    /// The size of a run's first segment, and of later ones while disk space is short.
     pub first_bytes: u64,
-    /// The size of every later segment.
+    /// The size of every other segment.
     pub other_bytes: u64,
 }
 
@@ -356,6 +356,34 @@ impl Writer {
         self.next.is_ready = true;
     }
 
+    /// The sizes that a segment may have.
+    pub fn sizes(&self) -> SegmentSizes {
+        self.sizes
+    }
+
+    /// The next segment, if it is ready.
+    pub fn ready_segment(&self) -> Option<SegmentFile> {
+        self.next.is_ready.then_some(self.next.file)
+    }
+
+    /// Gives the next segment one of the two sizes. Its file must then be prepared, even if it was
+    /// ready before.
+    pub fn resize_next(&mut self, size_bytes: u64) {
+        assert!([self.sizes.first_bytes, self.sizes.other_bytes].contains(&size_bytes));
+        self.next = Next { file: SegmentFile { size_bytes, ..self.next.file }, is_ready: false };
+    }
+
+    /// Whether nothing more can be written without the next segment.
+    pub fn needs_segment(&self) -> bool {
+        !self.is_empty() && !self.has_space(self.next_frame_bytes())
+    }
+
+    /// Whether the next frame does not fit although the current segment holds only its head.
+    pub fn needs_larger_segment(&self) -> bool {
+        self.needs_segment()
+            && self.current.is_some_and(|it| it.offset_bytes == it.head_end.offset_bytes())
+    }
+
     /// Finishes the next frame and returns its write, if there is one. If the frame does not fit in
     /// the current segment, this returns the next segment's head first, or `None` while that
     /// segment is not ready.
@@ -363,11 +391,7 @@ impl Writer {
         if self.is_empty() {
             return None;
         }
-        let size = match self.queue.front() {
-            Some(frame) => frame.frame_size_bytes(),
-            None => self.filling.frame_size_bytes(),
-        };
-        if !self.has_space(size) {
+        if !self.has_space(self.next_frame_bytes()) {
             let is_begun = |current: &Current| {
                 current.file.size_bytes == self.sizes.other_bytes
                     && current.offset_bytes == current.head_end.offset_bytes()
@@ -532,6 +556,10 @@ impl Writer {
 
     fn take_buffer(&mut self) -> WalBuffer {
         self.spare.pop().unwrap_or_default()
+    }
+
+    fn next_frame_bytes(&self) -> usize {
+        self.queue.front().unwrap_or(&self.filling).frame_size_bytes()
     }
 
     fn has_space(&self, size: usize) -> bool {

@@ -15,7 +15,6 @@ use engine::wal::record::{EntryId, HardState};
 use engine::wal::writer::{Start, Writer};
 use shard::DEFAULT_GROUP;
 use shard::config::{InitialMember, MemberOrigin};
-use shard::effect::SegmentOrigin;
 
 use super::contents::Contents;
 use super::destination::{Destination, system};
@@ -26,8 +25,7 @@ use crate::bootstrap;
 use crate::config::Settings;
 use crate::ctl::progress;
 use crate::data_directory::{DEFAULT_KEYSPACE, random_u64};
-use crate::driver::wal::files::{SegmentJob, WalDirectory};
-use crate::driver::workers::thread::Worker;
+use crate::driver::wal::files::WalDirectory;
 use crate::error::Fault;
 use crate::identity::Identity;
 use crate::machine::Cpus;
@@ -150,9 +148,7 @@ fn write_initial_wal(path: &Path, last: Option<EntryId>, term: u64) -> Result<()
     let log_id = LogId(random_u64().map_err(system("read /dev/urandom"))?);
     let mut writer = Writer::new(Start::fresh(log_id, RunNumber(1)));
     let wanted = writer.wants_segment().expect("a new log has no segment");
-    let (segment, size_bytes) = (wanted.id, wanted.size_bytes);
-    let job = SegmentJob::Prepare { segment, size_bytes, origin: SegmentOrigin::Fresh };
-    let ready = directory.worker(None).work(job)?.expect("a Prepare job returns a segment");
+    let (segment, ready) = (wanted.id, directory.worker(None).create(wanted)?);
     writer.segment_ready(segment);
     let group = GroupId(DEFAULT_GROUP);
     let (term, commit) = (term.clamp(TERM, TERM_MAX), last.map_or(0, |last| last.index));

@@ -19,7 +19,7 @@ use server::driver::waker::Waker;
 use server::driver::wal::faults::WalFaults;
 use server::driver::wal::files::WalDirectory;
 use server::error::Fault;
-use shard::effect::{Effect, Effects, SegmentOrigin};
+use shard::effect::{Effect, Effects, SegmentNeed, SegmentOrigin};
 use shard::input::Input;
 
 use super::running::{Driver, Running, TIMEOUT, serve_and_stop};
@@ -52,6 +52,7 @@ fn wal_writes_complete_in_order(driver: Driver) {
                     segment: SegmentId(1),
                     size_bytes: 1 << 20,
                     origin: SegmentOrigin::Fresh,
+                    need: SegmentNeed::Urgent,
                 });
             }
             for input in inputs.drain(..) {
@@ -71,6 +72,7 @@ fn wal_writes_complete_in_order(driver: Driver) {
                                 segment: SegmentId(2),
                                 size_bytes: 2 << 20,
                                 origin: SegmentOrigin::Recycled(SegmentId(1)),
+                                need: SegmentNeed::Urgent,
                             });
                         }
                         if synced.len() == 9 {
@@ -114,6 +116,7 @@ fn sends_do_not_wait_for_the_wal_write(driver: Driver) {
                     segment: SegmentId(1),
                     size_bytes: 2 << 20,
                     origin: SegmentOrigin::Fresh,
+                    need: SegmentNeed::Urgent,
                 });
             }
             serve_and_stop(&mut is_first, inputs, effects);
@@ -221,6 +224,7 @@ fn a_stop_waits_for_io_in_flight(driver: Driver) {
                     segment: SegmentId(1),
                     size_bytes: 1 << 20,
                     origin: SegmentOrigin::Fresh,
+                    need: SegmentNeed::Urgent,
                 });
             }
             for input in inputs.drain(..) {
@@ -264,6 +268,7 @@ fn writer(
                 segment: SegmentId(1),
                 size_bytes: 1 << 20,
                 origin: SegmentOrigin::Fresh,
+                need: SegmentNeed::Urgent,
             });
         }
         serve_and_stop(&mut is_first, inputs, effects);

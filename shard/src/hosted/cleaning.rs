@@ -10,7 +10,7 @@
 
 use crate::wal::ShardWal;
 
-/// A WAL of up to this many segments is left as it is.
+/// A WAL of up to this many segments is left as it is, unless disk space is short.
 const SEGMENTS_KEPT: usize = 3;
 /// The size of a batch, which clients' writes wait for.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
@@ -27,7 +27,8 @@ pub(super) struct Cleaning {
 impl Cleaning {
     #[inline]
     pub fn is_due(&self, wal: &ShardWal, now_us: u64) -> bool {
-        SEGMENTS_KEPT < wal.needed_segments()
+        let kept = if wal.is_space_short() { 1 } else { SEGMENTS_KEPT };
+        kept < wal.needed_segments()
             && self.next_us <= now_us
             && self.frame <= wal.frames().0
             && wal.is_run_durable()

@@ -638,7 +638,7 @@ impl<M: PageMap> HostedGroups<M> {
         let replicas =
             self.running.iter().map(|it| &it.replica).chain(own.as_ref().map(|it| &*it.0));
         let needed_bytes = replicas.map(Replica::log_size_bytes).sum();
-        let segment_bytes = self.config.storage.wal_segment_sizes.other_bytes;
+        let segment_bytes = wal.segment_bytes();
         let (is_worthwhile, mut written_bytes) =
             (Cleaning::is_worthwhile(wal, segment_bytes, needed_bytes), 0);
         for (group, first, last) in if is_worthwhile { wal.held_by_oldest() } else { Vec::new() } {

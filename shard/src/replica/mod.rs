@@ -429,8 +429,7 @@ impl<M: PageMap> Replica<M> {
             self.compaction.sample_revision(cx);
             if cx.is_settled_leader() {
                 self.compaction.run(cx, proposals, self.pins.oldest(), fx);
-                let is_disk_full = self.writes.quota.is_disk_full();
-                self.schedule.run(cx, &mut self.checkpoints, proposals, is_disk_full, wal);
+                self.schedule.run(cx, &mut self.checkpoints, proposals, wal);
             }
         }
         repair::scrub::run(&mut self.cx, metrics, fx);

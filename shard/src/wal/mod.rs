@@ -119,7 +119,7 @@ impl ShardWal {
         if !self.is_started {
             return;
         }
-        self.segments.prepare(&self.writer, fx);
+        self.segments.prepare(&mut self.writer, now_us, fx);
         if self.pending_since_us.is_none() && !self.writer.is_empty() {
             self.pending_since_us = Some(now_us);
         }
@@ -137,7 +137,7 @@ impl ShardWal {
         self.in_flight =
             Some(InFlightWrite { end: write.end, started_us: now_us, since_us, frames });
         fx.push(Effect::WalWrite(write));
-        self.segments.prepare(&self.writer, fx);
+        self.segments.prepare(&mut self.writer, now_us, fx);
     }
 
     fn next_write(&mut self, now_us: u64, fx: &mut Effects) -> Option<WalWrite> {
@@ -200,9 +200,29 @@ impl ShardWal {
         self.writer.is_half_full()
     }
 
-    /// Whether proposals must wait until a write completes or a segment is released.
+    /// Whether proposals must wait until a write completes or a segment is available.
     pub fn is_full(&self) -> bool {
-        self.writer.is_full()
+        self.writer.is_full() || self.segments.is_stalled()
+    }
+
+    /// Whether the disk has too little space for large segments.
+    pub fn is_space_short(&self) -> bool {
+        self.segments.is_space_short()
+    }
+
+    /// The size that new segments usually have now.
+    pub fn segment_bytes(&self) -> u64 {
+        self.segments.size_bytes()
+    }
+
+    /// The disk has become full, or has space again.
+    pub fn on_disk_space(&mut self, is_low: bool) {
+        self.segments.on_disk_space(is_low);
+    }
+
+    /// The disk lacks the space for the segment that was requested.
+    pub fn on_segment_refused(&mut self, now_us: u64, fx: &mut Effects) {
+        self.segments.on_refused(now_us, fx);
     }
 
     /// Handles a segment file that the driver has finished preparing.

@@ -1,18 +1,20 @@
-//! Tests a three-member cluster in which one member's disk fills up. That member must raise etcd's
-//! NOSPACE alarm and keep running. Writes resume once there is disk space and an operator disarms
-//! the alarm.
+//! Tests members whose disk fills up, in a cluster and with many cores. Such a member must raise
+//! etcd's NOSPACE alarm and keep running. Writes resume once there is disk space and an operator
+//! disarms the alarm.
 //!
 //! Source: docs/design/storage.md.
 
 use std::io::Write;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use ::tests::process::wal_frames::flip;
-use ::tests::process::{Cluster, Mount};
+use ::tests::process::{Cluster, Member, Mount, corestone_binary};
+use corestone_client::{DeleteRangeRequest, Options, RangeRequest, ShardedClient};
 use tonic::Code;
 
 use crate::query::{assert_same_hash, member_id, metric, retry_rpc, rpc, wait_for_metric};
-use crate::{TIMEOUT, corestone, run_exclusively};
+use crate::{TIMEOUT, block_on, corestone, run_exclusively};
 
 const ALL: [usize; 3] = [0, 1, 2];
 /// The initial disk size, the space reserve, and the size to which the disk is later grown.
@@ -46,6 +48,12 @@ fn a_disk_that_runs_full_stops_writes_and_nothing_else() {
     }
     // Deletions are still accepted, because they are needed to free space.
     retry_rpc(&urls[1], "KV.DeleteRange", "key: 'full/0000' range_end: 'full/0010'");
+    // The member can restart on the full disk. It stays full, whatever space the WAL returns.
+    assert!(cluster.member(0).is_running());
+    cluster.member(0).kill();
+    cluster.member(0).add_flag("--space-reserve-bytes=419430400");
+    cluster.member(0).restart();
+    assert!(is_refused(&urls[0]));
     // An alarm that is disarmed while the disk is still full is raised again.
     let disarm = format!("action: DEACTIVATE memberID: {full} alarm: NOSPACE");
     let response = retry_rpc(&urls[2], "Maintenance.Alarm", &disarm);
@@ -57,10 +65,6 @@ fn a_disk_that_runs_full_stops_writes_and_nothing_else() {
     for member in ALL {
         assert!(cluster.member(member).is_running());
     }
-    // The member can restart on the full disk.
-    cluster.member(0).kill();
-    cluster.member(0).restart();
-    assert!(is_refused(&urls[0]));
     mount.change(LARGER_DISK);
     wait_until(|| cluster.member(0).log().contains("the space reserve is restored"));
     retry_rpc(&urls[0], "Maintenance.Alarm", &disarm);
@@ -106,6 +110,125 @@ fn a_corrupt_page_on_a_full_disk_is_repaired_using_the_reserve() {
     assert!(cluster.member(0).is_running());
     drop(cluster);
     drop(mount);
+}
+
+#[test]
+fn a_member_with_any_number_of_cores_recovers_from_a_disk_that_it_has_filled() {
+    let _guard = run_exclusively();
+    for (cores, disk) in [(1, "200m"), (4, "250m"), (64, "1000m")] {
+        let flags = [&format!("--cores={cores}"), "--space-reserve-bytes=33554432"];
+        let mut member = Member::unstarted(&corestone(), &flags);
+        if 1 < cores {
+            member.add_keyspace("fixed");
+        }
+        let Some(_mount) = start_with_shards(&mut member, disk, cores) else { return };
+        let written = put_until_refused(&member, VALUES_MAX);
+        assert!((100..VALUES_MAX).contains(&written), "{cores} cores took {written} values");
+        for _ in 0..3 {
+            assert_eq!(count_keys(&member), written);
+            if 1 < cores {
+                retry_rpc(&member.keyspace_url(), "KV.Range", "key: 'any'");
+            }
+            member.kill();
+            member.restart();
+        }
+        block_on(async {
+            let client = connect(&member).await;
+            let all = DeleteRangeRequest { key: b"\0", range_end: b"\0", prev_kv: false };
+            client.compact(&client.delete_range(all).await.unwrap().cursor).await.unwrap();
+        });
+        wait_until_writable(&member);
+        member.kill();
+    }
+}
+
+/// The reserve is far too small for the pages that the checkpoints have to write.
+#[test]
+fn a_member_waits_for_space_when_its_reserve_is_used_up() {
+    let _guard = run_exclusively();
+    let mut member =
+        Member::unstarted(&corestone(), &["--cores=4", "--space-reserve-bytes=1048576"]);
+    let Some(_mount) = start_with_shards(&mut member, "200m", 4) else { return };
+    assert_eq!(count_keys(&member), 0);
+    let data = member.data_directory();
+    let has_next = |host| data.join(format!("wal-{host}/0000000000000002.wal")).exists();
+    wait_until(|| (0..4).all(has_next));
+    let mut filler = std::fs::File::create(data.join("lost+found")).unwrap();
+    while filler.write_all(&[0; 65_536]).is_ok() {}
+    let written = put_until_refused(&member, 20);
+    wait_until(|| {
+        alarms(&member.client_url()).contains(&member_id(&member.client_url()).to_string())
+    });
+    assert_eq!(count_keys(&member), written);
+    filler.set_len(0).unwrap();
+    drop(filler);
+    wait_until_writable(&member);
+    member.kill();
+}
+
+#[test]
+fn a_request_that_no_small_segment_holds_is_written_while_space_is_short() {
+    let _guard = run_exclusively();
+    let mut member = Member::unstarted(&corestone(), &["--cores=1", "--max-request-bytes=8000000"]);
+    let Some(_mount) = start_with_shards(&mut member, "200m", 1) else { return };
+    block_on(async { connect(&member).await.put("large", vec![7; 6_000_000]).await.unwrap() });
+    member.kill();
+    member.restart();
+    assert_eq!(count_keys(&member), 1);
+    member.kill();
+}
+
+/// Starts the member on a disk of its own, and creates the keyspace `wide`.
+fn start_with_shards(member: &mut Member, disk: &str, shards: u16) -> Option<Mount> {
+    std::fs::create_dir(member.data_directory()).unwrap();
+    let mount = Mount::tmpfs(disk, &member.data_directory())?;
+    member.restart();
+    ctl(member, &format!("keyspace create wide --shards={shards}"));
+    Some(mount)
+}
+
+fn ctl(member: &Member, words: &str) {
+    let (host, port) = member.binary_address();
+    let mut command = Command::new(corestone_binary());
+    command.args(["ctl", &format!("--endpoints={host}:{port}"), "--command-timeout=30s"]);
+    let output = command.args(words.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{output:?}\n{}", member.log().tail(20));
+}
+
+async fn connect(member: &Member) -> ShardedClient {
+    let (host, port) = member.binary_address();
+    let options = Options { request_timeout: TIMEOUT, ..Options::new([format!("{host}:{port}")]) };
+    ShardedClient::connect(options.in_keyspace("wide")).await.unwrap()
+}
+
+/// Puts up to `count` values into `wide`. Returns how many there was space for.
+fn put_until_refused(member: &Member, count: usize) -> usize {
+    block_on(async {
+        let (client, value) = (connect(member).await, vec![7; VALUE_SIZE_BYTES]);
+        for slot in 0..count {
+            if let Err(error) = client.put(slot.to_string(), &value).await {
+                let log = member.log().tail(20);
+                assert_eq!(error.to_string(), api::status::NO_SPACE.message, "{log}");
+                return slot;
+            }
+        }
+        count
+    })
+}
+
+fn count_keys(member: &Member) -> usize {
+    let all =
+        RangeRequest { key: b"\0", range_end: b"\0", count_only: true, ..RangeRequest::default() };
+    let range = block_on(async { connect(member).await.range(all).await });
+    range.unwrap_or_else(|error| panic!("{error}\n{}", member.log().tail(20))).count as usize
+}
+
+/// Disarms the alarms until they are no longer raised again.
+fn wait_until_writable(member: &Member) {
+    wait_until(|| {
+        ctl(member, "--keyspace=wide alarm disarm");
+        put_until_refused(member, 20) == 20
+    });
 }
 
 /// Puts through the members in rotation until a put is refused. Returns how many succeeded.

@@ -14,7 +14,7 @@ use crate::witness::Witness;
 use crate::{TIMEOUT, post};
 
 const DISK_BYTES: u64 = 512 << 20;
-/// 128 MiB, of which the next WAL segment may take 64.
+/// 128 MiB, which is several pieces.
 const RESERVE: &str = "--space-reserve-bytes=134217728";
 
 /// The member raises NOSPACE, serves reads, restarts on the full disk, and accepts writes again once

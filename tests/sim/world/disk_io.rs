@@ -72,7 +72,7 @@ pub(crate) fn submit(world: &mut World, by: Requester, effect: Effect) {
     let wal = &mut world.members[slot].disk.wals[core];
     let done = match effect {
         Effect::WalWrite(write) => return write_wal(world, slot, core, write),
-        Effect::WalSegmentPrepare { segment, size_bytes, origin } => {
+        Effect::WalSegmentPrepare { segment, size_bytes, origin, .. } => {
             let fresh_size_bytes = match origin {
                 SegmentOrigin::Fresh => size_bytes,
                 SegmentOrigin::Recycled(old) => {

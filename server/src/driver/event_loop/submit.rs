@@ -102,7 +102,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                     self.adopt_client(*moved);
                 }
             }
-            Effect::WalSegmentPrepare { segment, size_bytes, origin } => {
+            Effect::WalSegmentPrepare { segment, size_bytes, origin, need } => {
                 if let SegmentOrigin::Recycled(old) = origin {
                     self.close_segment(old);
                 }
@@ -110,6 +110,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                     segment,
                     size_bytes,
                     origin,
+                    need,
                 });
             }
             Effect::WalSegmentDelete { segment } => {

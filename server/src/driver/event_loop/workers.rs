@@ -18,7 +18,7 @@ use shard::metrics::Histogram;
 use crate::driver::pages::page_worker::{PageJob, PageReport, PageWorker};
 use crate::driver::pages::space_reserve::ReserveMonitor;
 use crate::driver::waker::Waker;
-use crate::driver::wal::files::{SegmentJob, SegmentWorker};
+use crate::driver::wal::files::{SegmentJob, SegmentReport, SegmentWorker};
 use crate::driver::wal::writer::WalWriter;
 use crate::driver::workers::password::PasswordWorker;
 use crate::driver::workers::thread::{Worker, WorkerThread};
@@ -90,9 +90,14 @@ impl Workers {
         inputs: &mut Vec<Input>,
     ) -> Result<(), Fault> {
         if let Some(segments) = &mut self.segments {
-            while let Some(ready) = segments.report()? {
-                wal.attach(ready.segment, ready.open);
-                inputs.push(Input::WalSegmentReady { segment: ready.segment });
+            while let Some(report) = segments.report()? {
+                inputs.push(match report {
+                    SegmentReport::Ready(ready) => {
+                        wal.attach(ready.segment, ready.open);
+                        Input::WalSegmentReady { segment: ready.segment }
+                    }
+                    SegmentReport::Refused => Input::WalSegmentRefused,
+                });
             }
         }
         if let Some(pages) = &mut self.pages {

@@ -20,7 +20,7 @@ use engine::page::checkpoint::PageBytes;
 use engine::page::map::PAGE_SIZE_BYTES;
 
 use super::mapped_file::{MappedFile, SharedFile, Usage};
-use super::space_reserve::{SpaceReserve, retry_if_full};
+use super::space_reserve::{SpaceReserve, wait_if_full};
 use super::staging_file::{InstallOutcome, StagedPages, StagingFile};
 use super::write_back::WriteBack;
 use crate::driver::workers::thread::Worker;
@@ -227,7 +227,7 @@ impl PageWorker {
     fn write(&self, first: u64, bytes: &[u8]) -> Result<(), Fault> {
         assert!(bytes.len().is_multiple_of(PAGE_SIZE_BYTES));
         let offset = first * PAGE_SIZE_BYTES as u64;
-        retry_if_full(self.reserve.as_ref(), || self.file.write_all_at(bytes, offset))
+        wait_if_full(self.reserve.as_ref(), || self.file.write_all_at(bytes, offset))
             .map_err(|error| Fault::Pages { what: "write", first, error })?;
         let end = first + (bytes.len() / PAGE_SIZE_BYTES) as u64;
         self.shared.length_pages.fetch_max(end, Ordering::Release);

@@ -5,6 +5,7 @@
 //! - The file is never sparse: its length is the amount of space that it holds.
 //! - Once any space is released, the reserve reports itself as depleted until it is back at its
 //!   full size.
+//! - Work that can wait for space leaves the end of the reserve, so that the member can start again.
 //! - If the file system cannot preallocate, the reserve has size zero and is never depleted.
 //!
 //! Source: docs/design/storage.md.
@@ -15,8 +16,9 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
+use rustix::fs::{FallocateFlags, StatVfs, fallocate, fstatvfs};
 use shard::input::Input;
 
 use crate::error::is_disk_full;
@@ -37,6 +39,19 @@ const PIECE_SIZE_BYTES: u64 = 16 << 20;
 /// The free space that must remain after a restore, in eighths of the reserve's size. It keeps a
 /// nearly full disk from alternating between restoring and releasing.
 const SLACK_EIGHTHS: u64 = 2;
+/// The end of the reserve is kept for work that cannot wait, such as the small writes of a start.
+const KEPT_BYTES_MAX: u64 = 4 << 20;
+/// The kept end never exceeds the reserve's size divided by this.
+const KEPT_SHARE_MAX: u64 = 16;
+/// The amount of the kept end that is released at a time.
+const KEPT_PIECE_SIZE_BYTES: u64 = 64 << 10;
+/// The reserve is sized for one WAL. Each further one needs this much free space for the pages of
+/// its two checkpoint intervals, each of which is one small segment long when space is short.
+const HEADROOM_BYTES_PER_WAL: u64 = 2 * engine::wal::limits::SEGMENT_FIRST_SIZE_BYTES;
+/// That free space never exceeds the disk size divided by this.
+const HEADROOM_SHARE_MAX: u64 = 4;
+/// The pause between the attempts of a write that waits for space.
+const WAIT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The preallocated file, shared by all threads that write to its file system.
 #[derive(Debug)]
@@ -48,6 +63,8 @@ pub struct SpaceReserve {
     /// The number of pieces released so far.
     released_count: AtomicU64,
     is_depleted: AtomicBool,
+    /// The number of WALs in use on this file system.
+    wals: AtomicU64,
 }
 
 /// Runs `work`. If there is a reserve, retries on a full disk as [`SpaceReserve::retry_if_full`]
@@ -62,6 +79,23 @@ pub fn retry_if_full<T>(
     match reserve {
         Some(reserve) => reserve.retry_if_full(work),
         None => work(),
+    }
+}
+
+/// Like [`retry_if_full`], but blocks until the disk has space when the reserve is used up.
+///
+/// # Errors
+/// The error of the last attempt. It is a full disk only if there is no reserve.
+pub fn wait_if_full<T>(
+    reserve: Option<&Arc<SpaceReserve>>,
+    mut work: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
+    let Some(reserve) = reserve.filter(|reserve| reserve.is_enabled()) else { return work() };
+    loop {
+        match reserve.retry_sparingly(&mut work) {
+            Err(error) if is_disk_full(&error) => std::thread::sleep(WAIT_INTERVAL),
+            outcome => return outcome,
+        }
     }
 }
 
@@ -88,6 +122,7 @@ impl SpaceReserve {
             held_bytes: Mutex::new(0),
             released_count: AtomicU64::new(0),
             is_depleted: AtomicBool::new(false),
+            wals: AtomicU64::new(0),
             file,
         };
         let found = reserve.file.metadata()?;
@@ -118,7 +153,30 @@ impl SpaceReserve {
         is_one_disk.then(|| Arc::clone(self))
     }
 
-    /// Whether the reserve is smaller than it should be.
+    /// Whether the reserve holds any space when it is complete.
+    pub fn is_enabled(&self) -> bool {
+        0 < self.size_bytes
+    }
+
+    /// Counts one more WAL as being in use on this file system.
+    pub fn add_wal(&self) {
+        self.wals.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The number of WALs in use on this file system.
+    pub fn wals(&self) -> u64 {
+        self.wals.load(Ordering::Relaxed)
+    }
+
+    /// Counts the reserve as depleted if the disk lacks the free space that several WALs need
+    /// besides it.
+    pub fn check_headroom(&self, disk: &StatVfs) {
+        if self.is_enabled() && disk.f_bavail * disk.f_frsize < self.headroom_bytes(disk) {
+            self.is_depleted.store(true, Ordering::Release);
+        }
+    }
+
+    /// Whether the reserve, or the free space that several WALs need besides it, is too small.
     pub fn is_depleted(&self) -> bool {
         self.is_depleted.load(Ordering::Acquire)
     }
@@ -128,11 +186,29 @@ impl SpaceReserve {
     ///
     /// # Errors
     /// The error of the last attempt. It is a full disk only if the reserve is used up.
-    pub fn retry_if_full<T>(&self, mut work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    pub fn retry_if_full<T>(&self, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        self.retry_down_to(0, work)
+    }
+
+    /// Like [`SpaceReserve::retry_if_full`], for work that can be repeated later. It leaves the end
+    /// of the reserve.
+    ///
+    /// # Errors
+    /// The error of the last attempt.
+    pub fn retry_sparingly<T>(&self, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        self.retry_down_to(self.kept_bytes(), work)
+    }
+
+    fn retry_down_to<T>(
+        &self,
+        floor_bytes: u64,
+        mut work: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
         loop {
             let released_count = self.released_count.load(Ordering::Acquire);
             match work() {
-                Err(error) if is_disk_full(&error) && self.release_piece(released_count) => {}
+                Err(error)
+                    if is_disk_full(&error) && self.release_piece(released_count, floor_bytes) => {}
                 outcome => return outcome,
             }
         }
@@ -147,7 +223,8 @@ impl SpaceReserve {
         let missing_bytes = self.size_bytes - *held_bytes;
         let disk = fstatvfs(&self.file)?;
         let free_bytes = disk.f_bavail * disk.f_frsize;
-        if !self.is_depleted() || free_bytes < missing_bytes + self.size_bytes / 8 * SLACK_EIGHTHS {
+        let slack_bytes = self.size_bytes / 8 * SLACK_EIGHTHS + self.headroom_bytes(&disk);
+        if !self.is_depleted() || free_bytes < missing_bytes + slack_bytes {
             return Ok(());
         }
         match self.extend(*held_bytes) {
@@ -165,15 +242,18 @@ impl SpaceReserve {
     ///
     /// `released_count` is the value that the caller read before it found the disk full. If another
     /// thread has released a piece since, the caller retries without releasing one more.
-    fn release_piece(&self, released_count: u64) -> bool {
+    fn release_piece(&self, released_count: u64, floor_bytes: u64) -> bool {
         let mut held_bytes = self.held();
         if self.released_count.load(Ordering::Acquire) != released_count {
             return true;
         }
-        if *held_bytes == 0 {
+        if *held_bytes <= floor_bytes {
             return false;
         }
-        let left_bytes = held_bytes.saturating_sub(PIECE_SIZE_BYTES);
+        let left_bytes = match self.kept_bytes() < *held_bytes {
+            true => held_bytes.saturating_sub(PIECE_SIZE_BYTES).max(self.kept_bytes()),
+            false => held_bytes.saturating_sub(KEPT_PIECE_SIZE_BYTES),
+        };
         // Sync, because freed blocks can be reused only once the truncation is durable.
         let released = self.file.set_len(left_bytes).and_then(|()| self.file.sync_all());
         if released.is_ok() {
@@ -201,6 +281,16 @@ impl SpaceReserve {
             self.file.set_len(held_bytes)?;
         }
         Ok(allocated?)
+    }
+
+    fn kept_bytes(&self) -> u64 {
+        let kept_bytes = KEPT_BYTES_MAX.min(self.size_bytes / KEPT_SHARE_MAX);
+        kept_bytes - kept_bytes % KEPT_PIECE_SIZE_BYTES
+    }
+
+    fn headroom_bytes(&self, disk: &StatVfs) -> u64 {
+        let wanted_bytes = self.wals().saturating_sub(1) * HEADROOM_BYTES_PER_WAL;
+        wanted_bytes.min(disk.f_blocks * disk.f_frsize / HEADROOM_SHARE_MAX)
     }
 
     fn held(&self) -> std::sync::MutexGuard<'_, u64> {
@@ -271,13 +361,14 @@ mod tests {
             if tries == 3 { Ok(()) } else { full() }
         });
         assert!(outcome.is_ok() && reserve.is_depleted());
-        assert_eq!(allocated_bytes(directory.path()), 4096);
+        assert!(is_disk_full(&reserve.retry_sparingly(full).unwrap_err()));
+        assert_eq!(allocated_bytes(directory.path()), 32 * KEPT_PIECE_SIZE_BYTES);
         let mut tries = 0;
         let outcome = reserve.retry_if_full(|| {
             tries += 1;
             full()
         });
-        assert_eq!(tries, 2, "one attempt before the last piece is released, one after");
+        assert_eq!(tries, 33, "one attempt before each piece is released, and one after the last");
         assert!(is_disk_full(&outcome.unwrap_err()));
         assert_eq!(allocated_bytes(directory.path()), 0);
         reserve.restore().unwrap();

@@ -7,6 +7,7 @@
 //!   synced. The directory is synced before the segment is used.
 //! - All segments are synced before recovery reads them. Otherwise recovery could rely on data that
 //!   a killed process left only in the page cache.
+//! - A segment that is refused for lack of space leaves no file.
 //! - Only the frames written since the last segment was prepared can be in the page cache.
 //!
 //! Source: docs/format/wal.md.
@@ -22,16 +23,16 @@ use engine::wal::buffer::WalBuffer;
 use engine::wal::position::SegmentId;
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::SegmentFile;
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
 use rustix::io::{Errno, retry_on_intr};
-use shard::effect::SegmentOrigin;
+use shard::effect::{SegmentNeed, SegmentOrigin};
 
 use super::open_segments::OpenSegment;
 use crate::data_directory::hosted::write_marker;
 use crate::data_directory::sync_directory;
 use crate::driver::pages::space_reserve::{SpaceReserve, retry_if_full};
 use crate::driver::workers::thread::Worker;
-use crate::error::Fault;
+use crate::error::{Fault, is_disk_full};
 use crate::segment_files::SegmentFiles;
 
 /// How segment files are written.
@@ -90,6 +91,7 @@ impl WalDirectory {
             zeros: WalBuffer::new(),
             reserve,
             has_leftovers: true,
+            is_counted: false,
             last_requested: None,
             marker: None,
         }
@@ -146,9 +148,14 @@ fn probe_access(path: &Path, reserve: Option<&Arc<SpaceReserve>>) -> io::Result<
         Err(error) if refuses_direct_io(&error) => Access::Buffered,
         Err(error) => return Err(error),
     };
-    match std::fs::remove_file(&probe_path) {
+    remove_if_exists(&probe_path)?;
+    Ok(access)
+}
+
+fn remove_if_exists(path: &Path) -> io::Result<()> {
+    match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(access),
+        _ => Ok(()),
     }
 }
 
@@ -184,6 +191,8 @@ pub enum SegmentJob {
         size_bytes: u64,
         /// Whether to create a new file or recycle an old one.
         origin: SegmentOrigin,
+        /// Which disk space it may take.
+        need: SegmentNeed,
     },
     /// Close the file of a released segment. Some file systems wait for the disk to do that.
     Close(Arc<OpenSegment>),
@@ -192,6 +201,15 @@ pub enum SegmentJob {
         /// The segment to delete.
         segment: SegmentId,
     },
+}
+
+/// The result of [`SegmentJob::Prepare`].
+#[derive(Debug)]
+pub enum SegmentReport {
+    /// The segment can be written.
+    Ready(SegmentReady),
+    /// The disk lacks the space. A file that was to be recycled has been deleted.
+    Refused,
 }
 
 /// A prepared segment that is ready for writes.
@@ -212,6 +230,8 @@ pub struct SegmentWorker {
     /// Incomplete segments of an earlier process may still exist. The first `Prepare` job deletes
     /// them, so that a refused start changes nothing.
     has_leftovers: bool,
+    /// The reserve counts this WAL as being in use.
+    is_counted: bool,
     /// When the previous segment was requested.
     last_requested: Option<Instant>,
     /// The file that will record that this WAL exists, until the first segment is prepared.
@@ -220,32 +240,24 @@ pub struct SegmentWorker {
 
 impl Worker for SegmentWorker {
     type Job = SegmentJob;
-    type Report = SegmentReady;
+    type Report = SegmentReport;
     const NAME: &'static str = "wal-segments";
 
-    fn work(&mut self, job: SegmentJob) -> Result<Option<SegmentReady>, Fault> {
+    fn work(&mut self, job: SegmentJob) -> Result<Option<SegmentReport>, Fault> {
         match job {
-            SegmentJob::Prepare { segment, size_bytes, origin } => {
-                match self.prepare(segment, size_bytes, origin) {
-                    Ok(file) => {
-                        self.directory.drop_cached();
-                        let open = OpenSegment::new(file, self.reserve.clone());
-                        Ok(Some(SegmentReady { segment, open }))
-                    }
-                    Err(error) => Err(Fault::WalSegment { segment: segment.0, error }),
-                }
+            SegmentJob::Prepare { segment, size_bytes, origin, need } => {
+                let report = self.prepare(SegmentFile { id: segment, size_bytes }, origin, need);
+                report.map(Some).map_err(|error| Fault::WalSegment { segment: segment.0, error })
             }
             SegmentJob::Close(open) => {
                 drop(open);
                 Ok(None)
             }
             SegmentJob::Delete { segment } => {
-                match std::fs::remove_file(self.directory.files.path_of(segment)) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                        Err(Fault::WalSegment { segment: segment.0, error })
-                    }
-                    _ => Ok(None),
-                }
+                let removed = remove_if_exists(&self.directory.files.path_of(segment));
+                removed
+                    .map(|()| None)
+                    .map_err(|error| Fault::WalSegment { segment: segment.0, error })
             }
         }
     }
@@ -257,6 +269,13 @@ impl SegmentWorker {
     #[must_use]
     pub fn of_host(self, marker: PathBuf) -> SegmentWorker {
         SegmentWorker { marker: Some(marker), ..self }
+    }
+
+    /// Creates a segment on the calling thread, for a caller that cannot wait for disk space.
+    pub fn create(&mut self, segment: SegmentFile) -> Result<SegmentReady, Fault> {
+        self.write_file(segment, SegmentOrigin::Fresh, SegmentNeed::Urgent)
+            .and_then(|file| self.publish(segment.id, file))
+            .map_err(|error| Fault::WalSegment { segment: segment.id.0, error })
     }
 
     /// Creates the directory if necessary, and tests it for direct I/O.
@@ -271,44 +290,108 @@ impl SegmentWorker {
 
     fn prepare(
         &mut self,
-        segment: SegmentId,
-        size_bytes: u64,
+        segment: SegmentFile,
         origin: SegmentOrigin,
-    ) -> io::Result<File> {
-        assert!(size_bytes.is_multiple_of(engine::wal::limits::BLOCK_SIZE_BYTES as u64));
-        if self.marker.is_some() {
-            self.create_directory()?;
+        need: SegmentNeed,
+    ) -> io::Result<SegmentReport> {
+        if self.has_space(segment.size_bytes, origin, need) {
+            // Without a reserve no alarm is raised, so a WAL that waited would do so unnoticed.
+            let may_refuse = need < SegmentNeed::Urgent
+                || self.reserve.as_ref().is_some_and(|reserve| reserve.is_enabled());
+            match self.write_file(segment, origin, need) {
+                Err(error) if is_disk_full(&error) && may_refuse => {}
+                file => return self.publish(segment.id, file?).map(SegmentReport::Ready),
+            }
         }
-        if std::mem::take(&mut self.has_leftovers) {
-            self.directory.clear_leftovers()?;
+        remove_if_exists(&self.source_path(segment.id, origin))?;
+        Ok(SegmentReport::Refused)
+    }
+
+    /// Whether the disk's free space allows an attempt. It does if it is unknown.
+    fn has_space(&mut self, size_bytes: u64, origin: SegmentOrigin, need: SegmentNeed) -> bool {
+        let reserve = self.reserve.as_deref();
+        if let Some(reserve) = reserve
+            && !std::mem::replace(&mut self.is_counted, true)
+        {
+            reserve.add_wal();
         }
-        let path = self.directory.files.path_of(segment);
-        assert!(!path.exists(), "segment IDs are never reused");
-        let file = match origin {
+        let disk = statvfs(self.directory.files.directory()).ok();
+        let Some(disk) = disk.filter(|disk| 0 < disk.f_blocks) else { return true };
+        if let Some(reserve) = reserve {
+            reserve.check_headroom(&disk);
+        }
+        let free_bytes = disk.f_bavail * disk.f_frsize;
+        match need {
+            SegmentNeed::Optional => {
+                reserve.map_or(1, SpaceReserve::wals) * FREE_SEGMENTS_MIN * size_bytes <= free_bytes
+            }
+            // The first segment that does not fit uses the reserve, which raises the alarm. The rest
+            // of the reserve is for the writes that were already accepted.
+            SegmentNeed::Ahead => {
+                origin != SegmentOrigin::Fresh
+                    || size_bytes <= free_bytes
+                    || !reserve.is_some_and(SpaceReserve::is_depleted)
+            }
+            SegmentNeed::Urgent => true,
+        }
+    }
+
+    /// The path of a segment's file until it is complete.
+    fn source_path(&self, segment: SegmentId, origin: SegmentOrigin) -> PathBuf {
+        match origin {
             SegmentOrigin::Fresh => {
                 let name = format!("{PREPARING_PREFIX}{:016x}", segment.0);
-                let preparing = self.directory.files.directory().join(name);
-                // On a full XFS, creating and renaming a file fail too.
-                let create = || self.directory.open_for_writing(&preparing, true);
-                let file = retry_if_full(self.reserve.as_ref(), create)?;
-                self.fill(&file, 0, size_bytes)?;
-                retry_if_full(self.reserve.as_ref(), || std::fs::rename(&preparing, &path))?;
-                file
+                self.directory.files.directory().join(name)
             }
-            SegmentOrigin::Recycled(old) => {
-                let old_path = self.directory.files.path_of(old);
-                let file = self.directory.open_for_writing(&old_path, false)?;
-                let old_size_bytes = file.metadata()?.len();
-                self.fill(&file, old_size_bytes, size_bytes)?;
-                retry_if_full(self.reserve.as_ref(), || std::fs::rename(&old_path, &path))?;
-                file
+            SegmentOrigin::Recycled(old) => self.directory.files.path_of(old),
+        }
+    }
+
+    /// Gives a segment's file its length, and then its name.
+    fn write_file(
+        &mut self,
+        segment: SegmentFile,
+        origin: SegmentOrigin,
+        need: SegmentNeed,
+    ) -> io::Result<File> {
+        assert!(segment.size_bytes.is_multiple_of(engine::wal::limits::BLOCK_SIZE_BYTES as u64));
+        if self.has_leftovers {
+            if self.marker.is_some() {
+                self.create_directory()?;
             }
-        };
+            self.directory.clear_leftovers()?;
+            self.has_leftovers = false;
+        }
+        let path = self.directory.files.path_of(segment.id);
+        assert!(!path.exists(), "segment IDs are never reused");
+        let source = self.source_path(segment.id, origin);
+        // On a full XFS, creating and renaming a file fail too.
+        let open = || self.directory.open_for_writing(&source, origin == SegmentOrigin::Fresh);
+        let file = self.with_reserve(need, open)?;
+        self.fill(&file, file.metadata()?.len(), segment.size_bytes, need)?;
+        retry_if_full(self.reserve.as_ref(), || std::fs::rename(&source, &path))?;
+        Ok(file)
+    }
+
+    /// Makes the name of a complete segment durable.
+    fn publish(&mut self, segment: SegmentId, file: File) -> io::Result<SegmentReady> {
         sync_directory(self.directory.files.directory())?;
         if let Some(marker) = self.marker.take() {
             retry_if_full(self.reserve.as_ref(), || write_marker(&marker))?;
         }
-        Ok(file)
+        self.directory.drop_cached();
+        Ok(SegmentReady { segment, open: OpenSegment::new(file, self.reserve.clone()) })
+    }
+
+    fn with_reserve<T>(
+        &self,
+        need: SegmentNeed,
+        mut work: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
+        match &self.reserve {
+            Some(reserve) if need != SegmentNeed::Optional => reserve.retry_sparingly(work),
+            _ => work(),
+        }
     }
 
     /// The pause between two chunks while a segment is filled.
@@ -325,10 +408,10 @@ impl SegmentWorker {
 
     /// Writes zeros from `start` to `end` and syncs. An unwritten extent would cost a file system
     /// journal commit at every WAL sync.
-    fn fill(&mut self, file: &File, start: u64, end: u64) -> io::Result<()> {
+    fn fill(&mut self, file: &File, start: u64, end: u64, need: SegmentNeed) -> io::Result<()> {
         let pause = self.pause(end.saturating_sub(start));
         if start < end {
-            retry_if_full(self.reserve.as_ref(), || allocate(file, start, end - start))?;
+            self.with_reserve(need, || allocate(file, start, end - start))?;
         }
         if self.zeros.size_bytes() == 0 {
             self.zeros.resize(FILL_CHUNK_BYTES);
@@ -338,7 +421,7 @@ impl SegmentWorker {
             let size = (end - offset).min(FILL_CHUNK_BYTES as u64);
             let size = usize::try_from(size).expect("at most one chunk");
             let zeros = &self.zeros.as_bytes()[..size];
-            retry_if_full(self.reserve.as_ref(), || file.write_all_at(zeros, offset))?;
+            self.with_reserve(need, || file.write_all_at(zeros, offset))?;
             offset += size as u64;
             std::thread::sleep(pause);
         }
@@ -356,6 +439,9 @@ fn allocate(file: &File, start: u64, size_bytes: u64) -> io::Result<()> {
 }
 
 const PREPARING_PREFIX: &str = "preparing-";
+/// An optional segment needs this many times its size in free space, for each WAL: for itself, for
+/// the pages that it and the current segment turn into, and one to spare.
+const FREE_SEGMENTS_MIN: u64 = 4;
 /// The size of each write while filling. A concurrent WAL sync waits behind at most this much.
 const FILL_CHUNK_BYTES: usize = 128 << 10;
 /// Filling a segment is spread over a quarter of the previous segment's lifetime, but at most
@@ -383,8 +469,11 @@ mod tests {
         origin: SegmentOrigin,
     ) -> Result<SegmentReady, Fault> {
         let segment = SegmentId(segment);
-        let job = SegmentJob::Prepare { segment, size_bytes, origin };
-        directory.worker(None).work(job).map(|ready| ready.unwrap())
+        let job = SegmentJob::Prepare { segment, size_bytes, origin, need: SegmentNeed::Urgent };
+        match directory.worker(None).work(job)? {
+            Some(SegmentReport::Ready(ready)) => Ok(ready),
+            report => panic!("{report:?}"),
+        }
     }
 
     #[test]
@@ -435,8 +524,7 @@ mod tests {
         let directory = WalDirectory::open_if_exists(&base.path().join("wal-1"), None).unwrap();
         let mut worker = directory.worker(None).of_host(base.path().join("wal-1.begun"));
         assert!(names(base.path()).is_empty());
-        let (segment, origin) = (SegmentId(1), SegmentOrigin::Fresh);
-        worker.work(SegmentJob::Prepare { segment, size_bytes: 4096, origin }).unwrap();
+        worker.create(SegmentFile { id: SegmentId(1), size_bytes: 4096 }).unwrap();
         assert_eq!(names(base.path()), ["wal-1", "wal-1.begun"]);
         assert_eq!(directory.segments().len(), 1);
     }

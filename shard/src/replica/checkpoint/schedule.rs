@@ -28,8 +28,8 @@ const IDLE_CHECKPOINTS: u32 = QUIET_CHECKPOINTS + 1;
 /// The WAL segments that one interval may fill. Two intervals are kept, and other members' WALs
 /// differ a little.
 const SEGMENTS_PER_INTERVAL_MAX: u64 = SEGMENTS_MAX as u64 / 16;
-/// The limit while a disk is full. Its space reserve holds few segments, and refused writes use
-/// the WAL too.
+/// The limit while a disk is full or nearly so. Its space reserve holds few segments and pages, and
+/// refused writes use the WAL too.
 const SEGMENTS_PER_INTERVAL_MAX_FULL: u64 = 1;
 
 #[derive(Debug, Default)]
@@ -78,15 +78,14 @@ impl Schedule {
         cx: &mut Context<M>,
         checkpoints: &mut Checkpoints,
         proposals: &mut Proposals,
-        is_disk_full: bool,
         wal: &GroupWal<'_>,
     ) {
         let is_idle = self.idle_checkpoints < IDLE_CHECKPOINTS && self.is_idle(cx.now_us);
-        let is_full = is_disk_full
+        let is_full = wal.is_space_short()
             || cx.engine.alarms().iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace);
         let segments_max =
             if is_full { SEGMENTS_PER_INTERVAL_MAX_FULL } else { SEGMENTS_PER_INTERVAL_MAX };
-        let wal_bytes_max = segments_max * cx.config.storage.wal_segment_sizes.other_bytes;
+        let wal_bytes_max = segments_max * wal.segment_bytes();
         let is_wal_long = wal_bytes_max <= wal.size_bytes() - checkpoints.wal_size_bytes;
         // A long entry may fill the interval by itself, which shows only at its end.
         let is_memory_short =

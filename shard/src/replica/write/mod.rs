@@ -69,7 +69,7 @@ impl Writes {
             return cx.fail(origin, Unavailable::ClusterVersionTooOld);
         }
         if let ProposalClass::Write { cost_bytes } = class
-            && quota::is_exceeded(cx, cost_bytes)
+            && (self.quota.is_disk_full() || quota::is_exceeded(cx, cost_bytes))
         {
             return self.quota.refuse(cx, &mut self.proposals, origin);
         }
