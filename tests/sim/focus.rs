@@ -177,6 +177,7 @@ impl Plan {
             Focus::Standby => {
                 (plan.is_standby, plan.churn, plan.keyspaces, plan.move_leader_us) =
                     (true, None, None, None);
+                plan.has_fixed_keyspace = false;
                 // These may lose acknowledged entries by design.
                 plan.faults
                     .retain(|(kind, _)| !matches!(kind, FaultKind::Force | FaultKind::Divergence));

@@ -52,6 +52,9 @@ struct Options {
     /// Bias the runs towards one area
     #[arg(long, value_enum, default_value_t)]
     focus: Focus,
+    /// Skip the seeds that have no fixed keyspace
+    #[arg(long = "only-fixed")]
+    is_only_fixed: bool,
     /// Panic at a page read that would block a core, so that RUST_BACKTRACE=1 shows the reader
     #[arg(long = "backtrace")]
     panics_on_fault: bool,
@@ -129,6 +132,9 @@ fn work(options: &Options, next: &AtomicU64, totals: &Totals, began: Instant) {
         let is_alone = options.seeds.end - options.seeds.start == 1;
         // A panic aborts the program, unless it was built to unwind.
         let mut plan = Plan::focused(seed, members, options.focus);
+        if options.is_only_fixed && !plan.has_fixed_keyspace {
+            continue;
+        }
         plan.paging.panics_on_fault = options.panics_on_fault;
         let ran = std::panic::catch_unwind(|| run(plan, options.level, is_alone));
         let Ok(report) = ran else {

@@ -10,6 +10,7 @@ use api::ClusterVersion;
 
 use super::random::Random;
 use super::world::clock::RATE_ONE;
+use super::world::group::Group;
 use super::world::network::Conditions;
 use super::world::sectors::Survival;
 
@@ -210,7 +211,7 @@ pub struct Plan {
     pub seed: u64,
     /// The number of initial members.
     pub members: usize,
-    /// The maximum number of cores per member.
+    /// The maximum number of cores per member, besides that of a fixed keyspace.
     pub cores_max: u16,
     /// The number of clients that make calls.
     pub callers: usize,
@@ -250,6 +251,8 @@ pub struct Plan {
     pub churn: Option<Churn>,
     /// The keyspaces that are created at run time, if there are any.
     pub keyspaces: Option<KeyspacePlan>,
+    /// Every member runs a fixed keyspace, as with `--listen-keyspace-urls`.
+    pub has_fixed_keyspace: bool,
     /// The cluster is a standby, and has no other clients than its source threads.
     pub is_standby: bool,
     /// Members refuse membership changes that would lose the quorum.
@@ -345,6 +348,7 @@ impl Plan {
             is_standby: false,
             churn: draw_churn(random, members, has_corruption),
             keyspaces: None,
+            has_fixed_keyspace: Random::new(seed ^ 0xf1ed_0000).chance(FIXED_KEYSPACE_PERMILLE),
             is_strict_reconfig: random.chance(500),
             keys: *random.pick(&[2, 8, 40, 300]),
             value_size_bytes_max,
@@ -410,6 +414,7 @@ impl Plan {
         plan.maintenance_us = None;
         plan.churn = None;
         plan.keyspaces = None;
+        plan.has_fixed_keyspace = false;
         plan.fault_us = 60_000_000;
         plan.cores_max = 1;
         plan.grpc_permille = 0;
@@ -442,6 +447,11 @@ impl Plan {
         plan
     }
 
+    /// The groups that own a core, by the number of that core.
+    pub fn owners(&self) -> &'static [Group] {
+        if self.has_fixed_keyspace { &[Group::Default, Group::Fixed] } else { &[Group::Default] }
+    }
+
     /// The maximum number of members at any time.
     pub fn members_max(&self) -> usize {
         self.churn.as_ref().map_or(self.members, |churn| churn.members_max)
@@ -470,8 +480,10 @@ impl Plan {
     }
 }
 
-/// The share of plans that have keyspaces besides the default one.
+/// The share of plans in which clients create keyspaces.
 const KEYSPACES_PERMILLE: u64 = 250;
+/// The share of plans that have a fixed keyspace.
+const FIXED_KEYSPACE_PERMILLE: u64 = 200;
 
 pub(super) fn needs_peers(kind: FaultKind) -> bool {
     matches!(

@@ -53,9 +53,13 @@ pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
         violation
     });
     let is_known = |outcome: &Outcome| !matches!(outcome, Outcome::Unknown);
-    for Tenant { is_anonymous, history, .. } in &world.clients.tenants[1..] {
+    for Tenant { group, is_anonymous, history, .. } in &world.clients.tenants[1..] {
         let calls = history.calls.iter().filter(|call| *is_anonymous || call.revision().is_some());
-        let counter = if *is_anonymous { Counter::AnonymousCall } else { Counter::HostedCall };
+        let counter = match group {
+            Group::Fixed => Counter::FixedCall,
+            _ if *is_anonymous => Counter::AnonymousCall,
+            _ => Counter::HostedCall,
+        };
         world.coverage.add_many(counter, calls.count() as u64);
     }
     let calls: Vec<_> = world.clients.tenants.iter().flat_map(|it| &it.history.calls).collect();
@@ -76,7 +80,7 @@ pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
 /// The groups that exist.
 fn groups_of(world: &World) -> Vec<Group> {
     let hosted = world.clients.keyspaces.existing_groups().into_iter().map(Group::Hosted);
-    std::iter::once(Group::Default).chain(hosted).collect()
+    world.plan.owners().iter().copied().chain(hosted).collect()
 }
 
 /// Runs all checks that apply at the end of a run.
@@ -98,6 +102,7 @@ fn check_end(world: &mut World) -> Result<(), Violation> {
     if let Some(operator) = world.clients.operator_mut() {
         checks::check_members(&world.members, &operator.ledger)?;
     }
+    checks::check_mirrors(&world.members)?;
     if world.plan.keyspaces.is_some() {
         world.clients.keyspaces.check()?;
         let existing = world.clients.keyspaces.existing_groups();

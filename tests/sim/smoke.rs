@@ -186,3 +186,24 @@ fn keyspaces_are_created_used_moved_and_dropped() {
         assert!(0 < report.coverage.count(counter), "no {counter:?}: {}", report.coverage);
     }
 }
+
+#[test]
+fn a_fixed_keyspace_serves_through_faults_and_membership_changes() {
+    let plans = (0..100).map(|seed| Plan::focused(seed, 3, Focus::Members));
+    let mut coverage = Coverage::default();
+    for plan in plans.filter(|plan| plan.has_fixed_keyspace).take(4) {
+        let seed = plan.seed;
+        let report = run(plan, Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        coverage.merge(&report.coverage);
+    }
+    for counter in [
+        Counter::FixedCall,
+        Counter::HandOver,
+        Counter::PowerCut,
+        Counter::LearnerAdded,
+        Counter::MemberRemoved,
+    ] {
+        assert!(0 < coverage.count(counter), "no {counter:?}: {coverage}");
+    }
+}

@@ -50,6 +50,7 @@ use workload::Workload;
 
 use super::plan::{FaultKind, Plan};
 use super::random::Random;
+use super::world::group::Group;
 use super::world::network::LinkId;
 use super::world::process::initial_member;
 use super::world::queue::{Event, Queue};
@@ -138,13 +139,28 @@ impl Clients {
         let mut keyspaces = Keyspaces::default();
         keyspaces.is_version_old =
             plan.keyspaces.as_ref().is_some_and(|it| it.first_version.is_some());
-        Clients {
+        let mut clients = Clients {
             slots,
             tenants: vec![Tenant::default()],
             keyspaces,
             requests: Vec::new(),
             connections: 0,
+        };
+        if plan.has_fixed_keyspace {
+            clients.add_tenant(
+                plan,
+                Tenant { group: Group::Fixed, ..Tenant::default() },
+                0,
+                random,
+            );
         }
+        clients
+    }
+
+    fn add_tenant(&mut self, plan: &Plan, mut tenant: Tenant, now_us: u64, random: &mut Random) {
+        let (programs, number) = (tenant.draw_clients(plan, now_us, random), self.tenants.len());
+        self.slots.extend(programs.into_iter().map(|it| ClientSlot::new(it, number)));
+        self.tenants.push(tenant);
     }
 
     /// Creates the clients of a new keyspace.
@@ -157,11 +173,8 @@ impl Clients {
     ) {
         let shards = (0..record.options.shards).map(|shard| Tenant::of(&record, shard, false));
         let anonymous = record.root_password_hash.is_some().then(|| Tenant::of(&record, 0, true));
-        for mut tenant in shards.chain(anonymous) {
-            let (programs, number) =
-                (tenant.draw_clients(plan, now_us, random), self.tenants.len());
-            self.slots.extend(programs.into_iter().map(|it| ClientSlot::new(it, number)));
-            self.tenants.push(tenant);
+        for tenant in shards.chain(anonymous) {
+            self.add_tenant(plan, tenant, now_us, random);
         }
         self.keyspaces.on_created(record);
     }

@@ -1,6 +1,5 @@
 //! A *tenant* is the set of simulated clients that use one Raft group. Their calls form one history,
-//! which is checked by itself. This module creates the tenants of the keyspaces that appear during a
-//! run.
+//! which is checked by itself. This module creates the tenants of all keyspaces but the default one.
 //!
 //! Some tenants are busy, some pause for long enough that their group becomes quiescent between two
 //! calls, and some make no calls before the final probes.
@@ -22,7 +21,7 @@ use crate::sim::world::group::Group;
 pub struct Tenant {
     /// The group.
     pub group: Group,
-    /// How the clients name the group. `None` for the default keyspace.
+    /// How the clients name the group. `None` if their port chooses it.
     pub selection: Option<Selection>,
     /// The clients do not log in although the keyspace began with authentication, so none of their
     /// calls may succeed.
@@ -71,9 +70,10 @@ impl Tenant {
         let mut auditor = Watcher::auditor(0, random.fork(), &protocol);
         auditor.expect_interruptions(plan);
         let (least_us, most_us) = plan.think_us;
+        let may_quiesce = self.group.hosted().is_some();
         let (callers, think_us) = match random.between(0, 5) {
-            0 => (0, plan.think_us),
-            1 | 2 => (1, (least_us, 2 * plan.election_timeout_us)),
+            0 if may_quiesce => (0, plan.think_us),
+            1 | 2 if may_quiesce => (1, (least_us, 2 * plan.election_timeout_us)),
             _ => {
                 self.busy_since_us = Some(now_us);
                 (2, (least_us, BUSY_THINK_FACTOR * most_us))
@@ -101,7 +101,9 @@ impl Tenant {
     }
 
     fn protocol(&self, plan: &Plan, random: &mut Random) -> ProtocolKind {
-        let selection = self.selection.clone().expect("only the default keyspace has none");
+        let Some(selection) = self.selection.clone() else {
+            return ProtocolKind::draw(plan, random);
+        };
         let is_plain = selection.shard.is_none() && !selection.logs_in;
         match ProtocolKind::draw(plan, random) {
             ProtocolKind::Grpc(mut options) if is_plain => {

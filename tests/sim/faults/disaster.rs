@@ -102,7 +102,7 @@ fn durable_disk(disk: &DiskImage, random: &mut Random) -> DiskImage {
 }
 
 /// Whether every other member has durable watermarks for `slot` that are beyond the ends of `copy`,
-/// in the default group and in each hosted group that the copy would set back.
+/// in the default group and in each other group that the copy would set back.
 fn can_all_notice(members: &Members, slot: usize, copy: &LogEnds, random: &mut Random) -> bool {
     let (id, current) = (members[slot].config.member_id, LogEnds::of(&members[slot].disk));
     let set_back = current.0.iter().filter(|(group, end)| copy.get(**group) != **end);
@@ -120,8 +120,9 @@ fn can_all_notice(members: &Members, slot: usize, copy: &LogEnds, random: &mut R
 /// The watermark of `member` that a WAL holds for `group`. A hosted group's record begins with
 /// three words: the group, the member and the length.
 fn watermark_of(wal: &Recovered, group: Group, member: u64) -> Option<Watermark> {
-    if group == Group::Default {
-        return wal.metadata.get(&member)?.last_chunk().map(Watermark::from_bytes);
+    if group.hosted().is_none() {
+        let record = wal.metadata.get(&member).filter(|_| wal.groups.contains_key(&group.id()))?;
+        return record.last_chunk().map(Watermark::from_bytes);
     }
     let head = [group.id().0, member].map(u64::to_le_bytes).concat();
     let record = wal.metadata.values().find(|record| record.starts_with(&head))?;
@@ -141,7 +142,7 @@ pub(crate) fn roll_back(world: &mut World) {
     lifecycle::end_process(world, slot, is_silent);
     world.members[slot].disk = copy;
     world.members[slot].wal_written.clear();
-    world.members[slot].page_cache.retain(|group, _| *group == Group::Default);
+    world.members[slot].page_cache.retain(|group, _| group.hosted().is_none());
     world.checks.on_rolled_back(slot);
     lifecycle::start_later(world, slot);
     // The entries that the member lost are most at risk while their only other holder is down.
@@ -191,8 +192,8 @@ pub(crate) fn force_new_cluster(world: &mut World) {
     lifecycle::start_later(world, chosen);
 }
 
-/// Called when a member starts serving. If it was forced, removes the flag and often restarts
-/// it.
+/// Called when a member serves on all its ports. If it was forced, removes the flag and often
+/// restarts it.
 pub(crate) fn on_serving(world: &mut World, slot: usize) {
     let was_forced = std::mem::take(&mut world.members[slot].config.raft.is_force_new_cluster);
     if was_forced && world.phase == Phase::Faults && world.random.chance(500) {

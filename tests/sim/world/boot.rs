@@ -7,7 +7,7 @@
 use api::{ClusterVersion, Command, ProposalId};
 use engine::page::heap::HeapPages;
 use engine::page::map::PageNumber;
-use engine::wal::position::{LogId, RunNumber};
+use engine::wal::position::{GroupId, LogId, RunNumber};
 use engine::wal::record::{EntryRecord, HardState};
 use engine::wal::writer::{Start, Writer};
 use shard::config::{Config, MemberOrigin};
@@ -19,7 +19,7 @@ use shard::{HostOptions, RecoveredWal, Shard, StartError, bootstrap};
 use super::World;
 use super::cores::Core;
 use super::group::Group;
-use super::process::{Member, Process};
+use super::process::{Member, Process, core_of_host};
 use super::wal_files::WalFiles;
 use crate::sim::clients::session::Phase;
 use crate::sim::coverage::Counter;
@@ -42,21 +42,32 @@ impl From<StartError> for Failure {
 /// Starts a process on what the disk holds.
 pub(super) fn start(world: &mut World, slot: usize) -> Result<(), Failure> {
     let (seed, member) = (world.random.bits(), &mut world.members[slot]);
+    let owners = world.plan.owners();
     member.begin_generation();
     if world.plan.keyspaces.as_ref().is_some_and(|plan| plan.changes_cores) {
-        member.config.cores = 1 + world.random.slot(world.plan.cores_max.into()) as u16;
+        member.config.cores =
+            (owners.len() + world.random.slot(world.plan.cores_max.into())) as u16;
     }
     let config = Config { seed, ..member.config.clone() };
-    let install = shard::pending_install(&member.disk.wals[0], shard::DEFAULT_GROUP);
-    member.disk.store_mut(Group::Default).finish_install(install.ok().flatten());
-    let hosts = place_groups(world, slot, &config)?;
+    member.disk.add_wals(config.cores.into());
+    for (group, wal) in owners.iter().zip(&member.disk.wals) {
+        let install = shard::pending_install(wal, group.id().0);
+        member.disk.stores.entry(*group).or_default().finish_install(install.ok().flatten());
+    }
+    let mut wals = place_groups(world, slot, &config)?.finish();
     let member = &mut world.members[slot];
+    for (core, group) in owners.iter().enumerate().skip(1) {
+        let config = config.clone().on_core(CoreId(core as u16));
+        let meta_pages = member.disk.store_mut(*group).meta_slots();
+        let wal = RecoveredWal::read(&config, &member.disk.wals[core], Some(&meta_pages))?;
+        wals.insert(core, (wal, Vec::new()));
+    }
     let (mut cores, budget) = (Vec::new(), SharedBudget::new(config.keyspaces.len()));
-    for (core, (wal, stored_groups)) in (0..).map(CoreId).zip(hosts.finish()) {
+    for (core, (wal, stored_groups)) in (0..).map(CoreId).zip(wals) {
         let config = config.clone().on_core(core);
         let options = HostOptions { stored_groups, ..HostOptions::default() };
-        let mut shard = if config.is_owner() {
-            let (map, meta_pages) = map_store(member, Group::Default);
+        let mut shard = if let Some(group) = owners.get(usize::from(core.0)) {
+            let (map, meta_pages) = map_store(member, *group);
             let local_us = member.clock.local_us(world.now_us);
             Shard::open_with(config, (wal, options), map, &meta_pages, local_us)?
         } else {
@@ -67,7 +78,7 @@ pub(super) fn start(world: &mut World, slot: usize) -> Result<(), Failure> {
         shard.store().map(|store| store.map().take_faults());
         cores.push(Core::new(shard));
     }
-    member.process = Some(Process::new(cores));
+    member.process = Some(Process::new(cores, owners));
     Ok(())
 }
 
@@ -86,19 +97,20 @@ pub(super) fn map_store(member: &mut Member, group: Group) -> (HeapPages, [Optio
     (map, files.meta_slots())
 }
 
-/// Reads the WALs, and moves each hosted group to that of its core.
+/// Reads the hosts' WALs, and moves each hosted group to that of its core.
 fn place_groups(world: &mut World, slot: usize, config: &Config) -> Result<HostWals, Failure> {
     let (disk, cores) = (&mut world.members[slot].disk, usize::from(config.cores));
-    disk.wals.resize_with(disk.wals.len().max(cores), WalFiles::default);
+    let owners = world.plan.owners();
+    let core_of = |host: u16| core_of_host(owners, host.into());
     let mut hosts =
         HostWals::new(config, disk.stores.keys().filter_map(|it| it.hosted()).collect());
     let meta_pages = disk.store_mut(Group::Default).meta_slots();
     let read = |host: u16, files: &WalFiles| {
-        let config = Config { core: CoreId(host), ..config.clone() };
+        let config = Config { core: CoreId(core_of(host) as u16), ..config.clone() };
         RecoveredWal::read(&config, files, (host == 0).then_some(&meta_pages))
     };
-    for (host, files) in (0..).zip(&disk.wals) {
-        if host < config.cores || !files.segment_sizes().is_empty() {
+    for (host, files) in (0..).map_while(|host| Some((host, disk.wals.get(core_of(host))?))) {
+        if core_of(host) < cores || !files.segment_sizes().is_empty() {
             hosts.insert(host, read(host, files)?);
         }
     }
@@ -114,7 +126,7 @@ fn place_groups(world: &mut World, slot: usize, config: &Config) -> Result<HostW
             let (host, steps) = match task {
                 Task::Update(host, steps) => (host, steps),
                 Task::Remove(host) => {
-                    world.members[slot].disk.wals[usize::from(host)] = WalFiles::default();
+                    world.members[slot].disk.wals[core_of(host)] = WalFiles::default();
                     continue;
                 }
             };
@@ -122,7 +134,7 @@ fn place_groups(world: &mut World, slot: usize, config: &Config) -> Result<HostW
             world.trace.log(Level::Faults, world.now_us, || {
                 format!("member {slot} updates WAL {host} for {cores} cores")
             });
-            let files = &mut world.members[slot].disk.wals[usize::from(host)];
+            let files = &mut world.members[slot].disk.wals[core_of(host)];
             for step in steps {
                 perform(files, step);
                 if may_crash && world.random.chance(CRASHING_STEP_PERMILLE) {
@@ -147,9 +159,10 @@ fn perform(files: &mut WalFiles, step: WalStep) {
     }
 }
 
-/// Gives the initial members the log with which an older release bootstraps a cluster at `version`.
-pub(super) fn write_older_cluster(members: &mut [Member], version: ClusterVersion) {
-    let config = members[0].config.clone();
+/// Gives the initial members the log with which an older release bootstraps the owner of `core`
+/// at `version`.
+pub(super) fn write_older_group(members: &mut [Member], core: usize, version: ClusterVersion) {
+    let config = members[0].config.clone().on_core(CoreId(core as u16));
     let MemberOrigin::Initial { members: initial } = &config.origin else {
         unreachable!("a cluster begins with its initial members")
     };
@@ -162,7 +175,7 @@ pub(super) fn write_older_cluster(members: &mut [Member], version: ClusterVersio
         data
     };
     let entries: Vec<Vec<u8>> = commands.iter().flatten().zip(1..).map(encode).collect();
-    let (group, commit) = (Group::Default.id(), entries.len() as u64);
+    let (group, commit) = (GroupId(config.group), entries.len() as u64);
     for member in members {
         let start = Start::fresh(LogId(member.config.birth_id), RunNumber(1));
         let mut writer = Writer::new(Start { sizes: config.storage.wal_segment_sizes, ..start });
@@ -170,7 +183,8 @@ pub(super) fn write_older_cluster(members: &mut [Member], version: ClusterVersio
             writer.append_entry(EntryRecord { group, index, term: 1, kind: KIND_COMMAND, data });
         }
         writer.append_hard_state(group, HardState { term: 1, vote: config.member_id, commit });
-        let files = &mut member.disk.wals[0];
+        member.disk.add_wals(core + 1);
+        let files = &mut member.disk.wals[core];
         let file = writer.wants_segment().expect("a new WAL needs a segment");
         perform(files, WalStep::Create(file));
         writer.segment_ready(file.id);

@@ -15,8 +15,7 @@ use shard::effect::LogLevel;
 use super::group::Group;
 use super::hosted_checks::HostedChecks;
 use super::membership::Members;
-use super::process::Member;
-use super::process::Standing;
+use super::process::{Member, Process, Standing};
 use super::storage::{DiskImage, logs_of};
 use crate::check::bounds::Bound;
 use crate::check::log_lines::Cause;
@@ -37,8 +36,8 @@ pub struct Checks {
     groups: BTreeMap<Group, GroupChecks>,
     /// The checks that apply only to hosted groups.
     pub hosted: HostedChecks,
-    /// For each member that has been idle, whether its resident pages were under their limit once.
-    residency: BTreeMap<usize, Result<(), Violation>>,
+    /// For each replica that has been idle, whether its resident pages were under their limit once.
+    residency: BTreeMap<Replica, Result<(), Violation>>,
 }
 
 /// The checkers of one Raft group.
@@ -56,7 +55,7 @@ struct GroupChecks {
 /// A member's slot, and one of its groups.
 type Replica = (usize, Group);
 
-/// Names a hosted group in a violation.
+/// Names the group in a violation, unless it is the default one.
 pub fn name_group<T>(group: Group, result: Result<T, Violation>) -> Result<T, Violation> {
     result.map_err(|violation| match group {
         Group::Default => violation,
@@ -130,24 +129,25 @@ impl Checks {
         self.report(log_lines::check(slot as u64, level, message, fields, &self.causes));
     }
 
-    /// Counts the default group's resident pages after a step at the end of the run, when it has no load.
-    pub fn on_idle_step(&mut self, slot: usize, member: &Member) {
-        let Some(process) = member.process.as_ref().filter(|process| process.is_serving) else {
+    /// Counts the resident pages of a core's owner after a step at the end of the run, without load.
+    pub fn on_idle_step(&mut self, (slot, group): Replica, member: &Member) {
+        let Some(process) = member.process.as_ref().filter(|it| it.serving.contains(&group)) else {
             return;
         };
-        if self.residency.get(&slot).is_some_and(Result::is_ok) {
+        if self.residency.get(&(slot, group)).is_some_and(Result::is_ok) {
             return;
         }
-        let store = process.store(Group::Default).expect("the default group runs");
+        let store = process.store(group).expect("the group runs");
         let options = &member.config.storage;
         // The meta pages do not count.
-        let pages = 2..member.disk.newest_meta(Group::Default).map_or(0, |meta| meta.page_count);
+        let pages = 2..member.disk.newest_meta(group).map_or(0, |meta| meta.page_count);
         let resident: Vec<u64> =
             pages.filter(|page| store.map().is_cached(PageNumber(*page))).collect();
         // A page with a verified copy stays resident, whatever the limit.
         let limit = options.memory_budget_bytes.max(options.resident_bytes_min);
         let limit = limit.saturating_add(store.pager().overhead_bytes()) / PAGE_SIZE_BYTES as u64;
-        self.residency.insert(slot, paging::check_resident(slot as u64, &resident, limit));
+        let checked = paging::check_resident(slot as u64, &resident, limit);
+        self.residency.insert((slot, group), name_group(group, checked));
     }
 
     /// Checks that the resident pages of every idle member have returned under their limit.
@@ -319,8 +319,8 @@ fn check_impostor(members: &Members, slot: usize, is_serving: bool) -> Result<()
     if members[slot].standing != Standing::Impostor {
         return Ok(());
     }
-    let status = members[slot].raft_status(Group::Default);
-    if is_serving || status.is_some_and(|status| status.role == Role::Leader) {
+    let leads = |group| members[slot].raft_status(group).is_some_and(|it| it.role == Role::Leader);
+    if is_serving || members[slot].process.iter().flat_map(Process::groups).any(leads) {
         let what = format!("member {slot} was wiped and then accepted under its old ID");
         return Err(Violation::new("members", what));
     }
@@ -345,6 +345,22 @@ pub fn check_members(members: &Members, ledger: &Ledger) -> Result<(), Violation
     let others = (0..members.count()).filter(|slot| !members.present().contains(slot));
     let others: Vec<View> = others.filter_map(view).collect();
     ledger.check(&views, &others)
+}
+
+/// Checks that every group has the default keyspace's members at the end of a run.
+///
+/// # Errors
+/// A group has other voters or learners.
+pub fn check_mirrors(members: &Members) -> Result<(), Violation> {
+    for slot in members.present().iter().copied() {
+        let configuration = |group| members[slot].raft_status(group).map(|it| it.configuration);
+        let mut groups = members[slot].process.iter().flat_map(Process::groups);
+        if let Some(group) = groups.find(|it| configuration(*it) != configuration(Group::Default)) {
+            let what = format!("at member {slot}, {group} lacks the cluster's membership");
+            return Err(Violation::new("keyspaces", what));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that members whose newest checkpoints are at the same entry have equal checkpoints.

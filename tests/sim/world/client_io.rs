@@ -32,16 +32,17 @@ pub(crate) fn end_connect(world: &mut World, client: usize, slot: usize, attempt
     }
     let process = world.members[slot].process.as_ref();
     let listener = world.clients.slots[client].listener;
-    let id = world.clients.tenants[world.clients.slots[client].tenant].group.hosted();
-    if !process.is_some_and(|process| process.is_serving || listener == ListenerKind::Peer)
-        || id.is_some_and(|id| !hosting::admits(world, slot, id))
+    let group = world.clients.tenants[world.clients.slots[client].tenant].group;
+    let owner = group.port_owner();
+    if !process.is_some_and(|it| it.serving.contains(&owner) || listener == ListenerKind::Peer)
+        || group.hosted().is_some_and(|id| !hosting::admits(world, slot, id))
     {
         return with_client(world, client, |program, context, requests| {
             program.on_broken(context, requests);
         });
     }
     let number = world.clients.next_connection_number();
-    let theirs = links::accept(world, slot, listener);
+    let theirs = links::accept(world, slot, owner, listener);
     let ours = End { host: Host::Client(client), connection: ConnectionId(number) };
     let link = links::register(world, [ours, theirs]);
     if listener == ListenerKind::Client {

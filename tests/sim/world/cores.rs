@@ -21,6 +21,7 @@ use shard::io_policy::IoHint;
 
 use super::group::Group;
 use super::network::LinkId;
+use super::process::core_of_host;
 use super::queue::Event;
 use super::{World, effects, hosting, page_io};
 use crate::check::bounds::Bound;
@@ -130,8 +131,8 @@ pub(crate) fn step(world: &mut World, slot: usize, generation: u64, number: usiz
     world.trace.mix(now_us, 1, summary, &[]);
     world.checks.check_bound(slot, Bound::Effects, effects.len());
     world.checks.check_bound(slot, Bound::ConsecutiveSteps, consecutive_steps);
-    if number == OWNER {
-        page_io::on_step(world, slot, Group::Default);
+    if let Some(group) = world.plan.owners().get(number) {
+        page_io::on_step(world, slot, *group);
     }
     hosting::on_step(world, slot, number);
     for effect in effects.drain(..) {
@@ -256,16 +257,25 @@ pub(crate) fn deliver_transmitted(
 pub(crate) fn deliver_to_group(world: &mut World, slot: usize, group: Group, input: Input) {
     let Some(process) = &world.members[slot].process else { return };
     let input = match group {
-        Group::Default => input,
+        Group::Default | Group::Fixed => input,
         Group::Hosted(group) => Input::OfGroup { group, input: Box::new(input) },
     };
     deliver_to_core(world, slot, process.core_of(group), input);
 }
 
-/// The core that accepts a connection. A client connection may be assigned to any core.
-pub(crate) fn accepting_core(world: &mut World, slot: usize, listener: ListenerKind) -> usize {
-    let count = world.members[slot].process_mut().cores.len();
-    if listener != ListenerKind::Peer && 1 < count { world.random.slot(count) } else { OWNER }
+/// The core that accepts a connection on a port of `owner`. Any host may get a client of the
+/// default keyspace's ports.
+pub(crate) fn accepting_core(
+    world: &mut World,
+    slot: usize,
+    owner: Group,
+    listener: ListenerKind,
+) -> usize {
+    let process = world.members[slot].process_mut();
+    if owner == Group::Default && listener != ListenerKind::Peer && 1 < process.hosts() {
+        return core_of_host(process.owners, world.random.slot(process.hosts()));
+    }
+    process.core_of(owner)
 }
 
 /// Allocates the ID of a new connection of `core`.

@@ -20,10 +20,9 @@ use crate::sim::trace::Level;
 
 /// Performs one effect of a step.
 pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usize, effect: Effect) {
-    if world.members[slot].alive(generation).is_none() {
-        // An earlier effect of the step ended the process.
-        return;
-    }
+    // An earlier effect of the step may have ended the process.
+    let Some(process) = world.members[slot].alive(generation) else { return };
+    let served = process.served_by(core);
     match effect {
         Effect::Transmit { connection, bytes } => links::transmit(world, slot, connection, bytes),
         Effect::PauseReceive { connection, .. } => links::pause(world, slot, connection, true),
@@ -56,9 +55,14 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usiz
         }
         Effect::Serve => {
             world.checks.on_serving(&world.members, slot);
-            world.members[slot].process_mut().is_serving = true;
-            world.trace.log(Level::Faults, world.now_us, || format!("member {slot} serves"));
-            disaster::on_serving(world, slot);
+            world
+                .trace
+                .log(Level::Faults, world.now_us, || format!("member {slot} serves {served}"));
+            let process = world.members[slot].process_mut();
+            process.serving.insert(served);
+            if process.serving.len() == process.owners.len() {
+                disaster::on_serving(world, slot);
+            }
         }
         Effect::Stop => {
             let cores = &mut world.members[slot].process_mut().cores;
@@ -94,7 +98,7 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usiz
             standby::on_message(world, slot, *message)
         }
         Effect::Forward { to, message } => cores::forward(world, slot, core, to, message),
-        effect => submit_for(world, Requester { slot, core, group: Group::Default }, effect),
+        effect => submit_for(world, Requester { slot, core, group: served }, effect),
     }
 }
 
@@ -126,14 +130,14 @@ fn log(
     fields: &[(&'static str, serde_json::Value)],
 ) {
     world.trace.log(Level::Faults, world.now_us, || {
-        format!("member {slot} logs {level:?} {message} {fields:?}")
+        format!("member {slot} logs on core {core} {level:?} {message} {fields:?}")
     });
     world.coverage.on_log(message, fields);
     if latent::is_expected_failure(world, slot, message, fields) {
         return latent::lose_member(world, slot, &message);
     }
     world.checks.on_log_line(slot, level, message, fields);
-    let Some(group) = group_of(world.members[slot].process_mut(), fields) else { return };
+    let Some(group) = group_of(world.members[slot].process_mut(), core, fields) else { return };
     if message.starts_with("repaired a corrupt page") {
         world.members[slot].process_mut().cores[core].repairs += 1;
     }
@@ -151,9 +155,13 @@ fn log(
 }
 
 /// The group that has logged a line with these fields, unless it has stopped since.
-fn group_of(process: &Process, fields: &[(&'static str, serde_json::Value)]) -> Option<Group> {
+fn group_of(
+    process: &Process,
+    core: usize,
+    fields: &[(&'static str, serde_json::Value)],
+) -> Option<Group> {
     let field = |wanted| fields.iter().find(|(name, _)| *name == wanted).map(|(_, value)| value);
-    let Some(name) = field("keyspace") else { return Some(Group::Default) };
+    let Some(name) = field("keyspace") else { return Some(process.served_by(core)) };
     let shard = field("shard").and_then(serde_json::Value::as_u64).unwrap_or_default();
     let mut replicas = process.hosted().filter(|it| *name == it.hosted.keyspace.name);
     replicas.find(|it| u64::from(it.hosted.shard) == shard).map(|it| Group::Hosted(it.id))

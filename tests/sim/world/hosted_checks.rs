@@ -1,7 +1,6 @@
 //! Checks the rules that only *hosted* groups have, those of the keyspaces that clients create:
 //! - A member never opens a group again after it has begun to remove it.
 //! - In the end, every member runs exactly the groups that exist, and has files of no other.
-//! - Each group's members become those of the default keyspace.
 //! - A group without requests becomes quiescent, and still replaces a leader that is lost.
 //! - A WAL that groups share does not grow with the writes of one while another is idle.
 
@@ -53,10 +52,11 @@ impl HostedChecks {
     /// Checks the members at the end of a run, in which the groups `existing` have not been dropped.
     pub fn check_end(&self, members: &Members, existing: &[HostedId]) -> Result<(), Violation> {
         let hosted = existing.iter().copied().map(Group::Hosted);
-        let wanted: BTreeSet<Group> = hosted.chain([Group::Default]).collect();
         for slot in members.present().iter().copied() {
             let member = &members[slot];
             let Some(process) = &member.process else { continue };
+            let wanted: BTreeSet<_> =
+                process.owners.iter().copied().chain(hosted.clone()).collect();
             for (what, found) in [
                 ("runs", process.groups().into_iter().collect::<BTreeSet<_>>()),
                 ("has files of", member.disk.stores.keys().copied().collect()),
@@ -66,13 +66,9 @@ impl HostedChecks {
                     format!("member {slot} {what} {found:?} instead of {wanted:?}")
                 })?;
             }
-            let configuration = member.raft_status(Group::Default).map(|it| it.configuration);
             for replica in process.hosted() {
                 let group = Group::Hosted(replica.id);
                 require(replica.is_serving, || format!("member {slot} does not serve {group}"))?;
-                require(Some(replica.raft_status().configuration) == configuration, || {
-                    format!("at member {slot}, {group} lacks the cluster's membership")
-                })?;
                 require(self.quiescent.contains(&(slot, replica.id)), || {
                     format!("at member {slot}, {group} is idle but has not become quiescent")
                 })?;

@@ -5,6 +5,7 @@
 use shard::MovedSession;
 use shard::input::{ConnectionId, DialFailure, DialId, Input, ListenerKind};
 
+use super::group::Group;
 use super::network::{End, Host, LinkId};
 use super::queue::Event;
 use super::{World, client_io, cores};
@@ -158,9 +159,9 @@ pub(crate) fn break_link(world: &mut World, link: LinkId) {
     }
 }
 
-/// Creates a member's end of a connection that it accepts.
-pub(crate) fn accept(world: &mut World, slot: usize, listener: ListenerKind) -> End {
-    let core = cores::accepting_core(world, slot, listener);
+/// Creates a member's end of a connection that it accepts on a port of `owner`.
+pub(crate) fn accept(world: &mut World, slot: usize, owner: Group, listener: ListenerKind) -> End {
+    let core = cores::accepting_core(world, slot, owner, listener);
     let connection = cores::next_connection(world, slot, core);
     if listener != ListenerKind::Peer {
         world.members[slot].process_mut().clients.insert(connection);
@@ -262,7 +263,7 @@ pub(crate) fn end_dial(
         let failure = DialFailure::Refused;
         return cores::deliver_to_core(world, slot, core, Input::DialFailed { dial, failure });
     }
-    let theirs = accept(world, target, ListenerKind::Peer);
+    let theirs = accept(world, target, Group::Default, ListenerKind::Peer);
     let connection = cores::next_connection(world, slot, core);
     let ours = End { host: from, connection };
     register(world, [ours, theirs]);

@@ -45,7 +45,9 @@ impl Members {
         let mut all: Vec<_> =
             (0..plan.members).map(|slot| Member::new(plan, slot, random)).collect();
         if let Some(version) = plan.keyspaces.as_ref().and_then(|it| it.first_version) {
-            boot::write_older_cluster(&mut all, version);
+            for core in 0..plan.owners().len() {
+                boot::write_older_group(&mut all, core, version);
+            }
         }
         Members { all, present: (0..plan.members).collect() }
     }
@@ -117,8 +119,10 @@ impl Members {
         let is_met = |other: &u64| {
             let is_other = |slot: &&usize| self.all[**slot].config.member_id == *other;
             let other = self.present.iter().find(is_other);
-            let recovered = other.and_then(|other| recover(&self.all[*other].disk.wals[0]).ok());
-            recovered.is_some_and(|recovered| recovered.metadata.contains_key(&id))
+            other.map(|other| &self.all[*other]).is_some_and(|Member { disk, config, .. }| {
+                let mut wals = disk.wals.iter().take(config.keyspaces.len());
+                wals.all(|wal| recover(wal).is_ok_and(|it| it.metadata.contains_key(&id)))
+            })
         };
         let is_known = voters.iter().filter(|voter| **voter != id).all(is_met);
         (self.present.contains(&slot) && is_known).then_some(slot)

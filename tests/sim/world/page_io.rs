@@ -200,7 +200,7 @@ pub(crate) fn on_step(world: &mut World, slot: usize, group: Group) {
     let faults = map.take_faults();
     // Opening a store may wait for the disk, and a core opens a hosted group's within a step.
     let is_open =
-        group == Group::Default || process.tallies.get(&group).is_some_and(|it| it.has_run);
+        group.hosted().is_none() || process.tallies.get(&group).is_some_and(|it| it.has_run);
     if is_open && metrics.value(Scalar::PagesCorrupt) <= process.cores[number].repairs {
         world.checks.report_of(group, paging::check_faults(slot as u64, &faults));
     }
@@ -213,8 +213,8 @@ pub(crate) fn on_step(world: &mut World, slot: usize, group: Group) {
     if 0 < count && store.may_end_interval() {
         map.reveal_evictions();
     }
-    if world.phase == Phase::Probing && group == Group::Default {
-        world.checks.on_idle_step(slot, member);
+    if world.phase == Phase::Probing && group.hosted().is_none() {
+        world.checks.on_idle_step((slot, group), member);
     }
     let evicted = metrics.value(Scalar::PagesEvicted);
     let process = world.members[slot].process_mut();

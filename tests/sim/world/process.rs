@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::keyspace::{HostedId, host_of as core_of_slot};
+use api::keyspace::{HostedId, host_of as host_of_slot};
 use engine::page::checkpoint::PageWrite;
 use engine::page::heap::HeapPages;
 use engine::page::map::PAGE_SIZE_BYTES;
@@ -13,12 +13,11 @@ use shard::config::{
     ClientOptions, Config, InitialMember, MemberOrigin, RaftOptions, StorageOptions,
 };
 use shard::input::ConnectionId;
-use shard::keyspace::Keyspace;
 use shard::{DEFAULT_GROUP, HostedReplica};
 
 use super::clock::Clock;
 use super::cores::{Core, Mesh};
-use super::group::Group;
+use super::group::{CLUSTER_ID, Group};
 use super::network::LinkId;
 use super::page_io::ReadsInFlight;
 use super::storage::DiskImage;
@@ -86,8 +85,10 @@ pub struct Member {
 
 /// A running process.
 pub struct Process {
-    /// The cores. The first owns the default keyspace, and all of them run hosted groups.
+    /// The cores. All but that of a fixed keyspace are *hosts*, which run the hosted groups.
     pub cores: Vec<Core>,
+    /// The groups that own the first cores.
+    pub owners: &'static [Group],
     /// The messages in flight between the cores.
     pub mesh: Mesh,
     /// For each connection, its link and which end of the link this process has.
@@ -98,8 +99,8 @@ pub struct Process {
     pub next_connection: u64,
     /// What is tracked of each group's store.
     pub tallies: BTreeMap<Group, Tally>,
-    /// The process accepts client connections.
-    pub is_serving: bool,
+    /// The owners whose ports accept client connections.
+    pub serving: BTreeSet<Group>,
     /// The process is paused until this time.
     pub paused_until_us: u64,
 }
@@ -115,22 +116,39 @@ pub struct Tally {
 
 impl Process {
     /// A process whose cores have not been stepped yet.
-    pub fn new(cores: Vec<Core>) -> Process {
+    pub fn new(cores: Vec<Core>, owners: &'static [Group]) -> Process {
         Process {
             cores,
+            owners,
             mesh: Mesh::default(),
             links: BTreeMap::new(),
             clients: BTreeSet::new(),
             next_connection: 1,
             tallies: BTreeMap::new(),
-            is_serving: false,
+            serving: BTreeSet::new(),
             paused_until_us: 0,
         }
     }
 
     /// The core that runs a group.
     pub fn core_of(&self, group: Group) -> usize {
-        group.hosted().map_or(0, |id| core_of_slot(id.slot(), self.cores.len() as u16).into())
+        match group {
+            Group::Default => 0,
+            Group::Fixed => 1,
+            Group::Hosted(id) => {
+                core_of_host(self.owners, host_of_slot(id.slot(), self.hosts() as u16).into())
+            }
+        }
+    }
+
+    /// The number of hosts.
+    pub fn hosts(&self) -> usize {
+        self.cores.len() + 1 - self.owners.len()
+    }
+
+    /// The group whose port a core serves.
+    pub fn served_by(&self, core: usize) -> Group {
+        self.owners.get(core).copied().unwrap_or_default()
     }
 
     /// The hosted groups that run.
@@ -141,7 +159,7 @@ impl Process {
     /// All groups that run.
     pub fn groups(&self) -> Vec<Group> {
         let hosted = self.hosted().map(|replica| Group::Hosted(replica.id));
-        std::iter::once(Group::Default).chain(hosted).collect()
+        self.owners.iter().copied().chain(hosted).collect()
     }
 
     /// A hosted group, if it runs.
@@ -153,7 +171,7 @@ impl Process {
     /// The store of a group, if it runs.
     pub fn store(&self, group: Group) -> Option<&Store<HeapPages>> {
         match group {
-            Group::Default => self.cores[0].shard.store(),
+            Group::Default | Group::Fixed => self.cores[self.core_of(group)].shard.store(),
             Group::Hosted(id) => self.replica(id).map(|replica| replica.store()),
         }
     }
@@ -167,7 +185,7 @@ impl Process {
     pub fn page_map_mut(&mut self, group: Group) -> Option<&mut HeapPages> {
         let core = self.core_of(group);
         match group {
-            Group::Default => self.cores[core].shard.page_map_mut(),
+            Group::Default | Group::Fixed => self.cores[core].shard.page_map_mut(),
             Group::Hosted(id) => self.cores[core].shard.hosted_page_map_mut(id),
         }
     }
@@ -243,7 +261,9 @@ impl Member {
     pub fn raft_status(&self, group: Group) -> Option<raft::Status> {
         let process = self.process.as_ref()?;
         match group {
-            Group::Default => process.cores[0].shard.raft_status(),
+            Group::Default | Group::Fixed => {
+                process.cores[process.core_of(group)].shard.raft_status()
+            }
             Group::Hosted(id) => process.replica(id).map(|replica| replica.raft_status()),
         }
     }
@@ -273,6 +293,11 @@ impl Member {
     }
 }
 
+/// The number of a host's core, and so of its WAL.
+pub fn core_of_host(owners: &[Group], host: usize) -> usize {
+    if host == 0 { 0 } else { host + owners.len() - 1 }
+}
+
 /// The ID, name and peer URL of the initial member in `slot`.
 pub fn initial_member(slot: usize) -> InitialMember {
     InitialMember {
@@ -300,9 +325,9 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
     let birth_id = random.bits();
     let quota_backend_bytes = *random.pick(&[0, -1, 1 << 30]);
     let mut config = Config {
-        keyspaces: vec![Keyspace::default_of(0xc0de)],
+        keyspaces: plan.owners().iter().map(|group| group.keyspace()).collect(),
         group: DEFAULT_GROUP,
-        cluster_id: 0xc0de,
+        cluster_id: CLUSTER_ID,
         member_id: own.id,
         birth_id,
         origin,
@@ -310,7 +335,7 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
         binary_urls: vec![format!("http://{name}:2378")],
         name: own.name,
         peer_urls: own.peer_urls,
-        cores: 1 + (birth_id >> 32) as u16 % plan.cores_max,
+        cores: plan.owners().len() as u16 + (birth_id >> 32) as u16 % plan.cores_max,
         raft: RaftOptions {
             learners_max: 1,
             is_strict_reconfig: plan.is_strict_reconfig,

@@ -36,6 +36,11 @@ impl Default for DiskImage {
 }
 
 impl DiskImage {
+    /// Gives an empty WAL to each of the first `cores` cores that has none.
+    pub fn add_wals(&mut self, cores: usize) {
+        self.wals.resize_with(self.wals.len().max(cores), WalFiles::default);
+    }
+
     /// The files of a group that has some.
     pub fn store_mut(&mut self, group: Group) -> &mut StoreFiles {
         self.stores.get_mut(&group).expect("the group has files")
