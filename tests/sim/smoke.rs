@@ -180,6 +180,7 @@ fn keyspaces_are_created_used_moved_and_dropped() {
         Counter::VersionSwitched,
         Counter::HostedCall,
         Counter::GroupRemoved,
+        Counter::KeyspaceUpdated,
         Counter::HandOver,
         Counter::WalUpdatedForMove,
     ] {

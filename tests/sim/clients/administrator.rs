@@ -1,5 +1,5 @@
-//! A simulated administrator that creates and drops keyspaces during the faults, and switches the
-//! cluster version if that is needed first.
+//! A simulated administrator that creates, updates and drops keyspaces during the faults, and switches
+//! the cluster version if that is needed first.
 //!
 //! Invariants:
 //! - Each request has a connection of its own, to a random member.
@@ -93,6 +93,8 @@ impl Administrator {
         let operation = (context.phase == Phase::Faults).then(|| self.draw(context.keyspaces));
         let Some(operation) = operation.flatten() else { return self.finish(context, requests) };
         let at_us = context.now_us;
+        let names = context.keyspaces.existing().map(|keyspace| keyspace.name.clone());
+        requests.extend(names.map(WorldRequest::UpdateKeyspace));
         context
             .trace
             .log(Level::Faults, at_us, || format!("the administrator sends {operation:?}"));

@@ -71,6 +71,8 @@ pub enum WorldRequest {
     Enroll(Vec<Member>),
     /// Stop the clients of the keyspaces that had this name, and drop their bytes in flight.
     RetireClients(String),
+    /// Have a member change this keyspace's quota, and survey the others.
+    UpdateKeyspace(String),
     /// Wipe a member's directory, if the cluster can tolerate that.
     Wipe {
         /// The member's ID.

@@ -15,6 +15,7 @@
 
 use std::collections::BTreeMap;
 
+use api::Command;
 use engine::wal::group::GroupState;
 use engine::wal::recovered::Recovered;
 use net::peer::Watermark;
@@ -168,7 +169,7 @@ pub(crate) fn force_new_cluster(world: &mut World) {
     let Some(chosen) = slots.into_iter().max_by_key(rank) else { return };
     let is_ahead =
         |other: &LogEnds| other.0.keys().any(|it| ends[&chosen].rank(*it) < other.rank(*it));
-    if ends.values().any(is_ahead) {
+    if ends.values().any(is_ahead) || !has_joined_all(world, chosen) {
         return;
     }
     world.coverage.add(Counter::Forced);
@@ -190,6 +191,31 @@ pub(crate) fn force_new_cluster(world: &mut World) {
     }
 
     lifecycle::start_later(world, chosen);
+}
+
+/// Whether a member is known to have joined every group that its log creates. A forced member refuses
+/// any other.
+fn has_joined_all(world: &World, slot: usize) -> bool {
+    if world.plan.keyspaces.is_none() && world.plan.owners().len() == 1 {
+        return true;
+    }
+    let member = &world.members[slot];
+    let Some(process) = &member.process else { return false };
+    let newest = process.hosted().map(|replica| replica.id.created_index()).max();
+    let creates = |data: &[u8]| match engine::command::decode(data) {
+        Ok((_, Command::AsUser { command, .. })) => {
+            matches!(*command, Command::KeyspaceCreate { .. })
+        }
+        other => matches!(other, Ok((_, Command::KeyspaceCreate { .. }))),
+    };
+    let log = logs_of(member.disk.recover_wals()).remove(&Group::Default);
+    let serves = |id| process.replica(id).is_some_and(|replica| replica.is_serving);
+    process.serving.len() == process.owners.len()
+        && world.clients.keyspaces.existing_groups().into_iter().all(serves)
+        && !log
+            .iter()
+            .flat_map(|log| &log.entries)
+            .any(|it| newest < Some(it.index) && creates(&it.data))
 }
 
 /// Called when a member serves on all its ports. If it was forced, removes the flag and often

@@ -113,6 +113,7 @@ fn handle_request(world: &mut World, client: usize, request: WorldRequest) {
         WorldRequest::RetireClients(name) => {
             retire(world, |tenant| tenant.selection.as_ref().is_some_and(|it| it.name == name))
         }
+        WorldRequest::UpdateKeyspace(name) => super::hosting::update_keyspace(world, name),
         WorldRequest::Enroll(list) => membership::enroll(world, &list),
         WorldRequest::Wipe { id, expected } => membership::maybe_wipe(world, id, &expected),
     }

@@ -2,11 +2,13 @@
 //! - A member never opens a group again after it has begun to remove it.
 //! - In the end, every member runs exactly the groups that exist, and has files of no other.
 //! - A group without requests becomes quiescent, and still replaces a leader that is lost.
+//! - In the end, every replica of a keyspace enforces the same quota.
 //! - A WAL that groups share does not grow with the writes of one while another is idle.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::keyspace::HostedId;
+use shard::metrics::Scalar;
 
 use super::group::Group;
 use super::membership::Members;
@@ -76,6 +78,25 @@ impl HostedChecks {
         }
         Ok(())
     }
+}
+
+/// Checks the quotas that the replicas enforce, and returns whether one comes from an update.
+pub fn check_quotas(members: &Members) -> Result<bool, Violation> {
+    let mut quotas = BTreeMap::new();
+    let processes = members.present().iter().filter_map(|slot| members[*slot].process.as_ref());
+    for replica in processes.flat_map(|process| process.hosted()) {
+        let (keyspace, enforced) =
+            (&replica.hosted.keyspace, replica.metrics.value(Scalar::QuotaBytes));
+        let listed = keyspace.options.quota_bytes as u64;
+        let agreed = *quotas.entry(keyspace.created_index).or_insert(listed);
+        require(listed == agreed && [0, enforced].contains(&listed), || {
+            format!(
+                "{} has the quotas {agreed} and {listed}, and enforces {enforced}",
+                keyspace.name
+            )
+        })?;
+    }
+    Ok(quotas.values().any(|quota| *quota != 0))
 }
 
 /// Checks that a running member leads each group.

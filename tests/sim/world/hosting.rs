@@ -5,9 +5,10 @@
 //! - A keyspace gets its clients as soon as any member runs one of its groups.
 //! - Files are removed only when the removal completes, so a crash before that leaves them.
 
-use api::keyspace::HostedId;
+use api::keyspace::{GroupKey, HostedId, SettingsChange};
 use engine::wal::record::Install;
-use shard::input::Input;
+use shard::call::{Call, Claim, KeyspaceCall, Message, Origin};
+use shard::input::{ConnectionId, CoreId, Input};
 
 use super::group::Group;
 use super::network::Host;
@@ -140,4 +141,25 @@ pub(crate) fn lose_member(world: &mut World) -> bool {
         lifecycle::end_process(world, slot, false);
     }
     true
+}
+
+/// Gives a keyspace a new quota that it will not reach, and starts a survey, as a client that has hung up.
+pub(crate) fn update_keyspace(world: &mut World, name: String) {
+    let (slot, core) = (*world.random.pick(world.members.present()), CoreId(0));
+    if !world.members[slot]
+        .process
+        .as_ref()
+        .is_some_and(|process| process.serving.contains(&Group::Default))
+    {
+        return;
+    }
+    let change =
+        SettingsChange { quota_bytes: Some((1 << 40) + world.now_us as i64), retention: None };
+    let origin =
+        Origin { core, group: GroupKey::OWN, connection: ConnectionId(1 << 62), stream: 1 };
+    for call in [KeyspaceCall::Update { name, change }, KeyspaceCall::Survey] {
+        let call = Call::Claimed(Claim::Certified("root".into()), Box::new(Call::Keyspace(call)));
+        let message = Box::new(Message::Call(origin, call));
+        cores::deliver_to_core(world, slot, 0, Input::Forwarded { from: core, message });
+    }
 }
