@@ -1,15 +1,17 @@
 //! Decides when the leader proposes an early checkpoint. A checkpoint writes the store's changed
 //! pages to disk, and normally waits until enough changes have accumulated.
 //!
-//! The leader proposes a checkpoint sooner in three cases:
+//! The leader proposes a checkpoint sooner in four cases:
 //! - The store is idle. A checkpoint then lets the changed pages leave memory, leaves a restart
 //!   nothing to replay, and allows free space to be released.
+//! - NOSPACE is raised. The space of deleted keys must return even if requests that are retried
+//!   keep the store from becoming idle.
 //! - The WAL has grown long. Each small write takes a whole WAL block, so the WAL can grow large
 //!   while few pages change.
-//! - The leader's memory budget is too small for a whole interval. The size of an interval is the
-//!   same on all members, so only a log entry can end one early.
+//! - The leader's memory budget or free disk space is too small for a whole interval. The size of an
+//!   interval is the same on all members, so only a log entry can end one early.
 
-use api::{AlarmType, Command};
+use api::Command;
 use engine::command;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use engine::wal::limits::SEGMENTS_MAX;
@@ -19,6 +21,7 @@ use super::space::QUIET_CHECKPOINTS;
 use crate::config::Config;
 use crate::replica::context::Context;
 use crate::replica::write::propose::Proposals;
+use crate::replica::write::quota::has_any_alarm;
 use crate::wal::GroupWal;
 
 /// A store is idle when nothing has changed it for this long.
@@ -38,6 +41,8 @@ pub(crate) struct Schedule {
     active_us: u64,
     /// The checkpoints applied since then. Every member counts them, so a new leader adds none.
     idle_checkpoints: u32,
+    /// When the last checkpoint entry was applied.
+    checkpoint_us: u64,
 }
 
 impl Schedule {
@@ -46,13 +51,14 @@ impl Schedule {
     pub fn on_entry(&mut self, entry: &[u8], now_us: u64) {
         if command::is_checkpoint(entry) {
             self.idle_checkpoints = self.idle_checkpoints.saturating_add(1);
+            self.checkpoint_us = now_us;
         } else if !command::is_lease_time(entry) {
             self.on_activity(now_us);
         }
     }
 
     pub fn on_activity(&mut self, now_us: u64) {
-        *self = Schedule { active_us: now_us, idle_checkpoints: 0 };
+        (self.active_us, self.idle_checkpoints) = (now_us, 0);
     }
 
     /// The replica begins to serve. A hosted group takes no checkpoint merely because it has started,
@@ -65,7 +71,7 @@ impl Schedule {
 
     pub fn new(config: &Config) -> Schedule {
         let idle_checkpoints = if config.hosted.is_some() { IDLE_CHECKPOINTS } else { 0 };
-        Schedule { active_us: 0, idle_checkpoints }
+        Schedule { idle_checkpoints, ..Schedule::default() }
     }
 
     pub fn is_idle(&self, now_us: u64) -> bool {
@@ -80,21 +86,27 @@ impl Schedule {
         proposals: &mut Proposals,
         wal: &GroupWal<'_>,
     ) {
-        let is_idle = self.idle_checkpoints < IDLE_CHECKPOINTS && self.is_idle(cx.now_us);
-        let is_full = wal.is_space_short()
-            || cx.engine.alarms().iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace);
+        let has_alarm = has_any_alarm(&cx.engine);
+        let may_free_space = self.idle_checkpoints < IDLE_CHECKPOINTS
+            && (self.is_idle(cx.now_us)
+                || (has_alarm && self.checkpoint_us + IDLE_US <= cx.now_us));
+        let is_full = has_alarm || wal.is_space_short();
         let segments_max =
             if is_full { SEGMENTS_PER_INTERVAL_MAX_FULL } else { SEGMENTS_PER_INTERVAL_MAX };
         let wal_bytes_max = segments_max * wal.segment_bytes();
         let is_wal_long = wal_bytes_max <= wal.size_bytes() - checkpoints.wal_size_bytes;
+        // Unwritten pages must still fit when a nearly full disk fills up. From then on the alarm
+        // bounds them, and applying must not wait for a checkpoint that may be waiting for space.
+        let is_filling = wal.is_space_short() && !has_alarm && !proposals.is_alarm_pending();
+        let disk_max = if is_filling { wal.segment_bytes() } else { u64::MAX };
         // A long entry may fill the interval by itself, which shows only at its end.
-        let is_memory_short =
-            !cx.engine.is_applying() && memory_uses(cx).iter().any(|(used, max)| max <= used);
-        let is_due = (is_idle || is_wal_long || is_memory_short)
+        let is_at_limit = !cx.engine.is_applying()
+            && memory_uses(cx).iter().any(|(used, max)| disk_max.min(*max) <= *used);
+        let is_due = (may_free_space || is_wal_long || is_at_limit)
             && !proposals.is_task_pending()
             && !cx.engine.interval_is_full();
-        // A lack of memory ends the interval even if applying then waits for the last checkpoint.
-        if is_due && (is_memory_short || !checkpoints.is_busy()) {
+        // Such a limit ends the interval even if applying then waits for the last checkpoint.
+        if is_due && (is_at_limit || !checkpoints.is_busy()) {
             proposals.propose_task(cx, &Command::Checkpoint);
         }
     }

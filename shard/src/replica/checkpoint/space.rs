@@ -1,8 +1,8 @@
 //! Returns the space of free pages to the file system, by punching holes in the file that holds the
 //! store's pages.
 //!
-//! Any of three conditions starts a release: the store is idle, most of the file is free, or an
-//! operator runs `etcdctl defrag`.
+//! Any of four conditions starts a release: the store is idle, most of the file is free, NOSPACE is
+//! raised, or an operator runs `etcdctl defrag`.
 //!
 //! Invariant: the file holds the two newest checkpoints (durable versions of the store), and a page
 //! is released only when neither checkpoint uses it.
@@ -18,6 +18,7 @@ use crate::log_fields::duration;
 use crate::log_limiter::LogLimiter;
 use crate::metrics::Histogram;
 use crate::replica::context::Context;
+use crate::replica::write::quota::has_any_alarm;
 
 /// Space is released after this many checkpoints without a change, when neither meta page refers to
 /// the pages that were freed last.
@@ -108,7 +109,7 @@ impl FreeSpace {
         let free_bytes = self.free_size_bytes(engine);
         let is_mostly_free = engine.in_use_size_bytes() <= free_bytes
             && self.unreleased_bytes + FREE_BYTES_MIN <= free_bytes;
-        if QUIET_CHECKPOINTS <= self.quiet_checkpoints || is_mostly_free {
+        if QUIET_CHECKPOINTS <= self.quiet_checkpoints || is_mostly_free || has_any_alarm(engine) {
             self.next_page.get_or_insert(PageNumber(0));
         }
     }

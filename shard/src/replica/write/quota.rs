@@ -7,6 +7,7 @@
 //! client that then lists the alarms normally sees NOSPACE.
 
 use api::AlarmType;
+use engine::engine::Engine;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 
 use super::propose::Proposals;
@@ -127,8 +128,12 @@ pub(super) fn is_exceeded<M: PageMap>(cx: &Context<M>, cost_bytes: u64) -> bool 
 pub(crate) fn is_space_short<M: PageMap>(cx: &Context<M>) -> bool {
     let requests_bytes = MARGIN_REQUESTS_MIN * cx.config.clients.max_request_bytes as u64;
     let is_near = |quota: u64| is_exceeded(cx, requests_bytes.clamp(quota / 10, quota / 2));
-    quota_bytes(&cx.config).is_some_and(is_near)
-        || cx.engine.alarms().iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace)
+    quota_bytes(&cx.config).is_some_and(is_near) || has_any_alarm(&cx.engine)
+}
+
+/// Whether any member has raised NOSPACE.
+pub(crate) fn has_any_alarm<M: PageMap>(engine: &Engine<M>) -> bool {
+    engine.alarms().iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace)
 }
 
 fn has_alarm<M: PageMap>(cx: &Context<M>) -> bool {
