@@ -114,7 +114,7 @@ fn samples() -> Vec<Command<'static>> {
             name: "events",
             change: api::keyspace::SettingsChange {
                 quota_bytes: Some(-1),
-                retention: Some(Retention::Revisions(7)),
+                retention: Some(api::keyspace::Retention::Revisions(7)),
             },
         },
         Command::KeyspaceUpdate { name: "events", change: Default::default() },

@@ -330,14 +330,9 @@ mod tests {
         let retention = |auto_compaction_mode, text: &str| {
             let auto_compaction_retention = Some(text.to_owned());
             let (shards, quota_backend_bytes) = (1, 0);
-            Settings {
-                shards,
-                quota_backend_bytes,
-                auto_compaction_mode,
-                auto_compaction_retention,
-            }
-            .retention()
-            .ok()
+            Limits { shards, quota_backend_bytes, auto_compaction_mode, auto_compaction_retention }
+                .retention()
+                .ok()
         };
         let revision = Some(CompactionMode::Revision);
         assert_eq!(retention(None, "2"), Some(Retention::Seconds(7200)));

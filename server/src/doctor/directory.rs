@@ -222,7 +222,7 @@ impl Directory {
                 found,
                 format!(
                     "A member needs {} for its next WAL segments and its space reserve. On a full \
-                     disk it refuses writes, and exits once no reserve is left.",
+                     disk it refuses writes, and waits for space once its reserve is used up.",
                     size(least_bytes)
                 ),
                 format!("{provide}: delete files, or use a larger disk."),

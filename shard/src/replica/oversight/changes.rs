@@ -80,7 +80,7 @@ impl<M: PageMap> Replica<M> {
         ];
         let message = "refused a membership change that a keyspace is not ready for; try again when \
                        `corestone ctl cluster check` shows that it is";
-        fx.warn(message, fields);
+        fx.info(message, fields);
         if let MemberChange::Promote { .. } = change {
             self.cx.counters.on_promotion_refused(Unavailable::LearnerNotReady);
             return self.cx.fail(origin, Unavailable::LearnerNotReady);
