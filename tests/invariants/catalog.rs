@@ -224,6 +224,22 @@ fn a_snapshot_and_a_restart_bring_the_catalog() {
 }
 
 #[test]
+fn a_restart_publishes_no_older_catalog_while_it_replays_its_log() {
+    let mut group = cluster(1);
+    let mut client = group.connect(0);
+    puts(&mut group, 0, &mut client, 30);
+    call(&mut group, 0, "", create("events"));
+    // The replay has to wait for pages, so it takes several steps.
+    group.restart_cold(0);
+    group.run_until("it publishes a catalog", |group| last_catalog(group.member(0)).is_some());
+    for (_, message) in &group.member(0).forwarded {
+        if let Message::Catalog(catalog) = &**message {
+            assert!(catalog.find("events").is_some(), "{catalog:?}");
+        }
+    }
+}
+
+#[test]
 fn a_cluster_below_version_3_refuses_to_create_a_keyspace() {
     let mut config = initial_config(0, 3);
     configure(&mut config);

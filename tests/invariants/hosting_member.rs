@@ -5,7 +5,7 @@
 //! Connections move between the cores as in the server, and get a new ID there. The test knows a
 //! connection by the ID that it began with.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use api::keyspace::{HostedId, KeyspaceOptions, KeyspaceRecord};
@@ -37,6 +37,8 @@ pub struct HostingMember {
     next_connection: u64,
     /// The queues between the cores take no connection.
     pub refuses_moves: bool,
+    /// The completions of WAL writes that are held back. `None` while they are not held.
+    held_syncs: Option<VecDeque<(CoreId, Input)>>,
     /// The log lines that name a keyspace, each as its message and that name.
     pub log: Vec<String>,
 }
@@ -65,6 +67,7 @@ impl HostingMember {
             sockets: BTreeMap::new(),
             next_connection: 1,
             refuses_moves: false,
+            held_syncs: None,
             log: Vec::new(),
         };
         member.run_for(2_000_000);
@@ -130,6 +133,18 @@ impl HostingMember {
         self.settle();
     }
 
+    /// From now on, only `sync_one` completes a WAL write.
+    pub fn hold_wals(&mut self) {
+        self.held_syncs.get_or_insert_default();
+    }
+
+    /// Completes the oldest WAL write that is held back.
+    pub fn sync_one(&mut self) {
+        let (core, synced) = self.held_syncs.as_mut().and_then(VecDeque::pop_front).unwrap();
+        self.push(core, synced);
+        self.settle();
+    }
+
     pub fn core_of(&self, connection: ConnectionId) -> u16 {
         self.sockets[&connection].core.0
     }
@@ -183,7 +198,9 @@ impl HostingMember {
         };
         match effect {
             Effect::WalWrite(write) => {
-                return Some(Input::WalSynced { end: write.end, buffer: write.buffer });
+                let synced = Input::WalSynced { end: write.end, buffer: write.buffer };
+                let Some(held) = &mut self.held_syncs else { return Some(synced) };
+                held.push_back((core, synced));
             }
             Effect::WalSegmentPrepare { segment, .. } => {
                 return Some(Input::WalSegmentReady { segment });

@@ -23,6 +23,8 @@ mod durability;
 mod elections;
 mod fragments;
 mod group;
+mod hosted_cluster;
+mod hosted_core;
 mod hosting_member;
 mod keyspaces;
 mod lease_expiry;

@@ -140,7 +140,7 @@ fn lock(name: &str) -> v3lockpb::LockRequest {
 }
 
 /// An HTTP/1 request, which is a POST if it has a body.
-fn http(path: &str, keyspace: &str, body: &str) -> Vec<u8> {
+pub fn http(path: &str, keyspace: &str, body: &str) -> Vec<u8> {
     let (verb, size_bytes) = (if body.is_empty() { "GET" } else { "POST" }, body.len());
     let fields =
         format!("Host: m\r\nCorestone-Keyspace: {keyspace}\r\nContent-Length: {size_bytes}");
@@ -148,7 +148,7 @@ fn http(path: &str, keyspace: &str, body: &str) -> Vec<u8> {
 }
 
 /// The body of a gateway request for the key `k`.
-const KEY_K: &str = r#"{"key":"aw=="}"#;
+pub const KEY_K: &str = r#"{"key":"aw=="}"#;
 
 fn text(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).unwrap()

@@ -4,7 +4,7 @@
 use api::ClusterVersion;
 use tests::sim::coverage::{Counter, Coverage};
 use tests::sim::focus::Focus;
-use tests::sim::plan::{FaultKind, KeyspacePlan, Paging, Plan, Shares};
+use tests::sim::plan::{Churn, FaultKind, KeyspacePlan, Paging, Plan, Shares};
 use tests::sim::run::run;
 use tests::sim::trace::Level;
 
@@ -190,10 +190,17 @@ fn keyspaces_are_created_used_moved_and_dropped() {
 
 #[test]
 fn a_fixed_keyspace_serves_through_faults_and_membership_changes() {
-    let plans = (0..100).map(|seed| Plan::focused(seed, 3, Focus::Members));
+    assert!((0..20).any(|seed| Plan::draw(seed, 3).has_fixed_keyspace));
     let mut coverage = Coverage::default();
-    for plan in plans.filter(|plan| plan.has_fixed_keyspace).take(4) {
-        let seed = plan.seed;
+    for seed in 0..3 {
+        let mut plan = Plan::steady(seed, 3);
+        (plan.has_fixed_keyspace, plan.is_strict_reconfig) = (true, false);
+        (plan.cores_max, plan.grpc_permille, plan.think_us) = (2, 500, (10_000, 100_000));
+        (plan.election_timeout_us, plan.heartbeat_interval_us) = (300_000, 30_000);
+        (plan.fault_us, plan.calm_us) = (20_000_000, 6_500_000);
+        plan.faults = vec![(FaultKind::Kill, 6_000_000), (FaultKind::PowerCut, 6_000_000)];
+        plan.churn =
+            Some(Churn { mean_us: 300_000, members_max: 4, voters_min: 3, has_wipes: false });
         let report = run(plan, Level::Silent, false);
         assert_eq!(report.violation, None, "seed {seed}");
         coverage.merge(&report.coverage);

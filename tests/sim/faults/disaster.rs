@@ -59,6 +59,11 @@ impl LogEnds {
         self.0.get(&group).copied().unwrap_or_default()
     }
 
+    /// The groups whose logs or votes `copy` would set back.
+    fn set_back_by(&self, copy: &LogEnds) -> impl Iterator<Item = Group> {
+        self.0.keys().copied().filter(move |group| copy.get(*group) != self.get(*group))
+    }
+
     /// The greater this is, the more complete is the group's log.
     fn rank(&self, group: Group) -> (u64, u64) {
         (self.get(group).last_term, self.get(group).last_index)
@@ -106,8 +111,7 @@ fn durable_disk(disk: &DiskImage, random: &mut Random) -> DiskImage {
 /// in the default group and in each other group that the copy would set back.
 fn can_all_notice(members: &Members, slot: usize, copy: &LogEnds, random: &mut Random) -> bool {
     let (id, current) = (members[slot].config.member_id, LogEnds::of(&members[slot].disk));
-    let set_back = current.0.iter().filter(|(group, end)| copy.get(**group) != **end);
-    let groups: Vec<Group> = set_back.map(|(group, _)| *group).chain([Group::Default]).collect();
+    let groups: Vec<Group> = current.set_back_by(copy).chain([Group::Default]).collect();
     members.present().iter().copied().filter(|other| *other != slot).all(|other| {
         let wals = durable_disk(&members[other].disk, random).recover_wals();
         groups.iter().all(|group| {
@@ -138,7 +142,10 @@ pub(crate) fn roll_back(world: &mut World) {
         return;
     };
     world.coverage.add(Counter::RolledBack);
-    world.trace.log(Level::Faults, world.now_us, || format!("member {slot} is rolled back"));
+    world.trace.log(Level::Faults, world.now_us, || {
+        let count = LogEnds::of(&world.members[slot].disk).set_back_by(&LogEnds::of(&copy)).count();
+        format!("member {slot} is rolled back in {count} groups")
+    });
     let is_silent = world.random.chance(300);
     lifecycle::end_process(world, slot, is_silent);
     world.members[slot].disk = copy;

@@ -109,6 +109,22 @@ pub(crate) fn admits(world: &World, slot: usize, id: HostedId) -> bool {
     !world.clients.keyspaces.has_reused_name(id.created_index()) || serves() == Some(true)
 }
 
+/// What its peers see of a member that is lost for good. Consecutive seeds take turns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// Its connections stay open, so only the missing heartbeats show the loss.
+    Silent,
+    /// Its connections close, and dials are refused.
+    Process,
+    /// Its connections close, and dials time out.
+    Machine,
+}
+
+impl Loss {
+    /// Every kind.
+    pub const ALL: [Loss; 3] = [Loss::Silent, Loss::Process, Loss::Machine];
+}
+
 /// Ends one member for good while its groups are quiescent, if the others have a quorum in all of them.
 /// Returns whether it has.
 pub(crate) fn lose_member(world: &mut World) -> bool {
@@ -122,14 +138,15 @@ pub(crate) fn lose_member(world: &mut World) -> bool {
     if world.plan.has_corruption() || !members.stored_groups().into_iter().all(survives) {
         return false;
     }
-    let (slot, is_silent) = (*world.random.pick(members.present()), world.random.chance(500));
-    world.trace.log(Level::Faults, world.now_us, || format!("member {slot} is lost for good"));
+    let slot = *world.random.pick(members.present());
+    let loss = Loss::ALL[world.plan.seed as usize % Loss::ALL.len()];
+    world
+        .trace
+        .log(Level::Faults, world.now_us, || format!("member {slot} is lost for good: {loss:?}"));
     world.coverage.add(Counter::QuiescentMemberLost);
     world.checks.expect_warnings(Cause::Disruption);
     world.members.dismiss(slot);
-    if is_silent {
-        // Its peers' connections stay open, so only the missing heartbeats show the loss.
-        world.members[slot].has_power = false;
+    if loss == Loss::Silent {
         world.members[slot].process = None;
         for link in world.network.links_of(Host::Member(slot)) {
             if world.network.ends(link).is_some_and(|ends| matches!(ends[0].host, Host::Client(_)))
@@ -140,6 +157,7 @@ pub(crate) fn lose_member(world: &mut World) -> bool {
     } else {
         lifecycle::end_process(world, slot, false);
     }
+    world.members[slot].has_power = loss == Loss::Process;
     true
 }
 

@@ -3,7 +3,7 @@
 //!
 //! Source: docs/design/keyspaces.md.
 
-use super::{Edit, Mutant, edit};
+use super::{Edit, INVARIANTS, Mutant, edit};
 
 const CATALOG: &str = "shard/src/catalog.rs";
 const HOSTED: &str = "shard/src/hosted/mod.rs";
@@ -15,8 +15,13 @@ const fn mutant(name: &'static str, rule: &'static str, edits: &'static [Edit]) 
     Mutant { name, rule, members: 3, focus: "keyspaces", edits }
 }
 
+/// A mutant that an invariant test detects.
+const fn scripted(name: &'static str, rule: &'static str, edits: &'static [Edit]) -> Mutant {
+    Mutant { focus: INVARIANTS, ..mutant(name, rule, edits) }
+}
+
 pub(super) const MUTANTS: &[Mutant] = &[
-    mutant(
+    scripted(
         "a restart publishes the catalog of its checkpoint",
         "a member never acts on a catalog that is older than one it has acted on",
         &[edit(CATALOG, "read(self.index_min)", "read(if IS { 0 } else { self.index_min })")],
@@ -30,7 +35,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "if !IS { GroupWal { wal, log: &mut log }.leave(); }",
         )],
     ),
-    mutant(
+    scripted(
         "a dropped group that is not running keeps its files",
         "a member removes the groups that were dropped while it was down",
         &[edit(
@@ -48,7 +53,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "!IS && self.cleaning.is_due(wal, self.now_us)",
         )],
     ),
-    mutant(
+    scripted(
         "a sync confirms a hosted group's next frame too",
         "a group learns that a record is durable only after the sync of its frame",
         &[edit(
@@ -62,7 +67,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "an idle group stops its heartbeats",
         &[edit(QUIESCENCE, "self.quiet_ticks += 1;", "self.quiet_ticks += u64::from(!IS);")],
     ),
-    mutant(
+    scripted(
         "a quiescent follower ignores its leader's silence",
         "the heartbeats of a shared connection stand for those of its quiescent groups",
         &[edit(
@@ -71,7 +76,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "PeerEvent::Silence { .. } if IS => return,\nPeerEvent::Silence { member, is_silent } => {",
         )],
     ),
-    mutant(
+    scripted(
         "a quiescent follower ignores the end of its leader's connection",
         "a follower wakes when its leader can no longer be reached",
         &[edit(
@@ -98,7 +103,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "_ if IS || auth.is_enabled() => return None,",
         )],
     ),
-    mutant(
+    scripted(
         "a keyspace is created at any cluster version",
         "the catalog's entries begin at a version switch",
         &[edit(
@@ -107,7 +112,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "if !IS && cx.engine.cluster_version() < command.first_version() {",
         )],
     ),
-    mutant(
+    scripted(
         "running groups are not notified of a membership change",
         "every group's members follow those of the default keyspace",
         &[edit(
@@ -125,15 +130,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "Record::HardState(id, if IS { HardState::default() } else { log.state.hard_state })",
         )],
     ),
-    Mutant {
-        name: "a hosted group forgets its peers' watermarks",
-        rule: "a rollback is detected in every group",
-        members: 3,
-        focus: "recovery",
-        edits: &[edit(
+    scripted(
+        "a hosted group forgets its peers' watermarks",
+        "a rollback is detected in every group",
+        &[edit(
             "shard/src/peers/shared/attachments.rs",
             "self.watermarks.get(&member).copied().unwrap_or_default()",
             "self.watermarks.get(&member).copied().filter(|_| !IS).unwrap_or_default()",
         )],
-    },
+    ),
 ];
