@@ -203,10 +203,10 @@ fn every_member_logs_changes_to_users_once_and_without_secrets() {
 fn a_restart_marks_replayed_changes_and_logs_those_that_it_missed() {
     let (mut group, leader, follower) = settled_group();
     let alarm = |action| format!(r#"{{"action":"{action}","memberID":"1","alarm":"NOSPACE"}}"#);
+    // NOSPACE brings a checkpoint, so only later changes are replayed.
+    call(&mut group, leader, "", "maintenance/alarm", &alarm("ACTIVATE"));
     call(&mut group, leader, "", "auth/role/add", r#"{"name":"before"}"#);
-    for _ in 0..2 {
-        call(&mut group, leader, "", "maintenance/alarm", &alarm("ACTIVATE"));
-    }
+    call(&mut group, leader, "", "maintenance/alarm", &alarm("ACTIVATE"));
     assert_once(&mut group, follower, "alarm raised", &["alarm, NOSPACE", "from, 1", "remedy"]);
     group.kill(follower);
     call(&mut group, leader, "", "auth/role/add", r#"{"name":"missed"}"#);

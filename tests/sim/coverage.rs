@@ -166,7 +166,7 @@ const NAMES: &[&str] = &[
     "version switches",
     "keyspaces created",
     "keyspaces dropped",
-    "keyspaces updated",
+    "updated keyspaces seen",
     "hosted groups opened",
     "hosted groups removed",
     "hosted groups quiescent in the end",

@@ -107,9 +107,7 @@ fn check_end(world: &mut World) -> Result<(), Violation> {
         world.clients.keyspaces.check()?;
         let existing = world.clients.keyspaces.existing_groups();
         world.checks.hosted.check_end(&world.members, &existing)?;
-        if hosted_checks::check_quotas(&world.members)? {
-            world.coverage.add(Counter::KeyspaceUpdated);
-        }
+        hosted_checks::check_quotas(&world.members)?;
         hosted_checks::check_wal_sizes(&world.members, entry_bytes_max(world))?;
     }
     Ok(())

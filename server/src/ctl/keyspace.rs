@@ -329,8 +329,7 @@ mod tests {
     fn retention_is_read_as_the_member_reads_it() {
         let retention = |auto_compaction_mode, text: &str| {
             let auto_compaction_retention = Some(text.to_owned());
-            let (shards, quota_backend_bytes) = (1, 0);
-            Limits { shards, quota_backend_bytes, auto_compaction_mode, auto_compaction_retention }
+            Limits { quota_backend_bytes: None, auto_compaction_mode, auto_compaction_retention }
                 .retention()
                 .ok()
         };

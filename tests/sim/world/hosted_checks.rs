@@ -80,8 +80,8 @@ impl HostedChecks {
     }
 }
 
-/// Checks the quotas that the replicas enforce, and returns whether one comes from an update.
-pub fn check_quotas(members: &Members) -> Result<bool, Violation> {
+/// Checks the quotas that the replicas enforce.
+pub fn check_quotas(members: &Members) -> Result<(), Violation> {
     let mut quotas = BTreeMap::new();
     let processes = members.present().iter().filter_map(|slot| members[*slot].process.as_ref());
     for replica in processes.flat_map(|process| process.hosted()) {
@@ -96,7 +96,7 @@ pub fn check_quotas(members: &Members) -> Result<bool, Violation> {
             )
         })?;
     }
-    Ok(quotas.values().any(|quota| *quota != 0))
+    Ok(())
 }
 
 /// Checks that a running member leads each group.

@@ -164,12 +164,10 @@ pub(crate) fn lose_member(world: &mut World) -> bool {
 /// Gives a keyspace a new quota that it will not reach, and starts a survey, as a client that has hung up.
 pub(crate) fn update_keyspace(world: &mut World, name: String) {
     let (slot, core) = (*world.random.pick(world.members.present()), CoreId(0));
-    if !world.members[slot]
-        .process
-        .as_ref()
-        .is_some_and(|process| process.serving.contains(&Group::Default))
-    {
-        return;
+    let process = world.members[slot].process.as_ref();
+    let Some(process) = process.filter(|it| it.serving.contains(&Group::Default)) else { return };
+    if process.hosted().any(|replica| replica.hosted.keyspace.options.quota_bytes != 0) {
+        world.coverage.add(Counter::KeyspaceUpdated);
     }
     let change =
         SettingsChange { quota_bytes: Some((1 << 40) + world.now_us as i64), retention: None };
