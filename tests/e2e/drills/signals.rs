@@ -1,5 +1,6 @@
 //! Tests what each signal says while one keyspace or one member is in trouble.
 
+use ::tests::process::Member;
 use api::random::Random;
 
 use crate::faults::exhaust;
@@ -170,4 +171,51 @@ fn a_forced_member_does_not_found_a_fixed_keyspace_again() {
     std::fs::remove_file(site.hosts[2].member.data_directory().join("events.pages")).unwrap();
     start_forced(&mut site, 2).unwrap();
     assert!(!site.ctl(2, "cluster check --wait 1m").contains("events"));
+}
+
+#[test]
+fn a_standby_passes_the_check_and_names_the_keyspaces_that_it_lacks() {
+    let site = site();
+    site.ctl(0, "auth disable");
+    let follow = format!("--follow={}", site.hosts[0].member.client_url());
+    let standby = Member::start(site.hosts[0].member.program(), &[&follow]);
+    let ctl =
+        |words| site.run(&format!("corestone ctl --endpoints={} {words}", standby.client_url()));
+    ctl("cluster check --wait 1m").unwrap();
+    for words in ["follow status", "follow promote --fence"] {
+        assert_has(
+            &eventually(words, || ctl(words)),
+            &["neither copied nor fenced: events, orders, users"],
+        );
+    }
+    assert_has(&site.try_ctl(0, "cluster check").unwrap_err(), &["CORRUPT alarm"]);
+}
+
+#[test]
+fn a_member_with_64_cores_reports_every_shard() {
+    let mut site = site();
+    site.hosts[0].member.terminate();
+    site.hosts[0].member.add_flag("--cores=64");
+    site.hosts[0].member.restart();
+    site.ctl(1, "keyspace create wide --shards=64");
+    let table = site.ctl(1, "cluster check --wait 2m");
+    assert_eq!(table.matches("3 of 3").count(), 5 + 64, "{table}");
+    site.hosts[0].get("/readyz").unwrap();
+}
+
+#[test]
+fn a_frozen_member_of_an_older_release_is_not_current() {
+    let Some(older) = crate::released() else {
+        return crate::show("skipped: an older member needs CORESTONE_TEST_RELEASED");
+    };
+    let mut site = Site::start(Random::new(1), Some(&older));
+    site.hosts[0].member.terminate();
+    site.hosts[0].member.set_binary(None);
+    site.hosts[0].member.spawn();
+    assert_has(&site.ctl(0, "cluster check --wait 1m"), &["older release"]);
+    let update = site.try_ctl(0, "keyspace update orders --quota-backend-bytes=1");
+    assert_has(&update.unwrap_err(), &["cluster version"]);
+    site.hosts[2].member.pause();
+    site.ctl(0, "cluster check --stop m2 --wait 1m");
+    assert_has(&site.try_ctl(0, "cluster check --stop m1").unwrap_err(), &["no response at m2"]);
 }
