@@ -62,14 +62,14 @@ use_built_etcd() {
     export CORESTONE_TEST_ETCD="$tools/bin/etcd" CORESTONE_TEST_ETCDCTL="$tools/bin/etcdctl"
 }
 
-# Builds a commit's server as $tools/corestone-COMMIT. It is built in the same target directory, and with
-# this tree's panic strategy, so that all releases share their dependencies. The wrapper does nothing, but
+# Builds a commit's server as $tools/corestone-COMMIT. It is built in the same target directory, and only
+# its binary gets panic=abort, so that all releases share their dependencies. The wrapper does nothing, but
 # gives the commit's own crates other file names; without it, cargo would take them for this tree's.
 build_commit() {
     mkdir "$tools/$1"
     git archive "$1" | tar -x -C "$tools/$1"
     (cd "$tools/$1/server" && CARGO_PROFILE_DEV_PANIC=unwind RUSTC_WORKSPACE_WRAPPER=/usr/bin/env \
-        cargo build --locked --quiet --target-dir "$target")
+        cargo rustc --locked --quiet --target-dir "$target" --bin corestone -- -C panic=abort)
     mv "$target/debug/corestone" "$tools/corestone-$1"
 }
 
