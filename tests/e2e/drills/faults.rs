@@ -9,9 +9,10 @@ use crate::oracle::eventually;
 use crate::site::{DISK_SIZE, Site};
 use crate::{has_older_manual, members, show};
 
-/// Writes until a group refuses for lack of space. The signal must then not say to go on.
+/// Writes until a group refuses for lack of space, however slow the machine is. The signal must then not
+/// say to go on.
 pub fn exhaust(site: &Site, group: &str) {
-    eventually(&format!("filling {group}"), || match site.oracle.group(group).fill(20) {
+    eventually(&format!("filling {group}"), || match site.oracle.group(group).fill(4_000) {
         Err(error) if error.contains("space exceeded") => Ok(()),
         other => Err(format!("{other:?}")),
     });
