@@ -9,6 +9,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 pub const BYTES_PER_S: u64 = 600_000;
+/// A connection is delayed by at most this much in all. After a full disk, a snapshot may still hold the
+/// deleted ballast, and would otherwise outlast the limit on a procedure.
+const DELAY_US_MAX: u64 = 30_000_000;
 
 /// Stops accepting connections when it is dropped.
 pub struct Link {
@@ -44,13 +47,14 @@ impl Link {
 }
 
 fn pump(mut from: TcpStream, mut to: TcpStream, bytes_per_s: &AtomicU64) {
-    let (mut buffer, mut owed_us) = ([0; 16 << 10], 0);
+    let (mut buffer, mut owed_us, mut delayed_us) = ([0; 16 << 10], 0, 0);
     let _ = to.set_nodelay(true);
     while let Ok(size @ 1..) = from.read(&mut buffer)
         && to.write_all(&buffer[..size]).is_ok()
     {
         owed_us += (size as u64 * 1_000_000).checked_div(bytes_per_s.load(Relaxed)).unwrap_or(0);
-        if 5_000 < owed_us {
+        if 5_000 < owed_us && delayed_us < DELAY_US_MAX {
+            delayed_us += owed_us;
             std::thread::sleep(Duration::from_micros(std::mem::take(&mut owed_us)));
         }
     }

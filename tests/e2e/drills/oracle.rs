@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use corestone_client::{Client, Credentials, Error, Options, RangeRequest, ScopedOptions};
 
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_millis(100);
 /// `events` is a fixed keyspace until the cluster is restored from backups.
 const GROUPS: [&str; 5] = ["default", "events", "orders", "users/0", "users/1"];

@@ -27,7 +27,7 @@ fn wait_for_metric(site: &Site, at: usize, line: &str) {
     });
 }
 
-/// Replaces m2 with a learner that has the default keyspace, and needs minutes for `large`.
+/// Replaces m2 with a learner that has the default keyspace, and needs half a minute for `large`.
 fn start_slow_learner(site: &mut Site, large: &str) {
     site.hosts.iter().for_each(|host| host.link.set_rate(u64::MAX));
     site.oracle.group(large).fill(400).unwrap();
