@@ -220,7 +220,8 @@ impl Summary {
     }
 
     /// The number of other groups in which this member is catching up with a leader for the first time
-    /// since its start. A group that is in trouble does not count: it would be so at every member.
+    /// since its start. A group that has failed, has an alarm or has no leader does not count, because it
+    /// could make every member unready at once.
     pub fn first_catch_ups(&self, config: &Config, is_learner: bool, now_us: u64) -> usize {
         let wait_us = LEADER_WAIT_TIMEOUTS * config.raft.election_timeout_us;
         let counts = |entry: &&Entry| {

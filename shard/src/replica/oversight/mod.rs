@@ -135,7 +135,8 @@ impl<M: PageMap> Replica<M> {
         if DISARMS_MAX <= oversight.disarms.len() {
             return cx.fail(origin, Unavailable::TooManyRequests);
         }
-        // The IDs of all other groups are far higher.
+        // Reads use group IDs as their numbers. These numbers lie between the default keyspace's ID and
+        // all others, so a response is never mistaken.
         oversight.disarms_count += 1;
         let number = DEFAULT_GROUP + oversight.disarms_count;
         oversight.disarms.insert(number, (origin, cx.request_deadline_us()));

@@ -30,7 +30,7 @@ const SURVEYS_MAX: usize = 16;
 /// stands in for the request that an older release lacks.
 pub(in crate::replica) const PING_BIT: u64 = 1 << 63;
 
-/// Who waits for a survey.
+/// The client or member that requested a survey.
 #[derive(Debug)]
 pub(super) enum Requester {
     /// A client, for all members' summaries or for a change that they must allow.
