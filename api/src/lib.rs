@@ -24,8 +24,8 @@ pub mod wire;
 pub use auth::{Access, AuthChange, Caller};
 pub use cluster_version::ClusterVersion;
 pub use memory::{
-    Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, OverBudget, ResponseSize,
-    UNCHARGED_RESPONSE_BYTES_MAX,
+    Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, OverBudget, PoolSize, Pools, ResponseSize,
+    UNCHARGED_RESPONSE_BYTES_MAX, allocated_bytes, tree_entry_bytes, tree_root_bytes,
 };
 pub use packed::{EventList, EventListMark, KvList, KvQueue, varint_size_bytes};
 

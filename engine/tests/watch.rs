@@ -10,7 +10,7 @@ use api::{Event, EventList, EventType, KeyRange, KeyValue, range_contains};
 use engine::mvcc::read::history::{EventSink, HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
 use engine::watch::catch_up::{CATCH_UP_REVISIONS_MAX, CatchUp, CatchUpState};
-use engine::watch::registry::{Registry, WATCHED_SIZE_BYTES_MAX, WatchReject};
+use engine::watch::registry::{Registry, WatchReject};
 use engine::watch::watcher::*;
 
 fn random_key(random: &mut Random) -> Vec<u8> {
@@ -604,11 +604,12 @@ fn watchers_without_credit_are_examined_once_and_not_in_every_step() {
 }
 
 #[test]
-fn watched_keys_have_a_bound_in_bytes() {
+fn a_watched_key_counts_until_its_last_watcher_is_removed() {
     let mut registry = Registry::new(1, 0);
-    let spec =
-        WatcherSpec { key: &vec![7; WATCHED_SIZE_BYTES_MAX / 256], ..WatcherSpec::default() };
-    let ids: Vec<_> = (0..256).map(|_| registry.add(&spec).unwrap()).collect();
-    assert_eq!(registry.add(&spec), Err(WatchReject::TooMany));
-    assert!(registry.remove(ids[0]) && registry.add(&spec).is_ok());
+    let spec = WatcherSpec { key: &vec![7; 1 << 20], ..WatcherSpec::default() };
+    for id in [(); 3].map(|()| registry.add(&spec).unwrap()) {
+        assert_eq!(registry.size_bytes() >> 20, 2);
+        assert!(registry.remove(id));
+    }
+    assert_eq!(registry.size_bytes(), 0);
 }

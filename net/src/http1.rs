@@ -397,10 +397,7 @@ impl Http1 {
 
     /// After a response, moves on to the next request or closes the connection.
     fn finish_request(&mut self) {
-        self.body.clear();
-        if AHEAD_SIZE_BYTES_MAX < self.body.capacity() {
-            self.body = Vec::new();
-        }
+        self.body = Vec::new();
         self.stage = if self.head.keep_alive { Stage::Head } else { Stage::Closed };
         self.advance();
     }
@@ -413,6 +410,9 @@ impl Http1 {
         if self.input.len() <= 2 * self.read_bytes {
             self.input.drain(..self.read_bytes);
             self.read_bytes = 0;
+        }
+        if self.input.is_empty() && HEAD_SIZE_BYTES_EAGER < self.input.capacity() {
+            self.input = Vec::new();
         }
     }
 
@@ -452,6 +452,24 @@ impl Http1 {
     /// Bytes of buffered request data.
     pub fn held_size_bytes(&self) -> usize {
         self.unread().len() + self.body.len()
+    }
+
+    /// The memory of the last head and of the buffers, other than for request data and output.
+    pub fn overhead_bytes(&self) -> usize {
+        let Head { verb, path, query, host, origin, authorization, timeout, .. } = &self.head;
+        let head = [verb, path, query, host, origin, authorization, timeout].map(String::capacity);
+        head.iter().sum::<usize>() + self.input.capacity() - self.unread().len()
+    }
+
+    /// The keyspace field of the latest request, whose body may be incomplete.
+    pub fn keyspace(&self) -> Option<&[u8]> {
+        self.head.keyspace.get()
+    }
+
+    /// Takes the body of the current request, so that a long response does not keep it in memory.
+    pub fn take_body(&mut self) -> Vec<u8> {
+        assert!(self.stage == Stage::Taken, "a request was taken");
+        std::mem::take(&mut self.body)
     }
 
     /// Responds with the error `status` and closes the connection.

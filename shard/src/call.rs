@@ -18,13 +18,14 @@ mod insight;
 mod keyspace;
 mod outcome;
 mod properties;
+mod size;
 mod standby;
 mod watch;
 
 use std::sync::Arc;
 
 use api::keyspace::{GroupKey, HostedId};
-use api::{AlarmType, Charge, ClusterVersion, MemoryBudget};
+use api::{AlarmType, Charge, ClusterVersion};
 pub use auth::{AuthCall, AuthResponse, Claim, Login};
 use bytes::BytesMut;
 pub use insight::{InsightCall, InsightResponse, TopQuery};
@@ -43,6 +44,7 @@ pub use watch::{WatchBatch, WatchCreate, WatchDelivery, WatchNotice, WatchNotice
 use crate::catalog::{Catalog, HostReport};
 use crate::config::Config;
 use crate::input::{ConnectionId, CoreId};
+use crate::memory::Ledger;
 use crate::observer::{ObservedCall, Sample};
 pub use crate::session::errors::error_status;
 
@@ -51,6 +53,8 @@ pub use crate::session::errors::error_status;
 pub enum Message {
     /// A request to the core that owns the keyspace.
     Call(Origin, Call),
+    /// The same, with a charge for its memory until it gets there.
+    ChargedCall(Box<(Origin, Call, Charge)>),
     /// The response to a call.
     Response(CallResponse),
     /// The compact response to a put that returns only its revision.
@@ -61,9 +65,9 @@ pub enum Message {
     Watch(WatchNotice),
     /// The leader state has changed. The owner sends this to the other cores of its keyspace.
     Leader(LeaderState),
-    /// The keyspace's shared memory budget. The owner sends this once to the other cores of its
+    /// The pools of memory for clients. The owner sends this once to the other cores of its
     /// keyspace.
-    Budget(MemoryBudget),
+    Budget(Ledger),
     /// The default keyspace's members may have changed. Its owner sends this to the owners of the
     /// named keyspaces.
     MembersChanged {

@@ -1,7 +1,6 @@
 //! The configuration of a shard, the state machine that runs on one of a member's event-loop
 //! threads. The server builds it from the command-line flags and the member's stored identity.
 
-use api::MemoryBudget;
 use engine::wal::writer::SegmentSizes;
 use net::http2::Limits;
 
@@ -337,14 +336,6 @@ impl Config {
             }
         };
         Config { hosted: Some(hosted), ..config }
-    }
-
-    /// Creates the response memory budget for this core's keyspace. Its reserve holds small
-    /// responses in addition to the copies of one value of the maximum size.
-    pub fn memory_budget(&self) -> MemoryBudget {
-        let limit_bytes =
-            self.clients.response_memory_bytes.saturating_mul(self.serving_cores().len());
-        MemoryBudget::new(limit_bytes, limit_bytes / 4 + 3 * self.clients.max_request_bytes)
     }
 
     /// Whether this core owns a keyspace, and so runs a replica.

@@ -24,6 +24,7 @@ pub mod keyspace;
 pub mod limits;
 mod log_fields;
 pub mod log_limiter;
+pub mod memory;
 pub mod metrics;
 pub mod observer;
 mod peers;

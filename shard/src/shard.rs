@@ -139,7 +139,7 @@ impl<M: PageMap> Shard<M> {
         let chosen = choose_checkpoint(meta_pages);
         let mut replica =
             Replica::recover(config, map, chosen, group, &wal, now_us).map_err(explain)?;
-        replica.limit_responses(&shard.sessions.context.memory);
+        replica.charge_to(&shard.sessions.context.memory.ledger);
         shard.local = Some(LocalReplica { replica, log, peers, publisher });
         Ok(shard)
     }
@@ -267,7 +267,7 @@ impl<M: PageMap> Shard<M> {
         }
         let mut is_write_first = false;
         if let Some(hosted) = self.hosted.as_mut().filter(|hosted| hosted.is_in_use()) {
-            is_write_first = hosted.run(wal, memory, metrics, fx);
+            is_write_first = hosted.run(wal, &memory.ledger, metrics, fx);
             hosted.clean(wal, self.local.as_mut().map(|it| (&mut it.replica, &mut it.log)));
         }
         if let Some(local) = &mut self.local {
@@ -592,6 +592,11 @@ impl<M: PageMap> Shard<M> {
     fn on_forwarded(&mut self, message: Message, fx: &mut Effects) {
         match (message, &mut self.local) {
             (Message::Call(origin, call), _) => self.route_call(origin, call, fx),
+            (Message::ChargedCall(charged), _) => {
+                let (origin, call, charge) = *charged;
+                drop(charge);
+                self.route_call(origin, call, fx);
+            }
             (Message::Catalog(catalog), _) => self.on_catalog(catalog, fx),
             (Message::HostReport(core, report), Some(local)) => {
                 let publisher = local.publisher.as_mut().expect("reports go to core 0");
@@ -698,10 +703,13 @@ impl<M: PageMap> Shard<M> {
             (group, _) => self.sessions.context.config.core_of(group),
         };
         match &mut self.hosted {
-            Some(hosted) if to == self.core => hosted.on_call(origin, call),
+            Some(hosted) if to == self.core => {
+                hosted.on_call(origin, call, &self.sessions.context.memory)
+            }
             _ => {
                 self.sessions.context.metrics.add(Scalar::CrossCoreCalls, 1);
-                fx.push(Effect::Forward { to, message: Box::new(Message::Call(origin, call)) });
+                let message = Box::new(self.sessions.context.memory.forwarded(origin, call));
+                fx.push(Effect::Forward { to, message });
             }
         }
     }
@@ -783,7 +791,8 @@ impl<M: PageMap> Shard<M> {
         let is_budget_shared = std::mem::replace(&mut self.is_budget_shared, true);
         for core in (owners..config.cores).map(CoreId) {
             if !is_budget_shared {
-                let message = Box::new(Message::Budget(self.sessions.context.memory.clone()));
+                let message =
+                    Box::new(Message::Budget(self.sessions.context.memory.ledger.clone()));
                 fx.push(Effect::Forward { to: core, message });
             }
             fx.push(Effect::Forward { to: core, message: Box::new(Message::Leader(leader)) });

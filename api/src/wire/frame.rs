@@ -93,6 +93,11 @@ pub fn check_frame(
     Ok(Some((Frame { opcode, more, shard, request_id, body }, size)))
 }
 
+/// The size that the frame at the start of `bytes` declares, if its header is complete.
+pub(super) fn declared_size_bytes(bytes: &[u8]) -> Option<usize> {
+    FrameHeader::ref_from_prefix(bytes).ok().map(|(header, _)| header.size_bytes.get() as usize)
+}
+
 /// Reserves space for a header and returns its offset. Append the body, then call [`end_frame`].
 #[must_use]
 pub(super) fn begin_frame(output: &mut Vec<u8>) -> usize {

@@ -12,7 +12,7 @@
 
 use super::cluster::ClusterRequest;
 use super::error::Malformed;
-use super::frame::{Frame, check_frame};
+use super::frame::{Frame, check_frame, declared_size_bytes};
 use super::hello::{
     ClientHello, FEATURE_KEYSPACES, FEATURES, ServerHello, ServerIdentity, ServerLimits,
     VERSION_MAX, VERSION_MIN,
@@ -163,6 +163,27 @@ impl WireSession {
     /// Whether unprocessed input is buffered, including an incomplete frame.
     pub fn has_pending_input(&self) -> bool {
         0 < self.pending()
+    }
+
+    /// The memory of the buffer for input.
+    #[inline]
+    pub fn input_capacity_bytes(&self) -> usize {
+        self.inbound.capacity()
+    }
+
+    /// The size of the next frame and the bytes that it lacks, if only a part of it has arrived.
+    #[inline]
+    pub fn incomplete_frame_bytes(&self) -> Option<(usize, usize)> {
+        let size_bytes =
+            declared_size_bytes(&self.inbound[self.inbound_start..])?.min(self.frame_max());
+        (self.pending() < size_bytes).then(|| (size_bytes, size_bytes - self.pending()))
+    }
+
+    /// Gives the buffer for input this capacity, or as much as its contents need.
+    pub fn set_input_capacity(&mut self, size_bytes: usize) {
+        self.inbound.drain(..std::mem::take(&mut self.inbound_start));
+        self.inbound.shrink_to(size_bytes);
+        self.inbound.reserve_exact(size_bytes.saturating_sub(self.inbound.len()));
     }
 
     /// Passes the buffered requests, and then those in `bytes`, to `app`. Input that cannot be

@@ -6,8 +6,6 @@
 //!
 //! Source: etcd's `server/etcdserver/apply/auth.go` and `server/auth/store.go`.
 
-use std::cell::OnceCell;
-
 use api::{
     Access, AuthChange, Caller, Command, DeleteRangeRequest, PutRequest, Reject, RequestOp,
     RevokeCause, TxnRequest,
@@ -22,80 +20,6 @@ pub(crate) type NextKey<'k, E> = dyn FnMut(i64, &[u8]) -> Result<Option<Vec<u8>>
 /// key), open, or greater than the key.
 pub fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == [0] || key < range_end)
-}
-
-/// The exclusive end of a range; `None` is unbounded. A single key ends at its immediate successor.
-fn end_of(key: &[u8], range_end: &[u8]) -> Option<Vec<u8>> {
-    match range_end {
-        [] => Some([key, &[0]].concat()),
-        [0] => None,
-        _ => Some(range_end.to_vec()),
-    }
-}
-
-/// The ranges that a user may read and write, computed on first use.
-#[derive(Clone, Debug, Default)]
-pub(super) struct PermissionCache {
-    reads: OnceCell<RangeSet>,
-    writes: OnceCell<RangeSet>,
-}
-
-/// The cache is derived from the roles, so it takes no part in comparisons.
-impl PartialEq for PermissionCache {
-    fn eq(&self, _: &PermissionCache) -> bool {
-        true
-    }
-}
-
-impl Eq for PermissionCache {}
-
-/// A set of keys, as ascending ranges that neither touch nor overlap.
-#[derive(Clone, Debug)]
-struct RangeSet {
-    ranges: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-}
-
-impl RangeSet {
-    fn of(auth: &Auth, user: &User, wanted: Access) -> RangeSet {
-        if user.roles.contains(ROOT) {
-            return RangeSet { ranges: vec![(Vec::new(), None)] };
-        }
-        let permissions = user.roles.iter().filter_map(|role| auth.roles.get(role)).flatten();
-        let mut all: Vec<_> = permissions
-            .filter(|(_, access)| **access == wanted || **access == Access::ReadWrite)
-            .map(|((key, range_end), _)| (key.clone(), end_of(key, range_end)))
-            .collect();
-        all.sort_unstable();
-        let mut ranges: Vec<(Vec<u8>, Option<Vec<u8>>)> = Vec::new();
-        for (start, end) in all {
-            match ranges.last_mut() {
-                // An unbounded range covers all later ones.
-                Some((_, None)) => break,
-                Some((_, Some(last))) if start <= *last => match end {
-                    Some(end) => *last = end.max(std::mem::take(last)),
-                    None => ranges.last_mut().expect("just seen").1 = None,
-                },
-                _ => ranges.push((start, end)),
-            }
-        }
-        RangeSet { ranges }
-    }
-
-    /// The end of the range that contains `key`, or `None` if no range does.
-    fn end_of_range_containing(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        let after = self.ranges.partition_point(|(start, _)| start.as_slice() <= key);
-        let (_, end) = self.ranges.get(after.checked_sub(1)?)?;
-        let end = end.as_deref();
-        end.is_none_or(|end| key < end).then_some(end)
-    }
-
-    fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
-        match (self.end_of_range_containing(key), end_of(key, range_end)) {
-            (None, _) | (Some(Some(_)), None) => false,
-            (Some(None), _) => true,
-            (Some(Some(end)), Some(wanted_end)) => wanted_end.as_slice() <= end,
-        }
-    }
 }
 
 impl Auth {
@@ -168,14 +92,8 @@ impl Auth {
         if !self.is_enabled {
             return Ok(vec![Interval::default()]);
         }
-        let ranges = self.permitted_ranges(self.user_of(caller)?, Access::Read).ranges.iter();
-        Ok(ranges.cloned().map(|(start, end)| Interval { start, end }).collect())
-    }
-
-    fn permitted_ranges<'u>(&self, user: &'u User, wanted: Access) -> &'u RangeSet {
-        let ranges =
-            if wanted == Access::Read { &user.permissions.reads } else { &user.permissions.writes };
-        ranges.get_or_init(|| RangeSet::of(self, user, wanted))
+        let set = self.permitted_ranges(self.user_of(caller)?, Access::Read);
+        Ok(set.ranges.iter().cloned().map(|(start, end)| Interval { start, end }).collect())
     }
 
     /// Checks that the caller has the `wanted` access to every key of a lease. This takes one

@@ -11,15 +11,17 @@
 //!
 //! Source: etcd's `server/auth/store.go`.
 
+mod cache;
 mod check;
 mod interval;
 mod record;
+mod size;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use api::KeyRange;
 use api::{Access, AuthChange, Reject};
-use check::PermissionCache;
+use cache::{Cache, UserRanges};
 pub use check::is_valid_range;
 pub use interval::Interval;
 pub(crate) use record::{Edit, reconcile_records};
@@ -36,7 +38,7 @@ pub struct User {
     pub since: u64,
     /// Names of the roles held.
     pub roles: BTreeSet<String>,
-    permissions: PermissionCache,
+    permissions: UserRanges,
 }
 
 /// The authentication state of a group.
@@ -49,6 +51,9 @@ pub struct Auth {
     revision: u64,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, BTreeMap<KeyRange, Access>>,
+    /// The memory of `users` and `roles`.
+    records_bytes: usize,
+    cache: Cache,
 }
 
 impl Default for Auth {
@@ -59,6 +64,8 @@ impl Default for Auth {
             revision: 1,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
+            records_bytes: 0,
+            cache: Cache::default(),
         }
     }
 }
@@ -84,11 +91,7 @@ impl Auth {
         &self.roles
     }
 
-    /// Applies a change in memory and returns the edits to write to the system tree.
-    ///
-    /// # Errors
-    /// The rejection that etcd returns. Nothing was changed.
-    pub(crate) fn change(&mut self, change: &AuthChange<'_>) -> Result<Vec<Edit>, Reject> {
+    fn change_uncounted(&mut self, change: &AuthChange<'_>) -> Result<Vec<Edit>, Reject> {
         let revision = self.revision;
         let mut edits = match change {
             AuthChange::Enable => return self.enable(),
@@ -255,7 +258,7 @@ impl Auth {
             other => unreachable!("{other:?} does not change a user"),
         };
         if let Some(user) = self.users.get_mut(name) {
-            user.permissions = PermissionCache::default();
+            user.permissions = UserRanges::default();
         }
         self.revision += 1;
         Ok(edits)
@@ -308,7 +311,7 @@ impl Auth {
             }
             other => unreachable!("{other:?} does not change a role"),
         };
-        self.users.values_mut().for_each(|user| user.permissions = PermissionCache::default());
+        self.cache = Cache::default();
         self.revision += 1;
         Ok(edits)
     }

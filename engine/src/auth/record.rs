@@ -192,6 +192,7 @@ impl Auth {
                 auth.roles.get_mut(&role).expect("a permission belongs to an existing role");
             permissions.insert(range, access);
         })?;
+        auth.records_bytes = auth.measure();
         Ok(auth)
     }
 }

@@ -237,7 +237,8 @@ impl CatchUp {
             }
             let anchor_next = *anchor.get_or_insert(next);
             let is_near = next.abs_diff(anchor_next) <= CATCH_UP_REVISIONS_MAX as u64;
-            let is_full = (CATCH_UP_WATCHERS_MAX >> self.halvings).max(1) <= self.selected.len();
+            let is_full = (CATCH_UP_WATCHERS_MAX >> self.halvings).max(1) <= self.selected.len()
+                || CATCH_UP_INDEX_BYTES_MAX <= self.index.size_bytes();
             let next_part = registry.next_parts.get(&id).copied();
             let may_join = self.selected.is_empty() || (self.part.is_none() && next_part.is_none());
             if !is_near || is_full || !may_join || !has_credit(watcher.owner, watcher.tag) {
@@ -499,6 +500,8 @@ impl CatchUp {
         }
         self.slots = slots;
         self.index.put_matches(matches);
+        self.index.clear();
+        self.prev_kv_index.clear();
         let complete = self.complete;
         for selected in self.selected.drain(..) {
             if !selected.is_served {
@@ -512,6 +515,7 @@ impl CatchUp {
         self.examined_without_result = 0;
         (self.events, self.hold) = Default::default();
         self.index.clear();
+        self.prev_kv_index.clear();
         for selected in self.selected.drain(..) {
             registry.push_unsynced(selected.id);
         }
@@ -573,6 +577,8 @@ const PART_SIZE_BYTES: usize = 512 << 10;
 const RECENT_PAGES_HELD: usize = 128;
 /// Watchers that share a scan.
 pub const CATCH_UP_WATCHERS_MAX: usize = 512;
+/// No further watcher joins a scan once the copies of their keys take this much.
+const CATCH_UP_INDEX_BYTES_MAX: usize = 1 << 20;
 
 /// The most queue entries examined to select a scan's watchers.
 pub const CATCH_UP_EXAMINED_MAX: usize = 4096;

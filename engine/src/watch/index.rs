@@ -13,6 +13,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use api::{allocated_bytes, tree_entry_bytes};
+
 use super::intervals::Intervals;
 
 /// A watched range and its watchers.
@@ -30,6 +32,8 @@ pub(crate) struct Index {
     free: Vec<u32>,
     singles: BTreeMap<Box<[u8]>, u32>,
     ranges: Intervals,
+    /// The memory of the targets' keys and lists.
+    heap_bytes: usize,
     /// (target, event slot) pairs of a list that is being matched.
     matches: Vec<(u32, u32)>,
 }
@@ -45,7 +49,18 @@ fn interval_end(range_end: &[u8]) -> Option<&[u8]> {
     }
 }
 
+/// The memory of a target's first list of watchers, and of its keys, which are stored twice.
+pub(crate) fn target_bytes(key: &[u8], range_end: &[u8]) -> usize {
+    2 * (allocated_bytes(key.len()) + allocated_bytes(range_end.len())) + allocated_bytes(1)
+}
+
 impl Index {
+    /// The memory of the targets. That of a removed one is kept for the next.
+    pub(crate) fn size_bytes(&self) -> usize {
+        let singles_bytes = self.singles.len() * tree_entry_bytes::<(Box<[u8]>, u32)>();
+        self.heap_bytes + size_of_val(&self.targets[..]) + singles_bytes + self.ranges.nodes_bytes()
+    }
+
     /// Adds a watcher. Returns its target and its position in that target's list.
     pub(crate) fn add(&mut self, key: &[u8], range_end: &[u8], watcher: u32) -> (u32, u32) {
         let found = if range_end.is_empty() {
@@ -71,6 +86,7 @@ impl Index {
             }
         };
         let target = Target { key: key.into(), range_end: range_end.into(), watchers: Vec::new() };
+        self.heap_bytes += target_bytes(key, range_end);
         self.targets[slot as usize] = Some(target);
         if range_end.is_empty() {
             self.singles.insert(key.into(), slot);
@@ -86,6 +102,7 @@ impl Index {
         target.watchers.swap_remove(position as usize);
         if target.watchers.is_empty() {
             let target = self.targets[slot as usize].take().expect("it was there");
+            self.heap_bytes -= target_bytes(&target.key, &target.range_end);
             if target.range_end.is_empty() {
                 self.singles.remove(&target.key);
             } else {
@@ -93,6 +110,9 @@ impl Index {
             }
             self.free.push(slot);
             return None;
+        }
+        if 4 * target.watchers.len() < target.watchers.capacity() {
+            target.watchers.shrink_to(2 * target.watchers.len());
         }
         target.watchers.get(position as usize).copied()
     }

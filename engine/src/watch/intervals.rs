@@ -52,6 +52,11 @@ fn compare_ends(one: Option<&[u8]>, other: Option<&[u8]>) -> Ordering {
 }
 
 impl Intervals {
+    /// The memory of the nodes, without their keys.
+    pub(crate) fn nodes_bytes(&self) -> usize {
+        size_of_val(&self.nodes[..])
+    }
+
     fn node(&self, slot: u32) -> &Node {
         self.nodes[slot as usize].as_ref().expect("links lead to nodes")
     }

@@ -13,9 +13,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use api::{EventList, KeyRange};
+use api::{EventList, KeyRange, tree_entry_bytes};
 
-use super::index::Index;
+use super::index::{Index, target_bytes};
 use super::watcher::*;
 
 /// Memory for matching the events of one revision to overlapping ranges. Beyond it the watchers read the
@@ -31,7 +31,7 @@ pub enum WatchReject {
     /// The range's end is not greater than its key.
     #[error("the watched range is empty")]
     EmptyRange,
-    /// The watcher would exceed `WATCHERS_MAX` or `WATCHED_SIZE_BYTES_MAX`.
+    /// The watcher would exceed `WATCHERS_MAX`.
     #[error("there are too many watchers")]
     TooMany,
 }
@@ -73,8 +73,6 @@ pub struct Registry {
     /// never reused.
     first_generation: u32,
     count: usize,
-    /// The total size of all watchers' keys and range ends.
-    watched_size_bytes: usize,
     index: Index,
     owners: BTreeMap<WatchOwner, OwnerState>,
     /// Watchers whose start revision is still to come.
@@ -119,6 +117,20 @@ impl Registry {
         self.count == 0
     }
 
+    /// The memory of the watchers. That of a removed one is kept for the next, until none is left.
+    pub fn size_bytes(&self) -> usize {
+        self.index.size_bytes()
+            + self.slots.len() * (size_of::<Slot>() + size_of::<u32>())
+            + self.owners.len() * tree_entry_bytes::<(WatchOwner, OwnerState)>()
+            + self.future.len() * tree_entry_bytes::<(i64, u32)>()
+            + self.queue.len() * size_of::<WatcherId>()
+    }
+
+    /// About how much a watcher of a new range adds to [`Registry::size_bytes`].
+    pub fn added_bytes(key: &[u8], range_end: &[u8]) -> usize {
+        size_of::<Slot>() + target_bytes(key, range_end)
+    }
+
     /// How many watchers are behind.
     pub fn unsynced_count(&self) -> usize {
         self.unsynced
@@ -147,10 +159,7 @@ impl Registry {
         if is_bounded && spec.range_end <= spec.key {
             return Err(WatchReject::EmptyRange);
         }
-        let size_bytes = spec.key.len() + spec.range_end.len();
-        if WATCHERS_MAX <= self.count
-            || WATCHED_SIZE_BYTES_MAX < self.watched_size_bytes + size_bytes
-        {
+        if WATCHERS_MAX <= self.count {
             return Err(WatchReject::TooMany);
         }
         let slot = match self.free.pop() {
@@ -169,7 +178,6 @@ impl Registry {
             framing: spec.framing,
             target,
             target_position,
-            size_bytes: size_bytes as u32,
             start_revision: spec.start_revision,
             filters: spec.filters,
             prev_kv: spec.prev_kv,
@@ -178,7 +186,6 @@ impl Registry {
             had_events: false,
         });
         self.count += 1;
-        self.watched_size_bytes += size_bytes;
         let id = WatcherId { slot, generation };
         let owner = self.owners.entry(spec.owner).or_default();
         owner.watchers += 1;
@@ -201,8 +208,6 @@ impl Registry {
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(id.slot);
         self.count -= 1;
-        self.watched_size_bytes -= watcher.size_bytes as usize;
-        assert!(0 < self.count || self.watched_size_bytes == 0);
         if let Some(moved) = self.index.remove(watcher.target, watcher.target_position) {
             let moved = self.slots[moved as usize].watcher.as_mut();
             moved.expect("the index lists watchers that are there").target_position =
@@ -522,10 +527,6 @@ pub(crate) fn passes(
 
 /// The most watchers in one keyspace.
 pub const WATCHERS_MAX: usize = 1 << 20;
-/// The largest total size of their keys and range ends, which is 256 bytes per watcher at the
-/// limit. The index stores each twice.
-pub const WATCHED_SIZE_BYTES_MAX: usize = 256 << 20;
-
 /// The queue is pruned when it exceeds twice the number of unsynced watchers by this much.
 const QUEUE_SLACK: usize = 64;
 

@@ -109,8 +109,6 @@ pub(crate) struct Watcher {
     /// The watcher's target in the index.
     pub target: u32,
     pub target_position: u32,
-    /// The size of its key and range end.
-    pub size_bytes: u32,
     /// Nothing older is ever delivered.
     pub start_revision: i64,
     pub filters: WatchFilters,

@@ -55,6 +55,12 @@ pub trait Application {
     /// unknown path.
     fn has_service(&mut self, service: &[u8]) -> bool;
 
+    /// Why this connection does not serve a call for `host` that names `keyspace`, if it does not. The
+    /// call then gets HTTP status 421.
+    fn misdirected(&mut self, _host: &[u8], _keyspace: Option<&[u8]>) -> Option<&'static str> {
+        None
+    }
+
     /// A call has started. The application may end it at once with `finish`.
     fn open(
         &mut self,

@@ -127,6 +127,12 @@ impl ReceiveWindow {
         self.held
     }
 
+    /// The part of them that belongs to messages without a grant.
+    #[inline]
+    pub fn ungranted_bytes(&self) -> i64 {
+        self.held_ungranted
+    }
+
     /// The window without grants.
     pub fn base_bytes(&self) -> i64 {
         self.base

@@ -106,7 +106,9 @@ pub const PATH_MEMOS_MAX: usize = 64;
 pub const SETTINGS_ENTRIES_MAX: usize = 32;
 /// Largest buffer that is kept for reuse. Larger ones are freed.
 pub const RECYCLED_BUFFER_BYTES_MAX: usize = 64 << 10;
-/// Stream slots kept for reuse. Streams beyond them keep no buffer while they are idle.
+/// Only the streams in this many slots keep their buffers while they are idle.
+pub const BUFFERED_STREAMS_MAX: usize = 4;
+/// Stream slots kept for reuse.
 pub const RECYCLED_STREAMS_MAX: usize = 256;
 /// Estimated memory of an idle stream, here and in the application, excluding its auth token.
 pub const STREAM_SIZE_BYTES: usize = 1 << 10;

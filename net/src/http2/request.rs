@@ -235,6 +235,19 @@ impl RequestHead {
         }
     }
 
+    /// The memory of the buffers.
+    #[inline]
+    pub fn heap_bytes(&self) -> usize {
+        self.path.capacity()
+            + self.verb.capacity()
+            + self.host.capacity()
+            + self.origin.capacity()
+            + self.content_type.capacity()
+            + self.unknown_encoding.capacity()
+            + self.secrets.capacity()
+            + self.gateway_token.capacity()
+    }
+
     /// The HTTP method.
     pub fn verb(&self) -> &[u8] {
         if self.is_post { b"POST" } else { &self.verb }
@@ -310,7 +323,10 @@ impl RequestHead {
             let text = format!("grpc: Decompressor is not installed for grpc-encoding {encoding}");
             return RequestKind::Refused(200, status::UNIMPLEMENTED, text);
         }
-        RequestKind::Call
+        match app.misdirected(&self.host, self.keyspace.get()) {
+            Some(text) => RequestKind::Refused(421, status::FAILED_PRECONDITION, text.to_owned()),
+            None => RequestKind::Call,
+        }
     }
 
     fn unknown_method(&self, app: &mut impl Application) -> String {

@@ -15,7 +15,9 @@ use bytes::{Buf, Bytes};
 
 use super::flow_control::ReceiveWindow;
 use super::frame::StreamId;
-use super::limits::{RECYCLED_BUFFER_BYTES_MAX, RECYCLED_STREAMS_MAX, STREAM_SIZE_BYTES};
+use super::limits::{
+    BUFFERED_STREAMS_MAX, RECYCLED_BUFFER_BYTES_MAX, RECYCLED_STREAMS_MAX, STREAM_SIZE_BYTES,
+};
 use super::stream_map::SlotIndex;
 
 /// The state of a stream as the application sees it.
@@ -117,8 +119,8 @@ impl Stream {
         is_sending || self.blocked || self.holds_message()
     }
 
-    /// Keeps an empty buffer for the next message, unless it is large or the connection has very
-    /// many streams.
+    /// Keeps an empty buffer for the next message, unless it is large or the connection has many
+    /// streams.
     pub fn recycle_message(&mut self, message: Vec<u8>) {
         assert!(message.is_empty() && self.message.is_empty());
         if !self.pending.frees_buffers && message.capacity() <= RECYCLED_BUFFER_BYTES_MAX {
@@ -177,7 +179,7 @@ pub struct Pending {
     segments: Option<Box<Segments>>,
     bytes: Vec<u8>,
     taken: usize,
-    /// Free the buffer whenever it is empty, because the connection has very many streams.
+    /// Free the buffer whenever it is empty, because the connection has many streams.
     frees_buffers: bool,
 }
 
@@ -292,6 +294,14 @@ impl Streams {
         self.slots.len() * STREAM_SIZE_BYTES + self.tokens_size_bytes
     }
 
+    /// The memory of the empty buffers that are kept for reuse.
+    #[inline]
+    pub fn spare_bytes(&self) -> usize {
+        let spare = |buffer: &Vec<u8>| if buffer.is_empty() { buffer.capacity() } else { 0 };
+        let buffered = self.slots.iter().take(BUFFERED_STREAMS_MAX);
+        buffered.map(|stream| spare(&stream.message) + spare(&stream.pending.bytes)).sum()
+    }
+
     /// How much one more stream adds to `size_bytes`, excluding its token.
     pub fn next_size_bytes(&self) -> usize {
         if self.free.is_empty() { STREAM_SIZE_BYTES } else { 0 }
@@ -314,7 +324,7 @@ impl Streams {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(Stream::default());
             let slot = self.slots.len() - 1;
-            self.slots[slot].pending.frees_buffers = RECYCLED_STREAMS_MAX <= slot;
+            self.slots[slot].pending.frees_buffers = BUFFERED_STREAMS_MAX <= slot;
             slot
         });
         assert!(self.slots[slot].id == StreamId(0));

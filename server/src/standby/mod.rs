@@ -105,7 +105,7 @@ async fn dispatch(cx: Arc<Context>, mut messages: mpsc::Receiver<Box<Message>>) 
                 requests.remove(&origin);
                 None
             }
-            Message::Call(origin, read) => reads.try_send((origin, read)).err().map(|_| origin),
+            Message::ChargedCall(read) => reads.try_send(*read).err().map(|it| it.into_inner().0),
             other => unreachable!("{other:?} is not for the source thread"),
         };
         if let Some(origin) = refused {

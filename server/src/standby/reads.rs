@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::status;
+use api::{Charge, status};
 use shard::call::{Call, Origin};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
@@ -20,7 +20,7 @@ pub(super) const WAITING_MAX: usize = 10_000;
 /// How long reads wait for the source, and for this member to catch up with it.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
 
-pub(super) async fn confirm(cx: Arc<Context>, mut waiting: mpsc::Receiver<(Origin, Call)>) {
+pub(super) async fn confirm(cx: Arc<Context>, mut waiting: mpsc::Receiver<(Origin, Call, Charge)>) {
     let mut reads = Vec::new();
     while 0 < waiting.recv_many(&mut reads, WAITING_MAX).await {
         let is_current = matches!(timeout(2 * WAIT_MAX, catch_up(&cx)).await, Ok(Ok(())));
@@ -30,7 +30,7 @@ pub(super) async fn confirm(cx: Arc<Context>, mut waiting: mpsc::Receiver<(Origi
             // After the promotion, they are ordinary reads.
             state => state.ok().map(|_| false),
         };
-        for (origin, mut read) in reads.drain(..) {
+        for (origin, mut read, _charge) in reads.drain(..) {
             match verdict {
                 Some(is_confirmed) => {
                     if is_confirmed {

@@ -9,18 +9,21 @@
 
 use std::collections::VecDeque;
 
+use api::Charge;
 use api::keyspace::GroupKey;
 
 use crate::call::{Call, Message, Origin, Outcome, Unavailable, WatchNotice, WatchNoticeKind};
+use crate::memory::CoreMemory;
 
 const CALLS_MAX: usize = 16 * 1024;
-const SIZE_BYTES_MAX: usize = 32 << 20;
+
+/// A call with its deadline.
+type Held = (u64, Origin, Call, Charge);
 
 #[derive(Debug, Default)]
 pub(super) struct HeldCalls {
-    /// Each with its deadline, oldest first.
-    calls: VecDeque<(u64, Origin, Call)>,
-    size_bytes: usize,
+    /// Oldest first.
+    calls: VecDeque<Held>,
 }
 
 impl HeldCalls {
@@ -30,17 +33,23 @@ impl HeldCalls {
     }
 
     /// Holds a call, or returns its refusal.
-    pub fn hold(&mut self, origin: Origin, call: Call, deadline_us: u64) -> Option<Message> {
+    pub fn hold(
+        &mut self,
+        origin: Origin,
+        call: Call,
+        deadline_us: u64,
+        memory: &CoreMemory,
+    ) -> Option<Message> {
         if let Call::WatchStreamClosed = call {
             self.take_if(|held, _| held == origin);
             return None;
         }
-        let size_bytes = self.size_bytes + size_of_call(&call);
-        if CALLS_MAX <= self.calls.len() || (SIZE_BYTES_MAX < size_bytes && !self.is_empty()) {
+        let charge =
+            memory.unchecked_calls(origin.group).try_charge(size_of::<Held>() + call.heap_bytes());
+        let Some(charge) = charge.filter(|_| self.calls.len() < CALLS_MAX) else {
             return refusal(origin, call, Unavailable::TooManyRequests);
-        }
-        self.size_bytes = size_bytes;
-        self.calls.push_back((deadline_us, origin, call));
+        };
+        self.calls.push_back((deadline_us, origin, call, charge));
         None
     }
 
@@ -58,12 +67,11 @@ impl HeldCalls {
 
     fn take_if(&mut self, is_taken: impl Fn(Origin, u64) -> bool) -> Vec<(Origin, Call)> {
         let mut taken = Vec::new();
-        for (deadline_us, origin, call) in std::mem::take(&mut self.calls) {
+        for (deadline_us, origin, call, charge) in std::mem::take(&mut self.calls) {
             if is_taken(origin, deadline_us) {
-                self.size_bytes -= size_of_call(&call);
                 taken.push((origin, call));
             } else {
-                self.calls.push_back((deadline_us, origin, call));
+                self.calls.push_back((deadline_us, origin, call, charge));
             }
         }
         taken
@@ -71,18 +79,6 @@ impl HeldCalls {
 
     pub fn next_deadline_us(&self) -> Option<u64> {
         self.calls.front().map(|(deadline_us, ..)| *deadline_us)
-    }
-}
-
-/// The part of a call that a client can make large.
-fn size_of_call(call: &Call) -> usize {
-    match call {
-        Call::Claimed(_, call) => size_of_call(call),
-        Call::Propose { command, .. } => command.len(),
-        Call::ReadTxn { command, .. } => command.len(),
-        Call::Range(range) => range.request().key.len() + range.request().range_end.len(),
-        Call::WatchCreate(create) => create.key.len() + create.range_end.len(),
-        _ => 0,
     }
 }
 

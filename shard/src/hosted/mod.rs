@@ -23,7 +23,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use accounts::Accounts;
-use api::MemoryBudget;
 use api::keyspace::{GroupKey, HostedId, host_of};
 use cleaning::{BATCH_BYTES, Cleaning};
 use engine::page::map::PageMap;
@@ -46,6 +45,7 @@ use crate::config::{Config, DEFAULT_OWNER, HostedShard};
 use crate::effect::Effects;
 use crate::input::{CoreId, Input};
 use crate::limits::REQUEST_TIMEOUT_BASE_US;
+use crate::memory::{CoreMemory, Ledger};
 use crate::metrics::Metrics;
 use crate::metrics::hosted::GroupMetrics;
 use crate::peers::shared::{Attachments, SharedEvent, SharedPeers};
@@ -308,7 +308,7 @@ impl<M: PageMap> HostedGroups<M> {
     fn start_opened(
         &mut self,
         wal: &mut ShardWal,
-        memory: &MemoryBudget,
+        memory: &Ledger,
         metrics: &Metrics,
         fx: &mut Effects,
     ) {
@@ -319,7 +319,7 @@ impl<M: PageMap> HostedGroups<M> {
             match self.recover(store, &stopped, wal, metrics) {
                 Ok(mut group) => {
                     wal.start();
-                    group.replica.limit_responses(memory);
+                    group.replica.charge_to(memory);
                     group.replica.share_budget(self.accounts.budget.clone());
                     self.accounts.have_groups_changed = true;
                     follow_catalog(&mut group.replica, &self.catalog);
@@ -440,19 +440,19 @@ impl<M: PageMap> HostedGroups<M> {
 
     /// Passes a call to its group, or holds it until the group serves.
     #[inline]
-    pub fn on_call(&mut self, origin: Origin, call: Call) {
+    pub fn on_call(&mut self, origin: Origin, call: Call, memory: &CoreMemory) {
         // A shutdown ends the start of a replica too, whose first entries may not be applied.
         match self.running.get(origin.group).is_some_and(|group| group.is_serving) {
             true => {
                 let group = self.running.for_input(origin.group.slot(), self.now_us);
                 group.expect("it is running").replica.on_call(origin, call);
             }
-            false => self.hold(origin, call),
+            false => self.hold(origin, call, memory),
         }
     }
 
     #[cold]
-    fn hold(&mut self, origin: Origin, call: Call) {
+    fn hold(&mut self, origin: Origin, call: Call, memory: &CoreMemory) {
         let has_failed =
             self.stopped.stages().any(|(id, it)| it == Stage::Failed && id.key() == origin.group);
         let timeout_us = REQUEST_TIMEOUT_BASE_US + 2 * self.config.raft.election_timeout_us;
@@ -460,7 +460,7 @@ impl<M: PageMap> HostedGroups<M> {
         let refused = match (has_failed, self.is_stopping || self.catalog.is_removed) {
             (true, _) => refusal(origin, call, Unavailable::KeyspaceFailed),
             (false, true) => refusal(origin, call, Unavailable::Stopped),
-            (false, false) => self.held.hold(origin, call, self.now_us + timeout_us),
+            (false, false) => self.held.hold(origin, call, self.now_us + timeout_us, memory),
         };
         self.outbox.extend(refused.map(|message| (origin.core, message)));
     }
@@ -479,7 +479,7 @@ impl<M: PageMap> HostedGroups<M> {
     pub fn run(
         &mut self,
         wal: &mut ShardWal,
-        memory: &MemoryBudget,
+        memory: &Ledger,
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) -> bool {
@@ -698,7 +698,8 @@ impl<M: PageMap> HostedGroups<M> {
     pub fn on_shutdown(&mut self) {
         self.is_stopping = true;
         for (origin, call) in self.held.take_overdue(u64::MAX) {
-            self.hold(origin, call);
+            self.outbox
+                .extend(refusal(origin, call, Unavailable::Stopped).map(|it| (origin.core, it)));
         }
         for slot in self.slots() {
             self.running.for_input(slot, self.now_us).expect("it is running").replica.on_shutdown();

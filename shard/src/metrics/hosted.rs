@@ -36,13 +36,12 @@ const FAMILIES: &[(Scalar, &str, &str, &str)] = &[
 ];
 
 /// The gauges whose values for all groups are added to the default keyspace's.
-const SUMMED: [Scalar; 10] = [
+const SUMMED: [Scalar; 9] = [
     Scalar::MemoryResidentPages,
     Scalar::MemoryDirtyPages,
     Scalar::MemoryCheckpoint,
     Scalar::MemoryLog,
     Scalar::MemoryBuffers,
-    Scalar::MemoryClients,
     Scalar::MemoryPageTables,
     Scalar::MemoryKernel,
     Scalar::MemoryFreed,

@@ -216,7 +216,7 @@ scalars! {
     MemoryCheckpoint, OwnerGauge, "corestone_memory_used_bytes{kind=\"checkpoint\"}",
         MEMORY_USED;
     MemoryLog, OwnerGauge, "corestone_memory_used_bytes{kind=\"log\"}", MEMORY_USED;
-    MemoryRequests, Gauge, "corestone_memory_used_bytes{kind=\"requests\"}", MEMORY_USED;
+    MemoryRequests, OwnerGauge, "corestone_memory_used_bytes{kind=\"requests\"}", MEMORY_USED;
     MemoryResponses, OwnerGauge, "corestone_memory_used_bytes{kind=\"responses\"}", MEMORY_USED;
     MemoryBuffers, OwnerGauge, "corestone_memory_used_bytes{kind=\"buffers\"}", MEMORY_USED;
     MemoryHostedBuffers, Gauge, "corestone_memory_used_bytes{kind=\"shared_buffers\"}",

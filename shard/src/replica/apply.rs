@@ -264,6 +264,7 @@ impl<M: PageMap> Replica<M> {
     fn on_entry_done(&mut self, outcome: EntryOutcome, metrics: &mut Metrics, fx: &mut Effects) {
         if outcome.auth_changed {
             self.auth.on_rules_changed(&mut self.cx, &outcome.response);
+            self.cx.charge_records(self.leases.clock.size_bytes());
         }
         if outcome.catalog_changed {
             self.cx.members.are_keyspaces_behind = true;

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use api::Charge;
+use api::{Charge, ResponseSize};
 use engine::auth::Auth;
 use engine::engine::Engine;
 use engine::page::map::PageMap;
@@ -17,6 +17,7 @@ use super::checkpoint::durable::Durable;
 use super::counters::PendingCounters;
 use super::disk_health::DiskMonitor;
 use super::membership::members::Members;
+use super::memory::Memory;
 use super::repair::alarm::CorruptPages;
 use super::repair::log::LogRepair;
 use super::repair::pages::PageRepair;
@@ -26,6 +27,7 @@ use crate::call::{Message, Origin, Outcome, Unavailable};
 use crate::config::Config;
 use crate::input::CoreId;
 use crate::limits::REQUEST_TIMEOUT_BASE_US;
+use crate::memory::Pool;
 use crate::shared_budget::Tenant;
 use crate::summary::Summary;
 
@@ -77,6 +79,7 @@ pub(crate) struct Context<M> {
     pub next_gauges_us: u64,
     /// The replica's part in the member's memory budget and scrub rate.
     pub tenant: Tenant,
+    pub memory: Memory,
 }
 
 impl<M: PageMap> Context<M> {
@@ -161,6 +164,16 @@ impl<M: PageMap> Context<M> {
     pub fn respond(&mut self, origin: Origin, outcome: Outcome) {
         let message = Message::response(origin, self.term(), outcome);
         self.outbox.push((origin.core, message));
+    }
+
+    /// Sends the response to a read of what the replica keeps in memory, if it fits the budget.
+    pub fn respond_with_listing(&mut self, origin: Origin, outcome: Outcome) {
+        let (mut charge, size) =
+            (Charge::default(), ResponseSize { bytes: outcome.listing_bytes(), items: 1 });
+        match self.memory.budget(Pool::Responses).admit(&mut charge, size) {
+            Ok(()) => self.respond_charged(origin, outcome, charge),
+            Err(_) => self.fail(origin, Unavailable::TooManyRequests),
+        }
     }
 
     /// Sends a response that holds `charge` on the memory budget until it is encoded.

@@ -145,7 +145,7 @@ impl<M: PageMap> Replica<M> {
             Call::Auth(call) => self.auth.set_password(cx, writes, origin, call, identity),
             Call::Status => {
                 let status = maintenance::status(cx, &self.checkpoints);
-                cx.respond(origin, status);
+                cx.respond_with_listing(origin, status);
             }
             Call::Defragment => {
                 self.checkpoints.space.release_all();

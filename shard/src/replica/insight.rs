@@ -57,7 +57,7 @@ pub(super) fn serve<M: PageMap>(
         InsightCall::Overview => InsightResponse::Overview(overview(cx, identity)),
         InsightCall::Usage { .. } => unreachable!("usage is a read"),
     };
-    cx.respond(origin, Outcome::Insight(Box::new(response)));
+    cx.respond_with_listing(origin, Outcome::Insight(Box::new(response)));
 }
 
 fn top<M: PageMap>(

@@ -36,6 +36,7 @@ mod insight;
 mod lease;
 mod lifecycle;
 mod membership;
+mod memory;
 mod messages;
 mod oversight;
 mod paging;
@@ -52,7 +53,7 @@ mod write;
 
 use std::ops::Range;
 
-use api::{ClusterVersion, MemoryBudget};
+use api::ClusterVersion;
 use auth::Authenticator;
 use checkpoint::Checkpoints;
 use checkpoint::comparison::Comparison;
@@ -69,6 +70,7 @@ use insight::TopLimiter;
 use lease::Leases;
 use membership::bootstrap::{self, Progress};
 use membership::{Membership, force};
+use memory::Memory;
 use messages::Messages;
 use oversight::Oversight;
 use paging::Paging;
@@ -96,6 +98,7 @@ use crate::config::{Config, MemberOrigin};
 use crate::effect::{Effect, Effects, PageReader, ReadId};
 use crate::input::Input;
 use crate::io_policy::{Overlap, Thrifty};
+use crate::memory::{Ledger, Pool};
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::GroupPeers;
 use crate::shared_budget::{SharedBudget, Tenant};
@@ -201,12 +204,14 @@ impl<M: PageMap> Replica<M> {
         })
     }
 
-    /// Counts all responses and watch events against `memory`.
-    pub fn limit_responses(&mut self, memory: &MemoryBudget) {
-        self.cx.engine.limit_responses(memory.clone());
-        self.watches.limit_events(memory.clone(), self.cx.config.clients.max_request_bytes);
-        self.reads.limit_responses(memory.clone());
-        self.budget.count_responses(memory.clone());
+    /// Charges all that the replica holds for its clients to `ledger`.
+    pub fn charge_to(&mut self, ledger: &Ledger) {
+        self.cx.memory = Memory::new(ledger, &self.cx.config);
+        let Context { engine, memory, config, .. } = &mut self.cx;
+        engine.limit_responses(memory.budget(Pool::Responses).clone());
+        self.reads.limit_responses(memory.budget(Pool::Responses).clone());
+        self.watches.charge_to(memory, config.clients.max_request_bytes);
+        self.auth.charge_to(memory);
     }
 
     /// Lends memory to the member's other keyspaces, and borrows from them.
@@ -612,8 +617,11 @@ impl<M: PageMap> Replica<M> {
                     + self.sender.size_bytes()
                     + self.receiver.size_bytes()
                     + self.reads.backup_size_bytes(),
-                leases: self.leases.clock.size_bytes(),
+                logged_calls: self.writes.proposals.logged_bytes() as u64,
             };
+            self.auth.expire_tokens(cx.now_us);
+            cx.charge_records(self.leases.clock.size_bytes());
+            cx.memory.report(cx.now_us, fx);
             self.budget.update(cx, components, metrics);
             self.paging.review(cx, metrics);
             metrics.set(Scalar::OpenReads, self.reads.open_count() as u64);

@@ -47,12 +47,17 @@ pub(super) fn divert_read<M: PageMap>(
     if let Ok(Err(reject)) = authorize(cx, &identity, &call) {
         return cx.respond(origin, Outcome::Refused(reject));
     }
+    let size_bytes = size_of::<(Message, Call)>() + call.heap_bytes();
+    let Some(charge) = cx.charge_call(&identity, size_bytes, |_| None) else {
+        return cx.fail(origin, Unavailable::TooManyRequests);
+    };
     let claim = match identity {
         Identity::Member => Claim::Member,
         Identity::Anonymous => Claim::Anonymous,
         Identity::User(name, _) => Claim::Certified(name),
     };
-    pass_on(cx, origin, Call::Claimed(claim, Box::new(call)));
+    let read = (origin, Call::Claimed(claim, Box::new(call)), charge);
+    pass_on(cx, origin, Message::ChargedCall(Box::new(read)));
 }
 
 /// `None` unless the cluster is a standby.
@@ -69,9 +74,9 @@ pub(super) fn health<M: PageMap>(cx: &Context<M>) -> Option<StandbyHealth> {
     })
 }
 
-fn pass_on<M: PageMap>(cx: &mut Context<M>, origin: Origin, call: Call) {
+fn pass_on<M: PageMap>(cx: &mut Context<M>, origin: Origin, message: Message) {
     match cx.config.raft.has_source {
-        true => cx.outbox.push((SOURCE_THREAD, Message::Call(origin, call))),
+        true => cx.outbox.push((SOURCE_THREAD, message)),
         false => cx.fail(origin, Unavailable::NoSource),
     }
 }
@@ -79,7 +84,7 @@ fn pass_on<M: PageMap>(cx: &mut Context<M>, origin: Origin, call: Call) {
 /// Lets the source thread cancel the request of a client that has left.
 pub(super) fn abandon<M: PageMap>(cx: &mut Context<M>, origin: Origin) {
     if cx.engine.is_standby() && cx.config.raft.has_source {
-        pass_on(cx, origin, Call::Abandon);
+        pass_on(cx, origin, Message::Call(origin, Call::Abandon));
     }
 }
 
@@ -110,7 +115,7 @@ pub(super) fn serve<M: PageMap>(
             return cx.respond(origin, Outcome::Refused(Reject::StandbyLoading));
         }
         StandbyCall::Status(_) | StandbyCall::Promote(_) => {
-            return pass_on(cx, origin, Call::Standby(Box::new(call)));
+            return pass_on(cx, origin, Message::Call(origin, Call::Standby(Box::new(call))));
         }
         _ if cx.stage != Stage::Serving || !cx.store.is_open() => None,
         StandbyCall::History => Some(history(cx)),

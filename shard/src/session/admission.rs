@@ -70,17 +70,22 @@ fn proposal_of_put(
 #[inline(never)]
 pub(super) fn delete_range(
     context: &Context,
+    route: Route,
     request: &DeleteRangeRequest<'_>,
 ) -> Result<Call, Status> {
     check::check_delete(request)?;
-    if returns_list(request) && context.is_response_memory_low() {
+    if returns_list(request) && context.is_response_memory_low(route) {
         return Err(status::TOO_MANY_REQUESTS);
     }
     encode(context, &Command::DeleteRange(*request), ProposalClass::Other)
 }
 
 #[inline(never)]
-pub(super) fn txn(context: &Context, request: TxnRequest<'_>) -> Result<Call, Status> {
+pub(super) fn txn(
+    context: &Context,
+    route: Route,
+    request: TxnRequest<'_>,
+) -> Result<Call, Status> {
     check::check_txn(&request, context.config.clients.max_txn_ops)?;
     check_txn_storable(&request, 1)?;
     if is_read_only(&request) {
@@ -93,7 +98,7 @@ pub(super) fn txn(context: &Context, request: TxnRequest<'_>) -> Result<Call, St
         check_size(context, bytes.len())?;
         return Ok(Call::ReadTxn { command: bytes, serializable });
     }
-    if has_list(&request) && context.is_response_memory_low() {
+    if has_list(&request) && context.is_response_memory_low(route) {
         // Refuse now, because an applied transaction cannot be refused for the size of its
         // response.
         return Err(status::TOO_MANY_REQUESTS);

@@ -11,6 +11,7 @@ use super::binary::BinarySession;
 use super::directory::Binding;
 use super::grpc::GrpcSession;
 use super::http::HttpSession;
+use super::meter::Meter;
 use super::moving::Footprint;
 use super::output_meter::OutputMeter;
 use super::protocol::{self, Protocol};
@@ -25,6 +26,11 @@ const LINGER_US_MAX: u64 = 20_000_000;
 
 /// Replaces `LINGER_US_MAX` while the member shuts down.
 const SHUTDOWN_LINGER_US_MAX: u64 = 1_000_000;
+
+/// The driver's state of a connection, its address, and the small output that is not charged by itself.
+const TRANSPORT_BYTES: usize = 2 << 10;
+/// The TLS library's state of a connection, which it does not report.
+const TLS_BYTES: usize = 16 << 10;
 
 /// What is known about a connection before its first bytes.
 #[derive(Clone)]
@@ -53,6 +59,7 @@ pub(super) struct Session {
     pub codec: Codec,
     pub unsent_bytes: usize,
     pub output: OutputMeter,
+    pub meter: Meter,
     /// When the client last read output, or when output began to wait.
     pub taken_us: u64,
     /// Whether a closing connection has requested a step to learn that its output was sent.
@@ -77,7 +84,8 @@ pub(super) enum Codec {
 }
 
 impl Session {
-    pub fn new(port: ListenerKind, now_us: u64) -> Session {
+    pub fn new(port: ListenerKind, context: &Context) -> Session {
+        let now_us = context.now_us;
         Session {
             client: Client {
                 port,
@@ -89,6 +97,7 @@ impl Session {
             codec: Codec::Unknown(Vec::new()),
             unsent_bytes: 0,
             output: OutputMeter::default(),
+            meter: Meter::new(&context.memory),
             taken_us: now_us,
             is_step_requested: false,
             is_touched: false,
@@ -112,14 +121,43 @@ impl Session {
 
     /// Charges the connection's own buffers. Lists and shared events carry their charges themselves.
     #[inline]
-    pub fn charge_output(&mut self, context: &Context) {
+    pub fn charge_output(&mut self) {
         let buffered_bytes = match &self.codec {
             Codec::Unknown(_) | Codec::Refused(_) => 0,
             Codec::Grpc(grpc) => grpc.buffered_bytes(),
             Codec::Http(http) => http.held_bytes(),
             Codec::Binary(binary) => binary.buffered_bytes(),
         };
-        self.output.update(&context.memory, self.unsent_bytes, buffered_bytes);
+        self.meter.output.resize(self.output.size_bytes(self.unsent_bytes, buffered_bytes));
+    }
+
+    /// Charges the connection's state and its buffered input.
+    #[inline]
+    pub fn charge_state(&mut self, context: &mut Context) {
+        let codec_bytes = match &mut self.codec {
+            Codec::Unknown(bytes) | Codec::Refused(bytes) => bytes.capacity(),
+            Codec::Grpc(grpc) => grpc.unreserved_bytes(&mut self.meter),
+            Codec::Http(http) => http.reserve(&mut self.meter, context),
+            Codec::Binary(binary) => binary.reserve(&mut self.meter, context),
+        };
+        let tls_bytes = if self.client.is_tls { TLS_BYTES } else { 0 };
+        self.meter.state.resize(size_of::<Session>() + TRANSPORT_BYTES + tls_bytes + codec_bytes);
+    }
+
+    /// Whether the connection is not read until there is memory for its next request.
+    #[inline]
+    pub fn awaits_memory(&self) -> bool {
+        matches!(&self.codec, Codec::Binary(binary) if binary.awaits_memory)
+    }
+
+    /// Lets the requests that depend on the catalog look at it, and at the time.
+    pub fn review_keyspaces(&mut self, connection: ConnectionId, context: &mut Context) {
+        match &mut self.codec {
+            Codec::Unknown(_) | Codec::Refused(_) => {}
+            Codec::Binary(binary) => binary.review_keyspace(connection, context),
+            Codec::Grpc(grpc) => grpc.review_keyspaces(connection, &mut self.meter, context),
+            Codec::Http(http) => http.review_keyspace(connection, context),
+        }
     }
 
     /// Lets the requests in progress finish, and refuses new ones.
@@ -150,17 +188,17 @@ impl Session {
             let Some(protocol) = protocol::detect(self.client.port, sniffed) else { return 0 };
             let sniffed = std::mem::take(sniffed);
             self.codec = Codec::new((connection, &self.client), protocol, context);
-            return self.codec.feed(connection, &sniffed, context);
+            return self.codec.feed(connection, &sniffed, &mut self.meter, context);
         }
-        self.codec.feed(connection, bytes, context)
+        self.codec.feed(connection, bytes, &mut self.meter, context)
     }
 
     pub fn flush(&mut self, connection: ConnectionId, context: &mut Context, fx: &mut Effects) {
-        let unsent_bytes_max =
-            if context.memory.is_low() { UNSENT_BYTES_MAX_LOW_MEMORY } else { UNSENT_BYTES_MAX };
+        let is_low = self.meter.output.budget().is_low();
+        let unsent_bytes_max = if is_low { UNSENT_BYTES_MAX_LOW_MEMORY } else { UNSENT_BYTES_MAX };
         let unsent_bytes_max = unsent_bytes_max.min(self.unsent_bytes + STEP_OUTPUT_BYTES_MAX);
         while !self.is_close_sent && self.unsent_bytes < unsent_bytes_max {
-            let bytes = self.codec.take_output(connection, context);
+            let bytes = self.codec.take_output(connection, &mut self.meter, context);
             if bytes.is_empty() {
                 break;
             }
@@ -177,7 +215,7 @@ impl Session {
             self.is_step_requested = false;
             fx.push(Effect::Transmit { connection, bytes });
         }
-        self.charge_output(context);
+        self.charge_output();
         if self.codec.is_finished() {
             self.is_closing = true;
         }
@@ -243,25 +281,24 @@ impl Codec {
     }
 
     /// Returns the number of unprocessed bytes at the end. Only gRPC leaves any.
-    fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
+    fn feed(
+        &mut self,
+        connection: ConnectionId,
+        bytes: &[u8],
+        meter: &mut Meter,
+        context: &mut Context,
+    ) -> usize {
         match self {
             Codec::Unknown(_) => unreachable!("the session detects the protocol first"),
             Codec::Refused(_) => {}
-            Codec::Grpc(grpc) => return grpc.feed(connection, bytes, context),
+            Codec::Grpc(grpc) => return grpc.feed(connection, bytes, meter, context),
             Codec::Http(http) => http.feed(connection, bytes, context),
-            Codec::Binary(binary) => binary.feed(connection, bytes, context),
+            Codec::Binary(binary) => {
+                binary.release_completed(bytes.len(), meter);
+                binary.feed(connection, bytes, context);
+            }
         }
         0
-    }
-
-    /// Lets the requests that depend on the catalog look at it, and at the time.
-    pub fn review_keyspaces(&mut self, connection: ConnectionId, context: &mut Context) {
-        match self {
-            Codec::Unknown(_) | Codec::Refused(_) => {}
-            Codec::Binary(binary) => binary.review_keyspace(connection, context),
-            Codec::Grpc(grpc) => grpc.review_keyspaces(connection, context),
-            Codec::Http(http) => http.review_keyspace(connection, context),
-        }
     }
 
     /// What the connection counts for on its core, or `None` if it cannot leave the core now.
@@ -284,11 +321,16 @@ impl Codec {
         }
     }
 
-    fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {
+    fn take_output(
+        &mut self,
+        connection: ConnectionId,
+        meter: &mut Meter,
+        context: &mut Context,
+    ) -> Vec<u8> {
         match self {
             Codec::Unknown(_) => Vec::new(),
             Codec::Refused(response) => std::mem::take(response),
-            Codec::Grpc(grpc) => grpc.take_output(connection, context),
+            Codec::Grpc(grpc) => grpc.take_output(connection, meter, context),
             Codec::Http(http) => http.take_output(connection, context),
             Codec::Binary(binary) => binary.take_output(connection, context),
         }

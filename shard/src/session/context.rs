@@ -2,12 +2,7 @@
 //!
 //! It holds the time, the metrics, the memory limits and what is known about the leader. It also
 //! queues the clients' requests for the replica, which is this member's Raft node and store.
-//!
-//! Invariants:
-//! - Memory for incomplete requests is reserved from a fixed budget, and every reservation is
-//!   released exactly once.
 
-use api::MemoryBudget;
 use api::random::Random;
 use api::status::{Code, Status};
 use net::etcd::encode::{Ids, Responder};
@@ -26,11 +21,9 @@ use crate::config::Config;
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId};
 use crate::limits::{STEP_CALLS_MAX, STEP_INFLATED_BYTES_MAX};
+use crate::memory::{CoreMemory, Ledger};
 use crate::metrics::Metrics;
 use crate::observer::{ObservedCall, Sample, is_audited};
-
-/// The memory that incomplete requests may hold on one core.
-pub(crate) const INPUT_BUDGET_BYTES: usize = 64 << 20;
 
 const CATALOG_UNAVAILABLE: Status = Status::fixed(
     Code::Unavailable,
@@ -78,9 +71,8 @@ pub(crate) struct Context {
     pub is_stopping: bool,
     /// The last known Raft term, for responses that do not involve the replica.
     pub raft_term: u64,
-    /// The budget that all responses are charged to.
-    pub memory: MemoryBudget,
-    input_reserved_bytes: usize,
+    /// Each keyspace's budgets.
+    pub memory: CoreMemory,
     random: Random,
 }
 
@@ -90,7 +82,7 @@ impl Context {
         let random = Random::new(config.seed ^ u64::from(config.core.0).rotate_left(32));
         let ids = Ids::new(config.cluster_id, config.member_id);
         Context {
-            memory: config.memory_budget(),
+            memory: CoreMemory::new(Ledger::new(&config)),
             cors: match config.clients.console_files {
                 [] => Cors::new(&config.clients.cors_origins),
                 _ => Cors::for_console(&config.clients.cors_origins),
@@ -113,7 +105,6 @@ impl Context {
             leaderless_since_us: Some(0),
             is_stopping: false,
             raft_term: 0,
-            input_reserved_bytes: 0,
             random,
         }
     }
@@ -145,8 +136,10 @@ impl Context {
         claim: &Claim,
         mut call: Call,
     ) {
-        if let Call::WatchCreate(create) = &mut call {
-            create.client = self.log.remote(id.0);
+        match &mut call {
+            Call::WatchCreate(create) => create.client = self.log.remote(id.0),
+            Call::Auth(call) => call.trim_password(),
+            _ => {}
         }
         let needs_samples =
             matches!(&call, Call::Insight(it) if matches!(**it, InsightCall::Top(_)));
@@ -212,8 +205,8 @@ impl Context {
     }
 
     /// Whether a list returned by a write would probably not fit in the memory budget.
-    pub fn is_response_memory_low(&self) -> bool {
-        self.memory.is_low()
+    pub fn is_response_memory_low(&self, route: Route) -> bool {
+        self.memory.responses(route.group()).is_low()
     }
 
     /// The cluster ID, member ID and term for response headers.
@@ -295,39 +288,5 @@ impl Context {
                 fx.push(Effect::ReadMetrics { token });
             }
         }
-    }
-
-    /// The memory that is reserved for incomplete requests.
-    pub fn input_reserved_bytes(&self) -> usize {
-        self.input_reserved_bytes
-    }
-
-    /// Reserves memory from the input budget. Returns false if too little is left.
-    pub fn reserve_input(&mut self, size_bytes: usize) -> bool {
-        if INPUT_BUDGET_BYTES.saturating_sub(self.input_reserved_bytes) < size_bytes {
-            return false;
-        }
-        self.input_reserved_bytes += size_bytes;
-        true
-    }
-
-    /// Like [`Context::reserve_input`], but leaves half of the budget for messages that are being
-    /// received.
-    pub fn reserve_spare_input(&mut self, size_bytes: usize) -> bool {
-        self.input_reserved_bytes + size_bytes <= INPUT_BUDGET_BYTES / 2
-            && self.reserve_input(size_bytes)
-    }
-
-    /// Takes over the reservations of a connection from another core. Returns false if they exceed
-    /// the budget, in which case the connection must be closed.
-    pub fn adopt_input(&mut self, size_bytes: usize) -> bool {
-        self.input_reserved_bytes += size_bytes;
-        size_bytes == 0 || self.input_reserved_bytes <= INPUT_BUDGET_BYTES
-    }
-
-    /// Returns memory to the input budget.
-    pub fn release_input(&mut self, size_bytes: usize) {
-        assert!(size_bytes <= self.input_reserved_bytes);
-        self.input_reserved_bytes -= size_bytes;
     }
 }

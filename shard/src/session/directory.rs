@@ -4,6 +4,7 @@
 //! Invariants:
 //! - A name that is invalid or unknown never selects the default keyspace.
 //! - A port that is dedicated to a keyspace serves no other.
+//! - A request for one keyspace's host name is not served by the keyspace of another's connection.
 //! - A keyspace counts as dropped only if the catalog is newer than its creation. The catalogs of a
 //!   member's cores may differ for a moment.
 
@@ -15,6 +16,7 @@ use api::routing::split_shard;
 use api::status::{Code, Status};
 use net::url::Url;
 
+use super::Context;
 use super::route::Route;
 use crate::catalog::Catalog;
 use crate::config::Config;
@@ -45,6 +47,8 @@ const FIXED_KEYSPACE: Status = Status::fixed(
      --listen-keyspace-urls or --listen-keyspace-binary-urls",
 );
 
+const MISDIRECTED: &str = "corestone: the request's host name belongs to another keyspace than its \
+                           connection; open a TLS connection to that name";
 const SHARDED: Status = Status::fixed(
     Code::FailedPrecondition,
     "corestone: the keyspace is sharded, so it lacks the single sequence of revisions that etcd's \
@@ -56,6 +60,18 @@ const SHARDED: Status = Status::fixed(
 pub(crate) struct KeyspaceHost {
     pub keyspace: Box<str>,
     pub domain: Box<str>,
+}
+
+impl KeyspaceHost {
+    /// A name of this form chooses a keyspace, unless it is one of the member's own host names.
+    fn parse(name: &str, config: &Config) -> Option<KeyspaceHost> {
+        let (keyspace, rest) = name.split_once('.')?;
+        let domain = rest.strip_prefix(SERVER_NAME_LABEL)?.strip_prefix('.')?;
+        let urls = config.client_urls.iter().chain(&config.binary_urls);
+        let mut urls = urls.filter_map(|url| Url::parse(url).ok());
+        let is_own = urls.any(|url| url.server_name().eq_ignore_ascii_case(name));
+        (!is_own).then(|| KeyspaceHost { keyspace: keyspace.into(), domain: domain.into() })
+    }
 }
 
 impl fmt::Display for KeyspaceHost {
@@ -78,20 +94,41 @@ impl Binding {
         self.port = Some(keyspace.into());
     }
 
-    /// `NAME.keyspace.DOMAIN` chooses a keyspace, unless it is one of the member's own host names.
     pub fn on_server_name(&mut self, server_name: &str, config: &Config) {
-        let mut labels = server_name.splitn(3, '.');
-        let (Some(name), Some(SERVER_NAME_LABEL), Some(domain)) =
-            (labels.next(), labels.next(), labels.next())
-        else {
-            return;
+        self.host = KeyspaceHost::parse(server_name, config).map(Box::new);
+    }
+
+    /// Why a request for `authority` is refused, if that is the host name of another keyspace than the
+    /// one that would serve it. HTTP/2 lets a client reuse a connection for any name in the certificate.
+    #[inline]
+    pub fn misdirected(
+        &self,
+        authority: &[u8],
+        named: Option<&[u8]>,
+        context: &Context,
+    ) -> Option<&'static str> {
+        let (name, rest) = authority.split_at(authority.iter().position(|byte| *byte == b'.')?);
+        let label = rest.get(1..=SERVER_NAME_LABEL.len())?;
+        let is_other = label.eq_ignore_ascii_case(SERVER_NAME_LABEL.as_bytes())
+            && self.host().is_none_or(|own| !name.eq_ignore_ascii_case(own.keyspace.as_bytes()))
+            && self.serves_other_than(authority, named, context);
+        is_other.then_some(MISDIRECTED)
+    }
+
+    #[inline(never)]
+    fn serves_other_than(&self, authority: &[u8], named: Option<&[u8]>, context: &Context) -> bool {
+        let Context { directory, config, .. } = context;
+        let authority = String::from_utf8_lossy(authority).to_ascii_lowercase();
+        let name = authority.split(':').next().unwrap_or_default().trim_end_matches('.');
+        let Some(KeyspaceHost { keyspace, .. }) = KeyspaceHost::parse(name, config) else {
+            return false;
         };
-        let urls = config.client_urls.iter().chain(&config.binary_urls);
-        let mut urls = urls.filter_map(|url| Url::parse(url).ok());
-        if !urls.any(|url| url.server_name().eq_ignore_ascii_case(server_name)) {
-            self.host =
-                Some(Box::new(KeyspaceHost { keyspace: name.into(), domain: domain.into() }));
-        }
+        let served = self.name_for(named).unwrap_or(directory.own.as_bytes());
+        // Unless the connection chose by host name, a name of this form may be a coincidence.
+        let is_keyspace = self.host.is_some()
+            || directory.fixed.iter().any(|fixed| **fixed == *keyspace)
+            || directory.catalog().is_some_and(|catalog| catalog.find(&keyspace).is_some());
+        is_keyspace && served.split(|byte| *byte == b'/').next() != Some(keyspace.as_bytes())
     }
 
     pub fn host(&self) -> Option<&KeyspaceHost> {

@@ -21,8 +21,10 @@ mod context;
 mod directory;
 mod entry_arena;
 pub(crate) mod errors;
+mod eviction;
 mod grpc;
 mod http;
+mod meter;
 mod method;
 mod moving;
 mod output_buffer;
@@ -35,21 +37,22 @@ mod waiting;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use api::OverBudget;
+use api::{Charge, OverBudget};
 use by_connection::{ByConnection, connections_of};
 use connection::{Codec, Session, Touched};
 pub(crate) use context::Context;
 use grpc::shared_events::SharedEvents;
 pub use moving::MovedSession;
-use serde_json::json;
 
 use crate::call::{
     CallResponse, Claim, Message, Outcome, PutAck, Unavailable, WatchBatch, WatchNotice,
+    WatchNoticeKind,
 };
 use crate::catalog::Catalog;
-use crate::effect::{Effect, Effects};
+use crate::effect::Effects;
 use crate::input::{ConnectionId, ConnectionName, ListenerKind};
 use crate::limits::SESSIONS_MAX;
+use crate::memory::CoreMemory;
 use crate::metrics::Scalar;
 
 /// A connection is closed if its protocol is still unknown after this long. The TLS handshake
@@ -74,8 +77,10 @@ pub(crate) struct SessionLayer {
     /// never get one.
     peer_port_remotes: VecDeque<(ConnectionId, String)>,
     next_tick_us: u64,
-    /// At the last tick, at least half of the memory for responses was in use.
-    was_memory_short: bool,
+    /// The connections that wait for memory for their next request, oldest first.
+    awaiting_memory: Vec<ConnectionId>,
+    /// The charges for the output that the driver still has of evicted sessions.
+    evicted: ByConnection<Charge>,
 }
 
 impl SessionLayer {
@@ -89,14 +94,15 @@ impl SessionLayer {
             peer_port_sessions: VecDeque::new(),
             peer_port_remotes: VecDeque::new(),
             next_tick_us: 0,
-            was_memory_short: false,
+            awaiting_memory: Vec::new(),
+            evicted: ByConnection::default(),
         }
     }
 
     /// Creates the session for a new connection. It is closed at once if the core has too many or
     /// is stopping.
     pub fn on_accepted(&mut self, connection: ConnectionId, listener: ListenerKind) {
-        let mut session = Session::new(listener, self.context.now_us);
+        let mut session = Session::new(listener, &self.context);
         session.is_closing = SESSIONS_MAX <= self.sessions.len() || self.context.is_stopping;
         let known = self.sessions.insert(connection, session);
         assert!(known.is_none(), "connection IDs are never reused");
@@ -174,11 +180,12 @@ impl SessionLayer {
 
     #[cold]
     fn on_catalog(&mut self, catalog: Arc<Catalog>) {
+        self.context.memory.on_catalog(&catalog);
         self.context.directory.on_catalog(catalog);
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("the key was listed above");
             if !session.is_closing {
-                session.codec.review_keyspaces(connection, &mut self.context);
+                session.review_keyspaces(connection, &mut self.context);
                 session.touch(connection, &mut self.touched);
             }
         }
@@ -236,7 +243,7 @@ impl SessionLayer {
             _ => Scalar::GrpcReceivedBytes,
         };
         self.context.metrics.add(received, (bytes.len() - left_bytes) as u64);
-        session.charge_output(&self.context);
+        session.charge_output();
         session.touch(connection, &mut self.touched);
         left_bytes
     }
@@ -247,7 +254,7 @@ impl SessionLayer {
         session.unsent_bytes -= size_bytes;
         session.taken_us = self.context.now_us;
         session.output.on_transmitted(size_bytes);
-        session.charge_output(&self.context);
+        session.charge_output();
         if let Codec::Grpc(grpc) = &mut session.codec {
             grpc.on_transmitted(&self.context);
         }
@@ -255,11 +262,12 @@ impl SessionLayer {
     }
 
     pub fn on_closed(&mut self, connection: ConnectionId) {
+        self.evicted.remove(&connection);
         let Some(mut session) = self.sessions.remove(&connection) else { return };
         self.context.metrics.subtract(Scalar::Connections, 1);
         match &mut session.codec {
             Codec::Unknown(_) | Codec::Refused(_) => {}
-            Codec::Grpc(grpc) => grpc.on_closed(connection, &mut self.context),
+            Codec::Grpc(grpc) => grpc.on_closed(connection, &mut session.meter, &mut self.context),
             Codec::Http(http) => http.on_closed(&mut self.context),
             Codec::Binary(binary) => binary.on_closed(connection, &mut self.context),
         }
@@ -275,9 +283,10 @@ impl SessionLayer {
             Message::Events(batch) => self.on_events(batch),
             Message::Watch(notice) => self.on_notice(notice),
             Message::Leader(state) => self.context.observe_leader(*state),
-            Message::Budget(memory) => self.context.memory = memory.clone(),
+            Message::Budget(ledger) => self.context.memory = CoreMemory::new(ledger.clone()),
             Message::Catalog(catalog) => self.on_catalog(Arc::clone(catalog)),
             Message::Call(..)
+            | Message::ChargedCall(_)
             | Message::HostReport(..)
             | Message::GroupState(_)
             | Message::MembersChanged { .. }
@@ -299,6 +308,7 @@ impl SessionLayer {
         let connection = response.origin.connection;
         let Some(session) = self.sessions.get_mut(&connection) else { return };
         self.context.raft_term = response.raft_term;
+        session.meter.on_proven(response.origin.group, &self.context.memory);
         match &mut session.codec {
             Codec::Unknown(_) | Codec::Refused(_) => {
                 unreachable!("a session without a protocol makes no calls")
@@ -315,7 +325,8 @@ impl SessionLayer {
     fn on_response(&mut self, response: &mut CallResponse) {
         if let Outcome::LeaseTimeToLive(_) = response.outcome {
             // A key list that came from the leader has not been charged yet.
-            match self.context.memory.admit(&mut response.charge, response.outcome.size()) {
+            let memory = self.context.memory.responses(response.origin.group);
+            match memory.admit(&mut response.charge, response.outcome.size()) {
                 Ok(()) => {}
                 Err(OverBudget::TooLarge) => {
                     response.outcome = Outcome::Failed(Unavailable::ResponseTooLarge)
@@ -328,6 +339,7 @@ impl SessionLayer {
         let connection = response.origin.connection;
         let Some(session) = self.sessions.get_mut(&connection) else { return };
         self.context.raft_term = response.raft_term;
+        session.meter.on_outcome(response.origin.group, &response.outcome, &self.context.memory);
         addresses::adapt(response, &session.client, &self.context.directory);
         match &mut session.codec {
             Codec::Unknown(_) | Codec::Refused(_) => {
@@ -337,7 +349,7 @@ impl SessionLayer {
             Codec::Http(http) => http.on_response(response, &mut self.context),
             Codec::Binary(binary) => binary.on_response(response, &mut self.context),
         }
-        session.charge_output(&self.context);
+        session.charge_output();
         session.touch(connection, &mut self.touched);
     }
 
@@ -376,7 +388,7 @@ impl SessionLayer {
             }
             // Charge before the batch releases its own charge, because another core may take the
             // freed budget at once.
-            session.charge_output(&self.context);
+            session.charge_output();
             session.touch(connection, &mut self.touched);
         }
     }
@@ -385,6 +397,9 @@ impl SessionLayer {
     fn on_notice(&mut self, notice: &WatchNotice) {
         let connection = notice.origin.connection;
         let Some(session) = self.sessions.get_mut(&connection) else { return };
+        if notice.kind == WatchNoticeKind::Created {
+            session.meter.on_proven(notice.origin.group, &self.context.memory);
+        }
         match &mut session.codec {
             Codec::Grpc(grpc) => grpc.on_notice(notice, &mut self.context),
             Codec::Binary(binary) => binary.on_notice(notice, &mut self.context),
@@ -427,17 +442,13 @@ impl SessionLayer {
     fn tick_sessions(&mut self) {
         let now_us = self.context.now_us;
         self.next_tick_us = now_us + SESSION_TICK_US;
-        let mut window_bytes = 0;
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("the key was listed above");
             if !session.is_closing {
-                session.codec.review_keyspaces(connection, &mut self.context);
+                session.review_keyspaces(connection, &mut self.context);
             }
             match &mut session.codec {
-                Codec::Grpc(grpc) => {
-                    grpc.tick(connection, &mut self.context);
-                    window_bytes += grpc.window_reserved_bytes();
-                }
+                Codec::Grpc(grpc) => grpc.tick(connection, &mut session.meter, &mut self.context),
                 Codec::Http(http) => http.tick(connection, &mut self.context),
                 Codec::Binary(binary) => binary.tick(),
                 Codec::Unknown(_) | Codec::Refused(_) => {}
@@ -454,37 +465,10 @@ impl SessionLayer {
                 // A session that waited for its keyspace may have output now.
                 && !session.is_paused
             {
+                session.charge_state(&mut self.context);
                 continue;
             }
             self.touch(connection);
-        }
-        let requests_bytes = self.context.input_reserved_bytes() - window_bytes;
-        self.context.metrics.set(Scalar::MemoryRequests, requests_bytes as u64);
-    }
-
-    /// While memory for responses is short, closes the connections whose clients hold it without reading.
-    #[inline(never)]
-    fn close_stalled(&mut self, fx: &mut Effects) {
-        let Context { memory, now_us, .. } = &self.context;
-        let is_short = memory.limit_bytes() / 2 <= memory.used_bytes();
-        if !is_short && !self.was_memory_short {
-            return;
-        }
-        self.was_memory_short = is_short;
-        let mut closed = 0;
-        for connection in connections_of(&self.sessions) {
-            let session = self.sessions.get_mut(&connection).expect("the key was listed above");
-            let waiting_bytes = if is_short { session.waiting_bytes() } else { 0 };
-            if session.output.is_stalled(waiting_bytes, *now_us) && !session.is_close_sent {
-                (session.is_closing, session.is_close_sent) = (true, true);
-                fx.push(Effect::Close { connection });
-                closed += 1;
-            }
-        }
-        if 0 < closed {
-            let message = "closed connections whose clients stopped reading while response memory \
-                           was low; fix the clients or raise --response-memory-bytes";
-            fx.warn(message, vec![("connections", json!(closed))]);
         }
     }
 
@@ -519,14 +503,44 @@ impl SessionLayer {
 
     /// Hands the output of marked sessions to the driver, up to each connection's limit.
     pub fn flush(&mut self, fx: &mut Effects) {
+        if !self.awaiting_memory.is_empty() {
+            self.grant_input();
+        }
+        let mut overdrawn = Vec::new();
         for connection in self.touched.all.drain(..) {
             let Some(session) = self.sessions.get_mut(&connection) else { continue };
             session.is_touched = false;
+            let (had_waited, before_bytes) =
+                (session.awaits_memory(), session.meter.state.size_bytes());
+            session.charge_state(&mut self.context);
             session.flush(connection, &mut self.context, fx);
+            if session.awaits_memory() && !had_waited {
+                self.awaiting_memory.push(connection);
+            }
+            let meter = &session.meter;
+            let may_have_grown =
+                before_bytes < meter.state.size_bytes() || 0 < meter.output.size_bytes();
+            if may_have_grown && meter.overdrawn().is_some() {
+                overdrawn.push(connection);
+            }
         }
+        overdrawn.into_iter().for_each(|connection| self.evict_beside(connection, fx));
         // A flush can lift backpressure, which lets sessions parse more calls.
         self.move_connections(fx);
         self.touched.unsettled.clear();
+    }
+
+    /// Lets the connections that have waited for memory take it before any other.
+    #[cold]
+    fn grant_input(&mut self) {
+        self.awaiting_memory.retain(|connection| {
+            let Some(session) = self.sessions.get_mut(connection) else { return false };
+            session.charge_state(&mut self.context);
+            if !session.awaits_memory() {
+                session.touch(*connection, &mut self.touched);
+            }
+            session.awaits_memory()
+        });
     }
 
     fn touch(&mut self, connection: ConnectionId) {

@@ -5,7 +5,7 @@
 //! Invariants:
 //! - A connection moves only while no replica has a call of it. The calls that it has made in this
 //!   step move with it, and so does its input that is not processed yet.
-//! - A session in transit counts in no core's gauges or input budget, so the driver may drop it.
+//! - A session in transit counts in no core's gauges, so the driver may drop it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,8 +23,6 @@ use crate::metrics::Scalar;
 /// What a session counts for on its core.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Footprint {
-    /// Its reservations from the input budget.
-    pub input_bytes: usize,
     /// Its share of the gauge of watch streams.
     pub watch_streams: u64,
 }
@@ -74,7 +72,6 @@ pub(super) fn depart(
         let may_leave = to != from && !session.is_closing && !context.is_stopping;
         let Some(footprint) = session.codec.footprint().filter(|_| may_leave) else { continue };
         let session = sessions.remove(&connection).expect("the session was found above");
-        context.release_input(footprint.input_bytes);
         context.metrics.subtract(Scalar::WatchStreams, footprint.watch_streams);
         context.metrics.subtract(Scalar::Connections, 1);
         let (remote, calls, unread) = (context.log.on_closed(connection), Vec::new(), Vec::new());
@@ -120,14 +117,15 @@ impl MovedSession {
         }
         session.is_touched = false;
         session.codec.on_moved(connection);
-        if !context.adopt_input(footprint.input_bytes) || is_core_full {
+        session.meter.move_charges(&context.memory);
+        if is_core_full {
             session.is_closing = true;
             return (session, Vec::new());
         }
         let readdress = |(origin, call)| (Origin { core, connection, ..origin }, call);
         context.calls.extend(calls.into_iter().map(readdress));
         // This core's catalog may be newer.
-        session.codec.review_keyspaces(connection, context);
+        session.review_keyspaces(connection, context);
         if context.is_stopping {
             session.drain();
         }

@@ -1,14 +1,12 @@
-//! Counts a connection's output buffers against the memory limit for responses, and detects a
-//! client that has stopped reading.
+//! Measures a connection's output buffers, and detects a client that has stopped reading.
 
-use api::{Charge, MemoryBudget, UNCHARGED_RESPONSE_BYTES_MAX};
+use api::UNCHARGED_RESPONSE_BYTES_MAX;
 
 use crate::limits::{STALLED_CLIENT_BYTES, STALLED_CLIENT_US_MAX};
 
 /// The accounting for one connection's output.
 #[derive(Default)]
 pub(super) struct OutputMeter {
-    charge: Charge,
     /// The size of the last buffer handed to the driver, which frees it only when all of it is
     /// sent.
     last_buffer_bytes: usize,
@@ -27,15 +25,15 @@ impl OutputMeter {
         self.read_bytes = self.read_bytes.saturating_add(size_bytes);
     }
 
-    /// Charges the bytes that wait in the driver and in the protocol's own buffers.
+    /// The bytes to charge for what waits in the driver and in the protocol's own buffers.
     #[inline]
-    pub fn update(&mut self, memory: &MemoryBudget, unsent_bytes: usize, buffered_bytes: usize) {
+    pub fn size_bytes(&mut self, unsent_bytes: usize, buffered_bytes: usize) -> usize {
         if unsent_bytes == 0 {
             self.last_buffer_bytes = 0;
         }
         let size_bytes = unsent_bytes.max(self.last_buffer_bytes) + buffered_bytes;
         let is_charged = UNCHARGED_RESPONSE_BYTES_MAX < size_bytes;
-        memory.resize(&mut self.charge, if is_charged { size_bytes } else { 0 });
+        if is_charged { size_bytes } else { 0 }
     }
 
     /// Whether the client has read almost nothing of `waiting_bytes` for too long. Called on every
@@ -79,11 +77,9 @@ mod tests {
 
     #[test]
     fn a_buffer_counts_until_its_last_byte_is_sent() {
-        let (memory, mut meter) = (MemoryBudget::new(1 << 20, 0), OutputMeter::default());
+        let mut meter = OutputMeter::default();
         meter.on_handed_over(500_000);
-        meter.update(&memory, 1, 7);
-        assert_eq!(memory.used_bytes(), 500_007);
-        meter.update(&memory, 0, 7);
-        assert_eq!(memory.used_bytes(), 0);
+        assert_eq!(meter.size_bytes(1, 7), 500_007);
+        assert_eq!(meter.size_bytes(0, 7), 0);
     }
 }

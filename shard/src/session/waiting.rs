@@ -3,13 +3,16 @@
 //!
 //! Invariants:
 //! - A request waits for [`KEYSPACE_WAIT_US`], and at most one tick of the sessions longer.
-//! - Its messages count against the core's input budget until [`Waiting::release`].
+//! - Its messages count as anonymous input of the core's own keyspace.
 
+use api::Charge;
+use api::keyspace::GroupKey;
 use api::status::{Status, TOO_MANY_REQUESTS};
 
 use super::Context;
 use super::directory::{Binding, KEYSPACE_WAIT_US};
 use super::route::Route;
+use crate::memory::Pool;
 
 /// What a message takes besides its bytes. It also bounds the number of empty messages.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
@@ -40,7 +43,8 @@ impl Destination {
             return Ok(Destination::Known(route));
         }
         let (name, until_us) = (name.into(), context.now_us + KEYSPACE_WAIT_US);
-        let waiting = Waiting { name, until_us, messages: Vec::new(), reserved_bytes: 0 };
+        let charge = context.memory.of(GroupKey::OWN)[Pool::AnonymousInput].charge(0);
+        let waiting = Waiting { name, until_us, messages: Vec::new(), charge };
         Ok(Destination::Awaited(Box::new(waiting)))
     }
 
@@ -53,14 +57,6 @@ impl Destination {
         }
     }
 
-    /// The part of the input budget that the request holds.
-    pub fn reserved_bytes(&self) -> usize {
-        match self {
-            Destination::Known(_) => 0,
-            Destination::Awaited(waiting) => waiting.reserved_bytes,
-        }
-    }
-
     /// Whether [`Destination::review`] may change anything.
     pub fn needs_review(&self, context: &Context) -> bool {
         self.route().is_none_or(|route| context.directory.is_dropped(route))
@@ -68,7 +64,7 @@ impl Destination {
 
     /// Looks at the catalog and the time. If the keyspace has appeared, returns the messages that
     /// waited for it. An error ends the request.
-    pub fn review(&mut self, context: &mut Context) -> Result<Option<Vec<Vec<u8>>>, Status> {
+    pub fn review(&mut self, context: &Context) -> Result<Option<Vec<Vec<u8>>>, Status> {
         let waiting = match self {
             Destination::Known(route) if context.directory.is_dropped(*route) => {
                 return Err(api::status::KEYSPACE_NOT_FOUND);
@@ -79,7 +75,7 @@ impl Destination {
         // The port's own rule was applied when the request began to wait.
         match context.directory.route(&Binding::default(), Some(&waiting.name))? {
             Some(route) => {
-                let messages = waiting.release(context);
+                let messages = std::mem::take(&mut waiting.messages);
                 *self = Destination::Known(route);
                 Ok(Some(messages))
             }
@@ -94,24 +90,19 @@ pub(crate) struct Waiting {
     name: Box<[u8]>,
     until_us: u64,
     messages: Vec<Vec<u8>>,
-    reserved_bytes: usize,
+    charge: Charge,
 }
 
 impl Waiting {
     #[cold]
-    pub fn hold(&mut self, message: &[u8], context: &mut Context) -> Result<(), Status> {
-        let size_bytes = message.len() + MESSAGE_OVERHEAD_BYTES;
-        if !context.reserve_spare_input(size_bytes) {
+    pub fn hold(&mut self, message: &[u8]) -> Result<(), Status> {
+        if !self
+            .charge
+            .try_resize(self.charge.size_bytes() + message.len() + MESSAGE_OVERHEAD_BYTES)
+        {
             return Err(TOO_MANY_REQUESTS);
         }
-        self.reserved_bytes += size_bytes;
         self.messages.push(message.to_vec());
         Ok(())
-    }
-
-    /// Takes the messages, and returns their memory to the input budget.
-    pub fn release(&mut self, context: &mut Context) -> Vec<Vec<u8>> {
-        context.release_input(std::mem::take(&mut self.reserved_bytes));
-        std::mem::take(&mut self.messages)
     }
 }

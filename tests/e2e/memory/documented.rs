@@ -26,12 +26,11 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ]),
     ("shard/src/hosted/held.rs", &[
         ("CALLS_MAX", Count, "Calls per core that wait for a shard to open"),
-        ("SIZE_BYTES_MAX", Bytes, "Calls per core that wait for a shard to open"),
     ]),
     ("shard/src/peers/shared/mod.rs", &[
         ("SNAPSHOTS_MAX", Count, "Snapshots that a core fetches at once"),
     ]),
-    ("api/src/memory.rs", &[
+    ("api/src/memory/response.rs", &[
         ("UNCHARGED_RESPONSE_BYTES_MAX", Bytes, "Tiny response"),
         ("LARGE_RESPONSE_BYTES_MIN", Bytes, "Small response"),
     ]),
@@ -50,7 +49,6 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ]),
     ("engine/src/watch/registry.rs", &[
         ("WATCHERS_MAX", Count, "Watches per keyspace of a member"),
-        ("WATCHED_SIZE_BYTES_MAX", Bytes, "Keys and range ends of all watches"),
     ]),
     ("net/src/etcd/check/mod.rs", &[
         ("REQUEST_SIZE_BYTES_MAX", Bytes, "Size of a write"),
@@ -140,7 +138,6 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ("shard/src/observer/audit/describe.rs", &[("KEYS_MAX", Count, "Keys in an audit line")]),
     ("shard/src/replica/read/backup.rs", &[("BACKUPS_MAX", Count, "Backups in progress")]),
     ("shard/src/replica/write/forward.rs", &[
-        ("HELD_SIZE_BYTES_MAX", Bytes, "Writes that wait for a leader"),
         ("REQUESTS_MAX", Count, "Lease requests forwarded to the leader"),
     ]),
     ("shard/src/replica/write/add_gate.rs", &[
@@ -153,7 +150,10 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ("shard/src/replica/watch/streams.rs", &[
         ("COMPACTED_MAX", Count, "Compacted watches whose ids a stream keeps"),
     ]),
-    ("shard/src/session/context.rs", &[("INPUT_BUDGET_BYTES", Bytes, "Unfinished requests per core")]),
+    ("shard/src/memory.rs", &[
+        ("INPUT_BYTES_PER_CORE_MAX", Bytes, "`input`"),
+        ("CALLS_BYTES_PER_CORE_MAX", Bytes, "`calls`"),
+    ]),
     ("shard/src/session/http/gateway.rs", &[
         ("REQUESTS_MAX", Count, "Requests in one body of a stream"),
         ("BODY_OVERHEAD_BYTES", Bytes, "Body or WebSocket message"),

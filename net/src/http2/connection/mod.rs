@@ -338,14 +338,17 @@ impl Connection {
         self.window_reserved_bytes
     }
 
-    /// All input budget that the connection has reserved and not released.
-    pub fn reserved_bytes(&self) -> usize {
-        let streams = &self.transmit.streams;
-        let grants = streams.in_order().into_iter().map(|slot| streams[slot].reserved_bytes);
-        grants.sum::<usize>()
-            + self.transmit.release_due_bytes
-            + self.window_reserved_bytes
-            + self.stream_reservation.size_bytes()
+    /// The memory that the connection has allocated without a reservation, other than for output.
+    #[inline]
+    pub fn unreserved_bytes(&self) -> usize {
+        let Transmit { streams, receive_window, .. } = &self.transmit;
+        streams.size_bytes().saturating_sub(self.stream_reservation.size_bytes())
+            + streams.spare_bytes()
+            + receive_window.ungranted_bytes() as usize
+            + self.block_bytes.capacity()
+            + self.partial_frame.capacity()
+            + self.decoder.heap_bytes()
+            + self.request.heap_bytes()
     }
 
     /// Buffered bytes of messages that are incomplete or held back.

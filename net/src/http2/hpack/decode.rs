@@ -86,6 +86,15 @@ const LAST_BLOCK_SIZE_BYTES_MAX: usize = 256;
 const INTEGER_CONTINUATIONS_MAX: u32 = 4;
 
 impl Decoder {
+    /// The memory of the tables and buffers.
+    #[inline]
+    pub fn heap_bytes(&self) -> usize {
+        self.entries.capacity() * size_of::<Entry>()
+            + self.arena.capacity()
+            + self.scratch.capacity()
+            + self.path_memos.len() * (size_of::<PathMemo>() + PATH_MEMO_SIZE_BYTES_MAX)
+    }
+
     /// Creates a decoder whose dynamic table holds at most `size_bytes_limit`. Paths with a tag of
     /// at least `memorable_tag_min` are cached in encoded form.
     pub fn new(size_bytes_limit: usize, memorable_tag_min: Tag) -> Decoder {

@@ -12,20 +12,18 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::signed::SignedTokens;
-use crate::call::{AuthCall, Call, Claim, KeyspaceCall, MemberChange, Origin};
+use api::{Charge, MemoryBudget};
 
-/// What a call of the Insight service holds, at most: its prefix and its references to samples.
-const INSIGHT_SIZE_BYTES: usize = 8 << 10;
+use super::signed::SignedTokens;
+use crate::call::{Call, Claim, Origin};
+
 /// Maximum number of held calls. Further calls are refused.
 const CALLS_MAX: usize = 1_024;
-/// Maximum total size of the held calls.
-const SIZE_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct HeldCalls {
     calls: VecDeque<Held>,
-    size_bytes: usize,
+    pub memory: MemoryBudget,
 }
 
 #[derive(Debug)]
@@ -35,7 +33,7 @@ struct Held {
     origin: Origin,
     claim: Claim,
     call: Call,
-    size_bytes: usize,
+    _charge: Charge,
 }
 
 /// What a call waits for.
@@ -89,21 +87,18 @@ impl HeldCalls {
         claim: Claim,
         call: Call,
     ) -> Result<(), Call> {
-        let size_bytes = size_bytes_of(&claim, &call);
-        // A single request may be larger than the bound.
-        let is_full = !self.is_empty() && SIZE_BYTES_MAX < self.size_bytes + size_bytes;
-        if is_full || CALLS_MAX <= self.calls.len() {
+        let charge =
+            self.memory.try_charge(size_of::<Held>() + claim.heap_bytes() + call.heap_bytes());
+        let Some(charge) = charge.filter(|_| self.calls.len() < CALLS_MAX) else {
             return Err(call);
-        }
-        self.size_bytes += size_bytes;
-        self.calls.push_back(Held { awaited, deadline_us, origin, claim, call, size_bytes });
+        };
+        self.calls.push_back(Held { awaited, deadline_us, origin, claim, call, _charge: charge });
         Ok(())
     }
 
     /// Drops the calls of a closed stream.
     pub fn forget(&mut self, origin: Origin) {
         self.calls.retain(|held| held.origin != origin);
-        self.size_bytes = self.calls.iter().map(|held| held.size_bytes).sum();
     }
 
     /// The earliest deadline of a held call.
@@ -134,7 +129,6 @@ impl HeldCalls {
             if !is_ready {
                 given_up.insert(held.origin);
             }
-            self.size_bytes -= held.size_bytes;
             let Held { origin, claim, call, .. } = held;
             due.push(Due { origin, claim, call, is_ready });
         }
@@ -142,66 +136,10 @@ impl HeldCalls {
     }
 }
 
-/// Estimates the memory of a held call.
-fn size_bytes_of(claim: &Claim, call: &Call) -> usize {
-    let token_size_bytes = if let Claim::Token(token) = claim { token.len() } else { 0 };
-    let own_size_bytes = match call {
-        Call::Insight(_) => INSIGHT_SIZE_BYTES,
-        Call::Propose { command, .. } => command.len(),
-        Call::ReadTxn { command, .. } => command.len(),
-        Call::Range(range) => range.request().key.len() + range.request().range_end.len(),
-        Call::WatchCreate(watch) => watch.key.len() + watch.range_end.len(),
-        Call::MemberChange(
-            MemberChange::Add { peer_urls, .. } | MemberChange::Update { peer_urls, .. },
-        ) => peer_urls.iter().map(String::len).sum(),
-        Call::Auth(call) => match call {
-            AuthCall::UserGet { name } | AuthCall::RoleGet { role: name } => name.len(),
-            AuthCall::UserAdd { name, password } => {
-                name.len() + password.as_ref().map_or(0, String::len)
-            }
-            AuthCall::UserChangePassword { name, password }
-            | AuthCall::Authenticate { name, password }
-            | AuthCall::Login { name, password } => name.len() + password.len(),
-            AuthCall::Status | AuthCall::UserList | AuthCall::RoleList => 0,
-        },
-        Call::Keyspace(
-            KeyspaceCall::Create { name, .. }
-            | KeyspaceCall::Drop { name }
-            | KeyspaceCall::Update { name, .. },
-        ) => name.len(),
-        Call::Claimed(_, call) => size_bytes_of(&Claim::Anonymous, call),
-        Call::MemberChange(MemberChange::Remove { .. } | MemberChange::Promote { .. })
-        | Call::LeaseKeepAlive { .. }
-        | Call::LeaseTimeToLive { .. }
-        | Call::LeaseLeases
-        | Call::Status
-        | Call::Defragment
-        | Call::Standby(_)
-        | Call::Observed(_)
-        | Call::Downgrade(_)
-        | Call::Hash
-        | Call::HashKv { .. }
-        | Call::Backup
-        | Call::AlarmList { .. }
-        | Call::MemberList { .. }
-        | Call::ClusterUpgrade
-        | Call::Keyspace(KeyspaceCall::List | KeyspaceCall::Disarm(_))
-        | Call::Keyspace(KeyspaceCall::Summary | KeyspaceCall::Survey)
-        | Call::MoveLeader { .. }
-        | Call::Health { .. }
-        | Call::WatchCancel { .. }
-        | Call::WatchProgress { .. }
-        | Call::WatchCredit { .. }
-        | Call::WatchStreamClosed
-        | Call::Abandon
-        | Call::AbandonAll => 0,
-    };
-    size_of::<Held>() + token_size_bytes + own_size_bytes
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::call::AuthCall;
     use crate::input::{ConnectionId, CoreId};
 
     fn origin(stream: u64) -> Origin {
@@ -222,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_stream_keeps_its_order_and_waits_once() {
-        let mut held = HeldCalls::default();
+        let mut held = HeldCalls { memory: MemoryBudget::new(8 << 20, 0), ..HeldCalls::default() };
         for (index, deadline_us, stream) in [(9, 100, 1), (0, 110, 1), (5, 120, 2), (0, 130, 2)] {
             assert!(hold(&mut held, index, deadline_us, stream));
         }
@@ -232,23 +170,15 @@ mod tests {
         assert_eq!(held.next_deadline_us(), Some(100));
         // The call behind one that timed out fails with it.
         assert_eq!(due(&mut held, 5, 100), [(1, false), (1, false)]);
-        assert_eq!(held.size_bytes, 0);
+        assert_eq!(held.memory.used_bytes(), 0);
         assert!(hold(&mut held, 9, 100, 3));
         held.forget(origin(3));
-        assert_eq!((due(&mut held, 9, 200), held.size_bytes), (Vec::new(), 0));
-    }
-
-    #[test]
-    fn one_call_may_be_larger_than_the_bound() {
-        let mut held = HeldCalls::default();
-        let call = Call::Auth(AuthCall::RoleGet { role: "r".repeat(SIZE_BYTES_MAX + 1) });
-        assert!(held.hold((Awaited::Entry(9), 9), origin(1), Claim::Anonymous, call).is_ok());
-        assert!(!hold(&mut held, 9, 9, 2));
+        assert_eq!((due(&mut held, 9, 200), held.memory.used_bytes()), (Vec::new(), 0));
     }
 
     #[test]
     fn they_are_bounded() {
-        let mut held = HeldCalls::default();
+        let mut held = HeldCalls { memory: MemoryBudget::new(8 << 20, 0), ..HeldCalls::default() };
         let role = AuthCall::RoleGet { role: "r".repeat(1 << 20) };
         let call = || Call::Auth(role.clone());
         let accepted = (0..20).filter(|_| {

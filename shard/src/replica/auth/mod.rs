@@ -37,14 +37,17 @@ use signed::{Signed, SignedTokens};
 use tokens::{Known, Tokens};
 
 use super::context::Context;
+use super::memory::Memory;
 use super::read::queue::ReadQueue;
 use super::write::Writes;
 use crate::call::{AuthCall, AuthResponse, Call, Claim, Credentials, Origin, Outcome};
 use crate::effect::{Effect, Effects};
 use crate::input::{PasswordOutcome, TokenOutcome};
+use crate::memory::Pool;
 
 /// A call waits for its token's entry only if that is at most this far ahead of the commit index.
 const TOKEN_ENTRIES_AHEAD_MAX: u64 = 1 << 16;
+const TOKEN_EXPIRY_INTERVAL_US: u64 = 60_000_000;
 
 /// The result of authenticating a call.
 pub(super) enum Admission {
@@ -62,10 +65,30 @@ pub(super) struct Authenticator {
     signed: SignedTokens,
     passwords: Passwords,
     held: HeldCalls,
+    next_expiry_us: u64,
     pub open_keyspace: OpenKeyspace,
 }
 
 impl Authenticator {
+    pub fn charge_to(&mut self, memory: &Memory) {
+        let [valid, unchecked] =
+            [Pool::Tokens, Pool::AnonymousCalls].map(|pool| memory.budget(pool));
+        (self.tokens.memory, self.held.memory) = (valid.clone(), unchecked.clone());
+        (self.signed.memory, self.signed.unchecked_memory) = (valid.clone(), unchecked.clone());
+    }
+
+    /// Frees the tokens that have expired, if that is due.
+    pub fn expire_tokens(&mut self, now_us: u64) {
+        let is_due = self.next_expiry_us <= now_us;
+        if is_due {
+            self.next_expiry_us = now_us + TOKEN_EXPIRY_INTERVAL_US;
+            self.tokens.expire(now_us);
+        }
+        if is_due || self.signed.has_expired_invalid(now_us) {
+            self.signed.expire(now_us);
+        }
+    }
+
     #[inline]
     pub fn has_held_calls(&self) -> bool {
         !self.held.is_empty()
@@ -242,7 +265,7 @@ impl Authenticator {
 
     /// Drops all simple tokens, because a snapshot may have skipped entries that invalidated some.
     pub fn forget_tokens(&mut self) {
-        self.tokens = Tokens::default();
+        self.tokens.expire(u64::MAX);
     }
 
     /// Serves a read of users or roles, or begins a login. `None` means that the response comes later.

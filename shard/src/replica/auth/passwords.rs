@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::{AuthChange, Command, Reject};
+use api::{AuthChange, Charge, Command, Reject};
 use engine::command;
 use engine::page::map::PageMap;
 
@@ -18,13 +18,16 @@ use super::signed::SignedTokens;
 use crate::call::{AuthCall, AuthResponse, Login, Origin, Outcome, ProposalClass, Unavailable};
 use crate::effect::PasswordJob;
 use crate::input::PasswordOutcome;
+use crate::memory::Pool;
 use crate::replica::context::Context;
 use crate::replica::write::Writes;
 use crate::replica::write::propose::encoded;
 
 /// A hash that no password matches. An empty hash would mean a user without a password.
 const UNMATCHABLE_HASH: &str = "!";
-/// Maximum number of pending hash jobs. Each takes up to 100 ms of CPU.
+/// The memory of a job besides its user's name: two copies each of a password and of a hash.
+const JOB_BYTES: usize = size_of::<(Waiting, PasswordJob)>() + 4 * 96;
+/// Maximum number of pending logins, and of pending changes. Each takes up to 100 ms of CPU.
 const PASSWORDS_MAX: usize = 64;
 /// Maximum number of connections that share one comparison.
 const CONNECTIONS_MAX: usize = 4_096;
@@ -33,7 +36,7 @@ const CONNECTIONS_MAX: usize = 4_096;
 pub(crate) struct Passwords {
     next_number: u64,
     jobs: Vec<(u64, PasswordJob)>,
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, (Waiting, Charge)>,
 }
 
 #[derive(Debug)]
@@ -54,6 +57,16 @@ enum Purpose {
     Login { password_hash: String },
     /// Compare it with this hash, then authenticate every connection that sent the same password.
     Connections { password_hash: String, password: Secret, others: Vec<Origin> },
+}
+
+impl Purpose {
+    /// The caller, unless this is a login.
+    fn administrator(&self) -> Option<&Identity> {
+        match self {
+            Purpose::Add(identity) | Purpose::Change(identity) => Some(identity),
+            Purpose::Login { .. } | Purpose::Connections { .. } => None,
+        }
+    }
 }
 
 /// A password that is being compared. It is never printed.
@@ -85,26 +98,33 @@ impl Passwords {
         std::mem::take(&mut self.jobs)
     }
 
-    fn has_capacity(&self) -> bool {
-        self.waiting.len() < PASSWORDS_MAX
-    }
-
-    fn begin(&mut self, job: PasswordJob, waiting: Waiting) {
-        assert!(self.has_capacity());
+    /// Queues a job, or refuses its call. Logins cannot take the places of changes.
+    fn begin<M: PageMap>(&mut self, cx: &mut Context<M>, job: PasswordJob, waiting: Waiting) {
+        let payer = waiting.purpose.administrator();
+        let is_alike = |other: &Waiting| other.purpose.administrator().is_some() == payer.is_some();
+        let alike = self.waiting.values().filter(|(other, _)| is_alike(other)).count();
+        let fallback = matches!(waiting.purpose, Purpose::Change(_)).then_some(Pool::Revocations);
+        let size_bytes = JOB_BYTES + waiting.name.capacity();
+        let charge =
+            cx.charge_call(payer.unwrap_or(&Identity::Anonymous), size_bytes, |_| fallback);
+        let Some(charge) = charge.filter(|_| alike < PASSWORDS_MAX) else {
+            return cx.fail(waiting.origin, Unavailable::TooManyRequests);
+        };
         self.next_number += 1;
         self.jobs.push((self.next_number, job));
-        self.waiting.insert(self.next_number, waiting);
+        self.waiting.insert(self.next_number, (waiting, charge));
     }
 
     /// Adds a connection to a running comparison of the same password, so that many clients of one
     /// user that reconnect together cost one hash.
     fn join(&mut self, origin: Origin, (name, hash): (&str, &str), password: &str) -> bool {
-        for waiting in self.waiting.values_mut().filter(|waiting| waiting.name == name) {
+        for (waiting, charge) in self.waiting.values_mut().filter(|(it, _)| it.name == name) {
             if let Purpose::Connections { password_hash, password: given, others } =
                 &mut waiting.purpose
                 && *password_hash == hash
                 && given.0 == password
                 && others.len() < CONNECTIONS_MAX
+                && charge.try_resize(charge.size_bytes() + size_of::<Origin>())
             {
                 others.push(origin);
                 return true;
@@ -147,10 +167,7 @@ impl Passwords {
             | AuthCall::Authenticate { .. }
             | AuthCall::Login { .. } => unreachable!("{call:?} is a read"),
         };
-        if !self.has_capacity() {
-            return cx.fail(origin, Unavailable::TooManyRequests);
-        }
-        self.begin(PasswordJob::Hash { password }, Waiting { origin, name, purpose });
+        self.begin(cx, PasswordJob::Hash { password }, Waiting { origin, name, purpose });
         cx.needs_step = true;
     }
 
@@ -176,10 +193,6 @@ impl Passwords {
         if is_for_connection && self.join(origin, (&name, &password_hash), &password) {
             return Ok(());
         }
-        if !self.has_capacity() {
-            cx.fail(origin, Unavailable::TooManyRequests);
-            return Ok(());
-        }
         let purpose = if is_for_connection {
             let (password, others) = (Secret(password.clone()), Vec::new());
             Purpose::Connections { password_hash: password_hash.clone(), password, others }
@@ -187,6 +200,7 @@ impl Passwords {
             Purpose::Login { password_hash: password_hash.clone() }
         };
         self.begin(
+            cx,
             PasswordJob::Compare { password, password_hash },
             Waiting { origin, name, purpose },
         );
@@ -204,7 +218,7 @@ impl Passwords {
         outcome: PasswordOutcome,
     ) {
         let Waiting { origin, name, purpose } =
-            self.waiting.remove(&number).expect("a job finishes once");
+            self.waiting.remove(&number).expect("a job finishes once").0;
         let name = name.as_str();
         match (purpose, outcome) {
             (Purpose::Add(identity), PasswordOutcome::Hashed(hash)) => {

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::keyspace::HostedId;
-use api::{Reject, Response};
+use api::{Charge, MemoryBudget, Reject, Response, tree_entry_bytes};
 use engine::page::map::PageMap;
 
 use super::access::is_current_password;
@@ -37,21 +37,28 @@ const TOKEN_SIZE_BYTES_MAX: usize = 4 << 10;
 const JOBS_MAX: usize = 1_024;
 /// How long an invalid token is refused without being verified again.
 const INVALID_US: u64 = 1_000_000;
+const ENTRY_BYTES: usize = tree_entry_bytes::<(Box<[u8]>, State)>();
 
 #[derive(Debug, Default)]
 pub(crate) struct SignedTokens {
     by_text: BTreeMap<Box<[u8]>, State>,
     invalid_count: usize,
+    /// When the oldest invalid token expires.
+    invalid_until_us: Option<u64>,
+    /// For valid tokens.
+    pub memory: MemoryBudget,
+    /// For all other tokens.
+    pub unchecked_memory: MemoryBudget,
     next_number: u64,
     jobs: Vec<(u64, TokenJob)>,
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, (Waiting, Charge)>,
 }
 
 #[derive(Debug)]
 enum State {
     Verifying,
-    Valid { user: Arc<str>, revision: u64, expires_us: u64 },
-    Invalid { until_us: u64 },
+    Valid { user: Arc<str>, revision: u64, expires_us: u64, _charge: Charge },
+    Invalid { until_us: u64, _charge: Charge },
 }
 
 enum Waiting {
@@ -102,41 +109,59 @@ impl SignedTokens {
         }
         match self.by_text.get(token) {
             Some(State::Verifying) => return Signed::Verifying,
-            Some(State::Valid { user, revision, expires_us }) if now_us < *expires_us => {
+            Some(State::Valid { user, revision, expires_us, .. }) if now_us < *expires_us => {
                 return Signed::User(Arc::clone(user), *revision);
             }
             Some(State::Valid { .. }) => return Signed::Invalid,
-            Some(State::Invalid { until_us }) if now_us < *until_us => return Signed::Invalid,
+            Some(State::Invalid { until_us, .. }) if now_us < *until_us => return Signed::Invalid,
             Some(State::Invalid { .. }) | None => {}
         }
-        if JOBS_MAX <= self.waiting.len() {
+        // The cache, the job and the waiter each have a copy.
+        let size_bytes = ENTRY_BYTES + 3 * token.len();
+        self.evict(size_bytes, now_us);
+        let charge = self.unchecked_memory.try_charge(size_bytes);
+        let Some(charge) = charge.filter(|_| self.waiting.len() < JOBS_MAX) else {
             return Signed::Busy;
-        }
-        self.evict(now_us);
+        };
         if let Some(State::Invalid { .. }) = self.by_text.insert(token.into(), State::Verifying) {
             self.invalid_count -= 1;
         }
-        self.begin(TokenJob::Verify { token: token.into() }, Waiting::Verification(token.into()));
+        self.begin(
+            TokenJob::Verify { token: token.into() },
+            Waiting::Verification(token.into()),
+            charge,
+        );
         Signed::Verifying
     }
 
     /// Evicts invalid tokens first, then expired ones, and valid ones only if the cache is still
     /// full.
-    fn evict(&mut self, now_us: u64) {
-        if INVALID_TOKENS_MAX <= self.invalid_count {
-            self.by_text.retain(|_, state| !matches!(state, State::Invalid { .. }));
-            self.invalid_count = 0;
+    fn evict(&mut self, size_bytes: usize, now_us: u64) {
+        let is_short = 0 < self.invalid_count && !self.unchecked_memory.fits(size_bytes);
+        if INVALID_TOKENS_MAX <= self.invalid_count || is_short {
+            self.expire(now_us);
         }
-        if TOKENS_MAX <= self.by_text.len() {
-            let is_over = |state: &State| match state {
-                State::Valid { expires_us, .. } => *expires_us <= now_us,
-                State::Verifying | State::Invalid { .. } => false,
-            };
-            self.by_text.retain(|_, state| !is_over(state));
+        let is_full = |it: &SignedTokens| TOKENS_MAX <= it.by_text.len() || !it.memory.fits(0);
+        for until_us in [now_us, u64::MAX] {
+            if is_full(self) {
+                self.expire(until_us);
+            }
         }
-        if TOKENS_MAX <= self.by_text.len() {
-            self.by_text.retain(|_, state| !matches!(state, State::Valid { .. }));
-        }
+    }
+
+    /// Whether an invalid token is cached that would be verified again anyway.
+    pub fn has_expired_invalid(&self, now_us: u64) -> bool {
+        self.invalid_until_us.is_some_and(|until_us| until_us <= now_us)
+    }
+
+    /// Removes the invalid tokens, and the valid ones that expire by `until_us`.
+    pub fn expire(&mut self, until_us: u64) {
+        (self.invalid_count, self.invalid_until_us) = (0, None);
+        self.by_text.retain(|_, state| match state {
+            State::Valid { expires_us, .. } => until_us < *expires_us,
+            State::Verifying => true,
+            State::Invalid { .. } => false,
+        });
     }
 
     /// Whether a token is still being verified.
@@ -154,10 +179,10 @@ impl SignedTokens {
         std::mem::take(&mut self.jobs)
     }
 
-    fn begin(&mut self, job: TokenJob, waiting: Waiting) {
+    fn begin(&mut self, job: TokenJob, waiting: Waiting, charge: Charge) {
         self.next_number += 1;
         self.jobs.push((self.next_number, job));
-        self.waiting.insert(self.next_number, waiting);
+        self.waiting.insert(self.next_number, (waiting, charge));
     }
 
     /// `own` is this group's ID if it is hosted.
@@ -171,11 +196,14 @@ impl SignedTokens {
         let state = match outcome {
             TokenOutcome::Valid { user, revision, group, valid_for_us } if group == own => {
                 let expires_us = now_us.saturating_add(valid_for_us);
-                State::Valid { user: user.into(), revision, expires_us }
+                let charge = self.memory.charge(ENTRY_BYTES + token.len() + user.len());
+                State::Valid { user: user.into(), revision, expires_us, _charge: charge }
             }
             TokenOutcome::Valid { .. } | TokenOutcome::Invalid => {
                 self.invalid_count += 1;
-                State::Invalid { until_us: now_us + INVALID_US }
+                self.invalid_until_us.get_or_insert(now_us + INVALID_US);
+                let charge = self.unchecked_memory.charge(ENTRY_BYTES + token.len());
+                State::Invalid { until_us: now_us + INVALID_US, _charge: charge }
             }
             other => unreachable!("a token verification ended with {other:?}"),
         };
@@ -194,18 +222,23 @@ impl SignedTokens {
         if !is_current_password(cx.rules(), &name, password_hash) {
             return cx.respond(origin, Outcome::Refused(Reject::AuthFailed));
         }
-        if JOBS_MAX <= self.waiting.len() {
+        let charge = self.unchecked_memory.try_charge(ENTRY_BYTES + 2 * name.len());
+        let Some(charge) = charge.filter(|_| self.waiting.len() < JOBS_MAX) else {
             return cx.fail(origin, Unavailable::TooManyRequests);
-        }
+        };
         let group = HostedId::from_group(cx.config.group);
         let job = TokenJob::Sign { user: name.clone(), revision: cx.rules().revision(), group };
-        self.begin(job, Waiting::Signature { origin, name, revision: cx.engine.revision() });
+        self.begin(
+            job,
+            Waiting::Signature { origin, name, revision: cx.engine.revision() },
+            charge,
+        );
         cx.needs_step = true;
     }
 
     /// Takes the result of a job.
     pub fn on_done<M: PageMap>(&mut self, cx: &mut Context<M>, number: u64, outcome: TokenOutcome) {
-        match (self.waiting.remove(&number).expect("a job finishes once"), outcome) {
+        match (self.waiting.remove(&number).expect("a job finishes once").0, outcome) {
             (Waiting::Signature { origin, name, revision }, TokenOutcome::Signed(token)) => {
                 cx.respond(
                     origin,

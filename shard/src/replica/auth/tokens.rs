@@ -11,18 +11,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::{Charge, MemoryBudget, allocated_bytes, tree_entry_bytes};
 use engine::auth::Auth;
 
-/// Maximum number of tokens. Beyond it, the tokens that expire first are evicted.
+/// Maximum number of tokens. Beyond it, or beyond their budget, the tokens that expire first are evicted.
 const TOKENS_MAX: usize = 64 << 10;
-/// A smaller table is not searched for expired tokens.
-const PURGE_MIN: usize = 1 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Tokens {
     by_text: BTreeMap<String, Token>,
-    /// The table size at which expired tokens are removed next.
-    purge_at: usize,
+    pub memory: MemoryBudget,
 }
 
 #[derive(Debug)]
@@ -30,6 +28,7 @@ struct Token {
     name: Arc<str>,
     password_hash: String,
     expires_us: u64,
+    _charge: Charge,
 }
 
 /// The result of looking up a token.
@@ -66,24 +65,23 @@ impl Tokens {
     /// Adds a token that is valid until `expires_us`.
     pub fn insert(&mut self, text: String, user: (&str, &str), now_us: u64, expires_us: u64) {
         assert!(now_us <= expires_us);
-        if self.purge_at.max(PURGE_MIN) <= self.by_text.len() {
-            self.purge(now_us);
-        }
-        let (name, password_hash) = (Arc::from(user.0), user.1.to_string());
-        self.by_text.insert(text, Token { name, password_hash, expires_us });
-    }
-
-    /// Removes expired tokens. If the table is still too large, also removes the half that expires
-    /// first.
-    fn purge(&mut self, now_us: u64) {
-        self.by_text.retain(|_, token| now_us < token.expires_us);
-        if TOKENS_MAX <= self.by_text.len() {
+        let texts = [text.capacity(), user.0.len(), user.1.len()].map(allocated_bytes);
+        let size_bytes = tree_entry_bytes::<(String, Token)>() + texts.iter().sum::<usize>();
+        let is_short = !self.by_text.is_empty() && !self.memory.fits(size_bytes);
+        if TOKENS_MAX <= self.by_text.len() || is_short {
+            // The half that expires first goes. Their clients log in again.
             let mut ends: Vec<u64> = self.by_text.values().map(|token| token.expires_us).collect();
             ends.sort_unstable();
-            let middle_us = ends[ends.len() / 2];
-            self.by_text.retain(|_, token| middle_us < token.expires_us);
+            self.expire(now_us.max(ends[ends.len() / 2]));
         }
-        self.purge_at = (2 * self.by_text.len()).min(TOKENS_MAX);
+        let (name, password_hash) = (Arc::from(user.0), user.1.to_string());
+        let charge = self.memory.charge(size_bytes);
+        self.by_text.insert(text, Token { name, password_hash, expires_us, _charge: charge });
+    }
+
+    /// Removes the tokens that expire by `until_us`.
+    pub fn expire(&mut self, until_us: u64) {
+        self.by_text.retain(|_, token| until_us < token.expires_us);
     }
 
     /// Removes the tokens that a change of users, of passwords or of the auth setting made invalid.
@@ -127,8 +125,16 @@ mod tests {
                 user("ann")
             );
         }
-        tokens.purge_at = 0;
-        tokens.insert("last".to_string(), ("ann", "hash"), u64::MAX, u64::MAX);
-        assert_eq!(tokens.by_text.len(), 1, "the other tokens have expired");
+    }
+
+    #[test]
+    fn tokens_with_long_names_stay_within_their_budget() {
+        let mut tokens = Tokens { memory: MemoryBudget::new(1 << 20, 0), ..Tokens::default() };
+        for number in 0..100 {
+            tokens.insert(format!("t.{number}"), (&"n".repeat(100_000), "hash"), 0, 1 + number);
+            assert!((100_000..=1 << 20).contains(&tokens.memory.used_bytes()));
+        }
+        tokens.expire(100);
+        assert_eq!(tokens.memory.used_bytes(), 0);
     }
 }

@@ -13,6 +13,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::tree_entry_bytes;
+
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     ttl_s: i64,
@@ -67,10 +69,9 @@ impl LeaseClock {
         self.leases.is_empty()
     }
 
-    /// An estimate of the memory that the deadlines take.
-    pub fn size_bytes(&self) -> u64 {
-        // The nodes of a B-tree are about half full.
-        (2 * self.leases.len() * (size_of::<(i64, Lease)>() + size_of::<(u64, i64)>())) as u64
+    /// The memory that the deadlines take.
+    pub fn size_bytes(&self) -> usize {
+        self.leases.len() * (tree_entry_bytes::<(i64, Lease)>() + tree_entry_bytes::<(u64, i64)>())
     }
 
     /// The number of leases whose revocation was proposed.

@@ -15,7 +15,7 @@ mod renewals;
 
 use std::ops::Range;
 
-use api::{AlarmType, ClusterVersion, Command, RevokeCause};
+use api::{AlarmType, Charge, ClusterVersion, Command, RevokeCause};
 use clock::LeaseClock;
 use engine::lease::{Lease, LeaseScan};
 use engine::page::map::{PageError, PageMap};
@@ -226,7 +226,8 @@ impl Leases {
         let count_max = EXPIRIES_IN_FLIGHT_MAX.saturating_sub(self.clock.revoking_count());
         for lease in self.clock.take_expired(cx.now_us, count_max) {
             let revoke = Command::LeaseRevoke { id: lease, cause: RevokeCause::Expired };
-            if writes.propose(cx, encoded(&revoke), Waiter::Expiry { lease }).is_err() {
+            let waiter = Waiter::Expiry { lease };
+            if writes.propose(cx, encoded(&revoke), waiter, Charge::default()).is_err() {
                 self.clock.put_back(lease);
             }
         }

@@ -18,7 +18,7 @@
 
 use std::collections::VecDeque;
 
-use api::Command;
+use api::{Charge, Command};
 use engine::limits::{LEASE_RENEWALS_MAX, LEASE_TICK_MS_MAX};
 use engine::page::map::PageMap;
 
@@ -28,7 +28,7 @@ use crate::limits::READS_MAX;
 use crate::metrics::Metrics;
 use crate::replica::auth::access::Identity;
 use crate::replica::context::Context;
-use crate::replica::read::queue::ReadQueue;
+use crate::replica::read::queue::{Read, ReadQueue};
 use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::Proposals;
 
@@ -49,13 +49,14 @@ pub(crate) struct LeaseLog {
 }
 
 /// A keep-alive whose read-index round is confirmed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Renewal {
     origin: Origin,
     id: i64,
     /// The lease existed at that time.
     is_known: bool,
     deadline_us: u64,
+    charge: Charge,
 }
 
 impl LeaseLog {
@@ -68,19 +69,14 @@ impl LeaseLog {
 
 impl Leases {
     /// Queues a confirmed keep-alive for the next batch.
-    pub fn queue_renewal<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        origin: Origin,
-        id: i64,
-        deadline_us: u64,
-    ) {
+    pub fn queue_renewal<M: PageMap>(&mut self, cx: &mut Context<M>, id: i64, read: Read) {
+        let Read { origin, deadline_us, charge, .. } = read;
         if READS_MAX <= self.log.renewals.len() {
             return cx.fail(origin, Unavailable::TooManyRequests);
         }
         // The lease must not expire while its entry is being replicated.
         let is_known = self.clock.renew(id, cx.now_us).is_some();
-        self.log.renewals.push_back(Renewal { origin, id, is_known, deadline_us });
+        self.log.renewals.push_back(Renewal { origin, id, is_known, deadline_us, charge });
     }
 
     /// Proposes what is due. It runs after a step's reads, so that their renewals share an entry.
@@ -120,10 +116,10 @@ impl Leases {
             return;
         }
         while self.log.proposed_count == 0
-            && let Some(first) = self.log.renewals.front().copied()
+            && let Some(first) = self.log.renewals.front()
             && (!first.is_known || first.deadline_us <= cx.now_us)
         {
-            self.log.renewals.pop_front();
+            let first = self.log.renewals.pop_front().expect("checked above");
             match first.is_known {
                 true => cx.fail(first.origin, Unavailable::TimedOut),
                 false => self.respond(cx, reads, first, metrics),
@@ -204,11 +200,12 @@ impl Leases {
 
 /// Sends a keep-alive through a new read-index round, and so to the current leader.
 fn retry<M: PageMap>(cx: &mut Context<M>, reads: &mut ReadQueue, renewal: Renewal) {
-    let Renewal { origin, id, deadline_us, .. } = renewal;
+    let Renewal { origin, id, deadline_us, charge, .. } = renewal;
     if deadline_us <= cx.now_us {
         return cx.fail(origin, Unavailable::TimedOut);
     }
     // Its caller was authorized when it first arrived.
-    reads.arrive(origin, Call::LeaseKeepAlive { id }, Identity::Member, deadline_us);
+    let (call, identity) = (Call::LeaseKeepAlive { id }, Identity::Member);
+    reads.arrive(Read { origin, call, identity, deadline_us, charge });
     cx.needs_step = true;
 }

@@ -1,9 +1,11 @@
 //! Transfers leadership on a client's request (`MoveLeader`), and before a shutdown.
 
+use api::Charge;
 use engine::page::map::PageMap;
 use raft::{ReplicaId, TransferError};
 
 use crate::call::{Origin, Outcome, Unavailable};
+use crate::memory::Pool;
 use crate::replica::context::Context;
 
 /// The transfers that clients wait for.
@@ -12,11 +14,12 @@ pub(crate) struct LeaderMoves {
     moves: Vec<Move>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Move {
     origin: Origin,
     target: u64,
     deadline_us: u64,
+    _charge: Charge,
 }
 
 impl LeaderMoves {
@@ -27,10 +30,14 @@ impl LeaderMoves {
         if target == cx.config.member_id {
             return cx.respond(origin, Outcome::Done);
         }
+        let Some(charge) = cx.memory.try_charge(Pool::Calls, size_of::<Move>()) else {
+            return cx.fail(origin, Unavailable::TooManyRequests);
+        };
         match cx.raft.transfer_leader(ReplicaId(target)) {
             // A target whose disk is stuck at the moment is tried again.
             Ok(()) | Err(TransferError::TargetStuck) => {
-                self.moves.push(Move { origin, target, deadline_us: cx.request_deadline_us() });
+                let deadline_us = cx.request_deadline_us();
+                self.moves.push(Move { origin, target, deadline_us, _charge: charge });
             }
             Err(_) => cx.fail(origin, Unavailable::BadTransferee),
         }

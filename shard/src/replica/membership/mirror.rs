@@ -19,7 +19,7 @@
 //!
 //! Source: docs/design/keyspaces.md.
 
-use api::{Command, Member};
+use api::{Charge, Command, Member};
 use engine::page::map::PageMap;
 use raft::MEMBERS_COUNT_MAX;
 
@@ -172,7 +172,7 @@ impl Mirror {
             }
             Some(change) => {
                 self.busy_in_term = Some(cx.term());
-                if writes.propose(cx, encoded(change), Waiter::Mirror).is_err() {
+                if writes.propose(cx, encoded(change), Waiter::Mirror, Charge::default()).is_err() {
                     self.on_change_ended(cx, false);
                 }
             }

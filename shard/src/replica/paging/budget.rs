@@ -7,11 +7,11 @@
 //! Invariants:
 //! - The resident pages of a core's own keyspace get at least `resident_bytes_min`, whatever the other
 //!   uses take. Hosted groups get that much together.
-//! - A hosted group counts only its own memory. The default keyspace pays for what it shares.
+//! - A hosted group counts only its own memory. The default keyspace pays for what it shares,
+//!   and for the pools of the clients' memory.
 //!
 //! Source: docs/memory.md.
 
-use api::MemoryBudget;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 
 use crate::config::Config;
@@ -27,10 +27,6 @@ const CORE_BYTES: u64 = 4 << 20;
 const GROUP_BYTES: u64 = 64 << 10;
 /// A hosted store may always keep the pages of a few requests.
 const HOSTED_RESIDENT_BYTES_MIN: u64 = 128 << 10;
-/// The protocol state and input buffer of a client connection. Its output counts as responses.
-const CONNECTION_BYTES: u64 = 16 << 10;
-/// A watch in the registry and in its stream.
-const WATCH_BYTES: u64 = 512;
 /// The kernel's page table has an entry for each page of the mapped file, and keeps it when the
 /// page is evicted.
 const PAGE_TABLE_ENTRY_BYTES: u64 = 8;
@@ -52,12 +48,12 @@ pub(in crate::replica) struct ComponentBytes {
     pub checkpoint: u64,
     /// The buffers of the WAL, of peer connections and of snapshots.
     pub buffers: u64,
-    pub leases: u64,
+    /// The part of the log that is charged as calls in progress.
+    pub logged_calls: u64,
 }
 
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Budget {
-    responses: MemoryBudget,
     /// The cores that this replica pays for.
     cores: u64,
     /// The largest size of the heap in the current period, and in the one before.
@@ -71,12 +67,6 @@ impl Budget {
     pub fn new(config: &Config) -> Budget {
         let cores = if config.hosted.is_some() { 0 } else { config.serving_cores().len() as u64 };
         Budget { cores, ..Budget::default() }
-    }
-
-    pub fn count_responses(&mut self, responses: MemoryBudget) {
-        if 0 < self.cores {
-            self.responses = responses;
-        }
     }
 
     /// Sets the number of pages that may be resident, and publishes the uses as metrics.
@@ -128,13 +118,9 @@ impl Budget {
         metrics: &mut Metrics,
     ) -> u64 {
         let (store, pager) = (cx.engine.store(), cx.engine.store().pager());
-        // Connections are spread evenly over the cores, and only this core's are known here. Each
-        // core publishes the memory of its own unfinished requests.
-        let connections = metrics.value(Scalar::Connections) * self.cores;
-        let clients_bytes =
-            connections * CONNECTION_BYTES + metrics.value(Scalar::Watchers) * WATCH_BYTES;
-        let requests_bytes = metrics.value(Scalar::MemoryRequests) * self.cores;
-        let responses_bytes = self.responses.used_bytes() + self.responses.spare_bytes();
+        let [requests_bytes, responses_bytes, clients_bytes] =
+            if self.cores == 0 { [0; 3] } else { cx.memory.totals_bytes() };
+        let log_bytes = (cx.raft.log_memory_bytes() as u64).saturating_sub(components.logged_calls);
         let cache_nodes =
             (store.pages() / CACHE_NODE_PAGES).min(pager.resident_bytes() / PAGE_SIZE_BYTES as u64);
         let kernel_bytes = store.pages() * PAGE_TABLE_ENTRY_BYTES + cache_nodes * CACHE_NODE_BYTES;
@@ -147,16 +133,16 @@ impl Budget {
             uses.iter().for_each(|(scalar, bytes)| metrics.set(*scalar, *bytes));
             uses.iter().map(|(_, bytes)| bytes).sum::<u64>()
         };
-        let heap_bytes = requests_bytes
-            + publish(&[
-                (Scalar::MemoryDirtyPages, store.arena_memory_bytes()),
-                // Committed entries share their data with the log.
-                (Scalar::MemoryLog, cx.raft.log_memory_bytes() as u64),
-                (Scalar::MemoryResponses, responses_bytes as u64),
-                (Scalar::MemoryBuffers, components.buffers),
-                (Scalar::MemoryClients, clients_bytes + components.leases),
-                (Scalar::MemoryPageTables, pager.overhead_bytes() + store.freelist_bytes()),
-            ]);
+        let heap_bytes = publish(&[
+            (Scalar::MemoryRequests, requests_bytes),
+            (Scalar::MemoryDirtyPages, store.arena_memory_bytes()),
+            // Committed entries share their data with the log.
+            (Scalar::MemoryLog, log_bytes),
+            (Scalar::MemoryResponses, responses_bytes),
+            (Scalar::MemoryBuffers, components.buffers),
+            (Scalar::MemoryClients, clients_bytes),
+            (Scalar::MemoryPageTables, pager.overhead_bytes() + store.freelist_bytes()),
+        ]);
         heap_bytes
             + publish(&[
                 (Scalar::MemoryFreed, self.heap_peak_bytes(heap_bytes, cx.now_us) - heap_bytes),

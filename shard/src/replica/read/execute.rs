@@ -13,7 +13,7 @@
 //!   the page arrives. One that hits a corrupt page waits for its repair in the same way, if there is
 //!   a member to repair from.
 
-use api::{Charge, LARGE_RESPONSE_BYTES_MIN, OverBudget, Reject, Response, ResponseSize};
+use api::{LARGE_RESPONSE_BYTES_MIN, OverBudget, Reject, Response, ResponseSize};
 use engine::engine::Step;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::fetches::Priority;
@@ -167,8 +167,9 @@ impl<M: PageMap> Executor<'_, M> {
             && let Some(running) = self.queue.waiting.next_resumed()
         {
             if let Work::Deferred { call } = running.work {
-                let Running { origin, identity, deadline_us, wait, .. } = running;
-                let read = Read { origin, call: *call, identity, deadline_us };
+                let Running { origin, identity, deadline_us, wait, call_charge: charge, .. } =
+                    running;
+                let read = Read { origin, call: *call, identity, deadline_us, charge };
                 self.begin_confirmed(read, wait, allowance, metrics);
             } else if !allowance.is_memory_full() {
                 self.run_slice(running, allowance, Turn::Resumed, metrics);
@@ -197,9 +198,9 @@ impl<M: PageMap> Executor<'_, M> {
             Some(_) if self.cx.is_leader() => self.queue.renewals.push(read),
             Some(request) => match self.authorize(&read) {
                 Ok(true) => {
-                    let Read { origin, deadline_us, .. } = read;
+                    let Read { origin, deadline_us, charge, .. } = read;
                     self.queue.count -= 1;
-                    let forwarded = ForwardedRequest { origin, request, deadline_us };
+                    let forwarded = ForwardedRequest { origin, request, deadline_us, charge };
                     self.proposals.forward_request(self.cx, forwarded);
                     self.cx.needs_step = true;
                 }
@@ -221,13 +222,13 @@ impl<M: PageMap> Executor<'_, M> {
     #[cold]
     fn defer(
         &mut self,
-        Read { origin, call, identity, deadline_us }: Read,
+        Read { origin, call, identity, deadline_us, charge }: Read,
         wait: Option<Box<Wait>>,
         error: &PageError,
         metrics: &mut Metrics,
     ) {
         let work = Work::Deferred { call: Box::new(call) };
-        let running = Running::new((origin, identity), work, self.cx.now_us, deadline_us);
+        let running = Running::new((origin, identity, charge), work, self.cx.now_us, deadline_us);
         self.await_page(Running { wait, ..running }, error, metrics);
     }
 
@@ -250,7 +251,7 @@ impl<M: PageMap> Executor<'_, M> {
         metrics: &mut Metrics,
     ) {
         if !allowance.takes_new_reads()
-            && matches!(read.call, Call::Range(_) | Call::ReadTxn { .. })
+            && matches!(read.call, Call::Range(_) | Call::ReadTxn { .. } | Call::Auth(_))
         {
             // It needs no further round, so it begins with the local reads of the next step.
             return self.queue.local.push(read);
@@ -263,7 +264,7 @@ impl<M: PageMap> Executor<'_, M> {
                 Err(error) => return self.defer(read, wait, &error, metrics),
             }
         }
-        let Read { origin, call, identity, deadline_us } = read;
+        let Read { origin, call, identity, deadline_us, charge } = read;
         let engine = &self.cx.engine;
         let work = match call {
             Call::Range(range) => {
@@ -294,7 +295,7 @@ impl<M: PageMap> Executor<'_, M> {
                     return self.finish(origin, Outcome::Failed(Unavailable::TooManyRequests));
                 }
                 Err(error) => {
-                    let read = Read { origin, call, identity, deadline_us };
+                    let read = Read { origin, call, identity, deadline_us, charge };
                     return self.defer(read, wait, &error, metrics);
                 }
             },
@@ -312,7 +313,7 @@ impl<M: PageMap> Executor<'_, M> {
                 let lease = match self.leases.time_to_live(self.cx, id, false) {
                     Ok(lease) => lease,
                     Err(error) => {
-                        let read = Read { origin, call, identity, deadline_us };
+                        let read = Read { origin, call, identity, deadline_us, charge };
                         return self.defer(read, wait, &error, metrics);
                     }
                 };
@@ -323,10 +324,17 @@ impl<M: PageMap> Executor<'_, M> {
                 Work::LeaseKeys { lease: Box::new(lease), read }
             }
             Call::LeaseKeepAlive { id } => {
-                return self.renew(id, Read { origin, call, identity, deadline_us }, metrics);
+                return self.renew(
+                    id,
+                    Read { origin, call, identity, deadline_us, charge },
+                    metrics,
+                );
             }
             Call::Auth(call) => match self.auth.read(self.cx, origin, call) {
-                Some(outcome) => return self.finish(origin, outcome),
+                Some(outcome) => {
+                    allowance.new_bytes += outcome.listing_bytes();
+                    return self.finish(origin, outcome);
+                }
                 None => return self.queue.count -= 1,
             },
             Call::AlarmList { alarm } => {
@@ -358,7 +366,7 @@ impl<M: PageMap> Executor<'_, M> {
             | Call::Abandon
             | Call::AbandonAll => unreachable!("{call:?} is not a read"),
         };
-        let running = Running::new((origin, identity), work, self.cx.now_us, deadline_us);
+        let running = Running::new((origin, identity, charge), work, self.cx.now_us, deadline_us);
         match running.work {
             // This list is made in one slice, which waits until a step has budget left.
             Work::LeaseLeases => self.queue.running.push_back(running),
@@ -372,7 +380,7 @@ impl<M: PageMap> Executor<'_, M> {
             self.queue.renewals.push(read);
         } else if lease::is_time_replicated(self.cx) {
             self.queue.count -= 1;
-            self.leases.queue_renewal(self.cx, read.origin, id, read.deadline_us);
+            self.leases.queue_renewal(self.cx, id, read);
         } else {
             let outcome = self.leases.renew(self.cx, id, metrics);
             self.finish(read.origin, outcome);
@@ -419,6 +427,8 @@ impl<M: PageMap> Executor<'_, M> {
         let outcome = match sliced {
             Ok(Slice::Done(outcome)) => outcome,
             unfinished => {
+                running.charge_work();
+
                 // A new read holds no memory while it waits for the older ones. A small one that waits
                 // only for its page may keep it.
                 let kept_bytes_max = if unfinished.is_ok() { 0 } else { LARGE_RESPONSE_BYTES_MIN };
@@ -449,7 +459,8 @@ impl<M: PageMap> Executor<'_, M> {
 
     /// Sends a read back to the start, because its revision is no longer readable.
     #[cold]
-    fn begin_again(&mut self, Running { origin, identity, work, deadline_us, .. }: Running) {
+    fn begin_again(&mut self, running: Running) {
+        let Running { origin, identity, work, deadline_us, call_charge: charge, .. } = running;
         let (call, queue) = match work {
             Work::LeaseKeys { lease, .. } => {
                 (Call::LeaseTimeToLive { id: lease.id, keys: true }, &mut self.queue.arrived)
@@ -457,7 +468,7 @@ impl<M: PageMap> Executor<'_, M> {
             Work::Backup { .. } => (Call::Backup, &mut self.queue.local),
             _ => unreachable!("other reads restart alone"),
         };
-        queue.push(Read { origin, call, identity, deadline_us });
+        queue.push(Read { origin, call, identity, deadline_us, charge });
     }
 
     /// Authorizes a read again if a compaction is about to move it to the newest revision.
@@ -598,6 +609,9 @@ impl<M: PageMap> Executor<'_, M> {
     }
 
     fn finish(&mut self, origin: Origin, outcome: Outcome) {
-        self.queue.finish(self.cx, origin, outcome, Charge::default());
+        self.queue.count -= 1;
+        // A compaction may have waited for this read.
+        self.cx.needs_step |= !self.cx.committed.is_empty();
+        self.cx.respond_with_listing(origin, outcome);
     }
 }

@@ -20,6 +20,7 @@ mod usage;
 mod waiting;
 mod work;
 
+use api::Charge;
 use engine::engine::Outcome as Applied;
 use engine::page::map::PageMap;
 use queue::{Read, ReadQueue};
@@ -31,6 +32,7 @@ use super::write::forward::{ForwardedRequest, call_of, leader_request_of};
 use super::write::propose::Proposals;
 use crate::call::{Call, Consistency, Origin, Outcome, Unavailable};
 use crate::limits::{READS_LOCAL_RESERVED, READS_MAX};
+use crate::memory::Pool;
 use crate::metrics::Scalar;
 
 impl ReadQueue {
@@ -53,24 +55,29 @@ impl ReadQueue {
         if READS_MAX - if is_local { 0 } else { READS_LOCAL_RESERVED } <= self.count {
             return self.fail(cx, origin, &call, Unavailable::TooManyRequests);
         }
+        let Some(charge) = charge_read(cx, &call, &identity) else {
+            return self.fail(cx, origin, &call, Unavailable::TooManyRequests);
+        };
         let deadline_us = cx.request_deadline_us();
         if is_local {
             self.count += 1;
-            return self.local.push(Read { origin, call, identity, deadline_us });
+            return self.local.push(Read { origin, call, identity, deadline_us, charge });
         }
         match leader_request_of(&call) {
             Some(request) if forwards_at_once(cx) => {
-                proposals.forward_request(cx, ForwardedRequest { origin, request, deadline_us });
+                proposals
+                    .forward_request(cx, ForwardedRequest { origin, request, deadline_us, charge });
             }
-            _ => self.arrive(origin, call, identity, deadline_us),
+            _ => self.arrive(Read { origin, call, identity, deadline_us, charge }),
         }
     }
 
     /// Queues a request that was waiting for a leader when this member became one. Its caller was
     /// authorized before it was queued.
     pub fn submit_own(&mut self, forwarded: ForwardedRequest) {
-        let ForwardedRequest { origin, request, deadline_us } = forwarded;
-        self.arrive(origin, call_of(request), Identity::Member, deadline_us);
+        let ForwardedRequest { origin, request, deadline_us, charge } = forwarded;
+        let (call, identity) = (call_of(request), Identity::Member);
+        self.arrive(Read { origin, call, identity, deadline_us, charge });
     }
 
     /// Starts one read-index round for all reads that have arrived. Without a leader they keep
@@ -86,12 +93,18 @@ impl ReadQueue {
     fn request_read_index<M: PageMap>(&mut self, cx: &mut Context<M>, proposals: &mut Proposals) {
         let mut reads = std::mem::take(&mut self.arrived);
         if forwards_at_once(cx) {
-            reads.retain(|&Read { origin, ref call, deadline_us, .. }| {
-                let Some(request) = leader_request_of(call) else { return true };
-                self.count -= 1;
-                proposals.forward_request(cx, ForwardedRequest { origin, request, deadline_us });
-                false
-            });
+            reads.retain_mut(
+                |&mut Read { origin, ref call, deadline_us, ref mut charge, .. }| {
+                    let Some(request) = leader_request_of(call) else { return true };
+                    let charge = std::mem::take(charge);
+                    self.count -= 1;
+                    proposals.forward_request(
+                        cx,
+                        ForwardedRequest { origin, request, deadline_us, charge },
+                    );
+                    false
+                },
+            );
             if reads.is_empty() {
                 return;
             }
@@ -123,7 +136,7 @@ impl ReadQueue {
             (Ok(charge), Some(txn)) => {
                 self.count += 1;
                 let running = Running::new(
-                    (origin, Identity::Member),
+                    (origin, Identity::Member, cx.memory.budget(Pool::Calls).charge(0)),
                     Work::OpenTxn { txn },
                     cx.now_us,
                     cx.now_us,
@@ -141,7 +154,7 @@ impl ReadQueue {
         cx: &mut Context<M>,
         origin: Origin,
         outcome: Outcome,
-        charge: api::Charge,
+        charge: Charge,
     ) {
         assert!(0 < self.count);
         self.count -= 1;
@@ -181,7 +194,7 @@ impl ReadQueue {
     fn fail_overdue<M: PageMap>(&mut self, cx: &mut Context<M>) {
         for running in self.waiting.take_overdue(cx.now_us) {
             let outcome = Outcome::Failed(Unavailable::TimedOut);
-            self.finish(cx, running.origin, outcome, api::Charge::default());
+            self.finish(cx, running.origin, outcome, Charge::default());
         }
         if self.count == self.running.len() + self.waiting.len() {
             return;
@@ -203,7 +216,7 @@ impl ReadQueue {
         why: Unavailable,
     ) {
         for running in self.waiting.take_for(page) {
-            self.finish(cx, running.origin, Outcome::Failed(why), api::Charge::default());
+            self.finish(cx, running.origin, Outcome::Failed(why), Charge::default());
         }
     }
 
@@ -221,6 +234,21 @@ impl ReadQueue {
         }
         self.interrupted_backups = self.backups.iter().map(|(origin, _)| *origin).collect();
     }
+}
+
+#[inline]
+fn charge_read<M: PageMap>(
+    cx: &mut Context<M>,
+    call: &Call,
+    identity: &Identity,
+) -> Option<Charge> {
+    let (payer, fallback) = match call {
+        // A probe acts as the member, but any client can send one.
+        Call::Health { .. } => (&Identity::Anonymous, Some(Pool::Upkeep)),
+        Call::LeaseKeepAlive { .. } => (identity, Some(Pool::Upkeep)),
+        _ => (identity, None),
+    };
+    cx.charge_call(payer, size_of::<Read>() + call.heap_bytes(), |_| fallback)
 }
 
 /// Whether a request for the leader is forwarded without a round. If it may be refused, a follower

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use api::{LARGE_RESPONSE_BYTES_MIN, MemoryBudget, ResponseSize};
+use api::{Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, ResponseSize};
 
 use super::backup::Backup;
 use super::cancel::Cancellations;
@@ -60,6 +60,8 @@ pub(crate) struct Read {
     pub call: Call,
     pub identity: Identity,
     pub deadline_us: u64,
+    /// For the call, until it has its response.
+    pub charge: Charge,
 }
 
 impl ReadQueue {
@@ -85,9 +87,9 @@ impl ReadQueue {
     }
 
     /// Queues a read for the next round.
-    pub fn arrive(&mut self, origin: Origin, call: Call, identity: Identity, deadline_us: u64) {
+    pub fn arrive(&mut self, read: Read) {
         self.count += 1;
-        self.arrived.push(Read { origin, call, identity, deadline_us });
+        self.arrived.push(read);
     }
 
     /// Queues the reads of a failed round for the next round.
@@ -131,6 +133,7 @@ impl ReadQueue {
     /// Lets a read whose response has `size` wait for memory.
     pub(super) fn park(&mut self, mut running: Running, size: ResponseSize) {
         running.restart();
+        running.charge_work();
         self.parked[usize::from(LARGE_RESPONSE_BYTES_MIN <= size.bytes)].push_back(running);
     }
 

@@ -20,6 +20,8 @@ pub(super) struct Running {
     pub origin: Origin,
     pub identity: Identity,
     pub work: Work,
+    /// The charge for the call.
+    pub call_charge: Charge,
     /// The charge for the data gathered so far.
     pub charge: Charge,
     /// When the read stops waiting for memory and fails.
@@ -68,13 +70,23 @@ pub(super) enum Work {
 
 impl Running {
     pub fn new(
-        (origin, identity): (Origin, Identity),
+        (origin, identity, call_charge): (Origin, Identity, Charge),
         work: Work,
         started_us: u64,
         deadline_us: u64,
     ) -> Running {
         let (charge, wait, is_exclusive) = (Charge::default(), None, false);
-        Running { origin, identity, work, charge, deadline_us, started_us, wait, is_exclusive }
+        Running {
+            origin,
+            identity,
+            work,
+            call_charge,
+            charge,
+            deadline_us,
+            started_us,
+            wait,
+            is_exclusive,
+        }
     }
 
     /// Charges a response that has reached `size`, and the work's scratch memory.
@@ -89,6 +101,25 @@ impl Running {
             memory.resize(&mut self.charge, size.bytes + scratch_bytes);
         }
         Ok(())
+    }
+
+    /// Adds the work's own state to the charge of a read that outlasts its first slice.
+    pub fn charge_work(&mut self) {
+        let work_bytes = match &self.work {
+            // The scan has a copy of its position and its end.
+            Work::Range { read } => {
+                let (key, range_end) = read.key_range();
+                size_of::<RangeRead>() + 2 * (key.len() + range_end.len())
+            }
+            Work::Txn { command, .. } => size_of::<(TxnRead, RangeRead)>() + command.capacity(),
+            Work::OpenTxn { .. } => size_of::<OpenTxn>(),
+            Work::HashKv { .. } => size_of::<HashRead>(),
+            Work::LeaseKeys { .. } => size_of::<(LeaseTimeToLive, LeaseKeysRead)>(),
+            Work::Deferred { .. } | Work::LeaseLeases | Work::Backup { .. } | Work::Usage(_) => {
+                return;
+            }
+        };
+        self.call_charge.resize(size_of::<Running>() + work_bytes);
     }
 
     /// Frees what was gathered, if the read can start over in its next slice.

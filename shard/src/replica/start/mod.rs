@@ -267,6 +267,7 @@ pub(super) fn open<M: PageMap>(
     let scrub = PageScrub::new(&config, meta.is_none(), now_us);
     Ok(Context {
         summary: Summary::new(&config),
+        memory: Default::default(),
         tenant: Tenant::new(SharedBudget::new(config.keyspaces.len()), &config),
         config,
         now_us,

@@ -158,7 +158,8 @@ fn fits_budget(memory: &MemoryBudget, used_bytes: usize, cost_bytes: usize) -> b
         1..SHARED_EVENTS_BYTES_MIN => {
             used_bytes < memory.limit_bytes().midpoint(memory.ceiling_bytes())
         }
-        _ => used_bytes < memory.high_water_bytes(),
+        _ if used_bytes + cost_bytes <= memory.high_water_bytes() => true,
+        _ => used_bytes < memory.high_water_bytes() && !memory.is_overdrawn(),
     }
 }
 

@@ -36,10 +36,12 @@ use streams::Streams;
 use waiting::{LOST_RETRY_US, WaitingScans};
 
 use super::context::Context;
+use super::memory::Memory;
 use super::repair::pages::Need;
 use crate::call::{Origin, WatchCreate, WatchNotice, WatchNoticeKind};
 use crate::effect::Effects;
 use crate::limits::WATCH_CREDIT_BYTES;
+use crate::memory::Pool;
 use crate::metrics::{Metrics, Scalar};
 
 /// The engine work that catching up gets in a step.
@@ -55,6 +57,7 @@ const NO_WATCH: i64 = -1;
 #[derive(Debug)]
 pub(super) struct Watches {
     registry: Registry,
+    registry_charge: Charge,
     catch_up: CatchUp,
     waiting: WaitingScans,
     memory: MemoryBudget,
@@ -82,6 +85,7 @@ impl Watches {
         assert!(0 < progress_interval_us);
         Watches {
             registry: Registry::default(),
+            registry_charge: Charge::default(),
             catch_up: CatchUp::new(),
             waiting: WaitingScans::default(),
             memory: MemoryBudget::default(),
@@ -98,9 +102,10 @@ impl Watches {
         }
     }
 
-    /// Counts events against `memory`.
-    pub fn limit_events(&mut self, memory: MemoryBudget, max_request_bytes: usize) {
-        let share_bytes = memory.limit_bytes() / REVISION_SHARE;
+    pub fn charge_to(&mut self, memory: &Memory, max_request_bytes: usize) {
+        self.registry_charge = memory.budget(Pool::Watches).charge(0);
+        let memory = memory.budget(Pool::Responses).clone();
+        let share_bytes = memory.pool_size().limit_bytes / REVISION_SHARE;
         self.catch_up.limit_revisions(share_bytes.max(REVISION_REQUESTS_MIN * max_request_bytes));
         self.memory = memory;
     }
@@ -124,7 +129,11 @@ impl Watches {
         create: &WatchCreate,
         user: Option<&Arc<str>>,
     ) {
-        let owner = self.streams.find_or_add(origin);
+        let added_bytes = Registry::added_bytes(&create.key, &create.range_end);
+        if cx.memory.try_charge(Pool::Watches, added_bytes).is_none() {
+            return self.refuse(cx, origin, WatchNoticeKind::RefusedTooMany);
+        }
+        let owner = self.streams.find_or_add(origin, self.registry_charge.budget());
         let stream = &mut self.streams[owner];
         (stream.client, stream.user) = (create.client.clone(), user.cloned());
         let watch_id = if create.watch_id == 0 {
@@ -231,6 +240,7 @@ impl Watches {
         for watcher in self.streams.remove(owner).watches.into_values() {
             self.registry.remove(watcher);
         }
+        self.registry_charge.resize(self.registry.size_bytes());
     }
 
     fn notify<M: PageMap>(
@@ -262,6 +272,7 @@ impl Watches {
         }
         self.waiting.abort_all(&mut self.catch_up, &mut self.registry);
         self.registry = Registry::default();
+        self.registry_charge.resize(0);
         self.scan_charge = Charge::default();
         self.waits_for_memory = false;
         self.awaiting_progress.clear();

@@ -30,6 +30,7 @@ impl Watches {
     pub(super) fn release_stream(&mut self, owner: WatchOwner, outbox: &mut Outbox) {
         if let Some(unfinished) = self.streams[owner].unfinished.take() {
             unfinished.notices.into_iter().for_each(|notice| send(notice, outbox));
+            self.streams[owner].update_charge();
             self.catch_up.on_credit();
         }
     }
@@ -38,6 +39,9 @@ impl Watches {
     pub(super) fn send_notice(&mut self, notice: WatchNotice, outbox: &mut Outbox) {
         let Some(owner) = self.streams.find(notice.origin) else { return send(notice, outbox) };
         let stream = &mut self.streams[owner];
+        // A notice follows each creation and each end of a watch.
+        stream.update_charge();
+        self.registry_charge.resize(self.registry.size_bytes());
         let Some(unfinished) = &mut stream.unfinished else { return send(notice, outbox) };
         let Unfinished { watch_id, revision, .. } = **unfinished;
         let is_end =

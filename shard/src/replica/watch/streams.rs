@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
+use api::{Charge, MemoryBudget, tree_entry_bytes, tree_root_bytes};
 use engine::watch::watcher::{WatchOwner, WatcherId};
 use slab::Slab;
 
@@ -39,6 +40,7 @@ pub(super) struct Stream {
     pub next_watch_id: i64,
     pub credit_bytes: i64,
     pub unfinished: Option<Box<Unfinished>>,
+    charge: Charge,
 }
 
 /// A response of which a stream has received only the first fragments.
@@ -56,7 +58,7 @@ impl Streams {
     }
 
     /// A new stream has no watches and full credit.
-    pub fn find_or_add(&mut self, origin: Origin) -> WatchOwner {
+    pub fn find_or_add(&mut self, origin: Origin, memory: &MemoryBudget) -> WatchOwner {
         *self.owners.entry(origin).or_insert_with(|| {
             WatchOwner(self.slots.insert(Stream {
                 origin,
@@ -67,6 +69,7 @@ impl Streams {
                 next_watch_id: 0,
                 credit_bytes: WATCH_CREDIT_BYTES as i64,
                 unfinished: None,
+                charge: memory.charge(0),
             }))
         })
     }
@@ -101,6 +104,19 @@ impl IndexMut<WatchOwner> for Streams {
 }
 
 impl Stream {
+    /// Charges the stream as it is now.
+    pub fn update_charge(&mut self) {
+        let watches_bytes = self.watches.len() * tree_entry_bytes::<(i64, WatcherId)>();
+        self.charge.resize(
+            size_of::<Stream>()
+                + tree_entry_bytes::<(Origin, WatchOwner)>()
+                + watches_bytes.max(tree_root_bytes::<(i64, WatcherId)>())
+                + self.compacted.len() * tree_entry_bytes::<i64>()
+                + self.user.as_ref().map_or(0, |user| user.len())
+                + self.unfinished.as_ref().map_or(0, |it| size_of_val(&it.notices[..])),
+        );
+    }
+
     /// Whether events of this watch may be sent now.
     #[inline]
     pub fn takes_events(&self, watch_id: i64) -> bool {

@@ -7,13 +7,14 @@
 //! Invariants:
 //! - Each attempt to forward a proposal sends a new message, once and to one leader.
 //! - If that message names a term, the leader may append the proposal only in that term.
-//! - The total size of the held proposals is bounded.
+//! - A proposal that has timed out is no longer held, even while there is no leader.
 //! - A member never forwards a proposal that was forwarded to it.
 //!
 //! Source: docs/design/replication.md.
 
 use std::collections::{BTreeMap, VecDeque};
 
+use api::Charge;
 use bytes::Bytes;
 use engine::command;
 use engine::page::map::PageMap;
@@ -31,8 +32,6 @@ use crate::replica::context::{Context, Stage};
 use crate::replica::membership::change;
 use crate::wal::GroupWal;
 
-/// The most bytes of proposals that wait for a leader. Further ones are refused.
-const HELD_SIZE_BYTES_MAX: usize = 64 << 20;
 /// The most requests on their way to the leader. Further ones are refused.
 const REQUESTS_MAX: usize = 64 * 1024;
 /// Fewer sent proposals than this are not searched for completed ones.
@@ -45,7 +44,6 @@ const RETRY_US: u64 = 10_000;
 pub(crate) struct Forwarding {
     /// Proposals that have not been sent, in the order of their counters.
     held: VecDeque<Held>,
-    held_size_bytes: usize,
     /// Proposals that were sent and may not be applied yet, in the order of sending.
     sent: VecDeque<Sent>,
     /// The length of `sent` after the last search for completed proposals.
@@ -76,38 +74,22 @@ struct Sent {
 }
 
 /// A client's call that only the leader can serve.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct ForwardedRequest {
     pub origin: Origin,
     pub request: LeaderRequest,
     pub deadline_us: u64,
+    pub charge: Charge,
 }
 
 impl Forwarding {
-    pub fn has_capacity(&self, size_bytes: usize) -> bool {
-        self.held.is_empty() || self.held_size_bytes + size_bytes <= HELD_SIZE_BYTES_MAX
-    }
-
     pub fn is_holding(&self) -> bool {
         !self.held.is_empty()
     }
 
     /// Holds a proposal for the next leader.
     pub fn hold(&mut self, counter: u64, command: Bytes) {
-        self.held_size_bytes += command.len();
         self.held.push_back(Held { counter, command });
-    }
-
-    fn take_held(&mut self) -> Option<Held> {
-        let held = self.held.pop_front()?;
-        assert!(held.command.len() <= self.held_size_bytes);
-        self.held_size_bytes -= held.command.len();
-        Some(held)
-    }
-
-    fn put_back(&mut self, held: Held) {
-        self.held_size_bytes += held.command.len();
-        self.held.push_front(held);
     }
 
     fn has_requests(&self) -> bool {
@@ -212,7 +194,10 @@ impl Proposals {
     }
 
     fn drop_completed(&mut self) {
-        let Forwarding { sent, sent_swept, .. } = &mut self.forwarding;
+        let Forwarding { held, sent, sent_swept, .. } = &mut self.forwarding;
+        while held.front().is_some_and(|held| !self.pending.is_waiting(held.counter)) {
+            held.pop_front();
+        }
         let oldest = self.pending.counter_first();
         while sent.front().is_some_and(|sent| sent.held.counter < oldest) {
             sent.pop_front();
@@ -233,7 +218,7 @@ impl Proposals {
         if !peers.is_open(leader) || cx.now_us < forwarding.retry_at_us {
             return;
         }
-        while let Some(held) = forwarding.take_held() {
+        while let Some(held) = forwarding.held.pop_front() {
             if !self.pending.is_waiting(held.counter) {
                 continue;
             }
@@ -243,7 +228,7 @@ impl Proposals {
                     forwarding.sent.push_back(sent);
                 }
                 Err(held) => {
-                    forwarding.put_back(held);
+                    forwarding.held.push_front(held);
                     break;
                 }
             }
@@ -255,7 +240,7 @@ impl Proposals {
     #[inline(never)]
     fn append_held<M: PageMap>(&mut self, cx: &mut Context<M>) {
         self.forwarding.disconnect();
-        while let Some(mut held) = self.forwarding.take_held() {
+        while let Some(mut held) = self.forwarding.held.pop_front() {
             if !self.pending.is_waiting(held.counter) {
                 continue;
             }
@@ -270,7 +255,7 @@ impl Proposals {
                         self.refuse(cx, held.counter, Unavailable::TooManyRequests);
                     }
                 }
-                Err(NotInLog::Refused(_)) => return self.forwarding.put_back(held),
+                Err(NotInLog::Refused(_)) => return self.forwarding.held.push_front(held),
             }
         }
     }
@@ -293,7 +278,7 @@ impl Proposals {
                 continue;
             }
             let Held { counter, command } = sent.held;
-            if self.pending.is_waiting(counter) && self.forwarding.has_capacity(command.len()) {
+            if self.pending.is_waiting(counter) {
                 self.pending.set_term(counter, 0);
                 self.forwarding.hold(counter, command);
                 cx.needs_step = true;

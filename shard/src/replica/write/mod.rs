@@ -2,7 +2,7 @@
 //!
 //! A command passes these stages in order:
 //! 1. [`Writes::submit`] checks that there is capacity for another proposal, adds the caller's
-//!    identity to the command, and checks the storage quota (`quota.rs`).
+//!    identity to the command, checks the storage quota (`quota.rs`), and charges its memory (`cost.rs`).
 //! 2. `preflight.rs` checks that the store pages that the command needs are in memory and not
 //!    corrupt. This stage is skipped while all pages are in memory and verified. `order.rs` decides
 //!    which commands may pass one that waits.
@@ -13,6 +13,7 @@
 //! Invariant: a command that is refused here was not appended to any log.
 
 pub(super) mod add_gate;
+mod cost;
 pub(super) mod forward;
 mod order;
 pub(super) mod pending;
@@ -20,7 +21,7 @@ pub(super) mod preflight;
 pub(super) mod propose;
 pub(super) mod quota;
 
-use api::{ClusterVersion, Command, RequestOp, TxnRequest};
+use api::{Charge, ClusterVersion, Command, RequestOp, TxnRequest};
 use bytes::BytesMut;
 use engine::command;
 use engine::page::limits::VALUE_SIZE_BYTES_MAX_OF_V1;
@@ -68,13 +69,24 @@ impl Writes {
         if cx.engine.cluster_version() < ClusterVersion::V2 && has_value_beyond_v1(&command) {
             return cx.fail(origin, Unavailable::ClusterVersionTooOld);
         }
-        if let ProposalClass::Write { cost_bytes } = class
+        let operation = command::operation(&command);
+        let cost_bytes = match class {
+            ProposalClass::Write { cost_bytes } => Some(cost_bytes),
+            _ if !cost::adds_account(operation) => None,
+            // The store refuses other writes under this alarm when it applies them, but not these.
+            _ if quota::has_any_alarm(&cx.engine) => return cx.fail(origin, Unavailable::NoSpace),
+            _ => Some(command.len() as u64),
+        };
+        if let Some(cost_bytes) = cost_bytes
             && (self.quota.is_disk_full() || quota::is_exceeded(cx, cost_bytes))
         {
             return self.quota.refuse(cx, &mut self.proposals, origin);
         }
+        let Some(charge) = cost::charge(cx, (&command, operation), identity) else {
+            return cx.fail(origin, Unavailable::TooManyRequests);
+        };
         let waiter = Waiter::Call { origin, class };
-        if let Err(why) = self.propose(cx, command, waiter) {
+        if let Err(why) = self.propose(cx, command, waiter, charge) {
             self.proposals.on_lost(cx, waiter, why);
         }
     }
@@ -86,9 +98,10 @@ impl Writes {
         cx: &mut Context<M>,
         command: BytesMut,
         waiter: Waiter,
+        charge: Charge,
     ) -> Result<(), Unavailable> {
         if self.preflights.is_empty() && !(preflight::is_needed(cx) && cx.store.is_open()) {
-            return self.proposals.propose_within_capacity(cx, command, waiter);
+            return self.proposals.propose_within_capacity(cx, command, waiter, charge);
         }
         if !cx.store.is_open() {
             // No check is possible now, and the write must not pass an earlier one that waits.
@@ -96,9 +109,9 @@ impl Writes {
             {
                 return Err(Unavailable::TooManyRequests);
             }
-            return self.proposals.propose_within_capacity(cx, command, waiter);
+            return self.proposals.propose_within_capacity(cx, command, waiter, charge);
         }
-        self.preflights.begin(cx, &mut self.proposals, command, waiter)
+        self.preflights.begin(cx, &mut self.proposals, command, waiter, charge)
     }
 
     #[inline]

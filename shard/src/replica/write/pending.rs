@@ -12,8 +12,8 @@
 
 use std::collections::VecDeque;
 
-use api::ProposalId;
 use api::random::Random;
+use api::{Charge, ProposalId};
 
 use crate::call::{Origin, ProposalClass};
 
@@ -51,13 +51,27 @@ impl Waiter {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Pending {
     /// `None` if the proposal completed before an older one.
     waiter: Option<Waiter>,
     deadline_us: u64,
     /// The term of the leader that has the proposal, or 0 if no leader has it.
     term: u64,
+    charge: Charge,
+    /// It went straight into this member's log.
+    is_logged: bool,
+}
+
+/// The memory of a proposal besides its command: here, and in the log or on its way to the leader.
+pub(super) const PENDING_BYTES: usize = size_of::<Pending>() + size_of::<raft::Entry>();
+
+impl Pending {
+    #[inline]
+    fn end(&mut self) -> Option<Waiter> {
+        self.charge.resize(0);
+        self.waiter.take()
+    }
 }
 
 /// The pending proposals. Counters are consecutive, so the table is a ring.
@@ -92,6 +106,12 @@ impl PendingProposals {
         self.waiting < PROPOSALS_PENDING_MAX && self.ring.len() < SPAN_MAX
     }
 
+    /// What is charged for the commands and entries of those that went straight into the log.
+    pub fn logged_bytes(&self) -> usize {
+        let logged = self.ring.iter().filter(|pending| pending.is_logged);
+        logged.map(|it| it.charge.size_bytes().saturating_sub(size_of::<Pending>())).sum()
+    }
+
     /// The id of the next proposal.
     pub fn next_id(&self) -> ProposalId {
         let counter = self.counter_first + self.ring.len() as u64;
@@ -99,12 +119,14 @@ impl PendingProposals {
     }
 
     /// Records the waiter of the proposal with `next_id`.
-    pub fn insert(&mut self, waiter: Waiter, deadline_us: u64, term: u64) {
+    pub fn insert(&mut self, waiter: Waiter, charge: Charge, deadline_us: u64, term: u64) {
         let earlier = self.ring.back().map_or(0, |pending| pending.deadline_us);
         self.ring.push_back(Pending {
             waiter: Some(waiter),
             deadline_us: deadline_us.max(earlier),
             term,
+            charge,
+            is_logged: term != 0,
         });
         self.waiting += 1;
     }
@@ -116,7 +138,7 @@ impl PendingProposals {
             return None;
         }
         let slot = usize::try_from(id.counter.checked_sub(self.counter_first)?).ok()?;
-        let waiter = self.ring.get_mut(slot)?.waiter.take();
+        let waiter = self.ring.get_mut(slot)?.end();
         self.waiting -= usize::from(waiter.is_some());
         self.pop_completed();
         waiter
@@ -135,7 +157,7 @@ impl PendingProposals {
     pub fn take_lost(&mut self, term: u64) -> Vec<Waiter> {
         let is_lost = |pending: &&mut Pending| 0 < pending.term && pending.term < term;
         let lost = self.ring.iter_mut().filter(is_lost);
-        let lost: Vec<Waiter> = lost.filter_map(|pending| pending.waiter.take()).collect();
+        let lost: Vec<Waiter> = lost.filter_map(|pending| pending.end()).collect();
         self.waiting -= lost.len();
         self.pop_completed();
         lost
@@ -166,7 +188,7 @@ impl PendingProposals {
         if now_us < first.deadline_us {
             return None;
         }
-        let waiter = first.waiter.take();
+        let waiter = first.end();
         self.waiting -= usize::from(waiter.is_some());
         self.pop_completed();
         waiter
@@ -204,7 +226,7 @@ mod tests {
         let mut pending = from_one();
         for lease in 0..3 {
             assert_eq!(pending.next_id().counter, 1 + lease as u64);
-            pending.insert(Waiter::Expiry { lease }, 100, 0);
+            pending.insert(Waiter::Expiry { lease }, Charge::default(), 100, 0);
         }
         assert_eq!(pending.complete(id(2)), Some(Waiter::Expiry { lease: 1 }));
         assert_eq!(pending.complete(id(2)), None);
@@ -217,7 +239,7 @@ mod tests {
     #[test]
     fn an_entry_of_an_earlier_incarnation_completes_nothing() {
         let mut pending = from_one();
-        pending.insert(Waiter::Background, 100, 0);
+        pending.insert(Waiter::Background, Charge::default(), 100, 0);
         assert_eq!(pending.complete(ProposalId { incarnation: 3, ..id(1) }), None);
         assert_eq!(pending.complete(ProposalId { member_id: 2, ..id(1) }), None);
         assert_eq!(pending.complete(id(1)), Some(Waiter::Background));
@@ -226,8 +248,8 @@ mod tests {
     #[test]
     fn overdue_ones_are_taken_and_their_entries_then_complete_nothing() {
         let mut pending = from_one();
-        pending.insert(Waiter::Expiry { lease: 7 }, 100, 0);
-        pending.insert(Waiter::Background, 50, 0);
+        pending.insert(Waiter::Expiry { lease: 7 }, Charge::default(), 100, 0);
+        pending.insert(Waiter::Background, Charge::default(), 50, 0);
         assert_eq!(pending.take_overdue(99), None);
         assert_eq!(pending.take_overdue(100), Some(Waiter::Expiry { lease: 7 }));
         assert_eq!(pending.complete(id(1)), None);
@@ -239,14 +261,14 @@ mod tests {
     #[test]
     fn a_slow_proposal_does_not_block_later_ones() {
         let mut pending = from_one();
-        pending.insert(Waiter::Background, 100, 0);
+        pending.insert(Waiter::Background, Charge::default(), 100, 0);
         for counter in 2..PROPOSALS_PENDING_MAX as u64 + 10 {
-            pending.insert(Waiter::Mirror, 100, 0);
+            pending.insert(Waiter::Mirror, Charge::default(), 100, 0);
             assert_eq!(pending.complete(id(counter)), Some(Waiter::Mirror));
         }
         assert!(pending.has_capacity() && pending.len() == 1);
         for _ in 1..PROPOSALS_PENDING_MAX {
-            pending.insert(Waiter::Mirror, 100, 0);
+            pending.insert(Waiter::Mirror, Charge::default(), 100, 0);
         }
         assert!(!pending.has_capacity());
         assert_eq!(pending.complete(id(1)), Some(Waiter::Background));
@@ -257,9 +279,9 @@ mod tests {
     fn proposals_of_earlier_terms_are_lost_when_a_term_begins() {
         let mut pending = from_one();
         for lease in 1..=3 {
-            pending.insert(Waiter::Expiry { lease }, 100, lease as u64);
+            pending.insert(Waiter::Expiry { lease }, Charge::default(), 100, lease as u64);
         }
-        pending.insert(Waiter::Background, 100, 0);
+        pending.insert(Waiter::Background, Charge::default(), 100, 0);
         pending.set_term(2, 0);
         assert_eq!(pending.take_lost(3), [Waiter::Expiry { lease: 1 }]);
         assert!(pending.take_lost(3).is_empty(), "one is held again, one is the new leader's");

@@ -16,6 +16,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use api::Charge;
 use bytes::BytesMut;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::write::preflight::Preflight;
@@ -100,6 +101,7 @@ pub(super) struct Preflights {
 struct Check {
     command: BytesMut,
     waiter: Waiter,
+    charge: Charge,
     /// `None` when the pages have been read.
     pages: Option<PageCheck>,
     /// `None` for the replica's own commands.
@@ -132,12 +134,13 @@ impl Preflights {
         proposals: &mut Proposals,
         command: BytesMut,
         waiter: Waiter,
+        charge: Charge,
     ) -> Result<(), Unavailable> {
         let origin = match waiter {
             Waiter::Call { origin, .. } => Some(origin),
             // The expiry of a lease is not delayed merely to fetch pages.
             _ if !cx.scrub.is_verifying() => {
-                return proposals.propose_within_capacity(cx, command, waiter);
+                return proposals.propose_within_capacity(cx, command, waiter, charge);
             }
             _ => None,
         };
@@ -147,7 +150,7 @@ impl Preflights {
             false => Ok(true),
         };
         if checked == Ok(true) && origin.is_none_or(|origin| !self.order.has_writes_of(origin)) {
-            return proposals.propose_within_capacity(cx, command, waiter);
+            return proposals.propose_within_capacity(cx, command, waiter, charge);
         }
         let ticket = origin.map(|origin| self.order.ticket(origin, &command));
         let has_capacity = self.has_capacity(command.len());
@@ -160,7 +163,7 @@ impl Preflights {
             Err(corruption) => return Err(cx.refusal_of(&corruption)),
         };
         if may_propose && ticket.is_none_or(|ticket| self.order.is_next(ticket)) {
-            return proposals.propose_within_capacity(cx, command, waiter);
+            return proposals.propose_within_capacity(cx, command, waiter, charge);
         }
         if !has_capacity {
             return Err(Unavailable::TooManyRequests);
@@ -168,7 +171,8 @@ impl Preflights {
         (self.count, self.size_bytes) = (self.count + 1, self.size_bytes + command.len());
         ticket.into_iter().for_each(|ticket| self.order.enter(ticket));
         let (deadline_us, term) = (cx.request_deadline_us(), cx.term());
-        let check = Check { command, waiter, pages: Some(pages), ticket, deadline_us, term };
+        let check =
+            Check { command, waiter, charge, pages: Some(pages), ticket, deadline_us, term };
         self.settle(cx, proposals, check, checked)
     }
 
@@ -186,7 +190,12 @@ impl Preflights {
             }
             (Ok(true), _) => {
                 self.end(&check);
-                return proposals.propose_within_capacity(cx, check.command, check.waiter);
+                return proposals.propose_within_capacity(
+                    cx,
+                    check.command,
+                    check.waiter,
+                    check.charge,
+                );
             }
             (Ok(false), _) => {
                 self.running.push_back(check);

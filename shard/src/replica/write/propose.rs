@@ -12,7 +12,7 @@
 
 use std::collections::VecDeque;
 
-use api::{AlarmAction, AlarmType, Caller, Command, ProposalId, Response};
+use api::{AlarmAction, AlarmType, Caller, Charge, Command, ProposalId, Response};
 use bytes::{Bytes, BytesMut};
 use engine::auth::ROOT;
 use engine::command;
@@ -68,6 +68,11 @@ impl Proposals {
         self.pending.len()
     }
 
+    /// What is charged for the proposals that went straight into this member's log.
+    pub fn logged_bytes(&self) -> usize {
+        self.pending.logged_bytes()
+    }
+
     /// Whether another client's proposal may be accepted.
     #[inline]
     pub fn has_capacity<M>(&self, cx: &Context<M>) -> bool {
@@ -81,11 +86,12 @@ impl Proposals {
         cx: &mut Context<M>,
         command: BytesMut,
         waiter: Waiter,
+        charge: Charge,
     ) -> Result<(), Unavailable> {
         if matches!(waiter, Waiter::Call { .. }) && !self.has_capacity(cx) {
             return Err(Unavailable::TooManyRequests);
         }
-        self.propose(cx, command, waiter)
+        self.propose(cx, command, waiter, charge)
     }
 
     fn propose<M: PageMap>(
@@ -93,6 +99,7 @@ impl Proposals {
         cx: &mut Context<M>,
         mut command: BytesMut,
         waiter: Waiter,
+        charge: Charge,
     ) -> Result<(), Unavailable> {
         let id = self.pending.next_id();
         command::set_proposal_id(&mut command, id);
@@ -101,14 +108,14 @@ impl Proposals {
         if !self.forwarding.is_holding() || !may_wait {
             match self.append(cx, &mut command) {
                 Ok(()) => {
-                    self.pending.insert(waiter, cx.request_deadline_us(), cx.term());
+                    self.pending.insert(waiter, charge, cx.request_deadline_us(), cx.term());
                     return Ok(());
                 }
                 Err(NotInLog::TooEarly) if may_wait => {
                     if !self.add_gate.hold(Proposer::Own { counter: id.counter }, command) {
                         return Err(Unavailable::TooManyRequests);
                     }
-                    self.pending.insert(waiter, cx.request_deadline_us(), 0);
+                    self.pending.insert(waiter, charge, cx.request_deadline_us(), 0);
                     return Ok(());
                 }
                 Err(NotInLog::Refused(ProposeError::TooManyUncommitted)) => {
@@ -124,11 +131,8 @@ impl Proposals {
             // It is appended in the leader's own term or not at all.
             return Err(Unavailable::NoLeader);
         }
-        if !self.forwarding.has_capacity(command.len()) {
-            return Err(Unavailable::TooManyRequests);
-        }
         self.forwarding.hold(id.counter, command);
-        self.pending.insert(waiter, cx.request_deadline_us(), 0);
+        self.pending.insert(waiter, charge, cx.request_deadline_us(), 0);
         cx.needs_step = true;
         Ok(())
     }
@@ -154,7 +158,7 @@ impl Proposals {
         command: &Command<'_>,
         waiter: Waiter,
     ) -> bool {
-        self.propose(cx, encoded(command), waiter).is_ok()
+        self.propose(cx, encoded(command), waiter, Charge::default()).is_ok()
     }
 
     pub fn is_task_pending(&self) -> bool {

@@ -324,11 +324,11 @@ fn call_of(request: Request<'_>, route: Route, context: &mut Context) -> Result<
         }
         Request::DeleteRange(delete) => {
             route.check_key(delete.key, delete.range_end)?;
-            admission::delete_range(context, &delete)
+            admission::delete_range(context, route, &delete)
         }
         Request::Txn(txn) => {
             route.check_txn(&txn)?;
-            admission::txn(context, txn)
+            admission::txn(context, route, txn)
         }
         Request::WatchCreate(create) => {
             route.check_key(create.key, create.range_end)?;

@@ -87,6 +87,11 @@ impl InFlight {
         self.requests.shrink_to(2 * self.requests.len());
     }
 
+    #[inline]
+    pub fn heap_bytes(&self) -> usize {
+        self.requests.capacity() * size_of::<(u64, Option<Pending>)>()
+    }
+
     /// The connection has a new ID.
     pub fn on_moved(&mut self, connection: ConnectionId) {
         for (_, pending) in &mut self.requests {

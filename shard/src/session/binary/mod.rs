@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::wire::{FeedOutcome, ServerIdentity, ServerLimits, WireResponseHeader, WireSession};
-use api::{EventList, Reject, status};
+use api::{EventList, Reject, status, tree_entry_bytes};
 use handler::{Calls, Handler};
 use in_flight::{InFlight, Kind};
 use selection::Selection;
@@ -36,6 +36,7 @@ use watch::{Backlog, Watch};
 use super::Context;
 use super::connection::Client;
 use super::errors::{OK, error_status};
+use super::meter::Meter;
 use super::moving::Footprint;
 use super::output_buffer::next_output_buffer;
 use crate::call::{
@@ -45,12 +46,19 @@ use crate::call::{
 use crate::input::ConnectionId;
 use crate::metrics::Scalar;
 
+/// A larger request needs a reservation. This is also the most that the driver delivers at once.
+const UNRESERVED_BYTES_MAX: usize = 64 << 10;
+/// A watch here and in the outbox, and the smallest queue for its backlog.
+const WATCH_BYTES: usize = tree_entry_bytes::<(u64, Watch, [u64; 3])>() + size_of::<Backlog>();
+
 /// The state of one binary-protocol connection.
 pub(super) struct BinarySession {
     session: WireSession,
     calls: Calls,
     /// Decoding stopped before the end of the input, and resumes when the output drains.
     is_input_paused: bool,
+    /// The rest of a large request is not read until it has a reservation.
+    pub awaits_memory: bool,
 }
 
 impl BinarySession {
@@ -71,13 +79,54 @@ impl BinarySession {
         session.outbox().hold_input(selection.is_waiting());
         let (in_flight, watches) = (InFlight::default(), BTreeMap::new());
         let calls = Calls { selection, in_flight, watches, backlogged: BTreeSet::new() };
-        BinarySession { session, calls, is_input_paused: false }
+        BinarySession { session, calls, is_input_paused: false, awaits_memory: false }
     }
 
     pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) {
         let (session, mut handler) = self.handler(connection, context);
         let outcome = session.feed(bytes, &mut handler);
         self.is_input_paused = outcome == FeedOutcome::Paused;
+    }
+
+    /// Ends the reservation of a request that `received_bytes` complete, so that a connection with one
+    /// large request after another takes turns with those that wait.
+    #[inline]
+    pub fn release_completed(&self, received_bytes: usize, meter: &mut Meter) {
+        if self
+            .session
+            .incomplete_frame_bytes()
+            .is_some_and(|(_, missing)| missing <= received_bytes)
+        {
+            meter.input.resize(0);
+        }
+    }
+
+    /// Reserves memory for a large request that is arriving. Returns the memory that has no reservation.
+    #[inline]
+    pub fn reserve(&mut self, meter: &mut Meter, context: &Context) -> usize {
+        if !meter.is_proven()
+            && let Ok(target) = self.calls.selection.target(0)
+        {
+            meter.on_named(target.route.group(), &context.memory);
+        }
+        let frame_bytes = self.session.incomplete_frame_bytes().map_or(0, |(size, _)| size);
+        let wanted_bytes =
+            if UNRESERVED_BYTES_MAX < frame_bytes { frame_bytes + UNRESERVED_BYTES_MAX } else { 0 };
+        self.awaits_memory = !meter.input.try_resize(wanted_bytes);
+        let reserved_bytes = meter.input.size_bytes();
+        let suitable = reserved_bytes..=reserved_bytes + 4 * UNRESERVED_BYTES_MAX;
+        if !self.is_input_paused && !suitable.contains(&self.session.input_capacity_bytes()) {
+            self.session.set_input_capacity(reserved_bytes);
+        }
+        if meter.state.budget().is_low() {
+            self.tick();
+        }
+        let Calls { selection, in_flight, watches, .. } = &self.calls;
+        size_of::<BinarySession>()
+            + self.session.input_capacity_bytes().saturating_sub(reserved_bytes)
+            + selection.heap_bytes()
+            + in_flight.heap_bytes()
+            + watches.len() * WATCH_BYTES
     }
 
     /// Splits the session into the protocol state and the handler for its requests.
@@ -129,7 +178,7 @@ impl BinarySession {
     }
 
     pub fn wants_input(&self) -> bool {
-        !self.is_input_paused && !self.session.congested()
+        !self.is_input_paused && !self.session.congested() && !self.awaits_memory
     }
 
     /// Whether the hello exchange is complete.
@@ -147,6 +196,9 @@ impl BinarySession {
 
     pub fn tick(&mut self) {
         self.calls.in_flight.shrink();
+        if !self.session.has_pending_input() {
+            self.session.set_input_capacity(0);
+        }
     }
 
     /// Ends what a dropped keyspace leaves behind, and resumes input that waited for a keyspace.
@@ -161,7 +213,7 @@ impl BinarySession {
 
     /// What the connection counts for on its core.
     pub fn footprint(&self) -> Footprint {
-        Footprint { input_bytes: 0, watch_streams: self.calls.watches.len() as u64 }
+        Footprint { watch_streams: self.calls.watches.len() as u64 }
     }
 
     /// The connection has moved to another core, where it has a new ID.
@@ -242,7 +294,7 @@ impl BinarySession {
             },
             events,
             credit_bytes: delivery.size_bytes,
-            _charge: context.memory.charge(delivery.size_bytes),
+            _charge: context.memory.responses(delivery.origin.group).charge(delivery.size_bytes),
         });
         let (session, mut handler) = self.handler(connection, context);
         handler.drain(id, session.outbox());

@@ -69,6 +69,8 @@ pub(super) struct Selection {
     targets: Vec<Target>,
     /// Why there is no keyspace.
     refusal: Status,
+    /// The memory of the logins.
+    logins_bytes: usize,
 }
 
 impl Selection {
@@ -81,6 +83,7 @@ impl Selection {
             wait_until_us: Some(context.now_us + KEYSPACE_WAIT_US),
             targets: Vec::new(),
             refusal: KEYSPACE_NOT_FOUND,
+            logins_bytes: 0,
         };
         selection.settle(context);
         selection
@@ -94,7 +97,7 @@ impl Selection {
 
     /// Leaves the current keyspace. Requests then fail with `refusal`.
     pub fn leave(&mut self, refusal: Status) {
-        (self.targets, self.refusal) = (Vec::new(), refusal);
+        (self.targets, self.logins_bytes, self.refusal) = (Vec::new(), 0, refusal);
     }
 
     pub fn is_waiting(&self) -> bool {
@@ -195,5 +198,12 @@ impl Selection {
 
     pub fn set_caller(&mut self, shard: u16, caller: Claim) {
         self.targets[usize::from(shard)].caller = caller;
+        self.logins_bytes = self.targets.iter().map(|target| target.caller.heap_bytes()).sum();
+    }
+
+    #[inline]
+    pub fn heap_bytes(&self) -> usize {
+        let name_bytes = self.choice.name.as_ref().map_or(0, |name| name.len());
+        size_of_val(&self.targets[..]) + self.logins_bytes + name_bytes
     }
 }

@@ -84,7 +84,7 @@ impl Backlog {
 
 impl Watch {
     pub fn new(route: Route) -> Watch {
-        Watch { route, backlog: VecDeque::new() }
+        Watch { route, backlog: VecDeque::with_capacity(1) }
     }
 
     /// The size of the events in the backlog.
@@ -141,6 +141,7 @@ impl Watch {
             }
             self.backlog.pop_front();
         }
+        self.backlog.shrink_to(1);
         WatchState::Drained
     }
 }

@@ -17,8 +17,8 @@ mod request;
 
 use api::status::{Code, Status};
 use api::{
-    DeleteRangeRequest, Event, EventType, KeyValue, PutRequest, RangeRequest, RangeResponse,
-    RequestOp, Response, SortOrder, TxnRequest, TxnResponse, status,
+    Charge, DeleteRangeRequest, Event, EventType, KeyValue, PutRequest, RangeRequest,
+    RangeResponse, RequestOp, Response, SortOrder, TxnRequest, TxnResponse, status,
 };
 use net::etcd::encode::message_bytes;
 use net::etcd::proto::{v3electionpb, v3lockpb};
@@ -31,6 +31,7 @@ use super::route::Route;
 use super::{Context, admission};
 use crate::call::{Call, Claim, Outcome, WatchCreate, WatchNoticeKind};
 use crate::input::ConnectionId;
+use crate::memory::Pool;
 
 /// The TTL of the lease that the server grants when the request has none, as in etcd. It is never
 /// renewed.
@@ -61,6 +62,7 @@ pub(super) struct Recipe {
     enqueue_revision: i64,
     /// The ID of the latest watch, or 0 before the first.
     watch_id: i64,
+    charge: Charge,
 }
 
 /// The RPC that the client called.
@@ -133,6 +135,12 @@ impl Recipe {
         if let Err(status) = checked {
             return RecipeOutput::Failure(status);
         }
+        let Some(charge) =
+            context.memory.unchecked_calls(route.group()).try_charge(self.size_bytes())
+        else {
+            return RecipeOutput::Failure(with_unknown_code(status::TOO_MANY_REQUESTS));
+        };
+        self.charge = charge;
         match self.goal {
             Goal::Lock | Goal::Campaign | Goal::Proclaim if self.lease == 0 => {
                 let call = admission::lease_grant(context, 0, OWN_LEASE_TTL_S);
@@ -141,12 +149,18 @@ impl Recipe {
             Goal::Lock | Goal::Campaign => self.enqueue(context),
             Goal::Unlock => {
                 let request = DeleteRangeRequest { key: &self.key, ..Default::default() };
-                let call = admission::delete_range(context, &request);
+                let call = admission::delete_range(context, self.route, &request);
                 self.submit(Step::Single, call, context)
             }
             Goal::Proclaim | Goal::Resign => self.change_leader(context),
             Goal::Leader | Goal::Observe => self.find_leader(context),
         }
+    }
+
+    fn size_bytes(&self) -> usize {
+        let has_own_key = matches!(self.goal, Goal::Lock | Goal::Campaign);
+        let key_bytes = if has_own_key { self.prefix.len() } else { self.key.capacity() };
+        size_of::<Recipe>() + self.prefix.capacity() + key_bytes + self.value.capacity()
     }
 
     /// The connection has moved to another core, where it has a new ID.
@@ -167,6 +181,9 @@ impl Recipe {
         if let Some(status) = error_status(outcome) {
             return RecipeOutput::Failure(with_unknown_code(status));
         }
+        // The caller is authenticated. If this exceeds the pool, the recipe gets no watch to wait on.
+        self.charge =
+            context.memory.of(self.route.group())[Pool::Watches].charge(self.size_bytes());
         match (self.step, outcome) {
             (Step::Grant, Outcome::Applied(Response::LeaseGrant { id, .. })) => {
                 self.lease = *id;
@@ -382,7 +399,7 @@ impl Recipe {
             failure.push(oldest);
         }
         let txn = TxnRequest { compare: vec![is_created(&self.key, 0)], success, failure };
-        let call = admission::txn(context, txn);
+        let call = admission::txn(context, self.route, txn);
         self.submit(Step::Enqueue, call, context)
     }
 
@@ -403,7 +420,11 @@ impl Recipe {
         let delete = DeleteRangeRequest { key: &self.key, ..Default::default() };
         let op = if is_kept { self.put_own() } else { RequestOp::DeleteRange(delete) };
         let compare = vec![is_created(&self.key, self.create_revision)];
-        admission::txn(context, TxnRequest { compare, success: vec![op], failure: Vec::new() })
+        admission::txn(
+            context,
+            self.route,
+            TxnRequest { compare, success: vec![op], failure: Vec::new() },
+        )
     }
 
     fn find_older(&mut self, context: &mut Context) -> RecipeOutput {

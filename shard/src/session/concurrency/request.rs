@@ -1,6 +1,7 @@
 //! Decodes the requests of etcd's Lock and Election services (`v3lockpb` and `v3electionpb`). Each
 //! request becomes a `Recipe`, the state machine that will carry out the RPC.
 
+use api::Charge;
 use api::status::{Code, Status};
 use net::etcd::decode;
 use net::etcd::proto::{v3electionpb, v3lockpb};
@@ -32,6 +33,7 @@ impl Recipe {
             create_revision: 0,
             enqueue_revision: 0,
             watch_id: 0,
+            charge: Charge::default(),
         };
         match goal {
             Goal::Lock => {

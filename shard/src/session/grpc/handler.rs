@@ -3,9 +3,6 @@
 //!
 //! Invariants:
 //! - Only a bidirectional stream may carry more than one request message.
-//! - The connections of a thread share one memory budget for input. Open streams and enlarged
-//!   flow-control windows may take at most half of that budget. The rest is reserved for request
-//!   messages.
 
 use api::status;
 use api::status::{Code, Status};
@@ -24,6 +21,7 @@ use crate::session::Context;
 use crate::session::connection::Client;
 use crate::session::errors::OK;
 use crate::session::http::http2_streams::PlainStreams;
+use crate::session::meter::Meter;
 use crate::session::method::properties;
 use crate::session::protocol::{self, Protocol};
 use crate::session::route::Route;
@@ -43,6 +41,7 @@ pub(super) struct Handler<'a> {
     pub client: &'a Client,
     pub streams: &'a mut Streams,
     pub plain: &'a mut PlainStreams,
+    pub meter: &'a mut Meter,
     pub context: &'a mut Context,
 }
 
@@ -81,7 +80,7 @@ impl Handler<'_> {
         let route = match &mut stream.destination {
             Destination::Known(route) => *route,
             Destination::Awaited(waiting) => {
-                if let Err(status) = waiting.hold(body, self.context) {
+                if let Err(status) = waiting.hold(body) {
                     self.refuse(transmit, id, &status);
                 }
                 return;
@@ -140,6 +139,11 @@ impl Application for Handler<'_> {
         Method::ALL.iter().any(|method| method.service().as_bytes() == service)
     }
 
+    #[inline]
+    fn misdirected(&mut self, host: &[u8], keyspace: Option<&[u8]>) -> Option<&'static str> {
+        self.client.keyspace.misdirected(host, keyspace, self.context)
+    }
+
     fn open(
         &mut self,
         transmit: &mut Transmit,
@@ -170,6 +174,9 @@ impl Application for Handler<'_> {
                 return finish(transmit, id.0, &stream, &status, self.context);
             }
         };
+        if let Some(route) = stream.destination.route() {
+            self.meter.on_named(route.group(), &self.context.memory);
+        }
         self.streams.insert(id.0, stream);
         if method == Method::Watch {
             self.context.metrics.add(Scalar::WatchStreams, 1);
@@ -227,7 +234,14 @@ impl Application for Handler<'_> {
     }
 
     fn http_request(&mut self, transmit: &mut Transmit, id: StreamId, request: &HttpRequest<'_>) {
-        self.plain.begin(transmit, (self.connection, self.client), id, request, self.context);
+        self.plain.begin(
+            transmit,
+            (self.connection, self.client),
+            id,
+            request,
+            self.meter,
+            self.context,
+        );
     }
 
     fn http_body(&mut self, transmit: &mut Transmit, id: StreamId, piece: &[u8], ends: bool) {
@@ -235,17 +249,11 @@ impl Application for Handler<'_> {
     }
 
     fn reserve_input(&mut self, size_bytes: usize, purpose: InputPurpose) -> bool {
-        // Half of the budget is reserved for messages, however many windows and streams there are.
-        match purpose {
-            InputPurpose::Message => self.context.reserve_input(size_bytes),
-            InputPurpose::Window | InputPurpose::Stream => {
-                self.context.reserve_spare_input(size_bytes)
-            }
-        }
+        self.meter.reserve(size_bytes, purpose)
     }
 
     fn release_input(&mut self, size_bytes: usize) {
-        self.context.release_input(size_bytes);
+        self.meter.release(size_bytes);
     }
 
     fn inflated(&mut self, size_bytes: usize) -> bool {

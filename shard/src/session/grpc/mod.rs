@@ -35,6 +35,7 @@ use super::Context;
 use super::connection::Client;
 use super::errors::{DEADLINE_EXCEEDED, OK};
 use super::http::http2_streams::PlainStreams;
+use super::meter::Meter;
 use super::moving::Footprint;
 use super::output_buffer::next_output_buffer;
 use crate::call::{
@@ -71,15 +72,26 @@ impl GrpcSession {
     }
 
     /// Processes received bytes. Returns how many at the end are left for the next step.
-    pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
+    pub fn feed(
+        &mut self,
+        connection: ConnectionId,
+        bytes: &[u8],
+        meter: &mut Meter,
+        context: &mut Context,
+    ) -> usize {
         let GrpcSession { connection: http2, client, streams, plain } = self;
         http2.set_time(context.now_us / 1_000);
-        http2.transmit().set_memory_low(context.memory.is_low());
-        http2.feed(bytes, &mut Handler { connection, client, streams, plain, context })
+        http2.transmit().set_memory_low(meter.output.budget().is_low());
+        http2.feed(bytes, &mut Handler { connection, client, streams, plain, meter, context })
     }
 
     /// Takes the bytes to send, which lets the connection produce more.
-    pub fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {
+    pub fn take_output(
+        &mut self,
+        connection: ConnectionId,
+        meter: &mut Meter,
+        context: &mut Context,
+    ) -> Vec<u8> {
         let output = self.connection.output();
         if output.is_empty() {
             return Vec::new();
@@ -87,15 +99,15 @@ impl GrpcSession {
         let next_buffer = next_output_buffer(output);
         let bytes = std::mem::replace(output, next_buffer);
         let GrpcSession { connection: http2, client, streams, plain } = self;
-        http2.transmit().set_memory_low(context.memory.is_low());
-        http2.flushed(&mut Handler { connection, client, streams, plain, context });
+        http2.transmit().set_memory_low(meter.output.budget().is_low());
+        http2.flushed(&mut Handler { connection, client, streams, plain, meter, context });
         bytes
     }
 
-    pub fn tick(&mut self, connection: ConnectionId, context: &mut Context) {
+    pub fn tick(&mut self, connection: ConnectionId, meter: &mut Meter, context: &mut Context) {
         let now_ms = context.now_us / 1_000;
         let GrpcSession { connection: http2, client, streams, plain } = self;
-        http2.tick(now_ms, &mut Handler { connection, client, streams, plain, context });
+        http2.tick(now_ms, &mut Handler { connection, client, streams, plain, meter, context });
         self.plain.tick(self.connection.transmit(), context);
         for id in ids_where(&self.streams, |stream| stream.is_late(context.now_us)) {
             self.end_stream(connection, id, &DEADLINE_EXCEEDED, context);
@@ -109,24 +121,26 @@ impl GrpcSession {
 
     /// Ends the requests whose keyspace is gone or has not appeared in time, and continues those
     /// whose keyspace has appeared. A large response is complete already, and is still sent.
-    pub fn review_keyspaces(&mut self, connection: ConnectionId, context: &mut Context) {
+    pub fn review_keyspaces(
+        &mut self,
+        connection: ConnectionId,
+        meter: &mut Meter,
+        context: &mut Context,
+    ) {
         let GrpcSession { connection: http2, client, streams, plain } = self;
         plain.review_keyspaces(http2.transmit(), context);
         let is_due =
             |it: &Stream| it.large_response.is_none() && it.destination.needs_review(context);
         let ids = ids_where(streams, is_due);
-        let mut handler = Handler { connection, client, streams, plain, context };
+        let mut handler = Handler { connection, client, streams, plain, meter, context };
         ids.into_iter().for_each(|id| handler.review(http2.transmit(), StreamId(id)));
     }
 
     /// What the session counts for on its core, or `None` if it cannot leave the core now.
     pub fn footprint(&self) -> Option<Footprint> {
-        let streams = || self.streams.iter().map(|(_, stream)| stream);
-        let waiting_bytes: usize = streams().map(|it| it.destination.reserved_bytes()).sum();
-        let input_bytes =
-            self.connection.reserved_bytes() + self.plain.movable_bytes()? + waiting_bytes;
-        let watch_streams = streams().filter(|it| it.method == Method::Watch).count() as u64;
-        Some(Footprint { input_bytes, watch_streams })
+        let watch_streams =
+            self.streams.iter().filter(|(_, it)| it.method == Method::Watch).count() as u64;
+        self.plain.is_movable().then_some(Footprint { watch_streams })
     }
 
     /// The connection has moved to another core, where it has a new ID.
@@ -139,9 +153,11 @@ impl GrpcSession {
         }
     }
 
-    /// The part of this session's input reservations that takes no memory.
-    pub fn window_reserved_bytes(&self) -> usize {
-        self.connection.window_reserved_bytes()
+    /// Reports the enlarged window to `meter`, and returns the memory that has no reservation.
+    #[inline]
+    pub fn unreserved_bytes(&self, meter: &mut Meter) -> usize {
+        meter.window.resize(self.connection.window_reserved_bytes());
+        size_of::<GrpcSession>() + self.connection.unreserved_bytes()
     }
 
     /// Ends a stream from the server's side.
@@ -202,9 +218,14 @@ impl GrpcSession {
         }
     }
 
-    pub fn on_closed(&mut self, connection: ConnectionId, context: &mut Context) {
+    pub fn on_closed(
+        &mut self,
+        connection: ConnectionId,
+        meter: &mut Meter,
+        context: &mut Context,
+    ) {
         let GrpcSession { connection: http2, client, streams, plain } = self;
-        http2.closed(&mut Handler { connection, client, streams, plain, context });
+        http2.closed(&mut Handler { connection, client, streams, plain, meter, context });
         plain.forget_all(context);
         for id in ids_where(streams, |_| true) {
             let stream = streams.remove(id).expect("the key was listed above");

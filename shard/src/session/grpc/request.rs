@@ -119,13 +119,13 @@ fn decode_action(
             let request = decode::decode_delete_range(body)?;
             record.on_keys(request.key, request.range_end);
             route.check_key(request.key, request.range_end)?;
-            admission::delete_range(context, &request)?
+            admission::delete_range(context, route, &request)?
         }
         Method::Txn => {
             let request = decode::decode_txn(body, context.config.clients.max_txn_ops)?;
             record.on_txn(&request);
             route.check_txn(&request)?;
-            admission::txn(context, request)?
+            admission::txn(context, route, request)?
         }
         Method::Compact => {
             let request = decode::decode_compaction(body)?;

@@ -294,7 +294,7 @@ pub(crate) fn send_events(
         return transmit.send_shared(
             stream,
             &head,
-            shared.protobuf(batch, delivery, &context.memory),
+            shared.protobuf(batch, delivery, context.memory.responses(delivery.origin.group)),
         );
     }
     if !delivery.fragment {

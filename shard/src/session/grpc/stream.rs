@@ -215,9 +215,9 @@ pub(super) fn end_at_replica(
     if stream.method == Method::Watch {
         context.metrics.subtract(Scalar::WatchStreams, 1);
     }
-    match (stream.destination.route(), properties(stream.method).held.release()) {
-        (Some(route), Some(call)) => context.send(route, (connection, u64::from(id)), call),
-        (Some(_), None) => {}
-        (None, _) => context.release_input(stream.destination.reserved_bytes()),
+    if let Some((route, call)) =
+        stream.destination.route().zip(properties(stream.method).held.release())
+    {
+        context.send(route, (connection, u64::from(id)), call);
     }
 }

@@ -27,8 +27,14 @@ const HOST_CHARACTERS_MAX: usize = 253;
 pub(super) fn check_host(
     (connection, client): (ConnectionId, &Client),
     host: &str,
+    keyspace: Option<&[u8]>,
     context: &mut Context,
 ) -> Option<HttpResponse> {
+    if client.port == ListenerKind::Client
+        && let Some(reason) = client.keyspace.misdirected(host.as_bytes(), keyspace, context)
+    {
+        return Some(text_response(421, reason));
+    }
     let (allowed, name) = (&context.config.clients.allowed_hosts, host_name(host));
     let is_exempt = allowed.is_empty() || client.is_tls || client.port != ListenerKind::Client;
     if is_exempt || allowed.iter().any(|allowed| allowed == name) {

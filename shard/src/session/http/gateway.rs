@@ -163,7 +163,7 @@ impl GatewayCall {
             _ if call.is_over => {}
             Destination::Known(_) => call.submit_all(body, http, context),
             Destination::Awaited(waiting) => {
-                if let Err(status) = waiting.hold(body, context) {
+                if let Err(status) = waiting.hold(body) {
                     call.fail(&status, http, context);
                 }
             }
@@ -180,9 +180,9 @@ impl GatewayCall {
         }
     }
 
-    /// The part of the input budget that the RPC holds.
-    pub fn reserved_bytes(&self) -> usize {
-        self.destination.reserved_bytes()
+    /// The memory of the RPC, without its responses.
+    pub fn size_bytes(&self) -> usize {
+        size_of::<GatewayCall>() + self.claim.heap_bytes()
     }
 
     /// The connection has moved to another core, where it has a new ID.
@@ -459,7 +459,7 @@ impl GatewayCall {
     ) {
         context.metrics.grpc_sent(self.method.id() as usize - 1);
         self.begin_stream(http);
-        self.backlog.push(json, charge, &context.memory);
+        self.backlog.push(json, charge, context.memory.responses(self.record.group));
         if self.method.kind() == Kind::Unary {
             self.ending = Some(OK);
         }
@@ -468,7 +468,7 @@ impl GatewayCall {
 
     /// Sends more of the backlog, after the client has read some output. This may finish the RPC.
     pub fn resume(&mut self, http: &mut dyn ResponseWriter, context: &mut Context) {
-        self.backlog.send(http, &context.memory);
+        self.backlog.send(http);
         match self.ending.take_if(|_| self.backlog.is_empty()) {
             Some(status) if status == OK => self.end_stream(http, context),
             Some(status) => self.fail(&status, http, context),
@@ -528,9 +528,7 @@ impl GatewayCall {
         if let Some(recipe) = &self.recipe {
             return recipe.end(is_given_up, context);
         }
-        let Some(route) = self.destination.route() else {
-            return context.release_input(self.destination.reserved_bytes());
-        };
+        let Some(route) = self.destination.route() else { return };
         let held = properties(self.method).held;
         let is_finished_read = held == Held::Read && !is_given_up;
         if !is_finished_read && let Some(call) = held.release() {

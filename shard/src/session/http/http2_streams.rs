@@ -3,12 +3,12 @@
 //!
 //! Invariants:
 //! - A gateway call starts only when its body is complete. Until then the body counts against the
-//!   memory limit for incomplete requests, which the connections of a thread share.
+//!   memory for input.
 //! - A request that the server gives up on gets an error response.
 
 use std::collections::BTreeMap;
 
-use api::status;
+use api::{Charge, status};
 use net::http1::REQUEST_MS_MAX;
 use net::http2::{HttpFields, HttpRequest, StreamId, Transmit};
 
@@ -22,6 +22,7 @@ use crate::input::ConnectionId;
 use crate::session::Context;
 use crate::session::connection::Client;
 use crate::session::errors::DEADLINE_EXCEEDED;
+use crate::session::meter::Meter;
 use crate::session::route::Route;
 use crate::session::waiting::Destination;
 
@@ -42,6 +43,7 @@ enum Pending {
 struct Body {
     request: GatewayRequest,
     bytes: Vec<u8>,
+    charge: Charge,
     deadline_us: u64,
 }
 
@@ -53,6 +55,7 @@ impl PlainStreams {
         client: (ConnectionId, &Client),
         id: StreamId,
         request: &HttpRequest<'_>,
+        meter: &mut Meter,
         context: &mut Context,
     ) {
         let [verb, target, host, origin] =
@@ -60,7 +63,7 @@ impl PlainStreams {
         let path = target.split_once('?').map_or(&*target, |(path, _query)| path);
         let source = Source { origin: &origin, host: &host };
         let refusal = access::check_http2(client, context)
-            .or_else(|| access::check_host(client, &host, context))
+            .or_else(|| access::check_host(client, &host, request.keyspace, context))
             .or_else(|| access::check_origin(client, (&verb, path), source, context));
         if let Some(refusal) = refusal {
             let fields = &HttpFields::default();
@@ -79,13 +82,17 @@ impl PlainStreams {
         } else if gateway::is_path(path) && context.config.clients.has_gateway {
             let HttpRequest { token, timeout, keyspace, .. } = *request;
             let to = Destination::of(&client.1.keyspace, keyspace, context);
+            if let Ok(Destination::Known(route)) = to {
+                meter.on_named(route.group(), &context.memory);
+            }
             let now_us = context.now_us;
             let request = match GatewayRequest::new(&verb, path, token, timeout, to, now_us) {
                 Ok(request) => request,
                 Err(status) => return gateway::refuse(writer, &status),
             };
             let deadline_us = now_us + REQUEST_MS_MAX * 1_000;
-            Pending::Body(Body { request, bytes: Vec::new(), deadline_us })
+            let charge = meter.input.budget().charge(0);
+            Pending::Body(Body { request, bytes: Vec::new(), charge, deadline_us })
         } else {
             let probe = probe::parse(request.verb, request.path);
             let keyspace = (&client.1.keyspace, request.keyspace);
@@ -113,7 +120,7 @@ impl PlainStreams {
             self.forget(id.0, context);
             return gateway::refuse(writer, &status::REQUEST_TOO_LARGE);
         }
-        if !context.reserve_input(piece.len()) {
+        if !ends && !body.charge.try_resize(body.bytes.len() + piece.len()) {
             self.forget(id.0, context);
             return writer.respond(503, "", b"");
         }
@@ -124,7 +131,6 @@ impl PlainStreams {
         let Some((Pending::Body(body), _)) = self.0.remove(&id.0) else {
             unreachable!("the body was found above")
         };
-        context.release_input(body.bytes.len());
         let request_id = (connection, u64::from(id.0));
         let call = GatewayCall::begin(body.request, &body.bytes, request_id, writer, context);
         if !call.is_over() {
@@ -204,7 +210,6 @@ impl PlainStreams {
             let writer = &mut StreamWriter { transmit, id: StreamId(*id), fields };
             match pending {
                 Pending::Body(body) if body.deadline_us <= context.now_us => {
-                    context.release_input(body.bytes.len());
                     gateway::refuse(writer, &DEADLINE_EXCEEDED);
                     false
                 }
@@ -236,15 +241,9 @@ impl PlainStreams {
         });
     }
 
-    /// The part of the input budget that the requests hold, or `None` if one of them awaits this
-    /// core's rendering of the metrics.
-    pub fn movable_bytes(&self) -> Option<usize> {
-        let sizes = self.0.values().map(|(pending, _)| match pending {
-            Pending::Probe(probe, _) => (*probe != Probe::Metrics).then_some(0),
-            Pending::Body(body) => Some(body.bytes.len()),
-            Pending::Call(call) => Some(call.reserved_bytes()),
-        });
-        sizes.sum()
+    /// Whether no request awaits this core's rendering of the metrics.
+    pub fn is_movable(&self) -> bool {
+        !self.0.values().any(|(pending, _)| matches!(pending, Pending::Probe(Probe::Metrics, _)))
     }
 
     /// The connection has moved to another core, where it has a new ID.
@@ -264,10 +263,7 @@ impl PlainStreams {
                 Pending::Probe(..) => {
                     respond(writer, &probe::failed_response(Unavailable::Stopped))
                 }
-                Pending::Body(body) => {
-                    context.release_input(body.bytes.len());
-                    gateway::refuse(writer, &status::STOPPED);
-                }
+                Pending::Body(_) => gateway::refuse(writer, &status::STOPPED),
                 Pending::Call(mut call) => {
                     call.fail(&status::STOPPED, writer, context);
                     // A call in the middle of a large response ends with the connection.
@@ -279,10 +275,8 @@ impl PlainStreams {
 
     /// Drops a request that the client canceled or the server refused.
     pub fn forget(&mut self, id: u32, context: &mut Context) {
-        match self.0.remove(&id) {
-            Some((Pending::Body(body), _)) => context.release_input(body.bytes.len()),
-            Some((Pending::Call(call), _)) => call.abandon(context),
-            Some((Pending::Probe(..), _)) | None => {}
+        if let Some((Pending::Call(call), _)) = self.0.remove(&id) {
+            call.abandon(context);
         }
     }
 

@@ -23,6 +23,7 @@ use response_writer::ResponseWriter;
 use super::Context;
 use super::connection::Client;
 use super::errors::DEADLINE_EXCEEDED;
+use super::meter::Meter;
 use super::moving::Footprint;
 use super::route::Route;
 use super::waiting::Destination;
@@ -30,15 +31,13 @@ use crate::call::{CallResponse, WatchBatch, WatchDelivery, WatchNotice};
 use crate::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER, KEYSPACES_HEADER, KEYSPACES_UNKNOWN};
 use crate::input::{ConnectionId, ListenerKind};
 
-/// The memory that a request may hold without drawing on the core's input budget.
-const UNCHARGED_SIZE_BYTES: usize = 8 << 10;
+/// The memory that a request may hold without a reservation.
+const UNRESERVED_BYTES_MAX: usize = 8 << 10;
 
 /// The state of one HTTP/1 connection.
 pub(super) struct HttpSession {
     http: Http1,
     client: Client,
-    /// The bytes reserved from the core's input budget.
-    reserved_bytes: usize,
     /// The request in progress.
     pending: Option<Pending>,
     /// The number of the latest request. Responses to earlier requests are dropped.
@@ -61,27 +60,36 @@ impl HttpSession {
             let size_bytes_max = gateway::body_size_bytes_max(context);
             http.set_body_limit(BodyLimit { size_bytes_max, refusal: gateway::too_large() });
         }
-        HttpSession { http, client, reserved_bytes: 0, pending: None, number: 0 }
+        HttpSession { http, client, pending: None, number: 0 }
     }
 
     pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) {
         self.http.feed(bytes);
-        self.reserve(context);
         self.run(connection, context);
-        self.reserve(context);
     }
 
-    /// Adjusts the reservation from the input budget to the buffered input. Small requests need
-    /// none, so a probe succeeds even when the budget is exhausted.
-    fn reserve(&mut self, context: &mut Context) {
-        let held_bytes = self.http.held_size_bytes().saturating_sub(UNCHARGED_SIZE_BYTES);
-        if held_bytes <= self.reserved_bytes {
-            context.release_input(self.reserved_bytes - held_bytes);
-        } else if !context.reserve_input(held_bytes - self.reserved_bytes) {
-            self.http.refuse(503);
-            return self.on_closed(context);
+    /// Reserves memory for the buffered input, or refuses the request. Returns the memory that has no
+    /// reservation. Small requests need none, so a probe succeeds even when the pool is full.
+    #[inline(never)]
+    pub fn reserve(&mut self, meter: &mut Meter, context: &mut Context) -> usize {
+        if !meter.is_proven()
+            && let Ok(Some(route)) =
+                context.directory.route(&self.client.keyspace, self.http.keyspace())
+        {
+            meter.on_named(route.group(), &context.memory);
         }
-        self.reserved_bytes = held_bytes;
+        if !meter.input.try_resize(self.http.held_size_bytes().saturating_sub(UNRESERVED_BYTES_MAX))
+        {
+            self.http.refuse(503);
+            self.on_closed(context);
+            meter.input.resize(0);
+        }
+        let call_bytes = match &self.pending {
+            Some(Pending::Gateway(call)) => call.size_bytes(),
+            _ => 0,
+        };
+        let input_bytes = self.http.held_size_bytes().min(UNRESERVED_BYTES_MAX);
+        size_of::<HttpSession>() + self.http.overhead_bytes() + input_bytes + call_bytes
     }
 
     /// Processes as much buffered input as possible.
@@ -119,7 +127,7 @@ impl HttpSession {
             self.number += 1;
             let client = (connection, &self.client);
             let (line, Request { origin, host, .. }) = ((request.verb, request.path), request);
-            let refusal = access::check_host(client, host, context)
+            let refusal = access::check_host(client, host, request.keyspace, context)
                 .or_else(|| access::check_origin(client, line, Source { origin, host }, context));
             if let Some(refusal) = refusal {
                 self.http.omit_cors();
@@ -151,7 +159,7 @@ impl HttpSession {
                 if request.wants_websocket {
                     return self.upgrade(parsed);
                 }
-                let body = request.body.to_vec();
+                let body = self.http.take_body();
                 self.call(parsed, &body, connection, context);
                 continue;
             }
@@ -245,7 +253,6 @@ impl HttpSession {
 
     /// Releases the request in progress, because the connection has closed or is being refused.
     pub fn on_closed(&mut self, context: &mut Context) {
-        context.release_input(std::mem::take(&mut self.reserved_bytes));
         if let Some(Pending::Gateway(call)) = self.pending.take() {
             call.abandon(context);
         }
@@ -302,7 +309,6 @@ impl HttpSession {
             });
             // Pipelined requests may have been waiting for the output to drain.
             self.run(connection, context);
-            self.reserve(context);
         }
         bytes
     }
@@ -318,7 +324,6 @@ impl HttpSession {
             // If the client does not read, `take_output` never runs, so its input must be released
             // here.
             self.take_messages(connection, context);
-            self.reserve(context);
         }
     }
 
@@ -343,12 +348,7 @@ impl HttpSession {
 
     /// What the session counts for on its core, or `None` if it cannot leave the core now.
     pub fn footprint(&self) -> Option<Footprint> {
-        let call_bytes = match &self.pending {
-            Some(Pending::Probe(Probe::Metrics, _)) => return None,
-            Some(Pending::Gateway(call)) => call.reserved_bytes(),
-            _ => 0,
-        };
-        Some(Footprint { input_bytes: self.reserved_bytes + call_bytes, watch_streams: 0 })
+        (!matches!(self.pending, Some(Pending::Probe(Probe::Metrics, _)))).then(Footprint::default)
     }
 
     /// The connection has moved to another core, where it has a new ID.

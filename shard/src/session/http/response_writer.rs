@@ -132,7 +132,7 @@ impl Backlog {
     }
 
     /// Sends pieces until none is left or the response is congested.
-    pub fn send(&mut self, http: &mut dyn ResponseWriter, memory: &MemoryBudget) {
+    pub fn send(&mut self, http: &mut dyn ResponseWriter) {
         let mut piece = Vec::new();
         while let Some(Waiting { json, buffer_charge, .. }) = self.0.front_mut()
             && !http.is_congested()
@@ -143,7 +143,7 @@ impl Backlog {
             piece.clear();
             json.write_some(&mut piece, PIECE_BYTES).expect("this server encoded the message");
             http.send_piece(&piece, json.is_finished());
-            memory.resize(buffer_charge, json.buffered_bytes());
+            buffer_charge.resize(json.buffered_bytes());
             if json.is_finished() {
                 self.0.pop_front();
             }

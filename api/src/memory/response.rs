@@ -1,43 +1,20 @@
-//! A budget that limits the memory held by responses and watch events. Each keyspace (one of a
-//! cluster's independent key-value stores) has its own budget.
+//! Decides which responses get memory from their budget, and keeps the blocks of long lists that have
+//! been sent, for the next list to reuse.
 //!
-//! A buffer that holds such data owns a [`Charge`], a guard that counts the buffer's bytes against
-//! the budget. Dropping the guard, on any thread, returns the bytes.
-//!
-//! The budget also keeps the blocks of long lists that have been sent, for the next list to reuse.
-//!
-//! Invariants:
-//! - Spare blocks are not charged, so they never keep a response from being served. They take at
-//!   most a quarter of the limit.
-//! - The budget decides only what a client receives and when. It never changes what a log entry
-//!   writes, because members may have different budgets.
+//! Invariant: spare blocks are not charged, so they never keep a response from being served. They take
+//! at most a quarter of the limit.
 
 use std::ops::Add;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
 
-use super::blocks::SpareBlocks;
-use super::{KvList, Response, ResponseOp, TxnResponse};
+use super::{Charge, MemoryBudget};
+use crate::blocks::SpareBlocks;
+use crate::{KvList, Response, ResponseOp, TxnResponse};
 
 /// A response up to this size is neither charged nor refused while it is built.
 pub const UNCHARGED_RESPONSE_BYTES_MAX: usize = 4 << 10;
 /// A response below this size may use the reserve above the limit.
 pub const LARGE_RESPONSE_BYTES_MIN: usize = 256 << 10;
-/// The limit divided by this bounds the spare blocks.
-const SPARE_SHARE: usize = 4;
-
-/// A handle to one budget. The default has no limit and counts nothing.
-#[derive(Clone, Debug, Default)]
-pub struct MemoryBudget(Option<Arc<Pool>>);
-
-#[derive(Debug)]
-struct Pool {
-    limit_bytes: usize,
-    reserve_bytes: usize,
-    used_bytes: AtomicUsize,
-    spare: Arc<SpareBlocks>,
-}
 
 /// Why the budget refused a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,48 +34,7 @@ pub struct ResponseSize {
     pub items: usize,
 }
 
-/// Bytes that count against a budget until this value is dropped.
-#[derive(Debug, Default)]
-pub struct Charge {
-    pool: Option<Arc<Pool>>,
-    size_bytes: usize,
-}
-
 impl MemoryBudget {
-    /// Creates a budget. Large responses may use up to `limit_bytes`; small ones may use another
-    /// `reserve_bytes`.
-    pub fn new(limit_bytes: usize, reserve_bytes: usize) -> MemoryBudget {
-        let used_bytes = AtomicUsize::new(0);
-        let spare = Arc::new(SpareBlocks::new(limit_bytes / SPARE_SHARE));
-        MemoryBudget(Some(Arc::new(Pool { limit_bytes, reserve_bytes, used_bytes, spare })))
-    }
-
-    /// The limit, without the reserve.
-    pub fn limit_bytes(&self) -> usize {
-        self.0.as_ref().map_or(usize::MAX, |pool| pool.limit_bytes)
-    }
-
-    /// The limit and the reserve together.
-    pub fn ceiling_bytes(&self) -> usize {
-        self.limit_bytes().saturating_add(self.0.as_ref().map_or(0, |pool| pool.reserve_bytes))
-    }
-
-    /// The sum of all charges. It can exceed the limit.
-    pub fn used_bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, |pool| pool.used_bytes.load(Relaxed))
-    }
-
-    /// The usage at which output that can wait, or can still be refused safely, stops getting
-    /// memory.
-    pub fn high_water_bytes(&self) -> usize {
-        self.limit_bytes() / 4 * 3
-    }
-
-    /// Whether the usage has reached [`MemoryBudget::high_water_bytes`].
-    pub fn is_low(&self) -> bool {
-        self.high_water_bytes() <= self.used_bytes()
-    }
-
     /// The memory that earlier lists have left for reuse.
     pub fn spare_bytes(&self) -> usize {
         self.spare_blocks().map_or(0, |spare| spare.size_bytes())
@@ -110,29 +46,13 @@ impl MemoryBudget {
     }
 
     pub(crate) fn spare_blocks(&self) -> Option<&Arc<SpareBlocks>> {
-        self.0.as_ref().map(|pool| &pool.spare)
+        self.0.as_ref().map(|account| &account.pool().spare)
     }
 
-    /// Charges memory that is already allocated, even if that exceeds the limit.
-    pub fn charge(&self, size_bytes: usize) -> Charge {
-        let mut charge = Charge::default();
-        self.resize(&mut charge, size_bytes);
-        charge
-    }
-
-    /// Sets the size of a charge, even if that exceeds the limit.
-    #[inline]
-    pub fn resize(&self, charge: &mut Charge, size_bytes: usize) {
-        if charge.size_bytes == size_bytes {
-            return;
-        }
-        if charge.pool.is_none() {
-            charge.pool.clone_from(&self.0);
-        }
-        let Some(pool) = &charge.pool else { return };
-        // Adding the wrapped difference subtracts when the charge shrinks.
-        pool.used_bytes.fetch_add(size_bytes.wrapping_sub(charge.size_bytes), Relaxed);
-        charge.size_bytes = size_bytes;
+    /// Whether the pool holds twice its size. Each keyspace may exceed its limit by one item, but not
+    /// then.
+    pub fn is_overdrawn(&self) -> bool {
+        self.pool_size().ceiling_bytes().saturating_mul(2) <= self.pool_used_bytes()
     }
 
     /// Resizes the charge of a read's response to `size`, if the budget allows it.
@@ -144,7 +64,7 @@ impl MemoryBudget {
     /// The response may not have that size. The charge is unchanged.
     #[inline]
     pub fn admit(&self, charge: &mut Charge, size: ResponseSize) -> Result<(), OverBudget> {
-        self.admit_with(charge, size, self.limit_bytes())
+        self.admit_with(charge, size, MemoryBudget::limit_bytes)
     }
 
     /// Like [`MemoryBudget::admit`], but for the response to a write. A write cannot wait for
@@ -154,7 +74,7 @@ impl MemoryBudget {
     /// As [`MemoryBudget::admit`].
     #[inline]
     pub fn admit_write(&self, charge: &mut Charge, size: ResponseSize) -> Result<(), OverBudget> {
-        self.admit_with(charge, size, self.ceiling_bytes())
+        self.admit_with(charge, size, MemoryBudget::ceiling_bytes)
     }
 
     #[inline]
@@ -162,23 +82,22 @@ impl MemoryBudget {
         &self,
         charge: &mut Charge,
         size: ResponseSize,
-        single_item_ceiling_bytes: usize,
+        single_item_ceiling_bytes: fn(&MemoryBudget) -> usize,
     ) -> Result<(), OverBudget> {
         if size.bytes <= UNCHARGED_RESPONSE_BYTES_MAX {
             self.resize(charge, 0);
             return Ok(());
         }
-        if size.is_large_list() && self.limit_bytes() < size.bytes {
+        if size.is_large_list() && self.pool_size().limit_bytes < size.bytes {
             return Err(OverBudget::TooLarge);
         }
         let others_bytes = self.used_bytes().saturating_sub(charge.size_bytes);
-        let fits = if size.is_large_list() {
-            others_bytes + size.bytes <= self.limit_bytes()
-        } else if size.bytes < LARGE_RESPONSE_BYTES_MIN {
-            others_bytes < self.ceiling_bytes()
-        } else {
-            others_bytes < single_item_ceiling_bytes
+        let ceiling_bytes = match size.bytes < LARGE_RESPONSE_BYTES_MIN {
+            true => self.ceiling_bytes(),
+            false => single_item_ceiling_bytes(self),
         };
+        let fits = self.fits(size.bytes.saturating_sub(charge.size_bytes))
+            || (!size.is_large_list() && others_bytes < ceiling_bytes && !self.is_overdrawn());
         if !fits && charge.size_bytes < size.bytes {
             return Err(OverBudget::Busy);
         }
@@ -186,37 +105,6 @@ impl MemoryBudget {
         Ok(())
     }
 }
-
-impl Charge {
-    /// The bytes that are charged.
-    pub fn size_bytes(&self) -> usize {
-        self.size_bytes
-    }
-}
-
-impl Drop for Charge {
-    #[inline]
-    fn drop(&mut self) {
-        if let Some(pool) = &self.pool {
-            pool.used_bytes.fetch_sub(self.size_bytes, Relaxed);
-        }
-    }
-}
-
-/// Cloning a buffer doubles its memory, so the clone is charged too.
-impl Clone for Charge {
-    fn clone(&self) -> Charge {
-        MemoryBudget(self.pool.clone()).charge(self.size_bytes)
-    }
-}
-
-impl PartialEq for Charge {
-    fn eq(&self, other: &Charge) -> bool {
-        self.size_bytes == other.size_bytes
-    }
-}
-
-impl Eq for Charge {}
 
 impl ResponseSize {
     /// Whether the response is large and the client could request it in smaller pages.

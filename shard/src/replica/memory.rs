@@ -1,0 +1,124 @@
+//! Charges what a replica holds for its clients to their keyspace, and reports the refusals.
+//!
+//! Invariants:
+//! - A call is refused only before it is proposed. What an applied entry or an opened store takes is
+//!   charged without a check.
+//! - The member's own calls are never refused.
+//!
+//! Source: docs/design/memory.md.
+
+use api::{Charge, MemoryBudget};
+use engine::page::map::PageMap;
+use serde_json::json;
+
+use super::auth::access::Identity;
+use super::context::Context;
+use crate::config::Config;
+use crate::effect::Effects;
+use crate::memory::{Budgets, Ledger, Pool};
+
+const WARNING_INTERVAL_US: u64 = 10_000_000;
+
+/// A replica's budgets. The default has no limits.
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    budgets: Budgets,
+    /// With the group's slot.
+    ledger: Option<(Ledger, u16)>,
+    records: Charge,
+    /// The pool of the latest refusal, and the number of refusals since the last log line.
+    refused: Option<(Pool, u64)>,
+    next_warning_us: u64,
+}
+
+impl Memory {
+    pub fn new(ledger: &Ledger, config: &Config) -> Memory {
+        let (first_slot, shard) =
+            config.hosted.as_ref().map_or((0, 0), |it| (it.keyspace.first_slot, it.shard));
+        let budgets = ledger.budgets(first_slot);
+        let (records, ledger) = (budgets[Pool::Records].charge(0), ledger.clone());
+        Memory { budgets, records, ledger: Some((ledger, first_slot + shard)), ..Memory::default() }
+    }
+
+    #[inline]
+    pub fn budget(&self, pool: Pool) -> &MemoryBudget {
+        &self.budgets[pool]
+    }
+
+    /// Charges `size_bytes`, or records that the caller is about to refuse a request.
+    #[inline]
+    pub fn try_charge(&mut self, pool: Pool, size_bytes: usize) -> Option<Charge> {
+        let charge = self.budgets[pool].try_charge(size_bytes);
+        if charge.is_none() {
+            self.on_refused(pool);
+        }
+        charge
+    }
+
+    #[cold]
+    fn on_refused(&mut self, pool: Pool) {
+        self.refused = Some((pool, self.refused.map_or(1, |(_, count)| count + 1)));
+    }
+
+    /// What all keyspaces hold for requests, for responses, and for the rest of their clients' state.
+    pub fn totals_bytes(&self) -> [u64; 3] {
+        let [mut requests, mut responses, mut clients] = [0; 3];
+        for pool in Pool::ALL {
+            let total = match pool {
+                Pool::Input | Pool::Calls | Pool::Upkeep | Pool::Revocations => &mut requests,
+                Pool::AnonymousInput | Pool::AnonymousCalls => &mut requests,
+                Pool::Responses => &mut responses,
+                Pool::Connections | Pool::AnonymousConnections => &mut clients,
+                Pool::Watches | Pool::Records | Pool::Tokens => &mut clients,
+            };
+            *total += self.budgets[pool].pool_used_bytes() + self.budgets[pool].spare_bytes();
+        }
+        let windows = self.ledger.as_ref().map_or(0, |(ledger, _)| ledger.windows.used_bytes());
+        [requests.saturating_sub(windows), responses, clients].map(|bytes| bytes as u64)
+    }
+
+    /// Logs the refusals, at a limited rate.
+    pub fn report(&mut self, now_us: u64, fx: &mut Effects) {
+        if let Some((pool, count)) = self.refused.take_if(|_| self.next_warning_us <= now_us) {
+            self.next_warning_us = now_us + WARNING_INTERVAL_US;
+            let message = "refused requests because a keyspace has used its part of a memory pool; \
+                           reduce its load or raise --memory-budget-bytes";
+            let limit = ("limit-bytes", json!(self.budgets[pool].limit_bytes()));
+            fx.warn(message, vec![("pool", json!(pool.name())), limit, ("requests", json!(count))]);
+        }
+    }
+}
+
+impl<M: PageMap> Context<M> {
+    /// Charges a call that is about to wait or run. If its caller's pool is full, `fallback` may name
+    /// another. `None` means that the call must be refused.
+    #[inline]
+    pub fn charge_call(
+        &mut self,
+        identity: &Identity,
+        size_bytes: usize,
+        fallback: impl FnOnce(&Context<M>) -> Option<Pool>,
+    ) -> Option<Charge> {
+        let pool = match identity {
+            Identity::Anonymous if self.rules().is_enabled() => Pool::AnonymousCalls,
+            _ => Pool::Calls,
+        };
+        let budget = self.memory.budget(pool);
+        if budget.fits(size_bytes) || matches!(identity, Identity::Member) {
+            return Some(budget.charge(size_bytes));
+        }
+        let pool = fallback(self).unwrap_or(pool);
+        self.memory.try_charge(pool, size_bytes)
+    }
+
+    /// Charges the users, roles, alarms and leases as they are now.
+    pub fn charge_records(&mut self, leases_bytes: usize) {
+        let kept_bytes = self.kept_rules.as_ref().map_or(0, |rules| rules.size_bytes());
+        let alarms_bytes = size_of_val(self.engine.alarms());
+        let size_bytes = self.engine.auth().size_bytes() + kept_bytes + alarms_bytes + leases_bytes;
+        self.memory.records.resize(size_bytes);
+        if let Some((ledger, slot)) = &self.memory.ledger {
+            ledger.set_protected(*slot, self.rules().is_enabled());
+        }
+    }
+}

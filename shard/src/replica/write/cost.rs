@@ -1,0 +1,60 @@
+//! Decides what a client's command costs before it is proposed: memory while it is in progress, and
+//! space and memory for the records that it adds.
+//!
+//! Invariant: a command that takes a right away or frees memory adds no record, and so is accepted
+//! even if the quota or the memory for records is used up.
+
+use api::{AlarmAction, Charge, Command};
+use engine::command::{self, Operation};
+use engine::page::map::PageMap;
+
+use super::pending::PENDING_BYTES;
+use crate::memory::Pool;
+use crate::replica::auth::access::{Identity, is_root};
+use crate::replica::context::Context;
+
+/// Whether the operation adds to the users and roles.
+#[inline]
+pub(super) fn adds_account(operation: Option<Operation>) -> bool {
+    use Operation::{AuthRoleAdd, AuthRoleGrantPermission, AuthUserAdd, AuthUserGrantRole};
+    matches!(
+        operation,
+        Some(AuthUserAdd | AuthUserGrantRole | AuthRoleAdd | AuthRoleGrantPermission)
+    )
+}
+
+/// Charges an encoded command until it is applied. `None` means that it must be refused.
+#[inline]
+pub(super) fn charge<M: PageMap>(
+    cx: &mut Context<M>,
+    (entry, operation): (&[u8], Option<Operation>),
+    identity: &Identity,
+) -> Option<Charge> {
+    let size_bytes = PENDING_BYTES + entry.len();
+    let adds_record = match operation {
+        Some(Operation::LeaseGrant) => true,
+        Some(Operation::Alarm) => command::decode(entry).is_ok_and(|(_, it)| raises_alarm(&it)),
+        _ => adds_account(operation),
+    };
+    if adds_record && !matches!(identity, Identity::Member) {
+        // The records of the commands in progress must fit too.
+        return cx.memory.try_charge(Pool::Records, size_bytes);
+    }
+    cx.charge_call(identity, size_bytes, |cx| match operation? {
+        Operation::LeaseRevoke => Some(Pool::Upkeep),
+        Operation::AuthEnable
+        | Operation::AuthUserDelete
+        | Operation::AuthUserChangePassword
+        | Operation::AuthUserRevokeRole
+        | Operation::AuthRoleDelete
+        | Operation::AuthRoleRevokePermission => is_root(cx, identity).then_some(Pool::Revocations),
+        _ => None,
+    })
+}
+
+fn raises_alarm(command: &Command<'_>) -> bool {
+    match command {
+        Command::AsUser { command, .. } => raises_alarm(command),
+        command => matches!(command, Command::Alarm { action: AlarmAction::Activate, .. }),
+    }
+}
