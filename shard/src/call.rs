@@ -443,6 +443,9 @@ impl OwnedRange {
 /// then the peer connection, and its `stream` is that member's request number.
 pub const REMOTE_CORE: CoreId = CoreId(u16::MAX);
 
+/// Set in the `stream` of the write that takes a canceled waiter out of a lock's queue.
+pub(crate) const LOCK_RELEASE_BIT: u64 = 1 << 63;
+
 /// Set in the `connection` of a call that a replica itself makes to another group. The low
 /// bits are the replica's slot.
 const REPLICA_BIT: u64 = 1 << 63;

@@ -20,7 +20,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use api::keyspace::{GROUPS_MAX, GroupKey};
 use api::{MemoryBudget, PoolSize, Pools};
 
-use crate::call::{Call, Message, Origin};
 use crate::catalog::Catalog;
 use crate::config::Config;
 
@@ -30,9 +29,8 @@ const INPUT_BYTES_PER_CORE_MAX: usize = 64 << 20;
 /// The same for calls in progress.
 const CALLS_BYTES_PER_CORE_MAX: usize = 128 << 20;
 
-/// The queues between cores bound the calls below this size, which are not worth an update of a counter
-/// from two cores.
-const FORWARDED_BYTES_MIN: usize = 1 << 10;
+/// A call up to this size, with its token, may fall back to a reserved pool.
+pub(crate) const SMALL_CALL_BYTES_MAX: usize = 4 << 10;
 
 /// A use of memory with a limit of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,17 +49,20 @@ pub(crate) enum Pool {
     Records,
     /// Valid tokens.
     Tokens,
-    /// Lease renewals, lease revocations and health checks for which their own pool is full.
+    /// The calls that keep or release leases and locks, and small local reads, while [`Pool::Calls`] is
+    /// full.
     Upkeep,
     /// Root's revocations and password changes for which [`Pool::Calls`] is full.
     Revocations,
     AnonymousConnections,
     AnonymousInput,
     AnonymousCalls,
+    /// Small logins and health checks for which [`Pool::AnonymousCalls`] is full.
+    Logins,
 }
 
 impl Pool {
-    pub const ALL: [Pool; 12] = [
+    pub const ALL: [Pool; 13] = [
         Pool::Responses,
         Pool::Connections,
         Pool::Input,
@@ -74,6 +75,7 @@ impl Pool {
         Pool::AnonymousConnections,
         Pool::AnonymousInput,
         Pool::AnonymousCalls,
+        Pool::Logins,
     ];
 
     /// The name in log lines and in the manual.
@@ -91,6 +93,7 @@ impl Pool {
             Pool::AnonymousConnections => "anonymous connections",
             Pool::AnonymousInput => "anonymous input",
             Pool::AnonymousCalls => "anonymous calls",
+            Pool::Logins => "logins",
         }
     }
 
@@ -108,9 +111,10 @@ impl Pool {
             Pool::Records => (share / 8).max(16 * MIB),
             Pool::Tokens => (share / 32).max(4 * MIB),
             Pool::Upkeep | Pool::Revocations => 4 * MIB,
-            Pool::AnonymousConnections => (share / 24).max(16 * MIB),
+            Pool::AnonymousConnections => (share / 12).max(16 * MIB),
             Pool::AnonymousInput => (share / 32).min(INPUT_BYTES_PER_CORE_MAX).max(2 * largest),
             Pool::AnonymousCalls => largest,
+            Pool::Logins => MIB,
         };
         let reserve_bytes = match self {
             // Small responses, and the copies of one value of the maximum size.
@@ -221,17 +225,6 @@ impl CoreMemory {
     #[inline]
     pub fn is_protected(&self, group: GroupKey) -> bool {
         self.ledger.protected[usize::from(group.slot())].load(Relaxed)
-    }
-
-    /// The message that takes a call to another core. If many pile up, their replica refuses them.
-    #[inline]
-    pub fn forwarded(&self, origin: Origin, call: Call) -> Message {
-        let size_bytes = call.heap_bytes();
-        if size_bytes < FORWARDED_BYTES_MIN {
-            return Message::Call(origin, call);
-        }
-        let charge = self.of(origin.group)[Pool::Calls].charge(size_bytes);
-        Message::ChargedCall(Box::new((origin, call, charge)))
     }
 
     /// The budget for a call whose credentials no replica has checked yet.

@@ -665,6 +665,8 @@ impl<M: PageMap> Shard<M> {
             self.coalescing.on_call(origin, &call);
             self.route_call(origin, call, fx);
         }
+        // A refusal can let its session make further calls.
+        calls.append(&mut self.sessions.context.calls);
         self.sessions.context.calls = calls;
     }
 
@@ -708,8 +710,7 @@ impl<M: PageMap> Shard<M> {
             }
             _ => {
                 self.sessions.context.metrics.add(Scalar::CrossCoreCalls, 1);
-                let message = Box::new(self.sessions.context.memory.forwarded(origin, call));
-                fx.push(Effect::Forward { to, message });
+                self.sessions.forward(to, origin, call, fx);
             }
         }
     }

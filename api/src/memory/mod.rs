@@ -66,7 +66,7 @@ pub struct PoolSize {
 /// A set of pools with a common bound.
 pub struct Pools {
     pools: Box<[Pool]>,
-    /// While all pools together hold this much, a keyspace gets no more than its guaranteed parts.
+    /// While all pools together hold this much, each lends only half of its size.
     total_bytes_max: usize,
     keyspaces: AtomicUsize,
 }
@@ -252,11 +252,11 @@ impl MemoryBudget {
     #[inline(never)]
     fn fits_pool(&self, account: &Account, more_bytes: usize) -> bool {
         let (wanted_bytes, pools) = (self.used_bytes() + more_bytes, &account.pools);
-        let part_bytes = account.pool().size.limit_bytes as f64 * account.guaranteed_fraction();
+        let (full_bytes, limit_bytes) = (account.pool().size.limit_bytes, self.limit_bytes());
         let total_bytes = || pools.pools.iter().map(|pool| pool.used.bytes()).sum::<usize>();
-        wanted_bytes as f64 <= part_bytes
-            || (wanted_bytes <= self.limit_bytes()
-                && total_bytes() + more_bytes <= pools.total_bytes_max)
+        wanted_bytes + full_bytes / 2 <= limit_bytes
+            || wanted_bytes as f64 <= full_bytes as f64 * account.guaranteed_fraction()
+            || (wanted_bytes <= limit_bytes && total_bytes() + more_bytes <= pools.total_bytes_max)
     }
 
     /// Charges memory if it [fits](MemoryBudget::fits).

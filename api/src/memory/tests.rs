@@ -52,10 +52,10 @@ fn the_accounts_of_a_keyspace_share_one_limit() {
 }
 
 #[test]
-fn nothing_is_lent_while_the_pools_together_are_full() {
+fn a_pool_lends_half_while_the_pools_together_are_full() {
     let pools = Pools::new(&[SIZE; 3], 100 * MIB, 1);
     let held = [0, 1, 2].map(|pool| fill(&pools.budget(pool, 0)));
-    assert_eq!(held.map(|it| it.size_bytes() / MIB), [64, 36, 16]);
+    assert_eq!(held.map(|it| it.size_bytes() / MIB), [64, 36, 32]);
 }
 
 #[test]

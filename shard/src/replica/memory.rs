@@ -15,7 +15,7 @@ use super::auth::access::Identity;
 use super::context::Context;
 use crate::config::Config;
 use crate::effect::Effects;
-use crate::memory::{Budgets, Ledger, Pool};
+use crate::memory::{Budgets, Ledger, Pool, SMALL_CALL_BYTES_MAX};
 
 const WARNING_INTERVAL_US: u64 = 10_000_000;
 
@@ -66,7 +66,7 @@ impl Memory {
         for pool in Pool::ALL {
             let total = match pool {
                 Pool::Input | Pool::Calls | Pool::Upkeep | Pool::Revocations => &mut requests,
-                Pool::AnonymousInput | Pool::AnonymousCalls => &mut requests,
+                Pool::AnonymousInput | Pool::AnonymousCalls | Pool::Logins => &mut requests,
                 Pool::Responses => &mut responses,
                 Pool::Connections | Pool::AnonymousConnections => &mut clients,
                 Pool::Watches | Pool::Records | Pool::Tokens => &mut clients,
@@ -107,7 +107,11 @@ impl<M: PageMap> Context<M> {
         if budget.fits(size_bytes) || matches!(identity, Identity::Member) {
             return Some(budget.charge(size_bytes));
         }
-        let pool = fallback(self).unwrap_or(pool);
+        let pool = match fallback(self) {
+            Some(Pool::Upkeep) if pool == Pool::AnonymousCalls => pool,
+            Some(Pool::Upkeep | Pool::Logins) if SMALL_CALL_BYTES_MAX < size_bytes => pool,
+            fallback => fallback.unwrap_or(pool),
+        };
         self.memory.try_charge(pool, size_bytes)
     }
 

@@ -65,6 +65,8 @@ pub(super) struct Session {
     /// Whether a closing connection has requested a step to learn that its output was sent.
     is_step_requested: bool,
     pub is_touched: bool,
+    /// It is in the queue of the connections that wait for memory.
+    pub is_queued: bool,
     /// A call of the connection has been routed, so it no longer moves to another core unasked.
     pub is_settled: bool,
     pub is_paused: bool,
@@ -101,6 +103,7 @@ impl Session {
             taken_us: now_us,
             is_step_requested: false,
             is_touched: false,
+            is_queued: false,
             is_settled: false,
             is_paused: false,
             is_closing: false,
@@ -144,10 +147,14 @@ impl Session {
         self.meter.state.resize(size_of::<Session>() + TRANSPORT_BYTES + tls_bytes + codec_bytes);
     }
 
-    /// Whether the connection is not read until there is memory for its next request.
+    /// Whether a large request waits for its reservation.
     #[inline]
     pub fn awaits_memory(&self) -> bool {
-        matches!(&self.codec, Codec::Binary(binary) if binary.awaits_memory)
+        match &self.codec {
+            Codec::Grpc(grpc) => grpc.awaits_memory(),
+            Codec::Binary(binary) => binary.awaits_memory,
+            Codec::Unknown(_) | Codec::Refused(_) | Codec::Http(_) => false,
+        }
     }
 
     /// Lets the requests that depend on the catalog look at it, and at the time.

@@ -8,6 +8,7 @@
 //! - A keyspace counts as dropped only if the catalog is newer than its creation. The catalogs of a
 //!   member's cores may differ for a moment.
 
+use core::net::IpAddr;
 use std::fmt;
 use std::sync::Arc;
 
@@ -67,11 +68,15 @@ impl KeyspaceHost {
     fn parse(name: &str, config: &Config) -> Option<KeyspaceHost> {
         let (keyspace, rest) = name.split_once('.')?;
         let domain = rest.strip_prefix(SERVER_NAME_LABEL)?.strip_prefix('.')?;
-        let urls = config.client_urls.iter().chain(&config.binary_urls);
-        let mut urls = urls.filter_map(|url| Url::parse(url).ok());
-        let is_own = urls.any(|url| url.server_name().eq_ignore_ascii_case(name));
-        (!is_own).then(|| KeyspaceHost { keyspace: keyspace.into(), domain: domain.into() })
+        (!is_advertised(name, config))
+            .then(|| KeyspaceHost { keyspace: keyspace.into(), domain: domain.into() })
     }
+}
+
+fn is_advertised(name: &str, config: &Config) -> bool {
+    let urls = config.client_urls.iter().chain(&config.binary_urls);
+    urls.filter_map(|url| Url::parse(url).ok())
+        .any(|url| url.server_name().eq_ignore_ascii_case(name))
 }
 
 impl fmt::Display for KeyspaceHost {
@@ -87,6 +92,8 @@ pub(crate) struct Binding {
     host: Option<Box<KeyspaceHost>>,
     /// The keyspace that the port is dedicated to.
     port: Option<Box<str>>,
+    /// The client sent a server name, and not one of the form `NAME.keyspace.DOMAIN`.
+    has_plain_server_name: bool,
 }
 
 impl Binding {
@@ -96,6 +103,7 @@ impl Binding {
 
     pub fn on_server_name(&mut self, server_name: &str, config: &Config) {
         self.host = KeyspaceHost::parse(server_name, config).map(Box::new);
+        self.has_plain_server_name = server_name.split('.').nth(1) != Some(SERVER_NAME_LABEL);
     }
 
     /// Why a request for `authority` is refused, if that is the host name of another keyspace than the
@@ -107,12 +115,16 @@ impl Binding {
         named: Option<&[u8]>,
         context: &Context,
     ) -> Option<&'static str> {
-        let (name, rest) = authority.split_at(authority.iter().position(|byte| *byte == b'.')?);
-        let label = rest.get(1..=SERVER_NAME_LABEL.len())?;
-        let is_other = label.eq_ignore_ascii_case(SERVER_NAME_LABEL.as_bytes())
-            && self.host().is_none_or(|own| !name.eq_ignore_ascii_case(own.keyspace.as_bytes()))
-            && self.serves_other_than(authority, named, context);
-        is_other.then_some(MISDIRECTED)
+        let dot = authority.iter().position(|byte| *byte == b'.').unwrap_or(authority.len());
+        let (name, rest) = authority.split_at(dot);
+        let label = rest.get(1..=SERVER_NAME_LABEL.len()).unwrap_or_default();
+        let has_label = label.eq_ignore_ascii_case(SERVER_NAME_LABEL.as_bytes());
+        let is_as_connected = match self.host() {
+            Some(own) => has_label && name.eq_ignore_ascii_case(own.keyspace.as_bytes()),
+            None => !has_label,
+        };
+        (!is_as_connected && self.serves_other_than(authority, named, context))
+            .then_some(MISDIRECTED)
     }
 
     #[inline(never)]
@@ -121,13 +133,22 @@ impl Binding {
         let authority = String::from_utf8_lossy(authority).to_ascii_lowercase();
         let name = authority.split(':').next().unwrap_or_default().trim_end_matches('.');
         let Some(KeyspaceHost { keyspace, .. }) = KeyspaceHost::parse(name, config) else {
-            return false;
+            // The member's own names stand for its own keyspace. A client that sets the server name by hand
+            // sends the address that it dialed, which stands for none.
+            let is_address = name == "localhost" || name.parse::<IpAddr>().is_ok();
+            return named.is_none()
+                && !is_address
+                && self.host().is_some_and(|host| {
+                    *host.keyspace != *directory.own
+                        && (host.domain.eq_ignore_ascii_case(name) || is_advertised(name, config))
+                });
         };
-        let served = self.name_for(named).unwrap_or(directory.own.as_bytes());
-        // Unless the connection chose by host name, a name of this form may be a coincidence.
+        // The form may be a coincidence, as in a Kubernetes namespace that is called `keyspace`.
         let is_keyspace = self.host.is_some()
+            || self.has_plain_server_name
             || directory.fixed.iter().any(|fixed| **fixed == *keyspace)
             || directory.catalog().is_some_and(|catalog| catalog.find(&keyspace).is_some());
+        let served = self.name_for(named).unwrap_or(directory.own.as_bytes());
         is_keyspace && served.split(|byte| *byte == b'/').next() != Some(keyspace.as_bytes())
     }
 

@@ -8,22 +8,46 @@
 //! Source: docs/design/memory.md.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use serde_json::json;
 
 use super::SessionLayer;
 use super::by_connection::connections_of;
+use super::connection::Codec;
 use crate::effect::{Effect, Effects};
 use crate::input::ConnectionId;
+use crate::memory::Pool;
+
+/// A core with only a few connections of this size leaves the closing to the other cores.
+const SMALL_CONNECTION_BYTES: usize = 64 << 10;
+const CLOSED: &str = "closed a client's connection to free memory";
 
 impl SessionLayer {
-    /// Closes connections of the payer of `grown`, if it has overdrawn a pool. Each core gives up the
-    /// same fraction of what it holds.
+    /// Closes connections of the payers of `suspects` that have overdrawn a pool.
     #[cold]
-    pub(super) fn evict_beside(&mut self, grown: ConnectionId, fx: &mut Effects) {
-        let Some(meter) = self.sessions.get(&grown).map(|session| &session.meter) else { return };
+    pub(super) fn evict_overdrawn(&mut self, suspects: &[ConnectionId], fx: &mut Effects) {
+        let payers =
+            suspects.iter().filter_map(|id| Some((self.sessions.get(id)?.meter.payer, *id)));
+        for connection in payers.collect::<BTreeMap<_, _>>().into_values() {
+            self.evict_beside(connection, fx);
+        }
+    }
+
+    /// Each core gives up the same fraction of what it holds.
+    fn evict_beside(&mut self, connection: ConnectionId, fx: &mut Effects) {
+        let meter = &self.sessions[&connection].meter;
         let Some((pool, budget)) = meter.overdrawn() else { return };
-        let excess = 1.0 - budget.limit_bytes() as f64 / budget.used_bytes() as f64;
+        let leaving = self
+            .evicted
+            .values()
+            .filter(|(payer, _)| *payer == meter.payer && pool != Pool::Connections);
+        let staying_bytes =
+            budget.used_bytes().saturating_sub(leaving.map(|(_, it)| it.size_bytes()).sum());
+        if staying_bytes <= budget.ceiling_bytes() {
+            return;
+        }
+        let excess = 1.0 - budget.limit_bytes() as f64 / staying_bytes as f64;
         let (keyspace, _) = self.context.directory.name_of(meter.group);
         let of_payer = self.sessions.iter().filter(|(_, it)| it.meter.payer == meter.payer);
         let mut ranked: Vec<_> = of_payer
@@ -32,29 +56,23 @@ impl SessionLayer {
         ranked.sort_unstable();
         let mut due_bytes = ranked.iter().map(|(held, ..)| held.0).sum::<usize>() as f64 * excess;
         for (Reverse(held_bytes), _, connection) in ranked {
-            if due_bytes <= 0.0 {
+            if due_bytes <= held_bytes.min(SMALL_CONNECTION_BYTES) as f64 {
                 break;
             }
             due_bytes -= held_bytes as f64;
-            let message = "closed a client's connection to free memory";
             let reason = "its keyspace has used its part of a memory pool; use fewer connections and \
                           requests in flight, or raise --memory-budget-bytes";
             let details = vec![("keyspace", json!(keyspace)), ("pool", json!(pool.name()))];
-            self.context.log.on_refused(
-                connection,
-                (message, reason),
-                details,
-                self.context.now_us,
-            );
+            self.context.log.on_refused(connection, (CLOSED, reason), details, self.context.now_us);
             self.evict(connection, fx);
         }
     }
 
-    /// Closes the connections whose clients do not read, while their keyspace is short of memory for
-    /// responses.
+    /// Closes the connections whose clients hold memory that their keyspace is short of, without
+    /// reading their responses or finishing their requests.
     #[inline(never)]
     pub(super) fn close_stalled(&mut self, fx: &mut Effects) {
-        let mut closed = 0;
+        let (mut closed, mut overdrawn) = (0, Vec::new());
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("the key was listed above");
             let memory = session.meter.output.budget();
@@ -63,8 +81,21 @@ impl SessionLayer {
             if session.output.is_stalled(waiting_bytes, self.context.now_us) {
                 self.evict(connection, fx);
                 closed += 1;
+            } else if matches!(&session.codec, Codec::Binary(it) if it.is_overdue(&session.meter, self.context.now_us))
+            {
+                let reason = "the client has not finished a large request in 30 s while memory for input is low";
+                self.context.log.on_refused(
+                    connection,
+                    (CLOSED, reason),
+                    Vec::new(),
+                    self.context.now_us,
+                );
+                self.evict(connection, fx);
+            } else if session.meter.overdrawn().is_some() {
+                overdrawn.push(connection);
             }
         }
+        self.evict_overdrawn(&overdrawn, fx);
         if 0 < closed {
             let message = "closed connections whose clients stopped reading while response memory \
                            was low; fix the clients or raise --response-memory-bytes";
@@ -75,7 +106,8 @@ impl SessionLayer {
     /// Frees a session at once, without waiting for the driver to close its socket.
     fn evict(&mut self, connection: ConnectionId, fx: &mut Effects) {
         let session = &self.sessions[&connection];
-        let unsent = session.meter.output.budget().charge(session.unsent_bytes);
+        let unsent =
+            (session.meter.payer, session.meter.output.budget().charge(session.unsent_bytes));
         if !session.is_close_sent {
             fx.push(Effect::Close { connection });
         }

@@ -32,6 +32,8 @@ pub(crate) struct Meter {
     /// A group of that keyspace.
     pub(super) group: GroupKey,
     is_proven: bool,
+    /// The client's certificate names a user, which every keyspace accepts as authenticated.
+    pub(super) is_certified: bool,
     /// What the connection holds without having reserved it.
     pub(super) state: Charge,
     /// Its reservations for input.
@@ -48,7 +50,16 @@ impl Meter {
         let payer = Payer { keyspace: 0, is_anonymous: memory.is_protected(group) };
         let (state, input, output) = Default::default();
         let window = memory.ledger.windows.charge(0);
-        let mut meter = Meter { payer, group, is_proven: false, state, input, window, output };
+        let mut meter = Meter {
+            payer,
+            group,
+            is_proven: false,
+            is_certified: false,
+            state,
+            input,
+            window,
+            output,
+        };
         meter.move_charges(memory);
         meter
     }
@@ -62,7 +73,7 @@ impl Meter {
     #[inline]
     pub fn on_named(&mut self, group: GroupKey, memory: &CoreMemory) {
         if !self.is_proven {
-            self.pay_in(group, memory.is_protected(group), memory);
+            self.pay_in(group, memory.is_protected(group) && !self.is_certified, memory);
         }
     }
 
@@ -113,15 +124,22 @@ impl Meter {
         }
     }
 
+    /// The budget for the connection's calls to `group`, before its replica sees them.
+    pub fn calls<'m>(&self, group: GroupKey, memory: &'m CoreMemory) -> &'m MemoryBudget {
+        match self.payer == (Payer { keyspace: memory.keyspace_of(group), is_anonymous: false }) {
+            true => &memory.of(group)[Pool::Calls],
+            false => memory.unchecked_calls(group),
+        }
+    }
+
     /// Reserves memory for an HTTP/2 connection. Windows and streams leave half of it for messages.
     pub fn reserve(&mut self, size_bytes: usize, purpose: InputPurpose) -> bool {
         let budget = self.input.budget();
         let is_allowed = match purpose {
             InputPurpose::Message => true,
             InputPurpose::Window if self.payer.is_anonymous => false,
-            InputPurpose::Window | InputPurpose::Stream => {
-                budget.used_bytes() + size_bytes <= budget.limit_bytes() / 2
-            }
+            InputPurpose::Window => budget.used_bytes() + size_bytes <= budget.limit_bytes() / 3,
+            InputPurpose::Stream => budget.used_bytes() + size_bytes <= budget.limit_bytes() / 2,
         };
         is_allowed && self.input.try_resize(self.input.size_bytes() + size_bytes)
     }

@@ -22,6 +22,7 @@ mod directory;
 mod entry_arena;
 pub(crate) mod errors;
 mod eviction;
+mod forwarding;
 mod grpc;
 mod http;
 mod meter;
@@ -51,7 +52,7 @@ use crate::call::{
 use crate::catalog::Catalog;
 use crate::effect::Effects;
 use crate::input::{ConnectionId, ConnectionName, ListenerKind};
-use crate::limits::SESSIONS_MAX;
+use crate::limits::{MEMORY_POLL_US, SESSIONS_MAX};
 use crate::memory::CoreMemory;
 use crate::metrics::Scalar;
 
@@ -80,7 +81,7 @@ pub(crate) struct SessionLayer {
     /// The connections that wait for memory for their next request, oldest first.
     awaiting_memory: Vec<ConnectionId>,
     /// The charges for the output that the driver still has of evicted sessions.
-    evicted: ByConnection<Charge>,
+    evicted: ByConnection<(meter::Payer, Charge)>,
 }
 
 impl SessionLayer {
@@ -144,6 +145,8 @@ impl SessionLayer {
             let is_new = matches!(&session.codec, Codec::Unknown(sniffed) if sniffed.is_empty());
             assert!(is_new, "the certificate is reported before any bytes");
             session.client.caller = Claim::Certified(user.into());
+            session.meter.is_certified = true;
+            session.meter.on_named(session.meter.group, &self.context.memory);
         }
     }
 
@@ -155,6 +158,9 @@ impl SessionLayer {
         match name {
             ConnectionName::Port(keyspace) => binding.on_dedicated_port(keyspace),
             ConnectionName::Server(name) => binding.on_server_name(name, &self.context.config),
+        }
+        if let Ok(Some(route)) = self.context.directory.route(binding, None) {
+            session.meter.on_named(route.group(), &self.context.memory);
         }
     }
 
@@ -283,7 +289,12 @@ impl SessionLayer {
             Message::Events(batch) => self.on_events(batch),
             Message::Watch(notice) => self.on_notice(notice),
             Message::Leader(state) => self.context.observe_leader(*state),
-            Message::Budget(ledger) => self.context.memory = CoreMemory::new(ledger.clone()),
+            Message::Budget(ledger) => {
+                self.context.memory = CoreMemory::new(ledger.clone());
+                self.sessions
+                    .values_mut()
+                    .for_each(|it| it.meter.move_charges(&self.context.memory));
+            }
             Message::Catalog(catalog) => self.on_catalog(Arc::clone(catalog)),
             Message::Call(..)
             | Message::ChargedCall(_)
@@ -505,16 +516,17 @@ impl SessionLayer {
     pub fn flush(&mut self, fx: &mut Effects) {
         if !self.awaiting_memory.is_empty() {
             self.grant_input();
+            // Another core may free the memory without waking this one.
+            fx.wake_at(self.context.now_us + MEMORY_POLL_US);
         }
         let mut overdrawn = Vec::new();
         for connection in self.touched.all.drain(..) {
             let Some(session) = self.sessions.get_mut(&connection) else { continue };
             session.is_touched = false;
-            let (had_waited, before_bytes) =
-                (session.awaits_memory(), session.meter.state.size_bytes());
+            let before_bytes = session.meter.state.size_bytes();
             session.charge_state(&mut self.context);
             session.flush(connection, &mut self.context, fx);
-            if session.awaits_memory() && !had_waited {
+            if session.awaits_memory() && !std::mem::replace(&mut session.is_queued, true) {
                 self.awaiting_memory.push(connection);
             }
             let meter = &session.meter;
@@ -524,7 +536,9 @@ impl SessionLayer {
                 overdrawn.push(connection);
             }
         }
-        overdrawn.into_iter().for_each(|connection| self.evict_beside(connection, fx));
+        if !overdrawn.is_empty() {
+            self.evict_overdrawn(&overdrawn, fx);
+        }
         // A flush can lift backpressure, which lets sessions parse more calls.
         self.move_connections(fx);
         self.touched.unsettled.clear();
@@ -535,11 +549,20 @@ impl SessionLayer {
     fn grant_input(&mut self) {
         self.awaiting_memory.retain(|connection| {
             let Some(session) = self.sessions.get_mut(connection) else { return false };
-            session.charge_state(&mut self.context);
-            if !session.awaits_memory() {
+            let before_bytes = session.meter.input.size_bytes();
+            match &mut session.codec {
+                Codec::Grpc(grpc) => {
+                    grpc.reserve(*connection, &mut session.meter, &mut self.context)
+                }
+                _ => session.charge_state(&mut self.context),
+            }
+            // One that has got some memory and needs more joins the queue again when it is flushed.
+            session.is_queued =
+                session.awaits_memory() && session.meter.input.size_bytes() == before_bytes;
+            if !session.is_queued {
                 session.touch(*connection, &mut self.touched);
             }
-            session.awaits_memory()
+            session.is_queued
         });
     }
 

@@ -115,7 +115,7 @@ impl MovedSession {
         if let Some(remote) = remote {
             context.log.on_described(connection, remote);
         }
-        session.is_touched = false;
+        (session.is_touched, session.is_queued) = (false, false);
         session.codec.on_moved(connection);
         session.meter.move_charges(&context.memory);
         if is_core_full {

@@ -181,7 +181,7 @@ impl Connection {
     }
 
     /// Requests grants for the queued streams in order, until one is refused.
-    pub(super) fn request_grants(&mut self, app: &mut impl Application) {
+    pub fn request_grants(&mut self, app: &mut impl Application) {
         while let Some(&id) = self.transmit.awaiting_grant.front() {
             let slot = self.transmit.streams.find(id).expect("a removed stream is in no queue");
             let stream = &mut self.transmit.streams[slot];

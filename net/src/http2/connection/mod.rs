@@ -351,6 +351,21 @@ impl Connection {
             + self.request.heap_bytes()
     }
 
+    /// Whether a large message waits for [`Connection::request_grants`] to succeed.
+    #[inline]
+    pub fn awaits_grant(&self) -> bool {
+        !self.transmit.awaiting_grant.is_empty()
+    }
+
+    /// Frees the slots that are kept for reuse, if no stream is open. Returns whether it did.
+    pub fn free_idle_slots(&mut self) -> bool {
+        let is_idle = self.stream_count() == 0;
+        if is_idle {
+            self.transmit.streams = Default::default();
+        }
+        is_idle
+    }
+
     /// Buffered bytes of messages that are incomplete or held back.
     pub fn held_bytes(&self) -> usize {
         self.transmit.receive_window.held_bytes() as usize

@@ -103,7 +103,11 @@ impl Passwords {
         let payer = waiting.purpose.administrator();
         let is_alike = |other: &Waiting| other.purpose.administrator().is_some() == payer.is_some();
         let alike = self.waiting.values().filter(|(other, _)| is_alike(other)).count();
-        let fallback = matches!(waiting.purpose, Purpose::Change(_)).then_some(Pool::Revocations);
+        let fallback = match waiting.purpose {
+            Purpose::Add(_) => None,
+            Purpose::Change(_) => Some(Pool::Revocations),
+            _ => Some(Pool::Logins),
+        };
         let size_bytes = JOB_BYTES + waiting.name.capacity();
         let charge =
             cx.charge_call(payer.unwrap_or(&Identity::Anonymous), size_bytes, |_| fallback);

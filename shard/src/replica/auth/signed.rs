@@ -21,10 +21,12 @@ use api::keyspace::HostedId;
 use api::{Charge, MemoryBudget, Reject, Response, tree_entry_bytes};
 use engine::page::map::PageMap;
 
-use super::access::is_current_password;
+use super::access::{Identity, is_current_password};
+use super::tokens::must_evict;
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::effect::TokenJob;
 use crate::input::TokenOutcome;
+use crate::memory::Pool;
 use crate::replica::context::Context;
 
 /// Maximum number of cached valid tokens. An evicted token is verified again when it is used.
@@ -118,7 +120,7 @@ impl SignedTokens {
         }
         // The cache, the job and the waiter each have a copy.
         let size_bytes = ENTRY_BYTES + 3 * token.len();
-        self.evict(size_bytes, now_us);
+        self.evict_invalid(size_bytes, now_us);
         let charge = self.unchecked_memory.try_charge(size_bytes);
         let Some(charge) = charge.filter(|_| self.waiting.len() < JOBS_MAX) else {
             return Signed::Busy;
@@ -134,16 +136,18 @@ impl SignedTokens {
         Signed::Verifying
     }
 
-    /// Evicts invalid tokens first, then expired ones, and valid ones only if the cache is still
-    /// full.
-    fn evict(&mut self, size_bytes: usize, now_us: u64) {
+    fn evict_invalid(&mut self, size_bytes: usize, now_us: u64) {
         let is_short = 0 < self.invalid_count && !self.unchecked_memory.fits(size_bytes);
         if INVALID_TOKENS_MAX <= self.invalid_count || is_short {
             self.expire(now_us);
         }
-        let is_full = |it: &SignedTokens| TOKENS_MAX <= it.by_text.len() || !it.memory.fits(0);
+    }
+
+    /// Evicts the expired tokens from a full cache, and then all if it is still full.
+    fn evict_valid(&mut self, size_bytes: usize, now_us: u64) {
         for until_us in [now_us, u64::MAX] {
-            if is_full(self) {
+            let count = self.by_text.len();
+            if TOKENS_MAX <= count || must_evict(&self.memory, count, size_bytes) {
                 self.expire(until_us);
             }
         }
@@ -196,7 +200,9 @@ impl SignedTokens {
         let state = match outcome {
             TokenOutcome::Valid { user, revision, group, valid_for_us } if group == own => {
                 let expires_us = now_us.saturating_add(valid_for_us);
-                let charge = self.memory.charge(ENTRY_BYTES + token.len() + user.len());
+                let size_bytes = ENTRY_BYTES + token.len() + user.len();
+                self.evict_valid(size_bytes, now_us);
+                let charge = self.memory.charge(size_bytes);
                 State::Valid { user: user.into(), revision, expires_us, _charge: charge }
             }
             TokenOutcome::Valid { .. } | TokenOutcome::Invalid => {
@@ -222,7 +228,9 @@ impl SignedTokens {
         if !is_current_password(cx.rules(), &name, password_hash) {
             return cx.respond(origin, Outcome::Refused(Reject::AuthFailed));
         }
-        let charge = self.unchecked_memory.try_charge(ENTRY_BYTES + 2 * name.len());
+        let charge = cx.charge_call(&Identity::Anonymous, ENTRY_BYTES + 2 * name.len(), |_| {
+            Some(Pool::Logins)
+        });
         let Some(charge) = charge.filter(|_| self.waiting.len() < JOBS_MAX) else {
             return cx.fail(origin, Unavailable::TooManyRequests);
         };

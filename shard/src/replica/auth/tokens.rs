@@ -16,6 +16,13 @@ use engine::auth::Auth;
 
 /// Maximum number of tokens. Beyond it, or beyond their budget, the tokens that expire first are evicted.
 const TOKENS_MAX: usize = 64 << 10;
+/// A shard keeps this much even if the keyspace's other shards have used up the budget.
+const KEPT_BYTES_MIN: usize = 64 << 10;
+
+/// Whether a table of `count` tokens lacks the memory for another of `size_bytes`.
+pub(super) fn must_evict(memory: &MemoryBudget, count: usize, size_bytes: usize) -> bool {
+    KEPT_BYTES_MIN < count * size_bytes && !memory.fits(size_bytes)
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Tokens {
@@ -67,8 +74,8 @@ impl Tokens {
         assert!(now_us <= expires_us);
         let texts = [text.capacity(), user.0.len(), user.1.len()].map(allocated_bytes);
         let size_bytes = tree_entry_bytes::<(String, Token)>() + texts.iter().sum::<usize>();
-        let is_short = !self.by_text.is_empty() && !self.memory.fits(size_bytes);
-        if TOKENS_MAX <= self.by_text.len() || is_short {
+        let count = self.by_text.len();
+        if TOKENS_MAX <= count || must_evict(&self.memory, count, size_bytes) {
             // The half that expires first goes. Their clients log in again.
             let mut ends: Vec<u64> = self.by_text.values().map(|token| token.expires_us).collect();
             ends.sort_unstable();

@@ -30,7 +30,7 @@ use super::auth::access::{Identity, may_refuse};
 use super::context::Context;
 use super::write::forward::{ForwardedRequest, call_of, leader_request_of};
 use super::write::propose::Proposals;
-use crate::call::{Call, Consistency, Origin, Outcome, Unavailable};
+use crate::call::{Call, Consistency, Credentials, Origin, Outcome, Unavailable};
 use crate::limits::{READS_LOCAL_RESERVED, READS_MAX};
 use crate::memory::Pool;
 use crate::metrics::Scalar;
@@ -242,13 +242,13 @@ fn charge_read<M: PageMap>(
     call: &Call,
     identity: &Identity,
 ) -> Option<Charge> {
-    let (payer, fallback) = match call {
-        // A probe acts as the member, but any client can send one.
-        Call::Health { .. } => (&Identity::Anonymous, Some(Pool::Upkeep)),
-        Call::LeaseKeepAlive { .. } => (identity, Some(Pool::Upkeep)),
-        _ => (identity, None),
-    };
-    cx.charge_call(payer, size_of::<Read>() + call.heap_bytes(), |_| fallback)
+    // A probe acts as the member, but any client can send one.
+    let payer = if matches!(call, Call::Health { .. }) { &Identity::Anonymous } else { identity };
+    cx.charge_call(payer, size_of::<Read>() + call.heap_bytes(), |_| match call {
+        _ if call.properties().credentials == Credentials::Ignored => Some(Pool::Logins),
+        Call::LeaseKeepAlive { .. } => Some(Pool::Upkeep),
+        _ => (call.properties().read == Some(Consistency::Serializable)).then_some(Pool::Upkeep),
+    })
 }
 
 /// Whether a request for the leader is forwarded without a round. If it may be refused, a follower

@@ -9,6 +9,7 @@ use engine::command::{self, Operation};
 use engine::page::map::PageMap;
 
 use super::pending::PENDING_BYTES;
+use crate::call::{LOCK_RELEASE_BIT, Origin};
 use crate::memory::Pool;
 use crate::replica::auth::access::{Identity, is_root};
 use crate::replica::context::Context;
@@ -28,6 +29,7 @@ pub(super) fn adds_account(operation: Option<Operation>) -> bool {
 pub(super) fn charge<M: PageMap>(
     cx: &mut Context<M>,
     (entry, operation): (&[u8], Option<Operation>),
+    origin: Origin,
     identity: &Identity,
 ) -> Option<Charge> {
     let size_bytes = PENDING_BYTES + entry.len();
@@ -40,16 +42,26 @@ pub(super) fn charge<M: PageMap>(
         // The records of the commands in progress must fit too.
         return cx.memory.try_charge(Pool::Records, size_bytes);
     }
-    cx.charge_call(identity, size_bytes, |cx| match operation? {
-        Operation::LeaseRevoke => Some(Pool::Upkeep),
-        Operation::AuthEnable
-        | Operation::AuthUserDelete
-        | Operation::AuthUserChangePassword
-        | Operation::AuthUserRevokeRole
-        | Operation::AuthRoleDelete
-        | Operation::AuthRoleRevokePermission => is_root(cx, identity).then_some(Pool::Revocations),
-        _ => None,
+    cx.charge_call(identity, size_bytes, |cx| {
+        if operation == Some(Operation::LeaseRevoke) || origin.stream & LOCK_RELEASE_BIT != 0 {
+            return Some(Pool::Upkeep);
+        }
+        (revokes_access(operation) && is_root(cx, identity)).then_some(Pool::Revocations)
     })
+}
+
+pub(super) fn revokes_access(operation: Option<Operation>) -> bool {
+    matches!(
+        operation,
+        Some(
+            Operation::AuthEnable
+                | Operation::AuthUserDelete
+                | Operation::AuthUserChangePassword
+                | Operation::AuthUserRevokeRole
+                | Operation::AuthRoleDelete
+                | Operation::AuthRoleRevokePermission
+        )
+    )
 }
 
 fn raises_alarm(command: &Command<'_>) -> bool {

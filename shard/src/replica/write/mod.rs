@@ -59,7 +59,7 @@ impl Writes {
         identity: &Identity,
     ) {
         // A stopping member still accepts it: the sessions stop sending a moment later.
-        if !self.proposals.has_capacity(cx) {
+        if !self.proposals.has_capacity(cx, &command) {
             return cx.fail(origin, Unavailable::TooManyRequests);
         }
         let command = match with_caller(cx, command, identity) {
@@ -82,7 +82,7 @@ impl Writes {
         {
             return self.quota.refuse(cx, &mut self.proposals, origin);
         }
-        let Some(charge) = cost::charge(cx, (&command, operation), identity) else {
+        let Some(charge) = cost::charge(cx, (&command, operation), origin, identity) else {
             return cx.fail(origin, Unavailable::TooManyRequests);
         };
         let waiter = Waiter::Call { origin, class };

@@ -8,7 +8,7 @@
 //! - Each proposal completes exactly once: when its entry is applied, when it is known that the
 //!   entry will never be applied, or at its deadline.
 //! - A client's proposal is accepted only while fewer than `PROPOSALS_PENDING_MAX` proposals are
-//!   incomplete.
+//!   incomplete, unless it revokes access.
 
 use std::collections::VecDeque;
 

@@ -20,6 +20,7 @@ use engine::page::map::PageMap;
 use raft::{EntryKind, ProposeError};
 
 use super::add_gate::{self, AddGate, NotInLog, Proposer};
+use super::cost::revokes_access;
 use super::forward::Forwarding;
 use super::pending::{PendingProposals, Waiter};
 use crate::call::{MemberChangeKind, ProposalClass, Unavailable};
@@ -75,8 +76,9 @@ impl Proposals {
 
     /// Whether another client's proposal may be accepted.
     #[inline]
-    pub fn has_capacity<M>(&self, cx: &Context<M>) -> bool {
-        self.pending.has_capacity() && !cx.is_wal_full
+    pub fn has_capacity<M>(&self, cx: &Context<M>, entry: &[u8]) -> bool {
+        (self.pending.has_capacity() || revokes_access(command::operation(entry)))
+            && !cx.is_wal_full
     }
 
     /// Proposes an encoded command. Only a client's command is refused for lack of capacity,
@@ -88,7 +90,7 @@ impl Proposals {
         waiter: Waiter,
         charge: Charge,
     ) -> Result<(), Unavailable> {
-        if matches!(waiter, Waiter::Call { .. }) && !self.has_capacity(cx) {
+        if matches!(waiter, Waiter::Call { .. }) && !self.has_capacity(cx, &command) {
             return Err(Unavailable::TooManyRequests);
         }
         self.propose(cx, command, waiter, charge)

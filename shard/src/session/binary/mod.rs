@@ -30,6 +30,7 @@ use api::wire::{FeedOutcome, ServerIdentity, ServerLimits, WireResponseHeader, W
 use api::{EventList, Reject, status, tree_entry_bytes};
 use handler::{Calls, Handler};
 use in_flight::{InFlight, Kind};
+use net::http1::REQUEST_MS_MAX;
 use selection::Selection;
 use watch::{Backlog, Watch};
 
@@ -46,7 +47,7 @@ use crate::call::{
 use crate::input::ConnectionId;
 use crate::metrics::Scalar;
 
-/// A larger request needs a reservation. This is also the most that the driver delivers at once.
+/// A larger request needs a reservation.
 const UNRESERVED_BYTES_MAX: usize = 64 << 10;
 /// A watch here and in the outbox, and the smallest queue for its backlog.
 const WATCH_BYTES: usize = tree_entry_bytes::<(u64, Watch, [u64; 3])>() + size_of::<Backlog>();
@@ -59,6 +60,8 @@ pub(super) struct BinarySession {
     is_input_paused: bool,
     /// The rest of a large request is not read until it has a reservation.
     pub awaits_memory: bool,
+    /// When the current reservation was made.
+    reserved_us: u64,
 }
 
 impl BinarySession {
@@ -79,7 +82,13 @@ impl BinarySession {
         session.outbox().hold_input(selection.is_waiting());
         let (in_flight, watches) = (InFlight::default(), BTreeMap::new());
         let calls = Calls { selection, in_flight, watches, backlogged: BTreeSet::new() };
-        BinarySession { session, calls, is_input_paused: false, awaits_memory: false }
+        BinarySession {
+            session,
+            calls,
+            is_input_paused: false,
+            awaits_memory: false,
+            reserved_us: 0,
+        }
     }
 
     pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) {
@@ -112,6 +121,9 @@ impl BinarySession {
         let frame_bytes = self.session.incomplete_frame_bytes().map_or(0, |(size, _)| size);
         let wanted_bytes =
             if UNRESERVED_BYTES_MAX < frame_bytes { frame_bytes + UNRESERVED_BYTES_MAX } else { 0 };
+        if meter.input.size_bytes() == 0 {
+            self.reserved_us = context.now_us;
+        }
         self.awaits_memory = !meter.input.try_resize(wanted_bytes);
         let reserved_bytes = meter.input.size_bytes();
         let suitable = reserved_bytes..=reserved_bytes + 4 * UNRESERVED_BYTES_MAX;
@@ -127,6 +139,14 @@ impl BinarySession {
             + selection.heap_bytes()
             + in_flight.heap_bytes()
             + watches.len() * WATCH_BYTES
+    }
+
+    /// Whether a request has held its reservation for too long, while others may need it.
+    pub fn is_overdue(&self, meter: &Meter, now_us: u64) -> bool {
+        let size_bytes = meter.input.size_bytes();
+        0 < size_bytes
+            && self.reserved_us + 1_000 * REQUEST_MS_MAX <= now_us
+            && meter.input.budget().is_low()
     }
 
     /// Splits the session into the protocol state and the handler for its requests.

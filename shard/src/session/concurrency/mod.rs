@@ -29,9 +29,9 @@ use parts::{
 use super::errors::error_status;
 use super::route::Route;
 use super::{Context, admission};
-use crate::call::{Call, Claim, Outcome, WatchCreate, WatchNoticeKind};
+use crate::call::{Call, Claim, LOCK_RELEASE_BIT, Outcome, WatchCreate, WatchNoticeKind};
 use crate::input::ConnectionId;
-use crate::memory::Pool;
+use crate::memory::{Pool, SMALL_CALL_BYTES_MAX};
 
 /// The TTL of the lease that the server grants when the request has none, as in etcd. It is never
 /// renewed.
@@ -135,12 +135,13 @@ impl Recipe {
         if let Err(status) = checked {
             return RecipeOutput::Failure(status);
         }
-        let Some(charge) =
-            context.memory.unchecked_calls(route.group()).try_charge(self.size_bytes())
-        else {
+        // The connection's own charge bounds the number of small ones.
+        let (budget, size_bytes) =
+            (context.memory.unchecked_calls(route.group()), self.size_bytes());
+        if SMALL_CALL_BYTES_MAX < size_bytes && !budget.fits(size_bytes) {
             return RecipeOutput::Failure(with_unknown_code(status::TOO_MANY_REQUESTS));
-        };
-        self.charge = charge;
+        }
+        self.charge = budget.charge(size_bytes);
         match self.goal {
             Goal::Lock | Goal::Campaign | Goal::Proclaim if self.lease == 0 => {
                 let call = admission::lease_grant(context, 0, OWN_LEASE_TTL_S);
@@ -381,7 +382,7 @@ impl Recipe {
             let call =
                 self.change_own(false, context).expect("the key passed validation when it was put");
             // A read may still be outstanding, and the audit log must not take its response for this one.
-            let request_id = (self.connection, self.stream | 1 << 63);
+            let request_id = (self.connection, self.stream | LOCK_RELEASE_BIT);
             context.send_as(self.route, request_id, &self.claim, call);
         }
     }

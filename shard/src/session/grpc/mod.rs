@@ -108,6 +108,12 @@ impl GrpcSession {
         let now_ms = context.now_us / 1_000;
         let GrpcSession { connection: http2, client, streams, plain } = self;
         http2.tick(now_ms, &mut Handler { connection, client, streams, plain, meter, context });
+        if meter.state.budget().is_low()
+            && self.streams.iter().next().is_none()
+            && self.connection.free_idle_slots()
+        {
+            self.streams = Streams::default();
+        }
         self.plain.tick(self.connection.transmit(), context);
         for id in ids_where(&self.streams, |stream| stream.is_late(context.now_us)) {
             self.end_stream(connection, id, &DEADLINE_EXCEEDED, context);
@@ -158,6 +164,17 @@ impl GrpcSession {
     pub fn unreserved_bytes(&self, meter: &mut Meter) -> usize {
         meter.window.resize(self.connection.window_reserved_bytes());
         size_of::<GrpcSession>() + self.connection.unreserved_bytes()
+    }
+
+    #[inline]
+    pub fn awaits_memory(&self) -> bool {
+        self.connection.awaits_grant()
+    }
+
+    /// Tries again to reserve memory for the large messages that wait.
+    pub fn reserve(&mut self, connection: ConnectionId, meter: &mut Meter, context: &mut Context) {
+        let GrpcSession { connection: http2, client, streams, plain } = self;
+        http2.request_grants(&mut Handler { connection, client, streams, plain, meter, context });
     }
 
     /// Ends a stream from the server's side.

@@ -78,8 +78,11 @@ impl HttpSession {
         {
             meter.on_named(route.group(), &context.memory);
         }
-        if !meter.input.try_resize(self.http.held_size_bytes().saturating_sub(UNRESERVED_BYTES_MAX))
-        {
+        // A request that has begun gets its response. Backpressure bounds the input behind it.
+        let is_refusable =
+            !self.http.is_finished() && (self.pending.is_none() || self.http.is_upgraded());
+        let wanted_bytes = self.http.held_size_bytes().saturating_sub(UNRESERVED_BYTES_MAX);
+        if !meter.input.try_resize(wanted_bytes) && is_refusable {
             self.http.refuse(503);
             self.on_closed(context);
             meter.input.resize(0);
@@ -88,7 +91,7 @@ impl HttpSession {
             Some(Pending::Gateway(call)) => call.size_bytes(),
             _ => 0,
         };
-        let input_bytes = self.http.held_size_bytes().min(UNRESERVED_BYTES_MAX);
+        let input_bytes = self.http.held_size_bytes() - meter.input.size_bytes();
         size_of::<HttpSession>() + self.http.overhead_bytes() + input_bytes + call_bytes
     }
 
