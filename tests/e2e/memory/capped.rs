@@ -96,12 +96,17 @@ impl Capped {
     }
 
     fn status_bytes(&self, name: &str) -> usize {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.member.process_id()));
-        let status = status.unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix(name));
-        let kib = line.expect("the member is running").trim().trim_end_matches(" kB");
-        kib.parse::<usize>().unwrap() << 10
+        status_bytes(&self.member, name)
     }
+}
+
+/// A size from the kernel's status of the member's process.
+pub fn status_bytes(member: &Member, name: &str) -> usize {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", member.process_id()));
+    let status = status.unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix(name));
+    let kib = line.expect("the member is running").trim().trim_end_matches(" kB");
+    kib.parse::<usize>().unwrap() << 10
 }
 
 /// Has glibc return large buffers to the kernel when they are freed, so that resident memory shows what

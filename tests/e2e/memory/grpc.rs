@@ -10,7 +10,11 @@ use prost::Message;
 
 /// One connection.
 #[derive(Clone)]
-pub struct Grpc(SendRequest<Bytes>);
+pub struct Grpc {
+    sender: SendRequest<Bytes>,
+    /// Sent with every call.
+    pub metadata: Vec<(&'static str, String)>,
+}
 
 /// One call.
 pub struct Call {
@@ -29,14 +33,15 @@ impl Grpc {
         builder.initial_connection_window_size(1 << 30).initial_window_size(128 << 10);
         let (sender, connection) = builder.handshake(socket).await.unwrap();
         tokio::spawn(connection);
-        Grpc(sender)
+        Grpc { sender, metadata: Vec::new() }
     }
 
     /// Sends the only request of a call to a method such as `KV/Range`.
     pub async fn send(&self, method: &str, request: &impl Message) -> Call {
         let head = http::Request::post(format!("http://member/etcdserverpb.{method}"));
         let head = head.header("content-type", "application/grpc").header("te", "trailers");
-        let mut sender = self.0.clone().ready().await.unwrap();
+        let head = self.metadata.iter().fold(head, |head, (name, value)| head.header(*name, value));
+        let mut sender = self.sender.clone().ready().await.unwrap();
         let (head, mut requests) = sender.send_request(head.body(()).unwrap(), false).unwrap();
         let mut message = vec![0];
         message.put_u32(request.encoded_len().try_into().unwrap());
@@ -47,10 +52,16 @@ impl Grpc {
 
     /// Opens a stream with one watch, and waits until the watch is created.
     pub async fn watch(&self, create: WatchCreateRequest) -> Call {
+        self.try_watch(create).await.unwrap()
+    }
+
+    /// Like [`Grpc::watch`], but returns the reason if the watch is refused.
+    pub async fn try_watch(&self, create: WatchCreateRequest) -> Result<Call, String> {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let mut call = self.send("Watch/Watch", &request).await;
-        assert!(call.next::<WatchResponse>().await.unwrap().created);
-        call
+        let response: WatchResponse = call.next().await?;
+        assert!(response.created);
+        if response.canceled { Err(response.cancel_reason) } else { Ok(call) }
     }
 }
 
@@ -70,7 +81,6 @@ impl Call {
     /// The next message, or why there is none.
     pub async fn next<M: Message + Default>(&mut self) -> Result<M, String> {
         self.begun().await?;
-        let body = self.body.as_mut().unwrap();
         loop {
             if let Some(mut prefix) = self.received.get(1..5)
                 && let size = prefix.get_u32() as usize
@@ -79,10 +89,17 @@ impl Call {
                 let message = self.received.split_to(5 + size).freeze().slice(5..);
                 return Ok(M::decode(message).unwrap());
             }
-            let data = body.data().await.ok_or("the stream ended")?;
-            let data = data.map_err(|error| error.to_string())?;
-            body.flow_control().release_capacity(data.len()).map_err(|error| error.to_string())?;
-            self.received.extend_from_slice(&data);
+            self.receive().await?;
         }
+    }
+
+    /// Reads one frame of a response that has begun.
+    pub async fn receive(&mut self) -> Result<(), String> {
+        let body = self.body.as_mut().unwrap();
+        let data = body.data().await.ok_or("the stream ended")?;
+        let data = data.map_err(|error| error.to_string())?;
+        body.flow_control().release_capacity(data.len()).map_err(|error| error.to_string())?;
+        self.received.extend_from_slice(&data);
+        Ok(())
     }
 }

@@ -3,17 +3,22 @@
 //! Most tests start a real member with a kernel limit on its heap and a small budget for the memory
 //! that all responses share (`--response-memory-bytes`). They request many times more data
 //! than that budget, and check the responses and the member's peak resident memory.
-//! `large_store` tests the budget for the store's pages instead.
+//! `large_store` tests the budget for the store's pages instead. `flood`, `tenants` and `accounts` test
+//! the whole budget (`--memory-budget-bytes`) and how keyspaces share it.
 
 #![allow(clippy::unwrap_used)]
 
+mod accounts;
 mod capped;
 mod cgroup;
 mod documented;
+mod flood;
 mod gateway;
 mod grpc;
+mod host;
 mod large_store;
 mod reads;
+mod tenants;
 mod watches;
 mod writes;
 

@@ -1,0 +1,200 @@
+//! A test fixture that starts a member with a small memory budget and several keyspaces, and compares
+//! its heap with the memory that it counts.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::{Value, json};
+use tests::process::{Cluster, IoDriver, Member, Program, corestone_binary};
+
+use crate::capped::status_bytes;
+use crate::grpc::Grpc;
+use crate::{MIB, TIMEOUT};
+
+/// The member's `--memory-budget-bytes`.
+const BUDGET_BYTES: usize = 192 * MIB;
+/// A larger heap fails a test.
+pub const HEAP_BYTES_MAX: usize = BUDGET_BYTES * 6 / 5;
+/// The heap at which a flood stops in any case, to spare the machine.
+pub const HEAP_BYTES_STOP: usize = BUDGET_BYTES * 3 / 2;
+/// The password of every user.
+pub const PASSWORD: &str = "secret";
+
+/// The kinds of `corestone_memory_used_bytes` that the kernel holds.
+const NOT_HEAP: [&str; 3] = ["resident_pages", "kernel", "checkpoint"];
+
+/// A cluster whose first member is tested.
+pub struct Host {
+    pub cluster: Cluster,
+}
+
+/// A client of one keyspace.
+pub struct Tenant {
+    address: String,
+    keyspace: String,
+    token: Option<String>,
+}
+
+impl Host {
+    /// Later flags override earlier ones, so `flags` can change the cores.
+    pub fn start(members: usize, flags: &[&str]) -> Host {
+        let budget = format!("--memory-budget-bytes={BUDGET_BYTES}");
+        let flags = [&[&budget, "--cores=1", "--pin=false", "--bcrypt-cost=4"], flags].concat();
+        let mut cluster = Cluster::unstarted(&Program::Corestone(IoDriver::Auto), members, &flags);
+        cluster.use_tmpfs();
+        cluster.bootstrap().unwrap();
+        Host { cluster }
+    }
+
+    pub fn member(&self) -> &Member {
+        &self.cluster.members()[0]
+    }
+
+    /// Host and port of gRPC and the gateway.
+    pub fn address(&self) -> String {
+        self.member().client_url().replace("http://", "")
+    }
+
+    pub fn create(&self, keyspace: &str, flags: &[&str]) -> Tenant {
+        let (host, port) = self.member().binary_address();
+        let mut command = Command::new(corestone_binary());
+        command.args(["ctl", &format!("--endpoints={host}:{port}"), "--command-timeout=60s"]);
+        let output = command.args(["keyspace", "create", keyspace]).args(flags).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        self.tenant(keyspace)
+    }
+
+    pub fn tenant(&self, keyspace: &str) -> Tenant {
+        Tenant { address: self.address(), keyspace: keyspace.to_owned(), token: None }
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        status_bytes(self.member(), "RssAnon:")
+    }
+
+    /// The CPU time that the member has used.
+    pub fn cpu_time(&self) -> Duration {
+        let stat =
+            std::fs::read_to_string(format!("/proc/{}/stat", self.member().process_id())).unwrap();
+        let user_and_system = stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(2);
+        let ticks: u64 = user_and_system.map(|ticks| ticks.parse::<u64>().unwrap()).sum();
+        Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second())
+    }
+
+    #[track_caller]
+    pub fn assert_within_budget(&self) {
+        let heap_bytes = self.heap_bytes();
+        assert!(heap_bytes <= HEAP_BYTES_MAX, "the heap has {} MiB", heap_bytes / MIB);
+    }
+
+    /// The bytes of heap that the member counts, by kind.
+    pub fn counted(&self) -> BTreeMap<String, i64> {
+        let metrics = exchange(&self.address(), "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+        let mut counted = BTreeMap::new();
+        for line in metrics.lines().filter(|line| line.starts_with("corestone_memory_used_bytes")) {
+            let kind = line.split_once("kind=\"").unwrap().1.split_once('"').unwrap().0;
+            let size_bytes: f64 = line.rsplit_once(' ').unwrap().1.parse().unwrap();
+            if !NOT_HEAP.contains(&kind) {
+                *counted.entry(kind.to_owned()).or_default() += size_bytes as i64;
+            }
+        }
+        counted
+    }
+
+    /// Like [`Host::counted`], but waits until a new member has taken its first sample.
+    pub fn counted_at_start(&self) -> BTreeMap<String, i64> {
+        let sampled = || Some(self.counted()).filter(|counted| 0 < counted["base"]);
+        poll(TIMEOUT, || sampled().ok_or("the member counts no memory")).unwrap()
+    }
+}
+
+impl Tenant {
+    /// Calls a route of the gateway, such as `kv/put`.
+    pub fn call(&self, route: &str, body: Value) -> Result<Value, String> {
+        let response = exchange(&self.address, &self.request(route, &body))?;
+        Ok(serde_json::from_str(&response).unwrap())
+    }
+
+    /// The text of a call of the gateway.
+    pub fn request(&self, route: &str, body: &Value) -> String {
+        let (keyspace, body) = (&self.keyspace, body.to_string());
+        let token = self.token.as_ref().map(|token| format!("Authorization: {token}\r\n"));
+        let (token, size) = (token.unwrap_or_default(), body.len());
+        let head = format!("POST /v3/{route} HTTP/1.0\r\ncorestone-keyspace: {keyspace}\r\n");
+        format!("{head}{token}Content-Length: {size}\r\n\r\n{body}")
+    }
+
+    pub fn put(&self, key: &str, size_bytes: usize) -> Result<Value, String> {
+        self.call("kv/put", json!({"key": base64(key), "value": "dnZ2".repeat(size_bytes / 3)}))
+    }
+
+    /// Adds a user who has one role.
+    pub fn add_user(&self, name: &str, role: &str) {
+        self.call("auth/user/add", json!({"name": name, "password": PASSWORD})).unwrap();
+        self.call("auth/user/grant", json!({"user": name, "role": role})).unwrap();
+    }
+
+    /// Turns authentication on, and logs in as `root`.
+    pub fn protect(&self) -> Tenant {
+        self.add_user("root", "root");
+        self.call("auth/enable", json!({})).unwrap();
+        self.log_in("root", PASSWORD).unwrap()
+    }
+
+    pub fn log_in(&self, name: &str, password: &str) -> Result<Tenant, String> {
+        let (address, keyspace) = (self.address.clone(), self.keyspace.clone());
+        let tenant = Tenant { address, keyspace, token: None };
+        let login =
+            tenant.call("auth/authenticate", json!({"name": name, "password": password}))?;
+        Ok(Tenant { token: login["token"].as_str().map(str::to_owned), ..tenant })
+    }
+
+    /// A new gRPC connection with this client's keyspace and token.
+    pub async fn grpc(&self) -> Grpc {
+        let mut grpc = Grpc::connect(&self.address).await;
+        grpc.metadata.push(("corestone-keyspace", self.keyspace.clone()));
+        grpc.metadata.extend(self.token.clone().map(|token| ("token", token)));
+        grpc
+    }
+}
+
+/// Sends an HTTP/1.0 request, and returns the body of a successful response.
+fn exchange(address: &str, request: &str) -> Result<String, String> {
+    let mut socket = TcpStream::connect(address).map_err(|error| error.to_string())?;
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.set_write_timeout(Some(TIMEOUT)).unwrap();
+    let mut response = String::new();
+    let outcome = socket.write_all(request.as_bytes()).and(socket.read_to_string(&mut response));
+    match response.split_once("\r\n\r\n") {
+        Some((head, body)) if head.contains(" 200 ") => Ok(body.to_owned()),
+        Some((head, body)) => Err(format!("{head:.12} {body:.300}")),
+        None => Err(format!("no response: {outcome:?}")),
+    }
+}
+
+pub fn base64(text: &str) -> String {
+    BASE64_STANDARD.encode(text)
+}
+
+/// A text of `size_bytes`, and at least 8, that differs for each number. It is also valid base64 if
+/// its size is a multiple of 4.
+pub fn numbered(number: usize, size_bytes: usize) -> String {
+    format!("{number:08}") + &"x".repeat(size_bytes.saturating_sub(8))
+}
+
+/// Repeats `check` until it succeeds or the time is over, and returns its last result.
+pub fn poll<T, E>(timeout: Duration, mut check: impl FnMut() -> Result<T, E>) -> Result<T, E> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let is_last = deadline <= Instant::now();
+        let result = check();
+        if result.is_ok() || is_last {
+            return result;
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
