@@ -19,6 +19,7 @@ mod import;
 mod large_values;
 mod lifecycle;
 mod load;
+mod misdirected;
 mod normalize;
 mod restored;
 mod script;
@@ -187,6 +188,11 @@ fn a_backup_is_restored_onto_a_mount_point() {
 #[test]
 fn a_tls_server_name_chooses_a_keyspace() {
     server_names::check(&portable());
+}
+
+#[test]
+fn a_connection_for_one_keyspace_refuses_the_host_of_another() {
+    block_on(misdirected::check(&portable()));
 }
 
 #[test]
