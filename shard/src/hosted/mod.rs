@@ -17,6 +17,7 @@ mod group;
 mod held;
 mod log_gate;
 mod running;
+mod settings;
 mod stopped;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +38,7 @@ use net::etcd::proto::corestonepb::group_summary::State;
 use net::peer::{HostedMessage, PeerMessage};
 use running::Running;
 use serde_json::json;
+use settings::follow_catalog;
 use stopped::{Stage, Stopped, StoppedGroup};
 
 use crate::call::{Call, CallResponse, Message, Origin, REMOTE_CORE, Unavailable};
@@ -255,18 +257,6 @@ impl<M: PageMap> HostedGroups<M> {
             self.accounts.on_members(&catalog.members, self.config.member_id);
         }
         self.is_report_due = !catalog.keyspaces.is_empty();
-    }
-
-    /// Gives the running groups the quota and the retention that the catalog has for them.
-    fn update_settings(&mut self) {
-        for (id, hosted) in &self.listed {
-            let running = self.running.get(id.key());
-            if running.is_some_and(|it| it.hosted.keyspace.options != hosted.keyspace.options) {
-                let group = self.running.for_input(id.slot(), self.now_us).expect("it is running");
-                group.hosted = hosted.clone();
-                group.replica.on_settings(self.config.for_hosted(hosted.clone(), &[]));
-            }
-        }
     }
 
     /// Whether a group that belongs on this core has been dropped.
@@ -710,9 +700,4 @@ impl<M: PageMap> HostedGroups<M> {
     pub fn is_idle(&self) -> bool {
         self.running.iter().all(|group| group.replica.is_idle())
     }
-}
-
-fn follow_catalog<M: PageMap>(replica: &mut Replica<M>, catalog: &Catalog) {
-    replica.on_default_changed(catalog.is_removed, catalog.cluster_version);
-    replica.on_default_auth(catalog.is_auth_enabled);
 }
