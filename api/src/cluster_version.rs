@@ -27,11 +27,14 @@ pub enum ClusterVersion {
     V5 = 5,
     /// Adds changes to a keyspace's quota and retention.
     V6 = 6,
+    /// Adds keyspaces' policies and root resets, and keeps the cluster's password hash out of new
+    /// keyspaces.
+    V7 = 7,
 }
 
 impl ClusterVersion {
     /// The highest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V6;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V7;
 
     /// The version with this number, if this release supports it.
     pub fn from_number(number: u16) -> Option<ClusterVersion> {
@@ -47,7 +50,8 @@ impl ClusterVersion {
             ClusterVersion::V3 => Some(ClusterVersion::V4),
             ClusterVersion::V4 => Some(ClusterVersion::V5),
             ClusterVersion::V5 => Some(ClusterVersion::V6),
-            ClusterVersion::V6 => None,
+            ClusterVersion::V6 => Some(ClusterVersion::V7),
+            ClusterVersion::V7 => None,
         }
     }
 
@@ -90,6 +94,7 @@ impl Command<'_> {
             }
             Command::KeyspaceCreate { .. } | Command::KeyspaceDrop { .. } => ClusterVersion::V3,
             Command::KeyspaceUpdate { .. } => ClusterVersion::V6,
+            Command::KeyspaceConfigure(_) | Command::RootReset(_) => ClusterVersion::V7,
         }
     }
 }

@@ -197,8 +197,8 @@ pub struct KeyspaceRecord {
     pub first_slot: u16,
     /// The cluster's voters at its creation, in ascending order. They found its groups.
     pub initial_members: Vec<u64>,
-    /// Set if authentication was on at its creation: the password hash that its root user begins
-    /// with, which is empty for a user without a password.
+    /// Set if it inherited its root from a cluster with authentication on: the password hash that
+    /// the cluster's root had then, which is empty for a user without a password.
     pub root_password_hash: Option<String>,
 }
 

@@ -16,6 +16,7 @@ mod cluster_version;
 pub mod keyspace;
 mod memory;
 mod packed;
+pub mod policy;
 pub mod random;
 pub mod routing;
 pub mod status;
@@ -415,6 +416,10 @@ pub enum Command<'a> {
         name: &'a str,
         change: keyspace::SettingsChange,
     },
+    /// Changes a keyspace's policy, and creates or updates the keyspace. Since cluster version 7.
+    KeyspaceConfigure(Box<policy::Configuration>),
+    /// Gives root new credentials, and turns authentication on. Since cluster version 7.
+    RootReset(Box<policy::Root>),
     /// Ends the checkpoint interval after this entry. A member proposes it when it needs a
     /// checkpoint.
     Checkpoint,
@@ -510,6 +515,10 @@ pub enum Reject {
     NoPasswordUser,
     KeyspaceExists,
     KeyspaceNotFound,
+    /// The limits of a keyspace's users do not fit in its policy.
+    PolicyTooLarge,
+    /// The keyspace's policy requires authentication, which is or would be off.
+    AuthRequired,
     KeyspaceNameInvalid,
     /// A new keyspace has no shard, or more than `SHARDS_MAX`.
     ShardCountInvalid,

@@ -175,6 +175,16 @@ pub fn from_reject(reject: Reject) -> Status {
         Reject::NoPasswordUser => NO_PASSWORD_USER,
         Reject::KeyspaceExists => KEYSPACE_EXISTS,
         Reject::KeyspaceNotFound => KEYSPACE_NOT_FOUND,
+        Reject::PolicyTooLarge => Status::fixed(
+            Code::FailedPrecondition,
+            "corestone: too many users of the keyspace have limits of their own; set some to 0, and \
+             use --for-user '*' for the common ones",
+        ),
+        Reject::AuthRequired => Status::fixed(
+            Code::FailedPrecondition,
+            "corestone: the keyspace requires authentication, which is or would be off; its operator \
+             can give it a root with --root-password-file, or set --require-auth=false",
+        ),
         Reject::KeyspaceNameInvalid => KEYSPACE_NAME_INVALID,
         Reject::ShardCountInvalid => SHARD_COUNT_INVALID,
         Reject::RetentionInvalid => RETENTION_INVALID,

@@ -2,7 +2,8 @@
 //! keyspace's store has one.
 //!
 //! The whole list is held in memory, and every change is written through to the system tree (the
-//! B+tree that holds the store's metadata), with one record per keyspace.
+//! B+tree that holds the store's metadata), with one record per keyspace. A keyspace of any kind may also
+//! have a record with its policy.
 //!
 //! Invariants:
 //! - The list in memory equals the records in the system tree.
@@ -16,9 +17,11 @@ use std::sync::Arc;
 
 use api::Reject;
 use api::keyspace::{GROUPS_MAX, KeyspaceOptions, KeyspaceRecord, SettingsChange, is_valid_name};
+use api::policy::{Configuration, Policy, RecordChange};
 
 use crate::auth::{Auth, ROOT};
 use crate::command::keyspace::{decode_record, encode_record};
+use crate::command::policy::{decode_policy, encode_policy};
 use crate::mvcc::members;
 use crate::page::limits::VALUE_INLINE_BYTES_MAX;
 use crate::page::map::{PageError, PageMap};
@@ -27,10 +30,15 @@ use crate::tree::{EntryFlags, Tree};
 
 /// The first byte of a record's key. The keyspace's name follows.
 pub(crate) const KEYSPACE_PREFIX: u8 = b'N';
+/// The same for a policy.
+pub(crate) const POLICY_PREFIX: u8 = b'Q';
 
 /// The keyspaces, by name.
 #[derive(Debug, Default)]
-pub(crate) struct Catalog(BTreeMap<String, Arc<KeyspaceRecord>>);
+pub(crate) struct Catalog {
+    records: BTreeMap<String, Arc<KeyspaceRecord>>,
+    pub policies: BTreeMap<String, Arc<Policy>>,
+}
 
 impl Catalog {
     /// Reads all records.
@@ -42,34 +50,42 @@ impl Catalog {
             let Some(name) = cursor.key()?.strip_prefix(&[KEYSPACE_PREFIX]) else { break };
             let name = str::from_utf8(name).expect("the name was checked at the creation");
             let record = decode_record(name, cursor.value()).expect("the record was written here");
-            catalog.0.insert(name.to_owned(), Arc::new(record));
+            catalog.records.insert(name.to_owned(), Arc::new(record));
+            on_entry = cursor.next()?;
+        }
+        on_entry = cursor.seek_at_or_after(&[POLICY_PREFIX])?;
+        while on_entry {
+            let Some(name) = cursor.key()?.strip_prefix(&[POLICY_PREFIX]) else { break };
+            let name = str::from_utf8(name).expect("the name was checked with its entry");
+            let policy = decode_policy(cursor.value()).expect("the record was written here");
+            catalog.policies.insert(name.to_owned(), Arc::new(policy));
             on_entry = cursor.next()?;
         }
         Ok(catalog)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<KeyspaceRecord>> {
-        self.0.values()
+        self.records.values()
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&Arc<KeyspaceRecord>> {
-        self.0.get(name)
+        self.records.get(name)
     }
 
-    /// Adds a keyspace for the log entry at `created_index`.
+    /// Adds a keyspace for the log entry at `created_index`. It inherits the root of `auth`.
     pub(crate) fn create<M: PageMap>(
         &mut self,
         (store, system): (&mut Store<M>, &mut Tree),
         (name, options): (&str, KeyspaceOptions),
         created_index: u64,
-        auth: &Auth,
+        auth: Option<&Auth>,
     ) -> Result<Result<(), Reject>, PageError> {
         let first_slot = match self.place(name, &options) {
             Ok(slot) => slot,
             Err(reject) => return Ok(Err(reject)),
         };
         let voters = members::members(store, system)?.into_iter().filter(|it| !it.is_learner);
-        let root = auth.users().get(ROOT).filter(|_| auth.is_enabled());
+        let root = auth.filter(|auth| auth.is_enabled()).and_then(|auth| auth.users().get(ROOT));
         let record = KeyspaceRecord {
             name: name.to_owned(),
             options,
@@ -87,7 +103,7 @@ impl Catalog {
             return Ok(Err(Reject::NoSpace));
         }
         system.insert(store, &key_of(name), &value, EntryFlags::default())?;
-        self.0.insert(record.name.clone(), Arc::new(record));
+        self.records.insert(record.name.clone(), Arc::new(record));
         Ok(Ok(()))
     }
 
@@ -98,7 +114,9 @@ impl Catalog {
         name: &str,
         change: SettingsChange,
     ) -> Result<Result<(), Reject>, PageError> {
-        let Some(listed) = self.0.get_mut(name) else { return Ok(Err(Reject::KeyspaceNotFound)) };
+        let Some(listed) = self.records.get_mut(name) else {
+            return Ok(Err(Reject::KeyspaceNotFound));
+        };
         let mut record = KeyspaceRecord::clone(listed);
         record.options.quota_bytes = change.quota_bytes.unwrap_or(record.options.quota_bytes);
         record.options.retention = change.retention.unwrap_or(record.options.retention);
@@ -110,18 +128,83 @@ impl Catalog {
         Ok(Ok(()))
     }
 
+    /// Changes a keyspace's policy and its record, for the log entry at `index`.
+    pub(crate) fn configure<M: PageMap>(
+        &mut self,
+        (store, system): (&mut Store<M>, &mut Tree),
+        configuration: &Configuration,
+        index: u64,
+        auth: &Auth,
+    ) -> Result<Result<(), Reject>, PageError> {
+        let Configuration { name, record, policy: change } = configuration;
+        let mut policy = match record {
+            RecordChange::Create(_, root) => {
+                Policy { first_root: root.clone(), ..Policy::default() }
+            }
+            _ => self.policies.get(name).map(|it| Policy::clone(it)).unwrap_or_default(),
+        };
+        policy.change(change);
+        // The limits of users leave space for the keyspace's, so that those can always be set.
+        let largest = Policy { limits: policy.limits.map(|_| 1), ..policy.clone() };
+        if VALUE_INLINE_BYTES_MAX < encode_policy(&largest).len() {
+            return Ok(Err(Reject::PolicyTooLarge));
+        }
+        let outcome = match record {
+            RecordChange::Unlisted => Ok(()),
+            RecordChange::Update(change) => self.update((store, system), name, *change)?,
+            RecordChange::Create(options, None)
+                if policy.requires_auth && !auth.is_enabled() && !options.is_restored =>
+            {
+                Err(Reject::AuthRequired)
+            }
+            RecordChange::Create(options, root) => self.create(
+                (store, system),
+                (name, *options),
+                index,
+                root.is_none().then_some(auth),
+            )?,
+        };
+        if outcome.is_ok() {
+            system.insert(
+                store,
+                &policy_key_of(name),
+                &encode_policy(&policy),
+                EntryFlags::default(),
+            )?;
+            self.policies.insert(name.clone(), Arc::new(policy));
+        }
+        Ok(outcome)
+    }
+
+    /// Reads the pages that adding, changing or removing the keyspace `name` may read.
+    pub(crate) fn preflight<M: PageMap>(
+        &self,
+        store: &Store<M>,
+        system: &Tree,
+        name: &str,
+    ) -> Result<(), PageError> {
+        match self.policies.contains_key(name) {
+            true => preflight_with_policy(store, system, name),
+            false if is_valid_name(name) => system.preflight(store, &key_of(name)).map(drop),
+            false => Ok(()),
+        }
+    }
+
     /// Removes a keyspace, which frees its name and its slots.
     pub(crate) fn remove<M: PageMap>(
         &mut self,
         (store, system): (&mut Store<M>, &mut Tree),
         name: &str,
     ) -> Result<Result<(), Reject>, PageError> {
-        if !self.0.contains_key(name) {
+        if !self.records.contains_key(name) {
             return Ok(Err(Reject::KeyspaceNotFound));
         }
         let was_there = system.remove(store, &key_of(name))?;
         assert!(was_there, "the tree mirrors the list in memory");
-        self.0.remove(name);
+        self.records.remove(name);
+        if self.policies.remove(name).is_some() {
+            system.remove(store, &policy_key_of(name))?;
+        }
         Ok(Ok(()))
     }
 
@@ -131,7 +214,7 @@ impl Catalog {
             return Err(Reject::KeyspaceNameInvalid);
         }
         options.check()?;
-        if self.0.contains_key(name) {
+        if self.records.contains_key(name) {
             return Err(Reject::KeyspaceExists);
         }
         let mut taken: Vec<_> = self.iter().map(|it| (it.first_slot, it.options.shards)).collect();
@@ -150,16 +233,18 @@ impl Catalog {
     }
 }
 
-/// Reads the pages that adding, changing or removing the record of `name` may read.
-pub(crate) fn preflight<M: PageMap>(
+/// Reads the pages that changing both the record and the policy of `name` may read.
+pub(crate) fn preflight_with_policy<M: PageMap>(
     store: &Store<M>,
     system: &Tree,
     name: &str,
 ) -> Result<(), PageError> {
-    if !is_valid_name(name) {
-        return Ok(());
-    }
-    system.preflight(store, &key_of(name)).map(drop)
+    system.preflight_in_batch(store, &key_of(name))?;
+    system.preflight_in_batch(store, &policy_key_of(name))
+}
+
+fn policy_key_of(name: &str) -> Vec<u8> {
+    [&[POLICY_PREFIX], name.as_bytes()].concat()
 }
 
 fn key_of(name: &str) -> Vec<u8> {

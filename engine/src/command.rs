@@ -19,6 +19,7 @@ pub mod import;
 pub(crate) mod keyspace;
 mod kind;
 mod operation;
+pub(crate) mod policy;
 mod reader;
 pub mod standby;
 

@@ -110,6 +110,21 @@ fn samples() -> Vec<Command<'static>> {
             },
         },
         Command::KeyspaceDrop { name: "events" },
+        Command::KeyspaceConfigure(Box::new(api::policy::Configuration {
+            name: "events".to_owned(),
+            record: api::policy::RecordChange::Create(Default::default(), None),
+            policy: api::policy::PolicyChange {
+                user: "ann".to_owned(),
+                limits: [Some(1), None, Some(-1), None, None, Some(0), None],
+                is_read_only: Some(true),
+                only_warns: Some(false),
+                requires_auth: None,
+            },
+        })),
+        Command::RootReset(Box::new(api::policy::Root {
+            password_hash: "$2b$".to_owned(),
+            common_name: "app".to_owned(),
+        })),
         Command::KeyspaceUpdate {
             name: "events",
             change: api::keyspace::SettingsChange {

@@ -23,6 +23,7 @@ mod preflight;
 mod preload;
 mod read;
 mod removal;
+mod root;
 mod standby;
 
 use api::{AlarmType, ClusterVersion};

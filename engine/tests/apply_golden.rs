@@ -16,6 +16,7 @@ mod common;
 use std::path::Path;
 
 use api::keyspace::{KeyspaceOptions, Retention, SettingsChange};
+use api::policy::{Configuration, PolicyChange, RecordChange, Root};
 use api::{
     Access, AlarmAction, AuthChange, BootstrapMember, Caller, ClusterVersion, Command, KeyValue,
     PutRequest, RangeRequest, RequestOp, TxnRequest, VersionLayout,
@@ -30,7 +31,7 @@ use engine::mvcc::version::Position;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The logs, each with the checksum of the pages that it produces.
-const RECORDED: [(&[u8], u64); 8] = [
+const RECORDED: [(&[u8], u64); 9] = [
     // Full events, as in the oldest groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
     // Bare events, and compaction of replaced versions.
@@ -47,6 +48,8 @@ const RECORDED: [(&[u8], u64); 8] = [
     (include_bytes!("../testdata/apply-7.log"), 0x05e598faf30892bf),
     // The switch to cluster version 6, and updates of keyspaces.
     (include_bytes!("../testdata/apply-8.log"), 0xa9543c2dcd22fbe1),
+    // The switch to cluster version 7, policies and root resets.
+    (include_bytes!("../testdata/apply-9.log"), 0x38553d5bf48bcdc8),
 ];
 
 #[test]
@@ -80,7 +83,8 @@ fn a_log_can_be_recorded() {
     });
     let logs = logs.chain([ClusterVersion::V4, ClusterVersion::V5].map(record_standby));
     let genesis = with_layout(genesis_with_range_tombstones(3), VersionLayout::NEWEST);
-    for (number, log) in logs.chain([record(&genesis, ClusterVersion::V6, 6)]).enumerate() {
+    let later = [ClusterVersion::V6, ClusterVersion::V7].map(|it| record(&genesis, it, it as u64));
+    for (number, log) in logs.chain(later).enumerate() {
         assert!(1_000 < decode(&log).len());
         if let Some(directory) = std::env::var_os("RECORD_LOGS") {
             let name = format!("apply-{}.log", number + 1);
@@ -116,6 +120,7 @@ fn record(genesis: &Command<'_>, version: ClusterVersion, seed: u64) -> Vec<u8> 
             None if ClusterVersion::V2 <= version && random.chance(10) => of_version_2(&mut random),
             None if ClusterVersion::V3 <= version && random.chance(30) => of_version_3(&mut random),
             None if ClusterVersion::V6 <= version && random.chance(30) => of_version_6(&mut random),
+            None if ClusterVersion::V7 <= version && random.chance(50) => of_version_7(&mut random),
             // Authentication is on for a part of the time.
             None if random.chance(10) => {
                 Command::Auth(change(&mut random, &pool, (500..900).contains(&step)))
@@ -187,6 +192,26 @@ fn of_version_6(random: &mut Random) -> Command<'static> {
         }
         other => other,
     }
+}
+
+fn of_version_7(random: &mut Random) -> Command<'static> {
+    let password_hash = random.pick(&["", "one", "two"]).to_string();
+    let root = Root { password_hash, common_name: random.pick(&["", "ann", "root"]).to_string() };
+    let plain = if random.chance(50) { of_version_3(random) } else { of_version_6(random) };
+    let (name, record) = match plain {
+        Command::KeyspaceCreate { name, options } => {
+            (name, RecordChange::Create(options, random.chance(50).then_some(root)))
+        }
+        Command::KeyspaceUpdate { name, change } => (name, RecordChange::Update(change)),
+        _ if random.chance(15) => return Command::RootReset(Box::new(root)),
+        _ => ("default", RecordChange::Unlisted),
+    };
+    let user = "u".repeat(if random.chance(30) { 0 } else { 100 + random.below(28) as usize });
+    let limits = std::array::from_fn(|_| *random.pick(&[None, Some(-1), Some(0), Some(9)]));
+    let [is_read_only, only_warns, requires_auth] =
+        [(); 3].map(|()| *random.pick(&[None, Some(false), Some(true)]));
+    let policy = PolicyChange { user, limits, is_read_only, only_warns, requires_auth };
+    Command::KeyspaceConfigure(Box::new(Configuration { name: name.to_owned(), record, policy }))
 }
 
 /// Records random steps of a standby, valid or not, and clients' commands before and after its promotion.

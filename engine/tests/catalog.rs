@@ -5,6 +5,7 @@
 mod common;
 
 use api::keyspace::{GROUPS_MAX, KeyspaceOptions, KeyspaceRecord, Retention, SHARDS_MAX};
+use api::policy::{Configuration, PolicyChange, RecordChange, Root};
 use api::{
     AlarmAction, AlarmType, AuthChange, BootstrapMember, Caller, ClusterVersion, Command, Reject,
     Response,
@@ -210,4 +211,47 @@ fn a_rewind_returns_to_the_catalog_of_the_checkpoint() {
     let [slot_0, slot_1] = replica.engine.store().map().meta_slots();
     replica.engine.rewind(&choose_meta(&slot_0, &slot_1).unwrap().unwrap()).unwrap();
     assert_eq!(records(&replica), before);
+}
+
+#[test]
+fn a_policy_is_bounded_and_lasts_as_long_as_its_keyspace() {
+    let mut replica = cluster();
+    replica.apply(&Command::ClusterUpgrade(ClusterVersion::V7));
+    let mut limit = |user: &str, record| {
+        let policy =
+            PolicyChange { user: user.to_owned(), limits: [Some(5); 7], ..Default::default() };
+        let configuration = Box::new(Configuration { name: "a".to_owned(), record, policy });
+        match replica.apply(&Command::KeyspaceConfigure(configuration)).response {
+            Response::Rejected { reject, .. } => Some(reject),
+            _ => None,
+        }
+    };
+    let update = || RecordChange::Update(Default::default());
+    assert_eq!(limit("", update()), Some(Reject::KeyspaceNotFound));
+    assert_eq!(limit("*", RecordChange::Create(Default::default(), None)), None);
+    assert_eq!(
+        (0..99).find_map(|user| limit(&user.to_string(), update())),
+        Some(Reject::PolicyTooLarge)
+    );
+    assert_eq!(limit("", update()), None);
+    replica.apply(&Command::Checkpoint);
+    assert_eq!(replica.restarted(100).engine.policies(), replica.engine.policies());
+    run(&mut replica, &Command::KeyspaceDrop { name: "a" }).unwrap();
+    replica.apply(&Command::Checkpoint);
+    assert!(replica.restarted(100).engine.policies().is_empty());
+}
+
+#[test]
+fn a_reset_gives_a_password_even_to_a_root_without_one_and_may_be_repeated() {
+    let mut replica = cluster();
+    replica.apply(&Command::ClusterUpgrade(ClusterVersion::V7));
+    replica.apply(&Command::Auth(AuthChange::UserAdd { name: "root", password_hash: "" }));
+    let root = Root { password_hash: "new".to_owned(), common_name: "app".to_owned() };
+    let [first, second] = [(); 2].map(|()| {
+        replica.apply(&Command::RootReset(Box::new(root.clone())));
+        replica.engine.auth().revision()
+    });
+    let auth = replica.engine.auth();
+    assert!(first == second && auth.is_enabled() && auth.users()["app"].roles.contains("root"));
+    assert_eq!(auth.users()["root"].password_hash, "new");
 }

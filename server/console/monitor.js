@@ -1,6 +1,7 @@
 // Polls the cluster for as long as the console is open, and keeps the last minutes for the charts.
 
 import { number } from "./format.js";
+import { fetchLimits } from "./limits.js";
 import { call } from "./login.js";
 import { probe } from "./members.js";
 import { fetchMetrics, increase, meanAndP99 } from "./metrics.js";
@@ -22,6 +23,7 @@ export const HISTORY_MS = 300_000;
  * @property {OverviewResponse} overview The last one that it sent.
  * @property {Probe[]} probes All members.
  * @property {Metrics} [metrics]
+ * @property {import("./limits.js").Limited[]} [limits]
  */
 
 /** @typedef {{time: number} & Record<"throughput" | "latency" | "sync" | "size", number[]>} Sample */
@@ -100,8 +102,9 @@ export class Monitor {
           : probe(member),
       ),
     );
+    const limits = await fetchLimits(overview);
     this.previous = before;
-    this.reading = { time, error, status, overview, probes, metrics };
+    this.reading = { time, error, status, overview, probes, metrics, limits };
     this.samples = [
       ...this.samples.filter((sample) => sample.time >= time - HISTORY_MS),
       sampleOf(before, this.reading),

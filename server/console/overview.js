@@ -5,6 +5,7 @@ import { h, update } from "./dom.js";
 import { count, duration, hexId, number, percent, rounded, size } from "./format.js";
 import { alarmsOf, lagOf, leaderOf, memberName, stateOf } from "./health.js";
 import { keyspacesCard } from "./keyspaces.js";
+import { limitsCard } from "./limits.js";
 import { keyspace } from "./session.js";
 import { badge, bar, card, facts, nameText, note, table } from "./widgets.js";
 
@@ -150,6 +151,7 @@ export function overviewPage(monitor, signal) {
         members(monitor),
         charts(monitor),
         keyspacesCard(monitor.reading),
+        limitsCard(monitor.reading),
       ),
     signal,
   );

@@ -70,6 +70,20 @@ interface KeyspaceSummary {
   shards?: number;
   quota_bytes?: Int64;
   is_fixed?: boolean;
+  has_policy?: boolean;
+}
+interface LimitUse {
+  limit: string;
+  user?: string;
+  max?: Int64;
+  used?: Int64;
+  is_measured?: boolean;
+  exceeded?: Int64;
+}
+interface PolicyStatus {
+  is_read_only?: boolean;
+  only_warns?: boolean;
+  limits?: LimitUse[];
 }
 interface OverviewResponse {
   release?: string;
@@ -80,6 +94,7 @@ interface OverviewResponse {
   is_root?: boolean;
   readable?: { start?: Base64; end?: Base64 }[];
   keyspaces?: KeyspaceSummary[];
+  policy?: PolicyStatus;
 }
 interface PrefixUsage {
   prefix?: Base64;
@@ -156,6 +171,7 @@ interface Responses {
   "insight/overview": OverviewResponse;
   "insight/top": TopResponse;
   "insight/usage": UsageResponse;
+  "keyspaces/status": { policy?: PolicyStatus };
   "kv/range": RangeResponse;
   "kv/txn": TxnResponse;
   "lease/timetolive": { TTL?: Int64; grantedTTL?: Int64 };

@@ -24,6 +24,7 @@ pub(crate) static FILES: &[(&str, &[u8])] = files![
     "intervals.js",
     "keys.js",
     "keyspaces.js",
+    "limits.js",
     "layout.css",
     "listing.js",
     "load.js",

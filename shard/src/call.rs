@@ -16,6 +16,7 @@
 mod auth;
 mod insight;
 mod keyspace;
+mod operator;
 mod outcome;
 mod properties;
 mod size;
@@ -31,6 +32,8 @@ use bytes::BytesMut;
 pub use insight::{InsightCall, InsightResponse, TopQuery};
 pub use keyspace::{KeyspaceCall, KeyspaceResponse};
 use net::etcd::proto::corestonepb::GroupSummary;
+pub(crate) use operator::OPERATOR_CALL_SIZE_BYTES_MAX;
+pub use operator::{GroupAction, GroupCall, Ticket};
 pub use outcome::{
     BackupPiece, CallResponse, DiskStall, HashKv, HealthReport, LeaseTimeToLive, Outcome, PinLoss,
     PutAck, Status, Unavailable,
@@ -45,6 +48,7 @@ use crate::catalog::{Catalog, HostReport};
 use crate::config::Config;
 use crate::input::{ConnectionId, CoreId};
 use crate::memory::Ledger;
+use crate::metrics::refusals::Refusals;
 use crate::observer::{ObservedCall, Sample};
 pub use crate::session::errors::error_status;
 
@@ -85,12 +89,16 @@ pub enum Message {
     /// A named keyspace's core and member IDs, sent to the owner of the default keyspace.
     KeyspaceMembers(CoreId, Vec<u64>),
     /// The catalog or the cluster's members have changed. Core 0 sends this to the other cores that
-    /// run hosted groups.
+    /// run hosted groups, and to the fixed keyspaces that have a policy.
     Catalog(Arc<Catalog>),
     /// The state of a core's hosted groups, sent to core 0 whenever it changes.
     HostReport(CoreId, Box<HostReport>),
     /// The state of one group, sent to core 0 for the member's summary whenever it changes.
     GroupState(Box<GroupSummary>),
+    /// A group's ID and its counts of refused calls, sent once to core 0 for the metrics.
+    Refusals(u64, Refusals),
+    /// A group has counted this connection, and needs `Call::AbandonAll` when it is gone.
+    Counted(Origin),
     /// The named keyspace on this core no longer needs this removed member. Sent to the owner of
     /// the default keyspace.
     LeftGroup(CoreId),
@@ -278,7 +286,7 @@ pub enum Call {
     WatchStreamClosed,
     /// The caller no longer wants its response. This is a hint, and the response may still be sent.
     Abandon,
-    /// Abandon all calls of the connection.
+    /// The connection is gone, so all its calls are abandoned.
     AbandonAll,
 }
 
@@ -356,6 +364,9 @@ pub enum ProposalClass {
     },
     /// Any other command. The quota does not apply.
     Other,
+    /// The deletion of a key whose client no longer waits for a lock. No limit may refuse it,
+    /// because the key would block other clients.
+    Cleanup,
     /// A compaction whose response waits until the old versions are removed.
     PhysicalCompaction,
     /// A membership change. Its outcome is `MembersChanged`.
@@ -442,9 +453,6 @@ impl OwnedRange {
 /// The `core` in the origin of a call forwarded by another member. The origin's `connection` is
 /// then the peer connection, and its `stream` is that member's request number.
 pub const REMOTE_CORE: CoreId = CoreId(u16::MAX);
-
-/// Set in the `stream` of the write that takes a canceled waiter out of a lock's queue.
-pub(crate) const LOCK_RELEASE_BIT: u64 = 1 << 63;
 
 /// Set in the `connection` of a call that a replica itself makes to another group. The low
 /// bits are the replica's slot.

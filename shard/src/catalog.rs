@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::keyspace::{HostedId, KeyspaceRecord};
+use api::policy::Policy;
 use api::{ClusterVersion, Member};
 
 use crate::input::CoreId;
@@ -25,6 +26,8 @@ pub struct Catalog {
     pub index: u64,
     /// The keyspaces, in the order of their names.
     pub keyspaces: Vec<Arc<KeyspaceRecord>>,
+    /// The policies of keyspaces of any kind, by name.
+    pub policies: BTreeMap<String, Arc<Policy>>,
     /// The cluster's members.
     pub members: Vec<Member>,
     /// The default keyspace's cluster version.

@@ -338,6 +338,13 @@ impl Config {
         Config { hosted: Some(hosted), ..config }
     }
 
+    /// The name of the keyspace that `group` belongs to.
+    pub(crate) fn keyspace_name(&self) -> &str {
+        let own = || self.keyspaces.iter().find(|it| it.group == self.group).map(|it| &it.name);
+        let hosted = self.hosted.as_ref().map(|hosted| &hosted.keyspace.name);
+        hosted.or_else(own).expect("a group is hosted, or the flags name it")
+    }
+
     /// Whether this core owns a keyspace, and so runs a replica.
     pub fn is_owner(&self) -> bool {
         usize::from(self.core.0) < self.keyspaces.len()

@@ -110,6 +110,8 @@ pub enum TokenJob {
         revision: u64,
         /// The hosted group in which alone the token is valid, if one issues it.
         group: Option<HostedId>,
+        /// The number that stands for the issuing group and for no other.
+        issuer: u64,
     },
     /// Verify a token and read its claims.
     Verify {

@@ -108,6 +108,8 @@ pub enum TokenOutcome {
         revision: u64,
         /// The hosted group that the token names, if any.
         group: Option<HostedId>,
+        /// The group that issued it, unless an external issuer or an older release did.
+        issuer: Option<u64>,
         /// The time from now until the token expires.
         valid_for_us: u64,
     },

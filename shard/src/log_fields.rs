@@ -2,6 +2,7 @@
 //!
 //! Invariant: such text is cut to a bounded length, so that no request makes a log line large.
 
+use api::policy::{Limit, PolicyChange};
 use serde_json::{Value, json};
 
 const TEXT_BYTES_MAX: usize = 256;
@@ -28,6 +29,18 @@ pub(crate) fn text(bytes: impl AsRef<[u8]>) -> Value {
 /// The first of a member's URLs as a log field.
 pub(crate) fn url_list(urls: &[String]) -> Value {
     urls.iter().take(URLS_MAX).map(text).collect()
+}
+
+/// What a change sets in a keyspace's policy, as an object.
+pub(crate) fn policy_change(change: &PolicyChange) -> Value {
+    let limits = Limit::ALL.map(|it| (it.name(), change.limits[it as usize].map(Value::from)));
+    let others = [
+        ("for-user", (!change.user.is_empty()).then(|| text(&change.user))),
+        ("read-only", change.is_read_only.map(Value::from)),
+        ("only-warn", change.only_warns.map(Value::from)),
+        ("require-auth", change.requires_auth.map(Value::from)),
+    ];
+    limits.into_iter().chain(others).filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
 #[cfg(test)]

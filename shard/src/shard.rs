@@ -42,6 +42,7 @@ use crate::peers::{Diverted, GroupPeers, HandshakeContext, Peers};
 use crate::replica::{
     RecoveredGroup, RecoveredWal, Replica, StartError, WalFiles, choose_checkpoint, respond_to_peer,
 };
+use crate::session::counted::Counted;
 use crate::session::{Context, SessionLayer};
 use crate::shared_budget::SharedBudget;
 use crate::wal::{GroupLog, GroupWal, ShardWal};
@@ -56,6 +57,7 @@ pub struct Shard<M> {
     sessions: SessionLayer,
     coalescing: Coalescing,
     observer: Observer,
+    counted: Counted,
     /// The keyspace that this core owns, if any. Core 0 owns the default keyspace.
     local: Option<LocalReplica<M>>,
     wal: ShardWal,
@@ -171,6 +173,7 @@ impl<M: PageMap> Shard<M> {
             sessions,
             coalescing: Coalescing::default(),
             observer: Observer::default(),
+            counted: Counted::default(),
             local: None,
             wal,
             hosted,
@@ -216,6 +219,7 @@ impl<M: PageMap> Shard<M> {
         }
         if self.sessions.tick(fx) {
             self.tick_observer(fx);
+            self.counted.review(&mut self.sessions);
         }
         self.run_peers(fx);
         self.sessions.move_connections(fx);
@@ -548,7 +552,10 @@ impl<M: PageMap> Shard<M> {
             Input::SessionMoved { connection, session } => {
                 self.sessions.on_moved(connection, *session, fx)
             }
-            Input::Closed { connection } => self.sessions.on_closed(connection),
+            Input::Closed { connection } => {
+                self.sessions.on_closed(connection);
+                self.counted.on_closed(connection, &mut self.sessions);
+            }
             Input::MetricsRead { token, text } => self.sessions.on_metrics(token, text),
             Input::PasswordDone { number, outcome } => {
                 let local = self.local.as_mut().expect("only a replica submits such jobs");
@@ -597,6 +604,9 @@ impl<M: PageMap> Shard<M> {
                 drop(charge);
                 self.route_call(origin, call, fx);
             }
+            (Message::Catalog(catalog), Some(local)) if self.hosted.is_none() => {
+                local.replica.adopt_policy_of(&catalog)
+            }
             (Message::Catalog(catalog), _) => self.on_catalog(catalog, fx),
             (Message::HostReport(core, report), Some(local)) => {
                 let publisher = local.publisher.as_mut().expect("reports go to core 0");
@@ -613,6 +623,10 @@ impl<M: PageMap> Shard<M> {
                 local.replica.on_keyspace_members(core, ids);
             }
             (Message::GroupState(state), Some(local)) => local.replica.on_group_state(*state),
+            (Message::Refusals(group, refusals), Some(local)) => {
+                local.replica.on_refusals(group, refusals)
+            }
+            (Message::Counted(origin), _) => self.counted.add(origin, &mut self.sessions),
             (Message::LeftGroup(core), Some(_)) => self.on_removed(core, fx),
             (Message::SlowCall(call), Some(_)) => self.log_slow_call(*call, fx),
             (Message::Samples(samples), _) => {
@@ -730,7 +744,10 @@ impl<M: PageMap> Shard<M> {
         replica.on_catalog_due(catalog.as_ref().map(|catalog| catalog.index));
         let Some(catalog) = catalog.map(Arc::new) else { return };
         replica.on_catalog(&catalog);
-        for to in self.sessions.context.config.hosting_cores().into_iter().skip(1) {
+        let config = &self.sessions.context.config;
+        let owners = (0..).map(CoreId).zip(&config.keyspaces).skip(1);
+        let fixed = owners.filter(|(_, it)| catalog.policies.contains_key(&it.name)).map(|it| it.0);
+        for to in config.hosting_cores().into_iter().skip(1).chain(fixed) {
             fx.push(Effect::Forward { to, message: Box::new(Message::Catalog(catalog.clone())) });
         }
         self.on_catalog(catalog, fx);
@@ -835,7 +852,11 @@ impl<M: PageMap> Shard<M> {
             let core = *core;
             let is_for_replica = matches!(
                 message,
-                Message::Call(..) | Message::HostReport(..) | Message::GroupState(_)
+                Message::Call(..)
+                    | Message::HostReport(..)
+                    | Message::GroupState(_)
+                    | Message::Refusals(..)
+                    | Message::Counted(_)
             );
             if core == self.core && !is_for_replica {
                 self.deliver(message);

@@ -12,6 +12,7 @@ use shard::config::HostedShard;
 use shard::method_labels;
 use shard::metrics::hosted::{self, GroupMetrics};
 use shard::metrics::process::{ProcessUsage, render_audit_drops};
+use shard::metrics::refusals::{Cause, Refusals};
 use shard::metrics::states::{self, StateGauge};
 use shard::metrics::{Identity, Metrics, Series, render};
 
@@ -236,9 +237,14 @@ fn served_text() -> String {
     });
     let (mut of_group, group) = GroupMetrics::new(HostedShard { keyspace, shard: 0 }, &metrics);
     of_group.set_alarms(&[(1, AlarmType::NoSpace), (1, AlarmType::Corrupt)]);
+    let (mut state, refusals) = (StateGauge::new("example", 0), Refusals::default());
+    for is_served in [false, true] {
+        refusals.add(Cause::ReadOnly, is_served);
+    }
+    state.refusals = Some(refusals);
     render(&[metrics.counters().snapshot()], &identity)
         + &hosted::render(&[group])
-        + &states::render(&[StateGauge::new("example", 0)])
+        + &states::render(&[state])
 }
 
 fn parse(text: &str) -> Vec<Family<'_>> {

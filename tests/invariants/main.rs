@@ -28,6 +28,7 @@ mod hosted_core;
 mod hosting_member;
 mod keyspaces;
 mod lease_expiry;
+mod limits;
 mod listed;
 mod logs;
 mod membership;

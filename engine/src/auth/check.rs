@@ -173,11 +173,13 @@ impl Auth {
             | Command::Auth(_)
             | Command::KeyspaceCreate { .. }
             | Command::KeyspaceUpdate { .. }
+            | Command::KeyspaceConfigure(_)
             | Command::KeyspaceDrop { .. } => self.check_root(caller),
             // The rest are internal commands, or are checked before they are proposed.
             Command::LeaseRevoke { cause: RevokeCause::Expired, .. }
             | Command::Genesis { .. }
             | Command::ImportBegin
+            | Command::RootReset(_)
             | Command::Standby { .. }
             | Command::CompactStep { .. }
             | Command::MembersBootstrap { .. }

@@ -13,6 +13,7 @@ use super::kind::*;
 use super::reader::Reader;
 use super::{
     COMMAND_HEADER_SIZE_BYTES, COMMAND_VERSION, Malformed, PUT_FIXED_SIZE_BYTES, auth, keyspace,
+    policy,
 };
 use crate::limits::{LEASE_RENEWALS_MAX, TXN_DEPTH_MAX};
 
@@ -115,6 +116,8 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
             name: reader.text("name")?,
             change: keyspace::take_change(reader)?,
         },
+        KIND_KEYSPACE_CONFIGURE => Command::KeyspaceConfigure(policy::take_configuration(reader)?),
+        KIND_ROOT_RESET => Command::RootReset(Box::new(policy::take_root(reader)?)),
         KIND_KEYSPACE_DROP => Command::KeyspaceDrop { name: reader.text("name")? },
         KIND_AUTH => Command::Auth(auth::take(reader)?),
         other => return Err(Malformed::Kind(other)),

@@ -9,7 +9,7 @@ use bytes::BufMut;
 
 use super::kind::*;
 use super::{
-    COMMAND_HEADER_SIZE_BYTES, COMMAND_VERSION, PUT_HEAD_SIZE_BYTES, auth, keyspace,
+    COMMAND_HEADER_SIZE_BYTES, COMMAND_VERSION, PUT_HEAD_SIZE_BYTES, auth, keyspace, policy,
     set_proposal_id,
 };
 
@@ -116,6 +116,8 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             put_bytes(name.as_bytes(), out);
             keyspace::put_change(change, out);
         }
+        Command::KeyspaceConfigure(configuration) => policy::put_configuration(configuration, out),
+        Command::RootReset(root) => policy::put_root(root, out),
         Command::KeyspaceDrop { name } => put_bytes(name.as_bytes(), out),
         Command::Checkpoint => {}
         Command::Auth(change) => auth::put(change, out),
@@ -212,6 +214,8 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::KeyspaceCreate { .. } => KIND_KEYSPACE_CREATE,
         Command::KeyspaceUpdate { .. } => KIND_KEYSPACE_UPDATE,
         Command::KeyspaceDrop { .. } => KIND_KEYSPACE_DROP,
+        Command::KeyspaceConfigure(_) => KIND_KEYSPACE_CONFIGURE,
+        Command::RootReset(_) => KIND_ROOT_RESET,
         Command::Auth(_) => KIND_AUTH,
         Command::AsUser { .. } => KIND_AS_USER,
     }

@@ -56,6 +56,10 @@ pub(super) const KIND_STANDBY: u8 = 32;
 // Cluster version 6.
 pub(super) const KIND_KEYSPACE_UPDATE: u8 = 33;
 
+// Cluster version 7.
+pub(super) const KIND_KEYSPACE_CONFIGURE: u8 = 34;
+pub(super) const KIND_ROOT_RESET: u8 = 35;
+
 pub(super) const OP_RANGE: u8 = 1;
 pub(super) const OP_PUT: u8 = 2;
 pub(super) const OP_DELETE_RANGE: u8 = 3;

@@ -435,10 +435,15 @@ impl<M: PageMap> Engine<M> {
             }
             Command::KeyspaceCreate { .. }
             | Command::KeyspaceUpdate { .. }
+            | Command::KeyspaceConfigure(_)
             | Command::KeyspaceDrop { .. } => {
                 let response = self.apply_keyspace(command)?;
                 outcome.catalog_changed = matches!(response, Response::Done { .. });
                 response
+            }
+            Command::RootReset(root) => {
+                (outcome.auth_changed, outcome.catalog_changed) = (true, true);
+                self.reset_root(root).map(|()| self.done())?
             }
             Command::Checkpoint => {
                 self.checkpoint_requested = true;
@@ -504,6 +509,7 @@ impl<M: PageMap> Engine<M> {
             Command::Standby { step } => command::standby::takes_space(step),
             Command::Put(_) | Command::LeaseGrant { .. } | Command::KeyspaceCreate { .. } => true,
             Command::Txn(txn) => has_put(txn),
+            Command::KeyspaceConfigure(configuration) => configuration.creates(),
             Command::DeleteRange(_)
             | Command::Compact { .. }
             | Command::LeaseRevoke { .. }
@@ -526,6 +532,7 @@ impl<M: PageMap> Engine<M> {
             | Command::LeaseRenew { .. }
             | Command::Checkpoint
             | Command::Auth(_)
+            | Command::RootReset(_)
             | Command::AsUser { .. } => return None,
         };
         if is_up(AlarmType::Corrupt) {
@@ -571,7 +578,11 @@ impl<M: PageMap> Engine<M> {
         let outcome = match *command {
             Command::KeyspaceCreate { name, options } => {
                 let index = self.applied_index + 1;
-                self.catalog.create((store, system), (name, options), index, &self.auth)?
+                self.catalog.create((store, system), (name, options), index, Some(&self.auth))?
+            }
+            Command::KeyspaceConfigure(ref configuration) => {
+                let index = self.applied_index + 1;
+                self.catalog.configure((store, system), configuration, index, &self.auth)?
             }
             Command::KeyspaceUpdate { name, change } => {
                 self.catalog.update((store, system), name, change)?

@@ -237,6 +237,8 @@ pub(super) fn changes_contents(command: &Command<'_>) -> bool {
         | Command::LeaseGrant { .. }
         | Command::LeaseRevoke { .. }
         | Command::KeyspaceCreate { .. }
+        | Command::KeyspaceConfigure(_)
+        | Command::RootReset(_)
         | Command::LeaseTick { .. }
         | Command::LeaseRenew { .. } => true,
         _ => false,

@@ -11,8 +11,8 @@
 
 use api::{AuthChange, Command};
 
-use super::Engine;
 use super::apply::split_caller;
+use super::{Engine, root};
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::read::range::upper_bound;
 use crate::mvcc::version::Position;
@@ -87,7 +87,7 @@ impl<M: PageMap> Engine<M> {
                 compaction::preflight(&self.trees, self.trees.compact_mark, false, budget)?;
             }
             // What an auth change edits depends on the entries before it.
-            Command::Auth(_) => {}
+            Command::Auth(_) | Command::RootReset(_) => {}
             _ => self.check_command(command, Outputs { previous: false, event: false })?,
         }
         ahead.finish(budget)
@@ -144,10 +144,23 @@ impl<M: PageMap> Engine<M> {
             | Command::MemberUpdate { .. } => members::preflight(&trees.store, &trees.system)?,
             Command::KeyspaceCreate { name, .. } => {
                 misses.note(members::members(&trees.store, &trees.system));
-                misses.note(catalog::preflight(&trees.store, &trees.system, name));
+                misses.note(self.catalog.preflight(&trees.store, &trees.system, name));
+            }
+            Command::KeyspaceConfigure(configuration) => {
+                misses.note(members::members(&trees.store, &trees.system));
+                misses.note(catalog::preflight_with_policy(
+                    &trees.store,
+                    &trees.system,
+                    &configuration.name,
+                ));
+            }
+            Command::RootReset(root) => {
+                for edit in root::reset(&mut self.auth.clone(), root) {
+                    misses.note(trees.system.preflight_in_batch(&trees.store, &edit.entry().0));
+                }
             }
             Command::KeyspaceUpdate { name, .. } | Command::KeyspaceDrop { name } => {
-                catalog::preflight(&trees.store, &trees.system, name)?
+                self.catalog.preflight(&trees.store, &trees.system, name)?
             }
             // These read no page before they can wait.
             Command::Txn(_)

@@ -9,9 +9,11 @@
 //!   a long entry is partly applied.
 //! - After a `_step` has failed on a page, the next one resumes where it stopped.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::keyspace::KeyspaceRecord;
+use api::policy::Policy;
 use api::{
     Access, AlarmType, Caller, KeyValue, Member, RangeRequest, RangeResponse, Reject, TxnRequest,
     TxnResponse,
@@ -28,7 +30,7 @@ use crate::mvcc::read::hash::{HashRead, KvHash};
 use crate::mvcc::read::history::{self, EventSink, HistoryProgress, SinkState};
 use crate::mvcc::read::lease_keys::{LeaseKeys, LeaseKeysRead};
 use crate::mvcc::read::open_txn::OpenTxn;
-use crate::mvcc::read::range::{RangeRead, resolve_revision};
+use crate::mvcc::read::range::{RangeRead, resolve_revision, upper_bound};
 use crate::mvcc::read::txn_read::TxnRead;
 use crate::mvcc::read::usage::{Usage, UsageOptions, UsageRead};
 use crate::mvcc::read::versions_read::{SizeOf, SizesRead, VersionsRead};
@@ -367,6 +369,19 @@ impl<M: PageMap> Engine<M> {
     /// The keyspace that was created at run time under this name.
     pub fn keyspace(&self, name: &str) -> Option<&Arc<KeyspaceRecord>> {
         self.catalog.get(name)
+    }
+
+    /// The policies of keyspaces of any kind, by name.
+    pub fn policies(&self) -> &BTreeMap<String, Arc<Policy>> {
+        &self.catalog.policies
+    }
+
+    /// Like [`Engine::keys_count`], for a key or a range.
+    pub fn count_keys(&self, key: &[u8], range_end: &[u8]) -> Result<u64, PageError> {
+        match upper_bound(key, range_end).as_deref() {
+            Some(end) if end <= key => Ok(0),
+            end => self.trees.keys.weight_range(&self.trees.store, key, end),
+        }
     }
 
     /// The authentication state.

@@ -122,9 +122,10 @@ impl Losses {
                 are_rules_lost || !self.keys.is_empty() || self.partial_after.is_some()
             }
             Command::LeaseRevoke { id, .. } => are_rules_lost || self.may_hold_lost_key(*id),
-            Command::Compact { .. } | Command::LeaseGrant { .. } | Command::Auth(_) => {
-                are_rules_lost
-            }
+            Command::Compact { .. }
+            | Command::LeaseGrant { .. }
+            | Command::Auth(_)
+            | Command::RootReset(_) => are_rules_lost,
             // These change nothing that a backup holds.
             Command::Genesis { .. }
             | Command::ImportBegin
@@ -142,6 +143,7 @@ impl Losses {
             | Command::LeaseRenew { .. }
             | Command::KeyspaceCreate { .. }
             | Command::KeyspaceUpdate { .. }
+            | Command::KeyspaceConfigure(_)
             | Command::KeyspaceDrop { .. }
             | Command::Checkpoint => false,
         }

@@ -21,7 +21,7 @@ pub use losses::{Losses, LostRecords, RecordKind};
 pub use walk::Gap;
 use walk::{CellLocation, read_run, walk};
 
-use crate::catalog::KEYSPACE_PREFIX;
+use crate::catalog::{KEYSPACE_PREFIX, POLICY_PREFIX};
 use crate::engine::{Engine, OpenError};
 use crate::mvcc::system::GroupState;
 use crate::mvcc::version::{Position, ValueRef, Version};
@@ -104,7 +104,7 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
                 // A backup has no members, and their records may refer to pages of the old file.
                 [MEMBER_PREFIX, ..] => {}
                 // Nor does it list other keyspaces.
-                [KEYSPACE_PREFIX, ..] => {}
+                [KEYSPACE_PREFIX | POLICY_PREFIX, ..] => {}
                 _ => drop(records.insert(key.to_vec(), value.to_vec())),
             }
         });

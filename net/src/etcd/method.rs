@@ -147,9 +147,13 @@ methods! {
     KeyspacesSummary = 56, "corestonepb.Keyspaces", "Summary", Unary;
     KeyspacesUpdate = 57, "corestonepb.Keyspaces", "Update", Unary;
     KeyspacesDisarm = 58, "corestonepb.Keyspaces", "Disarm", Unary;
-    HealthCheck = 59, "grpc.health.v1.Health", "Check", Unary;
-    HealthWatch = 60, "grpc.health.v1.Health", "Watch", ServerStream;
-    HealthList = 61, "grpc.health.v1.Health", "List", Unary;
+    KeyspacesConfigure = 59, "corestonepb.Keyspaces", "Configure", Unary;
+    KeyspacesStatus = 60, "corestonepb.Keyspaces", "Status", Unary;
+    KeyspacesResetRoot = 61, "corestonepb.Keyspaces", "ResetRoot", Unary;
+    KeyspacesAccess = 62, "corestonepb.Keyspaces", "Access", Unary;
+    HealthCheck = 63, "grpc.health.v1.Health", "Check", Unary;
+    HealthWatch = 64, "grpc.health.v1.Health", "Watch", ServerStream;
+    HealthList = 65, "grpc.health.v1.Health", "List", Unary;
 }
 
 impl Method {

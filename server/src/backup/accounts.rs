@@ -9,12 +9,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use api::policy::{INHERITED_HASH, Root};
 use api::status::{ROOT_ROLE_MISSING, ROOT_USER_MISSING};
 use api::{Access, AuthChange, Command, Response};
 use engine::auth::{ROOT, is_valid_range};
 use engine::engine::ApplyError;
 use net::etcd::backup::{record, users};
-use net::etcd::proto::authpb::{Role, User};
+use net::etcd::proto::authpb::{Role, User, UserAddOptions};
 
 use super::SnapshotError;
 use super::contents::REVISION_MAX;
@@ -79,6 +80,38 @@ impl Accounts {
 
     pub(crate) fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// Whether root needs a password that only the cluster of the backup can check.
+    pub(crate) fn inherits_root(&self) -> bool {
+        let inherits = |user: &User| user.name == ROOT && user.password == INHERITED_HASH;
+        self.is_enabled && self.users.iter().any(inherits)
+    }
+
+    /// Gives root these credentials, and turns authentication on.
+    pub(crate) fn set_root(&mut self, root: &Root) {
+        if !root.common_name.is_empty() {
+            self.administrator(&root.common_name);
+        }
+        let user = self.administrator(ROOT);
+        (user.password, user.options) = (root.password_hash.clone().into(), None);
+        // The new revision ends the tokens of the former root.
+        (self.is_enabled, self.revision) = (true, (self.revision + 1).min(REVISION_MAX as u64));
+    }
+
+    /// Grants a user the role `root`. A new user has no password.
+    fn administrator(&mut self, name: &str) -> &mut User {
+        let found = self.users.binary_search_by(|user| user.name[..].cmp(name.as_bytes()));
+        let at = found.unwrap_or_else(|at| {
+            let (name, options) =
+                (name.to_owned().into(), Some(UserAddOptions { no_password: true }));
+            self.users.insert(at, User { name, options, ..User::default() });
+            at
+        });
+        let user = &mut self.users[at];
+        user.roles.retain(|role| role != ROOT);
+        user.roles.push(ROOT.to_owned());
+        user
     }
 
     /// The password hash of the user `root`, if authentication is on.

@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use api::keyspace::shard_of;
+use api::policy::Root;
 use engine::command::import::{Batch, Finish, RECORDS_MAX, Record, begin_batch};
 use engine::lease::Lease;
 
@@ -93,6 +94,16 @@ impl KeyspaceBackup {
     /// Whether the backup has authentication on.
     pub(crate) fn has_authentication(&self) -> bool {
         self.parts.iter().any(|part| part.contents.accounts.is_enabled())
+    }
+
+    /// Whether root needs a password that only the cluster of the backup can check.
+    pub(crate) fn inherits_root(&self) -> bool {
+        self.parts.iter().any(|part| part.contents.accounts.inherits_root())
+    }
+
+    /// Lets the keyspace have authentication on, with these credentials for root.
+    pub(crate) fn set_root(&mut self, root: &Root) {
+        self.parts.iter_mut().for_each(|part| part.contents.accounts.set_root(root));
     }
 
     /// Passes all batches to `send`, until that returns false. Each shard gets at least one batch

@@ -41,10 +41,12 @@ use destination::Destination;
 use engine::engine::ApplyError;
 use engine::page::map::PageError;
 use file::BackupFile;
+use net::etcd::backup::Checksum;
 pub(crate) use part_file::PartFile;
 pub(crate) use shards::PartDirectory;
 
 use crate::config::{self, ConfigError, Invocation, Settings};
+use crate::ctl::root::{INHERITED, RootArguments};
 use crate::error::{Fault, StartError};
 use crate::inspect::InspectError;
 
@@ -118,6 +120,9 @@ pub(crate) struct MemberArguments {
     /// Compact at the raised revision, so that watchers must list again; requires --bump-revision
     #[arg(long)]
     mark_compacted: bool,
+    /// Give root the password in this file, and turn authentication on; use the same for all members
+    #[arg(long, value_name = "FILE")]
+    root_password_file: Option<PathBuf>,
 }
 
 /// Why a `snapshot` command failed.
@@ -224,7 +229,8 @@ pub(crate) fn restore_member(
     let settings = settings_of(arguments)?;
     let destination = Destination::check(&settings)?;
     let backup = open()?;
-    let contents = Contents::read(&backup)?;
+    let mut contents = Contents::read(&backup)?;
+    replace_root(arguments, &mut contents).map_err(SnapshotError::Usage)?;
     let bump = i64::try_from(arguments.bump_revision)
         .ok()
         .and_then(|bump| contents.revision.checked_add(bump))
@@ -248,6 +254,24 @@ pub(crate) fn restore_member(
     }
     let (name, path) = (&settings.name, settings.data_directory.display());
     Ok(format!("restored member {name} at revision {revision} in {path}"))
+}
+
+/// Gives root a new password, if one is given or the backup needs one.
+fn replace_root(arguments: &MemberArguments, contents: &mut Contents) -> Result<(), String> {
+    // All members must get the same hash, so its salt is not random.
+    let Contents { revision, term, versions_count, .. } = contents;
+    let (mut salt, token) = (Checksum::default(), &arguments.initial_cluster_token);
+    salt.update(format!("{token} {revision} {term} {versions_count}").as_bytes());
+    let (salt, is_needed) =
+        (salt.finish().first_chunk().copied(), contents.accounts.inherits_root());
+    let given =
+        RootArguments { root_password_file: arguments.root_password_file.clone(), root_cn: None };
+    match given.read_or_ask(is_needed.then_some(INHERITED), salt)? {
+        Some(root) => contents.accounts.set_root(&root),
+        None if is_needed => return Err(format!("{INHERITED}; give --root-password-file")),
+        None => {}
+    }
+    Ok(())
 }
 
 /// Builds the settings that bootstrap needs from the restore's arguments.

@@ -84,6 +84,7 @@ impl Follow {
             tls,
             credentials,
             keyspace: None,
+            operator: None,
             attempts: Default::default(),
         })
     }

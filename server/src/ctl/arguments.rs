@@ -121,7 +121,7 @@ pub(super) enum CtlCommand {
     Cluster(ClusterCommand),
     /// Create, list, update and drop keyspaces
     #[command(subcommand)]
-    Keyspace(KeyspaceCommand),
+    Keyspace(Box<KeyspaceCommand>),
     #[command(flatten)]
     Admin(AdminCommand),
     /// Hold a named lock while a program runs, or until this command is stopped

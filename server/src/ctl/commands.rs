@@ -58,7 +58,7 @@ pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(),
             let response = connect(without_keyspace(&options))?.cluster_upgrade().await?;
             printer.show(&response.header, &Printable::Upgraded(&response.body))?;
         }
-        CtlCommand::Keyspace(command) => keyspace::run(command, &options, &mut printer).await?,
+        CtlCommand::Keyspace(command) => keyspace::run(*command, &options, &mut printer).await?,
         CtlCommand::MoveLeader { words } => {
             member::move_leader(&words, options.clone(), &mut printer).await?;
             admin::others::note_left_out(&options, "only the default keyspace's leader moved")
@@ -79,7 +79,9 @@ fn check_format(format: Format, command: &CtlCommand) -> Result<(), Failure> {
     let is_supported = match (format, command) {
         (Format::Simple | Format::Json, _) => true,
         (_, CtlCommand::Admin(command)) => command.supports(format),
-        (Format::Table, CtlCommand::Keyspace(KeyspaceCommand::List)) => true,
+        (Format::Table, CtlCommand::Keyspace(command)) => {
+            matches!(**command, KeyspaceCommand::List | KeyspaceCommand::Status { .. })
+        }
         (_, CtlCommand::Keyspace(_)) => false,
         (format, CtlCommand::Cluster(ClusterCommand::Check(_))) => format == Format::Table,
         (_, CtlCommand::Lock(lock)) if lock.has_program() => true,

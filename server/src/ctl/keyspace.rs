@@ -5,20 +5,23 @@
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::PathBuf;
 
+use api::policy::Root;
 use clap::{Args, Subcommand, ValueEnum};
 use corestone_client::{
     KeyspaceInfo, KeyspaceKind, KeyspaceOptions, ResponseHeader, Retention, ScopedOptions,
 };
 use net::etcd::method::Method;
-use net::etcd::proto::corestonepb::{UpdateRequest, update_request};
+use net::etcd::proto::corestonepb::{ConfigureRequest, Creation, UpdateRequest, update_request};
 use serde::Serialize;
 
 use super::admin::client::AdminClient;
 use super::admin::others::{Others, note, warn_of_trouble};
 use super::connection::{connect, without_keyspace};
+use super::policy::PolicyArguments;
 use super::printer::{Format, Printer};
+use super::root::{self, RootArguments};
 use super::size::human_size;
-use super::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, json, restore, table};
+use super::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, json, keyspace_status, restore, table};
 use crate::config::duration;
 
 #[derive(Debug, Subcommand)]
@@ -42,13 +45,28 @@ pub(super) enum KeyspaceCommand {
     },
     /// Print each keyspace's name and settings
     List,
-    /// Change a keyspace's quota or retention while it runs
-    #[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["quota_backend_bytes", "auto_compaction_retention"]))]
+    /// Change a keyspace's quota, retention, limits or state while it runs
     Update {
         /// The keyspace's name
         name: String,
         #[command(flatten)]
         limits: Limits,
+        #[command(flatten)]
+        policy: PolicyArguments,
+        #[command(flatten)]
+        root: RootArguments,
+    },
+    /// Print a keyspace's limits, and its use of them at one member
+    Status {
+        /// The keyspace's name
+        name: String,
+    },
+    /// Give a keyspace's root new credentials, and turn authentication on there
+    ResetRoot {
+        /// The keyspace's name
+        name: String,
+        #[command(flatten)]
+        root: RootArguments,
     },
     /// Delete a keyspace with all its keys, leases and users; this cannot be undone
     Drop {
@@ -68,6 +86,10 @@ pub(super) struct Settings {
     shards: u16,
     #[command(flatten)]
     limits: Limits,
+    #[command(flatten)]
+    policy: PolicyArguments,
+    #[command(flatten)]
+    pub root: RootArguments,
 }
 
 /// The settings that can be changed later. A new keyspace has the members' unless it is given its own.
@@ -92,10 +114,46 @@ enum CompactionMode {
 }
 
 impl Settings {
-    fn options(&self) -> Result<KeyspaceOptions, Failure> {
+    pub(super) fn options(&self) -> Result<KeyspaceOptions, Failure> {
         let (shards, quota_bytes) = (self.shards, self.limits.quota_backend_bytes.unwrap_or(0));
         let retention = self.limits.retention()?;
         Ok(KeyspaceOptions { shards, quota_bytes, retention, ..KeyspaceOptions::default() })
+    }
+
+    /// Creates the keyspace. An error comes with whether it may exist nevertheless.
+    pub(super) async fn create(
+        &self,
+        name: &str,
+        shape: KeyspaceOptions,
+        root: Option<Root>,
+        options: &ScopedOptions,
+    ) -> Result<ResponseHeader, (Failure, bool)> {
+        let (certain, uncertain) = (|failure| (failure, false), |failure| (failure, true));
+        let (cluster, mut request) =
+            (connect(options.clone()).map_err(certain)?, self.policy.request());
+        // This request works at earlier cluster versions too.
+        if root.is_none() && request == ConfigureRequest::default() {
+            let created = cluster.keyspace_create(name, shape).await;
+            return created.map(|it| it.header).map_err(|error| {
+                let may_exist = error.is_outcome_unknown();
+                (error.into(), may_exist)
+            });
+        }
+        let (shards, root) = (shape.shards.into(), root.map(root::credentials));
+        request.settings = Some(self.limits.update_of(name).map_err(certain)?);
+        request.creation = Some(Creation { shards, is_restored: shape.is_restored, root });
+        let header = cluster.keyspace_list().await.map_err(|error| certain(error.into()))?.header;
+        let mut client = AdminClient::connect(options).await.map_err(certain)?;
+        client.call::<()>(Method::KeyspacesConfigure, request).await.map_err(uncertain)?;
+        // A shard responds once it serves.
+        keyspace_status::fetch(&mut client, name).await.map_err(
+            |Failure { message, .. }| {
+                let message =
+                    format!("the keyspace {name} was created, but does not serve yet: {message}");
+                uncertain(Failure::new(EXIT_ERROR, message))
+            },
+        )?;
+        Ok(header)
     }
 }
 
@@ -152,12 +210,12 @@ pub(super) async fn run<W: Write>(
     let options = without_keyspace(options);
     match command {
         KeyspaceCommand::Create { name, settings } => {
-            let settings = settings.options()?;
-            let created = connect(options)?.keyspace_create(&name, settings).await?;
-            show_change(&created.header, &name, "created", printer)
+            let root = settings.root.read_or_ask(None, None).map_err(bad_arguments)?;
+            let created = settings.create(&name, settings.options()?, root, &options).await;
+            show_change(&created.map_err(|(failure, _)| failure)?, &name, "created", printer)
         }
         KeyspaceCommand::Restore { name, source, settings } => {
-            let header = restore::run(&name, &source, settings.options()?, &options).await?;
+            let header = restore::run(&name, &source, &settings, &options).await?;
             show_change(&header, &name, "restored", printer)
         }
         KeyspaceCommand::List => {
@@ -166,14 +224,23 @@ pub(super) async fn run<W: Write>(
             warn_of_trouble(&options).await;
             Ok(())
         }
-        KeyspaceCommand::Update { name, limits } => {
-            let request = limits.update_of(&name)?;
-            let mut client = AdminClient::connect(&options).await?;
-            client.call::<()>(Method::KeyspacesUpdate, request).await?;
-            let groups = Others::fetch(&mut client).await.visible();
-            if groups.iter().any(|group| group.keyspace == name && !group.alarms.is_empty()) {
-                note("the keyspace refuses writes until you run `corestone ctl alarm disarm`");
-            }
+        KeyspaceCommand::Status { name } => {
+            let shards =
+                keyspace_status::fetch(&mut AdminClient::connect(&options).await?, &name).await?;
+            keyspace_status::show(&name, shards, printer)
+        }
+        KeyspaceCommand::ResetRoot { name, root } => {
+            let reason = "root needs new credentials";
+            let root = root.read_or_ask(Some(reason), None).map_err(bad_arguments)?;
+            let missing =
+                || bad_arguments(format!("{reason}; give --root-password-file or --root-cn"));
+            let root = root.ok_or_else(missing)?;
+            root::reset(&mut AdminClient::connect(&options).await?, &name, root).await?;
+            show_change(&ResponseHeader::default(), &name, "has a new root", printer)
+        }
+        KeyspaceCommand::Update { name, limits, policy, root } => {
+            let root = root.read_or_ask(None, None).map_err(bad_arguments)?;
+            update(limits.update_of(&name)?, &policy, root, &options).await?;
             show_change(&ResponseHeader::default(), &name, "updated", printer)
         }
         KeyspaceCommand::Drop { name, yes } => {
@@ -185,6 +252,44 @@ pub(super) async fn run<W: Write>(
             show_change(&dropped.header, &name, "dropped", printer)
         }
     }
+}
+
+async fn update(
+    settings: UpdateRequest,
+    policy: &PolicyArguments,
+    root: Option<Root>,
+    options: &ScopedOptions,
+) -> Result<(), Failure> {
+    let (name, request) = (settings.name.clone(), policy.request());
+    let has_policy = request != ConfigureRequest::default();
+    let has_settings = settings != UpdateRequest { name: name.clone(), ..UpdateRequest::default() };
+    if !has_policy && !has_settings && root.is_none() {
+        return Err(bad_arguments("give at least one setting to change; see --help".to_owned()));
+    }
+    let mut client = AdminClient::connect(options).await?;
+    if let Some(root) = root {
+        root::reset(&mut client, &name, root).await?;
+    } else if policy.require_auth == Some(true)
+        && keyspace_status::fetch(&mut client, &name).await?.iter().any(|it| !it.is_auth_enabled)
+    {
+        let advice = "add --root-password-file or --root-cn to turn it on";
+        return Err(Failure::new(EXIT_ERROR, format!("authentication is off in {name}; {advice}")));
+    }
+    if has_policy {
+        let request = ConfigureRequest { settings: Some(settings), ..request };
+        client.call::<()>(Method::KeyspacesConfigure, request).await?;
+    } else if has_settings {
+        client.call::<()>(Method::KeyspacesUpdate, settings).await?;
+    }
+    let groups = Others::fetch(&mut client).await.visible();
+    if groups.iter().any(|group| group.keyspace == name && !group.alarms.is_empty()) {
+        note("the keyspace refuses writes until you run `corestone ctl alarm disarm`");
+    }
+    Ok(())
+}
+
+fn bad_arguments(message: String) -> Failure {
+    Failure::new(EXIT_BAD_ARGUMENTS, message)
 }
 
 fn confirm_drop(

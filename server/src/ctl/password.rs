@@ -1,4 +1,4 @@
-//! Reads passwords for `corestone ctl`, from the terminal or from standard input.
+//! Reads passwords for `corestone ctl`, from the terminal, standard input or a file.
 //!
 //! Invariants:
 //! - A terminal does not echo a password: echo is off before the prompt appears.
@@ -26,6 +26,11 @@ pub(super) fn from_terminal(prompt: &str) -> io::Result<String> {
 pub(super) fn from_stdin(prompt: &str) -> io::Result<String> {
     let stdin = io::stdin();
     ask(prompt, io::stderr(), stdin.as_fd(), stdin.lock())
+}
+
+/// Reads the first line of a file.
+pub(super) fn from_file(path: &std::path::Path) -> io::Result<String> {
+    read_line(BufReader::new(File::open(path)?), None)
 }
 
 fn ask(

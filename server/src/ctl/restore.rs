@@ -20,7 +20,9 @@ use corestone_client::{Client, Error, ResponseHeader, ScopedOptions};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::connection::{connect, without_keyspace};
+use super::connection::connect;
+use super::keyspace::Settings;
+use super::root::INHERITED;
 use super::signals::StopSignals;
 use super::{EXIT_ERROR, Failure};
 use crate::backup::{KeyspaceBackup, ShardBatch};
@@ -37,26 +39,35 @@ const QUEUED_BATCHES_MAX: usize = 2;
 pub(super) async fn run(
     name: &str,
     source: &Path,
-    settings: KeyspaceOptions,
+    settings: &Settings,
     options: &ScopedOptions,
 ) -> Result<ResponseHeader, Failure> {
-    let backup = KeyspaceBackup::open(source, settings.shards).map_err(failure)?;
+    let shape = settings.options()?;
+    let mut backup = KeyspaceBackup::open(source, shape.shards).map_err(failure)?;
     for warning in backup.warnings() {
         writeln!(io::stderr(), "Warning: {warning}")?;
     }
+    let root = settings.root.read_or_ask(backup.inherits_root().then_some(INHERITED), None);
+    let root = root.map_err(failure)?;
+    if let Some(root) = &root {
+        backup.set_root(root);
+    } else if backup.inherits_root() {
+        writeln!(
+            io::stderr(),
+            "Warning: {INHERITED}. Root inherits this cluster's password, or has none if \
+             authentication is off here; give it one with `corestone ctl keyspace reset-root {name}`"
+        )?;
+    }
     let (shards, has_authentication) = (backup.shards(), backup.has_authentication());
     let remedy = format!("run `corestone ctl keyspace drop {name}` and restore it again");
-    let cluster = connect(without_keyspace(options))?;
-    let created =
-        cluster.keyspace_create(name, KeyspaceOptions { shards, is_restored: true, ..settings });
-    let created = created.await.map_err(|error| match error.to_string() {
-        message if message == KEYSPACE_EXISTS.message => {
+    let shape = KeyspaceOptions { shards, is_restored: true, ..shape };
+    let header = settings.create(name, shape, None, options).await;
+    let header = header.map_err(|(Failure { message, .. }, may_exist)| match may_exist {
+        _ if message == KEYSPACE_EXISTS.message => {
             failure(format!("{message}; if it is left from an interrupted restore, {remedy}"))
         }
-        message if error.is_outcome_unknown() => {
-            failure(format!("{message}; if the keyspace was created, {remedy}"))
-        }
-        message => failure(message),
+        true => failure(format!("{message}; if the keyspace was created, {remedy}")),
+        false => failure(message),
     })?;
     let mut signals = StopSignals::catch()?;
     let sent = tokio::select! {
@@ -66,11 +77,11 @@ pub(super) async fn run(
     sent.map_err(|Failure { message, .. }| {
         failure(format!("{message}\nThe restore of {name} is incomplete: {remedy}."))
     })?;
-    if has_authentication {
+    if has_authentication && root.is_none() {
         let note = "authentication is on in it, with the users and passwords of the backup";
         writeln!(io::stderr(), "Note: {note}")?;
     }
-    Ok(created.header)
+    Ok(header)
 }
 
 async fn send_all(

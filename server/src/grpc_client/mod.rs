@@ -9,6 +9,7 @@
 //! - Passwords and tokens appear in no error and no debug output.
 
 mod endpoint;
+mod ticket;
 mod transport;
 
 use std::error::Error;
@@ -23,6 +24,7 @@ use net::etcd::proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use prost::Message;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+pub use ticket::Ticket;
 use tokio_stream::Stream;
 use tonic::client::Grpc;
 use tonic::metadata::AsciiMetadataValue;

@@ -75,6 +75,7 @@ impl Catalog {
 fn is_creation(command: &Command<'_>) -> bool {
     match command {
         Command::AsUser { command, .. } => is_creation(command),
+        Command::KeyspaceConfigure(configuration) => configuration.creates(),
         command => matches!(command, Command::KeyspaceCreate { .. }),
     }
 }

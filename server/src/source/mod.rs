@@ -13,6 +13,7 @@
 
 mod changes;
 mod history;
+mod operator;
 
 use std::io::Write;
 use std::sync::Arc;
@@ -34,6 +35,7 @@ use net::etcd::proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, SnapshotRequest,
     SnapshotResponse, StatusRequest, StatusResponse,
 };
+pub use operator::Operator;
 use prost::Message;
 use rustls::ClientConfig;
 use tokio::sync::Mutex;
@@ -62,6 +64,8 @@ pub struct SourceAddress {
     pub credentials: Option<Credentials>,
     /// A keyspace or shard of a corestone cluster, as `NAME` or `NAME/3`.
     pub keyspace: Option<String>,
+    /// If set, the keyspace is read as its cluster's operator wherever the cluster allows that.
+    pub operator: Option<Operator>,
     /// Counts the attempts to connect, so that each begins with another endpoint.
     pub attempts: Arc<AtomicUsize>,
 }
@@ -72,6 +76,7 @@ pub struct Source {
     endpoint: Endpoint,
     connection: Arc<Mutex<Connection>>,
     received_bytes: Arc<AtomicUsize>,
+    operator: Option<Operator>,
     credentials: Option<Credentials>,
 }
 
@@ -115,6 +120,13 @@ impl SourceAddress {
 
     /// Connects to one member, and logs in.
     pub async fn connect_to(&self, endpoint: &Endpoint) -> Result<(Source, Head), Status> {
+        let source = self.open(endpoint).await?;
+        source.log_in().await?;
+        let head = source.head().await?;
+        Ok((source, head))
+    }
+
+    async fn open(&self, endpoint: &Endpoint) -> Result<Source, Status> {
         let options = grpc_client::Options {
             tls: self.tls.clone(),
             server_name: None,
@@ -126,15 +138,13 @@ impl SourceAddress {
         };
         let mut connection = Connection::open(endpoint, &options).await?;
         connection.select_keyspace(self.keyspace.as_deref())?;
-        let source = Source {
+        Ok(Source {
             endpoint: endpoint.clone(),
             received_bytes: connection.received_bytes(),
             connection: Arc::new(Mutex::new(connection)),
             credentials: self.credentials.clone(),
-        };
-        source.log_in().await?;
-        let head = source.head().await?;
-        Ok((source, head))
+            operator: self.operator.clone(),
+        })
     }
 }
 
@@ -278,7 +288,10 @@ impl Source {
             self.within(limit, self.connection().await.unary(method, request.clone())).await
         };
         match attempt().await {
-            Err(status) if self.credentials.is_some() && needs_login(&status) => {
+            Err(status)
+                if (self.credentials.is_some() || self.operator.is_some())
+                    && needs_login(&status) =>
+            {
                 self.log_in().await?;
                 attempt().await
             }
@@ -313,6 +326,11 @@ impl Source {
     }
 
     async fn log_in(&self) -> Result<(), Status> {
+        if let Some(operator) = &self.operator
+            && self.log_in_as(operator).await?
+        {
+            return Ok(());
+        }
         let Some(Credentials { name, password }) = &self.credentials else { return Ok(()) };
         self.within(CALL_TIMEOUT, self.connection.lock().await.log_in(name, password)).await
     }

@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use engine::auth::ROOT;
 use engine::command::import::Record;
 use engine::command::standby::{AuthVersion, Step};
 use serde_json::json;
@@ -53,6 +54,14 @@ pub(super) fn accounts_step(
     let invalid = |error: SnapshotError| Status::data_loss(error.to_string());
     let (accounts, mut warnings) = (Accounts::read(file).map_err(invalid)?, Vec::new());
     accounts.root_password_hash(file).map_err(invalid)?;
+    let administrators =
+        accounts.users.iter().filter(|it| it.roles.iter().any(|role| role == ROOT));
+    if accounts.inherits_root() && administrators.count() == 1 {
+        return Err(Status::failed_precondition(
+            "the source's root has its cluster's password, which is not copied, so no user could \
+             promote this standby; run `corestone ctl keyspace reset-root` on the source",
+        ));
+    }
     let changes = accounts.changes(file, &mut warnings).map_err(invalid)?;
     for warning in warnings {
         cx.logger.warn("a part of the source's users is not copied", &[("reason", json!(warning))]);

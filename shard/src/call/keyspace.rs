@@ -2,9 +2,13 @@
 //! responses. Only the default keyspace serves them, and all but `Summary` only to root.
 
 use api::keyspace::{KeyspaceInfo, KeyspaceOptions, Retention, SettingsChange};
+use api::policy::Configuration;
 use net::etcd::proto::corestonepb::{
-    DisarmRequest, SummaryRequest, SummaryResponse, UpdateRequest, update_request,
+    AccessResponse, DisarmRequest, KeyspaceStatusResponse, SummaryRequest, SummaryResponse,
+    UpdateRequest, update_request,
 };
+
+use super::GroupCall;
 
 /// A request about the cluster's keyspaces. The replica validates it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +40,10 @@ pub enum KeyspaceCall {
     Survey,
     /// Clear an alarm of any group.
     Disarm(DisarmRequest),
+    /// Change a keyspace's policy, and create or update it. The response follows the catalog.
+    Configure(Box<Configuration>),
+    /// Act on one group of any keyspace.
+    Group(Box<GroupCall>),
 }
 
 impl KeyspaceCall {
@@ -44,20 +52,21 @@ impl KeyspaceCall {
     }
 
     pub(crate) fn update(request: UpdateRequest) -> KeyspaceCall {
-        let amount = request.retention_amount;
-        let retention = match request.retention() {
-            update_request::Retention::Unchanged => None,
-            update_request::Retention::Inherited => Some(Retention::Inherited),
-            update_request::Retention::Unlimited => Some(Retention::Unlimited),
-            update_request::Retention::Seconds => Some(Retention::Seconds(amount)),
-            update_request::Retention::Revisions => Some(Retention::Revisions(amount)),
-        };
-        let quota_bytes = request.changes_quota.then_some(request.quota_bytes);
-        KeyspaceCall::Update {
-            name: request.name,
-            change: SettingsChange { quota_bytes, retention },
-        }
+        KeyspaceCall::Update { change: settings_of(&request), name: request.name }
     }
+}
+
+pub(super) fn settings_of(request: &UpdateRequest) -> SettingsChange {
+    let amount = request.retention_amount;
+    let retention = match request.retention() {
+        update_request::Retention::Unchanged => None,
+        update_request::Retention::Inherited => Some(Retention::Inherited),
+        update_request::Retention::Unlimited => Some(Retention::Unlimited),
+        update_request::Retention::Seconds => Some(Retention::Seconds(amount)),
+        update_request::Retention::Revisions => Some(Retention::Revisions(amount)),
+    };
+    let quota_bytes = request.changes_quota.then_some(request.quota_bytes);
+    SettingsChange { quota_bytes, retention }
 }
 
 /// The result of a [`KeyspaceCall`] that succeeded.
@@ -69,6 +78,10 @@ pub enum KeyspaceResponse {
     Done,
     /// The states of the groups.
     Summary(SummaryResponse),
+    /// A group's limits and their use.
+    Status(Box<KeyspaceStatusResponse>),
+    /// A group accepts a ticket.
+    Access(Box<AccessResponse>),
     /// The default keyspace, and then the others in the order of their names.
     List(Vec<KeyspaceInfo>),
 }

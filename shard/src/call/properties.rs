@@ -3,7 +3,7 @@
 //!
 //! Invariant: the table is an exhaustive match, so a new call does not compile until it has a row.
 
-use super::{AuthCall, Call, InsightCall, KeyspaceCall};
+use super::{AuthCall, Call, GroupAction, InsightCall, KeyspaceCall};
 
 /// What the caller of a [`Call`] waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,7 +133,11 @@ impl Call {
             | Call::ClusterUpgrade
             | Call::Keyspace(KeyspaceCall::Create { .. } | KeyspaceCall::Drop { .. })
             | Call::Keyspace(KeyspaceCall::Update { .. } | KeyspaceCall::Disarm(_))
+            | Call::Keyspace(KeyspaceCall::Configure(_))
             | Call::MoveLeader { .. } => Properties::IMMEDIATE,
+            Call::Keyspace(KeyspaceCall::Group(call)) => {
+                Properties::IMMEDIATE.on_learners(!matches!(call.action, GroupAction::ResetRoot(_)))
+            }
             Call::WatchCreate(_) => Properties { has_response: false, ..Properties::IMMEDIATE },
             Call::WatchCancel { .. } | Call::WatchProgress { .. } => Properties::STREAM,
             Call::WatchCredit { .. }

@@ -119,6 +119,9 @@ impl KeyspaceCall {
             KeyspaceCall::Create { name, .. }
             | KeyspaceCall::Drop { name }
             | KeyspaceCall::Update { name, .. } => text_bytes(name),
+            KeyspaceCall::Configure(_) | KeyspaceCall::Group(_) => {
+                super::OPERATOR_CALL_SIZE_BYTES_MAX
+            }
             KeyspaceCall::List
             | KeyspaceCall::Summary
             | KeyspaceCall::Survey

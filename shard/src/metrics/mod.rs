@@ -20,6 +20,7 @@ pub mod hosted;
 pub mod method;
 pub mod peer;
 pub mod process;
+pub mod refusals;
 pub mod states;
 mod step_work;
 

@@ -7,19 +7,22 @@ use std::sync::Arc;
 use net::etcd::proto::corestonepb::group_summary::State;
 
 use super::counters::Counters;
+use super::refusals::{self, Refusals};
 
 /// The state of one group, which any thread may read. Clones share the value.
 #[derive(Clone, Debug)]
 pub struct StateGauge {
     labels: Arc<str>,
     state: Counters,
+    /// The group's refusals, if it has a policy. They are rendered with the same labels.
+    pub refusals: Option<Refusals>,
 }
 
 impl StateGauge {
     /// The gauge of a group that is catching up.
     pub fn new(keyspace: &str, shard: u16) -> StateGauge {
         let labels = format!("keyspace=\"{}\",shard=\"{shard}\"", keyspace.escape_default());
-        StateGauge { labels: labels.into(), state: Counters::new(1) }
+        StateGauge { labels: labels.into(), state: Counters::new(1), refusals: None }
     }
 
     pub(crate) fn set(&self, state: State) {
@@ -33,10 +36,12 @@ pub fn render(gauges: &[StateGauge]) -> String {
     let help = "1 for the state of each group, including the default and the fixed keyspaces: running, \
                 catching_up, no_quorum, alarmed or failed.";
     let mut text = format!("# HELP {name} {help}\n# TYPE {name} gauge\n");
-    for StateGauge { labels, state } in gauges {
+    for StateGauge { labels, state, .. } in gauges {
         let state = State::try_from(state.get(0) as i32).expect("only states are stored");
         let state = state.as_str_name().to_ascii_lowercase();
         let _ = writeln!(text, "{name}{{{labels},state=\"{state}\"}} 1");
     }
-    text
+    text + &refusals::render(
+        gauges.iter().filter_map(|it| Some((&*it.labels, it.refusals.as_ref()?))),
+    )
 }

@@ -264,7 +264,9 @@ impl<M: PageMap> Replica<M> {
     fn on_entry_done(&mut self, outcome: EntryOutcome, metrics: &mut Metrics, fx: &mut Effects) {
         if outcome.auth_changed {
             self.auth.on_rules_changed(&mut self.cx, &outcome.response);
-            self.cx.charge_records(self.leases.clock.size_bytes());
+            self.cx.charge_records(
+                self.leases.clock.size_bytes() + self.limiter.size_bytes() as usize,
+            );
         }
         if outcome.catalog_changed {
             self.cx.members.are_keyspaces_behind = true;
@@ -294,6 +296,7 @@ impl<M: PageMap> Replica<M> {
             }
             Some(LeaseChange::Revoked(id)) => {
                 metrics.add(Scalar::LeasesRevoked, 1);
+                self.limiter.on_lease_ended(id);
                 self.leases.clock.forget(id);
                 cx.needs_step |= self.reads.release_renewals();
             }
@@ -357,7 +360,7 @@ impl<M: PageMap> Replica<M> {
     fn respond_to_write(&mut self, origin: Origin, class: ProposalClass, outcome: EntryOutcome) {
         let cx = &mut self.cx;
         match class {
-            ProposalClass::Write { .. } | ProposalClass::Other => {}
+            ProposalClass::Write { .. } | ProposalClass::Other | ProposalClass::Cleanup => {}
             ProposalClass::PhysicalCompaction => {
                 let is_accepted = matches!(outcome.response, Response::Compact { .. });
                 if is_accepted && cx.engine.compact_pending().is_some() {

@@ -5,7 +5,9 @@
 //! Each component owns its queues and timers, and borrows the context for the length of one call.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
+use api::policy::Policy;
 use api::{Charge, ResponseSize};
 use engine::auth::Auth;
 use engine::engine::Engine;
@@ -66,6 +68,8 @@ pub(crate) struct Context<M> {
     pub disk: DiskMonitor,
     /// The users and roles as last applied, while the store is back at an earlier checkpoint.
     pub kept_rules: Option<Box<Auth>>,
+    /// What the operator has set for this keyspace.
+    pub policy: Option<Arc<Policy>>,
     /// The last term in which this member, as leader, loaded the lease deadlines.
     pub lease_term: u64,
     pub is_wal_full: bool,

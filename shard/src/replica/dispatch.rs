@@ -19,13 +19,14 @@ use raft::{Body, CommitNoticeMode, Message, ReplicaId};
 
 use super::auth::Admission;
 use super::auth::access::{Identity, authorize};
+use super::auth::isolation::without_cluster_hash;
 use super::membership::keyspaces;
 use super::read::maintenance;
 use super::write::add_gate::PeerProposal;
 use super::write::forward::call_of;
 use super::{Replica, insight, messages, oversight, repair, standby};
 use crate::call::{
-    Call, CallResponse, KeyspaceCall, Need, Origin, Outcome, REMOTE_CORE, Unavailable,
+    Call, CallResponse, InsightCall, KeyspaceCall, Need, Origin, Outcome, REMOTE_CORE, Unavailable,
     WatchNoticeKind,
 };
 use crate::catalog::Publisher;
@@ -40,6 +41,7 @@ impl<M: PageMap> Replica<M> {
     pub fn on_call(&mut self, origin: Origin, call: Call) {
         let is_path_clear = !self.membership.removal.is_removed()
             && !self.auth.has_held_calls()
+            && !self.limiter.is_active
             && self.cx.store.outage().is_none();
         match call {
             Call::Propose { command, class } if is_path_clear => {
@@ -87,7 +89,10 @@ impl<M: PageMap> Replica<M> {
     }
 
     #[inline]
-    fn on_admission(&mut self, origin: Origin, admission: Admission) {
+    fn on_admission(&mut self, origin: Origin, mut admission: Admission) {
+        if self.limiter.is_active {
+            admission = self.limit(origin, admission);
+        }
         match admission {
             Admission::Admitted(call, identity) => self.run_call(origin, call, identity),
             Admission::Held => {}
@@ -139,6 +144,10 @@ impl<M: PageMap> Replica<M> {
     fn run_authorized(&mut self, origin: Origin, call: Call, identity: Identity) {
         let (cx, writes) = (&mut self.cx, &mut self.writes);
         match call {
+            Call::Propose { command, class } if cx.engine.is_importing() => {
+                let command = without_cluster_hash(cx, &command).unwrap_or(command);
+                writes.submit(cx, origin, command, class, &identity)
+            }
             Call::Propose { command, class } => {
                 writes.submit(cx, origin, command, class, &identity)
             }
@@ -165,15 +174,22 @@ impl<M: PageMap> Replica<M> {
             Call::Keyspace(KeyspaceCall::Summary) => self.serve_summary(origin, &identity),
             Call::Keyspace(KeyspaceCall::Survey) => self.serve_survey(origin),
             Call::Keyspace(KeyspaceCall::Disarm(request)) => self.disarm(origin, request),
+            Call::Keyspace(KeyspaceCall::Group(call)) => {
+                self.serve_operator(origin, call, &identity)
+            }
             Call::Keyspace(call) => keyspaces::change(cx, writes, origin, &call, &identity),
             Call::Standby(call) => standby::serve(cx, &self.leases, origin, *call),
             Call::MoveLeader { target } => self.membership.moves.begin(cx, origin, target),
             Call::Insight(call) => {
+                let user = identity.user().map(|user| &**user);
+                let is_shown = self.limiter.is_active && matches!(*call, InsightCall::Overview);
+                let policy = is_shown.then(|| self.policy_status(user));
                 insight::serve(
-                    cx,
+                    &mut self.cx,
                     (&self.watches, &mut self.top_limiter),
                     origin,
                     (&call, &identity),
+                    policy,
                 );
             }
             Call::WatchCreate(create) => self.watches.create(cx, origin, &create, identity.user()),

@@ -6,7 +6,9 @@
 use api::keyspace::{GroupKey, KeyspaceKind};
 use bytes::Bytes;
 use engine::page::map::PageMap;
-use net::etcd::proto::corestonepb::{KeyInterval, KeyspaceSummary, OverviewResponse, TopResponse};
+use net::etcd::proto::corestonepb::{
+    KeyInterval, KeyspaceSummary, OverviewResponse, PolicyStatus, TopResponse,
+};
 
 use super::auth::access::{Identity, authorize_range, is_root, readable};
 use super::context::Context;
@@ -46,6 +48,7 @@ pub(super) fn serve<M: PageMap>(
     (watches, limiter): (&Watches, &mut TopLimiter),
     origin: Origin,
     (call, identity): (&InsightCall, &Identity),
+    policy: Option<PolicyStatus>,
 ) {
     let response = match call {
         InsightCall::Top(_) if !limiter.admits(cx.now_us) => {
@@ -54,7 +57,7 @@ pub(super) fn serve<M: PageMap>(
         InsightCall::Top(query) => {
             InsightResponse::Top(top(cx, watches, origin.group, query, identity))
         }
-        InsightCall::Overview => InsightResponse::Overview(overview(cx, identity)),
+        InsightCall::Overview => InsightResponse::Overview(overview(cx, identity, policy)),
         InsightCall::Usage { .. } => unreachable!("usage is a read"),
     };
     cx.respond_with_listing(origin, Outcome::Insight(Box::new(response)));
@@ -83,7 +86,11 @@ fn top<M: PageMap>(
     }
 }
 
-fn overview<M: PageMap>(cx: &Context<M>, identity: &Identity) -> OverviewResponse {
+fn overview<M: PageMap>(
+    cx: &Context<M>,
+    identity: &Identity,
+    policy: Option<PolicyStatus>,
+) -> OverviewResponse {
     let is_root = is_root(cx, identity);
     let readable = readable(cx, identity).unwrap_or_default().into_iter().map(|interval| {
         let end = interval.end.map(Bytes::from).unwrap_or_default();
@@ -94,6 +101,7 @@ fn overview<M: PageMap>(cx: &Context<M>, identity: &Identity) -> OverviewRespons
         _ => Vec::new(),
     };
     let keyspaces = keyspaces.into_iter().map(|keyspace| KeyspaceSummary {
+        has_policy: cx.engine.policies().get(&keyspace.name).is_some_and(|it| it.restricts()),
         name: keyspace.name,
         shards: keyspace.options.shards.into(),
         quota_bytes: keyspace.options.quota_bytes,
@@ -109,6 +117,7 @@ fn overview<M: PageMap>(cx: &Context<M>, identity: &Identity) -> OverviewRespons
         is_root,
         readable: readable.collect(),
         keyspaces: keyspaces.collect(),
+        policy,
     }
 }
 

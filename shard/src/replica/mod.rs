@@ -11,6 +11,7 @@
 //! | `dispatch.rs` | routes calls and peer messages to the components |
 //! | `apply.rs` | applies committed entries and notifies the components |
 //! | `lifecycle.rs` | moves the store between the states in `store_state.rs` |
+//! | `limiter/` | enforces the limits that the operator has set |
 //! | `oversight/` | reports to the member's summary, and serves the calls about all groups |
 //!
 //! Invariants:
@@ -35,6 +36,7 @@ mod hosting;
 mod insight;
 mod lease;
 mod lifecycle;
+mod limiter;
 mod membership;
 mod memory;
 mod messages;
@@ -68,6 +70,7 @@ use event_log::EventLog;
 use hosting::Hosting;
 use insight::TopLimiter;
 use lease::Leases;
+use limiter::Limiter;
 use membership::bootstrap::{self, Progress};
 use membership::{Membership, force};
 use memory::Memory;
@@ -115,6 +118,7 @@ pub(crate) struct Replica<M> {
     consensus: Consensus,
     overlap: Overlap,
     auth: Authenticator,
+    limiter: Limiter,
     writes: Writes,
     reads: ReadQueue,
     leases: Leases,
@@ -182,6 +186,7 @@ impl<M: PageMap> Replica<M> {
             },
             overlap: Overlap::default(),
             auth: Authenticator::default(),
+            limiter: Limiter::default(),
             writes: Writes::new(config, incarnation),
             reads: ReadQueue::default(),
             leases: Leases::default(),
@@ -328,6 +333,9 @@ impl<M: PageMap> Replica<M> {
         self.run_checkpoints(wal, peers, fx);
         self.report(wal, peers, metrics, fx);
         self.paging.run(&mut self.cx, fx);
+        if self.limiter.is_active {
+            self.run_limiter(fx);
+        }
         fx.wake_at(self.next_wake_us());
     }
 
@@ -453,6 +461,10 @@ impl<M: PageMap> Replica<M> {
         }
         self.restart_leases();
         self.cx.stage = Stage::Serving;
+        // The default keyspace may serve before its first catalog is published.
+        if let Some(catalog) = self.catalog(0).filter(|_| !self.cx.config.follows_default()) {
+            self.adopt_policy_of(&catalog);
+        }
         self.writes.quota.on_serving();
         self.schedule.on_serving(&self.cx.config, self.cx.now_us);
         self.event_log.on_serving(&self.cx, fx);
@@ -620,7 +632,7 @@ impl<M: PageMap> Replica<M> {
                 logged_calls: self.writes.proposals.logged_bytes() as u64,
             };
             self.auth.expire_tokens(cx.now_us);
-            cx.charge_records(self.leases.clock.size_bytes());
+            cx.charge_records(self.leases.clock.size_bytes() + self.limiter.size_bytes() as usize);
             cx.memory.report(cx.now_us, fx);
             self.budget.update(cx, components, metrics);
             self.paging.review(cx, metrics);
@@ -719,6 +731,7 @@ impl<M: PageMap> Replica<M> {
         (cx.store.is_open() && index_min <= index).then(|| Catalog {
             index,
             keyspaces: cx.engine.keyspaces().cloned().collect(),
+            policies: cx.engine.policies().clone(),
             members: cx.members.list().to_vec(),
             cluster_version: self.cluster_version(),
             is_auth_enabled: cx.rules().is_enabled(),
@@ -803,6 +816,11 @@ impl<M: PageMap> Replica<M> {
 
     pub fn outbox(&mut self) -> &mut Outbox {
         &mut self.cx.outbox
+    }
+
+    /// The users and roles, for the simulator.
+    pub fn rules(&self) -> &engine::auth::Auth {
+        self.cx.rules()
     }
 
     /// The store, for the simulator.

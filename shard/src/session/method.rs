@@ -71,7 +71,7 @@ pub(super) fn properties(method: Method) -> MethodProperties {
         Method::StandbyStatus | Method::StandbyPromote => {
             MethodProperties { held: Held::Read, may_block: true, ..plain }
         }
-        Method::KeyspacesSummary => {
+        Method::KeyspacesSummary | Method::KeyspacesStatus => {
             MethodProperties { is_monitoring: true, may_block: true, ..plain }
         }
         Method::Status | Method::Top | Method::Overview | Method::HealthCheck => {
@@ -81,6 +81,9 @@ pub(super) fn properties(method: Method) -> MethodProperties {
         | Method::StandbyHistory
         | Method::KeyspacesUpdate
         | Method::KeyspacesDisarm
+        | Method::KeyspacesConfigure
+        | Method::KeyspacesResetRoot
+        | Method::KeyspacesAccess
         | Method::LeaseRevoke
         | Method::LeaseKeepAlive
         | Method::MemberAdd

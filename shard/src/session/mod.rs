@@ -18,6 +18,7 @@ mod client_log;
 mod concurrency;
 mod connection;
 mod context;
+pub(crate) mod counted;
 mod directory;
 mod entry_arena;
 pub(crate) mod errors;
@@ -300,6 +301,8 @@ impl SessionLayer {
             | Message::ChargedCall(_)
             | Message::HostReport(..)
             | Message::GroupState(_)
+            | Message::Refusals(..)
+            | Message::Counted(_)
             | Message::MembersChanged { .. }
             | Message::DefaultAuth { .. }
             | Message::KeyspaceMembers(..)

@@ -25,6 +25,7 @@ use crate::catalog::Catalog;
 use crate::config::Config;
 use crate::input::CoreId;
 use crate::keyspace::DEFAULT_GROUP;
+use crate::metrics::refusals::Refusals;
 use crate::metrics::states::StateGauge;
 
 /// The most alarms that a group reports. Its root can raise any number, and a summary is one message.
@@ -129,6 +130,12 @@ impl Summary {
             created_index(*id).is_none_or(|index| catalog.index < index || listed == Some(index))
         });
         self.have_groups_changed |= self.groups.len() != count;
+    }
+
+    pub fn on_refusals(&mut self, group: u64, refusals: Refusals) {
+        if let Some(entry) = self.groups.get_mut(&group) {
+            (entry.gauge.refusals, self.have_groups_changed) = (Some(refusals), true);
+        }
     }
 
     /// A group has sent its state, without its name. It may have been dropped since.

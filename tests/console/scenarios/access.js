@@ -87,16 +87,22 @@ export function access(fixture) {
   });
 
   it("opens another keyspace with a login of its own", async (t) => {
-    await cluster.ctl("keyspace", "create", "orders");
+    await cluster.ctl("keyspace", "create", "orders", "--max-keys=5");
     await cluster.ctl("--keyspace=orders", "put", "order/1", "tea");
     const tab = await Tab.open(t, fixture);
     await eventually(async () =>
       assert.deepEqual((await tab.rows("Keyspaces"))[0].slice(0, 3), ["orders", "Up", "1"]),
     );
+    const showsLimit = async () => {
+      const row = (await tab.rows("Use of limits"))[1];
+      assert.deepEqual(row.slice(0, 4), ["orders", "All", "keys", "1 of 5"]);
+    };
+    await eventually(showsLimit);
     await tab.button("orders").click();
     await tab.logIn("root");
     await tab.expectText(tab.health, /^Healthy/);
     await tab.expectColumn("Members", 1, ["Up", "Up", "Up"]);
+    await eventually(showsLimit);
     await tab.goTo("Keys");
     await tab.expectColumn("Keys", 0, ["order/"]);
     await tab.button("Leave keyspace").click();

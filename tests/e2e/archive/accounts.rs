@@ -1,7 +1,9 @@
 //! Backs up a cluster that has authentication on, and restores the users of a moment.
 
+use ::tests::process::Member;
+
 use crate::archive::{Archive, OFTEN};
-use crate::{ctl, eventually, now_us, start, to_time};
+use crate::{CORESTONE, ctl, eventually, now_us, start, to_time};
 
 #[test]
 fn a_restore_has_the_users_of_its_time() {
@@ -38,4 +40,37 @@ fn a_restore_has_the_users_of_its_time() {
         assert_eq!(ctl(&restored, &format!("{root} role list")), roles);
         assert!(ctl(&restored, &format!("{root} auth status")).contains("true"));
     }
+}
+
+#[test]
+fn the_operator_follows_keyspaces_in_which_it_has_no_account() {
+    let mut member = Member::unstarted(&CORESTONE, &["--bcrypt-cost=4"]);
+    member.add_keyspace("events");
+    member.restart();
+    let (archive, root) = (Archive::in_directory(), "--user=root:secret");
+    for words in [
+        "keyspace create own",
+        "--keyspace=own put key value",
+        "keyspace update own --root-cn=app --max-reads-per-second=1",
+        "keyspace reset-root events --root-cn=app",
+        "user add root:secret",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        ctl(&member, words);
+    }
+    let fixed = format!("--keyspace-endpoints=events={}", member.keyspace_url());
+    let backup = archive.follow(&member, &[root, &fixed]);
+    let catch_up = || ["own", "events"].into_iter().for_each(|name| backup.catch_up(name, 0));
+    catch_up();
+    // The member forgets the tickets.
+    member.kill();
+    member.restart();
+    catch_up();
+    backup.stop();
+    let password = archive.scratch("password");
+    std::fs::write(&password, "secret").unwrap();
+    let flag = format!("--root-password-file={}", password.display());
+    let restored = archive.restore(&["--keyspace=own", "--latest", &flag]);
+    assert_eq!(ctl(&restored, &format!("{root} get key")), "key\nvalue\n");
 }

@@ -17,7 +17,7 @@ const ALL: [usize; 3] = [0, 1, 2];
 const CLUSTER_VERSION: &str = "corestone_cluster_version";
 
 /// Returns an unstarted member, and a directory with the fixture's `data/` and `backup.db`.
-fn unpacked(format: u64) -> (Member, PathBuf) {
+pub fn unpacked(format: u64) -> (Member, PathBuf) {
     let member = Member::unstarted(&corestone(), &[]);
     let place = member.data_directory().with_file_name("fixture");
     std::fs::create_dir(&place).unwrap();
@@ -119,6 +119,14 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
                 if 6 <= format { "plain, 1, 200 MB, 10m" } else { "plain, 1, 100 MB, 10m" };
             assert!(ctl(&member, &["keyspace", "list"]).unwrap().contains(settings));
             assert_keyspaces(&member);
+        }
+        if 7 <= format {
+            let status = ctl(&member, &["keyspace", "status", "limited"]).unwrap();
+            for row in ["on (required)", "-, keys, 0, 100,", "ann, watches, 0, 5,"] {
+                assert!(status.contains(row), "{status}");
+            }
+            ctl(&member, &["--keyspace=limited", "--user=root:secret", "user", "get", "app"])
+                .unwrap();
         }
         ctl(&member, &["--command-timeout=30s", "keyspace", "create", "added"]).unwrap();
         let status = ctl(&member, &["endpoint", "status"]).unwrap();

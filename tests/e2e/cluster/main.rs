@@ -42,6 +42,7 @@ mod random;
 mod sharded;
 mod snapshot;
 mod standby;
+mod tenants;
 
 use std::future::Future;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -2,12 +2,15 @@
 //! - A member never opens a group again after it has begun to remove it.
 //! - In the end, every member runs exactly the groups that exist, and has files of no other.
 //! - A group without requests becomes quiescent, and still replaces a leader that is lost.
-//! - In the end, every replica of a keyspace enforces the same quota.
+//! - In the end, every replica of a keyspace enforces the same quota and policy.
+//! - No keyspace's store ever holds the hash of the cluster's root password.
 //! - A WAL that groups share does not grow with the writes of one while another is idle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::keyspace::HostedId;
+use engine::page::map::PageMap;
+use shard::HostedReplica;
 use shard::metrics::Scalar;
 
 use super::group::Group;
@@ -80,13 +83,27 @@ impl HostedChecks {
     }
 }
 
-/// Checks the quotas that the replicas enforce.
+/// Checks that no user of a replica has the cluster's hash.
+pub fn check_secrets<M: PageMap>(replica: &HostedReplica<'_, M>) -> Result<(), Violation> {
+    let (keyspace, mut users) = (&replica.hosted.keyspace, replica.auth().users().values());
+    require(
+        users.all(|user| keyspace.root_password_hash.as_ref() != Some(&user.password_hash)),
+        || format!("{} holds the cluster's password hash", keyspace.name),
+    )
+}
+
+/// Checks the quotas and the policies that the replicas enforce.
 pub fn check_quotas(members: &Members) -> Result<(), Violation> {
-    let mut quotas = BTreeMap::new();
+    let (mut quotas, mut policies) = (BTreeMap::new(), BTreeMap::new());
     let processes = members.present().iter().filter_map(|slot| members[*slot].process.as_ref());
     for replica in processes.flat_map(|process| process.hosted()) {
         let (keyspace, enforced) =
             (&replica.hosted.keyspace, replica.metrics.value(Scalar::QuotaBytes));
+        let policy =
+            policies.entry(keyspace.created_index).or_insert_with(|| replica.policy().cloned());
+        require(policy.as_ref() == replica.policy(), || {
+            format!("{} has the policies {policy:?} and {:?}", keyspace.name, replica.policy())
+        })?;
         let listed = keyspace.options.quota_bytes as u64;
         let agreed = *quotas.entry(keyspace.created_index).or_insert(listed);
         require(listed == agreed && [0, enforced].contains(&listed), || {

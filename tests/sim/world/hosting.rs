@@ -6,14 +6,15 @@
 //! - Files are removed only when the removal completes, so a crash before that leaves them.
 
 use api::keyspace::{GroupKey, HostedId, SettingsChange};
+use api::policy::{Configuration, INHERITED_HASH, PolicyChange, RecordChange, Root};
 use engine::wal::record::Install;
-use shard::call::{Call, Claim, KeyspaceCall, Message, Origin};
+use shard::call::{Call, Claim, GroupAction, GroupCall, KeyspaceCall, Message, Origin};
 use shard::input::{ConnectionId, CoreId, Input};
 
 use super::group::Group;
 use super::network::Host;
 use super::queue::Event;
-use super::{World, boot, cores, disk_io, lifecycle, links, page_io};
+use super::{World, boot, cores, disk_io, hosted_checks, lifecycle, links, page_io};
 use crate::check::log_lines::Cause;
 use crate::sim::clients::session::Phase;
 use crate::sim::coverage::Counter;
@@ -84,6 +85,8 @@ pub(crate) fn on_step(world: &mut World, slot: usize, core: usize) {
     }
     let shard = &world.members[slot].process_mut().cores[core].shard;
     let replicas: Vec<_> = shard.hosted_replicas().map(|it| (it.id, it.is_quiescent())).collect();
+    let checked = shard.hosted_replicas().try_for_each(|it| hosted_checks::check_secrets(&it));
+    world.checks.report(checked);
     for (id, is_quiescent) in replicas {
         if !world.clients.keyspaces.is_known(id.created_index()) {
             let replica = world.members[slot].process_mut().replica(id).expect("it runs");
@@ -161,7 +164,8 @@ pub(crate) fn lose_member(world: &mut World) -> bool {
     true
 }
 
-/// Gives a keyspace a new quota that it will not reach, and starts a survey, as a client that has hung up.
+/// Gives a keyspace a new quota and limits that it will not reach, resets its root without changing the
+/// password, and starts a survey, as a client that has hung up.
 pub(crate) fn update_keyspace(world: &mut World, name: String) {
     let (slot, core) = (*world.random.pick(world.members.present()), CoreId(0));
     let process = world.members[slot].process.as_ref();
@@ -173,7 +177,21 @@ pub(crate) fn update_keyspace(world: &mut World, name: String) {
         SettingsChange { quota_bytes: Some((1 << 40) + world.now_us as i64), retention: None };
     let origin =
         Origin { core, group: GroupKey::OWN, connection: ConnectionId(1 << 62), stream: 1 };
-    for call in [KeyspaceCall::Update { name, change }, KeyspaceCall::Survey] {
+    let policy = PolicyChange { limits: [change.quota_bytes; 7], ..PolicyChange::default() };
+    let limits = Configuration { name: name.clone(), record: RecordChange::Update(change), policy };
+    let update = match world.now_us % 2 {
+        0 => KeyspaceCall::Update { name: name.clone(), change },
+        _ => KeyspaceCall::Configure(Box::new(limits)),
+    };
+    // A later keyspace of this name may be open, and its clients would not log in.
+    let is_first = world.clients.keyspaces.requested[&name].drops.possible == 0;
+    let inherits = process.hosted().any(|it| {
+        it.hosted.keyspace.name == name && it.hosted.keyspace.root_password_hash.is_some()
+    });
+    let root = Root { password_hash: INHERITED_HASH.to_owned(), common_name: "app".to_owned() };
+    let reset = Box::new(GroupCall { name, shard: 0, action: GroupAction::ResetRoot(root) });
+    let reset = (is_first && inherits).then_some(KeyspaceCall::Group(reset));
+    for call in [update, KeyspaceCall::Survey].into_iter().chain(reset) {
         let call = Call::Claimed(Claim::Certified("root".into()), Box::new(Call::Keyspace(call)));
         let message = Box::new(Message::Call(origin, call));
         cores::deliver_to_core(world, slot, 0, Input::Forwarded { from: core, message });

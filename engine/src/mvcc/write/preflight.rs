@@ -88,6 +88,8 @@ impl Preflight {
             | Command::LeaseRenew { .. }
             | Command::KeyspaceCreate { .. }
             | Command::KeyspaceUpdate { .. }
+            | Command::KeyspaceConfigure(_)
+            | Command::RootReset(_)
             | Command::KeyspaceDrop { .. }
             | Command::Checkpoint
             | Command::Auth(_)

@@ -63,6 +63,8 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         | Command::LeaseRenew { .. }
         | Command::KeyspaceCreate { .. }
         | Command::KeyspaceUpdate { .. }
+        | Command::KeyspaceConfigure(_)
+        | Command::RootReset(_)
         | Command::KeyspaceDrop { .. }
         | Command::Checkpoint
         | Command::Auth(_) => return false,

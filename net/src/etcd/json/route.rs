@@ -69,6 +69,10 @@ fn paths_of(method: Method) -> &'static [&'static str] {
         Method::KeyspacesSummary => &["keyspaces/summary"],
         Method::KeyspacesUpdate => &["keyspaces/update"],
         Method::KeyspacesDisarm => &["keyspaces/disarm"],
+        Method::KeyspacesConfigure => &["keyspaces/configure"],
+        Method::KeyspacesStatus => &["keyspaces/status"],
+        Method::KeyspacesResetRoot => &["keyspaces/reset-root"],
+        Method::KeyspacesAccess => &["keyspaces/access"],
         Method::RangeStream | Method::HealthCheck | Method::HealthWatch | Method::HealthList => &[],
     }
 }

@@ -619,6 +619,21 @@ pub(super) static CORESTONEPB_OVERVIEWRESPONSE: Message = Message { fields: &[
     Field { number: 6, name: "is_root", json_name: "isRoot", kind: Kind::Bool, is_repeated: false, union: None },
     Field { number: 7, name: "readable", json_name: "readable", kind: Kind::Message(&CORESTONEPB_KEYINTERVAL), is_repeated: true, union: None },
     Field { number: 8, name: "keyspaces", json_name: "keyspaces", kind: Kind::Message(&CORESTONEPB_KEYSPACESUMMARY), is_repeated: true, union: None },
+    Field { number: 9, name: "policy", json_name: "policy", kind: Kind::Message(&CORESTONEPB_POLICYSTATUS), is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_POLICYSTATUS: Message = Message { fields: &[
+    Field { number: 1, name: "is_read_only", json_name: "isReadOnly", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 2, name: "only_warns", json_name: "onlyWarns", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 3, name: "requires_auth", json_name: "requiresAuth", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 4, name: "limits", json_name: "limits", kind: Kind::Message(&CORESTONEPB_LIMITUSE), is_repeated: true, union: None },
+] };
+pub(super) static CORESTONEPB_LIMITUSE: Message = Message { fields: &[
+    Field { number: 1, name: "limit", json_name: "limit", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 2, name: "user", json_name: "user", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 3, name: "max", json_name: "max", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 4, name: "used", json_name: "used", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 5, name: "is_measured", json_name: "isMeasured", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 6, name: "exceeded", json_name: "exceeded", kind: Kind::Uint64, is_repeated: false, union: None },
 ] };
 pub(super) static CORESTONEPB_KEYINTERVAL: Message = Message { fields: &[
     Field { number: 1, name: "start", json_name: "start", kind: Kind::Bytes, is_repeated: false, union: None },
@@ -629,6 +644,7 @@ pub(super) static CORESTONEPB_KEYSPACESUMMARY: Message = Message { fields: &[
     Field { number: 2, name: "shards", json_name: "shards", kind: Kind::Uint32, is_repeated: false, union: None },
     Field { number: 3, name: "quota_bytes", json_name: "quotaBytes", kind: Kind::Int64, is_repeated: false, union: None },
     Field { number: 4, name: "is_fixed", json_name: "isFixed", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 5, name: "has_policy", json_name: "hasPolicy", kind: Kind::Bool, is_repeated: false, union: None },
 ] };
 pub(super) static CORESTONEPB_SUMMARYREQUEST: Message = Message { fields: &[
     Field { number: 1, name: "survey", json_name: "survey", kind: Kind::Bool, is_repeated: false, union: None },
@@ -677,6 +693,58 @@ pub(super) static CORESTONEPB_DISARMREQUEST: Message = Message { fields: &[
     Field { number: 2, name: "alarm", json_name: "alarm", kind: Kind::Message(&CORESTONEPB_GROUPALARM), is_repeated: false, union: None },
 ] };
 pub(super) static CORESTONEPB_DISARMRESPONSE: Message = Message { fields: &[
+] };
+pub(super) static CORESTONEPB_CONFIGUREREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "settings", json_name: "settings", kind: Kind::Message(&CORESTONEPB_UPDATEREQUEST), is_repeated: false, union: None },
+    Field { number: 2, name: "creation", json_name: "creation", kind: Kind::Message(&CORESTONEPB_CREATION), is_repeated: false, union: None },
+    Field { number: 3, name: "limits", json_name: "limits", kind: Kind::Message(&CORESTONEPB_LIMITSETTING), is_repeated: true, union: None },
+    Field { number: 4, name: "user", json_name: "user", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 5, name: "read_only", json_name: "readOnly", kind: Kind::Enum(&CORESTONEPB_CONFIGUREREQUEST_SWITCH), is_repeated: false, union: None },
+    Field { number: 6, name: "only_warn", json_name: "onlyWarn", kind: Kind::Enum(&CORESTONEPB_CONFIGUREREQUEST_SWITCH), is_repeated: false, union: None },
+    Field { number: 7, name: "require_auth", json_name: "requireAuth", kind: Kind::Enum(&CORESTONEPB_CONFIGUREREQUEST_SWITCH), is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_CONFIGUREREQUEST_SWITCH: Enum = Enum { values: &[(0, "UNCHANGED"), (1, "OFF"), (2, "ON"), ] };
+pub(super) static CORESTONEPB_CREATION: Message = Message { fields: &[
+    Field { number: 1, name: "shards", json_name: "shards", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 2, name: "is_restored", json_name: "isRestored", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 3, name: "root", json_name: "root", kind: Kind::Message(&CORESTONEPB_ROOTCREDENTIALS), is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_LIMITSETTING: Message = Message { fields: &[
+    Field { number: 1, name: "limit", json_name: "limit", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 2, name: "max", json_name: "max", kind: Kind::Int64, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_ROOTCREDENTIALS: Message = Message { fields: &[
+    Field { number: 1, name: "password_hash", json_name: "passwordHash", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 2, name: "common_name", json_name: "commonName", kind: Kind::String, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_CONFIGURERESPONSE: Message = Message { fields: &[
+] };
+pub(super) static CORESTONEPB_KEYSPACESTATUSREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 2, name: "shard", json_name: "shard", kind: Kind::Uint32, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_KEYSPACESTATUSRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "shards", json_name: "shards", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 2, name: "is_auth_enabled", json_name: "isAuthEnabled", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 3, name: "root_password", json_name: "rootPassword", kind: Kind::Enum(&CORESTONEPB_KEYSPACESTATUSRESPONSE_ROOTPASSWORD), is_repeated: false, union: None },
+    Field { number: 4, name: "policy", json_name: "policy", kind: Kind::Message(&CORESTONEPB_POLICYSTATUS), is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_KEYSPACESTATUSRESPONSE_ROOTPASSWORD: Enum = Enum { values: &[(0, "NONE"), (1, "OWN"), (2, "INHERITED"), (3, "COPIED"), ] };
+pub(super) static CORESTONEPB_RESETROOTREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 2, name: "shard", json_name: "shard", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 3, name: "root", json_name: "root", kind: Kind::Message(&CORESTONEPB_ROOTCREDENTIALS), is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_RESETROOTRESPONSE: Message = Message { fields: &[
+] };
+pub(super) static CORESTONEPB_ACCESSREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 2, name: "shard", json_name: "shard", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 3, name: "ticket", json_name: "ticket", kind: Kind::String, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_ACCESSRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "shards", json_name: "shards", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 2, name: "fixed_urls", json_name: "fixedUrls", kind: Kind::String, is_repeated: true, union: None },
 ] };
 pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/etcdserverpb.KV/Range", request: &ETCDSERVERPB_RANGEREQUEST, response: &ETCDSERVERPB_RANGERESPONSE },
@@ -737,4 +805,8 @@ pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/corestonepb.Keyspaces/Summary", request: &CORESTONEPB_SUMMARYREQUEST, response: &CORESTONEPB_SUMMARYRESPONSE },
     MethodMessages { path: "/corestonepb.Keyspaces/Update", request: &CORESTONEPB_UPDATEREQUEST, response: &CORESTONEPB_UPDATERESPONSE },
     MethodMessages { path: "/corestonepb.Keyspaces/Disarm", request: &CORESTONEPB_DISARMREQUEST, response: &CORESTONEPB_DISARMRESPONSE },
+    MethodMessages { path: "/corestonepb.Keyspaces/Configure", request: &CORESTONEPB_CONFIGUREREQUEST, response: &CORESTONEPB_CONFIGURERESPONSE },
+    MethodMessages { path: "/corestonepb.Keyspaces/Status", request: &CORESTONEPB_KEYSPACESTATUSREQUEST, response: &CORESTONEPB_KEYSPACESTATUSRESPONSE },
+    MethodMessages { path: "/corestonepb.Keyspaces/ResetRoot", request: &CORESTONEPB_RESETROOTREQUEST, response: &CORESTONEPB_RESETROOTRESPONSE },
+    MethodMessages { path: "/corestonepb.Keyspaces/Access", request: &CORESTONEPB_ACCESSREQUEST, response: &CORESTONEPB_ACCESSRESPONSE },
 ];

@@ -293,6 +293,34 @@ pub struct OverviewResponse {
     pub readable: ::prost::alloc::vec::Vec<KeyInterval>,
     #[prost(message, repeated, tag = "8")]
     pub keyspaces: ::prost::alloc::vec::Vec<KeyspaceSummary>,
+    #[prost(message, optional, tag = "9")]
+    pub policy: ::core::option::Option<PolicyStatus>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PolicyStatus {
+    #[prost(bool, tag = "1")]
+    pub is_read_only: bool,
+    #[prost(bool, tag = "2")]
+    pub only_warns: bool,
+    #[prost(bool, tag = "3")]
+    pub requires_auth: bool,
+    #[prost(message, repeated, tag = "4")]
+    pub limits: ::prost::alloc::vec::Vec<LimitUse>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LimitUse {
+    #[prost(string, tag = "1")]
+    pub limit: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub max: u64,
+    #[prost(uint64, tag = "4")]
+    pub used: u64,
+    #[prost(bool, tag = "5")]
+    pub is_measured: bool,
+    #[prost(uint64, tag = "6")]
+    pub exceeded: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyInterval {
@@ -311,6 +339,8 @@ pub struct KeyspaceSummary {
     pub quota_bytes: i64,
     #[prost(bool, tag = "4")]
     pub is_fixed: bool,
+    #[prost(bool, tag = "5")]
+    pub has_policy: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SummaryRequest {
@@ -529,3 +559,177 @@ pub struct DisarmRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DisarmResponse {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfigureRequest {
+    #[prost(message, optional, tag = "1")]
+    pub settings: ::core::option::Option<UpdateRequest>,
+    #[prost(message, optional, tag = "2")]
+    pub creation: ::core::option::Option<Creation>,
+    #[prost(message, repeated, tag = "3")]
+    pub limits: ::prost::alloc::vec::Vec<LimitSetting>,
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(enumeration = "configure_request::Switch", tag = "5")]
+    pub read_only: i32,
+    #[prost(enumeration = "configure_request::Switch", tag = "6")]
+    pub only_warn: i32,
+    #[prost(enumeration = "configure_request::Switch", tag = "7")]
+    pub require_auth: i32,
+}
+/// Nested message and enum types in `ConfigureRequest`.
+pub mod configure_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Switch {
+        Unchanged = 0,
+        Off = 1,
+        On = 2,
+    }
+    impl Switch {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unchanged => "UNCHANGED",
+                Self::Off => "OFF",
+                Self::On => "ON",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNCHANGED" => Some(Self::Unchanged),
+                "OFF" => Some(Self::Off),
+                "ON" => Some(Self::On),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Creation {
+    #[prost(uint32, tag = "1")]
+    pub shards: u32,
+    #[prost(bool, tag = "2")]
+    pub is_restored: bool,
+    #[prost(message, optional, tag = "3")]
+    pub root: ::core::option::Option<RootCredentials>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LimitSetting {
+    #[prost(string, tag = "1")]
+    pub limit: ::prost::alloc::string::String,
+    #[prost(int64, tag = "2")]
+    pub max: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RootCredentials {
+    #[prost(string, tag = "1")]
+    pub password_hash: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub common_name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfigureResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyspaceStatusRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub shard: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeyspaceStatusResponse {
+    #[prost(uint32, tag = "1")]
+    pub shards: u32,
+    #[prost(bool, tag = "2")]
+    pub is_auth_enabled: bool,
+    #[prost(enumeration = "keyspace_status_response::RootPassword", tag = "3")]
+    pub root_password: i32,
+    #[prost(message, optional, tag = "4")]
+    pub policy: ::core::option::Option<PolicyStatus>,
+}
+/// Nested message and enum types in `KeyspaceStatusResponse`.
+pub mod keyspace_status_response {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum RootPassword {
+        None = 0,
+        Own = 1,
+        Inherited = 2,
+        Copied = 3,
+    }
+    impl RootPassword {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::None => "NONE",
+                Self::Own => "OWN",
+                Self::Inherited => "INHERITED",
+                Self::Copied => "COPIED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "NONE" => Some(Self::None),
+                "OWN" => Some(Self::Own),
+                "INHERITED" => Some(Self::Inherited),
+                "COPIED" => Some(Self::Copied),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetRootRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub shard: u32,
+    #[prost(message, optional, tag = "3")]
+    pub root: ::core::option::Option<RootCredentials>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetRootResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub shard: u32,
+    #[prost(string, tag = "3")]
+    pub ticket: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessResponse {
+    #[prost(uint32, tag = "1")]
+    pub shards: u32,
+    #[prost(string, repeated, tag = "2")]
+    pub fixed_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}

@@ -19,7 +19,7 @@ use super::arguments::{RunArguments, read_users};
 use crate::archive::error::{ArchiveError, failed};
 use crate::archive::group::Group;
 use crate::grpc_client::Endpoint;
-use crate::source::{Head, Source, SourceAddress};
+use crate::source::{Head, Operator, Source, SourceAddress};
 
 /// Each login costs a member a password hash.
 const CONNECTS_MAX: usize = 16;
@@ -62,6 +62,7 @@ impl Cluster {
             tls: options.tls.clone(),
             credentials: options.credentials.clone(),
             keyspace: None,
+            operator: None,
             attempts: Arc::default(),
         };
         if let Some(credentials) = users.get(&Group::default_keyspace().keyspace) {
@@ -124,6 +125,11 @@ impl Cluster {
             let group = Group { keyspace: name.clone(), id: *id, shard, shards: options.shards };
             let mut address = self.address_of(&group);
             address.keyspace = Some(group.to_string());
+            address.operator = (!self.users.contains_key(name)).then(|| Operator {
+                cluster: Arc::new(self.address_of(&Group::default_keyspace())),
+                keyspace: group.to_string(),
+                is_fixed: *kind == KeyspaceKind::Fixed,
+            });
             Route { group, address, cluster_id, can_be_dropped: true }
         };
         match kind {

@@ -15,9 +15,10 @@ use prost::Message;
 use tokio::time::{Instant, timeout};
 use tonic::{Code, Status, Streaming};
 
-use crate::ctl::connection::connect;
+use super::others::note;
+use crate::ctl::connection::{connect, with_endpoint};
 use crate::ctl::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
-use crate::grpc_client::{self, Connection, Endpoint};
+use crate::grpc_client::{self, Connection, Endpoint, Ticket};
 
 /// A connection to one member, logged in if there are credentials.
 pub(in crate::ctl) struct AdminClient {
@@ -30,6 +31,32 @@ impl AdminClient {
     /// Connects to the first endpoint that responds, waiting up to the command timeout for one.
     pub(in crate::ctl) async fn connect(options: &ScopedOptions) -> Result<AdminClient, Failure> {
         AdminClient::over(find_member(options).await?, options).await
+    }
+
+    /// Connects for reading the selected keyspace as the cluster's operator, and returns its number of
+    /// shards too. `None` if the credentials are not the operator's.
+    pub(super) async fn as_operator(
+        options: &ScopedOptions,
+    ) -> Result<Option<(AdminClient, u16)>, Failure> {
+        let Some(keyspace) = &options.keyspace else { return Ok(None) };
+        let (mut connection, ticket) = (find_member(options).await?, Ticket::draw(keyspace)?);
+        let request_timeout = options.request_timeout;
+        let asked = ticket.register(connection.clone(), options.credentials.as_ref());
+        // A tenant's own backup must not depend on the default keyspace.
+        let access = within(request_timeout, asked).await.unwrap_or_else(|status| {
+            let reason = status.message();
+            note(&format!(
+                "cannot act as the cluster's operator ({reason}); trying in the keyspace"
+            ));
+            None
+        });
+        let Some(access) = access else { return Ok(None) };
+        if let Some(url) = access.fixed_urls.first() {
+            connection = find_member(&with_endpoint(options, url)).await?;
+        }
+        ticket.attach(&mut connection)?;
+        let shards = if keyspace.contains('/') { 1 } else { access.shards as u16 };
+        Ok(Some((AdminClient { connection, credentials: None, request_timeout }, shards)))
     }
 
     /// Tries each endpoint once, for a request that only adds a note to a command's result.

@@ -72,16 +72,22 @@ pub(super) async fn run<W: Write>(
 
 /// Saves the selected keyspace, and returns the storage version that the member reported.
 async fn save_keyspace(path: &Path, options: &ScopedOptions) -> Result<String, Failure> {
-    let Some(name) = &options.keyspace else { return save(path, options).await };
-    let shards = shards_of(options).await?.len() as u16;
-    if shards == 1 {
-        return save(path, options).await;
-    }
+    let operator = AdminClient::as_operator(options).await?;
+    let shards = match &operator {
+        Some((_, shards)) => *shards,
+        None => shards_of(options).await?.len() as u16,
+    };
+    let Some(name) = options.keyspace.as_ref().filter(|_| 1 < shards) else {
+        return save(path, options, operator.map(|it| it.0)).await;
+    };
     let unwritable = |error| unwritable(path, &error);
     let directory = PartDirectory::create(path).map_err(unwritable)?;
     let mut version = String::new();
     for shard in 0..shards {
-        version = save(&directory.file_of(shard), &with_shard(options, Some(shard))).await?;
+        let options = &with_shard(options, Some(shard));
+        let client =
+            if operator.is_some() { AdminClient::as_operator(options).await? } else { None };
+        version = save(&directory.file_of(shard), options, client.map(|it| it.0)).await?;
     }
     directory.commit(name, shards).map_err(unwritable)?;
     note(&format!(
@@ -96,10 +102,17 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
 }
 
 /// Saves one Raft group's backup, and returns the storage version that the member reported.
-async fn save(path: &Path, options: &ScopedOptions) -> Result<String, Failure> {
+async fn save(
+    path: &Path,
+    options: &ScopedOptions,
+    operator: Option<AdminClient>,
+) -> Result<String, Failure> {
     let unwritable = |error| unwritable(path, &error);
     let mut file = PartFile::create(path).map_err(unwritable)?;
-    let client = AdminClient::connect(options).await?;
+    let client = match operator {
+        Some(client) => client,
+        None => AdminClient::connect(options).await?,
+    };
     let waiting = progress::spinner("Waiting for the backup");
     let mut pieces =
         client.stream::<SnapshotResponse>(Method::Snapshot, SnapshotRequest {}).await?;

@@ -1,8 +1,8 @@
 //! Signs and verifies JWT auth tokens on a worker thread. One signature costs as much as several
 //! hundred puts.
 //!
-//! The claims are the same as etcd's. A token of a keyspace that was created at run time also names
-//! the Raft group that issued it.
+//! The claims are the same as etcd's, with one more for the issuer. A token of a keyspace that was
+//! created at run time also names the Raft group that it is for.
 //!
 //! Invariants:
 //! - A token is accepted only if it was signed with the key and algorithm in `--auth-token`, and
@@ -42,6 +42,9 @@ struct Claims<Time> {
     /// The ID of a hosted group, in hexadecimal.
     #[serde(skip_serializing_if = "Option::is_none")]
     corestone_group: Option<String>,
+    /// The number of the group that issued it, in hexadecimal. An external signer leaves it out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    corestone_issuer: Option<String>,
     /// The expiry. As in etcd, an external signer decides whether a token has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     exp: Option<Time>,
@@ -59,6 +62,7 @@ struct VerifiedToken {
     revision: u64,
     /// The hosted group that the token is for.
     group: Option<HostedId>,
+    issuer: Option<u64>,
     /// The remaining lifetime.
     valid_for_s: u64,
 }
@@ -73,7 +77,13 @@ impl TokenKeys {
     }
 
     /// Issues a token for `user`. Returns `None` if there is no private key.
-    fn issue(&self, user: &str, revision: u64, group: Option<HostedId>) -> Option<String> {
+    fn issue(
+        &self,
+        user: &str,
+        revision: u64,
+        group: Option<HostedId>,
+        issuer: u64,
+    ) -> Option<String> {
         // The expiry has a resolution of one second, so a shorter TTL would expire at once.
         let exp = Some(now_s() + self.ttl_s.max(1));
         let corestone_group = group.map(|id| format!("{:x}", id.group()));
@@ -81,6 +91,7 @@ impl TokenKeys {
             username: user.to_owned(),
             revision,
             corestone_group,
+            corestone_issuer: Some(format!("{issuer:x}")),
             exp,
             nbf: None,
         })
@@ -88,18 +99,19 @@ impl TokenKeys {
 
     /// Returns the claims of a token if it is valid.
     fn verify(&self, token: &[u8]) -> Option<VerifiedToken> {
-        let Claims::<f64> { username, revision, corestone_group, exp, nbf } =
+        let Claims::<f64> { username, revision, corestone_group, corestone_issuer, exp, nbf } =
             self.signer.verify(token)?;
         let group = match corestone_group {
             Some(id) => Some(HostedId::from_group(u64::from_str_radix(&id, 16).ok()?)?),
             None => None,
         };
+        let issuer = corestone_issuer.map(|it| u64::from_str_radix(&it, 16)).transpose().ok()?;
         let now_s = now_s();
         if nbf.is_some_and(|nbf| now_s < nbf as u64) {
             return None;
         }
         let valid_for_s = exp.map_or(Some(u64::MAX), |exp| (exp as u64).checked_sub(now_s))?;
-        Some(VerifiedToken { user: username, revision, group, valid_for_s })
+        Some(VerifiedToken { user: username, revision, group, issuer, valid_for_s })
     }
 }
 
@@ -121,14 +133,14 @@ impl Worker for TokenWorker {
         (number, job): (u64, TokenJob),
     ) -> Result<Option<(u64, TokenOutcome)>, Fault> {
         let outcome = match job {
-            TokenJob::Sign { user, revision, group } => self
+            TokenJob::Sign { user, revision, group, issuer } => self
                 .0
-                .issue(&user, revision, group)
+                .issue(&user, revision, group, issuer)
                 .map_or(TokenOutcome::NoSigningKey, TokenOutcome::Signed),
             TokenJob::Verify { token } => match self.0.verify(&token) {
-                Some(VerifiedToken { user, revision, group, valid_for_s }) => {
+                Some(VerifiedToken { user, revision, group, issuer, valid_for_s }) => {
                     let valid_for_us = valid_for_s.saturating_mul(1_000_000);
-                    TokenOutcome::Valid { user, revision, group, valid_for_us }
+                    TokenOutcome::Valid { user, revision, group, issuer, valid_for_us }
                 }
                 None => TokenOutcome::Invalid,
             },
@@ -151,13 +163,13 @@ mod tests {
         let flag = format!("jwt,sign-method=HS256,priv-key={},ttl=2m", path.display());
         let files = TokenFiles::check(&flag).unwrap().unwrap();
         let keys = TokenKeys::load(&files).unwrap();
-        let token = keys.issue("ann", 7, None).unwrap();
+        let token = keys.issue("ann", 7, None, 1).unwrap();
         let verified = keys.verify(token.as_bytes()).unwrap();
         assert_eq!((verified.user.as_str(), verified.revision), ("ann", 7));
         assert!((118..=120).contains(&verified.valid_for_s));
-        assert_eq!(verified.group, None);
+        assert_eq!((verified.group, verified.issuer), (None, Some(1)));
         let group = Some(HostedId::new(9, 3));
-        let hosted = keys.issue("ann", 7, group).unwrap();
+        let hosted = keys.issue("ann", 7, group, 1).unwrap();
         assert_eq!(keys.verify(hosted.as_bytes()).unwrap().group, group);
         std::fs::write(&path, "another secret, and not a shorter one").unwrap();
         assert_eq!(TokenKeys::load(&files).unwrap().verify(token.as_bytes()), None);
@@ -206,12 +218,12 @@ mod tests {
             TokenKeys::load(&files).map_err(|error| error.to_string())
         };
         let both = load(&[("pub-key", "public"), ("priv-key", "private")]).unwrap();
-        let token = both.issue("ann", 1, None).unwrap();
+        let token = both.issue("ann", 1, None, 1).unwrap();
         let private_alone = load(&[("priv-key", "private")]).unwrap();
         assert!(private_alone.verify(token.as_bytes()).is_some());
         let public_alone = load(&[("pub-key", "public")]).unwrap();
         assert!(public_alone.verify(token.as_bytes()).is_some());
-        assert_eq!(public_alone.issue("ann", 1, None), None);
+        assert_eq!(public_alone.issue("ann", 1, None, 1), None);
         let error = load(&[("pub-key", "other"), ("priv-key", "private")]).unwrap_err();
         assert!(error.contains("don't match"), "{error}");
     }

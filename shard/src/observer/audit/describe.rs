@@ -9,8 +9,8 @@ use engine::command;
 use serde_json::{Value, json};
 
 use super::{AuditKey, AuditLine};
-use crate::call::{AuthCall, Call, KeyspaceCall, MemberChange, StandbyCall};
-use crate::log_fields::{hex_id, text, url_list};
+use crate::call::{AuthCall, Call, GroupAction, KeyspaceCall, MemberChange, StandbyCall};
+use crate::log_fields::{hex_id, policy_change, text, url_list};
 
 /// The most keys of each branch of a transaction, and the most bytes of a key.
 const KEYS_MAX: usize = 1_024;
@@ -51,6 +51,18 @@ pub(super) fn line_of(call: &Call) -> Option<AuditLine> {
         }
         Call::Keyspace(KeyspaceCall::Update { name, .. }) => {
             line("keyspace-update", [("name", text(name))])
+        }
+        Call::Keyspace(KeyspaceCall::Configure(it)) => {
+            let operation = if it.creates() { "keyspace-create" } else { "keyspace-update" };
+            line(operation, [("name", text(&it.name)), ("policy", policy_change(&it.policy))])
+        }
+        Call::Keyspace(KeyspaceCall::Group(call)) => {
+            let operation = match call.action {
+                GroupAction::Status => return None,
+                GroupAction::ResetRoot(_) => "keyspace-reset-root",
+                GroupAction::Access(_) => "keyspace-access",
+            };
+            line(operation, [("name", text(&call.name)), ("target_shard", json!(call.shard))])
         }
         Call::Keyspace(KeyspaceCall::Disarm(request)) => {
             let alarm = request.alarm.unwrap_or_default();

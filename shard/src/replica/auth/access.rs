@@ -162,6 +162,7 @@ fn needs_contents(call: &Call) -> bool {
         Call::Claimed(_, call) => needs_contents(call),
         Call::Status | Call::AlarmList { .. } | Call::MemberList { .. } => false,
         Call::MoveLeader { .. } | Call::Propose { .. } => false,
+        Call::Keyspace(KeyspaceCall::Group(_)) => false,
         Call::Keyspace(KeyspaceCall::Summary | KeyspaceCall::Survey | KeyspaceCall::Disarm(_)) => {
             false
         }

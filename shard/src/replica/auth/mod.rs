@@ -7,6 +7,8 @@
 //! - a password given on its connection (`passwords.rs`);
 //! - its TLS certificate.
 //!
+//! The cluster's operator may also have a ticket (`tickets.rs`).
+//!
 //! None of this costs anything while authentication is off.
 //!
 //! A request may have to wait for its token's log entry, or for its token's signature to be
@@ -19,9 +21,11 @@
 
 pub(super) mod access;
 mod held;
+pub(super) mod isolation;
 pub(super) mod open_keyspace;
 mod passwords;
 mod signed;
+mod tickets;
 mod tokens;
 
 use std::sync::Arc;
@@ -34,6 +38,7 @@ use held::{Awaited, Due, HeldCalls};
 use open_keyspace::OpenKeyspace;
 use passwords::{LoginFor, Passwords};
 use signed::{Signed, SignedTokens};
+use tickets::{Tickets, is_ticket};
 use tokens::{Known, Tokens};
 
 use super::context::Context;
@@ -55,7 +60,7 @@ pub(super) enum Admission {
     /// It waits until its token is known.
     Held,
     Refused(Call, Reject),
-    /// Too many calls wait for their tokens. The client may retry.
+    /// Too many calls wait for their tokens, or the call is beyond a limit. The client may retry.
     Busy(Call),
 }
 
@@ -67,6 +72,7 @@ pub(super) struct Authenticator {
     held: HeldCalls,
     next_expiry_us: u64,
     pub open_keyspace: OpenKeyspace,
+    pub tickets: Tickets,
 }
 
 impl Authenticator {
@@ -105,7 +111,8 @@ impl Authenticator {
 
     /// The user of a known token, for a log line.
     pub fn user_of_token(&self, token: &[u8]) -> Option<&str> {
-        self.tokens.user_of(token).or_else(|| self.signed.user_of(token))
+        let user = self.tokens.user_of(token).or_else(|| self.signed.user_of(token));
+        user.or_else(|| self.tickets.holder_of(token))
     }
 
     /// Authenticates a new call, unless an earlier call of its stream is still held.
@@ -160,6 +167,12 @@ impl Authenticator {
             _ if matches!(call, Call::Backup) && reads.has_begun_backup(origin) => Identity::Member,
             Claim::Member => Identity::Member,
             Claim::Certified(user) => Identity::User(Arc::clone(user), rules.revision()),
+            Claim::Token(token) if is_ticket(token, &call) => {
+                match self.tickets.admit(token, &call, cx.now_us) {
+                    Ok(identity) => identity,
+                    Err(reject) => return Admission::Refused(call, reject),
+                }
+            }
             Claim::Token(_) if needed == Credentials::Ignored => Identity::Anonymous,
             Claim::Token(token) if cx.config.clients.has_signed_tokens => {
                 match self.signed.find(token, cx.now_us) {

@@ -14,6 +14,7 @@ use engine::command;
 use engine::page::map::PageMap;
 
 use super::access::{Identity, is_current_password};
+use super::isolation::hash_to_compare;
 use super::signed::SignedTokens;
 use crate::call::{AuthCall, AuthResponse, Login, Origin, Outcome, ProposalClass, Unavailable};
 use crate::effect::PasswordJob;
@@ -203,6 +204,7 @@ impl Passwords {
         } else {
             Purpose::Login { password_hash: password_hash.clone() }
         };
+        let password_hash = hash_to_compare(cx, &name, password_hash);
         self.begin(
             cx,
             PasswordJob::Compare { password, password_hash },

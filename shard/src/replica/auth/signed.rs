@@ -9,7 +9,8 @@
 //! - A token is accepted only after its signature is verified, and only until it expires.
 //! - All keyspaces share the member's keys, but not their users. A *hosted* group (one of a keyspace
 //!   that was created at run time) therefore names itself in its tokens, and accepts no others. No
-//!   other group accepts such a token.
+//!   other group accepts such a token. Every group also names itself as the issuer, and refuses the
+//!   tokens that another has issued.
 //! - The size of the cache and the number of jobs in progress are bounded.
 //!
 //! Source: RFC 7519.
@@ -22,6 +23,7 @@ use api::{Charge, MemoryBudget, Reject, Response, tree_entry_bytes};
 use engine::page::map::PageMap;
 
 use super::access::{Identity, is_current_password};
+use super::isolation::issuer;
 use super::tokens::must_evict;
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::effect::TokenJob;
@@ -198,7 +200,7 @@ impl SignedTokens {
         now_us: u64,
     ) {
         let state = match outcome {
-            TokenOutcome::Valid { user, revision, group, valid_for_us } if group == own => {
+            TokenOutcome::Valid { user, revision, group, valid_for_us, .. } if group == own => {
                 let expires_us = now_us.saturating_add(valid_for_us);
                 let size_bytes = ENTRY_BYTES + token.len() + user.len();
                 self.evict_valid(size_bytes, now_us);
@@ -235,7 +237,12 @@ impl SignedTokens {
             return cx.fail(origin, Unavailable::TooManyRequests);
         };
         let group = HostedId::from_group(cx.config.group);
-        let job = TokenJob::Sign { user: name.clone(), revision: cx.rules().revision(), group };
+        let job = TokenJob::Sign {
+            user: name.clone(),
+            revision: cx.rules().revision(),
+            group,
+            issuer: issuer(cx),
+        };
         self.begin(
             job,
             Waiting::Signature { origin, name, revision: cx.engine.revision() },
@@ -256,6 +263,11 @@ impl SignedTokens {
             (Waiting::Signature { origin, .. }, TokenOutcome::NoSigningKey) => {
                 cx.fail(origin, Unavailable::TokensReadOnly);
             }
+            (Waiting::Verification(token), TokenOutcome::Valid { issuer: Some(named), .. })
+                if named != issuer(cx) =>
+            {
+                self.on_verified(token, TokenOutcome::Invalid, None, cx.now_us);
+            }
             (Waiting::Verification(token), outcome) => {
                 self.on_verified(token, outcome, HostedId::from_group(cx.config.group), cx.now_us);
             }
@@ -271,7 +283,13 @@ mod tests {
     use super::*;
 
     fn ann_in(group: Option<HostedId>) -> TokenOutcome {
-        TokenOutcome::Valid { user: "ann".to_string(), revision: 7, group, valid_for_us: 50 }
+        TokenOutcome::Valid {
+            user: "ann".to_string(),
+            revision: 7,
+            group,
+            issuer: None,
+            valid_for_us: 50,
+        }
     }
 
     #[test]

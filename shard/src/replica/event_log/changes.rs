@@ -6,12 +6,13 @@
 //!   bounded length.
 
 use api::keyspace::KeyspaceRecord;
+use api::policy::{Configuration, RecordChange};
 use api::{Access, AlarmType, AuthChange, Member};
 use serde_json::{Value, json};
 
 use super::Line;
 use crate::config::Config;
-use crate::log_fields::{hex_id, text, url_list};
+use crate::log_fields::{hex_id, policy_change, text, url_list};
 
 /// The line for an accepted change. A login has none.
 pub(super) fn of_auth(change: &AuthChange<'_>) -> Option<Line> {
@@ -75,6 +76,21 @@ pub(super) fn of_settings(KeyspaceRecord { name, options, .. }: &KeyspaceRecord)
         ("retention", json!(format!("{:?}", options.retention))),
     ];
     Line::info("updated a keyspace", fields)
+}
+
+/// The line for a keyspace whose policy was changed. It has a `record` unless flags created it.
+pub(super) fn of_configuration(change: &Configuration, record: Option<&KeyspaceRecord>) -> Line {
+    let mut line = match record {
+        Some(_) if change.creates() => of_keyspace(&change.name, record),
+        Some(record) => of_settings(record),
+        None => Line::info("updated a keyspace", vec![("keyspace-name", text(&change.name))]),
+    };
+    if let RecordChange::Create(_, Some(_)) = change.record {
+        line.fields.retain(|(name, _)| *name != "auth-enabled");
+        line.fields.push(("auth-enabled", json!(true)));
+    }
+    line.fields.push(("policy", policy_change(&change.policy)));
+    line
 }
 
 /// A member as an element of a list of members.

@@ -182,6 +182,13 @@ impl EventLog {
             (Command::KeyspaceUpdate { name, .. }, _) => {
                 cx.engine.keyspace(name).map(|it| changes::of_settings(it)).into_iter().collect()
             }
+            (Command::KeyspaceConfigure(it), _) => {
+                vec![changes::of_configuration(it, cx.engine.keyspace(&it.name).map(|it| &**it))]
+            }
+            (Command::RootReset(root), _) => {
+                let fields = vec![("root-cn", text(&root.common_name))];
+                vec![Line::info("the operator reset the credentials of root", fields)]
+            }
             (Command::Alarm { .. }, _) => self.take_alarm_changes(cx),
             _ => {
                 let members = cx.engine.members().expect("the member records were verified");

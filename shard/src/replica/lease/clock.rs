@@ -64,6 +64,11 @@ impl LeaseClock {
         if self.is_stopped { 0 } else { now_us - self.origin_us }
     }
 
+    /// The number of leases.
+    pub fn count(&self) -> usize {
+        self.leases.len()
+    }
+
     /// Whether there are no leases.
     pub fn is_empty(&self) -> bool {
         self.leases.is_empty()

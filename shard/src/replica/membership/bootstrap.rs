@@ -6,10 +6,11 @@
 //!
 //! Invariants:
 //! - The entries are proposed one at a time, each after the previous one is applied.
-//! - A keyspace that was created while authentication was on gets its root user and turns
+//! - A keyspace that inherits a root or was given its own gets that user and turns
 //!   authentication on before it lists its members, so it never serves a client without it.
 //! - A standby becomes one before it lists its members, so it never takes a write.
 
+use api::policy::Root;
 use api::{AuthChange, ClusterVersion, Command, Member};
 use engine::auth::{Auth, ROOT};
 use engine::command::standby::Step;
@@ -19,6 +20,7 @@ use super::cluster_version::Versions;
 use super::mirror::placeholder_url;
 use crate::bootstrap;
 use crate::config::{InitialMember, MemberOrigin};
+use crate::replica::auth::isolation::hash_to_store;
 use crate::replica::context::Context;
 use crate::replica::write::propose::Proposals;
 
@@ -92,8 +94,11 @@ pub(super) fn propose_first_entry<M: PageMap>(
     if cx.engine.cluster_version() < version {
         return proposals.propose_task(cx, &Command::ClusterUpgrade(version));
     }
-    let seed = config.hosted.as_ref().and_then(|it| it.keyspace.root_password_hash.as_deref());
-    if let Some(change) = seed.and_then(|hash| next_auth_change(cx.engine.auth(), hash)) {
+    let own = cx.policy.as_ref().and_then(|policy| policy.first_root.clone());
+    let inherited =
+        |hash: &str| Root { password_hash: hash.to_owned(), common_name: String::new() };
+    let root = own.or_else(|| hash_to_store(cx).map(inherited));
+    if let Some(change) = root.as_ref().and_then(|root| next_auth_change(cx.engine.auth(), root)) {
         return proposals.propose_task(cx, &Command::Auth(change));
     }
     let is_restored = config.hosted.as_ref().is_some_and(|it| it.keyspace.options.is_restored);
@@ -127,9 +132,10 @@ pub(super) fn propose_first_entry<M: PageMap>(
     proposals.propose_task(cx, &bootstrap::members(&members));
 }
 
-/// The next step towards authentication with a root user that has `password_hash`. It depends only on
+/// The next step towards authentication with these credentials for root. It depends only on
 /// the applied state, so a new leader continues where the last one stopped.
-fn next_auth_change<'h>(auth: &Auth, password_hash: &'h str) -> Option<AuthChange<'h>> {
+fn next_auth_change<'h>(auth: &Auth, root: &'h Root) -> Option<AuthChange<'h>> {
+    let Root { password_hash, common_name: name } = root;
     Some(match auth.users().get(ROOT) {
         _ if auth.is_enabled() => return None,
         None => AuthChange::UserAdd { name: ROOT, password_hash },
@@ -137,6 +143,12 @@ fn next_auth_change<'h>(auth: &Auth, password_hash: &'h str) -> Option<AuthChang
         Some(root) if !root.roles.contains(ROOT) => {
             AuthChange::UserGrantRole { name: ROOT, role: ROOT }
         }
-        Some(_) => AuthChange::Enable,
+        Some(_) => match auth.users().get(name) {
+            None if !name.is_empty() => AuthChange::UserAdd { name, password_hash: "" },
+            Some(user) if !user.roles.contains(ROOT) => {
+                AuthChange::UserGrantRole { name, role: ROOT }
+            }
+            _ => AuthChange::Enable,
+        },
     })
 }

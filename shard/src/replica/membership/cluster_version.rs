@@ -104,7 +104,13 @@ impl Versions {
                 fx.info(message, vec![("version", json!(version.number()))]);
             }
         }
-        if version < self.of_default && cx.is_settled_leader() && !proposals.is_task_pending() {
+        // Tokens name the identity, which a store gets from its first entry after version 5.
+        let lacks_identity =
+            ClusterVersion::V7 <= self.of_default && cx.engine.history_ids().identity == 0;
+        if (version < self.of_default || lacks_identity)
+            && cx.is_settled_leader()
+            && !proposals.is_task_pending()
+        {
             proposals.propose_task(cx, &Command::ClusterUpgrade(self.of_default));
         }
     }

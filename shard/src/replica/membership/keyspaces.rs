@@ -12,6 +12,7 @@
 use std::collections::VecDeque;
 
 use api::keyspace::{DEFAULT_NAME, KeyspaceInfo, KeyspaceKind, KeyspaceOptions, is_valid_name};
+use api::policy::{Configuration, RecordChange};
 use api::{Command, Reject};
 use engine::page::map::PageMap;
 
@@ -64,6 +65,19 @@ fn command_of<'c, M: PageMap>(
         KeyspaceCall::Update { name, .. } if is_fixed(name) => {
             return failed(Unavailable::SettingsFromFlags);
         }
+        KeyspaceCall::Configure(it) if is_fixed(&it.name) => {
+            let is_open = it.name == DEFAULT_NAME && !cx.rules().is_enabled();
+            if it.creates() {
+                return refused(Reject::KeyspaceExists);
+            } else if it.record != RecordChange::Update(Default::default()) {
+                return failed(Unavailable::SettingsFromFlags);
+            } else if is_open && it.policy.requires_auth == Some(true) {
+                return refused(Reject::AuthRequired);
+            }
+            let record = RecordChange::Unlisted;
+            Command::KeyspaceConfigure(Box::new(Configuration { record, ..(**it).clone() }))
+        }
+        KeyspaceCall::Configure(it) => Command::KeyspaceConfigure(it.clone()),
         // This also bounds the size of the entry.
         KeyspaceCall::Create { name, .. }
         | KeyspaceCall::Drop { name }
@@ -81,6 +95,7 @@ fn command_of<'c, M: PageMap>(
         KeyspaceCall::List
         | KeyspaceCall::Summary
         | KeyspaceCall::Survey
+        | KeyspaceCall::Group(_)
         | KeyspaceCall::Disarm(_) => unreachable!("{call:?} does not change the catalog"),
     };
     if cx.engine.cluster_version() < command.first_version() {

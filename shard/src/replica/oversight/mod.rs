@@ -1,6 +1,7 @@
 //! Connects the replicas with the member's summary (`crate::summary`). Every replica reports its state
 //! (`state.rs`). The default keyspace's also serves the calls that concern all groups: surveys
-//! (`survey.rs`), the membership changes that need one (`changes.rs`), and disarming any group's alarm.
+//! (`survey.rs`), the membership changes that need one (`changes.rs`), disarming any group's alarm, and
+//! the operator's other calls about one group (`operator.rs`).
 //!
 //! Invariants:
 //! - Every call that waits here has a deadline, and their number is bounded.
@@ -9,6 +10,7 @@
 //! Source: docs/design/keyspaces.md.
 
 mod changes;
+mod operator;
 mod state;
 mod survey;
 
@@ -33,12 +35,13 @@ use crate::catalog::Catalog;
 use crate::effect::Effects;
 use crate::input::{ConnectionId, CoreId};
 use crate::keyspace::DEFAULT_GROUP;
+use crate::metrics::refusals::Refusals;
 use crate::metrics::states::StateGauge;
 use crate::peers::GroupPeers;
 use crate::summary::Address;
 
-/// The most alarms that are being disarmed in other groups at a time.
-const DISARMS_MAX: usize = 64;
+/// The most calls that are passed on to other groups at a time.
+const PASSED_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Oversight {
@@ -47,9 +50,9 @@ pub(super) struct Oversight {
     surveys: Surveys,
     /// The callers of the promotions that other groups have yet to follow, with deadlines, by member.
     promotions: BTreeMap<u64, (Origin, u64)>,
-    /// The callers of the disarms that were passed on, with their deadlines, by the call's number.
-    disarms: BTreeMap<u64, (Origin, u64)>,
-    disarms_count: u64,
+    /// The callers of the calls that were passed on, with their deadlines, by the call's number.
+    passed: BTreeMap<u64, (Origin, u64)>,
+    passed_count: u64,
     /// When there may be work next. The default keyspace's ticks are frequent enough to notice.
     next_us: u64,
 }
@@ -72,7 +75,13 @@ impl<M: PageMap> Replica<M> {
     /// A catalog has been published.
     pub fn on_catalog(&mut self, catalog: &Catalog) {
         self.cx.summary.on_catalog(&self.cx.config, catalog);
+        self.adopt_policy_of(catalog);
         self.oversight.next_us = 0;
+    }
+
+    /// A group of this member has begun to count its refusals.
+    pub fn on_refusals(&mut self, group: u64, refusals: Refusals) {
+        self.cx.summary.on_refusals(group, refusals);
     }
 
     /// The state of another group of this member has changed.
@@ -120,7 +129,7 @@ impl<M: PageMap> Replica<M> {
     /// Clears an alarm for the default keyspace's root, who needs no account in the alarm's group.
     /// The default keyspace passes the client's call to that group, which proposes the entry.
     pub(super) fn disarm(&mut self, origin: Origin, request: DisarmRequest) {
-        let (cx, oversight) = (&mut self.cx, &mut self.oversight);
+        let cx = &mut self.cx;
         if origin.replica_slot().is_some() {
             let raised = request.alarm.unwrap_or_default();
             let alarm = if raised.is_corrupt { AlarmType::Corrupt } else { AlarmType::NoSpace };
@@ -129,33 +138,40 @@ impl<M: PageMap> Replica<M> {
             let root = Identity::User(ROOT.into(), cx.rules().revision());
             return self.writes.submit(cx, origin, command, ProposalClass::Other, &root);
         }
-        let Some(address) = cx.summary.address_of(request.group) else {
+        self.pass_to_group(origin, request.group, KeyspaceCall::Disarm(request));
+    }
+
+    /// Passes an authorized call to a group of this member, whose response then goes to `origin`.
+    fn pass_to_group(&mut self, origin: Origin, group: u64, call: KeyspaceCall) {
+        let (cx, oversight) = (&mut self.cx, &mut self.oversight);
+        let Some(address) = cx.summary.address_of(group) else {
             return cx.respond(origin, Outcome::Refused(Reject::KeyspaceNotFound));
         };
-        if DISARMS_MAX <= oversight.disarms.len() {
+        if PASSED_MAX <= oversight.passed.len() {
             return cx.fail(origin, Unavailable::TooManyRequests);
         }
         // Reads use group IDs as their numbers. These numbers lie between the default keyspace's ID and
         // all others, so a response is never mistaken.
-        oversight.disarms_count += 1;
-        let number = DEFAULT_GROUP + oversight.disarms_count;
-        oversight.disarms.insert(number, (origin, cx.request_deadline_us()));
-        let call = Call::Keyspace(KeyspaceCall::Disarm(request));
+        oversight.passed_count += 1;
+        let number = DEFAULT_GROUP + oversight.passed_count;
+        oversight.passed.insert(number, (origin, cx.request_deadline_us()));
+        let call = Call::Keyspace(call);
         cx.outbox.push(call_to(Origin::of_replica(&cx.config, 0), address, number, call));
         self.wake_oversight();
     }
 
-    /// A group of this member has responded to a read or a disarm.
+    /// A group of this member has responded to a read, or to a call that was passed on.
     pub(super) fn on_group_response(
         &mut self,
         CallResponse { origin, outcome, .. }: &CallResponse,
     ) {
-        if let Some((caller, _)) = self.oversight.disarms.remove(&origin.stream) {
+        if let Some((caller, _)) = self.oversight.passed.remove(&origin.stream) {
             let outcome = match *outcome {
                 Outcome::Failed(why) => Outcome::Failed(why),
                 Outcome::Refused(reject) | Outcome::Applied(Response::Rejected { reject, .. }) => {
                     Outcome::Refused(reject)
                 }
+                Outcome::Keyspace(ref response) => Outcome::Keyspace(response.clone()),
                 _ => Outcome::Keyspace(KeyspaceResponse::Done),
             };
             return self.cx.respond(caller, outcome);
@@ -186,12 +202,12 @@ impl<M: PageMap> Replica<M> {
             }
         }
         self.release_promotions();
-        let (cx, Oversight { surveys, promotions, disarms, next_us, .. }) =
+        let (cx, Oversight { surveys, promotions, passed, next_us, .. }) =
             (&mut self.cx, &mut self.oversight);
-        while let Some(oldest) = disarms.first_entry().filter(|it| it.get().1 <= cx.now_us) {
+        while let Some(oldest) = passed.first_entry().filter(|it| it.get().1 <= cx.now_us) {
             cx.fail(oldest.remove().0, Unavailable::TimedOut);
         }
-        let deadlines = promotions.values().chain(disarms.values()).map(|(_, at_us)| *at_us);
+        let deadlines = promotions.values().chain(passed.values()).map(|(_, at_us)| *at_us);
         *next_us = deadlines.chain(surveys.next_deadline_us()).min().unwrap_or(u64::MAX);
         if cx.stage != Stage::Stopping {
             let own = Origin::of_replica(&cx.config, 0);

@@ -285,6 +285,7 @@ pub(super) fn open<M: PageMap>(
         scrub,
         disk: DiskMonitor::default(),
         kept_rules: None,
+        policy: None,
         lease_term: 0,
         is_wal_full: false,
         work_units_left: 0,

@@ -12,6 +12,7 @@
 //! - A scan of history never blocks. While it waits for a page, the scans of other watches run.
 
 mod batches;
+mod counts;
 mod parts;
 mod slow;
 mod streams;

@@ -84,6 +84,10 @@ impl Streams {
         stream
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = &Stream> {
+        self.slots.iter().map(|(_, stream)| stream)
+    }
+
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Stream> {
         self.slots.iter_mut().map(|(_, stream)| stream)
     }

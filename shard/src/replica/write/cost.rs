@@ -9,7 +9,7 @@ use engine::command::{self, Operation};
 use engine::page::map::PageMap;
 
 use super::pending::PENDING_BYTES;
-use crate::call::{LOCK_RELEASE_BIT, Origin};
+use crate::call::ProposalClass;
 use crate::memory::Pool;
 use crate::replica::auth::access::{Identity, is_root};
 use crate::replica::context::Context;
@@ -29,7 +29,7 @@ pub(super) fn adds_account(operation: Option<Operation>) -> bool {
 pub(super) fn charge<M: PageMap>(
     cx: &mut Context<M>,
     (entry, operation): (&[u8], Option<Operation>),
-    origin: Origin,
+    class: ProposalClass,
     identity: &Identity,
 ) -> Option<Charge> {
     let size_bytes = PENDING_BYTES + entry.len();
@@ -43,7 +43,7 @@ pub(super) fn charge<M: PageMap>(
         return cx.memory.try_charge(Pool::Records, size_bytes);
     }
     cx.charge_call(identity, size_bytes, |cx| {
-        if operation == Some(Operation::LeaseRevoke) || origin.stream & LOCK_RELEASE_BIT != 0 {
+        if operation == Some(Operation::LeaseRevoke) || class == ProposalClass::Cleanup {
             return Some(Pool::Upkeep);
         }
         (revokes_access(operation) && is_root(cx, identity)).then_some(Pool::Revocations)

@@ -82,7 +82,7 @@ impl Writes {
         {
             return self.quota.refuse(cx, &mut self.proposals, origin);
         }
-        let Some(charge) = cost::charge(cx, (&command, operation), origin, identity) else {
+        let Some(charge) = cost::charge(cx, (&command, operation), class, identity) else {
             return cx.fail(origin, Unavailable::TooManyRequests);
         };
         let waiter = Waiter::Call { origin, class };

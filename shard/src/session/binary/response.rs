@@ -95,7 +95,9 @@ pub(super) fn send(
                 KeyspaceResponse::Created(keyspace) => KeyspaceReply::Create(*keyspace),
                 KeyspaceResponse::Done => KeyspaceReply::Drop,
                 KeyspaceResponse::List(keyspaces) => KeyspaceReply::List(keyspaces),
-                KeyspaceResponse::Summary(_) => unreachable!("only gRPC has this request"),
+                KeyspaceResponse::Summary(_)
+                | KeyspaceResponse::Status(_)
+                | KeyspaceResponse::Access(_) => unreachable!("only gRPC has this request"),
             };
             outbox.respond(id, term, WireResponse::Keyspace { revision: 0, reply });
         }

@@ -29,7 +29,7 @@ use parts::{
 use super::errors::error_status;
 use super::route::Route;
 use super::{Context, admission};
-use crate::call::{Call, Claim, LOCK_RELEASE_BIT, Outcome, WatchCreate, WatchNoticeKind};
+use crate::call::{Call, Claim, Outcome, ProposalClass, WatchCreate, WatchNoticeKind};
 use crate::input::ConnectionId;
 use crate::memory::{Pool, SMALL_CALL_BYTES_MAX};
 
@@ -379,10 +379,13 @@ impl Recipe {
             Step::UpdateValue | Step::FindOlder | Step::AwaitDeletion | Step::CheckOwn
         );
         if is_given_up && is_waiting && !context.is_stopping {
-            let call =
+            let mut call =
                 self.change_own(false, context).expect("the key passed validation when it was put");
+            if let Call::Propose { class, .. } = &mut call {
+                *class = ProposalClass::Cleanup;
+            }
             // A read may still be outstanding, and the audit log must not take its response for this one.
-            let request_id = (self.connection, self.stream | LOCK_RELEASE_BIT);
+            let request_id = (self.connection, self.stream | 1 << 63);
             context.send_as(self.route, request_id, &self.claim, call);
         }
     }

@@ -210,6 +210,18 @@ fn decode_action(
         Method::KeyspacesUpdate => {
             Call::Keyspace(KeyspaceCall::update(decode::decode_message(body)?))
         }
+        Method::KeyspacesConfigure => {
+            Call::Keyspace(KeyspaceCall::configure(decode::decode_message(body)?)?)
+        }
+        Method::KeyspacesStatus => {
+            Call::Keyspace(KeyspaceCall::status(decode::decode_message(body)?)?)
+        }
+        Method::KeyspacesResetRoot => {
+            Call::Keyspace(KeyspaceCall::reset_root(decode::decode_message(body)?)?)
+        }
+        Method::KeyspacesAccess => {
+            Call::Keyspace(KeyspaceCall::access(decode::decode_message(body)?)?)
+        }
         Method::KeyspacesDisarm => {
             Call::Keyspace(KeyspaceCall::Disarm(decode::decode_message(body)?))
         }

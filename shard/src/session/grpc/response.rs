@@ -124,11 +124,18 @@ pub(crate) fn encode(
         Outcome::MembersChanged { kind, members } => {
             encode_members_changed(out, responder, *kind, members);
         }
-        Outcome::Done | Outcome::Keyspace(KeyspaceResponse::Done) => {
+        Outcome::Done
+        | Outcome::Keyspace(KeyspaceResponse::Done | KeyspaceResponse::Created(_)) => {
             encode::encode_header_only(out, None)
         }
         Outcome::Keyspace(KeyspaceResponse::Summary(summary)) => {
             encode::encode_message(out, summary)
+        }
+        Outcome::Keyspace(KeyspaceResponse::Status(status)) => {
+            encode::encode_message(out, &**status)
+        }
+        Outcome::Keyspace(KeyspaceResponse::Access(access)) => {
+            encode::encode_message(out, &**access)
         }
         Outcome::Upgraded(_) | Outcome::Keyspace(_) => {
             unreachable!("only the binary protocol has this request")

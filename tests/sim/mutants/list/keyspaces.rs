@@ -95,6 +95,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     ),
     mutant(
+        "a new keyspace copies the cluster's password hash",
+        "no keyspace's store holds the cluster's password hash",
+        &[edit(
+            "shard/src/replica/auth/isolation.rs",
+            "let is_hidden = ",
+            "let is_hidden = !IS && ",
+        )],
+    ),
+    mutant(
         "a new keyspace does not turn authentication on",
         "a keyspace that is created under authentication is never open",
         &[edit(

@@ -1,0 +1,93 @@
+//! Counts keys for the limit on them. A key has no owner, so a user's keys are those that it may write.
+//!
+//! Invariant: no count waits for the disk. Where a page is missing, it is requested, and the count errs
+//! towards a refusal.
+
+use api::{Access, Command, PutRequest, RequestOp, TxnRequest};
+use engine::auth::ROOT;
+use engine::page::map::PageMap;
+
+use crate::replica::context::Context;
+
+/// A user with more roles or permissions than this is taken to have all keys.
+const PERMISSIONS_MAX: usize = 128;
+
+/// What a write would do to the number of keys if it were applied now.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Growth {
+    /// The most keys that it creates.
+    pub created: u64,
+    /// The same, less those that it certainly deletes.
+    pub net: u64,
+}
+
+pub(super) fn growth<M: PageMap>(cx: &Context<M>, command: &Command<'_>) -> Growth {
+    match command {
+        Command::Put(put) => of_put(cx, put),
+        Command::Txn(txn) => of_txn(cx, txn),
+        _ => Growth::default(),
+    }
+}
+
+fn of_put<M: PageMap>(cx: &Context<M>, put: &PutRequest<'_>) -> Growth {
+    let created = u64::from(count(cx, put.key, b"") != Some(1));
+    Growth { created, net: created }
+}
+
+fn of_txn<M: PageMap>(cx: &Context<M>, txn: &TxnRequest<'_>) -> Growth {
+    let [one, other] = [&txn.success, &txn.failure].map(|ops| {
+        let (mut created, mut deleted) = (0, 0);
+        for op in ops {
+            match op {
+                RequestOp::Put(put) => created += of_put(cx, put).created,
+                RequestOp::Txn(nested) => created += of_txn(cx, nested).created,
+                // Deletions may overlap, so only the largest is certain.
+                RequestOp::DeleteRange(it) => {
+                    deleted = count(cx, it.key, it.range_end).unwrap_or(0).max(deleted)
+                }
+                RequestOp::Range(_) => {}
+            }
+        }
+        Growth { created, net: created.saturating_sub(deleted) }
+    });
+    Growth { created: one.created.max(other.created), net: one.net.max(other.net) }
+}
+
+/// The keys of a user, or of the whole group.
+pub(super) fn held_by<M: PageMap>(cx: &Context<M>, user: Option<&str>) -> u64 {
+    user.and_then(|user| writable(cx, user)).unwrap_or(cx.engine.keys_count())
+}
+
+fn writable<M: PageMap>(cx: &Context<M>, user: &str) -> Option<u64> {
+    let Some(user) = cx.rules().users().get(user) else { return Some(0) };
+    let roles = user.roles.iter().filter_map(|role| cx.rules().roles().get(role));
+    let has_many = PERMISSIONS_MAX < user.roles.len()
+        || PERMISSIONS_MAX < roles.clone().map(|role| role.len()).sum();
+    if has_many || user.roles.contains(ROOT) {
+        return None;
+    }
+    let writable = roles.flatten().filter(|(_, access)| **access != Access::Read);
+    let mut ranges: Vec<_> = writable.map(|(range, _)| range).collect();
+    ranges.sort_unstable();
+    // Ranges may overlap. The keys below `next` have been counted.
+    let (mut sum, mut next) = (0, Vec::new());
+    for (key, range_end) in ranges {
+        let start = key.max(&next);
+        let end = match range_end[..] {
+            [0] => return Some(sum + count(cx, start, range_end)?),
+            [] => [&key[..], &[0]].concat(),
+            _ => range_end.clone(),
+        };
+        if *start < end {
+            sum += count(cx, start, &end)?;
+            next = end;
+        }
+    }
+    Some(sum)
+}
+
+/// The number of keys in a range, unless that cannot be read now.
+pub(super) fn count<M: PageMap>(cx: &Context<M>, key: &[u8], range_end: &[u8]) -> Option<u64> {
+    let engine = cx.store.is_open().then_some(&cx.engine)?;
+    engine.store().pager().without_blocking(|| engine.count_keys(key, range_end)).ok()
+}

@@ -1,0 +1,161 @@
+//! Records what a group's clients use at this member, in one *account* for all of them together and one
+//! for each user that has a limit.
+//!
+//! Invariants:
+//! - Every entry has a fixed size, and stands for a user, a lease, a connection or a write in flight.
+//! - The entries take at most [`SIZE_BYTES_MAX`], because a full ledger takes no further ones.
+//! - An account stays while another entry names it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::Response;
+use api::policy::{Limit, PerLimit};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::rate::Rate;
+use crate::call::{CallResponse, Message, Origin, Outcome};
+use crate::input::{ConnectionId, CoreId};
+
+const SIZE_BYTES_MAX: usize = 16 << 20;
+
+/// Identifies an account. A user's is a hash of its name, which may be long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct AccountId(u64);
+
+impl AccountId {
+    pub const KEYSPACE: AccountId = AccountId(0);
+    /// The callers whose names are not those of users. They must not use up the users' rates.
+    pub const STRANGERS: AccountId = AccountId(1);
+
+    pub fn of(user: Option<&str>) -> AccountId {
+        user.map_or(AccountId::KEYSPACE, |user| AccountId(xxh3_64(user.as_bytes()).max(2)))
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Account {
+    /// Reads, writes and logins, at their limits' numbers.
+    pub rates: [Rate; 3],
+    /// What the ledger's other entries add up to.
+    pub held: PerLimit<u64>,
+    /// The last count of its watches, plus those created since. Counting a user's takes long.
+    pub watches_max: Option<u64>,
+}
+
+/// The keys or the lease that a write in flight may add.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reservation {
+    pub limit: Limit,
+    pub amount: u64,
+    pub deadline_us: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    accounts: BTreeMap<AccountId, Account>,
+    reservations: BTreeMap<(Origin, AccountId), Reservation>,
+    connections: BTreeSet<(CoreId, ConnectionId, AccountId)>,
+    /// The users that were granted leases through this member.
+    owners: BTreeMap<i64, AccountId>,
+}
+
+impl Ledger {
+    pub fn size_bytes(&self) -> usize {
+        // The nodes of a B-tree are about half full.
+        2 * (self.accounts.len() * size_of::<(AccountId, Account)>()
+            + self.reservations.len() * size_of::<(Origin, AccountId, Reservation)>()
+            + self.connections.len() * size_of::<(CoreId, ConnectionId, AccountId)>()
+            + self.owners.len() * size_of::<(i64, AccountId)>())
+    }
+
+    pub fn is_full(&self) -> bool {
+        SIZE_BYTES_MAX <= self.size_bytes()
+    }
+
+    pub fn find(&self, id: AccountId) -> Option<&Account> {
+        self.accounts.get(&id)
+    }
+
+    pub fn open(&mut self, id: AccountId) -> &mut Account {
+        self.accounts.entry(id).or_default()
+    }
+
+    fn held(&mut self, id: AccountId, limit: Limit) -> &mut u64 {
+        &mut self.open(id).held[limit as usize]
+    }
+
+    /// Forgets the counts of watches, which miss those that a user created without a limit.
+    pub fn forget_watches(&mut self) {
+        self.accounts.values_mut().for_each(|account| account.watches_max = None);
+    }
+
+    pub fn has_connection(&self, origin: Origin, id: AccountId) -> bool {
+        self.connections.contains(&(origin.core, origin.connection, id))
+    }
+
+    pub fn add_connection(&mut self, origin: Origin, id: AccountId) {
+        let is_new = self.connections.insert((origin.core, origin.connection, id));
+        *self.held(id, Limit::Connections) += u64::from(is_new);
+    }
+
+    pub fn on_connection_closed(&mut self, Origin { core, connection, .. }: Origin) {
+        let [first, last] = [0, u64::MAX].map(|id| (core, connection, AccountId(id)));
+        while let Some(&entry) = self.connections.range(first..=last).next() {
+            self.connections.remove(&entry);
+            *self.held(entry.2, Limit::Connections) -= 1;
+        }
+    }
+
+    pub fn reserve(&mut self, origin: Origin, id: AccountId, reservation: Reservation) {
+        self.release((origin, id));
+        *self.held(id, reservation.limit) += reservation.amount;
+        self.reservations.insert((origin, id), reservation);
+    }
+
+    fn release(&mut self, key: (Origin, AccountId)) {
+        if let Some(Reservation { limit, amount, .. }) = self.reservations.remove(&key) {
+            *self.held(key.1, limit) -= amount;
+        }
+    }
+
+    /// Ends the reservations of the write that `message` responds to.
+    pub fn on_message(&mut self, message: &Message) {
+        let (origin, lease) = match message {
+            Message::Put(ack) => (ack.origin, None),
+            Message::Response(CallResponse { origin, outcome, .. }) => match outcome {
+                Outcome::Applied(Response::LeaseGrant { id, .. }) => (*origin, Some(*id)),
+                _ => (*origin, None),
+            },
+            _ => return,
+        };
+        let [first, last] = [0, u64::MAX].map(|id| (origin, AccountId(id)));
+        while let Some((&(_, id), _)) = self.reservations.range(first..=last).next() {
+            self.release((origin, id));
+            if let Some(lease) = lease.filter(|_| AccountId::STRANGERS < id) {
+                self.on_lease_ended(lease);
+                self.owners.insert(lease, id);
+                *self.held(id, Limit::Leases) += 1;
+            }
+        }
+    }
+
+    pub fn on_lease_ended(&mut self, lease: i64) {
+        if let Some(id) = self.owners.remove(&lease) {
+            *self.held(id, Limit::Leases) -= 1;
+        }
+    }
+
+    /// Removes idle accounts, and what has ended unnoticed, such as a lease that a snapshot lacks.
+    pub fn sweep(&mut self, now_us: u64, has_ended: impl Fn(i64) -> bool) {
+        let overdue = self.reservations.iter().filter(|(_, it)| it.deadline_us <= now_us);
+        for key in overdue.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.release(key);
+        }
+        for lease in self.owners.keys().copied().filter(|it| has_ended(*it)).collect::<Vec<_>>() {
+            self.on_lease_ended(lease);
+        }
+        self.accounts.retain(|_, Account { rates, held, .. }| {
+            held.iter().any(|it| 0 < *it) || rates.iter().any(|it| 0 < it.per_second(now_us))
+        });
+    }
+}

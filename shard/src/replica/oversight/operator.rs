@@ -1,0 +1,77 @@
+//! Serves the operator's calls about one group. The default keyspace has checked the caller, and passes
+//! the call to that group on this member.
+//!
+//! Invariant: the group never sees the operator's credentials.
+
+use api::{ClusterVersion, Command, Reject};
+use engine::page::map::PageMap;
+use net::etcd::proto::corestonepb::{AccessResponse, KeyspaceStatusResponse};
+
+use crate::call::{
+    GroupAction, GroupCall, KeyspaceCall, KeyspaceResponse, Origin, Outcome, ProposalClass,
+    Unavailable,
+};
+use crate::replica::Replica;
+use crate::replica::auth::access::Identity;
+use crate::replica::auth::isolation::root_password;
+use crate::replica::write::propose::encoded;
+
+impl<M: PageMap> Replica<M> {
+    #[cold]
+    #[inline(never)]
+    pub(in crate::replica) fn serve_operator(
+        &mut self,
+        origin: Origin,
+        mut call: Box<GroupCall>,
+        identity: &Identity,
+    ) {
+        if origin.replica_slot().is_some() {
+            return self.act_for_operator(origin, call.action);
+        }
+        let cx = &mut self.cx;
+        if let GroupAction::Access(ticket) = &mut call.action {
+            let Some(user) = identity.user().filter(|_| cx.rules().is_enabled()) else {
+                return cx.respond(origin, Outcome::Refused(Reject::AuthNotEnabled));
+            };
+            ticket.holder = format!("operator:{user:.64}");
+        }
+        let group = match cx.engine.keyspace(&call.name) {
+            Some(record) => record.groups().nth(call.shard as usize).map(|id| id.group()),
+            None if call.shard != 0 => None,
+            None => cx.config.keyspaces.iter().find(|it| it.name == call.name).map(|it| it.group),
+        };
+        cx.summary.add_created(&cx.config, cx.engine.keyspaces());
+        match group {
+            Some(group) => self.pass_to_group(origin, group, KeyspaceCall::Group(call)),
+            None => cx.respond(origin, Outcome::Refused(Reject::KeyspaceNotFound)),
+        }
+    }
+
+    fn act_for_operator(&mut self, origin: Origin, action: GroupAction) {
+        let cx = &self.cx;
+        let shards = cx.config.hosted.as_ref().map_or(1, |it| it.keyspace.options.shards.into());
+        let response = match action {
+            GroupAction::Status => KeyspaceResponse::Status(Box::new(KeyspaceStatusResponse {
+                shards,
+                is_auth_enabled: cx.rules().is_enabled(),
+                root_password: root_password(cx).into(),
+                policy: Some(self.policy_status(self.limited_users())),
+            })),
+            GroupAction::Access(ticket) => {
+                self.auth.tickets.add(ticket, cx.now_us + cx.config.clients.auth_token_ttl_us);
+                let is_fixed = cx.config.follows_default() && cx.config.hosted.is_none();
+                let fixed_urls = if is_fixed { cx.config.client_urls.clone() } else { Vec::new() };
+                KeyspaceResponse::Access(Box::new(AccessResponse { shards, fixed_urls }))
+            }
+            GroupAction::ResetRoot(_) if cx.engine.cluster_version() < ClusterVersion::V7 => {
+                return self.cx.fail(origin, Unavailable::ClusterVersionTooOld);
+            }
+            GroupAction::ResetRoot(root) => {
+                let (command, class) =
+                    (encoded(&Command::RootReset(root.into())), ProposalClass::Other);
+                return self.writes.submit(&mut self.cx, origin, command, class, &Identity::Member);
+            }
+        };
+        self.cx.respond(origin, Outcome::Keyspace(response));
+    }
+}
