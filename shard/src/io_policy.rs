@@ -16,6 +16,9 @@
 //! - **Coalescing.** If clients only write, in bulk, and are slower than the server, their sockets
 //!   are read at intervals of up to 2 ms, which makes the batches larger.
 //!
+//! The last two would let one keyspace delay another. While several are active, nothing is coalesced,
+//! and `session/pacing.rs` applies backpressure to each separately.
+//!
 //! Invariants:
 //! - Each step ends with one [`IoHint`], which specifies what the I/O loop does before the next
 //!   step. Each hint is counted in the metric `corestone_io_steps_total`.
@@ -74,11 +77,11 @@ impl IoHint {
     pub(crate) fn decide(
         requested: IoHint,
         is_write_first: bool,
-        has_deferred_input: bool,
+        needs_backpressure: bool,
         coalesce_until_us: Option<u64>,
         metrics: &mut Metrics,
     ) -> IoHint {
-        let hint = match (has_deferred_input, is_write_first) {
+        let hint = match (needs_backpressure, is_write_first) {
             (true, _) => IoHint::Backpressure,
             (false, true) => IoHint::WriteFirst,
             (false, false) => coalesce_until_us

@@ -35,6 +35,7 @@ mod session;
 mod shard;
 pub mod shared_budget;
 pub mod summary;
+pub mod turns;
 mod wal;
 
 pub use hosted::{HostOptions, HostedReplica};

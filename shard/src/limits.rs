@@ -19,6 +19,13 @@ pub const DIAL_TIMEOUT_US: u64 = 1_000_000;
 pub const LOG_TAIL_ENTRIES: u64 = 5_000;
 /// The maximum number of calls that a core accepts per step. Further input is deferred.
 pub const STEP_CALLS_MAX: usize = 4096;
+/// While several keyspaces are active on a core, the work that each gets in one stage of a step. A
+/// unit takes about a microsecond.
+pub const TURN_WORK_UNITS: u32 = 128;
+/// How long a keyspace counts as active after its last work.
+pub const CONTENTION_US: u64 = 250_000;
+/// The part of a WAL's unsynced bytes that each keyspace may have while others are active.
+pub const WAL_SHARE_BYTES: usize = 256 << 10;
 /// The maximum number of bytes decompressed per step. Further input is deferred.
 pub const STEP_INFLATED_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of client connections per core. Further ones are closed at once.
@@ -29,7 +36,7 @@ pub const READS_MAX: usize = 64 * 1024;
 pub const READS_LOCAL_RESERVED: usize = 4 * 1024;
 /// The maximum number of response bytes that new reads may collect per step. The remaining reads
 /// start in the next step.
-pub const STEP_GATHERED_BYTES_MAX: usize = 4 << 20;
+pub const STEP_GATHERED_BYTES_MAX: u32 = 4 << 20;
 /// How often reads and watches that wait for memory check the budget.
 pub const MEMORY_POLL_US: u64 = 2_000;
 /// While half of the response memory is in use, a connection is closed if at least this much output
@@ -52,7 +59,7 @@ pub const EXPIRY_SCAN_US: u64 = 100_000;
 pub const LEASE_GRACE_TIMEOUTS: u64 = 3;
 /// The maximum number of pages checksummed per call at the end of a checkpoint interval. A call
 /// takes about 0.4 ms, and a step makes at most two.
-pub const SEAL_PAGES_PER_STEP_MAX: u64 = 512;
+pub const SEAL_PAGES_PER_STEP_MAX: u32 = 512;
 /// The maximum number of checkpoint pages handed to the driver per step.
 pub const CHECKPOINT_PAGES_PER_STEP_MAX: u64 = 512;
 

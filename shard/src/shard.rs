@@ -45,6 +45,7 @@ use crate::replica::{
 use crate::session::counted::Counted;
 use crate::session::{Context, SessionLayer};
 use crate::shared_budget::SharedBudget;
+use crate::turns::KeyspaceId;
 use crate::wal::{GroupLog, GroupWal, ShardWal};
 
 /// A shutdown ends after this long, even if work remains.
@@ -213,7 +214,7 @@ impl<M: PageMap> Shard<M> {
         if inputs.iter().any(Input::is_disk_event) {
             self.on_completions(inputs, fx);
         }
-        self.sessions.run_deferred(fx);
+        self.sessions.begin_step(&self.wal);
         for input in inputs.drain(..) {
             self.on_input(input, fx);
         }
@@ -244,10 +245,10 @@ impl<M: PageMap> Shard<M> {
                 fx.wake_at(now_us + MEMORY_POLL_US);
             }
         }
-        let has_deferred_input = self.sessions.has_deferred_input();
+        let needs_backpressure = self.sessions.needs_backpressure();
+        let until_us = self.coalescing.until_us().filter(|_| !self.sessions.is_contended());
         let metrics = &mut self.sessions.context.metrics;
-        let until_us = self.coalescing.until_us();
-        fx.hint = IoHint::decide(fx.hint, is_write_first, has_deferred_input, until_us, metrics);
+        fx.hint = IoHint::decide(fx.hint, is_write_first, needs_backpressure, until_us, metrics);
         self.sessions.context.metrics.flush_tally();
         self.sessions.context.flush_effects(fx);
         if !self.sessions.context.log.is_empty() {
@@ -264,14 +265,17 @@ impl<M: PageMap> Shard<M> {
         let (Context { metrics, memory, now_us, .. }, wal) =
             (&mut self.sessions.context, &mut self.wal);
         let is_cover_due = wal.is_cover_due(*now_us);
+        let contention = &mut self.sessions.contention;
         if let Some(LocalReplica { replica, log, peers, .. }) = &mut self.local {
             let (mut wal, mut peers) = (GroupWal { wal, log }, GroupPeers::Own(peers));
+            replica.begin_turn(contention);
             replica.step(&mut wal, &mut peers, metrics, fx);
+            replica.end_turn(KeyspaceId::of(None), contention);
             replica.update_peers(&wal, &mut peers, fx);
         }
         let mut is_write_first = false;
         if let Some(hosted) = self.hosted.as_mut().filter(|hosted| hosted.is_in_use()) {
-            is_write_first = hosted.run(wal, &memory.ledger, metrics, fx);
+            is_write_first = hosted.run(wal, &memory.ledger, contention, metrics, fx);
             hosted.clean(wal, self.local.as_mut().map(|it| (&mut it.replica, &mut it.log)));
         }
         if let Some(local) = &mut self.local {

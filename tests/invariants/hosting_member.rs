@@ -47,6 +47,7 @@ struct Socket {
     core: CoreId,
     id: ConnectionId,
     sent: Vec<u8>,
+    is_paused: bool,
 }
 
 impl HostingMember {
@@ -74,9 +75,8 @@ impl HostingMember {
         member
     }
 
-    /// Adds a keyspace whose first shard is on core 1. The second, if there is one, is on core 2.
+    /// Adds a keyspace whose first shard is on core 1. The others follow on cores 2, 0, 1 and so on.
     pub fn create(&mut self, name: &str, shards: u16) {
-        assert!(shards < CORES);
         let catalog = self.catalog.as_mut().expect("core 0 has published a catalog");
         catalog.index += 1;
         catalog.keyspaces.push(Arc::new(KeyspaceRecord {
@@ -88,7 +88,7 @@ impl HostingMember {
             root_password_hash: None,
         }));
         catalog.keyspaces.sort_by_key(|keyspace| keyspace.name.clone());
-        self.next_slot += CORES;
+        self.next_slot += shards.next_multiple_of(CORES);
     }
 
     pub fn drop_keyspace(&mut self, name: &str) {
@@ -109,7 +109,10 @@ impl HostingMember {
 
     pub fn connect(&mut self, core: u16, names: &[ConnectionName]) -> ConnectionId {
         let (core, connection) = (CoreId(core), self.new_id());
-        self.sockets.insert(connection, Socket { core, id: connection, sent: Vec::new() });
+        self.sockets.insert(
+            connection,
+            Socket { core, id: connection, sent: Vec::new(), is_paused: false },
+        );
         self.push(core, Input::Accepted { connection, listener: ListenerKind::Client });
         for name in names.iter().cloned() {
             self.push(core, Input::Named { connection, name });
@@ -119,11 +122,24 @@ impl HostingMember {
 
     /// Delivers each of `reads` in one step, and returns what the member has sent since the last call.
     pub fn exchange(&mut self, connection: ConnectionId, reads: &[&[u8]]) -> Vec<u8> {
+        self.deliver(connection, reads);
+        self.settle();
+        self.take_sent(connection)
+    }
+
+    /// Queues `reads` for the next step.
+    pub fn deliver(&mut self, connection: ConnectionId, reads: &[&[u8]]) {
         let Socket { core, id, .. } = self.sockets[&connection];
         for bytes in reads.iter().filter(|bytes| !bytes.is_empty()) {
             self.push(core, Input::Received { connection: id, bytes: bytes.to_vec() });
         }
-        self.settle();
+    }
+
+    pub fn is_paused(&self, connection: ConnectionId) -> bool {
+        self.sockets[&connection].is_paused
+    }
+
+    pub fn take_sent(&mut self, connection: ConnectionId) -> Vec<u8> {
         std::mem::take(&mut self.sockets.get_mut(&connection).unwrap().sent)
     }
 
@@ -136,6 +152,13 @@ impl HostingMember {
     /// From now on, only `sync_one` completes a WAL write.
     pub fn hold_wals(&mut self) {
         self.held_syncs.get_or_insert_default();
+    }
+
+    /// Ends `hold_wals`. The next step sees the writes complete.
+    pub fn release_wals(&mut self) {
+        for (core, synced) in self.held_syncs.take().unwrap() {
+            self.push(core, synced);
+        }
     }
 
     /// Completes the oldest WAL write that is held back.
@@ -173,7 +196,7 @@ impl HostingMember {
     }
 
     /// Returns whether the core has more to do.
-    fn step(&mut self, core: CoreId) -> bool {
+    pub fn step(&mut self, core: CoreId) -> bool {
         let ((shard, inputs), mut fx) = (&mut self.cores[usize::from(core.0)], Effects::default());
         self.now_us += STEP_US;
         shard.step(self.now_us, inputs, &mut fx);
@@ -234,6 +257,10 @@ impl HostingMember {
                 (socket.core, socket.id) = (to, id);
                 self.push(to, Input::SessionMoved { connection: id, session });
             }
+            Effect::PauseReceive { connection, .. } => {
+                self.socket(core, connection).is_paused = true
+            }
+            Effect::ResumeReceive { connection } => self.socket(core, connection).is_paused = false,
             Effect::Close { connection } => return Some(Input::Closed { connection }),
             Effect::Log { message, fields, .. } => {
                 let (_, keyspace) = fields.iter().find(|(name, _)| *name == "keyspace")?;

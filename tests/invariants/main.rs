@@ -51,6 +51,7 @@ mod snapshot_paging;
 mod snapshots;
 mod storage;
 mod timing;
+mod turns;
 mod versions;
 mod waiting_readers;
 mod wal_repair;

@@ -31,14 +31,14 @@ fn member() -> HostingMember {
     member
 }
 
-struct Grpc {
-    connection: ConnectionId,
+pub struct Grpc {
+    pub connection: ConnectionId,
     http2: Http2,
     events: Vec<Event>,
 }
 
 impl Grpc {
-    fn connect(member: &mut HostingMember, core: u16, names: &[ConnectionName]) -> Grpc {
+    pub fn connect(member: &mut HostingMember, core: u16, names: &[ConnectionName]) -> Grpc {
         let http2 = Http2::new(Http2Options {
             uses_table: true,
             allows_table: true,
@@ -51,7 +51,7 @@ impl Grpc {
         grpc
     }
 
-    fn exchange(&mut self, member: &mut HostingMember) {
+    pub fn exchange(&mut self, member: &mut HostingMember) {
         loop {
             let asked = self.http2.take_output();
             let received = member.exchange(self.connection, &[&asked]);
@@ -62,8 +62,18 @@ impl Grpc {
         }
     }
 
+    /// Exchanges bytes without running the member. Returns the number received.
+    pub fn poll(&mut self, member: &mut HostingMember) -> usize {
+        let received = member.take_sent(self.connection);
+        self.http2.feed(&received, &mut |event| self.events.push(event));
+        if !member.is_paused(self.connection) {
+            member.deliver(self.connection, &[&self.http2.take_output()]);
+        }
+        received.len()
+    }
+
     /// Queues a request with one header for each name in `keyspaces`, which spaces separate.
-    fn begin(&mut self, keyspaces: &str, method: Method, request: &impl Message) -> u32 {
+    pub fn begin(&mut self, keyspaces: &str, method: Method, request: &impl Message) -> u32 {
         let header = |name: &str| ("corestone-keyspace", name.to_owned());
         let headers: Vec<_> = keyspaces.split_whitespace().map(header).collect();
         let (stream, body) = (self.http2.open(method.path(), &headers), request.encode_to_vec());
@@ -88,7 +98,7 @@ impl Grpc {
     }
 
     /// How a stream has ended, if it has.
-    fn end(&self, stream: u32) -> Option<Result<(), Status>> {
+    pub fn end(&self, stream: u32) -> Option<Result<(), Status>> {
         let fields = self.events.iter().find_map(|event| match event {
             Event::Fields(id, fields, true) if *id == stream => Some(fields),
             _ => None,
@@ -125,12 +135,12 @@ impl Grpc {
     }
 }
 
-fn put(key: &str, size_bytes: usize) -> pb::PutRequest {
+pub fn put(key: &str, size_bytes: usize) -> pb::PutRequest {
     let (key, value) = (key.to_owned().into(), vec![7; size_bytes].into());
     pb::PutRequest { key, value, ..Default::default() }
 }
 
-fn watch(key: &'static str) -> pb::WatchRequest {
+pub fn watch(key: &'static str) -> pb::WatchRequest {
     let create = pb::WatchCreateRequest { key: key.into(), ..Default::default() };
     pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) }
 }

@@ -4,10 +4,7 @@
 //! The catalog says which groups exist. This module opens and removes groups to match it, routes
 //! inputs to them, and steps those that have work.
 //!
-//! Invariants:
-//! - A group that has work is stepped in turn with the others, and one step of the core does a bounded
-//!   amount of their work.
-//! - A group runs only on the core that its slot selects.
+//! Invariant: a group runs only on the core that its slot selects.
 //!
 //! Source: docs/design/keyspaces.md.
 
@@ -18,6 +15,7 @@ mod held;
 mod log_gate;
 mod running;
 mod settings;
+mod stepping;
 mod stopped;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +39,7 @@ use serde_json::json;
 use settings::follow_catalog;
 use stopped::{Stage, Stopped, StoppedGroup};
 
-use crate::call::{Call, CallResponse, Message, Origin, REMOTE_CORE, Unavailable};
+use crate::call::{Call, CallResponse, Message, Origin, Unavailable};
 use crate::catalog::{Catalog, HostReport};
 use crate::config::{Config, DEFAULT_OWNER, HostedShard};
 use crate::effect::Effects;
@@ -53,16 +51,12 @@ use crate::metrics::hosted::GroupMetrics;
 use crate::peers::shared::{Attachments, SharedEvent, SharedPeers};
 use crate::peers::{GroupPeers, PeerEvent};
 use crate::replica::{
-    CheckpointChoice, RecoveredGroup, RecoveredWal, Replica, STEP_WORK_UNITS, StartError,
-    choose_checkpoint, respond_to_peer,
+    CheckpointChoice, RecoveredGroup, RecoveredWal, Replica, StartError, choose_checkpoint,
 };
 use crate::shared_budget::SharedBudget;
+use crate::turns::{Contention, Shares};
 use crate::wal::{GroupLog, GroupWal, ShardWal};
 
-/// No further group is stepped once the core's step has done this much of their work.
-const WORK_UNITS_MAX: u32 = 2 * STEP_WORK_UNITS;
-/// The work that a replica's step counts as, besides the entries that it applies.
-const STEP_COST_UNITS: u32 = 10;
 /// The groups of a removed member ask this often whether they are still needed.
 const INQUIRY_INTERVAL_US: u64 = 1_000_000;
 /// The most groups that one step of the core starts.
@@ -118,6 +112,7 @@ pub(crate) struct HostedGroups<M> {
     /// This core's groups in the catalog.
     listed: BTreeMap<HostedId, HostedShard>,
     running: Running<M>,
+    shares: Shares,
     stopped: Stopped,
     opened: Vec<OpenedStore<M>>,
     held: HeldCalls,
@@ -154,6 +149,7 @@ impl<M: PageMap> HostedGroups<M> {
             catalog: Arc::default(),
             listed: BTreeMap::new(),
             running: Running::new(),
+            shares: Shares::default(),
             stopped,
             opened: Vec::new(),
             held: HeldCalls::default(),
@@ -470,6 +466,7 @@ impl<M: PageMap> HostedGroups<M> {
         &mut self,
         wal: &mut ShardWal,
         memory: &Ledger,
+        contention: &mut Contention,
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) -> bool {
@@ -479,14 +476,7 @@ impl<M: PageMap> HostedGroups<M> {
         if !self.peers.is_unused() {
             self.run_peers(fx);
         }
-        let (mut work_units, mut is_write_first) = (0, false);
-        for _ in 0..self.running.enqueue_due(self.now_us) {
-            if WORK_UNITS_MAX <= work_units {
-                break;
-            }
-            let (units, wants_write) = self.step_next(wal, metrics, fx);
-            (work_units, is_write_first) = (work_units + units, is_write_first || wants_write);
-        }
+        let is_write_first = self.step_queued(wal, contention, metrics, fx);
         if wal.is_cover_due(self.now_us) {
             self.append_commits(wal);
         }
@@ -550,54 +540,6 @@ impl<M: PageMap> HostedGroups<M> {
             }
         }
         self.events = events;
-    }
-
-    /// Steps the first group in the queue. Returns its work, and whether it wants the WAL written
-    /// first.
-    fn step_next(
-        &mut self,
-        wal: &mut ShardWal,
-        metrics: &mut Metrics,
-        fx: &mut Effects,
-    ) -> (u32, bool) {
-        let now_us = self.now_us;
-        let group = self.running.pop().expect("the queue was counted");
-        let before = (group.is_serving, group.has_left);
-        group.replica.set_time(now_us);
-        let first = fx.list.len();
-        let wake_us = group.step(wal, &mut self.peers, (self.disk, now_us), fx);
-        self.log_gate.apply(group.id.slot(), &mut fx.list[first..], now_us);
-        metrics.take_work_of(&mut group.metrics);
-        let after = (group.is_serving, group.has_left);
-        let Group { id, replica, log, attachments, .. } = group;
-        for (core, message) in replica.outbox().drain(..) {
-            match core {
-                REMOTE_CORE => {
-                    respond_to_peer(&mut GroupPeers::Shared(&mut self.peers, attachments), message);
-                }
-                _ => self.outbox.push((core, message)),
-            }
-        }
-        if !before.0 && after.0 {
-            self.held
-                .take_for(id.key())
-                .into_iter()
-                .for_each(|(from, call)| replica.on_call(from, call));
-        }
-        let slot = id.slot();
-        if !log.is_idle() && !self.unsynced.contains(&slot) {
-            self.unsynced.push(slot);
-        }
-        if log.has_unwritten_commit() {
-            self.uncommitted.insert(slot);
-        }
-        self.is_report_due |= replica.take_membership_change().is_some() || before != after;
-        let result = (STEP_COST_UNITS + replica.work_units_used(), replica.is_write_first());
-        if replica.needs_step_again() || !attachments.events.is_empty() {
-            self.running.enqueue(slot, now_us);
-        }
-        self.running.wake_at(slot, wake_us);
-        result
     }
 
     /// Adds the groups' commit indexes to the cover frame.

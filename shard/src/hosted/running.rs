@@ -3,20 +3,21 @@
 //! in between.
 //!
 //! Invariants:
-//! - A group is in the queue at most once, and groups are stepped in the order of the queue.
+//! - A group is in the queue at most once, where keyspaces take turns.
 //! - A replica's step begins when its group enters the queue.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use api::keyspace::{GroupKey, HostedId};
 use engine::page::map::PageMap;
 
 use super::group::Group;
+use crate::turns::{KeyspaceId, Shares, Turns};
 
 pub(super) struct Running<M> {
     slots: Vec<Slot<M>>,
     count: usize,
-    queue: VecDeque<u16>,
+    queue: Turns<u16>,
     /// When each group is stepped without an input. It may have asked for a later time since.
     timers: BTreeSet<(u64, u16)>,
 }
@@ -29,7 +30,7 @@ struct Slot<M> {
 
 impl<M: PageMap> Running<M> {
     pub fn new() -> Running<M> {
-        Running { slots: Vec::new(), count: 0, queue: VecDeque::new(), timers: BTreeSet::new() }
+        Running { slots: Vec::new(), count: 0, queue: Turns::default(), timers: BTreeSet::new() }
     }
 
     pub fn len(&self) -> usize {
@@ -52,7 +53,7 @@ impl<M: PageMap> Running<M> {
         let group = slot.group.take_if(|group| group.id == id)?;
         self.count -= 1;
         if std::mem::take(&mut slot.is_queued) {
-            self.queue.retain(|queued| *queued != id.slot());
+            self.queue.retain(KeyspaceId::of(Some(id)), |queued| *queued != id.slot());
         }
         self.timers.remove(&(slot.timer_us.take().unwrap_or_default(), id.slot()));
         Some(group)
@@ -94,7 +95,7 @@ impl<M: PageMap> Running<M> {
             self.slots.get_mut(usize::from(number))
         {
             *is_queued = true;
-            self.queue.push_back(number);
+            self.queue.push(KeyspaceId::of(Some(group.id)), number);
             group.replica.begin_step(now_us);
         }
     }
@@ -109,9 +110,9 @@ impl<M: PageMap> Running<M> {
         self.queue.len()
     }
 
-    /// Takes the next group from the queue.
-    pub fn pop(&mut self) -> Option<&mut Group<M>> {
-        let slot = &mut self.slots[usize::from(self.queue.pop_front()?)];
+    /// Takes the next group whose keyspace has a turn.
+    pub fn pop(&mut self, shares: &Shares) -> Option<&mut Group<M>> {
+        let slot = &mut self.slots[usize::from(self.queue.pop_if(|it| shares.has_turn(it))?)];
         slot.is_queued = false;
         slot.group.as_deref_mut()
     }

@@ -79,7 +79,8 @@ impl<M: PageMap> Replica<M> {
             if !self.cx.store.is_open() {
                 return;
             }
-            if budget.is_spent() {
+            // In a short step, the events of the entries so far count too.
+            if budget.units_left() <= self.cx.step.served_units {
                 self.cx.needs_step = true;
                 break;
             }
@@ -116,7 +117,7 @@ impl<M: PageMap> Replica<M> {
             cx.needs_step |= cx.apply_wait.look_ahead(&cx.engine, &cx.committed);
         }
         cx.work_units_left = budget.units_left();
-        cx.engine.checksum_ahead(SEAL_PAGES_PER_STEP_MAX as usize);
+        cx.engine.checksum_ahead(cx.step.part_of(SEAL_PAGES_PER_STEP_MAX) as usize);
         if cx.store.is_open() && !cx.engine.is_applying() && cx.committed.is_empty() {
             // A full interval ends even if no entry follows.
             self.checkpoints.end_full_interval(cx, self.receiver.holds_pages(), metrics);

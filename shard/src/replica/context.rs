@@ -25,6 +25,7 @@ use super::repair::log::LogRepair;
 use super::repair::pages::PageRepair;
 use super::repair::scrub::PageScrub;
 use super::store_state::StoreState;
+use super::turn::StepLength;
 use crate::call::{Message, Origin, Outcome, Unavailable};
 use crate::config::Config;
 use crate::input::CoreId;
@@ -73,6 +74,7 @@ pub(crate) struct Context<M> {
     /// The last term in which this member, as leader, loaded the lease deadlines.
     pub lease_term: u64,
     pub is_wal_full: bool,
+    pub step: StepLength,
     /// The engine work that the current step may still do.
     pub work_units_left: u32,
     /// Work is left, so another step follows at once.

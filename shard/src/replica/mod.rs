@@ -12,6 +12,7 @@
 //! | `apply.rs` | applies committed entries and notifies the components |
 //! | `lifecycle.rs` | moves the store between the states in `store_state.rs` |
 //! | `limiter/` | enforces the limits that the operator has set |
+//! | `turn.rs` | shortens steps while other keyspaces are active |
 //! | `oversight/` | reports to the member's summary, and serves the calls about all groups |
 //!
 //! Invariants:
@@ -49,6 +50,7 @@ mod snapshot;
 mod standby;
 mod start;
 mod store_state;
+mod turn;
 mod wal_release;
 mod watch;
 mod write;
@@ -309,8 +311,8 @@ impl<M: PageMap> Replica<M> {
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
-        self.cx.is_wal_full = wal.is_full();
-        self.cx.work_units_left = STEP_WORK_UNITS;
+        self.cx.is_wal_full = wal.refuses_proposals();
+        self.cx.work_units_left = self.cx.step.part_of(STEP_WORK_UNITS);
         self.cx.needs_step = false;
         self.run_oversight(peers, fx);
         self.submit_requests(wal, peers, fx);
@@ -702,11 +704,6 @@ impl<M: PageMap> Replica<M> {
     /// Whether this is a hosted replica whose Raft clock is stopped.
     pub fn is_quiescent(&self) -> bool {
         self.hosting.as_ref().is_some_and(|hosting| hosting.quiescence.is_quiescent())
-    }
-
-    /// The engine work that the last step did.
-    pub fn work_units_used(&self) -> u32 {
-        STEP_WORK_UNITS - self.cx.work_units_left
     }
 
     /// The size of the log in memory, which is about what the replica needs of the WAL.

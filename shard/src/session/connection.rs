@@ -20,6 +20,7 @@ use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, ListenerKind};
 use crate::limits::{STEP_OUTPUT_BYTES_MAX, UNSENT_BYTES_MAX, UNSENT_BYTES_MAX_LOW_MEMORY};
 use crate::metrics::Scalar;
+use crate::turns::KeyspaceId;
 
 /// A closing connection is dropped if its client reads nothing for this long.
 const LINGER_US_MAX: u64 = 20_000_000;
@@ -55,6 +56,8 @@ pub(super) struct Touched {
 /// The state of one client connection.
 pub(super) struct Session {
     pub client: Client,
+    /// The keyspace of its latest call, whose turns it uses.
+    pub keyspace: KeyspaceId,
     pub opened_us: u64,
     pub codec: Codec,
     pub unsent_bytes: usize,
@@ -95,6 +98,7 @@ impl Session {
                 caller: Claim::Anonymous,
                 keyspace: Binding::default(),
             },
+            keyspace: KeyspaceId::UNKNOWN,
             opened_us: now_us,
             codec: Codec::Unknown(Vec::new()),
             unsent_bytes: 0,
@@ -227,19 +231,28 @@ impl Session {
             self.is_closing = true;
         }
         if self.is_closing {
-            return self.close(connection, context, fx);
+            self.close(connection, context, fx);
+        }
+    }
+
+    /// Stops or resumes reading from the client.
+    #[inline]
+    pub fn update_pause(&mut self, connection: ConnectionId, awaits_turn: bool, fx: &mut Effects) {
+        if self.is_closing {
+            return;
         }
         // gRPC multiplexes streams, so keep-alives must still be read while a large response is
         // being sent.
         let is_shared = matches!(self.codec, Codec::Grpc(_));
         let has_capacity = is_shared || self.unsent_bytes < UNSENT_BYTES_MAX;
-        let wants_input = has_capacity && self.codec.wants_input();
+        let takes_input = has_capacity && self.codec.wants_input();
+        let wants_input = takes_input && !awaits_turn;
         if wants_input == self.is_paused {
             self.is_paused = !wants_input;
             fx.push(match wants_input {
                 true => Effect::ResumeReceive { connection },
                 false => {
-                    let allows_half_close = self.codec.has_pending_probe();
+                    let allows_half_close = takes_input || self.codec.has_pending_probe();
                     Effect::PauseReceive { connection, allows_half_close }
                 }
             });

@@ -43,6 +43,8 @@ pub(crate) struct Context {
     pub entries: EntryArena,
     /// The calls made in this step, which the shard routes to the replica.
     pub calls: Vec<(Origin, Call)>,
+    /// The route of the latest call.
+    pub last_route: Route,
     /// The bytes decompressed in this step.
     pub inflated_bytes: usize,
     /// The tokens of the `/metrics` requests made in this step.
@@ -95,6 +97,7 @@ impl Context {
             now_us: 0,
             entries: EntryArena::default(),
             calls: Vec::new(),
+            last_route: Route::OWN,
             inflated_bytes: 0,
             metrics_reads: Vec::new(),
             metrics: Metrics::new(methods),
@@ -114,6 +117,7 @@ impl Context {
     pub fn send(&mut self, route: Route, (connection, stream): (ConnectionId, u64), call: Call) {
         let origin = Origin { core: self.core(), group: route.group(), connection, stream };
         self.calls.push((origin, call));
+        self.last_route = route;
         if self.config.clients.is_audited && self.calls.last().is_some_and(|it| is_audited(&it.1)) {
             self.observe_last_call();
         }

@@ -19,6 +19,7 @@ mod concurrency;
 mod connection;
 mod context;
 pub(crate) mod counted;
+mod deferred;
 mod directory;
 mod entry_arena;
 pub(crate) mod errors;
@@ -31,6 +32,7 @@ mod method;
 mod moving;
 mod output_buffer;
 mod output_meter;
+mod pacing;
 mod protocol;
 mod route;
 mod sampler;
@@ -43,8 +45,10 @@ use api::{Charge, OverBudget};
 use by_connection::{ByConnection, connections_of};
 use connection::{Codec, Session, Touched};
 pub(crate) use context::Context;
+use deferred::Deferred;
 use grpc::shared_events::SharedEvents;
 pub use moving::MovedSession;
+use pacing::Pacing;
 
 use crate::call::{
     CallResponse, Claim, Message, Outcome, PutAck, Unavailable, WatchBatch, WatchNotice,
@@ -56,6 +60,7 @@ use crate::input::{ConnectionId, ConnectionName, ListenerKind};
 use crate::limits::{MEMORY_POLL_US, SESSIONS_MAX};
 use crate::memory::CoreMemory;
 use crate::metrics::Scalar;
+use crate::turns::{Contention, KeyspaceId};
 
 /// A connection is closed if its protocol is still unknown after this long. The TLS handshake
 /// happens earlier and does not count.
@@ -71,8 +76,10 @@ pub(crate) struct SessionLayer {
     pub context: Context,
     sessions: ByConnection<Session>,
     touched: Touched,
-    /// Input that exceeded a step's limit and waits for the next step.
-    deferred: VecDeque<(ConnectionId, Vec<u8>)>,
+    deferred: Deferred,
+    pacing: Pacing,
+    /// Whether several keyspaces use this core, through their connections or their replicas.
+    pub contention: Contention,
     /// The HTTP connections on the peer port, oldest first. Some may have closed.
     peer_port_sessions: VecDeque<ConnectionId>,
     /// The addresses of the latest connections on the peer port, which have no session yet and may
@@ -92,7 +99,9 @@ impl SessionLayer {
             context,
             sessions: ByConnection::default(),
             touched: Touched::default(),
-            deferred: VecDeque::new(),
+            deferred: Deferred::default(),
+            pacing: Pacing::default(),
+            contention: Contention::default(),
             peer_port_sessions: VecDeque::new(),
             peer_port_remotes: VecDeque::new(),
             next_tick_us: 0,
@@ -198,51 +207,18 @@ impl SessionLayer {
         }
     }
 
-    /// Handles received bytes, or defers them if the step has reached its input limit.
-    pub fn on_received(&mut self, connection: ConnectionId, bytes: Vec<u8>, fx: &mut Effects) {
-        if self.context.is_step_full() || !self.deferred.is_empty() {
-            self.deferred.push_back((connection, bytes));
-            fx.step_again();
-            return;
-        }
-        self.feed(connection, bytes, fx);
-    }
-
-    /// Whether input waits for the next step.
-    pub fn has_deferred_input(&self) -> bool {
-        !self.deferred.is_empty()
-    }
-
-    /// Processes the input that earlier steps deferred.
-    pub fn run_deferred(&mut self, fx: &mut Effects) {
-        self.context.inflated_bytes = 0;
-        while !self.context.is_step_full() {
-            let Some((connection, bytes)) = self.deferred.pop_front() else { return };
-            self.feed(connection, bytes, fx);
-        }
-        if !self.deferred.is_empty() {
-            fx.step_again();
-        }
-    }
-
-    /// Passes bytes to their session. Any that it leaves are processed first in the next step.
-    fn feed(&mut self, connection: ConnectionId, mut bytes: Vec<u8>, fx: &mut Effects) {
-        let left_bytes = self.feed_session(connection, &bytes);
-        if left_bytes == 0 {
-            return fx.spent_inputs.push(bytes);
-        }
-        bytes.drain(..bytes.len() - left_bytes);
-        self.deferred.push_front((connection, bytes));
-        fx.step_again();
-    }
-
     /// Returns the number of unprocessed bytes at the end.
     fn feed_session(&mut self, connection: ConnectionId, bytes: &[u8]) -> usize {
         let Some(session) = self.sessions.get_mut(&connection) else { return 0 };
         if session.is_closing {
             return 0;
         }
+        let calls = self.context.calls.len();
         let left_bytes = session.feed(connection, bytes, &mut self.context);
+        if calls < self.context.calls.len() {
+            session.keyspace = KeyspaceId::of(self.context.last_route.hosted());
+            self.contention.on_use(session.keyspace, self.context.now_us);
+        }
         let received = match (&session.codec, session.client.port) {
             (Codec::Binary(_), _) | (Codec::Unknown(_), ListenerKind::Binary) => {
                 Scalar::BinaryReceivedBytes
@@ -515,20 +491,19 @@ impl SessionLayer {
         self.sessions.len()
     }
 
-    /// Hands the output of marked sessions to the driver, up to each connection's limit.
-    pub fn flush(&mut self, fx: &mut Effects) {
+    /// Charges the marked sessions, and closes connections if that overdraws a pool.
+    #[inline]
+    fn charge_touched(&mut self, fx: &mut Effects) {
         if !self.awaiting_memory.is_empty() {
             self.grant_input();
             // Another core may free the memory without waking this one.
             fx.wake_at(self.context.now_us + MEMORY_POLL_US);
         }
         let mut overdrawn = Vec::new();
-        for connection in self.touched.all.drain(..) {
+        for &connection in &self.touched.all {
             let Some(session) = self.sessions.get_mut(&connection) else { continue };
-            session.is_touched = false;
             let before_bytes = session.meter.state.size_bytes();
             session.charge_state(&mut self.context);
-            session.flush(connection, &mut self.context, fx);
             if session.awaits_memory() && !std::mem::replace(&mut session.is_queued, true) {
                 self.awaiting_memory.push(connection);
             }
@@ -542,9 +517,6 @@ impl SessionLayer {
         if !overdrawn.is_empty() {
             self.evict_overdrawn(&overdrawn, fx);
         }
-        // A flush can lift backpressure, which lets sessions parse more calls.
-        self.move_connections(fx);
-        self.touched.unsettled.clear();
     }
 
     /// Lets the connections that have waited for memory take it before any other.

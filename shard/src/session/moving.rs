@@ -7,7 +7,7 @@
 //!   step move with it, and so does its input that is not processed yet.
 //! - A session in transit counts in no core's gauges, so the driver may drop it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::keyspace::GroupKey;
@@ -15,6 +15,7 @@ use api::keyspace::GroupKey;
 use super::Context;
 use super::by_connection::ByConnection;
 use super::connection::Session;
+use super::deferred::Deferred;
 use crate::call::{Call, Origin};
 use crate::effect::{Effect, Effects};
 use crate::input::{ConnectionId, CoreId};
@@ -51,7 +52,7 @@ impl std::fmt::Debug for MovedSession {
 pub(super) fn depart(
     sessions: &mut ByConnection<Session>,
     unsettled: &[ConnectionId],
-    deferred: &mut VecDeque<(ConnectionId, Vec<u8>)>,
+    deferred: &mut Deferred,
     context: &mut Context,
     fx: &mut Effects,
 ) {
@@ -74,7 +75,8 @@ pub(super) fn depart(
         let session = sessions.remove(&connection).expect("the session was found above");
         context.metrics.subtract(Scalar::WatchStreams, footprint.watch_streams);
         context.metrics.subtract(Scalar::Connections, 1);
-        let (remote, calls, unread) = (context.log.on_closed(connection), Vec::new(), Vec::new());
+        let (remote, calls, unread) =
+            (context.log.on_closed(connection), Vec::new(), deferred.remove(connection));
         let moved = MovedSession { session, from, footprint, remote, calls, unread };
         leaving.insert(connection, (to, Box::new(moved)));
     }
@@ -85,12 +87,6 @@ pub(super) fn depart(
         match leaving.get_mut(&origin.connection) {
             Some((_, moved)) => moved.calls.push((origin, call)),
             None => context.calls.push((origin, call)),
-        }
-    }
-    for (connection, bytes) in std::mem::take(deferred) {
-        match leaving.get_mut(&connection) {
-            Some((_, moved)) => moved.unread.push(bytes),
-            None => deferred.push_back((connection, bytes)),
         }
     }
     for (connection, (to, session)) in leaving {

@@ -23,6 +23,7 @@ use super::records::{
     wrapped_value,
 };
 use crate::limits::PEER_RECORDS_MAX;
+use crate::turns::KeyspaceId;
 
 /// The most records about peers that the hosted groups of a core keep. Each group may also have two
 /// records about itself.
@@ -33,6 +34,7 @@ pub(crate) const HOSTED_PEER_RECORDS_MAX: usize =
 #[derive(Debug)]
 pub(crate) struct GroupLog {
     group: GroupId,
+    keyspace: KeyspaceId,
     appended: GroupProgress,
     /// For each frame number that is not durable, the progress that is durable once that frame is.
     /// Oldest first.
@@ -72,6 +74,7 @@ impl GroupLog {
     ) -> GroupLog {
         GroupLog {
             group: GroupId(group),
+            keyspace: KeyspaceId::of(HostedId::from_group(group)),
             appended: GroupProgress {
                 number: ReadyNumber::default(),
                 index: last_index,
@@ -121,6 +124,12 @@ pub(crate) struct GroupWal<'a> {
 }
 
 impl GroupWal<'_> {
+    /// Whether this group's proposals must be refused until a write completes.
+    #[inline]
+    pub fn refuses_proposals(&self) -> bool {
+        self.wal.is_full_for(self.log.keyspace)
+    }
+
     /// Appends everything that `ready` needs persisted. `install` describes its snapshot, if it has
     /// one.
     #[inline(never)]
@@ -142,8 +151,10 @@ impl GroupWal<'_> {
         if let (Some(first), Some(last)) = (ready.entries.first(), ready.entries.last()) {
             self.on_replaced(first.index.0);
             let records = ready.entries.iter().map(|entry| record_of_entry(self.log.group, entry));
+            let before_bytes = self.wal.writer.pending_bytes();
             self.wal.writer.append_entries(self.log.group, records);
             self.log.appended.index = last.index.0;
+            self.wal.on_appended(self.log.keyspace, before_bytes);
         }
         assert!(self.log.appended.number < ready.number);
         self.log.appended.number = ready.number;

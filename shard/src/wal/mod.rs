@@ -12,12 +12,14 @@
 //!
 //! Source: docs/design/write-path.md.
 
+mod backlog;
 mod group;
 mod records;
 mod segments;
 
 use std::cmp::Ordering;
 
+use backlog::Backlog;
 use engine::wal::buffer::WalBuffer;
 use engine::wal::position::{GroupId, SegmentId, WalPosition};
 use engine::wal::writer::{Start, WalWrite, Writer};
@@ -40,6 +42,7 @@ const COVER_DELAY_US: u64 = 10_000;
 pub(crate) struct ShardWal {
     writer: Writer,
     segments: Segments,
+    backlog: Backlog,
     is_started: bool,
     in_flight: Option<InFlightWrite>,
     /// The number of this run's frames with records that are durable.
@@ -75,6 +78,7 @@ impl ShardWal {
         ShardWal {
             segments: Segments::new(&mut writer, is_log_retained),
             writer,
+            backlog: Backlog::default(),
             is_started: false,
             in_flight: None,
             frames_durable: 0,
@@ -178,6 +182,7 @@ impl ShardWal {
             Ordering::Equal => self.sync_median_us,
         };
         self.frames_durable = in_flight.frames;
+        self.backlog.on_synced(self.frames_durable);
     }
 
     /// Whether a later start will find evidence of this run in the WAL.

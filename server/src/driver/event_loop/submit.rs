@@ -43,7 +43,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             self.context.mesh.record_departure(self.context.core);
         }
         self.begin_wal_write()?;
-        self.reads.start_queued().map_err(Fault::EventLoop)
+        self.reads.start_queued(now_us).map_err(Fault::EventLoop)
     }
 
     /// Starts the step's WAL write, unless it has been started.

@@ -5,7 +5,6 @@
 //! - Jobs on the page file reach their thread in the order in which the state machine requested
 //!   them. Consecutive page writes from one call of the state machine are sent as one job.
 
-use std::collections::VecDeque;
 use std::io;
 
 use api::keyspace::HostedId;
@@ -21,14 +20,12 @@ use crate::driver::waker::Waker;
 use crate::driver::wal::files::{SegmentJob, SegmentReport, SegmentWorker};
 use crate::driver::wal::writer::WalWriter;
 use crate::driver::workers::password::PasswordWorker;
-use crate::driver::workers::thread::{Worker, WorkerThread};
+use crate::driver::workers::shared::SharedWorker;
+use crate::driver::workers::thread::WorkerThread;
 use crate::driver::workers::token::TokenWorker;
 use crate::driver::{CoreParts, Program, of_group};
 use crate::error::Fault;
 use crate::log::Logger;
-
-/// A value with the hosted group that it belongs to, or `None` for the core's own keyspace.
-type OfGroup<T> = (Option<HostedId>, T);
 
 /// The worker threads of one core. Dropping this waits for their remaining jobs.
 pub(super) struct Workers {
@@ -36,8 +33,8 @@ pub(super) struct Workers {
     segments: Option<WorkerThread<SegmentWorker>>,
     /// Present if the core has a page file.
     pages: Option<WorkerThread<PageWorker>>,
-    passwords: AuthWorker<PasswordWorker>,
-    tokens: AuthWorker<TokenWorker>,
+    passwords: SharedWorker<PasswordWorker>,
+    tokens: SharedWorker<TokenWorker>,
     /// The page writes of this step that have not been submitted yet.
     page_batch: Vec<(u64, PageBytes)>,
     reserve: ReserveMonitor,
@@ -54,8 +51,8 @@ impl Workers {
         Ok(Workers {
             segments,
             pages,
-            passwords: AuthWorker::new(Some(PasswordWorker::new(parts.password_cost))),
-            tokens: AuthWorker::new(parts.token_keys.take().map(TokenWorker)),
+            passwords: SharedWorker::new(Some(PasswordWorker::new(parts.password_cost))),
+            tokens: SharedWorker::new(parts.token_keys.take().map(TokenWorker)),
             page_batch: Vec::new(),
             reserve: ReserveMonitor::new(parts.space_reserve.take()),
             waker: waker.clone(),
@@ -195,34 +192,4 @@ pub(super) fn completion_of(
             return None;
         }
     })
-}
-
-/// A worker for all replicas of a core, each of whose jobs has exactly one report. The first job
-/// starts its thread.
-struct AuthWorker<W: Worker> {
-    unstarted: Option<W>,
-    thread: Option<WorkerThread<W>>,
-    /// The hosted group of each unreported job, in order. `None` is the core's own replica.
-    groups: VecDeque<Option<HostedId>>,
-}
-
-impl<W: Worker> AuthWorker<W> {
-    fn new(worker: Option<W>) -> AuthWorker<W> {
-        AuthWorker { unstarted: worker, thread: None, groups: VecDeque::new() }
-    }
-
-    fn submit(&mut self, group: Option<HostedId>, job: W::Job, waker: &Waker) -> Result<(), Fault> {
-        if let Some(worker) = self.unstarted.take() {
-            let thread = WorkerThread::start(worker, waker.clone());
-            self.thread = Some(thread.map_err(Fault::EventLoop)?);
-        }
-        self.thread.as_mut().expect("token jobs require signing keys").submit(job);
-        self.groups.push_back(group);
-        Ok(())
-    }
-
-    fn report(&mut self) -> Result<Option<OfGroup<W::Report>>, Fault> {
-        let report = self.thread.as_mut().map_or(Ok(None), WorkerThread::report)?;
-        Ok(report.map(|report| (self.groups.pop_front().expect("it has a job"), report)))
-    }
 }

@@ -138,7 +138,7 @@ impl Checkpoints {
             return false;
         }
         cx.disk.observe_apply(false, cx.now_us);
-        if !cx.engine.checksum_some(SEAL_PAGES_PER_STEP_MAX) {
+        if !cx.engine.checksum_some(cx.step.part_of(SEAL_PAGES_PER_STEP_MAX).into()) {
             // The checksums take several steps. Ticks and reads continue in between.
             cx.needs_step = true;
             return false;

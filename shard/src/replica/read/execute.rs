@@ -27,7 +27,7 @@ use super::usage::Measurement;
 use super::waiting::Wait;
 use super::work::{Running, Work};
 use crate::call::{Call, HashKv, InsightCall, LeaseTimeToLive, Origin, Outcome, Unavailable};
-use crate::limits::STEP_GATHERED_BYTES_MAX;
+use crate::limits::{STEP_GATHERED_BYTES_MAX, TURN_WORK_UNITS};
 use crate::metrics::{Histogram, Metrics, Scalar, Series};
 use crate::replica::auth::Authenticator;
 use crate::replica::auth::access::{authorize, authorize_range, authorize_txn, txn_of};
@@ -64,12 +64,13 @@ struct Allowance {
     held_bytes: usize,
     /// The bytes that new and resumed reads have collected in this step.
     new_bytes: usize,
+    new_bytes_max: usize,
     unfinished_bytes_max: usize,
 }
 
 impl Allowance {
     fn takes_new_reads(&self) -> bool {
-        self.new_bytes < STEP_GATHERED_BYTES_MAX
+        self.new_bytes < self.new_bytes_max
     }
 
     fn is_memory_full(&self) -> bool {
@@ -101,10 +102,13 @@ impl<M: PageMap> Executor<'_, M> {
     pub fn run(&mut self, metrics: &mut Metrics) {
         let on_miss =
             self.cx.engine.store().pager().replace_on_miss(OnMiss::Fetch(Priority::Request));
+        let step = self.cx.step;
+        let mut units = self.cx.work_units_left + step.part_of(READ_WORK_UNITS);
         let mut allowance = Allowance {
-            work: WorkBudget::new(self.cx.work_units_left + READ_WORK_UNITS),
+            work: WorkBudget::new(units),
             held_bytes: self.queue.gathered_size_bytes(),
             new_bytes: 0,
+            new_bytes_max: step.part_of(STEP_GATHERED_BYTES_MAX) as usize,
             unfinished_bytes_max: self.queue.memory.limit_bytes() / UNFINISHED_SHARE,
         };
         if self.queue.waiting.has_resumed() {
@@ -125,8 +129,14 @@ impl<M: PageMap> Executor<'_, M> {
             }
         }
         if !self.queue.running.is_empty() {
+            if step.is_short && allowance.work.is_spent() {
+                // A few new reads fill a short step, and must not starve the long ones.
+                allowance.work = WorkBudget::new(TURN_WORK_UNITS);
+                units += TURN_WORK_UNITS;
+            }
             self.take_turns(&mut allowance, metrics);
         }
+        self.cx.step.served_units += units - allowance.work.units_left();
         self.cx.engine.store().pager().replace_on_miss(on_miss);
     }
 

@@ -288,6 +288,7 @@ pub(super) fn open<M: PageMap>(
         policy: None,
         lease_term: 0,
         is_wal_full: false,
+        step: Default::default(),
         work_units_left: 0,
         needs_step: false,
         outbox: Vec::new(),

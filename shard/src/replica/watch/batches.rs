@@ -19,9 +19,13 @@ use crate::call::{Message, WatchBatch, WatchDelivery};
 use crate::input::{ConnectionId, CoreId};
 use crate::limits::{SHARED_EVENTS_BYTES_MIN, UNSENT_BYTES_MAX};
 use crate::replica::context::Outbox;
+use crate::replica::turn::StepLength;
 
 /// What an event takes of the credit besides its bytes.
 const EVENT_OVERHEAD_BYTES: usize = 64;
+/// Encoding this many deliveries, or this many bytes of them, counts as one unit of work.
+const DELIVERIES_PER_UNIT: usize = 8;
+const ENCODED_PER_UNIT_BYTES: usize = 4 << 10;
 /// Shared bytes that one connection copies ahead of its client: into frames, and for the driver.
 const FRAMED_BYTES_MAX: usize = 2 * UNSENT_BYTES_MAX;
 
@@ -128,6 +132,17 @@ impl<'m> Batches<'m> {
             is_shared,
         });
         Credit::Taken
+    }
+
+    /// Counts the encoding of the deliveries toward a short step.
+    pub fn count_work(&self, step: &mut StepLength) {
+        if step.is_short {
+            for (_, CoreBatch { batch, cost_bytes, .. }) in &self.by_core {
+                let units = batch.deliveries.len() / DELIVERIES_PER_UNIT
+                    + cost_bytes / ENCODED_PER_UNIT_BYTES;
+                step.served_units += units as u32;
+            }
+        }
     }
 
     /// Sends the batches, which share the list. It stays in `events` if no batch needs it.

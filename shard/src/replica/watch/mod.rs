@@ -47,6 +47,8 @@ use crate::metrics::{Metrics, Scalar};
 
 /// The engine work that catching up gets in a step.
 const CATCH_UP_WORK_UNITS: u32 = 1_000;
+/// The most watches that share a scan in a short step, which has to encode the events for each.
+const SHORT_SCAN_WATCHES_MAX: usize = 32;
 /// The events of one revision may take a quarter of the memory budget.
 const REVISION_SHARE: usize = 4;
 /// However small that is, they may take this many times the largest request.
@@ -341,6 +343,7 @@ impl Watches {
         let mut batches = Batches::new(cx.term(), revision, memory);
         registry
             .publish(revision, events, &mut |delivery| batches.deliver(streams, &delivery, events));
+        batches.count_work(&mut cx.step);
         batches.send(events, &mut cx.outbox);
     }
 
@@ -368,16 +371,18 @@ impl Watches {
 
     #[inline(never)]
     fn serve<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
-        let mut budget = WorkBudget::new(CATCH_UP_WORK_UNITS);
+        let (units, before_units) = (cx.step.part_of(CATCH_UP_WORK_UNITS), cx.step.served_units);
+        let mut budget = WorkBudget::new(units);
         if !self.waiting.is_empty() {
             self.waiting.resume_overdue(cx.now_us);
         }
         while self.scan(cx, &mut budget, fx) {
-            if budget.is_spent() {
+            if budget.units_left() <= cx.step.served_units - before_units {
                 cx.needs_step = true;
                 break;
             }
         }
+        cx.step.served_units += units - budget.units_left();
         let held_bytes = if self.catch_up.is_active() { self.catch_up.size_bytes() } else { 0 };
         self.memory.resize(&mut self.scan_charge, held_bytes + self.waiting.size_bytes());
         for owner in std::mem::take(&mut self.awaiting_progress) {
@@ -444,6 +449,7 @@ impl Watches {
             last_taken = (credit == Credit::Taken).then_some((delivery.owner, delivery.tag));
             credit
         });
+        batches.count_work(&mut cx.step);
         batches.send(&mut catch_up.take_events(), &mut cx.outbox);
         match last_taken {
             Some((owner, watch_id)) if has_more => self.reserve_stream(owner, watch_id, revision),
@@ -459,9 +465,10 @@ impl Watches {
             return false;
         }
         let mut compacted = Vec::new();
+        let mut places = 0..if cx.step.is_short { SHORT_SCAN_WATCHES_MAX } else { usize::MAX };
         let has_begun = catch_up.begin(
             registry,
-            &mut |owner, watch_id| streams[owner].takes_events(watch_id),
+            &mut |owner, watch_id| streams[owner].takes_events(watch_id) && places.next().is_some(),
             &mut |watcher| compacted.push(watcher),
         );
         self.cancel_compacted(cx, compacted, false);

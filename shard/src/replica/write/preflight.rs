@@ -146,7 +146,9 @@ impl Preflights {
         };
         let mut pages = PageCheck::default();
         let checked = match is_needed(cx) {
-            true => pages.step(cx, &command, &mut WorkBudget::new(CHECK_WORK_UNITS)),
+            true => {
+                pages.step(cx, &command, &mut WorkBudget::new(cx.step.part_of(CHECK_WORK_UNITS)))
+            }
             false => Ok(true),
         };
         if checked == Ok(true) && origin.is_none_or(|origin| !self.order.has_writes_of(origin)) {
@@ -230,7 +232,7 @@ impl Preflights {
             let deadlines = self.parked.iter().map(|check| check.deadline_us);
             self.next_deadline_us = deadlines.min().unwrap_or(u64::MAX);
         }
-        let mut budget = WorkBudget::new(CHECK_WORK_UNITS);
+        let mut budget = WorkBudget::new(cx.step.part_of(CHECK_WORK_UNITS));
         while !budget.is_spent()
             && let Some(mut check) = self.running.pop_front()
         {

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The jobs of one group run in order, one at a time.
-//! - Groups take turns, one job each, so a long checkpoint or install occupies only one thread.
+//! - Keyspaces take turns, one job each. A group's long checkpoint or install occupies only one thread.
 //! - A thread is started only when a job finds all others busy.
 //! - No file is closed, and no other I/O is done, under the lock.
 
@@ -14,6 +14,7 @@ use std::time::Instant;
 use api::keyspace::HostedId;
 use crossbeam::queue::SegQueue;
 use engine::wal::record::Install;
+use shard::turns::{KeyspaceId, Turns};
 
 use super::files::{Directory, open_failed};
 use crate::driver::affinity::spawn_worker;
@@ -69,7 +70,7 @@ struct Shared {
 struct State {
     stores: BTreeMap<HostedId, Store>,
     /// The groups that have a job waiting and none running, in the order of their turns.
-    ready: VecDeque<HostedId>,
+    ready: Turns<HostedId>,
     unopened: VecDeque<(HostedId, Option<Install>)>,
     /// The threads that are running a job.
     busy: usize,
@@ -169,7 +170,7 @@ impl State {
             }
         };
         if !std::mem::replace(&mut store.is_scheduled, true) {
-            self.ready.push_back(group);
+            self.ready.push(KeyspaceId::of(Some(group)), group);
         }
     }
 
@@ -189,7 +190,7 @@ impl State {
             let count = self.unopened.len().min(OPENS_AT_ONCE_MAX);
             return Some(Task::Open(self.unopened.drain(..count).collect()));
         }
-        let group = self.ready.pop_front()?;
+        let group = self.ready.pop()?;
         let store = self.stores.get_mut(&group).expect("a scheduled group has a store");
         if store.is_removed {
             return self.stores.remove(&group).map(|store| Task::Remove(group, store));
@@ -204,7 +205,7 @@ impl State {
         store.worker = Some(worker);
         store.is_scheduled = store.is_removed || !store.jobs.is_empty();
         if store.is_scheduled {
-            self.ready.push_back(group);
+            self.ready.push(KeyspaceId::of(Some(group)), group);
         } else {
             store.jobs = VecDeque::new();
         }

@@ -6,21 +6,21 @@
 //!
 //! Invariants:
 //! - Each read is reported exactly once, unless the event loop stops or its group is dropped first.
-//! - A client's fetch starts in the step that asks for it, ahead of background reads. A few of
-//!   those may always be in flight, so they do not starve.
 //! - A read uses the file that the engine's map shows when the read starts.
 //!
 //! Source: docs/design/runtime.md.
 
 mod pool;
+mod queue;
 pub mod read;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
 use api::keyspace::HostedId;
 use pool::ReadPool;
+use queue::ReadQueue;
 use read::{Finished, Purpose, Read, Request};
 use shard::input::Input;
 
@@ -28,10 +28,6 @@ use super::mapped_file::SharedFile;
 use crate::driver::uring::read_ring::ReadRing;
 use crate::driver::waker::Waker;
 
-/// The most background reads in flight.
-const BACKGROUND_IN_FLIGHT_MAX: usize = 16;
-/// The same limit while a client waits for a fetch.
-const BACKGROUND_BESIDE_CLIENTS_MAX: usize = 4;
 /// The most reads that are queued or in flight, per file. The shard's own limits are far lower.
 const UNFINISHED_MAX: usize = 1 << 16;
 
@@ -43,10 +39,7 @@ pub struct PageReads {
     files_max: usize,
     ring: Option<ReadRing>,
     pool: ReadPool,
-    queued_for_clients: Vec<Request>,
-    queued_background: VecDeque<Request>,
-    clients_in_flight: usize,
-    background_in_flight: usize,
+    queued: ReadQueue,
     /// The reads that are queued or in flight.
     unfinished: usize,
 }
@@ -67,10 +60,7 @@ impl PageReads {
             files_max: 1,
             ring,
             pool: ReadPool::new(waker.clone()),
-            queued_for_clients: Vec::new(),
-            queued_background: VecDeque::new(),
-            clients_in_flight: 0,
-            background_in_flight: 0,
+            queued: ReadQueue::default(),
             unfinished: 0,
         })
     }
@@ -84,11 +74,7 @@ impl PageReads {
     /// Lets go of a dropped group's file, and discards its reads that have not started.
     pub fn remove_group(&mut self, group: HostedId) {
         self.files.remove(&Some(group));
-        let queued = |reads: &Self| reads.queued_for_clients.len() + reads.queued_background.len();
-        self.unfinished -= queued(self);
-        self.queued_for_clients.retain(|request| request.group != Some(group));
-        self.queued_background.retain(|request| request.group != Some(group));
-        self.unfinished += queued(self);
+        self.unfinished -= self.queued.remove_group(group);
     }
 
     /// The file of a hosted group, or the core's own.
@@ -100,12 +86,7 @@ impl PageReads {
     pub fn queue(&mut self, group: Option<HostedId>, purpose: Purpose, first: u64, count: u32) {
         assert!(self.unfinished < UNFINISHED_MAX * self.files_max);
         self.unfinished += 1;
-        let request = Request { group, purpose, first, count };
-        if purpose.is_background() {
-            self.queued_background.push_back(request);
-        } else {
-            self.queued_for_clients.push(request);
-        }
+        self.queued.push(Request { group, purpose, first, count });
     }
 
     /// Starts the queued reads that the limits allow. Call this once after each step.
@@ -113,25 +94,17 @@ impl PageReads {
     /// # Errors
     /// The ring has failed, or the pool cannot start its first thread.
     #[inline]
-    pub fn start_queued(&mut self) -> io::Result<()> {
-        if self.unfinished == 0 { Ok(()) } else { self.start_some() }
+    pub fn start_queued(&mut self, now_us: u64) -> io::Result<()> {
+        if self.unfinished == 0 { Ok(()) } else { self.start_some(now_us) }
     }
 
     #[inline(never)]
-    fn start_some(&mut self) -> io::Result<()> {
-        self.clients_in_flight += self.queued_for_clients.len();
-        let limit = match self.clients_in_flight {
-            0 => BACKGROUND_IN_FLIGHT_MAX,
-            _ => BACKGROUND_BESIDE_CLIENTS_MAX,
-        };
-        let background =
-            limit.saturating_sub(self.background_in_flight).min(self.queued_background.len());
-        self.background_in_flight += background;
-        if self.queued_for_clients.is_empty() && background == 0 {
+    fn start_some(&mut self, now_us: u64) -> io::Result<()> {
+        let mut requests = std::iter::from_fn(|| self.queued.pop(now_us)).peekable();
+        if requests.peek().is_none() {
             return Ok(());
         }
-        let background = self.queued_background.drain(..background);
-        for request in self.queued_for_clients.drain(..).chain(background) {
+        for request in requests {
             let file = self.files.get(&request.group).expect("only an open page file is read");
             let read = Read::new(request, file.current());
             let refused = match &mut self.ring {
@@ -175,11 +148,7 @@ impl PageReads {
 
     fn report(&mut self, finished: Finished, inputs: &mut Vec<Input>) {
         self.unfinished -= 1;
-        if finished.is_background {
-            self.background_in_flight -= 1;
-        } else {
-            self.clients_in_flight -= 1;
-        }
+        self.queued.on_finished(finished.request);
         inputs.push(finished.input);
     }
 

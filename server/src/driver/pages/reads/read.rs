@@ -66,7 +66,7 @@ pub struct Read {
 /// The result of a read.
 #[derive(Debug)]
 pub(super) struct Finished {
-    pub is_background: bool,
+    pub request: Request,
     pub input: Input,
 }
 
@@ -168,7 +168,7 @@ impl Read {
                 Input::PageRead { id, bytes }
             }
         };
-        Finished { is_background: purpose.is_background(), input: of_group(group, input) }
+        Finished { request: self.request, input: of_group(group, input) }
     }
 }
 

@@ -1,0 +1,224 @@
+//! Decides in which step a connection's input is decoded and its output is sent. A connection counts
+//! for the keyspace of its latest call.
+//!
+//! Invariants:
+//! - While several keyspaces are active, each gets one turn per step for input and one for output.
+//! - A keyspace's backlog then pauses only its own connections, until the core holds
+//!   [`DEFERRED_BYTES_MAX`].
+//!
+//! Source: docs/design/keyspaces.md.
+
+use std::collections::BTreeSet;
+
+use super::SessionLayer;
+use crate::effect::Effects;
+use crate::input::ConnectionId;
+use crate::turns::{KeyspaceId, Shares, Turns};
+use crate::wal::ShardWal;
+
+/// With more input waiting, a keyspace's connections are not read until all of it is decoded.
+const KEYSPACE_DEFERRED_BYTES_MAX: usize = 512 << 10;
+/// With more input waiting on a core, no client is read.
+const DEFERRED_BYTES_MAX: usize = 8 << 20;
+/// A turn decodes this much at a time.
+const SLICE_BYTES: usize = 4 << 10;
+/// The costs of input, in work units. A call costs as much as applying a put, so that a keyspace's
+/// backlog stays in front of the log.
+const CALL_UNITS: usize = 4;
+const DECODED_PER_UNIT_BYTES: usize = 1 << 10;
+/// The costs of output, which include the driver's system call.
+const SEND_UNITS: usize = 16;
+const SENT_PER_UNIT_BYTES: usize = 2 << 10;
+
+/// The turns of a core's sessions.
+#[derive(Debug, Default)]
+pub(super) struct Pacing {
+    input: Shares,
+    output: Shares,
+    /// The keyspaces whose input waits in this step, because they exceed their share of the WAL.
+    awaiting_wal: Vec<KeyspaceId>,
+    /// The keyspaces whose connections are not read.
+    paused: BTreeSet<KeyspaceId>,
+    /// The connections that wait for a turn to send, as a queue and as a set.
+    senders: Turns<ConnectionId>,
+    queued_senders: BTreeSet<ConnectionId>,
+}
+
+impl Pacing {
+    fn may_decode(&self, keyspace: KeyspaceId) -> bool {
+        self.input.has_turn(keyspace) && !self.awaiting_wal.contains(&keyspace)
+    }
+}
+
+impl SessionLayer {
+    /// Whether several keyspaces are active on this core.
+    #[inline]
+    pub fn is_contended(&self) -> bool {
+        self.contention.is_contended(self.context.now_us)
+    }
+
+    /// Whether so much input waits that no client may be read.
+    #[inline]
+    pub fn needs_backpressure(&self) -> bool {
+        !self.deferred.is_empty()
+            && (!self.is_contended() || DEFERRED_BYTES_MAX < self.deferred.size_bytes())
+    }
+
+    /// Begins a step, and decodes input that earlier steps deferred.
+    #[inline]
+    pub fn begin_step(&mut self, wal: &ShardWal) {
+        self.context.inflated_bytes = 0;
+        self.pacing.awaiting_wal.clear();
+        if self.is_contended() || !self.deferred.is_empty() {
+            self.decode_deferred(wal);
+        }
+    }
+
+    /// Decodes received bytes, as far as this step allows.
+    pub fn on_received(&mut self, connection: ConnectionId, bytes: Vec<u8>, fx: &mut Effects) {
+        let decoded =
+            if self.deferred.has(connection) { 0 } else { self.decode(connection, &bytes) };
+        if decoded < bytes.len() {
+            self.defer(connection, &bytes[decoded..]);
+        }
+        fx.spent_inputs.push(bytes);
+    }
+
+    /// Hands the output of marked sessions to the driver, up to each connection's limit.
+    pub fn flush(&mut self, fx: &mut Effects) {
+        self.charge_touched(fx);
+        if self.is_contended() || !self.pacing.senders.is_empty() || !self.pacing.paused.is_empty()
+        {
+            self.flush_in_turns(fx);
+        }
+        for connection in self.touched.all.drain(..) {
+            let Some(session) = self.sessions.get_mut(&connection) else { continue };
+            session.is_touched = false;
+            session.flush(connection, &mut self.context, fx);
+            session.update_pause(connection, false, fx);
+        }
+        // A flush can lift backpressure, which lets sessions parse more calls.
+        self.move_connections(fx);
+        self.touched.unsettled.clear();
+    }
+
+    #[inline(never)]
+    fn decode_deferred(&mut self, wal: &ShardWal) {
+        self.pacing.input.begin_step();
+        if !self.needs_backpressure() {
+            self.pacing.awaiting_wal.extend(wal.keyspaces_to_delay(self.context.now_us));
+        }
+        while !self.context.is_step_full()
+            && let Some((connection, mut unread)) =
+                self.deferred.pop_if(|keyspace| self.pacing.may_decode(keyspace))
+        {
+            if self.sessions.contains_key(&connection) {
+                let decoded = self.decode(connection, unread.front());
+                unread.advance(decoded);
+                self.deferred.put_back(self.keyspace_of(connection), connection, unread);
+            }
+        }
+    }
+
+    /// Returns the number of bytes that were decoded.
+    #[inline]
+    fn decode(&mut self, connection: ConnectionId, bytes: &[u8]) -> usize {
+        match self.is_contended() {
+            true => self.decode_in_turn(connection, bytes),
+            false if self.context.is_step_full() => 0,
+            false => bytes.len() - self.feed_session(connection, bytes),
+        }
+    }
+
+    #[inline(never)]
+    fn decode_in_turn(&mut self, connection: ConnectionId, bytes: &[u8]) -> usize {
+        let (mut decoded, mut keyspace) = (0, self.keyspace_of(connection));
+        while decoded < bytes.len()
+            && !self.context.is_step_full()
+            && self.pacing.may_decode(keyspace)
+        {
+            let slice = &bytes[decoded..bytes.len().min(decoded + SLICE_BYTES)];
+            let (calls, inflated_bytes) = (self.context.calls.len(), self.context.inflated_bytes);
+            decoded += slice.len() - self.feed_session(connection, slice);
+            let size_bytes = slice.len() + self.context.inflated_bytes - inflated_bytes;
+            let calls = (self.context.calls.len() - calls).max(1);
+            let units = calls * CALL_UNITS + size_bytes / DECODED_PER_UNIT_BYTES;
+            self.pacing.input.spend(keyspace, units as u32);
+            keyspace = self.keyspace_of(connection);
+        }
+        decoded
+    }
+
+    #[inline(never)]
+    fn defer(&mut self, connection: ConnectionId, bytes: &[u8]) {
+        let Some(session) = self.sessions.get_mut(&connection) else { return };
+        session.touch(connection, &mut self.touched);
+        let keyspace = session.keyspace;
+        self.deferred.push(keyspace, connection, bytes);
+        if self.is_contended()
+            && KEYSPACE_DEFERRED_BYTES_MAX < self.deferred.size_bytes_of(keyspace)
+            && self.pacing.paused.insert(keyspace)
+        {
+            self.touch_keyspace(keyspace);
+        }
+    }
+
+    /// Queues the marked sessions, flushes those that have a turn, and requests a step for the rest.
+    #[inline(never)]
+    fn flush_in_turns(&mut self, fx: &mut Effects) {
+        while let Some(&keyspace) =
+            self.pacing.paused.iter().find(|it| self.deferred.size_bytes_of(**it) == 0)
+        {
+            self.pacing.paused.remove(&keyspace);
+            self.touch_keyspace(keyspace);
+        }
+        let is_contended = self.is_contended();
+        let SessionLayer { context, sessions, touched, pacing, deferred, .. } = self;
+        let Pacing { output, paused, senders, queued_senders, awaiting_wal, .. } = pacing;
+        for &connection in &touched.all {
+            let Some(session) = sessions.get_mut(&connection) else { continue };
+            if !session.is_settled {
+                // A flush may produce its first call, which can move it only in this step.
+                session.flush(connection, context, fx);
+            } else if queued_senders.insert(connection) {
+                senders.push(session.keyspace, connection);
+            }
+        }
+        output.begin_step();
+        while let Some(connection) = senders.pop_if(|it| !is_contended || output.has_turn(it)) {
+            queued_senders.remove(&connection);
+            let Some(session) = sessions.get_mut(&connection) else { continue };
+            let before_bytes = session.unsent_bytes;
+            session.flush(connection, context, fx);
+            session.touch(connection, touched);
+            if let sent_bytes @ 1.. = session.unsent_bytes - before_bytes {
+                let units = SEND_UNITS + sent_bytes / SENT_PER_UNIT_BYTES;
+                output.spend(session.keyspace, units as u32);
+            }
+        }
+        for connection in touched.all.drain(..) {
+            let Some(session) = sessions.get_mut(&connection) else { continue };
+            session.is_touched = false;
+            // A probe may half-close after its request. Reading that end would lose what still waits.
+            let awaits_turn = match session.is_settled {
+                true => session.is_paused && queued_senders.contains(&connection),
+                false => deferred.has(connection),
+            };
+            session.update_pause(connection, awaits_turn || paused.contains(&session.keyspace), fx);
+        }
+        // Input that waits for the WAL gets a step from the sync, or from the sessions' next tick.
+        if !senders.is_empty() || deferred.has_any(|it| !awaiting_wal.contains(&it)) {
+            fx.step_again();
+        }
+    }
+
+    fn keyspace_of(&self, connection: ConnectionId) -> KeyspaceId {
+        self.sessions.get(&connection).map_or(KeyspaceId::UNKNOWN, |session| session.keyspace)
+    }
+
+    fn touch_keyspace(&mut self, keyspace: KeyspaceId) {
+        let of_keyspace = self.sessions.iter().filter(|(_, session)| session.keyspace == keyspace);
+        let in_order: BTreeSet<_> = of_keyspace.map(|(connection, _)| *connection).collect();
+        in_order.into_iter().for_each(|connection| self.touch(connection));
+    }
+}

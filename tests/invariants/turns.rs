@@ -1,0 +1,241 @@
+//! Tests that the keyspaces of a core take turns: a quiet one is served within a few steps, and a
+//! noisy one cannot make those steps long.
+
+use api::keyspace::HostedId;
+use net::etcd::method::Method;
+use net::etcd::proto::etcdserverpb as pb;
+use shard::input::CoreId;
+use shard::limits::{CONTENTION_US, STEP_OUTPUT_BYTES_MAX, WAL_SHARE_BYTES};
+use shard::metrics::Scalar;
+use shard::turns::{KeyspaceId, Turns};
+
+use super::hosting_member::HostingMember;
+use super::routing::{Grpc, put, watch};
+
+const CORE: u16 = 1;
+const CONNECTIONS: usize = 16;
+
+/// A core with a quiet keyspace and a noisy one, both of which are active.
+struct Neighbours {
+    member: HostingMember,
+    quiet: Grpc,
+    noisy: Vec<Grpc>,
+    /// The unfinished calls of the noisy keyspace, each with the index of its connection.
+    calls: Vec<(usize, u32)>,
+}
+
+/// The most that the noisy keyspace got in one step.
+#[derive(Debug, Default)]
+struct Peak {
+    responses: usize,
+    sent_bytes: usize,
+    events: u64,
+}
+
+impl Neighbours {
+    /// The noisy connections first read from `noisy`. `wide` has every third shard on the core.
+    fn start(noisy: &str) -> Neighbours {
+        let mut member = HostingMember::start();
+        for (name, shards) in [("quiet", 1), ("noisy", 1), ("wide", 3 * CONNECTIONS as u16)] {
+            member.create(name, shards);
+        }
+        member.publish(&[CORE.into()]);
+        member.run_for(2_000_000);
+        let mut connect = |keyspace| {
+            let mut grpc = Grpc::connect(&mut member, CORE, &[]);
+            grpc.begin(keyspace, Method::Range, &list());
+            grpc.exchange(&mut member);
+            grpc
+        };
+        let (quiet, noisy) = (connect("quiet"), (0..CONNECTIONS).map(|_| connect(noisy)).collect());
+        Neighbours { member, quiet, noisy, calls: Vec::new() }
+    }
+
+    /// Queues `count` noisy calls on each connection.
+    fn flood(
+        &mut self,
+        count: usize,
+        keyspace: &str,
+        method: Method,
+        request: &impl prost::Message,
+    ) {
+        for (index, grpc) in self.noisy.iter_mut().enumerate() {
+            self.calls.extend((0..count).map(|_| (index, grpc.begin(keyspace, method, request))));
+        }
+    }
+
+    /// Runs one step, in which the quiet keyspace's input arrives last.
+    fn step(&mut self, peak: &mut Peak) {
+        let Neighbours { member, quiet, noisy, calls } = self;
+        let events = |member: &HostingMember| member.metric(Scalar::Events)[usize::from(CORE)];
+        let mut poll = |member: &mut HostingMember| {
+            let sent_bytes: usize = noisy.iter_mut().map(|grpc| grpc.poll(member)).sum();
+            quiet.poll(member);
+            sent_bytes
+        };
+        let before = (calls.len(), events(member));
+        poll(member);
+        member.step(CoreId(CORE));
+        member.step(CoreId(0));
+        peak.sent_bytes = peak.sent_bytes.max(poll(member));
+        calls.retain(|(index, stream)| noisy[*index].end(*stream).transpose().unwrap().is_none());
+        peak.responses = peak.responses.max(before.0 - calls.len());
+        peak.events = peak.events.max(events(member) - before.1);
+    }
+
+    /// Makes a quiet put, which must need only the steps before and after its sync.
+    fn put_quietly(&mut self, peak: &mut Peak) {
+        let stream = self.quiet.begin("quiet", Method::Put, &put("k", 1));
+        (0..2).for_each(|_| self.step(peak));
+        assert_eq!(self.quiet.end(stream), Some(Ok(())), "{peak:?}");
+    }
+
+    /// Makes quiet puts until all noisy calls have succeeded.
+    fn finish(&mut self) -> Peak {
+        let mut peak = Peak::default();
+        for _ in 0..2_000 {
+            self.put_quietly(&mut peak);
+            if self.calls.is_empty() {
+                assert_eq!(self.member.metric(Scalar::IoBackpressure), [0; 3]);
+                return peak;
+            }
+        }
+        panic!("{} noisy calls never end", self.calls.len());
+    }
+}
+
+fn list() -> pb::RangeRequest {
+    pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() }
+}
+
+#[test]
+fn a_flood_of_puts_pauses_only_its_own_connections() {
+    for keyspace in ["noisy", "default"] {
+        let mut core = Neighbours::start(keyspace);
+        core.flood(60, keyspace, Method::Put, &put("k", 1_000));
+        core.put_quietly(&mut Peak::default());
+        assert!(core.noisy.iter().all(|grpc| core.member.is_paused(grpc.connection)));
+        let peak = core.finish();
+        assert!(peak.responses <= 64, "{keyspace}: {peak:?}");
+        assert!(!core.noisy.iter().any(|grpc| core.member.is_paused(grpc.connection)));
+    }
+}
+
+#[test]
+fn a_keyspace_that_is_alone_again_gets_full_steps() {
+    let (mut core, mut peak) = (Neighbours::start("noisy"), Peak::default());
+    core.member.run_for(CONTENTION_US);
+    core.flood(15, "noisy", Method::Put, &put("k", 1));
+    (0..2).for_each(|_| core.step(&mut peak));
+    assert_eq!(peak.responses, 15 * CONNECTIONS);
+}
+
+#[test]
+fn the_connections_of_a_keyspace_share_its_turn_to_send() {
+    let mut core = Neighbours::start("noisy");
+    for key in 0..40 {
+        core.noisy[0].begin("noisy", Method::Put, &put(&key.to_string(), 20_000));
+    }
+    core.noisy[0].exchange(&mut core.member);
+    core.flood(1, "noisy", Method::Range, &list());
+    let peak = core.finish();
+    assert!(peak.sent_bytes <= 3 * STEP_OUTPUT_BYTES_MAX, "{peak:?}");
+}
+
+#[test]
+fn the_shards_of_a_keyspace_share_its_turn() {
+    let mut core = Neighbours::start("wide/0");
+    // The entries of all shards become committed at once.
+    core.member.hold_wals();
+    let everything =
+        pb::DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), prev_kv: false };
+    for shard in 0..CONNECTIONS {
+        core.flood(4, &format!("wide/{}", 3 * shard), Method::DeleteRange, &everything);
+    }
+    (0..200).for_each(|_| core.step(&mut Peak::default()));
+    core.member.release_wals();
+    let peak = core.finish();
+    assert!(peak.responses <= 256, "{peak:?}");
+}
+
+#[test]
+fn watch_events_count_toward_the_turn_of_their_keyspace() {
+    const WATCHES: u64 = 32 * CONNECTIONS as u64;
+    const PUTS: u64 = 4 * CONNECTIONS as u64;
+    let mut core = Neighbours::start("noisy");
+    let create_watches = |core: &mut Neighbours, start_revision| {
+        let mut request = watch("k");
+        if let Some(pb::watch_request::RequestUnion::CreateRequest(it)) = &mut request.request_union
+        {
+            it.start_revision = start_revision;
+        }
+        core.flood(32, "noisy", Method::Watch, &request);
+        core.calls.clear();
+    };
+    create_watches(&mut core, 0);
+    core.noisy.iter_mut().for_each(|grpc| grpc.exchange(&mut core.member));
+    core.flood(4, "noisy", Method::Put, &put("k", 1));
+    let mut peak = core.finish();
+    assert!(peak.events <= 2 * WATCHES, "{peak:?}");
+    // As many again read the same events from history.
+    create_watches(&mut core, 1);
+    (0..100).for_each(|_| core.put_quietly(&mut peak));
+    assert!(peak.events <= 8 * WATCHES, "{peak:?}");
+    assert_eq!(core.member.metric(Scalar::Events)[usize::from(CORE)], 2 * WATCHES * PUTS);
+}
+
+#[test]
+fn a_keyspace_cannot_queue_more_than_its_share_in_the_wal() {
+    let mut core = Neighbours::start("noisy");
+    let written = |core: &Neighbours| core.member.metric(Scalar::WalWriteBytes)[usize::from(CORE)];
+    let before = written(&core);
+    core.member.hold_wals();
+    core.flood(10, "noisy", Method::Put, &put("k", 20_000));
+    (0..200).for_each(|_| core.step(&mut Peak::default()));
+    core.member.release_wals();
+    core.put_quietly(&mut Peak::default());
+    assert!(written(&core) - before <= 4 * WAL_SHARE_BYTES as u64);
+    core.finish();
+}
+
+#[test]
+fn a_full_wal_refuses_only_the_keyspace_that_filled_it() {
+    let Neighbours { mut member, mut quiet, mut noisy, .. } = Neighbours::start("wide/0");
+    member.run_for(CONTENTION_US);
+    member.hold_wals();
+    let refusal = (0..100).find_map(|number| {
+        let shard = format!("wide/{}", 3 * (number % 4));
+        let (key, range_end) = (vec![1; 1 << 20].into(), "\0".into());
+        let delete = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
+        let stream = noisy[0].begin(&shard, Method::DeleteRange, &delete);
+        noisy[0].exchange(&mut member);
+        noisy[0].end(stream)
+    });
+    assert_eq!(refusal, Some(Err(api::status::TOO_MANY_REQUESTS)));
+    // A replica looks at the WAL in each of its steps, so only the second put sees it as it is now.
+    let streams = [(); 2].map(|()| {
+        let stream = quiet.begin("quiet", Method::Put, &put("k", 1));
+        quiet.exchange(&mut member);
+        stream
+    });
+    member.release_wals();
+    quiet.exchange(&mut member);
+    assert!(streams.iter().all(|stream| quiet.end(*stream) == Some(Ok(()))));
+}
+
+#[test]
+fn the_queue_serves_keyspaces_in_turn_and_each_in_order() {
+    let [a, b, c] = [1, 2, 3].map(|index| KeyspaceId::of(Some(HostedId::new(index, 1))));
+    let mut turns = Turns::default();
+    (10..14).for_each(|item| turns.push(a, item));
+    assert_eq!(turns.pop(), Some(10));
+    for (keyspace, item) in [(b, 20), (b, 21), (c, 30), (KeyspaceId::of(None), 40)] {
+        turns.push(keyspace, item);
+    }
+    turns.retain(KeyspaceId::of(None), |_| false);
+    turns.retain(a, |item| *item != 12);
+    assert_eq!(turns.pop_if(|_| false), None);
+    assert_eq!(turns.pop_if(|keyspace| keyspace != b), Some(30));
+    assert!(turns.len() == 4 && !turns.has_any(|keyspace| keyspace == c));
+    assert_eq!(std::iter::from_fn(|| turns.pop()).collect::<Vec<_>>(), [20, 11, 21, 13]);
+}
