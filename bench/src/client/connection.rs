@@ -91,7 +91,7 @@ impl Connection {
         let transport = Transport::new(endpoint, security, Some(protocol));
         let socket = dial(endpoint, security, transport, deadline).await.map_err(failed)?;
         let session: Box<dyn Session> = match protocol {
-            Protocol::Grpc => Box::new(GrpcSession::new(endpoint.authority(), transport.uses_tls)),
+            Protocol::Grpc => Box::new(GrpcSession::new(endpoint, transport.uses_tls)),
             Protocol::Binary => Box::new(BinarySession::new()),
         };
         let connection = Connection(Rc::new(Shared {
@@ -230,6 +230,12 @@ impl Connection {
     /// Lists the members that this member knows of.
     pub async fn members(&self) -> Result<Vec<Member>, CallError> {
         call!(self, Request::Members, Members)
+    }
+
+    /// Presents the password again, if there is a user, and discards the new token.
+    pub async fn repeat_login(&self) -> Result<(), CallError> {
+        let Some(login) = self.0.security.login() else { return Ok(()) };
+        self.authenticate(login).await.map(drop)
     }
 
     /// Makes any unary call, such as `/etcdserverpb.Auth/AuthEnable`. Needs gRPC.

@@ -47,6 +47,8 @@ pub struct Endpoint {
     is_https: Option<bool>,
     host: String,
     port: u16,
+    /// The keyspace that gRPC calls name.
+    keyspace: Option<&'static str>,
 }
 
 impl Endpoint {
@@ -74,7 +76,22 @@ impl Endpoint {
             let remedy = "an endpoint cannot hold a user name or password; pass them with --user";
             return Err(BenchError::Usage(remedy.to_owned()));
         }
-        Ok(Endpoint { is_https: has_scheme.then(|| url.uses_tls()), host: host.clone(), port })
+        Ok(Endpoint {
+            is_https: has_scheme.then(|| url.uses_tls()),
+            host: host.clone(),
+            port,
+            keyspace: None,
+        })
+    }
+
+    /// The same address for gRPC calls to one of corestone's keyspaces. etcd ignores the name.
+    #[must_use]
+    pub fn with_keyspace(&self, keyspace: &'static str) -> Endpoint {
+        Endpoint { keyspace: Some(keyspace), ..self.clone() }
+    }
+
+    pub(super) fn keyspace(&self) -> Option<&'static str> {
+        self.keyspace
     }
 
     /// The host name or IP address, without brackets.

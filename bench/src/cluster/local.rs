@@ -154,7 +154,10 @@ impl Local {
 }
 
 /// Turns authentication on. Returns the credentials of root and of the load's user.
-fn enable_auth(client: &mut BlockingClient, tls: &Security) -> Result<[Security; 2], BenchError> {
+pub(crate) fn enable_auth(
+    client: &mut BlockingClient,
+    tls: &Security,
+) -> Result<[Security; 2], BenchError> {
     fn call(
         client: &mut BlockingClient,
         method: &str,
@@ -192,7 +195,8 @@ pub(crate) fn go_settings() -> Vec<String> {
     ["GOMAXPROCS", "GOGC", "GOMEMLIMIT", "GODEBUG"].iter().filter_map(note).collect()
 }
 
-const PREFIX: &str = "b/";
+/// The keys that the load's user may read and write.
+pub(crate) const PREFIX: &str = "b/";
 const USER: &str = "bench";
 
 /// What a member needs before it holds any key: etcd allocates two WAL files of 64 MB.

@@ -166,6 +166,7 @@ impl Workload {
             Operation::Swap => "swap",
             Operation::List { .. } => "list",
             Operation::Lease => "lease",
+            Operation::Login => "login",
             Operation::Lock { .. } => "lock",
             Operation::Mixed { .. } | Operation::Kubernetes { .. } => "request",
         }

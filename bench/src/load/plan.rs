@@ -41,6 +41,8 @@ pub enum Operation {
     },
     /// Grants a lease, puts a key with it, keeps it alive and revokes it.
     Lease,
+    /// Presents the password of the plan's user.
+    Login,
     /// Acquires a lock that other workers want too, puts a key and releases the lock.
     Lock {
         /// The number of locks.
@@ -217,6 +219,7 @@ impl Plan {
             Operation::Watch { .. } => return None,
             _ if has_idle_connections => "the clients must be at least as many as the connections",
             Operation::Mixed { get_percent: 101.. } => "the share of gets must be 0 to 100 percent",
+            Operation::Login if self.security.user().is_none() => "logins need a user",
             Operation::List { page_keys: Some(0) } => "a page must hold at least one key",
             Operation::Lock { locks } if !is_count(locks) => "the locks must number 1 to 1,000,000",
             Operation::Kubernetes { compact_every: Some(Duration::ZERO) } => {

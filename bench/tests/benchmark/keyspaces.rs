@@ -1,6 +1,6 @@
-//! Runs every phase of `corestone-bench keyspaces` at a tiny size. No timing is asserted.
+//! Runs `corestone-bench keyspaces` and `noisy-neighbour` at a tiny size. No timing is asserted.
 
-use tests::process::corestone_binary;
+use tests::process::{corestone_binary, etcd_binary};
 
 use crate::command::{bench, errors};
 
@@ -17,5 +17,25 @@ fn every_phase_prints_its_goals_and_leaves_nothing() {
     assert_eq!(goals.collect::<Vec<_>>(), [9, 2, 2, 4], "{text}");
     let crossed = text.lines().find(|line| line.contains("corestone_cross_core_calls_total"));
     assert!(crossed.unwrap().ends_with("at most 0, met"), "{text}");
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+}
+
+#[test]
+fn the_quiet_tenant_gets_no_error_beside_any_noise() {
+    let directory = tempfile::tempdir().unwrap();
+    let words = "noisy-neighbour --keys 200 --seconds 0.2 --rounds 1 --corestone";
+    let mut command = bench(directory.path(), words);
+    command.arg(corestone_binary());
+    if let Some(etcd) = etcd_binary() {
+        command.arg("--etcd").arg(etcd);
+    } else {
+        println!("skipped the half with etcd; set CORESTONE_TEST_ETCD");
+    }
+    let output = command.args(["--", "--bcrypt-cost=4"]).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{text}{}", errors(&output));
+    assert_eq!(text.matches("goal: at most 5").count(), 4, "{text}");
+    assert_eq!(text.matches("goal: at most 0, met").count(), 4, "{text}");
+    assert_eq!(text.matches("\netcd: ").count(), etcd_binary().map_or(0, |_| 4), "{text}");
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
 }

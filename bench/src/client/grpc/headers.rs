@@ -16,6 +16,7 @@ use net::http2::hpack::tables::STATIC_ENTRIES;
 use net::http2::hpack::{Decoder, encode};
 
 use super::encode::AUTHENTICATE;
+use crate::client::endpoint::Endpoint;
 use crate::client::error::CallError;
 
 /// HPACK's default table size, which this client never exceeds in either direction.
@@ -30,6 +31,7 @@ const USER_AGENT: &str = concat!("corestone-bench/", env!("CARGO_PKG_VERSION"));
 
 pub(super) struct RequestHeaders {
     authority: String,
+    keyspace: Option<&'static str>,
     scheme: usize,
     token: Vec<u8>,
     table: Table,
@@ -62,9 +64,10 @@ impl Table {
 }
 
 impl RequestHeaders {
-    pub fn new(authority: String, uses_tls: bool) -> RequestHeaders {
+    pub fn new(endpoint: &Endpoint, uses_tls: bool) -> RequestHeaders {
         RequestHeaders {
-            authority,
+            authority: endpoint.authority(),
+            keyspace: endpoint.keyspace(),
             scheme: if uses_tls { SCHEME_HTTPS } else { SCHEME_HTTP },
             token: Vec::new(),
             table: Table { entries: Vec::new(), size_bytes: 0, size_bytes_max: TABLE_SIZE_BYTES },
@@ -106,6 +109,9 @@ impl RequestHeaders {
         self.table.write_field("content-type", b"application/grpc", out);
         self.table.write_field("user-agent", USER_AGENT.as_bytes(), out);
         self.table.write_field("te", b"trailers", out);
+        if let Some(keyspace) = self.keyspace {
+            self.table.write_field("corestone-keyspace", keyspace.as_bytes(), out);
+        }
         // etcd refuses a login that carries an expired token.
         if !self.token.is_empty() && path != AUTHENTICATE {
             self.table.write_field("token", &self.token, out);

@@ -25,6 +25,7 @@ use self::decode::{PageScanner, WatchResponse, message_size};
 use self::headers::RequestHeaders;
 use self::http2::{Http2, Receiver};
 use super::calls::{CallId, Calls, IdMap};
+use super::endpoint::Endpoint;
 use super::error::CallError;
 use super::model::{Reply, Request, Wanted, WatchOptions};
 use super::records::Records;
@@ -74,9 +75,9 @@ struct Watches {
 }
 
 impl GrpcSession {
-    pub fn new(authority: String, uses_tls: bool) -> GrpcSession {
+    pub fn new(endpoint: &Endpoint, uses_tls: bool) -> GrpcSession {
         GrpcSession {
-            http2: Http2::new(RequestHeaders::new(authority, uses_tls)),
+            http2: Http2::new(RequestHeaders::new(endpoint, uses_tls)),
             shared_watches: NO_STREAM,
             shared_renewals: NO_STREAM,
             last_watch_id: 0,

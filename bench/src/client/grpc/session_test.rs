@@ -21,7 +21,7 @@ struct Script {
 
 impl Script {
     fn new(settings: &[(u16, u32)]) -> Script {
-        let session = GrpcSession::new("host:1".to_owned(), false);
+        let session = GrpcSession::new(&"host:1".parse().unwrap(), false);
         let mut script = Script { session, calls: Calls::default() };
         assert!(script.session.take_output(Vec::new()).starts_with(frame::PREFACE));
         assert_eq!((script.session.is_open(), script.session.capacity()), (false, 0));

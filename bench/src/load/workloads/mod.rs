@@ -7,6 +7,7 @@ pub(super) mod kubernetes;
 mod lease;
 mod list;
 pub(super) mod lock;
+mod login;
 mod mixed;
 mod put;
 mod subscription;
@@ -35,6 +36,7 @@ pub(super) async fn run(generator: &Rc<Generator>) -> Result<(), BenchError> {
         Operation::List { page_keys } => list::run(generator, page_keys).await,
         Operation::Watch { watchers } => watch::run(generator, watchers).await,
         Operation::Lease => lease::run(generator).await,
+        Operation::Login => login::run(generator).await,
         Operation::Lock { locks } => lock::run(generator, locks).await,
         Operation::Kubernetes { compact_every } => kubernetes::run(generator, compact_every).await,
     }

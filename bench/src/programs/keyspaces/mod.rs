@@ -10,6 +10,7 @@ mod calls;
 mod idle;
 mod isolation;
 mod load;
+pub mod noisy_neighbour;
 mod scaling;
 pub(super) mod workload;
 
