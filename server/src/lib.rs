@@ -31,6 +31,7 @@ pub mod error;
 mod etcd_import;
 pub mod generate;
 pub mod grpc_client;
+mod heap;
 mod host_wals;
 pub mod identity;
 pub mod inspect;

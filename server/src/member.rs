@@ -183,6 +183,7 @@ impl Member {
             logger: logger.clone(),
             audit: audit.clone(),
         });
+        crate::heap::monitor(plan.budget.clone(), settings.memory.budget_bytes(), &plan.logger);
         if let Some(source) = source {
             standby::start(source, &mesh, directory.path().to_owned(), logger.clone())
                 .map_err(system("start a thread"))?;

@@ -20,7 +20,11 @@ use crate::input::CoreId;
 
 /// The shares of a member's budget, indexed by the core of their keyspace. Clones share the values.
 #[derive(Clone, Debug)]
-pub struct SharedBudget(Arc<[Share]>);
+pub struct SharedBudget {
+    shares: Arc<[Share]>,
+    /// The measured growth of the heap since the start, or `u64::MAX` if it is unknown.
+    heap_bytes: Arc<AtomicU64>,
+}
 
 #[derive(Debug)]
 struct Share {
@@ -33,21 +37,36 @@ impl SharedBudget {
     /// Creates the budget of `keyspaces` keyspaces. None lends anything before it has asked once.
     pub fn new(keyspaces: usize) -> SharedBudget {
         let share = |_| Share { wanted_bytes: AtomicU64::new(u64::MAX), pool: Pool::default() };
-        SharedBudget((0..keyspaces).map(share).collect())
+        SharedBudget {
+            shares: (0..keyspaces).map(share).collect(),
+            heap_bytes: Arc::new(AtomicU64::new(u64::MAX)),
+        }
+    }
+
+    /// Records how much the process's heap has grown since the start.
+    pub fn set_heap_bytes(&self, bytes: u64) {
+        self.heap_bytes.store(bytes, Relaxed);
+    }
+
+    /// The part of that growth that no use accounts for, if it is measured.
+    pub fn uncounted_bytes(&self) -> Option<u64> {
+        let measured_bytes = self.heap_bytes.load(Relaxed);
+        let counted_bytes = || self.shares.iter().map(|share| share.pool.heap_bytes()).sum();
+        (measured_bytes != u64::MAX).then(|| measured_bytes.saturating_sub(counted_bytes()))
     }
 
     fn pool(&self, core: CoreId) -> &Pool {
-        &self.0[usize::from(core.0)].pool
+        &self.shares[usize::from(core.0)].pool
     }
 
     /// Records that the keyspace of `core` could use `wanted_bytes`, and returns its budget.
     fn claim(&self, core: CoreId, share_bytes: u64, wanted_bytes: u64) -> u64 {
-        self.0[usize::from(core.0)].wanted_bytes.store(wanted_bytes, Relaxed);
+        self.shares[usize::from(core.0)].wanted_bytes.store(wanted_bytes, Relaxed);
         if wanted_bytes <= share_bytes {
             return share_bytes;
         }
         let (mut unused_bytes, mut borrowers) = (0, 0);
-        for wanted_bytes in self.0.iter().map(|share| share.wanted_bytes.load(Relaxed)) {
+        for wanted_bytes in self.shares.iter().map(|share| share.wanted_bytes.load(Relaxed)) {
             unused_bytes += share_bytes.saturating_sub(wanted_bytes);
             borrowers += u64::from(share_bytes < wanted_bytes);
         }

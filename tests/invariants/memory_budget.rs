@@ -52,9 +52,14 @@ fn unused_bytes(group: &mut Group) -> i64 {
 
 /// Opens connections until they take about `size_bytes` of the budget.
 fn connect(group: &mut Group, size_bytes: u64) -> Vec<shard::input::ConnectionId> {
-    let count = size_bytes / (16 << 10);
-    let opened = (0..count).map(|_| group.member(0).connect(ListenerKind::Client)).collect();
-    group.advance(100_000);
+    let wanted_bytes = group.member(0).metric(Scalar::MemoryClients) + size_bytes;
+    let mut opened = Vec::new();
+    while group.member(0).metric(Scalar::MemoryClients) < wanted_bytes {
+        // None takes 4 KiB, so the count approaches its goal from below.
+        let count = 4 + (wanted_bytes - group.member(0).metric(Scalar::MemoryClients)) / (4 << 10);
+        opened.extend((0..count).map(|_| group.member(0).connect(ListenerKind::Client)));
+        group.advance(200_000);
+    }
     opened
 }
 

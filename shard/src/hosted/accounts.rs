@@ -62,6 +62,7 @@ impl Accounts {
         peers.publish(metrics);
         let used_bytes = peers.unsent_bytes() + if self.is_owner { 0 } else { wal.memory_bytes() };
         self.tenant.set_uses(used_bytes, 0);
+        self.tenant.set_heap(used_bytes);
         metrics.set(Scalar::MemoryHostedBuffers, used_bytes);
     }
 }

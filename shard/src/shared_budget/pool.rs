@@ -36,6 +36,8 @@ pub(crate) struct Load {
 pub(super) struct Pool {
     /// All uses other than resident pages.
     used: Sum,
+    /// The part of them that is on the heap.
+    heap: Sum,
     /// The resident pages that the tenants could use, in total and by class.
     wanted: Sum,
     wanted_by_class: [Sum; CLASSES],
@@ -48,13 +50,17 @@ pub(super) struct Pool {
 
 impl Default for Pool {
     fn default() -> Pool {
-        let (used, wanted, dirty, interval, log, scrubbed_until_us) = Default::default();
+        let (used, heap, wanted, dirty, interval, log, scrubbed_until_us) = Default::default();
         let wanted_by_class = std::array::from_fn(|_| Sum::default());
-        Pool { used, wanted, wanted_by_class, dirty, interval, log, scrubbed_until_us }
+        Pool { used, heap, wanted, wanted_by_class, dirty, interval, log, scrubbed_until_us }
     }
 }
 
 impl Pool {
+    pub fn heap_bytes(&self) -> u64 {
+        self.heap.bytes()
+    }
+
     /// The most resident bytes per tenant at which all tenants together stay within `left_bytes`.
     /// Those that want less get what they want.
     fn level_bytes(&self, mut left_bytes: u64) -> u64 {
@@ -108,6 +114,7 @@ pub(crate) struct Tenant {
     /// The core whose keyspace has the share.
     owner: CoreId,
     used_bytes: u64,
+    heap_bytes: u64,
     wanted_bytes: u64,
     load: Load,
     /// The limits on the load, as of the last [`Tenant::set_load`].
@@ -134,7 +141,7 @@ impl Tenant {
 
     fn of(budget: SharedBudget, owner: CoreId) -> Tenant {
         let (load, load_max) = Default::default();
-        Tenant { budget, owner, used_bytes: 0, wanted_bytes: 0, load, load_max }
+        Tenant { budget, owner, used_bytes: 0, heap_bytes: 0, wanted_bytes: 0, load, load_max }
     }
 
     /// Records the memory that this tenant uses for other things than resident pages, and how much it
@@ -149,6 +156,13 @@ impl Tenant {
             pool.wanted_by_class[class_of(before_bytes)].replace(before_bytes, 0);
             pool.wanted_by_class[class_of(wanted_bytes)].replace(0, wanted_bytes);
         }
+    }
+
+    /// Records this tenant's uses of the heap. Returns what no tenant accounts for, if that is measured.
+    pub fn set_heap(&mut self, heap_bytes: u64) -> Option<u64> {
+        let before_bytes = std::mem::replace(&mut self.heap_bytes, heap_bytes);
+        self.budget.pool(self.owner).heap.replace(before_bytes, heap_bytes);
+        self.budget.uncounted_bytes()
     }
 
     /// Claims memory for a pool whose own share is `share_bytes`, and whose resident pages together
@@ -204,6 +218,7 @@ impl Tenant {
 impl Drop for Tenant {
     fn drop(&mut self) {
         self.set_uses(0, 0);
+        self.set_heap(0);
         self.divide_load(Load::default(), Load::default());
     }
 }

@@ -18,15 +18,19 @@ use crate::{TIMEOUT, block_on};
 /// Shorter than the 30 s after which a member closes a connection with an unfinished request.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Writes a value through the gateway and through gRPC.
-fn assert_writes(tenant: &Tenant, size_bytes: usize) {
-    tenant.put("k", size_bytes).unwrap();
+/// Writes a value through the gateway and values on one gRPC connection.
+fn assert_writes(tenant: &Tenant, gateway_bytes: usize, grpc_bytes: &[usize]) {
+    tenant.put("k", gateway_bytes).unwrap();
     block_on(async {
-        let value = vec![7; size_bytes].into();
-        let put = pb::PutRequest { key: "k".into(), value, ..Default::default() };
-        let mut call = tenant.grpc().await.send("KV/Put", &put).await;
-        let response = tokio::time::timeout(WRITE_TIMEOUT, call.next::<pb::PutResponse>()).await;
-        response.expect("the put gets a response").unwrap();
+        let mut grpc = tenant.grpc().await;
+        for &size_bytes in grpc_bytes {
+            let value = vec![7; size_bytes].into();
+            let put = pb::PutRequest { key: "k".into(), value, ..Default::default() };
+            let mut call = grpc.send("KV/Put", &put).await;
+            let response =
+                tokio::time::timeout(WRITE_TIMEOUT, call.next::<pb::PutResponse>()).await;
+            response.expect("the put gets a response").unwrap();
+        }
     });
 }
 
@@ -49,7 +53,7 @@ fn refused_gateway_watches_leave_another_tenant_able_to_write() {
             }
         }
     }
-    assert_writes(&quiet, 100_000);
+    assert_writes(&quiet, 100_000, &[100_000]);
 }
 
 #[test]
@@ -143,7 +147,8 @@ fn clients_without_credentials_leave_a_user_of_the_keyspace_able_to_write() {
         let flood = Flood { calls: vec![call], shape: Shape::Large, condition };
         println!("{flood}");
         let _clients = Clients::flood(&host, &["shared"], &flood);
-        assert_writes(&user, 1_000_000);
+        // A connection's first request shares the memory of those without credentials.
+        assert_writes(&user, 1_000, &[1_000, 1_000_000]);
     }
 }
 

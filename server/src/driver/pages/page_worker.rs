@@ -380,7 +380,7 @@ impl Worker for PageWorker {
 
 /// Returns free heap memory to the operating system. The page arena is freed after a checkpoint, and
 /// an idle store will not need it soon.
-pub(super) fn trim_heap() {
+pub(crate) fn trim_heap() {
     #[cfg(target_env = "gnu")]
     // SAFETY: the call has no precondition and touches free memory only.
     unsafe {

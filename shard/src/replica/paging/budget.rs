@@ -33,8 +33,8 @@ const PAGE_TABLE_ENTRY_BYTES: u64 = 8;
 /// The kernel indexes a file's cached pages in nodes of this size, each for a range of 64 pages.
 const CACHE_NODE_BYTES: u64 = 576;
 const CACHE_NODE_PAGES: u64 = 64;
-/// The allocator returns freed memory only when the store has been idle for a while. The heap's
-/// peak therefore counts for one or two periods of this length.
+/// The allocator returns freed memory only when the store has been idle for a while. Where the heap is
+/// not measured, its peak therefore counts for one or two periods of this length.
 const PEAK_PERIOD_US: u64 = 5_000_000;
 /// A store that is wholly resident stays so through an excess of up to this fraction of the budget
 /// and this duration. Losing a single page would make every write check its pages first.
@@ -113,7 +113,7 @@ impl Budget {
     /// Publishes each use other than resident pages, and returns their sum.
     fn count_uses<M: PageMap>(
         &mut self,
-        cx: &Context<M>,
+        cx: &mut Context<M>,
         components: ComponentBytes,
         metrics: &mut Metrics,
     ) -> u64 {
@@ -143,9 +143,14 @@ impl Budget {
             (Scalar::MemoryClients, clients_bytes),
             (Scalar::MemoryPageTables, pager.overhead_bytes() + store.freelist_bytes()),
         ]);
+        let freed_bytes = match cx.tenant.set_heap(heap_bytes) {
+            Some(_) if cx.config.follows_default() => 0,
+            Some(uncounted_bytes) => uncounted_bytes,
+            None => self.heap_peak_bytes(heap_bytes, cx.now_us) - heap_bytes,
+        };
         heap_bytes
             + publish(&[
-                (Scalar::MemoryFreed, self.heap_peak_bytes(heap_bytes, cx.now_us) - heap_bytes),
+                (Scalar::MemoryFreed, freed_bytes),
                 (Scalar::MemoryCheckpoint, components.checkpoint),
                 (Scalar::MemoryKernel, kernel_bytes),
                 (Scalar::MemoryBase, base_bytes),

@@ -21,7 +21,9 @@ const MEASURABLE_BYTES: i64 = 24 << 20;
 /// The growth after which the allocator's spare memory could hide that of the next flood.
 const USED_BYTES: usize = 12 * MIB;
 /// The time for the gauges to catch up. They are sampled every 250 ms.
-const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The kind `freed` is the measured rest of the heap, so memory without a charge would hide there.
+const FREED_BYTES_MAX: i64 = 48 << 20;
 
 pub struct Site {
     host: Host,
@@ -97,10 +99,11 @@ impl Site {
 
     /// Describes the growth in MiB, as an error if the count is more than a fifth off.
     fn compare_growth(&self, peak_bytes: &mut usize) -> Result<String, String> {
-        let (mut counted, mut kinds) = (0, Vec::new());
+        let (mut counted, mut is_charged, mut kinds) = (0, true, Vec::new());
         for (kind, size_bytes) in self.host.counted() {
             let grown = size_bytes - self.idle_counted.get(&kind).unwrap_or(&0);
             counted += grown;
+            is_charged &= kind != "freed" || grown <= FREED_BYTES_MAX;
             if 1 << 20 <= grown.abs() {
                 kinds.push(format!("{kind} {:+}", grown >> 20));
             }
@@ -110,7 +113,7 @@ impl Site {
         let heap = heap_bytes as i64 - self.idle_heap_bytes as i64;
         let text =
             format!("heap {:+}, counted {:+} ({})", heap >> 20, counted >> 20, kinds.join(", "));
-        if heap < MEASURABLE_BYTES || (counted - heap).abs() <= heap / 5 {
+        if heap < MEASURABLE_BYTES || (is_charged && (counted - heap).abs() <= heap / 5) {
             Ok(text)
         } else {
             Err(text)
