@@ -232,7 +232,7 @@ fn the_portable_driver_serves_a_store_larger_than_its_resident_pages() {
 #[test]
 fn a_keyspace_borrows_the_memory_that_another_does_not_need() {
     const BUDGET: &str = "corestone_memory_budget_bytes";
-    const SHARE_BYTES: u64 = 24 * MIB as u64;
+    const SHARE_BYTES: u64 = 32 * MIB as u64;
     block_on(async {
         let budget = format!("--memory-budget-bytes={}", 2 * SHARE_BYTES);
         let flags = [&*budget, "--cores=2", "--pin=false"];
@@ -242,7 +242,7 @@ fn a_keyspace_borrows_the_memory_that_another_does_not_need() {
         assert!(store.member.log().contains("raise --memory-budget-bytes"));
         let (busy, idle) = (store.member.client_url(), store.member.keyspace_url());
         assert_eq!(store.current_metric(BUDGET).await, SHARE_BYTES);
-        store.write(0..KEYS / 2).await;
+        store.write(0..2 * KEYS).await;
         wait_until("it borrows", || SHARE_BYTES < metric(&busy, BUDGET)).await;
         assert!(metric(&busy, BUDGET) < 2 * SHARE_BYTES);
         assert_eq!(metric(&idle, BUDGET), SHARE_BYTES);

@@ -22,7 +22,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 fn assert_writes(tenant: &Tenant, gateway_bytes: usize, grpc_bytes: &[usize]) {
     tenant.put("k", gateway_bytes).unwrap();
     block_on(async {
-        let mut grpc = tenant.grpc().await;
+        let grpc = tenant.grpc().await;
         for &size_bytes in grpc_bytes {
             let value = vec![7; size_bytes].into();
             let put = pb::PutRequest { key: "k".into(), value, ..Default::default() };

@@ -327,13 +327,10 @@ mod tests {
     fn connections_with_the_same_password_share_one_hash() {
         let mut passwords = Passwords::default();
         let (password_hash, password) = ("hash".to_owned(), "pw".to_owned());
-        let job = PasswordJob::Compare {
-            password: password.clone(),
-            password_hash: password_hash.clone(),
-        };
         let (given, others) = (Secret(password), Vec::new());
         let purpose = Purpose::Connections { password_hash, password: given, others };
-        passwords.begin(job, Waiting { origin: origin(0), name: "ann".to_owned(), purpose });
+        let waiting = Waiting { origin: origin(0), name: "ann".to_owned(), purpose };
+        passwords.waiting.insert(1, (waiting, Charge::default()));
         assert!(passwords.join(origin(1), ("ann", "hash"), "pw"));
         for (name, hash, password) in
             [("eve", "hash", "pw"), ("ann", "new", "pw"), ("ann", "hash", "guess")]
@@ -343,7 +340,7 @@ mod tests {
         let joined = (0..2 * CONNECTIONS_MAX as u64)
             .filter(|number| passwords.join(origin(*number), ("ann", "hash"), "pw"));
         assert_eq!(joined.count(), CONNECTIONS_MAX - 1);
-        assert_eq!(passwords.take_jobs().len(), 1);
+        assert!(!passwords.has_jobs(), "joining starts no job");
         assert!(!format!("{passwords:?}").contains("pw"), "the password is never logged");
     }
 }

@@ -272,7 +272,13 @@ mod tests {
             stream: 1,
         };
         let identity = Identity::Anonymous;
-        Read { origin, call: Call::LeaseLeases, identity, deadline_us: 1_000 }
+        Read {
+            origin,
+            call: Call::LeaseLeases,
+            identity,
+            deadline_us: 1_000,
+            charge: Charge::default(),
+        }
     }
 
     #[test]

@@ -154,13 +154,14 @@ mod tests {
             stream,
         };
         let mut streams = Streams::default();
-        let [first, second] = [1, 3].map(|stream| streams.find_or_add(origin(stream)));
-        assert_eq!(streams.find_or_add(origin(1)), first);
+        let [first, second] =
+            [1, 3].map(|stream| streams.find_or_add(origin(stream), &MemoryBudget::default()));
+        assert_eq!(streams.find_or_add(origin(1), &MemoryBudget::default()), first);
         streams[first].credit_bytes = 0;
         streams[first].on_compacted(4);
         streams.remove(first);
 
-        assert_eq!(streams.find_or_add(origin(5)), first);
+        assert_eq!(streams.find_or_add(origin(5), &MemoryBudget::default()), first);
         assert_eq!(streams.find(origin(1)), None);
         assert_eq!(streams[first].credit_bytes, WATCH_CREDIT_BYTES as i64);
         assert!(!streams[first].has_id(4));
