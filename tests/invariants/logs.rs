@@ -203,17 +203,20 @@ fn every_member_logs_changes_to_users_once_and_without_secrets() {
 fn a_restart_marks_replayed_changes_and_logs_those_that_it_missed() {
     let (mut group, leader, follower) = settled_group();
     let alarm = |action| format!(r#"{{"action":"{action}","memberID":"1","alarm":"NOSPACE"}}"#);
+    for role in [r#"{"name":"before"}"#, r#"{"name":"missed"}"#] {
+        call(&mut group, leader, "", "auth/role/add", role);
+    }
     // NOSPACE brings a checkpoint, so only later changes are replayed.
     call(&mut group, leader, "", "maintenance/alarm", &alarm("ACTIVATE"));
-    call(&mut group, leader, "", "auth/role/add", r#"{"name":"before"}"#);
+    call(&mut group, leader, "", "auth/role/delete", r#"{"role":"before"}"#);
     call(&mut group, leader, "", "maintenance/alarm", &alarm("ACTIVATE"));
     assert_once(&mut group, follower, "alarm raised", &["alarm, NOSPACE", "from, 1", "remedy"]);
     group.kill(follower);
-    call(&mut group, leader, "", "auth/role/add", r#"{"name":"missed"}"#);
+    call(&mut group, leader, "", "auth/role/delete", r#"{"role":"missed"}"#);
     group.start(follower);
     group.advance(1_000_000);
     assert_once(&mut group, follower, "before", &["replayed, true"]);
-    assert_once(&mut group, follower, "missed", &["created a role"]);
+    assert_once(&mut group, follower, "missed", &["deleted a role"]);
     assert!(!lines(&mut group, follower, "missed")[0].contains("replayed"));
     assert_once(&mut group, follower, "published this member", &[&url_of(leader)]);
     let warnings = group.member(follower).warnings.clone();

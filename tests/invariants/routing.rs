@@ -299,7 +299,8 @@ fn a_connection_moves_before_its_first_call_with_all_that_it_holds() {
     client.http2.send(large, &[&message_prefix(body.len()), &body[..1_300_000]].concat(), false);
     client.exchange(member);
     member.run_for(300_000);
-    assert!(1_400_000 < member.metric(Scalar::MemoryRequests)[0]);
+    // Core 0 counts for all cores, which report in steps of 8 KiB.
+    assert!(1_390_000 < member.metric(Scalar::MemoryRequests)[0]);
     let opened = client.begin("a", Method::Watch, &watch("k"));
     client.exchange(member);
     client.http2.send(large, &body[1_300_000..], true);
