@@ -35,13 +35,6 @@ pub fn spawn_worker(
     })
 }
 
-/// Lets the calling thread give way to a core on its CPU. Beside a saturated core it keeps about a
-/// quarter of the time, so that one keyspace's load cannot stop another's logins.
-pub fn lower_priority() {
-    // On Linux this affects only the calling thread. A sandbox may refuse it.
-    let _ = rustix::process::nice(BACKGROUND_NICENESS);
-}
-
 /// The CPUs that a member pins its cores to.
 ///
 /// Core 0 is the busiest, so it decides. Members that can see each other take the CPU with the
@@ -108,7 +101,6 @@ fn preference(identity: &Identity) -> usize {
     usize::from(base as u16) + rank
 }
 
-const BACKGROUND_NICENESS: i32 = 5;
 /// Once every CPU has this many claims, further members use their preferred CPU without a claim.
 const CLAIMS_PER_CPU_MAX: usize = 16;
 

@@ -64,7 +64,6 @@ impl<W: Worker> Worker for InTurn<W> {
     type Job = ();
     type Report = OfGroup<W::Report>;
     const NAME: &'static str = W::NAME;
-    const IS_BACKGROUND: bool = true;
 
     fn work(&mut self, (): ()) -> Result<Option<Self::Report>, Fault> {
         while let Some((group, job)) = self.submitted.pop() {

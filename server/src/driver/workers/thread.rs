@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, TryRecvError, TrySendError, bounded};
 
-use crate::driver::affinity::{lower_priority, spawn_worker};
+use crate::driver::affinity::spawn_worker;
 use crate::driver::waker::Waker;
 use crate::error::Fault;
 
@@ -36,8 +36,6 @@ pub trait Worker: Send + 'static {
     /// How many times the thread yields before it sleeps. If the core shares its CPU and submits
     /// the next job right after a report, this saves a sleep and a wake-up.
     const YIELDS: u32 = 0;
-    /// Whether the thread gives way to a core that needs its CPU.
-    const IS_BACKGROUND: bool = false;
 
     /// Runs one job.
     fn work(&mut self, job: Self::Job) -> Result<Option<Self::Report>, Fault>;
@@ -105,9 +103,6 @@ impl<W: Worker> WorkerThread<W> {
         let wakes_when_idle = Arc::new(AtomicBool::new(false));
         let wants_idle_wake = Arc::clone(&wakes_when_idle);
         let thread = spawn_worker(W::NAME, move || {
-            if W::IS_BACKGROUND {
-                lower_priority();
-            }
             while let Some(job) = next_job(&queue, &mut worker) {
                 let outcome = worker.work(job);
                 let failed = outcome.is_err();
