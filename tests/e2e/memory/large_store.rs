@@ -242,7 +242,7 @@ fn a_keyspace_borrows_the_memory_that_another_does_not_need() {
         assert!(store.member.log().contains("raise --memory-budget-bytes"));
         let (busy, idle) = (store.member.client_url(), store.member.keyspace_url());
         assert_eq!(store.current_metric(BUDGET).await, SHARE_BYTES);
-        store.write(0..2 * KEYS).await;
+        store.write((0..KEYS).chain(0..KEYS)).await;
         wait_until("it borrows", || SHARE_BYTES < metric(&busy, BUDGET)).await;
         assert!(metric(&busy, BUDGET) < 2 * SHARE_BYTES);
         assert_eq!(metric(&idle, BUDGET), SHARE_BYTES);
