@@ -201,7 +201,10 @@ fn driven(mode: &str, mesh: Arc<Mesh>, cpu: usize, started: impl Fn(SocketAddr) 
     };
     let echo = Echo { is_first: true, counters: Counters::new(0) };
     let ended = match mode {
-        "portable" => portable::run(echo, parts, Some(cpu)),
+        "portable" => {
+            pin_thread(cpu).expect("a CPU of the mask");
+            portable::run(echo, parts)
+        }
         _ => uring::Rings::new(Some(cpu)).expect("io_uring").run(echo, parts),
     };
     ended.expect("no fault");

@@ -27,6 +27,7 @@ use shard::{HostOptions, RecoveredWal, Shard, pending_install};
 use crate::audit::AuditLog;
 use crate::config::IoDriver;
 use crate::data_directory::hosted::HostedFiles;
+use crate::driver::affinity::CpuPlacement;
 use crate::driver::clock::Clock;
 use crate::driver::mesh::Mesh;
 use crate::driver::metered::{ShardProgram, metrics_renderer};
@@ -34,6 +35,7 @@ use crate::driver::net::listener::{Acceptor, ListenSocket};
 use crate::driver::pages::page_file::PageFileMap;
 use crate::driver::pages::space_reserve::SpaceReserve;
 use crate::driver::pages::{hosted, page_file};
+use crate::driver::threads::{self, CoreRole};
 use crate::driver::uring::Rings;
 use crate::driver::wal::faults::WalFaults;
 use crate::driver::wal::files::{Access, WalDirectory};
@@ -75,6 +77,8 @@ pub struct Plan {
     pub budget: SharedBudget,
     /// The space reserve on the data directory's file system.
     pub space_reserve: Arc<SpaceReserve>,
+    /// The CPUs of the cores.
+    pub placement: CpuPlacement,
     /// With `Auto`, each core uses io_uring unless the kernel refuses it.
     pub io_driver: IoDriver,
     /// Faults to inject into WAL writes, for tests.
@@ -112,7 +116,6 @@ pub struct KeyspacePlan {
 pub fn run_core(
     plan: &Plan,
     core: CoreId,
-    cpu: Option<usize>,
     listeners: Option<Vec<ListenSocket>>,
 ) -> Result<(), CoreError> {
     let config = plan.config.clone().on_core(core);
@@ -164,16 +167,32 @@ pub fn run_core(
     };
     shard.share_budget(plan.budget.clone());
     // This pins the thread. The threads that read the WALs would have inherited that.
-    let rings = maybe_make_rings(plan.io_driver, cpu, &parts.logger).map_err(CoreError::Start)?;
+    let rings = prepare_threads(plan, &parts).map_err(CoreError::Start)?;
     if own.is_some() {
         change_identity(plan, is_default).map_err(CoreError::Start)?;
     }
     let program = ShardProgram { shard, clock: plan.clock };
     let ended = match rings {
         Some(rings) => rings.run(program, parts),
-        None => portable::run(program, parts, cpu),
+        None => portable::run(program, parts),
     };
     ended.map_err(CoreError::Fault)
+}
+
+/// Sets up the core's driver and its pin, and starts the threads that it cannot do without.
+fn prepare_threads(plan: &Plan, parts: &CoreParts) -> Result<Option<Rings>, StartError> {
+    let cpu = plan.placement.cpu_of(parts.core.0);
+    let rings = maybe_make_rings(plan.io_driver, cpu, &parts.logger)?;
+    plan.placement.settle(parts.core.0, &plan.logger);
+    let role = CoreRole {
+        is_owner: parts.pages.is_some(),
+        is_host: parts.groups_directory.is_some(),
+        has_rings: rings.is_some(),
+        signs_tokens: parts.token_keys.is_some(),
+    };
+    let action = "start a core's threads (raise the limit on tasks, or lower --cores)";
+    threads::reserve(role).map_err(system(action))?;
+    Ok(rings)
 }
 
 /// Sets up io_uring for this core. Returns `None` if the core is to use the portable driver.
@@ -189,9 +208,11 @@ fn maybe_make_rings(
         Ok(rings) => Ok(Some(rings)),
         Err(error) if requested == IoDriver::Uring => Err(StartError::Driver(error.to_string())),
         Err(error) => {
-            // The probe succeeded, but the memlock limit is shared by all cores and all processes
-            // of the user.
-            let remedy = "raise the memlock limit (ulimit -l), or use fewer cores";
+            // The probe succeeded, but all cores and all processes of the user share these limits.
+            let remedy = match error.raw_os_error() {
+                Some(libc::EAGAIN) => "raise the limit on tasks, or use fewer cores",
+                _ => "raise the memlock limit (ulimit -l), or use fewer cores",
+            };
             let fields = [("refused", json!(error.to_string())), ("remedy", json!(remedy))];
             logger
                 .warn("io_uring is unavailable for this core; using the portable driver", &fields);

@@ -8,7 +8,6 @@
 //! Source: docs/format/directory.md.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -109,11 +108,13 @@ impl HostWalReader<'_> {
         std::thread::scope(|scope| {
             let start = |host| {
                 let thread = std::thread::Builder::new().name(format!("read-wal-{host}"));
-                thread.spawn_scoped(scope, move || self.read(host))
+                thread.spawn_scoped(scope, move || self.read(host)).map_err(|_| host)
             };
-            let threads: io::Result<Vec<_>> = parallel.into_iter().map(start).collect();
-            let threads = threads.map_err(system("start a thread"))?.into_iter();
-            let joined = threads.map(|thread| thread.join().expect("a panic ends the process"));
+            let threads: Vec<_> = parallel.into_iter().map(start).collect();
+            let joined = threads.into_iter().map(|thread| match thread {
+                Ok(thread) => thread.join().expect("a panic ends the process"),
+                Err(refused) => self.read(refused),
+            });
             here.into_iter().map(|host| self.read(host)).chain(joined).collect()
         })
     }

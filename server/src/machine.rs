@@ -7,6 +7,7 @@ pub(crate) mod cgroup;
 pub(crate) mod cpu_quota;
 pub(crate) mod memory_limit;
 pub(crate) mod mounts;
+pub(crate) mod task_limit;
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;

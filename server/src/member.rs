@@ -33,14 +33,14 @@ use crate::config::follow::Follow;
 use crate::config::{IoDriver, Settings, member_id};
 use crate::cores::{CoreError, KeyspacePlan, Plan, run_core};
 use crate::data_directory::{DEFAULT_KEYSPACE, DataDirectory, contents};
-use crate::driver::affinity::CpuPlacement;
+use crate::driver::affinity::{Choice, CpuPlacement};
 use crate::driver::clock::Clock;
 use crate::driver::mesh::Mesh;
 use crate::driver::net::listener::ListenSocket;
 use crate::driver::pages::space_reserve::SpaceReserve;
-use crate::driver::uring;
 use crate::driver::waker::Waker;
 use crate::driver::workers::token::TokenKeys;
+use crate::driver::{threads, uring};
 use crate::error::{Fault, StartError, system};
 use crate::identity::StoredOrigin;
 use crate::listeners::{
@@ -97,8 +97,6 @@ struct Member {
     audit: Option<AuditLog>,
     /// Held until the process has ended.
     _directory: DataDirectory,
-    /// Other members on this host see the claim for as long as it is held.
-    _placement: Option<CpuPlacement>,
 }
 
 impl Member {
@@ -150,7 +148,23 @@ impl Member {
         let space_reserve = open_reserve(settings, &directory, logger)?;
         let wal_path = &keyspaces[0].wal_path;
         let io_driver = choose_driver(settings.io_driver, wal_path, &space_reserve, logger)?;
-        log_start(settings, &directory, &cpus, cores, io_driver, files, logger);
+        let uses = threads::Uses::of(settings, directory.identity.keyspaces.len(), io_driver);
+        threads::limit_optional(
+            &threads::needs(cores, uses).within(threads::task_limit(None).as_ref()),
+        );
+        // The CPUs may have changed during a long bootstrap.
+        let cpus = Cpus::of_this_process().unwrap_or(cpus);
+        let placement =
+            CpuPlacement::claim(settings.pin, &cpus, cores, &directory.identity, logger);
+        log_start(
+            settings,
+            &directory,
+            (&cpus, placement.choice()),
+            cores,
+            io_driver,
+            files,
+            logger,
+        );
         let wakers: io::Result<Vec<_>> = (0..cores).map(|_| Waker::new()).collect();
         let wakers = wakers.map_err(system("create an eventfd"))?;
         let mesh = Mesh::new(wakers);
@@ -175,6 +189,7 @@ impl Member {
             clock: Clock::start(),
             mesh: Arc::clone(&mesh),
             space_reserve,
+            placement,
             io_driver,
             wal_faults: settings.wal_faults.clone(),
             password_cost: settings.password_cost,
@@ -189,21 +204,10 @@ impl Member {
                 .map_err(system("start a thread"))?;
         }
         let mut listeners_by_core = listeners_by_core.into_iter();
-        let placement =
-            settings.is_pinned.then(|| CpuPlacement::claim(&cpus.mask, cores, &directory.identity));
         for core in 0..cores {
-            let cpu = placement.as_ref().map(|placement| placement.cpu_of(core));
-            start_core(&plan, CoreId(core), cpu, listeners_by_core.next(), event_sender.clone())?;
+            start_core(&plan, CoreId(core), listeners_by_core.next(), event_sender.clone())?;
         }
-        Ok(Member {
-            mesh,
-            events,
-            cores,
-            logger: logger.clone(),
-            audit,
-            _directory: directory,
-            _placement: placement,
-        })
+        Ok(Member { mesh, events, cores, logger: logger.clone(), audit, _directory: directory })
     }
 
     fn wait(&self) -> Ended {
@@ -252,13 +256,12 @@ impl Member {
 fn start_core(
     plan: &Arc<Plan>,
     core: CoreId,
-    cpu: Option<usize>,
     listeners: Option<Vec<ListenSocket>>,
     event_sender: Sender<ProcessEvent>,
 ) -> Result<(), StartError> {
     let plan = Arc::clone(plan);
     let run = move || {
-        let ended = run_core(&plan, core, cpu, listeners);
+        let ended = run_core(&plan, core, listeners);
         // If the main thread is gone, the process is exiting anyway.
         let _ = event_sender.send(ProcessEvent::CoreEnded(ended));
     };
@@ -375,7 +378,7 @@ fn choose_driver(
 fn log_start(
     settings: &Settings,
     directory: &DataDirectory,
-    cpus: &Cpus,
+    (cpus, placement): (&Cpus, &Choice),
     cores: u16,
     io_driver: IoDriver,
     files: u64,
@@ -421,7 +424,10 @@ fn log_start(
         ("cpu-quota", json!(cpus.quota)),
         ("memory-limit-bytes", json!(settings.memory.limit_bytes)),
         ("memory-budget-bytes", json!(settings.memory.budget_bytes())),
-        ("pinned", json!(settings.is_pinned)),
+        ("pinned", json!(matches!(placement, Choice::Pinned(_)))),
+        ("placement", json!(placement.to_string())),
+        ("core-cpus", json!(placement.numbers())),
+        ("numa-nodes", json!(placement.nodes())),
         ("files-max", json!(files)),
     ];
     logger.info("starting corestone", &fields);

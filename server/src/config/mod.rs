@@ -72,6 +72,17 @@ pub enum IoDriver {
     Portable,
 }
 
+/// When a core is pinned to a CPU.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pin {
+    /// The default: for as long as it has the CPU to itself.
+    UnlessShared,
+    /// `--pin`.
+    Always,
+    /// `--pin=false`.
+    Never,
+}
+
 /// Whether a new member bootstraps a cluster or joins one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterState {
@@ -201,7 +212,7 @@ pub struct Settings {
     /// The number of cores; 0 means one per available CPU, at most 4.
     pub cores: u16,
     /// Whether to pin each core's thread to a CPU.
-    pub is_pinned: bool,
+    pub pin: Pin,
     /// Faults to inject into WAL writes, for tests.
     pub wal_faults: Option<WalFaults>,
     /// An error to report if the member has to bootstrap. A member that has data ignores it.
@@ -387,7 +398,11 @@ impl Settings {
                 }
             },
             cores: number(&values, "cores", 0, CORES_MAX)? as u16,
-            is_pinned: switch("pin")?,
+            pin: match switch("pin")? {
+                true if values.is_set("pin") => Pin::Always,
+                true => Pin::UnlessShared,
+                false => Pin::Never,
+            },
             name,
             wal_faults: check_wal_faults(&values, &mut warnings)?,
             bootstrap_refusal,

@@ -3,6 +3,7 @@
 //! Source: proc_pid_status(5), and the kernel's documentation of CPUFreq and of clock sources.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use super::finding::{Check, Finding};
 use super::host::{Host, entries, field, text_of};
@@ -22,21 +23,11 @@ pub(super) struct Placement {
 impl Placement {
     /// `cores_for` gives the number of cores that a member would start with.
     pub(super) fn read(host: &Host, cores_for: impl Fn(&Cpus) -> u16) -> Placement {
-        let allowed = |status: &str| parse_cpus(field(status, "Cpus_allowed_list").unwrap_or(""));
         let online = parse_cpus(&host.read("/sys/devices/system/cpu/online").unwrap_or_default());
-        let threads = entries(&host.process_path("task"));
-        let mut cores: Vec<_> =
-            threads.iter().filter_map(|it| text_of(&it.join("status"))).collect();
-        cores.retain(|status| field(status, "Name").is_some_and(|name| name.starts_with("core-")));
-        // A core's helper threads inherit its name, but have higher IDs.
-        cores.sort_by_key(|status| field(status, "Pid").and_then(|pid| pid.parse::<u32>().ok()));
-        let mut by_name = BTreeMap::new();
-        for status in &cores {
-            by_name.entry(field(status, "Name")).or_insert_with(|| allowed(status));
-        }
-        if !by_name.is_empty() {
-            let cores = by_name.len() as u16;
-            let cpus = by_name.into_values().flatten().collect();
+        let running = running_cores(host);
+        if !running.is_empty() {
+            let cores = running.len() as u16;
+            let cpus = running.into_iter().flatten().collect();
             return Placement { cores, cpus, online, is_running: true };
         }
         let mut cpus = allowed(&text_of(&host.process_path("status")).unwrap_or_default());
@@ -46,6 +37,24 @@ impl Placement {
         let cores = cores_for(&Cpus { mask, quota: quota.map(|quota| quota.whole_cpus()) });
         Placement { cores, cpus, online, is_running: false }
     }
+}
+
+/// The CPUs that each core of the running member may use, in the order of the cores.
+pub(super) fn running_cores(host: &Host) -> Vec<BTreeSet<usize>> {
+    let read = |thread: &PathBuf| {
+        let status = text_of(&thread.join("status"))?;
+        let core: u16 = field(&status, "Name")?.strip_prefix("core-")?.parse().ok()?;
+        Some((core, field(&status, "Pid")?.parse::<u32>().ok()?, allowed(&status)))
+    };
+    let mut threads: Vec<_> = entries(&host.process_path("task")).iter().filter_map(read).collect();
+    // A core's helper threads inherit its name, but have higher IDs.
+    threads.sort();
+    threads.dedup_by_key(|(core, ..)| *core);
+    threads.into_iter().map(|(.., cpus)| cpus).collect()
+}
+
+fn allowed(status: &str) -> BTreeSet<usize> {
+    parse_cpus(field(status, "Cpus_allowed_list").unwrap_or(""))
 }
 
 /// The member's CPUs, by their governor.

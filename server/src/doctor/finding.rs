@@ -24,6 +24,7 @@ pub(super) enum Check {
     DiskScheduler,
     DiskRotation,
     SyncLatency,
+    Placement,
     CpuGovernor,
     CgroupCpu,
     CgroupMemory,

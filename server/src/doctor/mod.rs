@@ -23,6 +23,7 @@ mod interrupts;
 mod keyspaces;
 mod limits;
 mod peers;
+mod placement;
 mod probe;
 mod report;
 mod storage;
@@ -172,13 +173,15 @@ fn examine(settings: &Settings, skipped: &[Check]) -> Result<Report, ConfigError
         findings.extend(conflict.map(|conflict| directory::judge_conflict(data, &conflict)));
     }
     findings.extend(held.judge().map(|finding| finding.about(data.display())));
+    let pins = placement::Pins::read(&host, &placement, settings.pin);
+    findings.push(pins.judge(&placement));
     findings.push(cpu::judge_governors(&cpu::read_governors(&host, &placement)));
     let cgroups = cgroup::Cgroups::read(&host);
     findings.push(cgroups.judge_cpu(placement.cores));
     findings.push(cgroups.judge_memory(settings.memory, 1 + keyspaces));
     findings.push(cgroups.judge_io(&storage.device_numbers()));
     let devices = interrupts::read(&host, &storage.disks());
-    findings.extend(interrupts::judge(&devices, &placement, settings.is_pinned));
+    findings.extend(interrupts::judge(&devices, &placement, pins.is_pinned()));
     findings.push(swap::Swap::read(&host).judge());
     findings.push(cpu::ClockSource::read(&host).judge());
     if wants(Check::PeerRoundTrip) {

@@ -104,7 +104,7 @@ fn count_rings(cores: u16) -> u16 {
         return 0;
     }
     let count = move || uring::Rings::new(None).map_or(0, |_held| 1 + count_rings(cores - 1));
-    std::thread::spawn(count).join().unwrap_or(0)
+    std::thread::Builder::new().spawn(count).map_or(0, |thread| thread.join().unwrap_or(0))
 }
 
 impl Rings {

@@ -21,6 +21,7 @@ pub mod metered;
 pub mod net;
 pub mod pages;
 pub mod portable;
+pub mod threads;
 pub mod uring;
 pub mod waker;
 pub mod wal;

@@ -6,11 +6,8 @@ use super::wal::writer::ThreadWalWriter;
 use super::{CoreParts, Program};
 use crate::error::Fault;
 
-/// Runs one core on the calling thread until its program stops. Pins the thread to `cpu`, if given.
-pub fn run<P: Program>(program: P, parts: CoreParts, cpu: Option<usize>) -> Result<(), Fault> {
-    if let Some(cpu) = cpu {
-        crate::machine::pin_thread(cpu).map_err(Fault::EventLoop)?;
-    }
+/// Runs one core on the calling thread until its program stops.
+pub fn run<P: Program>(program: P, parts: CoreParts) -> Result<(), Fault> {
     let waker = parts.mesh.waker(parts.core).clone();
     let wal = ThreadWalWriter::start(waker).map_err(Fault::EventLoop)?;
     run_until_stopped(program, wal, None, parts)

@@ -32,6 +32,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use api::status::{self, TOO_MANY_REQUESTS};
 use engine::command::standby::Mismatch;
@@ -42,6 +43,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use crate::driver::mesh::{MESSAGES_MAX, Mesh};
+use crate::driver::threads::STANDBY_BLOCKING_THREADS;
 use crate::log::Logger;
 use crate::source::SourceAddress;
 
@@ -70,7 +72,13 @@ pub(crate) fn start(
     mesh.attach_source_thread(sender);
     let (local, link) = (Local::new(Arc::clone(mesh)), Link::new(address));
     let cx = Arc::new(Context { local, link, mismatch: OnceLock::new(), directory, logger });
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .max_blocking_threads(STANDBY_BLOCKING_THREADS)
+        .thread_keep_alive(Duration::from_secs(u32::MAX.into()))
+        .build()?;
+    // tokio panics if it is refused a blocking thread while it has none, so one is kept from now on.
+    drop(runtime.spawn_blocking(|| ()));
     let run = move || runtime.block_on(dispatch(cx, messages));
     std::thread::Builder::new().name("source".to_owned()).spawn(run).map(drop)
 }

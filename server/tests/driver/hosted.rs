@@ -103,7 +103,7 @@ impl Host {
             audit: None,
         };
         let thread = std::thread::spawn(move || match driver {
-            Driver::Portable => portable::run(relay, parts, None),
+            Driver::Portable => portable::run(relay, parts),
             Driver::Uring => uring::Rings::new(None).unwrap().run(relay, parts),
         });
         Host { mesh, thread, actions, events }

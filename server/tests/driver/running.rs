@@ -192,7 +192,7 @@ where
     F: FnMut(u64, &mut Vec<Input>, &mut Effects),
 {
     match driver {
-        Driver::Portable => portable::run(script, parts, None),
+        Driver::Portable => portable::run(script, parts),
         Driver::Uring => uring::Rings::new(None).expect("io_uring").run(script, parts),
     }
 }

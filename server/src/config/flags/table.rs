@@ -338,7 +338,9 @@ const RUNTIME: &[Flag] = &[
     integer("cores", "0",
         "The number of threads that serve requests, at most 64. 0 means one per available CPU, at \
          most 4. It is raised if needed to give each fixed keyspace its own."),
-    switch("pin", "true", "Pin each of those threads to one CPU."),
+    switch("pin", "true",
+        "Pin each of those threads to one CPU. Unless the flag is given, a thread is pinned only \
+         while it has the CPU to itself."),
     text("io-driver", "auto",
         "`uring` requires io_uring, `portable` uses epoll and threads, and `auto` uses io_uring \
          if it is available."),

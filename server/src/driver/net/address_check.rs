@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use shard::input::ConnectionId;
 
-use crate::driver::affinity::spawn_worker;
+use crate::driver::threads::run_job;
 use crate::driver::waker::Waker;
 use crate::tls::{AddressClaim, AddressPolicy};
 
@@ -93,7 +93,7 @@ impl AddressChecks {
                 waker.wake();
             }
         };
-        spawn_worker("lookup", look_up).is_ok()
+        run_job("lookup", look_up).is_ok()
     }
 
     /// The verdicts of the lookups that have ended.

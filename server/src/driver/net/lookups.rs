@@ -13,7 +13,7 @@ use std::net::ToSocketAddrs;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use socket2::SockAddr;
 
-use crate::driver::affinity::spawn_worker;
+use crate::driver::threads::run_job;
 use crate::driver::waker::Waker;
 
 /// A host name and a port.
@@ -54,7 +54,7 @@ impl Lookups {
         }
         let (result_sender, waker) = (self.result_sender.clone(), self.waker.clone());
         let (resolve, query) = (self.resolve, name.clone());
-        spawn_worker("lookup", move || {
+        run_job("lookup", move || {
             let addresses = resolve(&query);
             // The channel has capacity for every running lookup, so this fails only if the core has
             // ended.

@@ -19,10 +19,11 @@ pub mod ring;
 
 use std::io;
 
-use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
+use glommio::{CpuLocation, CpuSet, LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacement};
 use read_ring::ReadRing;
 use ring::RingWalWriter;
 
+use super::affinity::{Cpu, unpin};
 use super::event_loop::run_until_stopped;
 use super::{CoreParts, Program};
 use crate::error::Fault;
@@ -35,16 +36,24 @@ pub struct Rings {
 }
 
 impl Rings {
-    /// Creates the executor and the rings, and pins the thread to `cpu`, if given.
+    /// Creates the rings and the executor, which pins the thread to `cpu` if it can.
     ///
     /// # Errors
     /// The kernel refuses. A later core may hit a resource limit that the earlier ones did not.
     pub fn new(cpu: Option<usize>) -> io::Result<Rings> {
-        let executor = executor()?;
+        // The rings go first, so that their first kernel thread does not inherit the pin.
         let wal = RingWalWriter::new()?;
         let reads = ReadRing::new()?;
-        // Pin last, so that the executor's helper thread does not inherit the affinity.
-        cpu.map_or(Ok(()), crate::machine::pin_thread)?;
+        // glommio panics if it is to pin a thread and cannot read the topology.
+        let cpu = cpu.filter(|cpu| online_cpus().iter().any(|it| it.number == *cpu));
+        let executor = match cpu {
+            Some(cpu) => executor(Placement::Fixed(cpu)).or_else(|_| {
+                // The attempt may have failed after its pin, which the next helper would inherit.
+                let _ = unpin(None);
+                executor(Placement::Unbound)
+            })?,
+            None => executor(Placement::Unbound)?,
+        };
         Ok(Rings { executor, wal, reads })
     }
 
@@ -55,10 +64,22 @@ impl Rings {
     }
 }
 
+/// The host's CPUs, or none if /sys does not show its topology. This does not use io_uring.
+pub(super) fn online_cpus() -> Vec<Cpu> {
+    let cpu = |it: &CpuLocation| Cpu {
+        number: it.cpu,
+        physical: (it.package, it.core),
+        node: it.numa_node,
+        ..Cpu::default()
+    };
+    CpuSet::online().map(|online| online.iter().map(cpu).collect()).unwrap_or_default()
+}
+
 /// Creates an executor with the least locked I/O memory that glommio allows, since none of it is
 /// used.
-fn executor() -> io::Result<LocalExecutor> {
-    LocalExecutorBuilder::new(Placement::Unbound)
+fn executor(placement: Placement) -> io::Result<LocalExecutor> {
+    LocalExecutorBuilder::new(placement)
+        .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
         .name("core")
         .io_memory(EXECUTOR_IO_MEMORY_BYTES)
         .ring_depth(EXECUTOR_RING_DEPTH)
@@ -69,5 +90,5 @@ fn executor() -> io::Result<LocalExecutor> {
         })
 }
 
-const EXECUTOR_IO_MEMORY_BYTES: usize = 1 << 20;
+const EXECUTOR_IO_MEMORY_BYTES: usize = 64 << 10;
 const EXECUTOR_RING_DEPTH: usize = 64;

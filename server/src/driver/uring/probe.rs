@@ -55,6 +55,7 @@ impl ProbeError {
             Some(libc::EINVAL) => "run on Linux 6.1 or later",
             Some(libc::ENOSYS | libc::EOPNOTSUPP) => "run on a kernel with io_uring",
             Some(libc::ENOMEM) => RAISE_MEMLOCK,
+            Some(libc::EAGAIN) => "raise the limit on tasks (TasksMax=, --pids-limit or ulimit -u)",
             // The executor checks the limit itself, and its error has no number.
             None if memlock_bytes < MEMLOCK_BYTES_MIN => RAISE_MEMLOCK,
             _ => "set --io-driver=portable to skip io_uring and silence this warning",
@@ -94,7 +95,8 @@ fn failed(what: &'static str) -> impl FnOnce(io::Error) -> ProbeError {
 
 fn probe_here(open: OpenSegment) -> Result<(), ProbeError> {
     probe_bare_ring().map_err(failed("cannot create an io_uring"))?;
-    let executor = executor().map_err(failed("cannot create an io_uring executor"))?;
+    let executor = executor(glommio::Placement::Unbound)
+        .map_err(failed("cannot create an io_uring executor"))?;
     executor.run(async {
         let mut writer =
             RingWalWriter::new().map_err(failed("cannot create an io_uring for the WAL"))?;

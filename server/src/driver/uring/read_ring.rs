@@ -7,23 +7,28 @@
 //! Invariants:
 //! - Submitting never waits for the disk. Every read has `IOSQE_ASYNC`, so a kernel thread issues
 //!   it: the file system may have to read its own metadata first, or wait for the disk's queue.
+//! - The WAL's ring shares the kernel threads, and reads leave one of them to it.
 //! - No buffer is freed while the kernel may still write to it.
 //!
 //! Source: io_uring_setup(2), io_uring_enter(2), io_uring_register(2).
 
+use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
+use std::time::{Duration, Instant};
 
 use io_uring::{IoUring, Probe, opcode, squeue, types};
 use rustix::io::Errno;
 
+use crate::driver::affinity::expect_kernel_threads;
 use crate::driver::pages::reads::read::Read;
+use crate::driver::threads::ring_reads_max;
 use crate::driver::waker::Waker;
 
-/// The most reads in flight, which is more than the shard asks for.
-const READS_MAX: u32 = 256;
-/// The most kernel threads. The WAL's ring shares them, and must never wait behind reads.
-const KERNEL_THREADS_MAX: u32 = READS_MAX + 32;
+/// The most reads that the ring takes, which is more than the shard asks for.
+pub(crate) const READS_MAX: u32 = 256;
+/// Older kernels try for ever to start a thread that is refused.
+const THREAD_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The io_uring driver's ring for page reads.
 pub struct ReadRing {
@@ -31,6 +36,9 @@ pub struct ReadRing {
     /// The reads in flight, each at the index that is its operation's user data.
     slots: Vec<Option<Read>>,
     free_slots: Vec<usize>,
+    /// The operations of the reads that wait for a kernel thread.
+    waiting: VecDeque<squeue::Entry>,
+    threads_left: usize,
 }
 
 impl ReadRing {
@@ -39,7 +47,7 @@ impl ReadRing {
     /// # Errors
     /// The kernel refuses the ring, or lacks an operation.
     pub fn new() -> io::Result<ReadRing> {
-        let ring = IoUring::builder()
+        let mut ring = IoUring::builder()
             .setup_single_issuer()
             .setup_defer_taskrun()
             .setup_taskrun_flag()
@@ -50,11 +58,14 @@ impl ReadRing {
         if !probe.is_supported(opcode::Read::CODE) {
             return Err(Errno::OPNOTSUPP.into());
         }
+        let threads_left = ring_reads_max().min(READS_MAX as usize);
         // The default is four for each CPU. The second limit, for sockets, stays as it is.
-        ring.submitter().register_iowq_max_workers(&mut [KERNEL_THREADS_MAX, 0])?;
+        ring.submitter().register_iowq_max_workers(&mut [threads_left as u32 + 1, 0])?;
         confine_kernel_threads(&ring);
+        start_kernel_thread(&mut ring)?;
         let slots = (0..READS_MAX).map(|_| None).collect();
-        Ok(ReadRing { ring, slots, free_slots: (0..READS_MAX as usize).collect() })
+        let free_slots = (0..READS_MAX as usize).collect();
+        Ok(ReadRing { ring, slots, free_slots, waiting: VecDeque::new(), threads_left })
     }
 
     /// Makes completions signal the eventfd of `waker`. They do not set its work flag, so check
@@ -75,12 +86,24 @@ impl ReadRing {
             .flags(squeue::Flags::ASYNC)
             .user_data(slot as u64);
         self.slots[slot] = Some(read);
-        // SAFETY: the read owns the buffer and keeps the file open. It stays untouched in its slot
-        // until its completion is taken, and `drop` leaks it otherwise. Moving the read does not
-        // move the heap buffer.
-        let pushed = unsafe { self.ring.submission().push(&entry) };
-        assert!(pushed.is_ok(), "the ring has an entry for each slot");
+        self.waiting.push_back(entry);
+        self.admit_one();
         None
+    }
+
+    /// Moves the oldest waiting read to the submission queue, if a kernel thread is left for it.
+    fn admit_one(&mut self) {
+        if 0 < self.threads_left
+            && let Some(entry) = self.waiting.pop_front()
+        {
+            self.threads_left -= 1;
+            // SAFETY: the read owns the buffer and keeps the file open. It stays untouched in its
+            // slot until its completion is taken, and `drop` leaks it otherwise. Moving the read
+            // does not move the heap buffer.
+            let pushed = unsafe { self.ring.submission().push(&entry) };
+            assert!(pushed.is_ok(), "the ring has an entry for each slot");
+            expect_kernel_threads();
+        }
     }
 
     /// Starts the reads that were pushed.
@@ -114,6 +137,8 @@ impl ReadRing {
         let slot = completion.user_data() as usize;
         let read = self.slots[slot].take().expect("a read completes once");
         self.free_slots.push(slot);
+        self.threads_left += 1;
+        self.admit_one();
         let is_whole = usize::try_from(completion.result()) == Ok(read.size_bytes());
         Some((read, is_whole))
     }
@@ -122,6 +147,23 @@ impl ReadRing {
     pub(crate) fn is_quiet(&mut self) -> bool {
         !self.needs_entering() && self.ring.completion().is_empty()
     }
+}
+
+/// Makes the kernel start a thread for the calling thread's rings. It keeps its last one however
+/// idle, and cancels an operation only if it has none and is refused one.
+fn start_kernel_thread(ring: &mut IoUring) -> io::Result<()> {
+    let nothing = opcode::Nop::new().build().flags(squeue::Flags::ASYNC);
+    // SAFETY: the operation refers to no memory and no file.
+    unsafe { ring.submission().push(&nothing) }.expect("the ring is empty");
+    ring.submit()?;
+    let began = Instant::now();
+    let pause = types::Timespec::new().sec(1);
+    while ring.completion().is_empty() && began.elapsed() < THREAD_START_TIMEOUT {
+        // A signal ends the wait too. Only the completion counts.
+        let _ = ring.submitter().submit_with_args(1, &types::SubmitArgs::new().timespec(&pause));
+    }
+    let is_started = ring.completion().next().is_some_and(|it| it.result() == 0);
+    if is_started { Ok(()) } else { Err(Errno::AGAIN.into()) }
 }
 
 /// Keeps the kernel threads of all the calling thread's rings on the CPUs of the main thread, which

@@ -32,7 +32,7 @@ use io_uring::{IoUring, opcode, squeue, types};
 use rustix::event::{EventfdFlags, eventfd};
 use shard::input::Input;
 
-use crate::driver::affinity::spawn_worker;
+use crate::driver::threads::run_job;
 use crate::driver::wal::open_segments::{OpenSegment, OpenSegments, SyncMode};
 use crate::driver::wal::writer::WalWriter;
 use crate::error::Fault;
@@ -166,7 +166,7 @@ impl RingWalWriter {
     fn repeat(&mut self, chain: Chain, written: io::Result<usize>) -> io::Result<()> {
         let (done, outcome) = bounded(1);
         let event = Arc::clone(&self.event);
-        spawn_worker("wal-repeat", move || {
+        run_job("wal-repeat", move || {
             let finished = chain.open.finish(&chain.write, written, || Ok(()));
             drop(chain.open);
             // The writer may be gone, and a full counter wakes the core anyway.

@@ -12,7 +12,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use crossbeam::queue::SegQueue;
 
 use super::read::{Finished, Read};
-use crate::driver::affinity::spawn_worker;
+use crate::driver::threads::spawn_worker;
 use crate::driver::waker::Waker;
 
 /// With a disk that takes 1 ms per read, this many threads complete 32,000 reads a second.
