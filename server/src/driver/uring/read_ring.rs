@@ -150,7 +150,7 @@ impl ReadRing {
 }
 
 /// Makes the kernel start a thread for the calling thread's rings. It keeps its last one however
-/// idle, and cancels an operation only if it has none and is refused one.
+/// idle, as long as that runs on a registered CPU.
 fn start_kernel_thread(ring: &mut IoUring) -> io::Result<()> {
     let nothing = opcode::Nop::new().build().flags(squeue::Flags::ASYNC);
     // SAFETY: the operation refers to no memory and no file.

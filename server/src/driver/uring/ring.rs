@@ -66,6 +66,15 @@ struct Chain {
     synced: Option<i32>,
 }
 
+impl Chain {
+    /// Whether the kernel gave up without an I/O error, as it does when it is refused a thread.
+    fn is_cancelled(&self) -> bool {
+        let cancelled = Some(-libc::ECANCELED);
+        let is_whole = self.written == i32::try_from(self.write.buffer.size_bytes()).ok();
+        self.written == cancelled || is_whole && self.synced == cancelled
+    }
+}
+
 impl RingWalWriter {
     /// Creates the ring. Call this on the thread that will use it.
     pub fn new() -> io::Result<RingWalWriter> {
@@ -161,13 +170,18 @@ impl RingWalWriter {
             || self.repeated.as_ref().is_some_and(|outcome| !outcome.is_empty())
     }
 
-    /// Leaves a failed or short write to a thread, which repeats it if the disk was full.
+    /// Leaves a failed or short write to a thread, which repeats it if the disk was full or the
+    /// kernel cancelled it.
     #[cold]
     fn repeat(&mut self, chain: Chain, written: io::Result<usize>) -> io::Result<()> {
         let (done, outcome) = bounded(1);
         let event = Arc::clone(&self.event);
         run_job("wal-repeat", move || {
-            let finished = chain.open.finish(&chain.write, written, || Ok(()));
+            let finished = if chain.is_cancelled() {
+                chain.open.write_and_sync(&chain.write).map(drop)
+            } else {
+                chain.open.finish(&chain.write, written, || Ok(()))
+            };
             drop(chain.open);
             // The writer may be gone, and a full counter wakes the core anyway.
             let _ = done.send(finished.map(|()| chain.write));
@@ -247,7 +261,9 @@ impl WalWriter for RingWalWriter {
             let (written, synced) = (to_io_result(*written), to_io_result(*synced));
             let chain = self.chains.pop_front().expect("checked above");
             self.first_number += 1;
-            if !written.as_ref().is_ok_and(|count| *count == chain.write.buffer.size_bytes()) {
+            if chain.is_cancelled()
+                || !written.as_ref().is_ok_and(|count| *count == chain.write.buffer.size_bytes())
+            {
                 self.repeat(chain, written).map_err(Fault::EventLoop)?;
                 break;
             }
@@ -345,6 +361,29 @@ mod tests {
                 file.read_exact_at(&mut bytes, slot * block).unwrap();
                 assert_eq!(bytes, [slot as u8 + 1; BLOCK_SIZE_BYTES]);
             }
+        }
+    }
+
+    #[test]
+    fn a_write_or_sync_that_the_kernel_cancels_is_repeated() {
+        for written in [-libc::ECANCELED, BLOCK_SIZE_BYTES as i32] {
+            let Ok(mut writer) = RingWalWriter::new() else {
+                return println!("skipped: io_uring is unavailable");
+            };
+            let open = Arc::new(OpenSegment::new(tempfile::tempfile().unwrap(), None));
+            let (segment, buffer) = (SegmentId(1), WalBuffer::zeroed(BLOCK_SIZE_BYTES));
+            let end = WalPosition::new(segment, BLOCK_SIZE_BYTES as u64);
+            writer.chains.push_back(Chain {
+                write: WalWrite { segment, offset_bytes: 0, buffer, end },
+                open: Arc::clone(&open),
+                started: Instant::now(),
+                written: Some(written),
+                synced: Some(-libc::ECANCELED),
+            });
+            writer.on_event();
+            writer.completed(&mut Vec::new()).unwrap();
+            writer.repeated.take().unwrap().recv().unwrap().unwrap();
+            assert_eq!(open.file.metadata().unwrap().len(), BLOCK_SIZE_BYTES as u64);
         }
     }
 
