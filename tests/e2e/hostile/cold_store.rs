@@ -27,9 +27,13 @@ pub fn value(number: usize) -> Vec<u8> {
     format!("cold-value-{number:05}:").bytes().cycle().take(VALUE_BYTES).collect()
 }
 
-/// Starts the member, writes the keys, and waits until the member has nothing left to write.
 pub fn start(member: &mut Member) {
     member.restart();
+    fill(member);
+}
+
+/// Writes the keys, and waits until the member has nothing left to write.
+pub fn fill(member: &Member) {
     block_on(async {
         let (client, mut puts) = (connect(member).await, tokio::task::JoinSet::new());
         for number in 0..KEYS {

@@ -136,7 +136,7 @@ async fn read(client: &Client, number: usize) -> Result<(), Error> {
 }
 
 /// Reads all keys at once, and returns the errors.
-fn read_all(member: &Member) -> Vec<Error> {
+pub fn read_all(member: &Member) -> Vec<Error> {
     block_on(async {
         let (client, mut reads) = (connect(member).await, tokio::task::JoinSet::new());
         for number in 0..KEYS {

@@ -1,5 +1,5 @@
 //! Tests that a member falls back to the portable I/O driver, with a warning, when a seccomp filter
-//! or a locked-memory limit denies it io_uring.
+//! or a locked-memory limit denies it io_uring, and that it runs unpinned if it is denied its pins.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -13,7 +13,7 @@ use crate::witness::Witness;
 #[test]
 fn a_seccomp_filter_without_io_uring_is_lived_with() {
     let mut member = Member::unstarted(&Program::Corestone(IoDriver::Auto), &[]);
-    member.set_command_hook(refuse_io_uring);
+    member.set_command_hook(|command| refuse(command, libc::SYS_io_uring_setup));
     member.restart();
     assert!(member.log().contains(WARNING), "{}", member.log().tail(10));
     assert!(member.log().contains("seccomp"), "the line names the remedy");
@@ -59,15 +59,25 @@ fn cores_that_are_refused_io_uring_use_the_portable_driver() {
     witness.check(&mut member);
 }
 
-/// Makes `io_uring_setup` fail with EPERM, as the default profile of container runtimes does.
-fn refuse_io_uring(command: &mut Command) {
-    // SAFETY: between fork and exec only async-signal-safe calls are made: prctl(2), twice.
-    unsafe { command.pre_exec(install_filter) };
+pub fn refused_pin(program: &Program) {
+    let mut member = Member::unstarted(program, &["--cores=1", "--pin"]);
+    member.set_command_hook(|command| refuse(command, libc::SYS_sched_setaffinity));
+    member.restart();
+    Witness::start(&member).check(&mut member);
+    let needs_pin = 1 < rustix::thread::sched_getaffinity(None).unwrap().count();
+    assert_eq!(member.log().contains("cannot pin a core"), needs_pin, "{}", member.log().tail(10));
+    assert!(!member.log().contains("memlock"), "{}", member.log().tail(10));
 }
 
-fn install_filter() -> io::Result<()> {
+/// Makes a system call fail with EPERM, as the default profile of container runtimes does.
+fn refuse(command: &mut Command, call: libc::c_long) {
+    // SAFETY: between fork and exec only async-signal-safe calls are made: prctl(2), twice.
+    unsafe { command.pre_exec(move || install_filter(call)) };
+}
+
+fn install_filter(call: libc::c_long) -> io::Result<()> {
     let refusal = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
-    let number = u32::try_from(libc::SYS_io_uring_setup).expect("numbers of calls are small");
+    let number = u32::try_from(call).expect("numbers of calls are small");
     let statement = |code: u32, k: u32, jt: u8, jf: u8| libc::sock_filter {
         code: u16::try_from(code).expect("codes have 16 bits"),
         jt,

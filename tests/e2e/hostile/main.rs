@@ -72,6 +72,9 @@ tests! {
     fn power_cut_under_overlayfs(program) { power_cut::check(program, power_cut::Layer::Overlay) }
     fn slow_reader_of_a_big_watch(program) { connections::slow_reader(program) }
     fn http_clients_on_the_peer_port(program) { connections::http_clients_on_the_peer_port(program) }
+    fn threads_are_refused(program) { threads::refused_while_serving(program) }
+    fn threads_under_a_task_limit(program) { threads::within_a_limit(program) }
+    fn pin_is_refused(program) { kernel::refused_pin(program) }
     fn wal_flipped_in_its_middle(program) { corrupt_wal::middle(program) }
     fn wal_torn_at_its_end(program) { corrupt_wal::tail(program) }
     fn worker_threads(program) { threads::workers_are_not_pinned(program) }
