@@ -23,7 +23,6 @@ use serde_json::json;
 use watch::WatchedCore;
 pub(super) use watch::expect_kernel_threads;
 
-pub use super::threads::spawn_worker;
 use super::uring::online_cpus;
 use crate::config::Pin;
 use crate::identity::{Identity, StoredOrigin};

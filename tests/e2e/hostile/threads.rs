@@ -67,7 +67,8 @@ pub fn workers_are_not_pinned(program: &Program) {
     }
     // io_uring's workers belong to the kernel.
     let own = || threads.iter().filter(|thread| !thread.name.starts_with("iou-"));
-    assert!(own().all(|thread| thread.nice == nice));
+    // Only password hashing gives way to a core.
+    assert!(own().all(|thread| thread.nice == nice || thread.name == "passwords"));
     let pinned: Vec<_> = own().filter(|thread| thread.mask != mask).map(|it| &it.name).collect();
     assert_eq!(pinned, if mask.count() == 1 { &[][..] } else { &["core-0"] });
 }

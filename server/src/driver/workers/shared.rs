@@ -17,7 +17,8 @@ use crate::error::Fault;
 /// A value with the hosted group that it belongs to, or `None` for the core's own keyspace.
 type OfGroup<T> = (Option<HostedId>, T);
 
-/// The core's handle to the thread, which the first job starts. The replicas bound their jobs.
+/// The core's handle to the thread, which the first job takes from the reserve. The replicas bound
+/// their jobs.
 pub struct SharedWorker<W: Worker> {
     unstarted: Option<W>,
     thread: Option<WorkerThread<InTurn<W>>>,

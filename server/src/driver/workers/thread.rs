@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, TryRecvError, TrySendError, bounded};
 
-use crate::driver::affinity::spawn_worker;
+use crate::driver::threads::spawn_worker;
 use crate::driver::waker::Waker;
 use crate::error::Fault;
 

@@ -17,10 +17,10 @@ use engine::wal::record::Install;
 use shard::turns::{KeyspaceId, Turns};
 
 use super::files::{Directory, open_failed};
-use crate::driver::affinity::spawn_worker;
 use crate::driver::pages::mapped_file::SharedFile;
 use crate::driver::pages::page_file::PageFileMap;
 use crate::driver::pages::page_worker::{PageJob, PageReport, PageWorker, trim_heap};
+use crate::driver::threads::spawn_worker;
 use crate::driver::waker::Waker;
 use crate::driver::workers::thread::Worker;
 use crate::error::{Fault, is_disk_full};
