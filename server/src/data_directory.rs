@@ -29,6 +29,7 @@ use hosted::HostedFiles;
 use rustix::fs::{FlockOperation, flock};
 pub use shard::keyspace::DEFAULT_NAME as DEFAULT_KEYSPACE;
 
+use crate::driver::net::slots::with_descriptor;
 use crate::error::DirectoryError;
 use crate::identity::Identity;
 use crate::wal_base;
@@ -277,7 +278,7 @@ pub(crate) fn make_directory(path: &Path) -> Result<(), DirectoryError> {
 
 /// Makes the names in a directory durable.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    with_descriptor(|| File::open(path))?.sync_all()
 }
 
 /// Locks a directory for this process. `what` names the directory in the error if it is already

@@ -6,6 +6,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use shard::shared_budget::plan::Shortage;
 use thiserror::Error;
 
 use crate::config::ConfigError;
@@ -30,6 +31,9 @@ pub enum StartError {
     /// `--io-driver=uring` is set, but io_uring is unavailable.
     #[error("the io_uring driver cannot run: {0}; use --io-driver=auto or --io-driver=portable")]
     Driver(String),
+    /// The machine lacks something that the member needs.
+    #[error("this member {0}")]
+    Resources(Shortage),
     /// A system call failed.
     #[error("cannot {what}: {error}")]
     System {

@@ -24,6 +24,9 @@ use crate::driver::workers::thread::Worker;
 use crate::error::{Fault, StartError, system};
 use crate::log::Logger;
 
+/// The most threads that read WALs. The allocator keeps a few MiB for each, even after it has ended.
+const READERS_MAX: usize = 8;
+
 /// What a host starts from.
 #[derive(Debug)]
 pub struct HostWal {
@@ -104,18 +107,20 @@ impl HostWalReader<'_> {
     /// Reads WALs in parallel. A host that has no directory needs no thread.
     fn read_all(&self, hosts: BTreeSet<u16>) -> Result<Vec<ReadWal>, StartError> {
         let is_parallel = |host: &u16| 0 < *host && self.files.wal_directory(*host).exists();
-        let (parallel, here): (Vec<u16>, Vec<u16>) = hosts.into_iter().partition(is_parallel);
+        let (parallel, mut here): (Vec<u16>, Vec<u16>) = hosts.into_iter().partition(is_parallel);
+        let read = |hosts: &[u16]| hosts.iter().map(|host| self.read(*host)).collect::<Vec<_>>();
         std::thread::scope(|scope| {
-            let start = |host| {
-                let thread = std::thread::Builder::new().name(format!("read-wal-{host}"));
-                thread.spawn_scoped(scope, move || self.read(host)).map_err(|_| host)
-            };
-            let threads: Vec<_> = parallel.into_iter().map(start).collect();
-            let joined = threads.into_iter().map(|thread| match thread {
-                Ok(thread) => thread.join().expect("a panic ends the process"),
-                Err(refused) => self.read(refused),
-            });
-            here.into_iter().map(|host| self.read(host)).chain(joined).collect()
+            let mut threads = Vec::new();
+            for hosts in parallel.chunks(parallel.len().div_ceil(READERS_MAX).max(1)) {
+                let thread = std::thread::Builder::new().name("read-wals".to_owned());
+                match thread.spawn_scoped(scope, move || read(hosts)) {
+                    Ok(thread) => threads.push(thread),
+                    Err(_) => here.extend(hosts),
+                }
+            }
+            let joined =
+                threads.into_iter().flat_map(|it| it.join().expect("a panic ends the process"));
+            read(&here).into_iter().chain(joined).collect()
         })
     }
 

@@ -5,6 +5,7 @@
 //! - `config` parses the flags, and `member` runs one member from startup to exit.
 //! - `bootstrap` and `identity` determine and record the member and cluster IDs. `data_directory`
 //!   and `wal_base` open and lock the member's directories.
+//! - `resources` checks that the machine has what the member needs.
 //! - `cores` starts the event-loop threads, each with one instance of the `shard` crate's state
 //!   machine, and `host_wals` reads their WALs. `driver` is the event loop, which performs the state
 //!   machine's I/O.
@@ -31,7 +32,7 @@ pub mod error;
 mod etcd_import;
 pub mod generate;
 pub mod grpc_client;
-mod heap;
+
 mod host_wals;
 pub mod identity;
 pub mod inspect;
@@ -42,6 +43,7 @@ pub mod log_file;
 pub mod machine;
 pub mod member;
 pub mod rendezvous;
+mod resources;
 mod safe_text;
 mod segment_files;
 mod shard_config;

@@ -3,8 +3,8 @@
 //!
 //! Invariants:
 //! - Until the startup checks have passed, the member changes nothing on disk, except to create and
-//!   lock a new data directory, or to import etcd's data. Only a new member listens meanwhile, on
-//!   its client ports.
+//!   lock a new data directory, to import etcd's data, or to free unused WAL space on a full disk. Only a
+//!   new member listens meanwhile, on its client ports.
 //! - A new member writes its identity file (the member and cluster IDs) only after all ports are
 //!   bound.
 //! - An existing identity file is changed only after the member has opened the files of all its
@@ -37,6 +37,7 @@ use crate::driver::affinity::{Choice, CpuPlacement};
 use crate::driver::clock::Clock;
 use crate::driver::mesh::Mesh;
 use crate::driver::net::listener::ListenSocket;
+use crate::driver::net::slots::ClientSlots;
 use crate::driver::pages::space_reserve::SpaceReserve;
 use crate::driver::waker::Waker;
 use crate::driver::workers::token::TokenKeys;
@@ -51,7 +52,7 @@ use crate::machine::{self, Cpus};
 use crate::rendezvous::Rendezvous;
 use crate::shard_config::shard_config;
 use crate::tls::TlsFiles;
-use crate::{bootstrap, etcd_import, keyspace_flags, standby};
+use crate::{bootstrap, etcd_import, keyspace_flags, resources, standby};
 
 /// The etcd version whose API is served.
 pub const ETCD_VERSION: &str = "3.7.1";
@@ -129,6 +130,7 @@ impl Member {
         let mut early = EarlyPorts::default();
         let mut directory = open_directory(settings, initial_cores, &mut early, logger)?;
         let cores = cores_for(directory.identity.keyspaces.len());
+        let resources = resources::plan_start(settings, &directory, (&cpus, cores), logger)?;
         for files in [&settings.tls, &settings.peer_tls].into_iter().flatten() {
             files.generate_if_missing()?;
         }
@@ -147,7 +149,8 @@ impl Member {
         // Open the reserve before writing anything else, because the disk may be full.
         let space_reserve = open_reserve(settings, &directory, logger)?;
         let wal_path = &keyspaces[0].wal_path;
-        let io_driver = choose_driver(settings.io_driver, wal_path, &space_reserve, logger)?;
+        let requested = if resources.has_rings { settings.io_driver } else { IoDriver::Portable };
+        let io_driver = choose_driver(requested, wal_path, &space_reserve, logger)?;
         let uses = threads::Uses::of(settings, directory.identity.keyspaces.len(), io_driver);
         threads::limit_optional(
             &threads::needs(cores, uses).within(threads::task_limit(None).as_ref()),
@@ -167,7 +170,7 @@ impl Member {
         );
         let wakers: io::Result<Vec<_>> = (0..cores).map(|_| Waker::new()).collect();
         let wakers = wakers.map_err(system("create an eventfd"))?;
-        let mesh = Mesh::new(wakers);
+        let mesh = Mesh::with_client_slots(wakers, ClientSlots::new(resources.slots()));
         let (event_sender, events) = channel();
         watch_signals(event_sender.clone(), Arc::clone(&mesh), logger.clone())?;
         is_starting.store(false, Ordering::SeqCst);
@@ -180,7 +183,7 @@ impl Member {
         };
         let plan = Arc::new(Plan {
             config: shard_config(settings, &directory, origin, cores)?,
-            budget: SharedBudget::new(keyspaces.len()),
+            budget: SharedBudget::of(resources),
             keyspaces,
             hosted_files: directory.hosted_files(),
             hosted_urls: hosted_urls(settings, &directory.identity),
@@ -198,7 +201,7 @@ impl Member {
             logger: logger.clone(),
             audit: audit.clone(),
         });
-        crate::heap::monitor(plan.budget.clone(), settings.memory.budget_bytes(), &plan.logger);
+        resources::monitor::start(&plan, settings.memory.budget_bytes());
         if let Some(source) = source {
             standby::start(source, &mesh, directory.path().to_owned(), logger.clone())
                 .map_err(system("start a thread"))?;

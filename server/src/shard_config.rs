@@ -70,7 +70,7 @@ pub(crate) fn shard_config(
             watch_progress_interval_us: settings.watch_progress_interval_us,
             auth_token_ttl_us: u64::from(settings.auth_token_ttl_s) * 1_000_000,
             has_signed_tokens: settings.token_files.is_some(),
-            response_memory_bytes: response_memory_bytes / usize::from(cores),
+            response_memory_bytes: response_memory_bytes.div_ceil(cores.into()),
         },
         storage: StorageOptions {
             memory_budget_bytes,

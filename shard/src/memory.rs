@@ -103,6 +103,11 @@ impl Pool {
         // The largest request as JSON, in a buffer that has just doubled.
         let largest = 3 * (request + MIB / 2);
         let limit_bytes = match self {
+            // A fixed keyspace has one core, and its part must not shrink when the others get more.
+            Pool::Responses if config.follows_default() => {
+                config.clients.response_memory_bytes.saturating_mul(config.cores.into())
+                    / config.keyspaces.len()
+            }
             Pool::Responses => config.clients.response_memory_bytes.saturating_mul(cores),
             Pool::Connections => (share / 6).max(32 * MIB),
             Pool::Input => (share / 8).min(cores * INPUT_BYTES_PER_CORE_MAX).max(3 * largest),

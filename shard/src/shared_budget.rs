@@ -4,15 +4,20 @@
 //!
 //! The hosted groups, which own no core, divide the default keyspace's share with it (`pool.rs`).
 //!
+//! The budget also carries the member's resource plan (`plan.rs`) and the server's measurements to the
+//! cores.
+//!
 //! Invariant: a keyspace gets at least its own share, as soon as it asks. A borrower gives the
 //! memory back when it next asks.
 
+pub mod plan;
 mod pool;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use plan::{IDLE_CORE_BYTES, ResourcePlan};
 use pool::Pool;
 pub(crate) use pool::{Load, Tenant};
 
@@ -20,10 +25,16 @@ use crate::input::CoreId;
 
 /// The shares of a member's budget, indexed by the core of their keyspace. Clones share the values.
 #[derive(Clone, Debug)]
-pub struct SharedBudget {
-    shares: Arc<[Share]>,
-    /// The measured growth of the heap since the start, or `u64::MAX` if it is unknown.
-    heap_bytes: Arc<AtomicU64>,
+pub struct SharedBudget(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    shares: Box<[Share]>,
+    plan: ResourcePlan,
+    wals: AtomicU64,
+    free_bytes: AtomicU64,
+    /// The measured heap beyond the base, or `u64::MAX` if it is unknown.
+    heap_bytes: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -34,39 +45,70 @@ struct Share {
 }
 
 impl SharedBudget {
-    /// Creates the budget of `keyspaces` keyspaces. None lends anything before it has asked once.
+    /// Creates the budget of `keyspaces` keyspaces, on a machine without limits.
     pub fn new(keyspaces: usize) -> SharedBudget {
-        let share = |_| Share { wanted_bytes: AtomicU64::new(u64::MAX), pool: Pool::default() };
-        SharedBudget {
-            shares: (0..keyspaces).map(share).collect(),
-            heap_bytes: Arc::new(AtomicU64::new(u64::MAX)),
-        }
+        let cores = keyspaces as u64;
+        SharedBudget::of(ResourcePlan { fixed: cores - 1, ..ResourcePlan::of_cores(cores) })
     }
 
-    /// Records how much the process's heap has grown since the start.
+    /// Creates the budget of a member. No keyspace lends anything before it has asked once.
+    pub fn of(plan: ResourcePlan) -> SharedBudget {
+        let share = |_| Share { wanted_bytes: AtomicU64::new(u64::MAX), pool: Pool::default() };
+        SharedBudget(Arc::new(Shared {
+            shares: (0..=plan.fixed).map(share).collect(),
+            plan,
+            wals: AtomicU64::new(0),
+            free_bytes: AtomicU64::new(plan.free_bytes),
+            heap_bytes: AtomicU64::new(u64::MAX),
+        }))
+    }
+
+    /// Records the free space on the volume of the WALs.
+    pub fn set_free_bytes(&self, bytes: u64) {
+        self.0.free_bytes.store(bytes, Relaxed);
+    }
+
+    /// Records how much the process's heap has grown since before the cores started. Their own part of
+    /// that is counted already.
     pub fn set_heap_bytes(&self, bytes: u64) {
-        self.heap_bytes.store(bytes, Relaxed);
+        self.0.heap_bytes.store(bytes.saturating_sub(self.0.plan.cores * IDLE_CORE_BYTES), Relaxed);
     }
 
     /// The part of that growth that no use accounts for, if it is measured.
     pub fn uncounted_bytes(&self) -> Option<u64> {
-        let measured_bytes = self.heap_bytes.load(Relaxed);
-        let counted_bytes = || self.shares.iter().map(|share| share.pool.heap_bytes()).sum();
+        let measured_bytes = self.0.heap_bytes.load(Relaxed);
+        let counted_bytes = || self.0.shares.iter().map(|share| share.pool.heap_bytes()).sum();
         (measured_bytes != u64::MAX).then(|| measured_bytes.saturating_sub(counted_bytes()))
     }
 
+    /// The plan of the start, with the present free space.
+    pub(crate) fn plan(&self) -> ResourcePlan {
+        ResourcePlan { free_bytes: self.0.free_bytes.load(Relaxed), ..self.0.plan }
+    }
+
+    /// The number of WALs in use.
+    #[inline]
+    pub(crate) fn wals(&self) -> u64 {
+        self.0.wals.load(Relaxed)
+    }
+
+    /// Counts one more WAL as being in use, and returns their number.
+    pub(crate) fn add_wal(&self) -> u64 {
+        self.0.wals.fetch_add(1, Relaxed) + 1
+    }
+
     fn pool(&self, core: CoreId) -> &Pool {
-        &self.shares[usize::from(core.0)].pool
+        &self.0.shares[usize::from(core.0)].pool
     }
 
     /// Records that the keyspace of `core` could use `wanted_bytes`, and returns its budget.
     fn claim(&self, core: CoreId, share_bytes: u64, wanted_bytes: u64) -> u64 {
-        self.shares[usize::from(core.0)].wanted_bytes.store(wanted_bytes, Relaxed);
+        self.0.shares[usize::from(core.0)].wanted_bytes.store(wanted_bytes, Relaxed);
         if wanted_bytes <= share_bytes {
             return share_bytes;
         }
         let (mut unused_bytes, mut borrowers) = (0, 0);
-        for wanted_bytes in self.shares.iter().map(|share| share.wanted_bytes.load(Relaxed)) {
+        for wanted_bytes in self.0.shares.iter().map(|share| share.wanted_bytes.load(Relaxed)) {
             unused_bytes += share_bytes.saturating_sub(wanted_bytes);
             borrowers += u64::from(share_bytes < wanted_bytes);
         }

@@ -24,6 +24,8 @@ use shard::input::{
 use shard::io_policy::IoHint;
 use shard::keyspace::Keyspace;
 use shard::metrics::Scalar;
+use shard::shared_budget::SharedBudget;
+use shard::shared_budget::plan::ResourcePlan;
 use shard::{DEFAULT_GROUP, Shard, StartError};
 
 use super::page_reads::{IssuedFetch, IssuedRead, PageReads};
@@ -456,6 +458,14 @@ impl SimMember {
     /// Requests a clean stop.
     pub fn shut_down(&mut self) {
         self.inputs.push(Input::ShutdownRequested);
+    }
+
+    /// Sets the size of the volume, from which the WAL's budget follows, until the next start.
+    pub fn set_volume_bytes(&mut self, volume_bytes: u64) {
+        self.shard.share_budget(SharedBudget::of(ResourcePlan {
+            volume_bytes,
+            ..ResourcePlan::of_cores(1)
+        }));
     }
 
     /// Notifies the member that its disk is full except for the reserve, or no longer is.

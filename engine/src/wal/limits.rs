@@ -6,7 +6,7 @@
 pub const BLOCK_SIZE_BYTES: usize = 4096;
 
 /// The size of the first segment after a start. It is small so that preallocating it does not delay
-/// the start. Later segments have this size too while disk space is short.
+/// the start. Later segments have this size too if they must save disk space.
 pub const SEGMENT_FIRST_SIZE_BYTES: u64 = 4 << 20;
 
 /// Size of every other segment.

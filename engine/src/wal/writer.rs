@@ -71,7 +71,7 @@ pub struct Start {
 /// Sizes of segments. The default is what a server uses; entries must be smaller than a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentSizes {
-    /// The size of a run's first segment, and of later ones while disk space is short.
+    /// The size of a run's first segment, and of later ones that must save disk space.
     pub first_bytes: u64,
     /// The size of every other segment.
     pub other_bytes: u64,
@@ -108,6 +108,8 @@ struct Current {
     file: SegmentFile,
     offset_bytes: u64,
     head_end: WalPosition,
+    /// It takes no further frame.
+    is_ended: bool,
 }
 
 /// The segment to be filled after it.
@@ -148,6 +150,9 @@ pub struct Writer {
     frames_finished: u64,
     lines: Vec<GroupDirectory>,
     spare: Vec<WalBuffer>,
+    spare_bytes_max: usize,
+    appended_bytes: u64,
+    rewritten_bytes: u64,
 }
 
 impl Writer {
@@ -186,6 +191,9 @@ impl Writer {
             frames_finished: 0,
             lines: Vec::new(),
             spare: Vec::new(),
+            spare_bytes_max: usize::MAX,
+            appended_bytes: 0,
+            rewritten_bytes: 0,
         };
         for (group, entry) in &start.rewritten {
             let RecoveredEntry { index, term, kind, data } = entry;
@@ -233,6 +241,7 @@ impl Writer {
     pub fn rewrite_entry(&mut self, entry: EntryRecord<'_>) {
         let tail = self.tail_mut(entry.group);
         assert!(entry.index <= tail.index);
+        self.rewritten_bytes += entry.size_bytes() as u64;
         self.push(&Record::Rewrite(entry));
     }
 
@@ -310,7 +319,32 @@ impl Writer {
 
     /// The memory of the pending records and the spare buffers.
     pub fn memory_bytes(&self) -> usize {
-        self.pending_bytes() + self.spare.iter().map(WalBuffer::capacity_bytes).sum::<usize>()
+        self.pending_bytes() + self.spare_bytes()
+    }
+
+    fn spare_bytes(&self) -> usize {
+        self.spare.iter().map(WalBuffer::capacity_bytes).sum()
+    }
+
+    /// Keeps at most this much memory in spare buffers from now on.
+    pub fn limit_spare_buffers(&mut self, bytes_max: usize) {
+        self.spare_bytes_max = bytes_max;
+    }
+
+    /// Frees the spare buffers.
+    pub fn free_spare_buffers(&mut self) {
+        self.spare.clear();
+    }
+
+    /// The size of this run's finished frames that append entries.
+    #[inline]
+    pub fn appended_bytes(&self) -> u64 {
+        self.appended_bytes
+    }
+
+    /// The size of the entries that this run has written again.
+    pub fn rewritten_bytes(&self) -> u64 {
+        self.rewritten_bytes
     }
 
     /// The number of the frame that holds the last record: records before it may be durable earlier.
@@ -324,10 +358,12 @@ impl Writer {
         self.frames_finished
     }
 
-    /// Whether `finish_frame` has nothing to write: no record is pending, and the run has begun its
-    /// first segment.
+    /// Whether `finish_frame` has nothing to write: no record is pending, and no segment is waiting to
+    /// be begun.
     pub fn is_empty(&self) -> bool {
-        self.current.is_some() && self.queue.is_empty() && self.filling.is_empty()
+        self.current.is_some_and(|it| !it.is_ended)
+            && self.queue.is_empty()
+            && self.filling.is_empty()
     }
 
     /// Whether proposals should stop until data is written or a segment is released.
@@ -371,6 +407,23 @@ impl Writer {
     pub fn resize_next(&mut self, size_bytes: u64) {
         assert!([self.sizes.first_bytes, self.sizes.other_bytes].contains(&size_bytes));
         self.next = Next { file: SegmentFile { size_bytes, ..self.next.file }, is_ready: false };
+        if let Some(current) = &mut self.current {
+            current.is_ended = false;
+        }
+    }
+
+    /// The size of the current segment, and how much of it is used.
+    #[inline]
+    pub fn current_bytes(&self) -> Option<(u64, u64)> {
+        self.current.map(|it| (it.file.size_bytes, it.offset_bytes))
+    }
+
+    /// Continues in the next segment, which must be ready, unless the current one holds only its head.
+    pub fn end_segment(&mut self) {
+        assert!(self.next.is_ready);
+        if let Some(current) = &mut self.current {
+            current.is_ended = current.head_end.offset_bytes() < current.offset_bytes;
+        }
     }
 
     /// Whether nothing more can be written without the next segment.
@@ -410,6 +463,9 @@ impl Writer {
         self.lines.extend(frame.groups.iter().map(|pending| pending.line));
         let write = self.encode_frame(&mut frame, 0);
         self.frames_finished += 1;
+        if self.lines.iter().any(|line| line.entries.is_some()) {
+            self.appended_bytes += write.buffer.size_bytes() as u64;
+        }
         self.absorb(&mut frame, write.segment);
         if self.filling.groups.capacity() == 0 {
             self.filling.groups = frame.groups;
@@ -459,7 +515,9 @@ impl Writer {
     /// Takes a written buffer back.
     pub fn recycle(&mut self, mut buffer: WalBuffer) {
         buffer.clear();
-        if self.spare.len() < SPARE_BUFFERS_MAX && buffer.capacity_bytes() <= SPARE_BUFFER_BYTES_MAX
+        if self.spare.len() < SPARE_BUFFERS_MAX
+            && buffer.capacity_bytes() <= SPARE_BUFFER_BYTES_MAX
+            && self.spare_bytes() + buffer.capacity_bytes() <= self.spare_bytes_max
         {
             self.spare.push(buffer);
         }
@@ -564,7 +622,9 @@ impl Writer {
 
     fn has_space(&self, size: usize) -> bool {
         match self.current {
-            Some(current) => current.offset_bytes + size as u64 <= current.file.size_bytes,
+            Some(current) => {
+                !current.is_ended && current.offset_bytes + size as u64 <= current.file.size_bytes
+            }
             None => false,
         }
     }
@@ -577,7 +637,7 @@ impl Writer {
         assert!(self.next.is_ready);
         let file = self.next.file;
         let head_end = WalPosition::new(file.id, 0);
-        self.current = Some(Current { file, offset_bytes: 0, head_end });
+        self.current = Some(Current { file, offset_bytes: 0, head_end, is_ended: false });
         self.segments.push_back(file);
         let after = SegmentFile { id: file.id.next(), size_bytes: self.sizes.other_bytes };
         self.next = Next { file: after, is_ready: false };

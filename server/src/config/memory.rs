@@ -5,13 +5,12 @@
 //!
 //! Source: docs/memory.md.
 
-use super::ConfigError;
+use shard::shared_budget::plan::ResourcePlan;
+
 use super::checks::number;
 use super::values::Values;
+use super::{CORES_MAX, ConfigError};
 
-/// The budget that one keyspace needs under sustained writes: two checkpoint intervals of dirty
-/// pages and of log entries, and memory for the process and some resident pages.
-pub const KEYSPACE_BUDGET_BYTES_MIN: u64 = 384 << 20;
 /// A smaller budget would not hold an idle member. It is most likely meant in another unit.
 const BUDGET_BYTES_MIN: u64 = 32 << 20;
 /// Resident pages get this much even when the other uses take the whole budget.
@@ -57,7 +56,10 @@ impl MemorySettings {
                  {BUDGET_BYTES_MIN}, in bytes, or leave the flag out"
             )));
         }
-        warnings.extend(settings.problem(keyspaces).map(|problem| problem.to_string()));
+        // The default number of cores needs no more memory than one.
+        let cores = number(values, "cores", 0, CORES_MAX)? as u64;
+        let plan = ResourcePlan { fixed: keyspaces as u64 - 1, ..ResourcePlan::of_cores(cores) };
+        warnings.extend(settings.problem(&plan).map(|problem| problem.to_string()));
         if settings.test_resident_bytes.is_some() {
             let warning = "a test flag limits the resident pages; do not use it in production";
             warnings.push(warning.to_owned());
@@ -90,11 +92,10 @@ impl MemorySettings {
         }
     }
 
-    /// What is wrong with the budget of a member that has `keyspaces` keyspaces, if anything.
-    pub fn problem(&self, keyspaces: usize) -> Option<BudgetProblem> {
+    /// What is wrong with the budget of a member with this plan, if anything.
+    pub fn problem(&self, plan: &ResourcePlan) -> Option<BudgetProblem> {
         let (budget, limit) = (self.budget_bytes(), self.limit_bytes);
-        let needed = KEYSPACE_BUDGET_BYTES_MIN * keyspaces as u64
-            + self.explicit_response_bytes.unwrap_or(0);
+        let needed = plan.memory_bytes_busy() + self.explicit_response_bytes.unwrap_or(0);
         let mib = |bytes: u64| bytes.div_ceil(1 << 20);
         let raise_limit = format!("raise the memory limit to {} MiB", mib(needed.div_ceil(3) * 4));
         if limit - limit / 10 < budget {
@@ -113,6 +114,8 @@ impl MemorySettings {
                 ),
             });
         }
+        let is_for_cores =
+            ResourcePlan { cores: 1, ..*plan }.memory_bytes_busy() < plan.memory_bytes_busy();
         (budget < needed).then(|| BudgetProblem {
             found: format!(
                 "the memory budget of {} MiB is below the {} MiB that this member may need",
@@ -125,7 +128,7 @@ impl MemorySettings {
                 (None, _) => raise_limit,
                 (Some(_), true) => format!("raise --memory-budget-bytes to {needed}"),
                 (Some(_), false) => format!("{raise_limit} and --memory-budget-bytes to {needed}"),
-            },
+            } + if is_for_cores { ", or lower --cores" } else { "" },
         })
     }
 }
@@ -188,6 +191,7 @@ mod tests {
         for (flags, limit_mib, keyspaces, remedy) in [
             (&[][..], 16, 1, "raise the memory limit to 512 MiB"),
             (&[], 512, 2, "raise the memory limit to 1024 MiB"),
+            (&["--cores=64"], 512, 1, "raise the memory limit to 992 MiB, or lower --cores"),
             (&["--memory-budget-bytes=67108864"], 1024, 1, "raise --memory-budget-bytes to 4026"),
             (&["--memory-budget-bytes=67108864"], 128, 1, "512 MiB and --memory-budget-bytes"),
             (&["--memory-budget-bytes=1073741824"], 1024, 1, "lower --memory-budget-bytes to 8053"),

@@ -3,6 +3,8 @@
 //!
 //! Source: the kernel's documentation of the cpu, memory, io and blkio controllers.
 
+use shard::shared_budget::plan::ResourcePlan;
+
 use super::finding::{Check, Finding};
 use super::host::{Host, text_of};
 use super::units::{count, size};
@@ -77,8 +79,8 @@ impl Cgroups {
         finding.value("quota_cpus", quota.cpus()).value("throttled_percent", self.throttled_percent)
     }
 
-    /// Judges the memory budget of a member with `keyspaces` keyspaces against its limit.
-    pub(super) fn judge_memory(&self, memory: MemorySettings, keyspaces: usize) -> Finding {
+    /// Judges the memory budget of a member against its limit.
+    pub(super) fn judge_memory(&self, memory: MemorySettings, plan: ResourcePlan) -> Finding {
         let check = Check::CgroupMemory;
         let Some(cgroup_bytes) = self.memory_bytes else { return check.unknown(NOT_VISIBLE) };
         // The limit in the settings is this process's, and the member may be in another cgroup.
@@ -86,7 +88,20 @@ impl Cgroups {
         let memory =
             MemorySettings { limit_bytes: limit_bytes.unwrap_or(memory.limit_bytes), ..memory };
         let budget = size(memory.budget_bytes());
-        let finding = match (memory.problem(keyspaces), cgroup_bytes) {
+        let plan = ResourcePlan { memory_limit_bytes: memory.limit_bytes, ..plan };
+        let finding = match (memory.problem(&plan), cgroup_bytes) {
+            _ if plan.memory_shortage().is_some() => check.failure(
+                format!(
+                    "memory is limited to {}, and an idle member needs {}",
+                    size(memory.limit_bytes),
+                    size(plan.memory_bytes_idle())
+                ),
+                "A new member does not start, and the kernel may kill an existing one.",
+                format!(
+                    "Raise the memory limit to {}, or lower --cores.",
+                    size(plan.memory_bytes_busy() / 3 * 4)
+                ),
+            ),
             (Some(problem), _) => {
                 let change = format!(
                     "{} The limit is MemoryMax= and MemoryHigh=, --memory, or a pod's memory limit.",
@@ -98,7 +113,10 @@ impl Cgroups {
             (None, Some(bytes)) => check
                 .pass(format!("memory is limited to {}, with a budget of {budget}", size(bytes))),
         };
-        let finding = finding.value("budget_bytes", memory.budget_bytes());
+        let finding = finding
+            .value("budget_bytes", memory.budget_bytes())
+            .value("idle_bytes", plan.memory_bytes_idle())
+            .value("busy_bytes", plan.memory_bytes_busy());
         match cgroup_bytes {
             Some(bytes) => finding.value("limit_bytes", bytes),
             None => finding,
@@ -187,7 +205,7 @@ mod tests {
         let free = v2(&[("pod/one/cpu.max", "max 100000"), ("pod/one/memory.max", "max")]);
         for (cgroups, status) in [(free, Pass), (read("", "", &[]), Unknown)] {
             cgroups.judge_cpu(4).assert(status, "");
-            cgroups.judge_memory(DEFAULTS, 1).assert(status, "");
+            cgroups.judge_memory(DEFAULTS, ResourcePlan::of_cores(1)).assert(status, "");
             cgroups.judge_io(&[]).assert(status, "");
         }
     }
@@ -201,12 +219,20 @@ mod tests {
         ]);
         cgroups.judge_cpu(1).assert(Pass, "1.50 CPUs for 1 core");
         cgroups.judge_cpu(2).assert(Warning, "raise it to 2 CPUs");
-        cgroups.judge_memory(DEFAULTS, 1).assert(Pass, "1 GiB, with a budget of 768 MiB");
-        cgroups.judge_memory(DEFAULTS, 3).assert(Warning, "Raise the memory limit to 1536 MiB");
+        cgroups
+            .judge_memory(DEFAULTS, ResourcePlan::of_cores(1))
+            .assert(Pass, "1 GiB, with a budget of 768 MiB");
+        cgroups
+            .judge_memory(DEFAULTS, ResourcePlan { fixed: 2, ..ResourcePlan::of_cores(3) })
+            .assert(Warning, "Raise the memory limit to 1536 MiB");
         let responses = MemorySettings { explicit_response_bytes: Some(1 << 30), ..DEFAULTS };
-        cgroups.judge_memory(responses, 1).assert(Warning, "below the 1408 MiB");
+        cgroups
+            .judge_memory(responses, ResourcePlan::of_cores(1))
+            .assert(Warning, "below the 1408 MiB");
         let budget = MemorySettings { explicit_budget_bytes: Some(2 << 30), ..DEFAULTS };
-        cgroups.judge_memory(budget, 1).assert(Warning, "Lower --memory-budget-bytes");
+        cgroups
+            .judge_memory(budget, ResourcePlan::of_cores(1))
+            .assert(Warning, "Lower --memory-budget-bytes");
         cgroups.judge_io(&["8:0".into()]).assert(Warning, "limited to wiops=120 on device 8:0");
         cgroups.judge_io(&["8:16".into()]).assert(Pass, "no I/O limit");
         cgroups.judge_io(&[]).assert(Unknown, "wiops=120");
@@ -227,7 +253,7 @@ mod tests {
         ];
         let cgroups = read(mounts, names, &files);
         cgroups.judge_cpu(2).assert(Warning, "12.5 %");
-        cgroups.judge_memory(DEFAULTS, 1).assert(Pass, "no memory limit");
+        cgroups.judge_memory(DEFAULTS, ResourcePlan::of_cores(1)).assert(Pass, "no memory limit");
         cgroups.judge_io(&["8:0".into()]).assert(Warning, "wbps=1048576");
     }
 }

@@ -6,9 +6,10 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use engine::wal::limits::SEGMENT_SIZE_BYTES;
+use engine::wal::limits::{SEGMENT_FIRST_SIZE_BYTES, SEGMENT_SIZE_BYTES};
 use rustix::fs::{Access, AtFlags, CWD, accessat, major, minor, statvfs};
 use serde::{Deserialize, Serialize};
+use shard::shared_budget::plan::ResourcePlan;
 
 use super::finding::{Check, Finding};
 use super::host::{entries, name_of, text_of};
@@ -118,8 +119,8 @@ struct Space {
 /// What a member keeps in a directory.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Needs {
-    /// The number of WALs.
-    pub wals: u64,
+    /// The member's plan; `None` if the directory holds no WALs.
+    pub plan: Option<ResourcePlan>,
     /// The size to which the stores may grow; `None` if the directory holds only WALs.
     pub quota_bytes: Option<u64>,
     /// The value of `--space-reserve-bytes`.
@@ -200,15 +201,28 @@ impl Directory {
         let Some(space) = self.space else {
             return Check::FreeSpace.unknown("the file system does not report its size");
         };
-        let reserve_bytes = needs.quota_bytes.map_or(0, |_| {
-            let default = space_reserve::default_size_bytes(space.total_bytes);
-            needs.reserve_bytes.unwrap_or(default).saturating_sub(space.reserve_bytes)
+        let default = space_reserve::default_size_bytes(space.total_bytes);
+        let reserve_bytes = needs.quota_bytes.map_or(0, |_| needs.reserve_bytes.unwrap_or(default));
+        let plan = needs.plan.map(|plan| ResourcePlan {
+            volume_bytes: space.total_bytes,
+            reserve_bytes,
+            ..plan
         });
-        let segment_bytes = needs.wals * SEGMENT_SIZE_BYTES;
-        let least_bytes = reserve_bytes + SEGMENTS_MIN * segment_bytes;
+        // What a member has yet to take, if its WALs take `wal_bytes` and need one more segment each.
+        let missing_bytes = |plan: Option<ResourcePlan>, wal_bytes: fn(&ResourcePlan) -> u64| {
+            let of_wals = plan.map_or(0, |plan| {
+                let more_bytes = wal_bytes(&plan).saturating_sub(space.wal_bytes);
+                more_bytes.max(plan.wals() * SEGMENT_FIRST_SIZE_BYTES) + plan.headroom_bytes()
+            });
+            of_wals + reserve_bytes.saturating_sub(space.reserve_bytes)
+        };
+        let least_bytes = missing_bytes(plan, ResourcePlan::wal_bytes_min);
+        let sharded = plan.map(|plan| ResourcePlan { groups: plan.cores, ..plan });
+        let sharded_bytes = missing_bytes(sharded, ResourcePlan::wal_bytes_min);
         let growth_bytes = needs.quota_bytes.unwrap_or(0).saturating_sub(space.store_bytes);
-        let wal_bytes = (SEGMENTS_USUAL * segment_bytes).saturating_sub(space.wal_bytes);
-        let enough_bytes = growth_bytes.saturating_add(least_bytes.max(reserve_bytes + wal_bytes));
+        let enough_bytes = growth_bytes
+            .saturating_add(missing_bytes(plan, ResourcePlan::wal_bytes_usual))
+            .max(sharded_bytes);
         let found = format!("{} free of {}", size(space.free_bytes), size(space.total_bytes));
         let provide =
             format!("Provide {} more", size(enough_bytes.saturating_sub(space.free_bytes)));
@@ -227,6 +241,13 @@ impl Directory {
                 ),
                 format!("{provide}: delete files, or use a larger disk."),
             ),
+            _ if space.free_bytes < sharded_bytes => {
+                let why = format!(
+                    "A keyspace with a shard on each core needs {}, and would be refused.",
+                    size(sharded_bytes)
+                );
+                Check::FreeSpace.warning(found, why, format!("{provide}, or lower --cores."))
+            }
             _ if space.free_bytes < enough_bytes && needs.quota_bytes.is_some() => {
                 let why = "The disk can fill up before the store reaches its quota.";
                 let change = format!("{provide}, or lower --quota-backend-bytes.");
@@ -238,7 +259,10 @@ impl Directory {
             }
             _ => Check::FreeSpace.pass(found),
         };
-        finding.value("free_bytes", space.free_bytes).value("wanted_bytes", enough_bytes)
+        finding
+            .value("free_bytes", space.free_bytes)
+            .value("wanted_bytes", enough_bytes)
+            .value("wal_budget_bytes", plan.map(|plan| plan.wal_budget_bytes()))
     }
 }
 
@@ -265,10 +289,6 @@ impl Space {
     }
 }
 
-/// A WAL needs the segment that it writes and the next one.
-const SEGMENTS_MIN: u64 = 2;
-/// It also keeps the log of two checkpoint intervals, and some for followers that lag.
-const SEGMENTS_USUAL: u64 = 8;
 const INODES_MIN: u64 = 64;
 
 #[cfg(test)]
@@ -313,7 +333,8 @@ mod tests {
 
     #[test]
     fn free_space_must_cover_the_wal_the_reserve_and_the_quota() {
-        let data = Needs { wals: 1, quota_bytes: Some(2 << 30), reserve_bytes: None };
+        let plan = Some(ResourcePlan::of_cores(1));
+        let data = Needs { plan, quota_bytes: Some(2 << 30), reserve_bytes: None };
         let wal = Needs { quota_bytes: None, ..data };
         let free =
             |mib: u64| Space { total_bytes: 1 << 40, free_bytes: mib << 20, ..Space::default() };
@@ -322,7 +343,9 @@ mod tests {
         };
         judge(free(4096), data).assert(Pass, "4 GiB free of 1 TiB");
         judge(free(1024), data).assert(Warning, "--quota-backend-bytes");
-        judge(free(400), data).assert(Failure, "448 MiB");
+        judge(free(330), data).assert(Failure, "336 MiB");
+        let wide = Needs { plan: Some(ResourcePlan::of_cores(64)), ..data };
+        judge(free(1024), wide).assert(Warning, "lower --cores");
         judge(free(400), Needs { reserve_bytes: Some(0), ..data }).assert(Warning, "quota");
         let grown = Space { reserve_bytes: 320 << 20, store_bytes: 2 << 30, ..free(600) };
         judge(grown, data).assert(Pass, "600 MiB");

@@ -39,6 +39,11 @@ impl Keyspaces {
         Keyspaces { error: Some(error.to_string()), ..Keyspaces::default() }
     }
 
+    /// The shards of the created keyspaces.
+    pub(super) fn groups(&self) -> u64 {
+        self.quotas.len() as u64
+    }
+
     /// The sum of the created keyspaces' quotas, if the member's own is `inherited_bytes`.
     pub(super) fn quota_bytes(&self, inherited_bytes: u64) -> u64 {
         let bytes = |quota: &i64| match *quota {

@@ -1,14 +1,16 @@
-//! Checks a process's limits on locked memory, which io_uring needs, and on open files, which bound
-//! the number of clients.
+//! Checks a process's limits on locked memory, which io_uring needs, on open files, which bound
+//! the number of clients, and on threads.
 //!
 //! Source: proc_pid_limits(5).
+
+use shard::shared_budget::plan::ResourcePlan;
 
 use super::finding::{Check, Finding};
 use super::host::{Host, text_of};
 use super::units::{count, size};
 use super::uring::Rings;
 use crate::config::IoDriver;
-use crate::driver::net::slots::slots_within;
+use crate::driver::threads::TaskLimit;
 use crate::driver::uring::probe::MEMLOCK_BYTES_MIN;
 
 /// The limits that a member has or would have. `u64::MAX` means none.
@@ -75,17 +77,16 @@ impl Limits {
         finding.value("limit_bytes", Some(bytes).filter(|bytes| *bytes != u64::MAX))
     }
 
-    pub(super) fn judge_open_files(&self, cores: u16) -> Finding {
+    pub(super) fn judge_open_files(&self, plan: ResourcePlan) -> Finding {
         let Some(files) = self.open_files else { return Check::OpenFiles.unknown(NOT_SHOWN) };
-        let clients = slots_within(files, cores.into());
+        let clients = ResourcePlan { files_limit: files, ..plan }.clients_max();
         let found = format!("the limit of {files} allows {clients} client connections");
         let change = change("LimitNOFILE=65536", "nofile=65536");
-        // What a member keeps for itself when the limit is no obstacle.
-        let reserved = u64::MAX - slots_within(u64::MAX, cores.into());
-        let finding = if files - clients < reserved {
+        let needed = plan.files_limit_min();
+        let finding = if files < needed {
             let why = format!(
-                "The member cannot keep {reserved} descriptors for its files and peers, and it exits \
-                 if it cannot open a WAL segment."
+                "The member needs {needed} descriptors for its files, its peers and a few clients. A \
+                 lower --cores needs fewer."
             );
             Check::OpenFiles.failure(found, why, change)
         } else if files < OPEN_FILES_MIN {
@@ -96,8 +97,33 @@ impl Limits {
         } else {
             Check::OpenFiles.pass(found)
         };
-        finding.value("limit", files).value("clients_max", clients)
+        finding.value("limit", files).value("clients_max", clients).value("own_files", plan.files())
     }
+}
+
+pub(super) fn judge_tasks(plan: ResourcePlan, limit: Option<TaskLimit>) -> Finding {
+    let ResourcePlan { threads_min, threads_max, .. } = plan;
+    let needs = format!("a member needs {threads_min} threads, and can use {threads_max}");
+    let finding = match limit {
+        None => Check::Tasks.pass(format!("no limit; {needs}")),
+        Some(limit) => {
+            let found = format!("the limit leaves {} tasks; {needs}", limit.available());
+            match (ResourcePlan { tasks_limit: limit.available() as u64, ..plan }).tasks_shortage()
+            {
+                None => Check::Tasks.pass(found),
+                Some(_) => Check::Tasks.failure(
+                    found,
+                    "A member does not start, or only without io_uring.",
+                    format!(
+                        "Raise {} to {} or more, or lower --cores.",
+                        limit.setting,
+                        threads_min + limit.used_by_others as u64
+                    ),
+                ),
+            }
+        }
+    };
+    finding.value("threads_min", threads_min).value("threads_max", threads_max)
 }
 
 fn change(in_unit: &str, in_container: &str) -> String {
@@ -144,11 +170,27 @@ mod tests {
 
     #[test]
     fn the_open_file_limit_must_cover_the_member_and_its_clients() {
-        limits("0", 65536).judge_open_files(4).assert(Pass, "65386 client");
-        limits("0", 1024).judge_open_files(4).assert(Warning, "LimitNOFILE");
-        limits("0", 256).judge_open_files(4).assert(Failure, "150 descriptors");
-        limits("0", 1024).judge_open_files(32).assert(Failure, "1024 descriptors");
-        Limits::read(&FakeHost::new(&[]).host).judge_open_files(1).assert(Unknown, "/proc");
+        limits("0", 65536).judge_open_files(ResourcePlan::of_cores(4)).assert(Pass, "65386 client");
+        limits("0", 1024)
+            .judge_open_files(ResourcePlan::of_cores(4))
+            .assert(Warning, "LimitNOFILE");
+        limits("0", 128)
+            .judge_open_files(ResourcePlan::of_cores(4))
+            .assert(Failure, "166 descriptors");
+        limits("0", 512)
+            .judge_open_files(ResourcePlan::of_cores(32))
+            .assert(Failure, "579 descriptors");
+        Limits::read(&FakeHost::new(&[]).host)
+            .judge_open_files(ResourcePlan::of_cores(1))
+            .assert(Unknown, "/proc");
+    }
+
+    #[test]
+    fn the_task_limit_must_cover_the_necessary_threads() {
+        let plan = ResourcePlan { threads_min: 41, ..ResourcePlan::of_cores(4) };
+        let limit = |tasks| Some(TaskLimit { tasks, used_by_others: 9, setting: "pids.max" });
+        judge_tasks(plan, limit(50)).assert(Pass, "leaves 41 tasks");
+        judge_tasks(plan, limit(49)).assert(Failure, "Raise pids.max to 50");
     }
 
     #[test]
@@ -156,7 +198,7 @@ mod tests {
         let (own, members) = (table("0", 1024), table("8388608", 65536));
         let fake = FakeHost::new(&[("/proc/self/limits", &own), ("/proc/7/limits", &members)]);
         let limits = Limits::read(&fake.with_member(7).host);
-        limits.judge_open_files(4).assert(Pass, "65536");
+        limits.judge_open_files(ResourcePlan::of_cores(4)).assert(Pass, "65536");
         limits.judge_memlock(IoDriver::Auto, &Rings::Work { cores: 1 }, 4).assert(Pass, "8 MiB");
     }
 }

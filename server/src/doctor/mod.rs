@@ -22,6 +22,7 @@ mod host;
 mod interrupts;
 mod keyspaces;
 mod limits;
+mod page_size;
 mod peers;
 mod placement;
 mod probe;
@@ -47,7 +48,9 @@ use storage::Storage;
 
 use crate::config::{self, ConfigError, Invocation, Settings};
 use crate::ctl::progress;
+use crate::driver::threads::task_limit;
 use crate::machine::{self, Cpus};
+use crate::resources;
 
 /// Check whether this host suits a member, and say what to change and why. Nothing is changed.
 #[derive(Debug, Parser)]
@@ -147,7 +150,7 @@ fn examine(settings: &Settings, skipped: &[Check]) -> Result<Report, ConfigError
     let placement = cpu::Placement::read(&host, |cpus: &Cpus| {
         cpus.cores_with_keyspaces(settings.cores, keyspaces)
     });
-    let storage = Storage::examine(&host, settings, 1 + keyspaces as u64, &wants);
+    let storage = Storage::examine(&host, settings, &wants);
     let rings = uring::Rings::test(settings.io_driver, storage.writable_wal(), placement.cores);
 
     let kernel = uring::Kernel::read(&host);
@@ -155,11 +158,14 @@ fn examine(settings: &Settings, skipped: &[Check]) -> Result<Report, ConfigError
     findings.push(rings.judge(&kernel, settings.io_driver));
     let limits = limits::Limits::read(&host);
     findings.push(limits.judge_memlock(settings.io_driver, &rings, placement.cores));
-    findings.push(limits.judge_open_files(placement.cores));
     let job = Job::ReadKeyspaces { data: data.clone(), wal: wal.clone() };
     let held = member.map(|_| probe::run(&job).unwrap_or_else(Keyspaces::unknown));
     let held = held.unwrap_or_default();
-    findings.extend(storage.judge(settings, &held));
+    let plan = resources::plan_of(settings, placement.cores, keyspaces, settings.io_driver);
+    let plan = plan.with_groups(held.groups(), &vec![plan.hosts(); peers::number_of(&peers)]);
+    findings.push(limits.judge_open_files(plan));
+    findings.push(limits::judge_tasks(plan, task_limit(host.member_pid())));
+    findings.extend(storage.judge(settings, &held, plan));
     if let Err(error) = &stored {
         findings.push(directory::judge_unread_member(data, error));
     }
@@ -178,7 +184,8 @@ fn examine(settings: &Settings, skipped: &[Check]) -> Result<Report, ConfigError
     findings.push(cpu::judge_governors(&cpu::read_governors(&host, &placement)));
     let cgroups = cgroup::Cgroups::read(&host);
     findings.push(cgroups.judge_cpu(placement.cores));
-    findings.push(cgroups.judge_memory(settings.memory, 1 + keyspaces));
+    findings.push(cgroups.judge_memory(settings.memory, plan));
+    findings.push(page_size::judge(rustix::param::page_size(), settings.memory.budget_bytes()));
     findings.push(cgroups.judge_io(&storage.device_numbers()));
     let devices = interrupts::read(&host, &storage.disks());
     findings.extend(interrupts::judge(&devices, &placement, pins.is_pinned()));

@@ -28,6 +28,12 @@ pub(super) enum Peers {
     Discovered,
 }
 
+/// The number of peers that are known.
+pub(super) fn number_of(peers: &Peers) -> usize {
+    let Peers::Listed { urls, .. } = peers else { return 0 };
+    urls.chunk_by(|one, next| one.1 == next.1).count()
+}
+
 /// Finds the peers as a member does: its data directory overrides its flags.
 pub(super) fn configured(
     settings: &Settings,

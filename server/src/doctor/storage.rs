@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use shard::limits::QUOTA_DEFAULT_BYTES;
+use shard::shared_budget::plan::ResourcePlan;
 
 use super::directory::{Directory, Needs};
 use super::disk::{self, Disk, Stack};
@@ -24,7 +25,6 @@ pub(super) struct Storage {
     data: Location,
     /// Set if `--wal-dir` is.
     wal: Option<Location>,
-    keyspaces: u64,
     syncs: Syncs,
 }
 
@@ -99,7 +99,6 @@ impl Storage {
     pub(super) fn examine(
         host: &Host,
         settings: &Settings,
-        keyspaces: u64,
         wants: &impl Fn(Check) -> bool,
     ) -> Storage {
         let mut data = Location::read(host, &settings.data_directory, true);
@@ -113,7 +112,7 @@ impl Storage {
             Ok(directory) => Syncs::test(directory),
             Err(reason) => Syncs::Untested(reason.to_owned()),
         };
-        Storage { data, wal, keyspaces, syncs }
+        Storage { data, wal, syncs }
     }
 
     fn locations(&self) -> impl Iterator<Item = &Location> {
@@ -149,7 +148,12 @@ impl Storage {
         self.locations().flat_map(|location| location.stack.numbers.clone()).collect()
     }
 
-    pub(super) fn judge(&self, settings: &Settings, held: &Keyspaces) -> Vec<Finding> {
+    pub(super) fn judge(
+        &self,
+        settings: &Settings,
+        held: &Keyspaces,
+        plan: ResourcePlan,
+    ) -> Vec<Finding> {
         let quota_bytes = match settings.quota_backend_bytes {
             0 => QUOTA_DEFAULT_BYTES,
             // Without a quota, no amount of space is known to be enough.
@@ -157,9 +161,9 @@ impl Storage {
         };
         let created_bytes = held.quota_bytes(quota_bytes);
         let needs = Needs {
-            wals: self.keyspaces,
+            plan: Some(plan),
             quota_bytes: Some(
-                quota_bytes.saturating_mul(self.keyspaces).saturating_add(created_bytes),
+                quota_bytes.saturating_mul(1 + plan.fixed).saturating_add(created_bytes),
             ),
             reserve_bytes: settings.space_reserve_bytes,
         };
@@ -170,7 +174,7 @@ impl Storage {
         self.locations().for_each(|location| add(location, vec![location.judge_directory()]));
         match self.wal.as_ref().filter(|wal| wal.device() != self.data.device()) {
             Some(wal) => {
-                add(&self.data, self.data.judge_file_system(Needs { wals: 0, ..needs }));
+                add(&self.data, self.data.judge_file_system(Needs { plan: None, ..needs }));
                 add(wal, wal.judge_file_system(Needs { quota_bytes: None, ..needs }));
             }
             None => add(&self.data, self.data.judge_file_system(needs)),

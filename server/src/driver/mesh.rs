@@ -1,7 +1,7 @@
 //! The mesh: the queues and shared state through which a member's event-loop threads (called cores)
 //! communicate.
 //!
-//! Each core has a bounded message queue to every other core. Further bounded queues pass
+//! Each core has one bounded queue for the messages of all others. Further bounded queues pass
 //! connections between cores, because the core that accepts a connection may assign it to another
 //! core. The shared state includes each core's metrics and the shutdown request.
 //!
@@ -39,8 +39,8 @@ pub struct Mesh {
 #[derive(Debug)]
 struct Mailbox {
     waker: Waker,
-    /// One queue per sending core.
-    messages: Vec<ArrayQueue<Box<Message>>>,
+    /// Each message with its sender.
+    messages: ArrayQueue<(CoreId, Box<Message>)>,
     arrivals: ArrayQueue<Arrival>,
     /// Connections that another core accepted and then handed over to this one.
     moved: ArrayQueue<MovedConnection>,
@@ -55,22 +55,19 @@ struct Mailbox {
 }
 
 impl Mesh {
-    /// Creates a mesh with one core per waker, and as many client slots as the open-file limit
-    /// allows.
+    /// Creates a mesh with one core per waker, and no limit on clients.
     pub fn new(wakers: Vec<Waker>) -> Arc<Mesh> {
-        let client_slots = ClientSlots::of_process(wakers.len());
-        Mesh::with_client_slots(wakers, client_slots)
+        Mesh::with_client_slots(wakers, ClientSlots::new(u64::MAX))
     }
 
     /// Creates a mesh with one core per waker and the given client slots.
     pub fn with_client_slots(wakers: Vec<Waker>, client_slots: Arc<ClientSlots>) -> Arc<Mesh> {
-        let count = wakers.len();
-        assert!(1 <= count);
+        assert!(!wakers.is_empty());
         let cores = wakers
             .into_iter()
             .map(|waker| Mailbox {
                 waker,
-                messages: (0..count).map(|_| ArrayQueue::new(MESSAGES_MAX)).collect(),
+                messages: ArrayQueue::new(MESSAGES_MAX),
                 arrivals: ArrayQueue::new(ARRIVALS_MAX),
                 moved: ArrayQueue::new(MOVED_MAX),
                 moved_clients: ArrayQueue::new(ARRIVALS_MAX),
@@ -125,7 +122,7 @@ impl Mesh {
             return queue.try_send(message).map_err(mpsc::error::TrySendError::into_inner);
         }
         let mailbox = self.mailbox(to);
-        mailbox.messages[usize::from(from.0)].push(message)?;
+        mailbox.messages.push((from, message)).map_err(|(_, message)| message)?;
         mailbox.waker.wake();
         Ok(())
     }
@@ -138,18 +135,15 @@ impl Mesh {
         Ok(())
     }
 
-    /// Appends the messages queued for `core` to `inputs`, up to a limit per sender.
+    /// Appends the messages queued for `core` to `inputs`, up to a limit.
     pub fn receive(&self, core: CoreId, inputs: &mut Vec<Input>) {
         let mailbox = self.mailbox(core);
-        for (from, queue) in mailbox.messages.iter().enumerate() {
-            let from = CoreId(u16::try_from(from).expect("the core count fits a u16"));
-            for _ in 0..MESSAGES_PER_STEP_MAX {
-                let Some(message) = queue.pop() else { break };
-                inputs.push(Input::Forwarded { from, message });
-            }
-            if !queue.is_empty() {
-                mailbox.waker.mark_work();
-            }
+        let count_max =
+            (self.cores.len() - 1).clamp(1, SENDERS_PER_STEP_MAX) * MESSAGES_PER_STEP_MAX;
+        let messages = std::iter::from_fn(|| mailbox.messages.pop()).take(count_max);
+        inputs.extend(messages.map(|(from, message)| Input::Forwarded { from, message }));
+        if !mailbox.messages.is_empty() {
+            mailbox.waker.mark_work();
         }
     }
 
@@ -246,9 +240,11 @@ impl Mesh {
     }
 }
 
-/// The capacity of the message queue from one core to another.
+/// The capacity of a core's message queue.
 pub const MESSAGES_MAX: usize = 16 * 1024;
+/// A step takes this many messages for each other core, but for at most `SENDERS_PER_STEP_MAX` of them.
 const MESSAGES_PER_STEP_MAX: usize = 1024;
+const SENDERS_PER_STEP_MAX: usize = 4;
 const ARRIVALS_MAX: usize = 1024;
 /// The capacity of a core's queue of handed-over peer connections.
 const MOVED_MAX: usize = 64;

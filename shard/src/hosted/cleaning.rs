@@ -3,14 +3,14 @@
 //!
 //! Invariants:
 //! - Entries are written again only while less than half of the WAL is needed, which bounds the
-//!   extra writes by the first ones.
+//!   extra writes by the first ones. A WAL that must save space has a small allowance besides.
 //! - One batch is written at a time, and the next waits until it is durable.
 //!
 //! Source: docs/design/keyspaces.md.
 
 use crate::wal::ShardWal;
 
-/// A WAL of up to this many segments is left as it is, unless disk space is short.
+/// A WAL of up to this many segments is left as it is, unless it must save space.
 const SEGMENTS_KEPT: usize = 3;
 /// The size of a batch, which clients' writes wait for.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
@@ -27,7 +27,7 @@ pub(super) struct Cleaning {
 impl Cleaning {
     #[inline]
     pub fn is_due(&self, wal: &ShardWal, now_us: u64) -> bool {
-        let kept = if wal.is_space_short() { 1 } else { SEGMENTS_KEPT };
+        let kept = if wal.wants_to_shrink() { 1 } else { SEGMENTS_KEPT };
         kept < wal.needed_segments()
             && self.next_us <= now_us
             && self.frame <= wal.frames().0
@@ -37,6 +37,7 @@ impl Cleaning {
     /// Whether writing again pays, if the groups need `needed_bytes` of entries.
     pub fn is_worthwhile(wal: &ShardWal, segment_bytes: u64, needed_bytes: usize) -> bool {
         2 * needed_bytes as u64 <= (wal.needed_segments() as u64 - 1) * segment_bytes
+            || wal.may_rewrite_for_space()
     }
 
     pub fn on_attempt(&mut self, wal: &ShardWal, written_bytes: usize, now_us: u64) {

@@ -28,6 +28,9 @@ pub(super) const TORN: HardState = HardState { term: 0, vote: u64::MAX, commit: 
 /// An upper bound on what a record takes besides an entry's data.
 const RECORD_OVERHEAD_BYTES: u64 = 128;
 
+/// An update begins with up to this many small segments, because most WALs get few entries.
+const SMALL_SEGMENTS_MAX: u64 = 16;
+
 /// One operation on a WAL's files. It must be durable before the next step is taken.
 #[derive(Debug)]
 pub enum WalStep {
@@ -119,6 +122,8 @@ pub struct WalUpdate {
     /// A frame takes further records until it has this size.
     frame_bytes: usize,
     unused: Vec<SegmentFile>,
+    /// The further segments that may be small.
+    small_segments: u64,
     /// What the previous step created or wrote.
     created: Option<SegmentId>,
     written: Option<WalPosition>,
@@ -140,15 +145,15 @@ impl WalUpdate {
             changes.records.extend(keys.map(|key| Record::Metadata(wrapped_key(id, key), vec![])));
         }
         let (mut start, segment_bytes) = (wal.start.clone(), wal.start.sizes.other_bytes);
-        if (SEGMENTS_MAX as u64) < start.segments.len() as u64 + changes.segments(segment_bytes) {
-            return Err(WalFull("segments"));
-        }
+        let segments = start.segments.len() as u64 + changes.segments(segment_bytes);
+        let left = (SEGMENTS_MAX as u64).checked_sub(segments).ok_or(WalFull("segments"))?;
         // This run releases no segment, so it has no reason to write old entries again.
         start.rewritten.clear();
         start.groups.extend(changes.announced);
         let mut writer = Writer::new(start);
         Ok(WalUpdate {
             unused: writer.take_unused(),
+            small_segments: left.min(SMALL_SEGMENTS_MAX),
             writer,
             records: changes.records,
             frame_bytes: FRAME_PAYLOAD_BYTES_TARGET.min(segment_bytes as usize / 4),
@@ -193,6 +198,10 @@ impl Iterator for WalUpdate {
             return self.unused.pop().map(|file| WalStep::Delete(file.id));
         };
         let Some(write) = write else {
+            if 0 < self.small_segments && !self.writer.needs_larger_segment() {
+                self.small_segments -= 1;
+                self.writer.resize_next(self.writer.sizes().first_bytes);
+            }
             let file = self.writer.wants_segment().expect("`new` has checked the capacity");
             self.created = Some(file.id);
             return Some(WalStep::Create(file));

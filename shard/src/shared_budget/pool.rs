@@ -110,7 +110,7 @@ impl Sum {
 /// One tenant's place in a pool.
 #[derive(Debug)]
 pub(crate) struct Tenant {
-    budget: SharedBudget,
+    pub budget: SharedBudget,
     /// The core whose keyspace has the share.
     owner: CoreId,
     used_bytes: u64,
@@ -119,6 +119,8 @@ pub(crate) struct Tenant {
     load: Load,
     /// The limits on the load, as of the last [`Tenant::set_load`].
     pub load_max: Load,
+    /// The limit that the WAL's share of the disk puts on the entries since the last checkpoint.
+    pub wal_interval_bytes_max: u64,
 }
 
 /// What a tenant has been granted.
@@ -141,7 +143,21 @@ impl Tenant {
 
     fn of(budget: SharedBudget, owner: CoreId) -> Tenant {
         let (load, load_max) = Default::default();
-        Tenant { budget, owner, used_bytes: 0, heap_bytes: 0, wanted_bytes: 0, load, load_max }
+        Tenant {
+            budget,
+            owner,
+            used_bytes: 0,
+            heap_bytes: 0,
+            wanted_bytes: 0,
+            load,
+            load_max,
+            wal_interval_bytes_max: u64::MAX,
+        }
+    }
+
+    /// The pool's uses other than resident pages.
+    pub fn pool_used_bytes(&self) -> u64 {
+        self.budget.pool(self.owner).used.bytes()
     }
 
     /// Records the memory that this tenant uses for other things than resident pages, and how much it
@@ -169,7 +185,7 @@ impl Tenant {
     /// get at least `resident_bytes_min`.
     pub fn claim(&self, share_bytes: u64, resident_bytes_min: u64) -> Grant {
         let pool = self.budget.pool(self.owner);
-        let (used_bytes, wanted_bytes) = (pool.used.bytes(), pool.wanted.bytes());
+        let (used_bytes, wanted_bytes) = (self.pool_used_bytes(), pool.wanted.bytes());
         let budget_bytes = self.budget.claim(self.owner, share_bytes, used_bytes + wanted_bytes);
         let left_bytes = budget_bytes.saturating_sub(used_bytes).max(resident_bytes_min);
         let resident_bytes = match left_bytes.checked_sub(wanted_bytes) {

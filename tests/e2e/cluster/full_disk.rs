@@ -115,7 +115,7 @@ fn a_corrupt_page_on_a_full_disk_is_repaired_using_the_reserve() {
 #[test]
 fn a_member_with_any_number_of_cores_recovers_from_a_disk_that_it_has_filled() {
     let _guard = run_exclusively();
-    for (cores, disk) in [(1, "200m"), (4, "250m"), (64, "1000m")] {
+    for (cores, disk) in [(1, "200m"), (4, "250m"), (64, "1600m")] {
         let flags = [&format!("--cores={cores}"), "--space-reserve-bytes=33554432"];
         let mut member = Member::unstarted(&corestone(), &flags);
         if 1 < cores {
@@ -151,8 +151,7 @@ fn a_member_waits_for_space_when_its_reserve_is_used_up() {
     let Some(_mount) = start_with_shards(&mut member, "200m", 4) else { return };
     assert_eq!(count_keys(&member), 0);
     let data = member.data_directory();
-    let has_next = |host| data.join(format!("wal-{host}/0000000000000002.wal")).exists();
-    wait_until(|| (0..4).all(has_next));
+    wait_until(|| data.join("wal-0/0000000000000002.wal").exists());
     let mut filler = std::fs::File::create(data.join("lost+found")).unwrap();
     while filler.write_all(&[0; 65_536]).is_ok() {}
     let written = put_until_refused(&member, 20);

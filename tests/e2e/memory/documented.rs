@@ -89,9 +89,9 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ]),
     ("raft/src/quorum.rs", &[("MEMBERS_COUNT_MAX", Count, "Members")]),
     ("server/src/driver/workers/password.rs", &[("PASSWORD_SIZE_BYTES_MAX", Count, "Password")]),
-    ("server/src/driver/net/slots.rs", &[
+    ("shard/src/shared_budget/plan.rs", &[
         ("FILES_RESERVED", Count, "Client connections"),
-        ("FILES_PER_CORE", Count, "Client connections"),
+        ("PEER_FILES", Count, "Client connections"),
     ]),
     ("shard/src/limits.rs", &[
         ("QUOTA_DEFAULT_BYTES", Bytes, "Size of the store"),

@@ -14,6 +14,7 @@ use shard::config::{Config, MemberOrigin};
 use shard::input::CoreId;
 use shard::relocation::{HostWals, Task, WalStep};
 use shard::shared_budget::SharedBudget;
+use shard::shared_budget::plan::ResourcePlan;
 use shard::{HostOptions, RecoveredWal, Shard, StartError, bootstrap};
 
 use super::World;
@@ -62,7 +63,15 @@ pub(super) fn start(world: &mut World, slot: usize) -> Result<(), Failure> {
         let wal = RecoveredWal::read(&config, &member.disk.wals[core], Some(&meta_pages))?;
         wals.insert(core, (wal, Vec::new()));
     }
-    let (mut cores, budget) = (Vec::new(), SharedBudget::new(config.keyspaces.len()));
+    // Half of the members whose segments have two sizes give their WALs the smallest shares.
+    let sizes = config.storage.wal_segment_sizes;
+    let is_tight = sizes.first_bytes < sizes.other_bytes && config.birth_id >> 63 == 0;
+    let plan = ResourcePlan {
+        fixed: config.keyspaces.len() as u64 - 1,
+        volume_bytes: if is_tight { 0 } else { u64::MAX },
+        ..ResourcePlan::of_cores(config.cores.into())
+    };
+    let (mut cores, budget) = (Vec::new(), SharedBudget::of(plan));
     for (core, (wal, stored_groups)) in (0..).map(CoreId).zip(wals) {
         let config = config.clone().on_core(core);
         let options = HostOptions { stored_groups, ..HostOptions::default() };

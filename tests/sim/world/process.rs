@@ -359,7 +359,7 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
             log_tail_entries: plan.log_tail_entries,
             wal_segment_sizes: SegmentSizes {
                 first_bytes: plan.wal_segment_size_bytes,
-                other_bytes: plan.wal_segment_size_bytes,
+                other_bytes: plan.wal_segment_size_bytes + (birth_id >> 62 & 1) * (64 << 10),
             },
             ..crate::sim::member::config().storage
         },

@@ -45,6 +45,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             self.gather_ready();
         }
         let now_us = self.context.clock.now_us();
+        self.connections.shrink_receive_pool(now_us);
         self.major_faults.report(now_us, &mut self.inputs);
         for (check, claim) in self.connections.take_address_checks() {
             if let Some(verdict) = self.address_checks.begin(check, claim, now_us) {
@@ -58,6 +59,13 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             self.connections.adopt_dialed(&self.epoll, connected);
         }
         self.connections.on_deadline(&self.epoll, now_us, &mut self.inputs);
+        let slots = self.context.mesh.client_slots();
+        let displaced = self.connections.give_way_to_peers(&self.epoll, slots, &mut self.inputs);
+        if 0 < displaced && slots.is_first_displacement() {
+            let message = "closing clients' connections, because other members need their file \
+                           descriptors; raise the open-file limit (ulimit -n)";
+            self.context.logger.warn(message, &[]);
+        }
         if let Some(acceptor) = &mut self.context.acceptor {
             acceptor.on_deadline(&self.epoll, now_us).map_err(Fault::EventLoop)?;
         }

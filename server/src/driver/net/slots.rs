@@ -1,31 +1,44 @@
 //! Limits the number of client connections, so that the process never runs out of file descriptors
 //! for its own use.
 //!
-//! Failing to open a WAL segment ends the process, and failing to connect to a peer costs that
-//! peer's vote. Each client connection must therefore hold one of a fixed number of slots, and
-//! there are fewer slots than file descriptors. Peer connections need no slot. The page file of
-//! a keyspace that was created at run time takes two, one of them for its staging file.
+//! A member must always be able to open its files and to reach its peers. Each client connection must
+//! therefore hold one of a fixed number of slots, and the resource plan keeps the other descriptors.
+//! The page file of a keyspace that was created at run time takes two slots, one of them for its staging
+//! file. Peer connections are counted, and those beyond the plan's reserve take slots too, from clients
+//! if none is free.
 //!
 //! Invariants:
 //! - A slot is freed when its connection's socket is closed, on whichever thread that happens.
 //! - Page files take at most three quarters of the slots, so an operator can always connect.
 
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
-use crate::machine;
+use shard::shared_budget::plan::{CLIENT_FILES_MIN, FILES_PER_STORE, PEER_FILES, PROBE_FILES};
 
 /// The client connection slots of a process, shared by all its cores.
 #[derive(Debug)]
 pub struct ClientSlots {
     count: u64,
-    taken: AtomicU64,
+    /// By [`Kind`].
+    taken: [AtomicU64; 2],
+    peers: AtomicU64,
+    has_displaced: AtomicBool,
     taken_by_stores: AtomicU64,
 }
 
 /// One taken slot. Dropping it frees the slot.
 #[derive(Debug)]
-pub struct ClientSlot(Arc<ClientSlots>);
+pub struct ClientSlot(Arc<ClientSlots>, Kind);
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Ordinary,
+    /// One of the extra slots for probes.
+    Probe,
+}
 
 /// The slots of one hosted group's files. Dropping this frees them.
 #[derive(Debug)]
@@ -36,15 +49,11 @@ impl ClientSlots {
     pub fn new(count: u64) -> Arc<ClientSlots> {
         Arc::new(ClientSlots {
             count,
-            taken: AtomicU64::new(0),
+            taken: Default::default(),
+            peers: AtomicU64::new(0),
+            has_displaced: AtomicBool::new(false),
             taken_by_stores: AtomicU64::new(0),
         })
-    }
-
-    /// Creates as many slots as the open-file limit leaves after reserving descriptors for `cores`
-    /// cores.
-    pub fn of_process(cores: usize) -> Arc<ClientSlots> {
-        ClientSlots::new(slots_within(machine::file_limit(), cores as u64))
     }
 
     /// The total number of slots, free or taken.
@@ -54,35 +63,58 @@ impl ClientSlots {
 
     /// Takes a slot, if one is free.
     pub fn take(self: &Arc<ClientSlots>) -> Option<ClientSlot> {
-        self.take_up_to(self.count)
+        self.take_up_to(Kind::Ordinary, self.left_by_peers())
+    }
+
+    /// Records that a core has `new` peer connections instead of `old`.
+    pub fn replace_peers(&self, old: u64, new: u64) {
+        self.peers.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
+    }
+
+    /// Whether clients hold slots that peers need.
+    #[inline]
+    pub fn is_overdrawn(&self) -> bool {
+        PEER_FILES < self.peers.load(Ordering::Relaxed)
+            && self.left_by_peers() < self.taken[Kind::Ordinary as usize].load(Ordering::Relaxed)
+    }
+
+    /// Records that clients had to give way, and returns whether that has not happened before.
+    pub fn is_first_displacement(&self) -> bool {
+        !self.has_displaced.swap(true, Ordering::Relaxed)
+    }
+
+    fn left_by_peers(&self) -> u64 {
+        let peers = self.peers.load(Ordering::Relaxed).saturating_sub(PEER_FILES);
+        let least = self.taken_by_stores.load(Ordering::Relaxed) + CLIENT_FILES_MIN;
+        self.count.saturating_sub(peers).max(least.min(self.count))
     }
 
     /// Takes a slot for a health probe or metrics scrape. These may exceed the limit slightly, so
     /// that a member with too many clients does not look dead.
     pub fn take_for_probe(self: &Arc<ClientSlots>) -> Option<ClientSlot> {
-        self.take_up_to(self.count.saturating_add(PROBES_MAX))
+        self.take().or_else(|| self.take_up_to(Kind::Probe, PROBE_FILES))
     }
 
     /// Takes the slots for the files of a hosted group, if they are free.
     pub fn take_for_store(self: &Arc<ClientSlots>) -> Option<StoreSlots> {
-        let slots = [self.take()?, self.take()?];
+        let take = || self.take_up_to(Kind::Ordinary, self.count);
+        let slots = [take()?, take()?];
         let taken = self.taken_by_stores.fetch_add(FILES_PER_STORE, Ordering::Relaxed);
         // If the stores have their share, dropping this value undoes the increments.
         let slots = StoreSlots(slots);
         (taken + FILES_PER_STORE <= self.count / 4 * 3).then_some(slots)
     }
 
-    fn take_up_to(self: &Arc<ClientSlots>, count: u64) -> Option<ClientSlot> {
-        let taken = self.taken.fetch_add(1, Ordering::Relaxed);
-        // If no slot is free, dropping this value undoes the increment.
-        let slot = ClientSlot(Arc::clone(self));
-        (taken < count).then_some(slot)
+    fn take_up_to(self: &Arc<ClientSlots>, kind: Kind, count: u64) -> Option<ClientSlot> {
+        let add = |taken: u64| (taken < count).then_some(taken + 1);
+        self.taken[kind as usize].fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        Some(ClientSlot(Arc::clone(self), kind))
     }
 }
 
 impl Drop for ClientSlot {
     fn drop(&mut self) {
-        self.0.taken.fetch_sub(1, Ordering::Relaxed);
+        self.0.taken[self.1 as usize].fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -92,22 +124,25 @@ impl Drop for StoreSlots {
     }
 }
 
-/// How many clients can connect to a member with this open-file limit and this many cores.
-pub fn slots_within(files_max: u64, cores: u64) -> u64 {
-    let reserved = FILES_RESERVED.max(cores * FILES_PER_CORE);
-    // Under a very low limit, clients get half of the descriptors rather than none.
-    files_max - reserved.min(files_max / 2)
+/// Runs `open` on a thread that may block, and repeats it for a while if no descriptor is free. When many
+/// peers connect at once, it takes a moment until clients have given way.
+///
+/// # Errors
+/// The error of the last attempt.
+pub fn with_descriptor<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    for _ in 0..RETRIES_MAX {
+        match open() {
+            Err(error) if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) => {
+                std::thread::sleep(RETRY_INTERVAL)
+            }
+            outcome => return outcome,
+        }
+    }
+    open()
 }
 
-/// File descriptors that clients cannot take. etcd reserves the same number.
-const FILES_RESERVED: u64 = 150;
-/// How many of the reserved descriptors probes may use.
-const PROBES_MAX: u64 = 16;
-/// The descriptors of a hosted group: its page file, and its staging file or a direct read.
-const FILES_PER_STORE: u64 = 2;
-/// Descriptors that a core which owns a keyspace needs for its files, listeners and peer
-/// connections.
-const FILES_PER_CORE: u64 = 32;
+const RETRIES_MAX: u32 = 1_000;
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 #[cfg(test)]
 mod tests {
@@ -124,7 +159,7 @@ mod tests {
         drop(first);
         let third = slots.take();
         assert!(third.is_some() && slots.take().is_none());
-        let probes: Vec<_> = (0..PROBES_MAX).map(|_| slots.take_for_probe()).collect();
+        let probes: Vec<_> = (0..PROBE_FILES).map(|_| slots.take_for_probe()).collect();
         assert!(probes.iter().all(Option::is_some) && slots.take_for_probe().is_none());
     }
 
@@ -142,15 +177,17 @@ mod tests {
     }
 
     #[test]
-    fn file_descriptors_are_reserved_for_the_process() {
-        for (files_max, cores, slots) in [
-            (1024, 4, 874),
-            (1024, 10, 704),
-            (200, 4, 100),
-            (1, 1, 1),
-            (u64::MAX, 1, u64::MAX - 150),
-        ] {
-            assert_eq!(slots_within(files_max, cores), slots);
+    fn peers_beyond_their_reserve_take_slots_from_all_but_a_few_clients() {
+        let slots = ClientSlots::new(100);
+        let mut clients: Vec<_> = std::iter::from_fn(|| slots.take()).collect();
+        let mut before = 0;
+        for (peers, left) in [(PEER_FILES, 100), (PEER_FILES + 30, 70), (1_000, CLIENT_FILES_MIN)] {
+            slots.replace_peers(std::mem::replace(&mut before, peers), peers);
+            while slots.is_overdrawn() {
+                clients.pop();
+            }
+            assert_eq!(clients.len() as u64, left);
+            assert!(slots.take().is_none() && slots.take_for_probe().is_some());
         }
     }
 }

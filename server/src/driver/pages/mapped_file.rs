@@ -24,6 +24,7 @@ use memmap2::{MmapOptions, MmapRaw};
 use rustix::fs::{Advice, fadvise};
 
 use super::fault_signal;
+use crate::driver::net::slots::with_descriptor;
 use crate::driver::wal::files::refuses_direct_io;
 
 /// The state that a page file's worker shares with its readers.
@@ -163,7 +164,7 @@ impl MappedFile {
         let length_bytes = file.metadata()?.len();
         let (direct, size_bytes_min, size_bytes_max) = match usage {
             Usage::Own => {
-                let direct = match open_direct(path) {
+                let direct = match with_descriptor(|| open_direct(path)) {
                     Err(error) if refuses_direct_io(&error) => DirectAccess::Refused,
                     opened => DirectAccess::Open(opened?),
                 };

@@ -364,7 +364,6 @@ impl Worker for PageWorker {
 
     fn on_idle(&mut self) {
         self.shared.drop_retired();
-        trim_heap();
     }
 
     fn work(&mut self, job: PageJob) -> Result<Option<PageReport>, Fault> {
@@ -378,15 +377,7 @@ impl Worker for PageWorker {
     }
 }
 
-/// Returns free heap memory to the operating system. The page arena is freed after a checkpoint, and
-/// an idle store will not need it soon.
-pub(crate) fn trim_heap() {
-    #[cfg(target_env = "gnu")]
-    // SAFETY: the call has no precondition and touches free memory only.
-    unsafe {
-        libc::malloc_trim(0);
-    }
-}
+pub(super) fn trim_heap() {}
 
 /// The most buffers in one vectored write, well below the kernel's `IOV_MAX`.
 const BUFFERS_PER_WRITE_MAX: usize = 256;

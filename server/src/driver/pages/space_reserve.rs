@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, StatVfs, fallocate, fstatvfs};
 use shard::input::Input;
+use shard::shared_budget::plan::HEADROOM_BYTES_PER_WAL;
 
 use crate::error::is_disk_full;
 
@@ -45,10 +46,7 @@ const KEPT_BYTES_MAX: u64 = 4 << 20;
 const KEPT_SHARE_MAX: u64 = 16;
 /// The amount of the kept end that is released at a time.
 const KEPT_PIECE_SIZE_BYTES: u64 = 64 << 10;
-/// The reserve is sized for one WAL. Each further one needs this much free space for the pages of
-/// its two checkpoint intervals, each of which is one small segment long when space is short.
-const HEADROOM_BYTES_PER_WAL: u64 = 2 * engine::wal::limits::SEGMENT_FIRST_SIZE_BYTES;
-/// That free space never exceeds the disk size divided by this.
+/// The free space that several WALs need besides the reserve never exceeds the disk size divided by this.
 const HEADROOM_SHARE_MAX: u64 = 4;
 /// The pause between the attempts of a write that waits for space.
 const WAIT_INTERVAL: Duration = Duration::from_millis(250);

@@ -34,6 +34,7 @@ use super::page_cache::drop_cached;
 use super::space_reserve::{SpaceReserve, retry_if_full};
 use super::write_back::DropBehind;
 use crate::data_directory::sync_directory;
+use crate::driver::net::slots::with_descriptor;
 use crate::error::{Fault, is_disk_full};
 
 /// The staging file of one page file. It may not exist on disk.
@@ -105,7 +106,7 @@ impl StagingFile {
         if self.file.is_none() {
             let mut options = OpenOptions::new();
             options.read(true).write(true).create(may_create).truncate(false).mode(0o600);
-            let file = options.open(&self.path)?;
+            let file = with_descriptor(|| options.open(&self.path))?;
             // Read-ahead would load pages that no copy drops again. A failure only costs memory.
             let _ = fadvise(&file, 0, None, Advice::Random);
             self.file = Some(file);

@@ -20,16 +20,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use engine::wal::buffer::WalBuffer;
+use engine::wal::limits::SEGMENT_SIZE_BYTES;
 use engine::wal::position::SegmentId;
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::SegmentFile;
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, statvfs};
+use rustix::fs::{Advice, FallocateFlags, SeekFrom, fadvise, fallocate, seek, statvfs};
 use rustix::io::{Errno, retry_on_intr};
 use shard::effect::{SegmentNeed, SegmentOrigin};
 
 use super::open_segments::OpenSegment;
 use crate::data_directory::hosted::write_marker;
 use crate::data_directory::sync_directory;
+use crate::driver::net::slots::with_descriptor;
 use crate::driver::pages::space_reserve::{SpaceReserve, retry_if_full};
 use crate::driver::workers::thread::Worker;
 use crate::error::{Fault, is_disk_full};
@@ -97,17 +99,6 @@ impl WalDirectory {
         }
     }
 
-    /// Deletes the incomplete segments of an earlier process.
-    fn clear_leftovers(&self) -> io::Result<()> {
-        for entry in std::fs::read_dir(self.files.directory())? {
-            let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(PREPARING_PREFIX) {
-                std::fs::remove_file(entry.path())?;
-            }
-        }
-        Ok(())
-    }
-
     /// Drops the segments from the page cache, where recovery and buffered writes leave them. A
     /// failure only costs memory.
     fn drop_cached(&self) {
@@ -124,8 +115,19 @@ impl WalDirectory {
         if self.access == Access::Direct {
             options.custom_flags(libc::O_DIRECT);
         }
-        options.open(path)
+        with_descriptor(|| options.open(path))
     }
+}
+
+/// Deletes the incomplete segments of an earlier process.
+pub(super) fn clear_leftovers(directory: &Path) -> io::Result<()> {
+    for entry in with_descriptor(|| std::fs::read_dir(directory))? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(PREPARING_PREFIX) {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 /// Tests for direct I/O by writing and syncing one block, as the WAL will.
@@ -143,7 +145,7 @@ fn probe_access(path: &Path, reserve: Option<&Arc<SpaceReserve>>) -> io::Result<
         file.write_all_at(block.as_bytes(), 0)?;
         file.sync_data()
     };
-    let access = match retry_if_full(reserve, direct) {
+    let access = match retry_if_full(reserve, || with_descriptor(direct)) {
         Ok(()) => Access::Direct,
         Err(error) if refuses_direct_io(&error) => Access::Buffered,
         Err(error) => return Err(error),
@@ -232,8 +234,8 @@ pub struct SegmentWorker {
     has_leftovers: bool,
     /// The reserve counts this WAL as being in use.
     is_counted: bool,
-    /// When the previous segment was requested.
-    last_requested: Option<Instant>,
+    /// When the previous segment was requested, and its size.
+    last_requested: Option<(Instant, u64)>,
     /// The file that will record that this WAL exists, until the first segment is prepared.
     marker: Option<PathBuf>,
 }
@@ -323,7 +325,7 @@ impl SegmentWorker {
         let free_bytes = disk.f_bavail * disk.f_frsize;
         match need {
             SegmentNeed::Optional => {
-                reserve.map_or(1, SpaceReserve::wals) * FREE_SEGMENTS_MIN * size_bytes <= free_bytes
+                reserve.map_or(1, SpaceReserve::wals) * FREE_BYTES_MIN <= free_bytes
             }
             // The first segment that does not fit uses the reserve, which raises the alarm. The rest
             // of the reserve is for the writes that were already accepted.
@@ -359,7 +361,7 @@ impl SegmentWorker {
             if self.marker.is_some() {
                 self.create_directory()?;
             }
-            self.directory.clear_leftovers()?;
+            clear_leftovers(self.directory.files.directory())?;
             self.has_leftovers = false;
         }
         let path = self.directory.files.path_of(segment.id);
@@ -368,7 +370,11 @@ impl SegmentWorker {
         // On a full XFS, creating and renaming a file fail too.
         let open = || self.directory.open_for_writing(&source, origin == SegmentOrigin::Fresh);
         let file = self.with_reserve(need, open)?;
-        self.fill(&file, file.metadata()?.len(), segment.size_bytes, need)?;
+        // A start on a full disk may have made a hole at the end of a file that is now recycled.
+        let hole = seek(&file, SeekFrom::Hole(0)).ok();
+        let hole =
+            hole.filter(|at| at.is_multiple_of(engine::wal::limits::BLOCK_SIZE_BYTES as u64));
+        self.fill(&file, hole.unwrap_or(file.metadata()?.len()), segment.size_bytes, need)?;
         retry_if_full(self.reserve.as_ref(), || std::fs::rename(&source, &path))?;
         Ok(file)
     }
@@ -377,7 +383,7 @@ impl SegmentWorker {
     fn publish(&mut self, segment: SegmentId, file: File) -> io::Result<SegmentReady> {
         sync_directory(self.directory.files.directory())?;
         if let Some(marker) = self.marker.take() {
-            retry_if_full(self.reserve.as_ref(), || write_marker(&marker))?;
+            retry_if_full(self.reserve.as_ref(), || with_descriptor(|| write_marker(&marker)))?;
         }
         self.directory.drop_cached();
         Ok(SegmentReady { segment, open: OpenSegment::new(file, self.reserve.clone()) })
@@ -398,10 +404,11 @@ impl SegmentWorker {
     ///
     /// A segment is requested when its predecessor starts being used, and the WAL stalls if it is
     /// not ready in time. Filling therefore takes only a fraction of the time that the previous
-    /// segment lasted.
+    /// segment lasted. A small segment leaves no time for pauses.
     fn pause(&mut self, size_bytes: u64) -> Duration {
-        let lasted =
-            self.last_requested.replace(Instant::now()).map_or(Duration::ZERO, |at| at.elapsed());
+        let previous = self.last_requested.replace((Instant::now(), size_bytes));
+        let large = previous.filter(|(_, bytes)| SEGMENT_SIZE_BYTES <= size_bytes.min(*bytes));
+        let lasted = large.map_or(Duration::ZERO, |(at, _)| at.elapsed());
         let pieces = u32::try_from(size_bytes / FILL_CHUNK_BYTES as u64).unwrap_or(u32::MAX);
         (lasted / FILL_SHARE).min(FILL_TIME_MAX) / pieces.max(1)
     }
@@ -409,7 +416,7 @@ impl SegmentWorker {
     /// Writes zeros from `start` to `end` and syncs. An unwritten extent would cost a file system
     /// journal commit at every WAL sync.
     fn fill(&mut self, file: &File, start: u64, end: u64, need: SegmentNeed) -> io::Result<()> {
-        let pause = self.pause(end.saturating_sub(start));
+        let pause = self.pause(end);
         if start < end {
             self.with_reserve(need, || allocate(file, start, end - start))?;
         }
@@ -439,9 +446,9 @@ fn allocate(file: &File, start: u64, size_bytes: u64) -> io::Result<()> {
 }
 
 const PREPARING_PREFIX: &str = "preparing-";
-/// An optional segment needs this many times its size in free space, for each WAL: for itself, for
-/// the pages that it and the current segment turn into, and one to spare.
-const FREE_SEGMENTS_MIN: u64 = 4;
+/// An optional segment needs this much free space for each WAL: for a large segment, for the pages that
+/// two of them turn into, and one to spare.
+const FREE_BYTES_MIN: u64 = 4 * SEGMENT_SIZE_BYTES;
 /// The size of each write while filling. A concurrent WAL sync waits behind at most this much.
 const FILL_CHUNK_BYTES: usize = 128 << 10;
 /// Filling a segment is spread over a quarter of the previous segment's lifetime, but at most

@@ -5,4 +5,5 @@
 pub mod faults;
 pub mod files;
 pub mod open_segments;
+pub mod reclaim;
 pub mod writer;

@@ -8,8 +8,10 @@
 //!   keep the store from becoming idle.
 //! - The WAL has grown long. Each small write takes a whole WAL block, so the WAL can grow large
 //!   while few pages change.
-//! - The leader's memory budget or free disk space is too small for a whole interval. The size of an
-//!   interval is the same on all members, so only a log entry can end one early.
+//! - The leader's memory budget, WAL budget or free disk space is too small for a whole interval. The
+//!   size of an interval is the same on all members, so only a log entry can end one early.
+//!
+//! A follower proposes one only if its WAL would otherwise exceed its share of the disk.
 
 use api::Command;
 use engine::command;
@@ -19,7 +21,7 @@ use engine::wal::limits::SEGMENTS_MAX;
 use super::Checkpoints;
 use super::space::QUIET_CHECKPOINTS;
 use crate::config::Config;
-use crate::replica::context::Context;
+use crate::replica::context::{Context, Stage};
 use crate::replica::write::propose::Proposals;
 use crate::replica::write::quota::has_any_alarm;
 use crate::wal::GroupWal;
@@ -43,6 +45,8 @@ pub(crate) struct Schedule {
     idle_checkpoints: u32,
     /// When the last checkpoint entry was applied.
     checkpoint_us: u64,
+    /// When the last interval ended, and the size of the WAL at that time.
+    interval_start: (u64, u64),
 }
 
 impl Schedule {
@@ -78,14 +82,30 @@ impl Schedule {
         self.active_us + IDLE_US <= now_us
     }
 
-    /// Proposes a checkpoint if one is due. Only the settled leader calls this.
+    /// Proposes a checkpoint if one is due.
     pub fn run<M: PageMap>(
-        &self,
+        &mut self,
         cx: &mut Context<M>,
         checkpoints: &mut Checkpoints,
         proposals: &mut Proposals,
         wal: &GroupWal<'_>,
     ) {
+        if self.interval_start.0 != checkpoints.ended_us {
+            self.interval_start = (checkpoints.ended_us, wal.size_bytes());
+        }
+        // Other groups make the WAL grow too, which matters only if this one has entries to drop.
+        let has_entries = 0 < cx.engine.interval_bytes();
+        let grown_bytes = if has_entries { wal.size_bytes() - self.interval_start.1 } else { 0 };
+        let share_max = wal.interval_bytes_max();
+        cx.tenant.wal_interval_bytes_max = share_max;
+        let may_propose = !proposals.is_task_pending() && !cx.engine.interval_is_full();
+        if !cx.is_settled_leader() {
+            // The margin lets a leader with the same share go first.
+            if share_max + share_max / 4 <= grown_bytes && may_propose && is_following(cx) {
+                proposals.propose_task(cx, &Command::Checkpoint);
+            }
+            return;
+        }
         let has_alarm = has_any_alarm(&cx.engine);
         let may_free_space = self.idle_checkpoints < IDLE_CHECKPOINTS
             && (self.is_idle(cx.now_us)
@@ -101,10 +121,11 @@ impl Schedule {
         let disk_max = if is_filling { wal.segment_bytes() } else { u64::MAX };
         // A long entry may fill the interval by itself, which shows only at its end.
         let is_at_limit = !cx.engine.is_applying()
-            && memory_uses(cx).iter().any(|(used, max)| disk_max.min(*max) <= *used);
-        let is_due = (may_free_space || is_wal_long || is_at_limit)
-            && !proposals.is_task_pending()
-            && !cx.engine.interval_is_full();
+            && (memory_uses(cx).iter().any(|(used, max)| disk_max.min(*max) <= *used)
+                || (share_max <= grown_bytes.max(cx.engine.interval_bytes())
+                    && !has_alarm
+                    && !proposals.is_alarm_pending()));
+        let is_due = (may_free_space || is_wal_long || is_at_limit) && may_propose;
         // Such a limit ends the interval even if applying then waits for the last checkpoint.
         if is_due && (is_at_limit || !checkpoints.is_busy()) {
             proposals.propose_task(cx, &Command::Checkpoint);
@@ -112,10 +133,21 @@ impl Schedule {
     }
 }
 
-/// How near the next checkpoint is, in thousandths, if the leader's memory budget is like this one.
+/// Whether this is a follower that has applied what it knows to be committed.
+fn is_following<M: PageMap>(cx: &Context<M>) -> bool {
+    cx.stage == Stage::Serving
+        && !cx.is_leader()
+        && cx.leader().is_some()
+        && cx.committed.is_empty()
+        && !cx.is_out_of_raft()
+}
+
+/// How near the next checkpoint is, in thousandths, if the leader's budgets are like this member's.
 pub(super) fn used_permille<M: PageMap>(cx: &Context<M>) -> u64 {
-    let of_memory = memory_uses(cx).map(|(used, max)| (used * 1_000 / max).min(1_000));
-    of_memory.into_iter().fold(cx.engine.interval_used_permille(), u64::max)
+    let of_wal = (cx.engine.interval_bytes(), cx.tenant.wal_interval_bytes_max);
+    let uses = memory_uses(cx).into_iter().chain([of_wal]);
+    uses.map(|(used, max)| (used * 1_000 / max).min(1_000))
+        .fold(cx.engine.interval_used_permille(), u64::max)
 }
 
 /// The bytes of the interval's dirty pages and of its entries, each with what the budget allows.

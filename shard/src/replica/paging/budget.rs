@@ -18,13 +18,10 @@ use crate::config::Config;
 use crate::metrics::{Metrics, Scalar};
 use crate::replica::context::Context;
 use crate::shared_budget::Load;
+use crate::shared_budget::plan::{CORE_BYTES, GROUP_BYTES, PROCESS_BYTES};
 
-/// The program, its threads and its libraries. The default keyspace pays for them.
-const PROCESS_BYTES: u64 = 16 << 20;
-/// The rings, receive buffers and metrics of one core.
-const CORE_BYTES: u64 = 4 << 20;
-/// The state of a hosted replica that has no work.
-const GROUP_BYTES: u64 = 64 << 10;
+/// Beyond this size, a hosted store gives up its copies of hot pages when the budget is used up.
+const HOSTED_COPIES_BYTES_MIN: u64 = 1 << 20;
 /// A hosted store may always keep the pages of a few requests.
 const HOSTED_RESIDENT_BYTES_MIN: u64 = 128 << 10;
 /// The kernel's page table has an entry for each page of the mapped file, and keeps it when the
@@ -106,6 +103,12 @@ impl Budget {
         let capacity_bytes = left_bytes.saturating_add(excess_bytes);
         store.pager_mut().set_capacity(capacity_bytes / PAGE_SIZE_BYTES as u64);
         store.limit_spare_bytes(options.spare_bytes_max().min(cx.tenant.load_max.dirty_bytes));
+        if self.cores == 0
+            && grant.budget_bytes < cx.tenant.pool_used_bytes()
+            && HOSTED_COPIES_BYTES_MIN < store.pager().overhead_bytes()
+        {
+            store.release_spare_memory();
+        }
         metrics.set(Scalar::MemoryBudget, grant.budget_bytes);
         metrics.set(Scalar::MemoryResidentPages, resident_bytes);
     }

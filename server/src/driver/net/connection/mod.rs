@@ -14,6 +14,7 @@
 //!   before encryption.
 
 mod close;
+mod displace;
 mod moving;
 mod receive;
 mod send;
@@ -43,8 +44,14 @@ pub struct Connections {
     free: Vec<u32>,
     /// The slots of the connections that are not a client's.
     peer_slots: Vec<u32>,
+    /// How many of them the process's count includes.
+    counted_peers: u64,
     /// Empty buffers to receive into.
     receive_pool: Vec<Vec<u8>>,
+    /// The most memory in that pool.
+    spare_bytes_max: usize,
+    /// How many of its buffers no turn has needed in this period, and when the period ends.
+    unneeded_buffers: (usize, u64),
     /// Buffers that have been sent and cleared, for the shard to reuse.
     sent_buffers: Vec<Vec<u8>>,
     /// The slots that the next `flush` must visit, to send or to shut down.
@@ -140,6 +147,11 @@ pub struct Arrival {
 }
 
 impl Connections {
+    /// Creates an empty table that keeps up to `spare_bytes_max` of receive buffers for reuse.
+    pub fn new(spare_bytes_max: usize) -> Connections {
+        Connections { spare_bytes_max, ..Connections::default() }
+    }
+
     /// Whether inputs are pending that the shard should get without waiting for an event.
     pub fn has_urgent_inputs(&self) -> bool {
         !self.pending.is_empty() || self.is_urgent

@@ -211,9 +211,22 @@ impl Connections {
 
     /// Returns a receive buffer to the pool.
     pub fn recycle_receive_buffer(&mut self, mut buffer: Vec<u8>) {
-        if RECEIVE_BUFFER_BYTES <= buffer.capacity() && self.receive_pool.len() < POOL_BUFFERS_MAX {
+        if RECEIVE_BUFFER_BYTES <= buffer.capacity()
+            && self.receive_pool.len() < self.spare_bytes_max / RECEIVE_BUFFER_BYTES
+        {
             buffer.clear();
             self.receive_pool.push(buffer);
+        }
+    }
+
+    /// Frees the receive buffers that have not been needed for a while. Call this after a turn's reads.
+    #[inline]
+    pub fn shrink_receive_pool(&mut self, now_us: u64) {
+        let (count, until_us) = &mut self.unneeded_buffers;
+        *count = self.receive_pool.len().min(*count);
+        if *until_us <= now_us {
+            self.receive_pool.drain(..*count);
+            self.unneeded_buffers = (usize::MAX, now_us + POOL_PERIOD_US);
         }
     }
 
@@ -298,4 +311,4 @@ fn read_into(socket: &Socket, buffer: &mut Vec<u8>) -> ReadOutcome {
 /// The most that is read from one connection before a step.
 const RECEIVE_PER_STEP_BYTES_MAX: usize = 256 << 10;
 const RECEIVE_BUFFER_BYTES: usize = 64 << 10;
-const POOL_BUFFERS_MAX: usize = 256;
+const POOL_PERIOD_US: u64 = 10_000_000;

@@ -1,7 +1,7 @@
 //! Prepares, recycles and deletes the segment files of a WAL, and chooses their size.
 //!
-//! A WAL asks for a large segment. If the driver refuses it, space is *short*, and the WAL takes a
-//! small one. If that is refused too, the WAL asks again until it gets one.
+//! A WAL asks for a segment of the size that suits its share of the disk (`share.rs`). If the driver
+//! refuses it, space is *short*, and the WAL insists on a small one, until it gets it.
 //!
 //! Invariants:
 //! - One file is being prepared at a time.
@@ -9,18 +9,21 @@
 //!
 //! Source: docs/design/storage.md.
 
+mod share;
+
 use std::collections::VecDeque;
 
 use engine::wal::limits::SEGMENTS_MAX;
 use engine::wal::position::SegmentId;
 use engine::wal::writer::{SegmentFile, SegmentSizes, Writer};
+use share::Share;
 
 use crate::effect::{Effect, Effects, SegmentNeed, SegmentOrigin};
 
 /// The number of released segment files kept for recycling. Further ones are deleted.
 const SPARE_SEGMENTS_MAX: usize = 2;
-/// A WAL of this many segments takes a large one whenever it fits. A leader with more space makes
-/// long checkpoint intervals, for which [`SEGMENTS_MAX`] small segments would not be enough.
+/// A WAL of this many segments takes a large one whenever it fits. For a replica that cannot
+/// make checkpoints, [`SEGMENTS_MAX`] small segments would soon be too few.
 const SMALL_SEGMENTS_MAX: usize = SEGMENTS_MAX / 4;
 /// The pause before a segment that the WAL cannot do without is requested again.
 const RETRY_US: u64 = 250_000;
@@ -41,6 +44,13 @@ pub(super) struct Segments {
     /// Space has run short, and the driver has granted no optional segment since.
     is_space_short: bool,
     is_disk_full: bool,
+    share: Share,
+    /// The size of the writer's segments at the last sync.
+    needed_bytes: u64,
+    /// Something has changed that may make a file unnecessary.
+    is_review_due: bool,
+    /// The current segment is to end early, so that the WAL shrinks.
+    is_end_due: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +70,10 @@ impl Segments {
             refused: None,
             is_space_short: false,
             is_disk_full: false,
+            share: Share::new(writer.sizes()),
+            needed_bytes: 0,
+            is_review_due: false,
+            is_end_due: false,
         }
     }
 
@@ -69,7 +83,19 @@ impl Segments {
 
     /// The size that new segments usually have now.
     pub fn size_bytes(&self) -> u64 {
-        if self.is_space_short { self.sizes.first_bytes } else { self.sizes.other_bytes }
+        let is_large = self.share.prefers_large() && !self.is_space_short;
+        if is_large { self.sizes.other_bytes } else { self.sizes.first_bytes }
+    }
+
+    /// What the share leaves for needed records, beside the next segment and two that are partly used.
+    fn needed_bytes_max(&self) -> u64 {
+        self.share.bytes - 2 * self.size_bytes()
+    }
+
+    fn wants_to_shrink(&self) -> bool {
+        self.is_space_short
+            || self.needed_bytes_max() < self.needed_bytes
+            || (self.share.is_idle && self.size_bytes() < self.needed_bytes)
     }
 
     /// Whether records wait for a segment that the disk has no space for.
@@ -80,12 +106,13 @@ impl Segments {
     pub fn on_disk_space(&mut self, is_low: bool) {
         self.is_disk_full = is_low;
         self.is_space_short |= is_low;
+        self.is_review_due = true;
     }
 
     pub fn on_ready(&mut self, segment: SegmentId) {
         let request = self.preparing.take().expect("a segment was requested");
         assert!(request.file.id == segment);
-        self.refused = None;
+        (self.refused, self.is_review_due) = (None, true);
         if request.need == SegmentNeed::Optional {
             self.is_space_short = self.is_disk_full;
         }
@@ -100,6 +127,7 @@ impl Segments {
             fx.warn(message, Vec::new());
         }
         (self.refused, self.is_space_short) = (Some((request, now_us + RETRY_US)), true);
+        self.is_review_due = true;
     }
 
     /// Releases the segments that a durable checkpoint record has made obsolete. A retained log
@@ -112,59 +140,114 @@ impl Segments {
         if self.is_log_retained {
             return;
         }
-        while let Some(file) = writer.release() {
-            self.spare.push_back(file);
-            if SPARE_SEGMENTS_MAX < self.spare.len()
-                && let Some(oldest) = self.spare.pop_front()
-            {
-                fx.push(Effect::WalSegmentDelete { segment: oldest.id });
-            }
+        let before = (self.spare.len(), self.needed_bytes);
+        self.spare.extend(std::iter::from_fn(|| writer.release()));
+        self.needed_bytes = writer.retained_bytes();
+        if before != (self.spare.len(), self.needed_bytes) {
+            self.delete_spares(writer, fx);
+            self.is_review_due = true;
         }
     }
 
-    /// Has the next segment prepared, if the writer wants one.
+    /// Has the next segment prepared, if it is time for that.
     #[inline]
     pub fn prepare(&mut self, writer: &mut Writer, now_us: u64, fx: &mut Effects) {
+        if self.share.update(writer, now_us) {
+            self.on_share_changed(writer);
+        }
+        if let Some(at_us) = self.share.period_end_us.filter(|_| !self.share.is_idle) {
+            fx.wake_at(at_us);
+        }
         if self.preparing.is_some() {
             return;
         }
-        if self.is_space_short {
+        if self.is_review_due {
             self.return_space(writer, fx);
         }
-        if let Some(file) = writer.wants_segment() {
+        if let Some(file) = writer.wants_segment()
+            && self.is_next_due(writer)
+        {
             self.request(self.choose(file, writer), writer, now_us, fx);
         }
     }
 
-    /// Deletes the files that hold no needed record, apart from a small one for the next segment.
+    #[cold]
+    fn on_share_changed(&mut self, writer: &Writer) {
+        let small_bytes = self.sizes.first_bytes;
+        let is_wasteful = |(size_bytes, used_bytes): (u64, u64)| {
+            small_bytes < size_bytes || (self.share.is_resting() && small_bytes / 2 <= used_bytes)
+        };
+        self.is_end_due =
+            !self.share.prefers_large() && writer.current_bytes().is_some_and(is_wasteful);
+        self.is_review_due = true;
+    }
+
+    /// Whether the WAL should have its next segment. On a full disk, the next start will need that file.
+    fn is_next_due(&self, writer: &Writer) -> bool {
+        let is_half_used = |(_, used_bytes): (u64, u64)| self.sizes.first_bytes / 2 <= used_bytes;
+        self.share.stays_ready
+            || self.is_disk_full
+            || self.is_end_due
+            || writer.current_bytes().is_none_or(is_half_used)
+            || writer.needs_segment()
+    }
+
+    /// Deletes the files that hold no needed record and that the WAL should not keep.
     #[cold]
     fn return_space(&mut self, writer: &mut Writer, fx: &mut Effects) {
-        let small_bytes = self.sizes.first_bytes;
-        let is_large = |file: &SegmentFile| small_bytes < file.size_bytes;
+        self.is_review_due = false;
+        let size_bytes = self.size_bytes();
+        let is_too_large = |file: &SegmentFile| size_bytes < file.size_bytes;
         let mut delete = |file: SegmentFile| fx.push(Effect::WalSegmentDelete { segment: file.id });
-        if let Some(next) = writer.ready_segment().filter(is_large)
+        if let Some(next) = writer.ready_segment()
             && !writer.needs_larger_segment()
             && writer.needed_segments() < SMALL_SEGMENTS_MAX
         {
-            delete(next);
-            writer.resize_next(small_bytes);
+            if is_too_large(&next) || (self.share.is_idle && !self.is_next_due(writer)) {
+                delete(next);
+                writer.resize_next(self.sizes.first_bytes);
+            } else if std::mem::take(&mut self.is_end_due) {
+                writer.end_segment();
+            }
         }
-        self.unused_segments.extract_if(.., |file| is_large(file)).for_each(&mut delete);
-        let is_last_kept = writer.ready_segment().is_none()
-            && self.spare.back().is_some_and(|file| !is_large(file));
-        self.spare.drain(..self.spare.len() - usize::from(is_last_kept)).for_each(delete);
+        if self.is_space_short {
+            self.unused_segments.extract_if(.., |file| is_too_large(file)).for_each(delete);
+        }
+        self.delete_spares(writer, fx);
+    }
+
+    #[cold]
+    fn delete_spares(&mut self, writer: &Writer, fx: &mut Effects) {
+        let size_bytes = self.size_bytes();
+        let has_next = self.preparing.is_some() || writer.ready_segment().is_some();
+        let fitting = self.share.bytes.saturating_sub(self.needed_bytes) / size_bytes;
+        let count_max = if self.share.is_idle {
+            usize::from(!has_next && self.is_next_due(writer))
+        } else if self.is_space_short {
+            usize::from(!has_next && 0 < fitting)
+        } else {
+            SPARE_SEGMENTS_MAX.min(fitting.saturating_sub(has_next.into()) as usize)
+        };
+        let newest = self.spare.iter().rev().take(count_max);
+        let kept = newest.take_while(|file| file.size_bytes <= size_bytes).count();
+        for file in self.spare.drain(..self.spare.len() - kept) {
+            fx.push(Effect::WalSegmentDelete { segment: file.id });
+        }
     }
 
     #[cold]
     fn choose(&self, wanted: SegmentFile, writer: &Writer) -> Request {
         let SegmentSizes { first_bytes: small_bytes, other_bytes: large_bytes } = self.sizes;
-        let may_be_large = self.refused.is_none() && wanted.size_bytes == large_bytes;
+        let has_choice = self.refused.is_none() && writer.current_bytes().is_some();
         let (size_bytes, need) = if writer.needs_larger_segment() {
             (large_bytes, SegmentNeed::Urgent)
-        } else if may_be_large && SMALL_SEGMENTS_MAX <= writer.needed_segments() {
+        } else if has_choice && SMALL_SEGMENTS_MAX <= writer.needed_segments() {
             (large_bytes, SegmentNeed::Ahead)
-        } else if may_be_large && !self.is_disk_full {
-            (large_bytes, SegmentNeed::Optional)
+        } else if has_choice && !self.is_disk_full {
+            (
+                if self.share.prefers_large() { large_bytes } else { small_bytes },
+                SegmentNeed::Optional,
+            )
         } else if writer.needs_segment() {
             (small_bytes, SegmentNeed::Urgent)
         } else {
@@ -185,7 +268,10 @@ impl Segments {
         let Request { file: SegmentFile { id: segment, size_bytes }, need } = request;
         self.preparing = Some(request);
         writer.resize_next(size_bytes);
-        let origin = self.segment_origin(size_bytes, fx);
+        // A refusal deletes the file that was to be recycled.
+        let is_unlikely = need == SegmentNeed::Optional && self.is_space_short;
+        let origin =
+            if is_unlikely { SegmentOrigin::Fresh } else { self.segment_origin(size_bytes, fx) };
         fx.push(Effect::WalSegmentPrepare { segment, size_bytes, origin, need });
     }
 
