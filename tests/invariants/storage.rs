@@ -261,6 +261,30 @@ fn small_unbatched_writes_do_not_fill_the_wal() {
     assert!((16..64).contains(&most), "{most} segments were kept");
 }
 
+/// The other members have no limit, so a follower must propose the checkpoints that it needs.
+#[test]
+fn a_wal_keeps_to_its_share_of_a_small_volume() {
+    const SHARE_BYTES: u64 = 1 << 20;
+    for places_after_leader in [0, 1] {
+        let mut group = Group::serving_with(3, |config| {
+            (config.storage.interval_bytes_max, config.storage.interval_pages_max) =
+                (64 << 20, 24_576);
+            config.storage.wal_segment_sizes =
+                SegmentSizes { first_bytes: 256 << 10, other_bytes: 4 << 20 };
+        });
+        let leader = group.leader().expect("it serves");
+        let (small, mut client) = ((leader + places_after_leader) % 3, group.connect(leader));
+        group.member(small).set_volume_bytes(4 * SHARE_BYTES);
+        let put = PutRequest { key: b"key", value: &[7; 6_000], ..PutRequest::default() };
+        for _ in 0..300 {
+            group.call(leader, &mut client, &Request::Put(put)).expect("no write is refused");
+            group.advance(24_000);
+            let files = group.member(small).storage().wal.segments();
+            assert!(files.iter().map(|it| it.size_bytes).sum::<u64>() <= SHARE_BYTES, "{files:?}");
+        }
+    }
+}
+
 /// Writes refused for lack of space are still logged, and the disk's reserve holds only a few
 /// segments.
 #[test]

@@ -18,6 +18,7 @@ mod grpc;
 mod host;
 mod large_store;
 mod reads;
+mod sizing;
 mod tenants;
 mod watches;
 mod writes;

@@ -1,0 +1,149 @@
+//! Tests members whose machine has too little for their cores.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use corestone_client::{Client, Options};
+use tests::process::{Cluster, IoDriver, Member, Program};
+
+use super::site::{KEYS, Site, connect, count_keys, ctl, files_of, put_all, run, wait_until};
+use crate::TIMEOUT;
+use crate::capped::{assert_fails, key, list};
+
+const PROGRAM: Program = Program::Corestone(IoDriver::Auto);
+const FILES_LIMIT: u64 = 500;
+
+fn limit_files(command: &mut Command) {
+    let mut limited = Command::new("sh");
+    limited.args(["-c", &format!(r#"ulimit -n {FILES_LIMIT} && exec "$0" "$@""#)]);
+    limited.arg(command.get_program()).args(command.get_args());
+    limited.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+    *command = limited;
+}
+
+#[test]
+fn an_estimate_refuses_a_new_member_and_only_warns_an_existing_one() {
+    let mut member = Member::unstarted(&PROGRAM, &["--cores=32"]);
+    member.set_command_hook(limit_files);
+    let shortage = "needs 507 open files and can have 500; raise its limit";
+    assert_fails(member.try_restart().map_err(|error| format!("{error:?}")), shortage);
+    member.add_flag("--cores=1");
+    member.restart();
+    member.kill();
+    member.add_flag("--cores=32");
+    member.restart();
+    assert!(member.log().contains(shortage));
+    ctl(&member, "put key value").unwrap();
+}
+
+#[test]
+fn more_cores_than_the_volume_holds_are_refused_before_a_keyspace_moves() {
+    let Some(mut site) = Site::new(1, 100) else { return };
+    site.member.restart();
+    ctl(&site.member, "keyspace create wide --shards=16").unwrap();
+    assert_eq!(count_keys(&site.member), 0);
+    site.member.kill();
+    site.member.add_flag("--cores=16");
+    assert_fails(
+        site.member.try_restart().map_err(|error| format!("{error:?}")),
+        "needs 376 MiB of disk space",
+    );
+    assert!(!site.member.data_directory().join("wal-1").exists());
+}
+
+#[test]
+fn clients_give_way_to_the_connections_of_peers_with_other_cores() {
+    let mut cluster = Cluster::unstarted(&PROGRAM, 3, &["--cores=11", "--election-timeout=3000"]);
+    cluster.member(0).add_flag("--cores=4");
+    cluster.member(0).set_command_hook(limit_files);
+    cluster.bootstrap().unwrap();
+    ctl(cluster.member(0), "keyspace create wide --shards=44").unwrap();
+    assert_eq!(count_keys(cluster.member(0)), 0);
+    cluster.member(2).kill();
+    let address = cluster.client_url(0).replace("http://", "");
+    let open = |_| {
+        let mut client = TcpStream::connect(&address).unwrap();
+        // The member may have closed it already.
+        let _ = client.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n");
+        client
+    };
+    let _clients: Vec<_> = (0..300).map(open).collect();
+    assert!(cluster.member(0).log().wait_for("rejecting clients", TIMEOUT).is_some());
+    cluster.member(2).restart();
+    ctl(cluster.member(2), "cluster check --wait=60s").unwrap();
+    assert!(cluster.member(0).log().wait_for("other members need their file", TIMEOUT).is_some());
+    wait_until(|| files_of(cluster.member(0)) < FILES_LIMIT - 32);
+    assert!(cluster.member(0).is_running());
+}
+
+#[test]
+fn more_cores_do_not_lower_the_largest_list_of_a_fixed_keyspace() {
+    let mut member =
+        Member::unstarted(&PROGRAM, &["--cores=16", "--response-memory-bytes=16777216"]);
+    let address = member.keyspace_url();
+    member.add_flag("--listen-keyspace-urls=events=http://127.0.0.1:0");
+    member.add_flag(&format!("--listen-keyspace-binary-urls=events={address}"));
+    member.restart();
+    assert!(member.log().wait_for("ready to serve clients of the keyspace", TIMEOUT).is_some());
+    run(async {
+        let options = Options { request_timeout: TIMEOUT, ..Options::new([address]) };
+        let client = Client::connect_with(options).await.unwrap();
+        for number in 0..28 {
+            client.put(key(number), vec![7; 256 << 10]).await.unwrap();
+        }
+        assert_eq!(client.range(list(0)).await.unwrap().kvs.len(), 28);
+    });
+}
+
+/// That release gives each WAL 68 MiB at once and more under load, and ends when the volume is full.
+#[test]
+fn a_member_starts_on_a_volume_that_the_released_build_has_filled() {
+    let Some(released) = std::env::var_os("CORESTONE_TEST_RELEASED").map(PathBuf::from) else {
+        return println!("skipped: CORESTONE_TEST_RELEASED does not name the last release's build");
+    };
+    for (cores, next_cores, keys) in [(16, 16, 0), (16, 1, 0), (8, 8, KEYS)] {
+        let Some(mut site) = Site::new(cores, 700) else { return };
+        let member = &mut site.member;
+        member.set_binary(Some(&released));
+        member.restart();
+        ctl(member, "put first 1").unwrap();
+        let created =
+            ctl(member, &format!("keyspace create wide --shards={cores} --quota-backend-bytes=-1"));
+        if 0 < keys {
+            created.unwrap();
+            run(async {
+                let client = connect(member).await;
+                for key in 0..KEYS {
+                    client.put(key.to_string(), "first").await.unwrap();
+                }
+                // The second segment of each WAL makes it prepare a third.
+                tokio::spawn(async move { while put_all(&client).await.is_ok() {} });
+                let began = std::time::Instant::now();
+                while member.is_running() && began.elapsed() < TIMEOUT {
+                    tokio::time::sleep(TIMEOUT / 1_000).await;
+                }
+            });
+        }
+        member.wait_for_exit(TIMEOUT).expect("the volume is full");
+        if 0 < keys {
+            // In the worst case, no WAL has got that segment.
+            let third =
+                |host| member.data_directory().join(format!("wal-{host}/0000000000000003.wal"));
+            (0..cores)
+                .map(third)
+                .filter(|it| it.exists())
+                .for_each(|it| std::fs::remove_file(it).unwrap());
+        }
+        // Unlike ext4, tmpfs takes back the part of a segment that it could allocate.
+        let mut rest = std::fs::File::create(member.data_directory().join("lost+found")).unwrap();
+        while rest.write_all(&[0; 4096]).is_ok() {}
+        member.set_binary(None);
+        member.add_flag(&format!("--cores={next_cores}"));
+        member.restart();
+        assert_eq!(count_keys(member), keys);
+        rest.set_len(0).unwrap();
+        wait_until(|| ctl(member, "alarm disarm").and(ctl(member, "put second 2")).is_ok());
+    }
+}
