@@ -188,9 +188,10 @@ impl<M: PageMap> Shard<M> {
         }
     }
 
-    /// Lets this core's groups share memory with those of the other cores. Without this, its keyspace
+    /// Lets this core share memory and disk space with the other cores. Without this, its keyspace
     /// has a whole share of the budget, and its hosted groups together have another.
     pub fn share_budget(&mut self, shared: SharedBudget) {
+        self.wal.share_budget(&shared, &self.sessions.context.config);
         if let Some(hosted) = &mut self.hosted {
             hosted.share_budget(shared.clone());
         }

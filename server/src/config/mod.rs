@@ -448,7 +448,7 @@ fn default_directory(explicit: &str, values: &Values) -> String {
 }
 
 const AUTH_TOKEN_TTL_S_DEFAULT: u32 = 300;
-const CORES_MAX: i64 = 64;
+pub(crate) const CORES_MAX: i64 = 64;
 
 #[cfg(test)]
 #[path = "settings_test.rs"]

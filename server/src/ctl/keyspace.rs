@@ -21,7 +21,9 @@ use super::policy::PolicyArguments;
 use super::printer::{Format, Printer};
 use super::root::{self, RootArguments};
 use super::size::human_size;
-use super::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, json, keyspace_status, restore, table};
+use super::{
+    EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure, capacity, json, keyspace_status, restore, table,
+};
 use crate::config::duration;
 
 #[derive(Debug, Subcommand)]
@@ -210,11 +212,13 @@ pub(super) async fn run<W: Write>(
     let options = without_keyspace(options);
     match command {
         KeyspaceCommand::Create { name, settings } => {
+            capacity::check(&name, settings.shards, &options).await?;
             let root = settings.root.read_or_ask(None, None).map_err(bad_arguments)?;
             let created = settings.create(&name, settings.options()?, root, &options).await;
             show_change(&created.map_err(|(failure, _)| failure)?, &name, "created", printer)
         }
         KeyspaceCommand::Restore { name, source, settings } => {
+            capacity::check(&name, settings.shards, &options).await?;
             let header = restore::run(&name, &source, &settings, &options).await?;
             show_change(&header, &name, "restored", printer)
         }

@@ -8,6 +8,7 @@
 
 mod admin;
 mod arguments;
+mod capacity;
 mod commands;
 mod concurrency;
 mod connection;

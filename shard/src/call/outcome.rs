@@ -202,6 +202,8 @@ pub enum Unavailable {
     Stopped,
     /// The storage quota is exhausted.
     NoSpace,
+    /// This member's machine cannot hold a new keyspace.
+    Shortage(crate::shared_budget::plan::Shortage),
     /// The call needs a page that is corrupt.
     Corrupt,
     /// The response is larger than the memory budget for responses.

@@ -444,8 +444,8 @@ impl<M: PageMap> Replica<M> {
             self.compaction.sample_revision(cx);
             if cx.is_settled_leader() {
                 self.compaction.run(cx, proposals, self.pins.oldest(), fx);
-                self.schedule.run(cx, &mut self.checkpoints, proposals, wal);
             }
+            self.schedule.run(cx, &mut self.checkpoints, proposals, wal);
         }
         repair::scrub::run(&mut self.cx, metrics, fx);
     }

@@ -145,6 +145,10 @@ pub(super) fn status_of(why: Unavailable) -> Status {
         Unavailable::LeaderChanged => status::LEADER_CHANGED,
         Unavailable::Stopped => status::STOPPED,
         Unavailable::NoSpace => status::NO_SPACE,
+        Unavailable::Shortage(shortage) => Status::new(
+            Code::FailedPrecondition,
+            format!("corestone: {}", shortage.refusal_of_keyspace("this member")),
+        ),
         Unavailable::Corrupt => status::CORRUPT_CLUSTER,
         Unavailable::ResponseTooLarge => RESPONSE_TOO_LARGE,
         Unavailable::ResponseLost => RESPONSE_LOST,

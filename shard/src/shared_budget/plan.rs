@@ -9,6 +9,7 @@
 use std::fmt;
 
 use engine::wal::limits::{SEGMENT_FIRST_SIZE_BYTES, SEGMENT_SIZE_BYTES};
+use net::etcd::proto::corestonepb::MemberResources;
 
 const MIB: u64 = 1 << 20;
 
@@ -278,6 +279,40 @@ impl ResourcePlan {
     }
 }
 
+impl From<ResourcePlan> for MemberResources {
+    fn from(plan: ResourcePlan) -> MemberResources {
+        MemberResources {
+            cores: plan.cores,
+            fixed: plan.fixed,
+            listeners: plan.listeners,
+            reserve_bytes: plan.reserve_bytes,
+            cpus: plan.cpus,
+            volume_bytes: plan.volume_bytes,
+            free_bytes: plan.free_bytes,
+            memory_limit_bytes: plan.memory_limit_bytes,
+            files_limit: plan.files_limit,
+            has_rings: plan.has_rings,
+        }
+    }
+}
+
+impl From<MemberResources> for ResourcePlan {
+    fn from(sent: MemberResources) -> ResourcePlan {
+        ResourcePlan {
+            fixed: sent.fixed,
+            listeners: sent.listeners,
+            reserve_bytes: sent.reserve_bytes,
+            cpus: sent.cpus,
+            volume_bytes: sent.volume_bytes,
+            free_bytes: sent.free_bytes,
+            memory_limit_bytes: sent.memory_limit_bytes,
+            files_limit: sent.files_limit,
+            has_rings: sent.has_rings,
+            ..ResourcePlan::of_cores(sent.cores)
+        }
+    }
+}
+
 /// Something that a machine limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
@@ -303,6 +338,11 @@ pub struct Shortage {
 }
 
 impl Shortage {
+    /// The message that refuses a keyspace because `member` has this shortage.
+    pub fn refusal_of_keyspace(self, member: &str) -> String {
+        format!("with the new keyspace, {member} {self} there or --shards")
+    }
+
     fn of(resource: Resource, needed: u64, available: u64) -> Option<Shortage> {
         let unit = if matches!(resource, Resource::Disk | Resource::Memory) { MIB } else { 1 };
         (available < needed).then(|| Shortage {

@@ -177,6 +177,7 @@ mod tests {
             id,
             name: format!("m{id}"),
             is_learner: false,
+            resources: None,
             presence: Presence::Reported.into(),
             groups: vec![group(1, "default"), group(HostedId::new(9, 1).group(), "orders")],
         };

@@ -659,8 +659,21 @@ pub(super) static CORESTONEPB_MEMBERSUMMARY: Message = Message { fields: &[
     Field { number: 3, name: "is_learner", json_name: "isLearner", kind: Kind::Bool, is_repeated: false, union: None },
     Field { number: 4, name: "presence", json_name: "presence", kind: Kind::Enum(&CORESTONEPB_MEMBERSUMMARY_PRESENCE), is_repeated: false, union: None },
     Field { number: 5, name: "groups", json_name: "groups", kind: Kind::Message(&CORESTONEPB_GROUPSUMMARY), is_repeated: true, union: None },
+    Field { number: 6, name: "resources", json_name: "resources", kind: Kind::Message(&CORESTONEPB_MEMBERRESOURCES), is_repeated: false, union: None },
 ] };
 pub(super) static CORESTONEPB_MEMBERSUMMARY_PRESENCE: Enum = Enum { values: &[(0, "UNREACHABLE"), (1, "REPORTED"), (2, "OLDER_RELEASE"), ] };
+pub(super) static CORESTONEPB_MEMBERRESOURCES: Message = Message { fields: &[
+    Field { number: 1, name: "cores", json_name: "cores", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 2, name: "fixed", json_name: "fixed", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 3, name: "listeners", json_name: "listeners", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 4, name: "reserve_bytes", json_name: "reserveBytes", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 5, name: "cpus", json_name: "cpus", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 6, name: "volume_bytes", json_name: "volumeBytes", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 7, name: "free_bytes", json_name: "freeBytes", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 8, name: "memory_limit_bytes", json_name: "memoryLimitBytes", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 9, name: "files_limit", json_name: "filesLimit", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 10, name: "has_rings", json_name: "hasRings", kind: Kind::Bool, is_repeated: false, union: None },
+] };
 pub(super) static CORESTONEPB_GROUPSUMMARY: Message = Message { fields: &[
     Field { number: 1, name: "id", json_name: "id", kind: Kind::Uint64, is_repeated: false, union: None },
     Field { number: 2, name: "keyspace", json_name: "keyspace", kind: Kind::String, is_repeated: false, union: None },

@@ -366,6 +366,8 @@ pub struct MemberSummary {
     pub presence: i32,
     #[prost(message, repeated, tag = "5")]
     pub groups: ::prost::alloc::vec::Vec<GroupSummary>,
+    #[prost(message, optional, tag = "6")]
+    pub resources: ::core::option::Option<MemberResources>,
 }
 /// Nested message and enum types in `MemberSummary`.
 pub mod member_summary {
@@ -408,6 +410,29 @@ pub mod member_summary {
             }
         }
     }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberResources {
+    #[prost(uint64, tag = "1")]
+    pub cores: u64,
+    #[prost(uint64, tag = "2")]
+    pub fixed: u64,
+    #[prost(uint64, tag = "3")]
+    pub listeners: u64,
+    #[prost(uint64, tag = "4")]
+    pub reserve_bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub cpus: u64,
+    #[prost(uint64, tag = "6")]
+    pub volume_bytes: u64,
+    #[prost(uint64, tag = "7")]
+    pub free_bytes: u64,
+    #[prost(uint64, tag = "8")]
+    pub memory_limit_bytes: u64,
+    #[prost(uint64, tag = "9")]
+    pub files_limit: u64,
+    #[prost(bool, tag = "10")]
+    pub has_rings: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupSummary {

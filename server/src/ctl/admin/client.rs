@@ -60,7 +60,9 @@ impl AdminClient {
     }
 
     /// Tries each endpoint once, for a request that only adds a note to a command's result.
-    pub(super) async fn try_connect(options: &ScopedOptions) -> Result<AdminClient, Failure> {
+    pub(in crate::ctl) async fn try_connect(
+        options: &ScopedOptions,
+    ) -> Result<AdminClient, Failure> {
         let endpoints: Vec<_> = options.endpoints.iter().map(parse).collect::<Result<_, _>>()?;
         AdminClient::over(open_any(&endpoints, options).await?, options).await
     }

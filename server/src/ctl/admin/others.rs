@@ -79,7 +79,9 @@ impl Others {
 }
 
 /// Has every member prove that it is current in its groups, and returns their summaries.
-pub(super) async fn survey(client: &mut AdminClient) -> Result<Vec<MemberSummary>, Failure> {
+pub(in crate::ctl) async fn survey(
+    client: &mut AdminClient,
+) -> Result<Vec<MemberSummary>, Failure> {
     let request = SummaryRequest { survey: true };
     Ok(client.call::<SummaryResponse>(Method::KeyspacesSummary, request).await?.members)
 }

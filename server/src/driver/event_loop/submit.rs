@@ -103,6 +103,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                 }
             }
             Effect::WalSegmentPrepare { segment, size_bytes, origin, need } => {
+                // The WAL has begun the previous segment, so the one before that is complete.
+                self.close_segment(SegmentId(segment.0.saturating_sub(2)));
                 if let SegmentOrigin::Recycled(old) = origin {
                     self.close_segment(old);
                 }

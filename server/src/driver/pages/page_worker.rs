@@ -377,7 +377,5 @@ impl Worker for PageWorker {
     }
 }
 
-pub(super) fn trim_heap() {}
-
 /// The most buffers in one vectored write, well below the kernel's `IOV_MAX`.
 const BUFFERS_PER_WRITE_MAX: usize = 256;

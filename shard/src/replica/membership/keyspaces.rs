@@ -1,7 +1,8 @@
 //! Serves the calls that create, update, drop and list a cluster's keyspaces (its independent stores).
 //!
 //! The default keyspace's store decides each change when it applies the log entry. This module
-//! refuses what the store cannot know of: the *fixed* keyspaces, which come from the flags. It then
+//! refuses what the store cannot know of: the *fixed* keyspaces, which come from the flags, and
+//! a keyspace that this member's machine cannot hold. It then
 //! holds the response until this member has published the new *catalog* (the list of keyspaces), so
 //! that the client can use the keyspace at once.
 //!
@@ -21,6 +22,7 @@ use crate::replica::auth::access::Identity;
 use crate::replica::context::Context;
 use crate::replica::write::Writes;
 use crate::replica::write::propose::encoded;
+use crate::shared_budget::plan::{ResourcePlan, Shortage};
 
 /// The most responses that wait for a catalog. Further ones are sent at once.
 const HELD_MAX: usize = 4_096;
@@ -101,7 +103,24 @@ fn command_of<'c, M: PageMap>(
     if cx.engine.cluster_version() < command.first_version() {
         return failed(Unavailable::ClusterVersionTooOld);
     }
-    Ok(command)
+    shortage_of(cx, call).map_or(Ok(command), |shortage| failed(Unavailable::Shortage(shortage)))
+}
+
+/// What this member's machine lacks for a keyspace that `call` creates, if its peers have the same cores.
+fn shortage_of<M: PageMap>(cx: &Context<M>, call: &KeyspaceCall) -> Option<Shortage> {
+    let (name, options) = match call {
+        KeyspaceCall::Create { name, options } => (name, options),
+        KeyspaceCall::Configure(it) => match &it.record {
+            RecordChange::Create(options, _) => (&it.name, options),
+            RecordChange::Unlisted | RecordChange::Update(_) => return None,
+        },
+        _ => return None,
+    };
+    let groups = cx.engine.keyspaces().map(|it| u64::from(it.options.shards)).sum();
+    let plan = ResourcePlan { groups, ..cx.tenant.budget.plan() };
+    let peers = vec![plan.hosts(); cx.members.list().len().saturating_sub(1)];
+    plan.creation_shortage(options.shards.into(), &peers)
+        .filter(|_| cx.engine.keyspace(name).is_none())
 }
 
 /// Lists the keyspaces.

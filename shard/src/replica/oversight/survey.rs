@@ -109,6 +109,7 @@ impl Surveys {
         let ended: Vec<_> = self.0.extract_if(.., |survey| survey.advance(cx, peers)).collect();
         let finish = |Survey { requester, own, mut others, .. }| {
             let own = own_summary(cx, own.expect("a survey ends after this member's part"));
+            let own = MemberSummary { resources: Some(cx.tenant.budget.plan().into()), ..own };
             match requester {
                 Requester::Peer(connection, sequence) => {
                     let summary = encode::message_bytes(&own).into();
@@ -167,5 +168,6 @@ pub(super) fn own_summary<M: PageMap>(cx: &Context<M>, groups: Vec<GroupSummary>
         is_learner: cx.members.is_learner(),
         presence: Presence::Reported.into(),
         groups,
+        resources: None,
     }
 }

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use corestone_client::{Client, Options};
+use corestone_client::{Client, KeyspaceOptions, Options};
 use tests::process::{Cluster, IoDriver, Member, Program};
 
 use super::site::{KEYS, Site, connect, count_keys, ctl, files_of, put_all, run, wait_until};
@@ -51,6 +51,32 @@ fn more_cores_than_the_volume_holds_are_refused_before_a_keyspace_moves() {
         "needs 376 MiB of disk space",
     );
     assert!(!site.member.data_directory().join("wal-1").exists());
+}
+
+#[test]
+fn a_keyspace_that_the_volume_cannot_hold_is_refused_to_any_client() {
+    let Some(mut site) = Site::new(16, 300) else { return };
+    site.member.restart();
+    let shortage = "needs 376 MiB of disk space for its WALs";
+    assert_fails(ctl(&site.member, "keyspace create wide --shards=16"), shortage);
+    run(async {
+        let client = crate::capped::connect(&site.member).await;
+        let shards = |shards| KeyspaceOptions { shards, ..KeyspaceOptions::default() };
+        assert_fails(client.keyspace_create("wide", shards(16)).await, shortage);
+        client.keyspace_create("wide", shards(4)).await.unwrap();
+    });
+}
+
+#[test]
+fn creating_a_keyspace_checks_the_other_members_and_names_unused_cpus() {
+    let mut cluster = Cluster::unstarted(&PROGRAM, 2, &["--cores=1"]);
+    cluster.member(1).set_command_hook(limit_files);
+    cluster.bootstrap().unwrap();
+    let shortage = format!("member {} needs 686 open files", cluster.member(1).name());
+    assert_fails(ctl(cluster.member(0), "keyspace create wide --shards=200"), &shortage);
+    let notes = ctl(cluster.member(0), "keyspace create wide --shards=2").unwrap();
+    let has_more = 1 < std::thread::available_parallelism().unwrap().get();
+    assert!(notes.contains("runs the 2 shards on 1 of its") || !has_more, "{notes}");
 }
 
 #[test]

@@ -19,7 +19,7 @@ use shard::turns::{KeyspaceId, Turns};
 use super::files::{Directory, open_failed};
 use crate::driver::pages::mapped_file::SharedFile;
 use crate::driver::pages::page_file::PageFileMap;
-use crate::driver::pages::page_worker::{PageJob, PageReport, PageWorker, trim_heap};
+use crate::driver::pages::page_worker::{PageJob, PageReport, PageWorker};
 use crate::driver::threads::spawn_worker;
 use crate::driver::waker::Waker;
 use crate::driver::workers::thread::Worker;
@@ -96,11 +96,8 @@ enum Task {
     Open(Vec<(HostedId, Option<Install>)>),
     Pages(HostedId, Box<PageWorker>, PageJob),
     Remove(HostedId, Store),
-    /// Release the maps that were replaced and, if the pool has been idle, free heap memory.
-    Sweep {
-        files: Vec<Arc<SharedFile>>,
-        is_idle: bool,
-    },
+    /// Release the maps that were replaced.
+    Sweep(Vec<Arc<SharedFile>>),
 }
 
 impl StorePool {
@@ -184,7 +181,7 @@ impl State {
             self.sweep = was_busy.then_some((now + PageWorker::IDLE_AFTER, false));
             let workers = self.stores.values().filter_map(|store| store.worker.as_deref());
             let files = workers.map(PageWorker::shared).collect();
-            return Some(Task::Sweep { files, is_idle: !was_busy });
+            return Some(Task::Sweep(files));
         }
         if !self.unopened.is_empty() {
             let count = self.unopened.len().min(OPENS_AT_ONCE_MAX);
@@ -215,7 +212,7 @@ impl State {
 impl Shared {
     fn work(&self) {
         while let Some(task) = self.next_task() {
-            let is_job = !matches!(task, Task::Sweep { .. });
+            let is_job = !matches!(task, Task::Sweep(_));
             self.run(task);
             let mut state = self.state();
             state.busy -= 1;
@@ -266,12 +263,7 @@ impl Shared {
                     Err(fault) => self.fail(group, &fault),
                 }
             }
-            Task::Sweep { files, is_idle } => {
-                files.iter().for_each(|file| file.drop_retired());
-                if is_idle {
-                    trim_heap();
-                }
-            }
+            Task::Sweep(files) => files.iter().for_each(|file| file.drop_retired()),
         }
     }
 
