@@ -201,7 +201,8 @@ impl Member {
             logger: logger.clone(),
             audit: audit.clone(),
         });
-        resources::monitor::start(&plan, settings.memory.budget_bytes());
+        resources::monitor::start(&plan, settings.memory.budget_bytes())
+            .map_err(system("start a thread"))?;
         if let Some(source) = source {
             standby::start(source, &mesh, directory.path().to_owned(), logger.clone())
                 .map_err(system("start a thread"))?;

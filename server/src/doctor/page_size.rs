@@ -9,14 +9,20 @@ use super::units::size;
 
 pub(super) fn judge(system_page_bytes: usize, budget_bytes: u64) -> Finding {
     let found = format!("system pages of {}", size(system_page_bytes as u64));
-    let finding = match system_page_bytes / PAGE_SIZE_BYTES {
-..=1 => Check::PageSize.pass(found),
-ratio => Check::PageSize.warning(found,
-format!("The memory budget counts a store's pages at 4 KiB, but the kernel caches whole system \
-                 pages. A store that is partly resident can take up to {ratio} times what is counted."),
-format!("Boot a kernel with 4 KiB pages, or keep the stores small enough to fit in the budget \
-                 of {}.", size(budget_bytes))),
-};
+    let ratio = system_page_bytes / PAGE_SIZE_BYTES;
+    let effect = format!(
+        "The memory budget counts a store's pages at 4 KiB, but the kernel caches whole system \
+         pages. A store that is partly resident can take up to {ratio} times what is counted."
+    );
+    let remedy = format!(
+        "Boot a kernel with 4 KiB pages, or keep the stores small enough to fit in the budget \
+         of {}.",
+        size(budget_bytes)
+    );
+    let finding = match ratio {
+        ..=1 => Check::PageSize.pass(found),
+        _ => Check::PageSize.warning(found, effect, remedy),
+    };
     finding.value("page_bytes", system_page_bytes)
 }
 

@@ -176,11 +176,6 @@ pub fn locate(numbers: &[usize]) -> Vec<Cpu> {
     numbers.iter().map(locate).collect()
 }
 
-/// The most descriptors that the placement takes: its claims, and two for reading /proc.
-pub fn descriptors(cores: u16) -> usize {
-    usize::from(cores) + 3
-}
-
 /// The CPU of `thread`, or of the calling one, if it may use no other.
 fn pinned_cpu(thread: Option<Pid>) -> Option<usize> {
     let mask = sched_getaffinity(thread).ok().filter(|mask| mask.count() == 1)?;

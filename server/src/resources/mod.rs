@@ -61,8 +61,10 @@ pub(crate) fn plan_start(
     let peers = members.iter().filter(|member| member.id != identity.member_id).count();
     let plan = plan.with_groups(files.stored_groups()?.len() as u64, &vec![plan.hosts(); peers]);
     let (base, wals) = (files.wal_base(), wal_directories(files.wal_base()));
-    let is_full = || space_of(base).1 < plan.disk_bytes_min() + SEGMENT_SIZE_BYTES;
-    for wal in wals.iter().take_while(|_| is_full()) {
+    // With fewer cores, the groups' entries are copied before any WAL is removed.
+    let needs_space = space_of(base).1 < plan.disk_bytes_min() + SEGMENT_SIZE_BYTES
+        || plan.cores < wals.len() as u64;
+    for wal in wals.iter().filter(|_| needs_space) {
         if let Err(error) = reclaim(wal) {
             let path = ("wal-dir", json!(wal.display().to_string()));
             let message =
@@ -122,7 +124,7 @@ fn plan_within_task_limit(
 /// filled its own volume must start.
 fn is_certain(plan: &ResourcePlan, Shortage { resource, needed, available }: Shortage) -> bool {
     match resource {
-        Resource::Disk => plan.volume_bytes < plan.wal_bytes_min(),
+        Resource::Disk => plan.volume_bytes < plan.wal_bytes_min() / 2,
         Resource::Memory => available < needed / 3,
         Resource::Tasks => true,
         // Groups can wait for descriptors, and a core can do without its rings.

@@ -13,7 +13,6 @@ use rustix::time::{ClockId, clock_gettime};
 use shard::shared_budget::SharedBudget;
 
 use crate::cores::Plan;
-use crate::driver::threads::spawn_worker;
 
 const ROUND: Duration = Duration::from_secs(1);
 /// A flood of requests can free much of the budget within one round.
@@ -30,15 +29,11 @@ const FREED_BYTES_MIN: u64 = 4 << 20;
 const FREED_SHARE_MAX: u64 = 12;
 
 /// Starts the thread, which runs until the process ends.
-pub(crate) fn start(plan: &Plan, budget_bytes: u64) {
+pub(crate) fn start(plan: &Plan, budget_bytes: u64) -> std::io::Result<()> {
     let (budget, wal_base) = (plan.budget.clone(), plan.hosted_files.wal_base().to_owned());
     let start_bytes = heap_bytes();
-    if spawn_worker("monitor", move || run(&budget, budget_bytes, start_bytes, &wal_base)).is_err()
-    {
-        let message = "no thread is left to measure the heap and the disk, so the member may keep more \
-                       free memory; raise the limit on tasks (ulimit -u, TasksMax, pids.max)";
-        plan.logger.warn(message, &[]);
-    }
+    let thread = std::thread::Builder::new().name("monitor".to_owned());
+    thread.spawn(move || run(&budget, budget_bytes, start_bytes, &wal_base)).map(drop)
 }
 
 fn run(budget: &SharedBudget, budget_bytes: u64, start_bytes: Option<u64>, wal_base: &Path) {

@@ -21,8 +21,8 @@ pub const WAL_SEGMENTS_MIN: u64 = 4;
 pub(crate) const LARGE_SEGMENTS_MIN: u64 = 6;
 /// With this much, a WAL rarely makes a checkpoint come early.
 const WAL_BYTES_USUAL: u64 = 8 * SEGMENT_SIZE_BYTES;
-/// With up to this many cores, every WAL keeps its next segment ready.
-pub(crate) const READY_CORES_MAX: u64 = 2;
+/// With up to this many cores, as by default, every WAL keeps its next segment ready.
+pub(crate) const READY_CORES_MAX: u64 = 4;
 /// The space reserve is sized for one WAL. Each further one needs this much free space for the pages of
 /// its two checkpoint intervals, each of which is one small segment long when space is short.
 pub const HEADROOM_BYTES_PER_WAL: u64 = 2 * SEGMENT_FIRST_SIZE_BYTES;
@@ -247,7 +247,7 @@ impl ResourcePlan {
 
     /// What the volume lacks, if `existing_wals` of the WALs have their files already.
     pub fn disk_shortage(&self, existing_wals: u64) -> Option<Shortage> {
-        let held_bytes = existing_wals * WAL_SEGMENTS_MIN * SEGMENT_FIRST_SIZE_BYTES;
+        let held_bytes = existing_wals * SEGMENT_FIRST_SIZE_BYTES;
         let size_bytes = self.volume_bytes - self.reserve_bytes.min(self.volume_bytes / 2);
         let available_bytes = self.free_bytes.saturating_add(held_bytes).min(size_bytes);
         Shortage::of(Resource::Disk, self.disk_bytes_min(), available_bytes)

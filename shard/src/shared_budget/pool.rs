@@ -155,6 +155,11 @@ impl Tenant {
         }
     }
 
+    /// The number of tenants that have entries since their last checkpoint.
+    pub fn writers(&self) -> u64 {
+        self.budget.pool(self.owner).interval.count()
+    }
+
     /// The pool's uses other than resident pages.
     pub fn pool_used_bytes(&self) -> u64 {
         self.budget.pool(self.owner).used.bytes()

@@ -93,15 +93,23 @@ impl Schedule {
         if self.interval_start.0 != checkpoints.ended_us {
             self.interval_start = (checkpoints.ended_us, wal.size_bytes());
         }
-        // Other groups make the WAL grow too, which matters only if this one has entries to drop.
-        let has_entries = 0 < cx.engine.interval_bytes();
-        let grown_bytes = if has_entries { wal.size_bytes() - self.interval_start.1 } else { 0 };
         let share_max = wal.interval_bytes_max();
+        let grown_bytes = wal.size_bytes() - self.interval_start.1;
+        let grown_bytes = if share_max <= grown_bytes && has_entries_to_drop(cx, share_max) {
+            grown_bytes
+        } else {
+            0
+        };
         cx.tenant.wal_interval_bytes_max = share_max;
         let may_propose = !proposals.is_task_pending() && !cx.engine.interval_is_full();
         if !cx.is_settled_leader() {
             // The margin lets a leader with the same share go first.
-            if share_max + share_max / 4 <= grown_bytes && may_propose && is_following(cx) {
+            if share_max + share_max / 4 <= grown_bytes
+                && may_propose
+                && is_following(cx)
+                && !has_any_alarm(&cx.engine)
+                && !proposals.is_alarm_pending()
+            {
                 proposals.propose_task(cx, &Command::Checkpoint);
             }
             return;
@@ -131,6 +139,14 @@ impl Schedule {
             proposals.propose_task(cx, &Command::Checkpoint);
         }
     }
+}
+
+/// Other groups make the WAL grow too. The few entries of a lightly used hosted group are cheaper to
+/// write again than its pages, and those of all such groups take at most half of `share_max`.
+fn has_entries_to_drop<M: PageMap>(cx: &Context<M>, share_max: u64) -> bool {
+    let bytes_min =
+        if cx.config.hosted.is_some() { share_max / 2 / cx.tenant.writers().max(1) } else { 0 };
+    bytes_min < cx.engine.interval_bytes()
 }
 
 /// Whether this is a follower that has applied what it knows to be committed.

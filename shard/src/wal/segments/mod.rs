@@ -206,7 +206,7 @@ impl Segments {
             if is_too_large(&next) || (self.share.is_idle && !self.is_next_due(writer)) {
                 delete(next);
                 writer.resize_next(self.sizes.first_bytes);
-            } else if std::mem::take(&mut self.is_end_due) {
+            } else if !self.is_disk_full && std::mem::take(&mut self.is_end_due) {
                 writer.end_segment();
             }
         }
