@@ -159,6 +159,8 @@ pub struct LeaderState {
     pub cluster_version: ClusterVersion,
     /// Whether this member is a learner, which serves only a few kinds of calls.
     pub is_learner: bool,
+    /// The random identity of the keyspace's history, or 0.
+    pub identity: u64,
 }
 
 /// Identifies the request that a response belongs to.

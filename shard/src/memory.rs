@@ -14,10 +14,11 @@
 use std::cell::OnceCell;
 use std::ops::Index;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU8};
 
 use api::keyspace::{GROUPS_MAX, GroupKey};
+use api::wire::Condition;
 use api::{MemoryBudget, PoolSize, Pools};
 
 use crate::catalog::Catalog;
@@ -142,6 +143,8 @@ pub struct Ledger {
     pools: Arc<Pools>,
     /// Whether authentication is on, by the slot of each group.
     protected: Arc<[AtomicBool]>,
+    /// The [`Condition`] of each group, so that a client can ask any core without waking the group.
+    conditions: Arc<[AtomicU8]>,
     /// Counts the reservations for flow-control windows, which are not allocated.
     pub(crate) windows: MemoryBudget,
 }
@@ -157,6 +160,7 @@ impl Ledger {
         Ledger {
             pools: Pools::new(&sizes, (share_bytes(config) / 2).max(passage_bytes), slots),
             protected: (0..slots).map(|_| AtomicBool::new(false)).collect(),
+            conditions: (0..slots).map(|_| AtomicU8::new(Condition::Impaired as u8)).collect(),
             windows: MemoryBudget::new(0, 0),
         }
     }
@@ -168,6 +172,14 @@ impl Ledger {
 
     pub(crate) fn set_protected(&self, slot: u16, is_protected: bool) {
         self.protected[usize::from(slot)].store(is_protected, Relaxed);
+    }
+
+    pub(crate) fn set_condition(&self, slot: u16, condition: Condition) {
+        self.conditions[usize::from(slot)].store(condition as u8, Relaxed);
+    }
+
+    pub(crate) fn condition(&self, group: GroupKey) -> Condition {
+        self.conditions[usize::from(group.slot())].load(Relaxed).into()
     }
 }
 

@@ -14,7 +14,7 @@ use zerocopy::little_endian::{U32, U64};
 use super::cluster::ClusterRequest;
 use super::error::Malformed;
 use super::frame::{Frame, begin_frame, check_frame, end_frame, end_request};
-use super::hello::{ClientHello, ServerHello};
+use super::hello::{ClientHello, FEATURE_FAILOVER, ServerHello};
 use super::limits;
 use super::opcode::Opcode;
 use super::reader::Reader;
@@ -151,6 +151,7 @@ pub struct ClientSession {
     output: Vec<u8>,
     inbound: Vec<u8>,
     server: Option<ServerHello>,
+    cluster_identity: u64,
     request_id_last: u64,
     frame_size_bytes_max: usize,
     /// Partly received bodies, by request ID.
@@ -171,6 +172,7 @@ impl ClientSession {
             output,
             inbound: Vec::new(),
             server: None,
+            cluster_identity: 0,
             request_id_last: 0,
             frame_size_bytes_max: hello.frame_size_bytes_max as usize,
             partial: BTreeMap::new(),
@@ -181,6 +183,21 @@ impl ClientSession {
     /// The server's hello, once it has been received.
     pub fn server(&self) -> Option<&ServerHello> {
         self.server.as_ref()
+    }
+
+    /// Whether both sides support [`FEATURE_FAILOVER`].
+    pub fn has_failover(&self) -> bool {
+        self.server.as_ref().is_some_and(|server| server.features & FEATURE_FAILOVER != 0)
+    }
+
+    /// The random number that distinguishes clusters with the same ID, or 0 if the server sent none.
+    pub fn cluster_identity(&self) -> u64 {
+        self.cluster_identity
+    }
+
+    /// Whether a message has arrived in part.
+    pub fn is_reassembling(&self) -> bool {
+        0 < self.partial_size_bytes
     }
 
     /// Queues a request and returns its ID.
@@ -223,6 +240,11 @@ impl ClientSession {
         self.request_id_last += 1;
         self.push_empty(Opcode::Ping, self.request_id_last);
         self.request_id_last
+    }
+
+    /// Gives up a read, which still gets its response or an error. It needs [`FEATURE_FAILOVER`].
+    pub fn cancel(&mut self, request_id: u64) {
+        self.push_empty(Opcode::Cancel, request_id);
     }
 
     /// Asks the server to cancel a watch. The watch ends with [`Message::WatchCanceled`].
@@ -306,6 +328,10 @@ impl ClientSession {
         if !frame.more && partial.is_none() {
             return self.on_message(frame, on_message);
         }
+        if let (Opcode::Error, false, Some((_, cancelled))) = (frame.opcode, frame.more, &partial) {
+            self.partial_size_bytes -= cancelled.len();
+            return self.on_message(frame, on_message);
+        }
         if !frame.opcode.is_reply() && frame.opcode != Opcode::WatchEvents {
             return Err(Malformed::Flags);
         }
@@ -346,7 +372,11 @@ impl ClientSession {
             return Err(Malformed::RequestId);
         }
         if frame.opcode == Opcode::HelloReply {
-            let hello = self.server.insert(ServerHello::decode(frame.body)?);
+            let mut reader = Reader::new(frame.body);
+            let hello = self.server.insert(ServerHello::decode(&mut reader)?);
+            if hello.features & FEATURE_FAILOVER != 0 {
+                self.cluster_identity = reader.fixed::<U64>()?.get();
+            }
             on_message(Message::Hello(hello));
             return Ok(());
         }

@@ -181,7 +181,7 @@ proptest! {
         let _ = decode_events(&body);
         let _ = WatchCanceled::decode(&body);
         let _ = ClientHello::decode(&body);
-        let _ = ServerHello::decode(&body);
+        let _ = ServerHello::decode(&mut super::reader::Reader::new(&body));
     }
 
     #[test]
@@ -312,5 +312,5 @@ fn hellos_round_trip_and_negotiate_a_version() {
     };
     let mut body = Vec::new();
     server_hello.encode(&mut body);
-    assert_eq!(ServerHello::decode(&body), Ok(server_hello));
+    assert_eq!(ServerHello::decode(&mut super::reader::Reader::new(&body)), Ok(server_hello));
 }

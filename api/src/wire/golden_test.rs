@@ -343,10 +343,12 @@ fn version_1_matches_the_golden_bytes() {
     let actual = lines(&sent) + &lines(&responses);
     let (cluster, versions) = (cluster_lines(), versions_lines());
     let keyspaces = lines(&super::keyspace_test::checked_conversation());
+    let failover = lines(&super::failover_test::checked_conversation());
     for opcode in Opcode::ALL {
         let line = format!("{opcode:?} ");
-        let mut found =
-            [&actual, &cluster, &versions, &keyspaces].into_iter().flat_map(|it| it.lines());
+        let mut found = [&actual, &cluster, &versions, &keyspaces, &failover]
+            .into_iter()
+            .flat_map(|it| it.lines());
         assert!(found.any(|found| found.starts_with(&line)), "no golden {line}");
     }
     assert_eq!(actual, GOLDEN, "the bytes of the protocol changed; now they are:\n{actual}");
@@ -355,4 +357,6 @@ fn version_1_matches_the_golden_bytes() {
     assert_eq!(versions, golden, "the bytes of the protocol changed; now they are:\n{versions}");
     let golden = include_str!("../../testdata/wire-v1-keyspaces.txt");
     assert_eq!(keyspaces, golden, "the bytes of the protocol changed; now they are:\n{keyspaces}");
+    let golden = include_str!("../../testdata/wire-v1-failover.txt");
+    assert_eq!(failover, golden, "the bytes of the protocol changed; now they are:\n{failover}");
 }

@@ -32,7 +32,11 @@ pub const FEATURE_VERSIONS: u64 = 2;
 /// name a shard.
 pub const FEATURE_KEYSPACES: u64 = 4;
 
-/// All features that this crate supports.
+/// Feature: the server accepts a [`FailoverRequest`](super::FailoverRequest) and
+/// [`Cancel`](super::Opcode::Cancel), and its hello ends with the cluster's identity.
+pub const FEATURE_FAILOVER: u64 = 8;
+
+/// The features that a session has by default. [`FEATURE_FAILOVER`] needs its owner's support.
 pub const FEATURES: u64 = FEATURE_RECONNECT | FEATURE_VERSIONS | FEATURE_KEYSPACES;
 
 /// The client's first message.
@@ -214,8 +218,7 @@ impl ServerHello {
         push_text(output, &self.identity.server_version);
     }
 
-    pub(super) fn decode(body: &[u8]) -> Result<ServerHello, Malformed> {
-        let mut reader = Reader::new(body);
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<ServerHello, Malformed> {
         let fields: &ServerHelloFields = reader.fixed()?;
         if fields.magic.get() != MAGIC {
             return Err(Malformed::Magic);

@@ -18,10 +18,12 @@
 mod client;
 mod cluster;
 mod error;
+mod failover;
 mod frame;
 mod hello;
 mod keyspace;
 pub mod limits;
+mod long_responses;
 mod opcode;
 mod outbox;
 mod reader;
@@ -36,10 +38,11 @@ pub use crate::keyspace::{KeyspaceInfo, KeyspaceKind};
 pub use client::{ClientRequest, ClientSession, Message, RequestTooLarge};
 pub use cluster::ClusterRequest;
 pub use error::Malformed;
+pub use failover::{Condition, FailoverRequest, HistoryPoint, HistoryReply};
 pub use frame::{FLAG_MORE, Frame, FrameHeader, check_frame};
 pub use hello::{
-    ClientHello, FEATURE_KEYSPACES, FEATURE_RECONNECT, FEATURE_VERSIONS, FEATURES, MAGIC,
-    ServerHello, ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
+    ClientHello, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_RECONNECT, FEATURE_VERSIONS,
+    FEATURES, MAGIC, ServerHello, ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
 };
 pub use keyspace::{KeyspaceReply, KeyspaceRequest, ShardMap};
 pub use opcode::Opcode;
@@ -52,6 +55,8 @@ pub use watch::{WatchCanceled, WatchCreateRequest, WatchFilter};
 
 #[cfg(test)]
 mod codec_test;
+#[cfg(test)]
+mod failover_test;
 #[cfg(test)]
 mod golden_test;
 #[cfg(test)]

@@ -25,6 +25,12 @@ opcodes! {
     Ping = 0x02,
     /// Client: authenticates the connection as a user.
     Authenticate = 0x03,
+    /// Client: asks whether the member can serve each shard.
+    Conditions = 0x04,
+    /// Client: asks whether a shard's history contains a revision.
+    History = 0x05,
+    /// Client: gives up the read with this ID.
+    Cancel = 0x06,
     /// Client: reads a range of keys.
     Range = 0x10,
     /// Client: writes one key.
@@ -89,6 +95,10 @@ opcodes! {
     PingReply = 0x82,
     /// Server: the connection is authenticated.
     AuthenticateReply = 0x83,
+    /// Server: the condition of each shard.
+    ConditionsReply = 0x84,
+    /// Server: the response to `History`.
+    HistoryReply = 0x85,
     /// Server: the response to `Range`.
     RangeReply = 0x90,
     /// Server: the response to `Put`.
@@ -181,8 +191,10 @@ impl TryFrom<u8> for Opcode {
 impl Opcode {
     /// Whether this opcode starts a request, which has a new ID and gets exactly one response.
     pub fn opens_request(self) -> bool {
-        !matches!(self, Opcode::WatchCancel | Opcode::WatchProgress | Opcode::WatchCredit)
-            && (self as u8) & SERVER_BIT == 0
+        !matches!(
+            self,
+            Opcode::Cancel | Opcode::WatchCancel | Opcode::WatchProgress | Opcode::WatchCredit
+        ) && (self as u8) & SERVER_BIT == 0
     }
 
     /// Whether this opcode is the response to a request.

@@ -11,13 +11,16 @@
 
 use std::collections::BTreeMap;
 
+use super::failover::{Condition, HistoryReply};
 use super::frame::{begin_frame, end_frames, push_frame};
+use super::hello::FEATURE_FAILOVER;
 use super::limits;
+use super::long_responses::LongResponses;
 use super::opcode::Opcode;
 use super::reader::push_text;
 use super::response::{WireResponse, WireResponseHeader, plain_put_body};
 use super::watch::{WatchCanceled, encode_events};
-use crate::status::{Status, from_reject};
+use crate::status::{CANCELED, Status, from_reject};
 use crate::{EventList, Response};
 
 /// The result of [`Outbox::watch_events`].
@@ -39,6 +42,7 @@ pub enum Delivery {
 #[derive(Debug)]
 pub struct Outbox {
     output: Vec<u8>,
+    long_responses: LongResponses,
     /// The size of the latest request's body.
     pub(super) request_size_bytes: usize,
     /// The latest request's [`super::FrameHeader::shard`].
@@ -73,6 +77,7 @@ impl Outbox {
         assert!(0 < in_flight_max);
         Outbox {
             output: Vec::new(),
+            long_responses: LongResponses::default(),
             request_size_bytes: 0,
             request_shard: 0,
             chunk_size_bytes: limits::FRAME_SIZE_BYTES_MIN,
@@ -129,6 +134,32 @@ impl Outbox {
                 self.respond(request_id, raft_term, wire_response);
             }
         }
+    }
+
+    /// Sends the condition of each shard.
+    pub fn respond_with_conditions(
+        &mut self,
+        request_id: u64,
+        conditions: impl Iterator<Item = Condition>,
+    ) {
+        self.finish_request(request_id);
+        self.send(Opcode::ConditionsReply, request_id, |output| {
+            output.extend(conditions.map(|it| it as u8))
+        });
+    }
+
+    /// Sends what the member knows about a shard's history.
+    pub fn respond_with_history(
+        &mut self,
+        request_id: u64,
+        header: WireResponseHeader,
+        reply: HistoryReply,
+    ) {
+        self.finish_request(request_id);
+        self.send(Opcode::HistoryReply, request_id, |output| {
+            header.encode(output);
+            reply.encode(output);
+        });
     }
 
     /// Fails a request, or ends an open watch with an error.
@@ -256,11 +287,22 @@ impl Outbox {
     /// only when the socket can accept it.
     pub fn congested(&self) -> bool {
         self.is_input_held
-            || self.in_flight_max <= self.in_flight
+            || self.in_flight_max <= self.in_flight + self.long_responses.len()
             || limits::OUTPUT_PENDING_BYTES_MAX <= self.output.len()
     }
 
-    /// The bytes that are waiting to be sent.
+    /// Whether [`Outbox::take_output`] would return anything.
+    #[inline]
+    pub fn has_output(&self) -> bool {
+        0 < self.unsent_bytes()
+    }
+
+    #[inline]
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.output.len() + self.long_responses.size_bytes()
+    }
+
+    /// The bytes that are waiting to be sent, without the long responses that are sent frame by frame.
     pub fn output(&self) -> &[u8] {
         &self.output
     }
@@ -270,7 +312,19 @@ impl Outbox {
     #[must_use]
     pub fn take_output(&mut self, empty: Vec<u8>) -> Vec<u8> {
         assert!(empty.is_empty());
+        if 0 < self.long_responses.len() {
+            self.long_responses.pop_frame(self.chunk_size_bytes, &mut self.output);
+        }
         std::mem::replace(&mut self.output, empty)
+    }
+
+    /// Replaces the rest of a long response with an error. Returns false if there is no such response.
+    pub(super) fn cancel_response(&mut self, request_id: u64) -> bool {
+        let is_found = self.long_responses.remove(request_id);
+        if is_found {
+            self.push_error(request_id, &CANCELED);
+        }
+        is_found
     }
 
     fn push_error(&mut self, request_id: u64, status: &Status) {
@@ -342,7 +396,7 @@ impl Outbox {
     /// Sends a connection-level error. All later responses are discarded.
     pub(super) fn close(&mut self, status: &Status) {
         self.push_error(0, status);
-        self.closed = true;
+        (self.closed, self.long_responses) = (true, LongResponses::default());
     }
 
     fn send(&mut self, opcode: Opcode, request_id: u64, encode: impl FnOnce(&mut Vec<u8>)) {
@@ -353,6 +407,13 @@ impl Outbox {
         let start = begin_frame(&mut self.output);
         encode(&mut self.output);
         end_frames(&mut self.output, start, opcode, request_id, self.chunk_size_bytes);
+        // Events stay in line, because the later messages of their watch must not pass them.
+        if self.chunk_size_bytes < self.output.len() - start
+            && opcode.is_reply()
+            && self.has_feature(FEATURE_FAILOVER)
+        {
+            self.long_responses.push(request_id, &mut self.output, start);
+        }
     }
 
     fn finish_request(&mut self, request_id: u64) {

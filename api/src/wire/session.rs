@@ -12,10 +12,11 @@
 
 use super::cluster::ClusterRequest;
 use super::error::Malformed;
+use super::failover::FailoverRequest;
 use super::frame::{Frame, check_frame, declared_size_bytes};
 use super::hello::{
-    ClientHello, FEATURE_KEYSPACES, FEATURES, ServerHello, ServerIdentity, ServerLimits,
-    VERSION_MAX, VERSION_MIN,
+    ClientHello, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURES, ServerHello, ServerIdentity,
+    ServerLimits, VERSION_MAX, VERSION_MIN,
 };
 use super::keyspace::KeyspaceRequest;
 use super::limits;
@@ -92,6 +93,20 @@ pub trait WireApplication {
         Flow::Continue
     }
 
+    /// Handles a request of a session [with failover](WireSession::with_failover). The default refuses it.
+    fn on_failover_request(
+        &mut self,
+        outbox: &mut Outbox,
+        request_id: u64,
+        _request: FailoverRequest,
+    ) -> Flow {
+        outbox.error(request_id, &NO_CLUSTER);
+        Flow::Continue
+    }
+
+    /// The client no longer needs a response. The ID may be that of any earlier request.
+    fn on_cancel(&mut self, _outbox: &mut Outbox, _request_id: u64) {}
+
     /// A watch was granted credit and now has `credit_bytes`, which may still be 0 or less.
     fn on_watch_credit(&mut self, outbox: &mut Outbox, watch_id: u64, credit_bytes: i64);
 }
@@ -105,6 +120,8 @@ pub struct WireSession {
     inbound: Vec<u8>,
     inbound_start: usize,
     identity: ServerIdentity,
+    /// Set if the session offers [`FEATURE_FAILOVER`].
+    cluster_identity: Option<u64>,
     limits: ServerLimits,
 }
 
@@ -131,8 +148,20 @@ impl WireSession {
             inbound: Vec::new(),
             inbound_start: 0,
             identity,
+            cluster_identity: None,
             limits,
         }
+    }
+
+    /// Offers [`FEATURE_FAILOVER`], for a cluster with this random identity, or 0.
+    #[must_use]
+    pub fn with_failover(self, cluster_identity: u64) -> WireSession {
+        WireSession { cluster_identity: Some(cluster_identity), ..self }
+    }
+
+    /// Whether both sides support [`FEATURE_FAILOVER`].
+    pub fn has_failover(&self) -> bool {
+        self.outbox.has_feature(FEATURE_FAILOVER)
     }
 
     /// The outbox through which responses are sent.
@@ -142,7 +171,7 @@ impl WireSession {
 
     /// The size of the output that has not been taken yet.
     pub fn unsent_bytes(&self) -> usize {
-        self.outbox.output().len()
+        self.outbox.unsent_bytes()
     }
 
     /// Whether the handshake is complete and the session has not been closed.
@@ -264,6 +293,7 @@ impl WireSession {
             Opcode::WatchCancel | Opcode::WatchProgress | Opcode::WatchCredit => {
                 self.on_watch_frame(frame, app)
             }
+            Opcode::Cancel if self.has_failover() => self.on_cancel_frame(frame, app),
             opcode if opcode.opens_request() => self.on_request_frame(frame, app),
             _ => Err(Malformed::Opcode.into()),
         }
@@ -285,17 +315,22 @@ impl WireSession {
             return Err(Status::new(Code::FailedPrecondition, message));
         };
         self.state = State::Open;
+        let cluster_identity =
+            self.cluster_identity.filter(|_| hello.features & FEATURE_FAILOVER != 0);
         let server_hello = ServerHello {
             version,
-            features: hello.features & FEATURES,
+            features: (hello.features & FEATURES)
+                | cluster_identity.map_or(0, |_| FEATURE_FAILOVER),
             frame_size_bytes_max: u32::try_from(self.limits.frame_size_bytes_max())
                 .expect("the frame bound is far below 4 GiB"),
             identity: self.identity.clone(),
             limits: self.limits,
         };
         let frame_max = (hello.frame_size_bytes_max as usize).min(limits::FRAME_SIZE_BYTES_MAX);
-        self.outbox
-            .push_hello(server_hello.features, frame_max, |output| server_hello.encode(output));
+        self.outbox.push_hello(server_hello.features, frame_max, |output| {
+            server_hello.encode(output);
+            output.extend(cluster_identity.into_iter().flat_map(u64::to_le_bytes));
+        });
         Ok(Flow::Continue)
     }
 
@@ -331,6 +366,21 @@ impl WireSession {
             return Ok(Flow::Continue);
         }
         Ok(app.on_request(&mut self.outbox, watch_id, request))
+    }
+
+    #[cold]
+    fn on_cancel_frame(
+        &mut self,
+        frame: Frame<'_>,
+        app: &mut impl WireApplication,
+    ) -> Result<Flow, Status> {
+        if !frame.body.is_empty() {
+            return Err(Malformed::Trailing.into());
+        }
+        if !self.outbox.cancel_response(frame.request_id) {
+            app.on_cancel(&mut self.outbox, frame.request_id);
+        }
+        Ok(Flow::Continue)
     }
 
     fn on_request_frame(
@@ -379,7 +429,7 @@ impl WireSession {
                 self.outbox.error(request_id, &TOO_MANY_OPS);
                 return Ok(Flow::Continue);
             }
-            Err(Malformed::Opcode) => return self.on_keyspace_frame(frame, app),
+            Err(Malformed::Opcode) => return self.on_other_frame(frame, app),
             Err(malformed) => return Err(malformed.into()),
         };
         self.outbox.begin_request(request_id);
@@ -394,13 +444,16 @@ impl WireSession {
 
     #[cold]
     #[inline(never)]
-    fn on_keyspace_frame(
+    fn on_other_frame(
         &mut self,
         frame: Frame<'_>,
         app: &mut impl WireApplication,
     ) -> Result<Flow, Status> {
-        let request =
-            KeyspaceRequest::decode(frame.opcode, frame.body).ok_or(Malformed::Opcode)??;
+        let Some(request) = KeyspaceRequest::decode(frame.opcode, frame.body).transpose()? else {
+            let request = FailoverRequest::decode(frame.opcode, frame.body)?;
+            self.outbox.begin_request(frame.request_id);
+            return Ok(app.on_failover_request(&mut self.outbox, frame.request_id, request));
+        };
         if matches!(request, KeyspaceRequest::Select { .. }) && !self.outbox.is_idle() {
             // Refusing only this request would send those behind it to the wrong keyspace.
             return Err(SELECTED_WHILE_BUSY);

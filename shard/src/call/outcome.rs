@@ -1,6 +1,8 @@
 //! The responses that a replica sends to calls, and the reasons for which a call fails.
 
+use api::wire::HistoryPoint;
 use api::{AlarmType, Charge, ClusterVersion, Member, ResponseSize};
+use engine::history_ids::HistoryIds;
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
 use super::{
@@ -298,6 +300,10 @@ pub struct Status {
     pub raft_applied_index: u64,
     pub alarms: Vec<(u64, AlarmType)>,
     pub is_learner: bool,
+    /// `None` while the store is not open.
+    pub history: Option<HistoryIds>,
+    /// In a store that is or was a standby: the last revision that it copied.
+    pub copied: Option<HistoryPoint>,
 }
 
 /// The hash of the key-value history, as in etcd's `HashKV` response.

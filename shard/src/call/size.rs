@@ -158,7 +158,10 @@ impl Outcome {
                 permissions.iter().map(|((key, end), _)| range_bytes(key, end)).sum()
             }
             Outcome::AlarmList { alarms, .. } => size_of_val(&alarms[..]),
-            Outcome::Status(status) => size_of_val(&status.alarms[..]),
+            Outcome::Status(status) => {
+                size_of_val(&status.alarms[..])
+                    + status.history.as_ref().map_or(0, |ids| size_of_val(&ids.spans[..]))
+            }
             Outcome::MemberList(members) => members.iter().map(member_bytes).sum(),
             Outcome::Keyspace(KeyspaceResponse::List(all)) => size_of_val(&all[..]),
             Outcome::Insight(response) => match &**response {

@@ -7,6 +7,7 @@
 //!
 //! Source: docs/design/memory.md.
 
+use api::wire::Condition;
 use api::{Charge, MemoryBudget};
 use engine::page::map::PageMap;
 use serde_json::json;
@@ -37,7 +38,8 @@ impl Memory {
             config.hosted.as_ref().map_or((0, 0), |it| (it.keyspace.first_slot, it.shard));
         let budgets = ledger.budgets(first_slot);
         let (records, ledger) = (budgets[Pool::Records].charge(0), ledger.clone());
-        Memory { budgets, records, ledger: Some((ledger, first_slot + shard)), ..Memory::default() }
+        let ledger = Some((ledger, first_slot + shard));
+        Memory { budgets, records, ledger, refused: None, next_warning_us: 0 }
     }
 
     #[inline]
@@ -77,6 +79,13 @@ impl Memory {
         [requests.saturating_sub(windows), responses, clients].map(|bytes| bytes as u64)
     }
 
+    /// Lets the sessions of all cores see whether this replica serves.
+    pub fn publish_condition(&self, condition: Condition) {
+        if let Some((ledger, slot)) = &self.ledger {
+            ledger.set_condition(*slot, condition);
+        }
+    }
+
     /// Logs the refusals, at a limited rate.
     pub fn report(&mut self, now_us: u64, fx: &mut Effects) {
         if let Some((pool, count)) = self.refused.take_if(|_| self.next_warning_us <= now_us) {
@@ -86,6 +95,12 @@ impl Memory {
             let limit = ("limit-bytes", json!(self.budgets[pool].limit_bytes()));
             fx.warn(message, vec![("pool", json!(pool.name())), limit, ("requests", json!(count))]);
         }
+    }
+}
+
+impl Drop for Memory {
+    fn drop(&mut self) {
+        self.publish_condition(Condition::Impaired);
     }
 }
 

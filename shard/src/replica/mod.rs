@@ -463,6 +463,8 @@ impl<M: PageMap> Replica<M> {
         }
         self.restart_leases();
         self.cx.stage = Stage::Serving;
+        // The first clients ask whether this replica serves.
+        self.cx.next_gauges_us = 0;
         // The default keyspace may serve before its first catalog is published.
         if let Some(catalog) = self.catalog(0).filter(|_| !self.cx.config.follows_default()) {
             self.adopt_policy_of(&catalog);
@@ -795,6 +797,7 @@ impl<M: PageMap> Replica<M> {
             revision: cx.revision(),
             cluster_version: self.cluster_version(),
             is_learner: cx.members.is_learner(),
+            identity: cx.engine.history_ids().identity,
         }
     }
 

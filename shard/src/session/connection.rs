@@ -241,10 +241,13 @@ impl Session {
         if self.is_closing {
             return;
         }
-        // gRPC multiplexes streams, so keep-alives must still be read while a large response is
-        // being sent.
-        let is_shared = matches!(self.codec, Codec::Grpc(_));
-        let has_capacity = is_shared || self.unsent_bytes < UNSENT_BYTES_MAX;
+        // Keep-alives and cancellations must be read while a large response is being sent, if they can
+        // pass it.
+        let has_capacity = self.unsent_bytes < UNSENT_BYTES_MAX
+            || match &self.codec {
+                Codec::Binary(binary) => binary.interleaves(),
+                codec => matches!(codec, Codec::Grpc(_)),
+            };
         let takes_input = has_capacity && self.codec.wants_input();
         let wants_input = takes_input && !awaits_turn;
         if wants_input == self.is_paused {

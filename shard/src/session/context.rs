@@ -63,6 +63,8 @@ pub(crate) struct Context {
     pub cors: Cors,
     /// Whether this member is a learner.
     pub is_learner: bool,
+    /// The random identity of the history of this core's keyspace, or 0.
+    pub identity: u64,
     /// The cluster version of this core's keyspace.
     pub cluster_version: api::ClusterVersion,
     /// The last known store revision, for responses that do not involve the replica.
@@ -103,6 +105,7 @@ impl Context {
             metrics: Metrics::new(methods),
             log: ClientLog::default(),
             is_learner: false,
+            identity: 0,
             cluster_version: Default::default(),
             revision: 0,
             leaderless_since_us: Some(0),
@@ -180,7 +183,9 @@ impl Context {
 
     /// Records the leader state that the keyspace's owner reported.
     pub fn observe_leader(&mut self, state: LeaderState) {
-        let LeaderState { has_leader, raft_term, revision, cluster_version, is_learner } = state;
+        let LeaderState { has_leader, raft_term, revision, cluster_version, is_learner, identity } =
+            state;
+        self.identity = identity;
         self.cluster_version = cluster_version;
         self.is_learner = is_learner;
         self.revision = revision;

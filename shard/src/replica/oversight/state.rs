@@ -4,6 +4,7 @@
 //! check therefore never overtakes the state that it saw.
 
 use api::AlarmType;
+use api::wire::Condition;
 use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::group_summary::State;
 use net::etcd::proto::corestonepb::{GroupAlarm, GroupSummary};
@@ -18,6 +19,7 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     pub(in crate::replica) fn report_state(&mut self) {
         let state = self.describe();
+        self.cx.memory.publish_condition(self.condition(&state));
         if state == self.oversight.reported {
             return;
         }
@@ -28,6 +30,18 @@ impl<M: PageMap> Replica<M> {
             self.oversight.next_us = 0;
         } else if cx.stage != Stage::Stopping {
             cx.outbox.insert(0, (DEFAULT_OWNER, Message::GroupState(Box::new(state))));
+        }
+    }
+
+    /// What a client needs to know of `summary` in order to choose a member. A full store is full on all.
+    fn condition(&self, summary: &GroupSummary) -> Condition {
+        let is_impaired = self.cx.disk.stall().is_some()
+            || self.membership.removal.is_removed()
+            || summary.alarms.iter().any(|alarm| alarm.is_corrupt);
+        match summary.state() {
+            State::NoQuorum => Condition::NoLeader,
+            State::Running | State::Alarmed if !is_impaired => Condition::Serving,
+            _ => Condition::Impaired,
         }
     }
 

@@ -3,6 +3,7 @@
 //! They come from memory, so they are available when the store is not.
 
 use api::AlarmType;
+use api::wire::HistoryPoint;
 use engine::page::map::PageMap;
 
 use crate::call::{Call, HealthReport, Outcome, Status, Unavailable};
@@ -26,6 +27,11 @@ pub(crate) fn status<M: PageMap>(cx: &Context<M>, checkpoints: &Checkpoints) -> 
         raft_applied_index: cx.engine.applied_index(),
         alarms: cx.alarms(),
         is_learner: cx.members.is_learner(),
+        history: cx.store.is_open().then(|| cx.engine.history_ids().clone()),
+        copied: cx
+            .engine
+            .standby()
+            .and_then(|it| Some(HistoryPoint { revision: it.last.main, id: it.mark.id? })),
     }))
 }
 

@@ -15,8 +15,8 @@ use api::PutRequest;
 use api::status::KEYSPACE_NOT_FOUND;
 use api::status::{self, Status};
 use api::wire::{
-    ClusterRequest, Flow, KeyspaceReply, KeyspaceRequest, Outbox, Request, VersionRequest,
-    WatchCreateRequest, WatchFilter, WireApplication, WireResponse,
+    ClusterRequest, Condition, FailoverRequest, Flow, KeyspaceReply, KeyspaceRequest, Outbox,
+    Request, VersionRequest, WatchCreateRequest, WatchFilter, WireApplication, WireResponse,
 };
 use net::etcd::method::Method;
 
@@ -90,6 +90,45 @@ impl WireApplication for Handler<'_> {
     ) -> Flow {
         let called = self.call_keyspace(id, request, outbox);
         self.finish(id, called, outbox)
+    }
+
+    fn on_failover_request(
+        &mut self,
+        outbox: &mut Outbox,
+        id: u64,
+        request: FailoverRequest,
+    ) -> Flow {
+        let called = match request {
+            FailoverRequest::Conditions => {
+                let conditions =
+                    self.calls.selection.routes().map(|route| match self.context.is_learner {
+                        true => Condition::Learner,
+                        false => self.context.memory.ledger.condition(route.group()),
+                    });
+                outbox.respond_with_conditions(id, conditions);
+                Ok(())
+            }
+            FailoverRequest::History(point) => self
+                .check_running()
+                .and_then(|()| self.calls.selection.number_for_data(outbox.request_shard()))
+                .and_then(|shard| self.send(id, shard, Call::Status, Kind::History(point))),
+        };
+        self.finish(id, called, outbox)
+    }
+
+    fn on_cancel(&mut self, outbox: &mut Outbox, id: u64) {
+        let Calls { selection, in_flight, .. } = self.calls;
+        if !in_flight.may_cancel(id) {
+            return;
+        }
+        in_flight.end(id, |pending| {
+            let target = selection.in_use(pending.shard);
+            outbox.error(id, &status::CANCELED);
+            self.context.send(target.route, (self.connection, id), Call::Abandon);
+            if let Kind::Logged(record) = &pending.kind {
+                self.context.log_call(record, &target.caller, &status::CANCELED);
+            }
+        });
     }
 
     fn on_watch_credit(&mut self, outbox: &mut Outbox, id: u64, _credit_bytes: i64) {

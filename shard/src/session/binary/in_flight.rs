@@ -11,7 +11,7 @@
 
 use std::collections::VecDeque;
 
-use api::wire::{ClusterRequest, Request};
+use api::wire::{ClusterRequest, HistoryPoint, Request};
 use net::etcd::method::Method;
 
 use crate::input::ConnectionId;
@@ -33,6 +33,8 @@ pub(super) enum Kind {
     Unlogged,
     /// Only the leader is taken from the replica's status.
     Leader,
+    /// The point is compared with the history in the replica's status.
+    History(HistoryPoint),
     Import,
 }
 
@@ -72,6 +74,17 @@ impl InFlight {
         if GAPS_KEPT_MAX < self.gaps && self.requests.len() < 2 * self.gaps {
             self.remove_gaps();
         }
+    }
+
+    /// Whether this is a range or a transaction that is in progress.
+    pub fn may_cancel(&self, id: u64) -> bool {
+        let position = self.requests.binary_search_by_key(&id, |(id, _)| *id);
+        position.is_ok_and(|position| match &self.requests[position].1 {
+            Some(Pending { kind: Kind::Logged(record), .. }) => {
+                matches!(record.method, Method::Range | Method::Txn)
+            }
+            _ => false,
+        })
     }
 
     fn remove_gaps(&mut self) {

@@ -9,8 +9,8 @@
 //! to the replica.
 //!
 //! Invariants:
-//! - Every request gets exactly one response. One that arrives after a drop has ended its request
-//!   is discarded.
+//! - Every request gets exactly one response. One that arrives after a drop or the client has ended
+//!   its request is discarded.
 //! - When a watch has used up the client's credit, its events wait here in order. The credit
 //!   granted to the replica bounds that backlog.
 //! - A watch's cancellation is sent after all its events.
@@ -18,6 +18,7 @@
 //! Source: docs/format/wire.md.
 
 mod handler;
+mod history;
 mod in_flight;
 mod response;
 mod selection;
@@ -78,7 +79,7 @@ impl BinarySession {
             ..ServerLimits::default()
         };
         let selection = Selection::new(client.keyspace.clone(), client.caller.clone(), context);
-        let mut session = WireSession::new(identity, limits);
+        let mut session = WireSession::new(identity, limits).with_failover(context.identity);
         session.outbox().hold_input(selection.is_waiting());
         let (in_flight, watches) = (InFlight::default(), BTreeMap::new());
         let calls = Calls { selection, in_flight, watches, backlogged: BTreeSet::new() };
@@ -162,7 +163,7 @@ impl BinarySession {
     pub fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {
         let outbox = self.session.outbox();
         let bytes = match outbox.output() {
-            [] => Vec::new(),
+            _ if !outbox.has_output() => Vec::new(),
             output => {
                 let next_buffer = next_output_buffer(output);
                 outbox.take_output(next_buffer)
@@ -195,6 +196,11 @@ impl BinarySession {
     /// The part of `held_bytes` that is encoded in the connection's own buffer.
     pub fn buffered_bytes(&self) -> usize {
         self.session.unsent_bytes()
+    }
+
+    /// Whether other messages pass between the frames of a long response.
+    pub fn interleaves(&self) -> bool {
+        self.session.has_failover()
     }
 
     pub fn wants_input(&self) -> bool {

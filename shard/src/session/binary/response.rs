@@ -64,6 +64,9 @@ pub(super) fn send(
             outbox.respond(id, term, WireResponse::Keyspace { revision: 0, reply });
         }
         Outcome::Status(status) => {
+            if let Kind::History(point) = kind {
+                return super::history::respond(outbox, (id, term), *point, status);
+            }
             let revision = status.revision;
             let status = member_status(status, context);
             outbox.respond(id, term, WireResponse::Status { revision, status: &status });

@@ -190,6 +190,10 @@ impl Selection {
         Status::new(Code::InvalidArgument, message)
     }
 
+    pub fn routes(&self) -> impl Iterator<Item = Route> {
+        self.targets.iter().map(|target| target.route)
+    }
+
     /// The shard of a request that is in flight.
     #[inline]
     pub fn in_use(&self, shard: u16) -> &Target {

@@ -3,8 +3,8 @@
 
 use api::keyspace::KeyspaceOptions;
 use api::wire::{
-    ClientRequest, ClusterRequest, FEATURES, KeyspaceRequest, MAGIC, Opcode, Password, Request,
-    VERSION_MAX, WatchCreateRequest, WatchFilter,
+    ClientRequest, ClusterRequest, FEATURE_FAILOVER, FEATURES, KeyspaceRequest, MAGIC, Opcode,
+    Password, Request, VERSION_MAX, WatchCreateRequest, WatchFilter,
 };
 use api::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use xxhash_rust::xxh3::xxh3_64;
@@ -75,7 +75,10 @@ pub fn body(opcode: Opcode, variant: usize, filling: &Filling, number: usize) ->
         }
         Opcode::KeyspaceDrop => encode(KeyspaceRequest::Drop { name: "missing" }),
         Opcode::KeyspaceImport => encode(KeyspaceRequest::Import { batch: key }),
+        Opcode::History => vec![1; 16],
         Opcode::Ping
+        | Opcode::Conditions
+        | Opcode::Cancel
         | Opcode::WatchCancel
         | Opcode::WatchProgress
         | Opcode::Leases
@@ -90,7 +93,7 @@ pub fn body(opcode: Opcode, variant: usize, filling: &Filling, number: usize) ->
 
 pub fn hello() -> Vec<u8> {
     let (version, frame_size) = (VERSION_MAX.to_le_bytes(), (1_u32 << 20).to_le_bytes());
-    let (magic, features) = (MAGIC.to_le_bytes(), FEATURES.to_le_bytes());
+    let (magic, features) = (MAGIC.to_le_bytes(), (FEATURES | FEATURE_FAILOVER).to_le_bytes());
     [&magic[..], &version, &version, &frame_size, &features, &[0; 4]].concat()
 }
 
