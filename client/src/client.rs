@@ -10,24 +10,23 @@ use api::{
     DeleteRangeRequest, DeleteRangeResponse, Member, PutRequest, PutResponse, RangeRequest,
     RangeResponse, TxnResponse,
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::connection::Body;
-use crate::dial::Purpose;
-use crate::endpoint::Endpoint;
+use crate::destination::{Destination, Purpose};
 use crate::error::Error;
 use crate::options::{Options, ScopedOptions};
 use crate::response::{Granted, MemberAdded, Response, ResponseHeader};
 use crate::sharded::router::Router;
-use crate::shared::Handle;
+use crate::shared::{Handle, Shared};
 use crate::txn::Txn;
 use crate::watch::WatchRequest;
 use crate::watch_stream::WatchStream;
 
 /// A client of a corestone cluster.
 ///
-/// Cloning is cheap, and all clones share one connection, which is reopened automatically when it
-/// fails. The connection closes when the last clone, [`WatchStream`] and
+/// Cloning is cheap, and all clones share one connection, which moves to another member when its
+/// own fails or cannot serve. The connection closes when the last clone, [`WatchStream`] and
 /// [`LeaseKeeper`](crate::LeaseKeeper) have been dropped.
 ///
 /// # Errors
@@ -70,7 +69,7 @@ impl Client {
         Client::connect_with(Options::new(endpoints)).await
     }
 
-    /// Connects to the first endpoint in `options` that works, trying each one once.
+    /// Connects to the first endpoint in `options` whose member can serve, or else to any that responds.
     ///
     /// # Errors
     /// - [`Error::InvalidEndpoint`] if an endpoint cannot be parsed or the list is empty.
@@ -108,8 +107,7 @@ impl Client {
     /// # Errors
     /// As for [`Client::lazy`].
     pub fn lazy_scoped(options: ScopedOptions) -> Result<Client, Error> {
-        let endpoints = Endpoint::parse_all(&options)?;
-        let handle = Arc::new(Handle::start(options, endpoints, Purpose::Unsharded));
+        let handle = Arc::new(Handle::start(Destination::new(options, Purpose::Unsharded)?));
         Ok(Client { handle, route: None })
     }
 
@@ -117,8 +115,18 @@ impl Client {
         Client { handle: Arc::clone(router.seed()), route: Some((Arc::clone(router), shard)) }
     }
 
-    pub(crate) fn options(&self) -> &Options {
-        &self.handle.options
+    pub(crate) fn shared(&self) -> &Shared {
+        &self.handle
+    }
+
+    /// The shard that this client's requests name.
+    pub(crate) fn shard_number(&self) -> Option<u16> {
+        self.route.as_ref().map(|(_, shard)| *shard)
+    }
+
+    /// Whether this is one of several shards of a [`ShardedClient`](crate::ShardedClient).
+    pub(crate) fn has_siblings(&self) -> bool {
+        self.route.as_ref().is_some_and(|(router, _)| 1 < router.shard_count())
     }
 
     /// Sets `key` to `value` and detaches it from any lease.
@@ -225,8 +233,7 @@ impl Client {
     /// [`Client`](Client#errors).
     pub async fn watch(&self, request: WatchRequest) -> Result<WatchStream, Error> {
         let shared = &self.handle;
-        let shard = self.route.as_ref().map(|(_, shard)| *shard);
-        let (key, messages, created) = shared.open_watch(shard, request);
+        let (key, messages, created) = shared.open_watch(self.shard_number(), request);
         // Create the stream first: dropping it cancels the watch if this future is dropped while it
         // waits.
         let mut stream = WatchStream::new(Arc::clone(shared), key, messages);
@@ -256,7 +263,7 @@ impl Client {
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn lease_grant_with(&self, id: i64, ttl_s: i64) -> Result<Response<Granted>, Error> {
-        if id == 0 && self.route.as_ref().is_some_and(|(router, _)| 1 < router.shard_count()) {
+        if id == 0 && self.has_siblings() {
             return crate::sharded::lease::grant_local(self, ttl_s).await;
         }
         self.request_lease(id, ttl_s).await
@@ -268,8 +275,10 @@ impl Client {
         id: i64,
         ttl_s: i64,
     ) -> Result<Response<Granted>, Error> {
+        let sent_at = Instant::now();
         let outcome = self.call(Request::LeaseGrant { id, ttl_s }).await;
         expect_response!(outcome, Answer::LeaseGrant { id, ttl_s } => Granted { id, ttl_s })
+            .inspect(|granted| self.handle.renewals.on_granted(granted.body, sent_at))
     }
 
     /// Revokes a lease and deletes all keys attached to it.
@@ -286,8 +295,7 @@ impl Client {
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn lease_keep_alive(&self, id: i64) -> Result<Response<Granted>, Error> {
-        let outcome = self.call(Request::LeaseKeepAlive { id }).await;
-        expect_response!(outcome, Answer::LeaseKeepAlive { id, ttl_s } => Granted { id, ttl_s })
+        self.renew(id, crate::renewals::PATIENCE).await
     }
 
     /// Returns the remaining time of a lease.

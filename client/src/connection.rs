@@ -11,14 +11,15 @@ use std::sync::Arc;
 
 use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, USER_EMPTY};
 use api::wire::{
-    Answer, ClientRequest, ClientSession, KeyspaceReply, Malformed, Message, Opcode, Request,
-    Versions, WireResponseHeader,
+    Answer, ClientRequest, ClientSession, Condition, FailoverRequest, HistoryReply, KeyspaceReply,
+    Malformed, Message, Opcode, Request, Versions, WireResponseHeader,
 };
 use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio::time::Instant;
 
-use crate::endpoint::Endpoint;
+use crate::destination::Target;
+use crate::dial::Greeting;
 use crate::error::Error;
+use crate::health::Health;
 use crate::logins::{Login, Logins};
 use crate::options::Credentials;
 use crate::response::ResponseHeader;
@@ -34,6 +35,7 @@ pub(crate) enum Body {
     Common(Answer),
     Versions(Versions),
     Keyspace(KeyspaceReply),
+    History(HistoryReply),
 }
 
 impl Body {
@@ -41,6 +43,9 @@ impl Body {
         match opcode {
             Opcode::VersionsReply | Opcode::ClusterUpgradeReply => {
                 Versions::decode(bytes).map(|(header, versions)| (header, Body::Versions(versions)))
+            }
+            Opcode::HistoryReply => {
+                HistoryReply::decode(bytes).map(|(header, reply)| (header, Body::History(reply)))
             }
             Opcode::KeyspaceLeaderReply
             | Opcode::KeyspaceCreateReply
@@ -54,8 +59,12 @@ impl Body {
     }
 }
 
-/// The channel on which a call waits for its outcome.
-pub(crate) type Waiter = oneshot::Sender<Outcome>;
+/// A call that waits for its outcome.
+struct Waiter {
+    sender: oneshot::Sender<Outcome>,
+    /// It is a read that has not been cancelled yet.
+    may_cancel: bool,
+}
 
 /// Why an attempt at a call failed.
 #[derive(Debug)]
@@ -89,20 +98,20 @@ pub(crate) enum Notice {
     LoginExpired,
     /// The server has responded to the login to a shard, with an error's code and text if it failed.
     Login { shard: u16, error: Option<(u32, String)> },
+    /// The server has responded to a probe.
+    Report,
     /// The server closes the connection with this error.
     Refused(Error),
 }
 
 pub(crate) struct Connection {
     pub(crate) generation: u64,
-    pub(crate) endpoint: Endpoint,
+    pub(crate) target: Target,
     pub(crate) logins: Logins,
     pub(crate) session: ClientSession,
     /// Wakes the task that writes to the socket.
     pub(crate) outgoing: Arc<Notify>,
-    pub(crate) received_at: Instant,
-    /// When the last ping was sent, if nothing has been received since.
-    pub(crate) pinged_at: Option<Instant>,
+    pub(crate) health: Health,
     /// A retired connection accepts no new calls, and closes when its last call completes.
     pub(crate) retired: bool,
     /// The calls that wait for a response, by request ID.
@@ -111,31 +120,29 @@ pub(crate) struct Connection {
     opened_id_last: u64,
     taken_id_last: u64,
     cluster_id: u64,
-    member_id: u64,
+    pub(crate) member_id: u64,
 }
 
 impl Connection {
     pub(crate) fn new(
         generation: u64,
-        endpoint: Endpoint,
-        session: ClientSession,
+        Greeting { target, session, member_id, conditions, .. }: Greeting,
         credentials: Option<Credentials>,
     ) -> Connection {
         let server = session.server().expect("dialing completes the handshake");
         Connection {
             generation,
-            endpoint,
+            target,
             logins: Logins::new(credentials),
             outgoing: Arc::new(Notify::new()),
-            received_at: Instant::now(),
-            pinged_at: None,
+            health: Health::new(conditions),
             retired: false,
             waiters: BTreeMap::new(),
             watch_keys: BTreeMap::new(),
             opened_id_last: 0,
             taken_id_last: 0,
             cluster_id: server.identity.cluster_id,
-            member_id: server.identity.member_id,
+            member_id,
             session,
         }
     }
@@ -157,12 +164,12 @@ impl Connection {
         &mut self,
         shard: Option<u16>,
         request: &impl ClientRequest,
-        waiter: Waiter,
+        sender: oneshot::Sender<Outcome>,
     ) -> Option<()> {
         assert!(!self.retired);
         let id = self.session.request_to(shard, request).ok()?;
         self.opened_id_last = id;
-        let before = self.waiters.insert(id, waiter);
+        let before = self.waiters.insert(id, Waiter { sender, may_cancel: !request.is_write() });
         assert!(before.is_none());
         self.outgoing.notify_one();
         Some(())
@@ -181,7 +188,9 @@ impl Connection {
 
     /// Creates every detached watch on this connection.
     pub(crate) fn attach_watches(&mut self, watches: &mut WatchTable, window_bytes: i64) {
-        watches.attach_all(self.generation, window_bytes, |shard, request, key| {
+        // A learner would end them. They wait for a voter instead.
+        let may_resume = self.health.condition(None) != Condition::Learner;
+        watches.attach_all(self.generation, window_bytes, may_resume, |shard, request, key| {
             self.open_watch(shard, request, key)
         });
     }
@@ -195,9 +204,23 @@ impl Connection {
         self.outgoing.notify_one();
     }
 
-    pub(crate) fn ping(&mut self, now: Instant) {
-        self.opened_id_last = self.session.ping();
-        self.pinged_at = Some(now);
+    /// Probes the member if that is due, and cancels the reads that their callers have given up.
+    pub(crate) fn on_tick(&mut self) {
+        let has_failover = self.session.has_failover();
+        if self.health.on_tick() {
+            self.opened_id_last = match has_failover {
+                true => self
+                    .session
+                    .request(&FailoverRequest::Conditions)
+                    .expect("an empty request fits in a frame"),
+                false => self.session.ping(),
+            };
+        }
+        for (id, waiter) in &mut self.waiters {
+            if has_failover && waiter.sender.is_closed() && std::mem::take(&mut waiter.may_cancel) {
+                self.session.cancel(*id);
+            }
+        }
         self.outgoing.notify_one();
     }
 
@@ -219,8 +242,7 @@ impl Connection {
         permits: &Semaphore,
         notices: &mut Vec<Notice>,
     ) -> Result<(), Malformed> {
-        self.received_at = Instant::now();
-        self.pinged_at = None;
+        self.health.silent_ticks = 0;
         let mut executed_id_last = None;
         let generation = self.generation;
         let (waiters, watch_keys) = (&mut self.waiters, &mut self.watch_keys);
@@ -235,11 +257,16 @@ impl Connection {
             if let Some(waiter) = waiters.remove(&id) {
                 permits.add_permits(1);
                 // The caller may have stopped waiting.
-                let _ = waiter.send(outcome);
+                let _ = waiter.sender.send(outcome);
             }
         };
         self.session.feed(bytes, &mut |message| match message {
-            Message::Response { opcode: Opcode::PingReply, .. } | Message::Hello(_) => {}
+            Message::Hello(_) => {}
+            Message::Response { opcode: Opcode::PingReply, .. } => self.health.on_report(&[]),
+            Message::Response { opcode: Opcode::ConditionsReply, body, .. } => {
+                self.health.on_report(body);
+                notices.push(Notice::Report);
+            }
             Message::Response { request_id, opcode: Opcode::AuthenticateReply, .. } => {
                 let shard = logins.take_shard_of(request_id);
                 notices.extend(shard.map(|shard| Notice::Login { shard, error: None }));
@@ -271,12 +298,12 @@ impl Connection {
             }
             Message::WatchEvents { watch_id, header, events } => {
                 if let Some(key) = watch_keys.get(&watch_id) {
-                    watches.on_events(*key, header.revision, events);
+                    watches.on_events(*key, header, events);
                 }
             }
             Message::WatchProgressed { watch_id, header } => {
                 if let Some(key) = watch_keys.get(&watch_id) {
-                    watches.on_progress(*key, header.revision);
+                    watches.on_progress(*key, header);
                 }
             }
             Message::WatchCanceled { watch_id, canceled, .. } => {
@@ -323,6 +350,6 @@ fn fail_all(waiters: BTreeMap<u64, Waiter>, permits: &Semaphore, failure: impl F
     permits.add_permits(waiters.len());
     for (id, waiter) in waiters {
         // The caller may have stopped waiting.
-        let _ = waiter.send(Err(failure(id)));
+        let _ = waiter.sender.send(Err(failure(id)));
     }
 }

@@ -2,41 +2,48 @@
 //! optional authentication.
 //!
 //! Invariants:
-//! - A connection that is meant for one member sends nothing but its hello to any other.
+//! - A connection sends nothing but its hello to another cluster, or to another member than the one that
+//!   it is meant for.
 //! - A client that has reached a keyspace never reaches a newer one of the same name.
 
 use std::io;
 
 use api::status::AUTH_NOT_ENABLED;
 use api::wire::{
-    ClientHello, ClientSession, FEATURE_KEYSPACES, KeyspaceReply, KeyspaceRequest, Malformed,
-    Message, Opcode, Password, Request, ShardMap,
+    ClientHello, ClientSession, Condition, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURES,
+    FailoverRequest, KeyspaceReply, KeyspaceRequest, Malformed, Message, Opcode, Password, Request,
+    ShardMap,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio::time::timeout;
 
+use crate::destination::{Cluster, Destination, Purpose, Target};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, FAILED_PRECONDITION, is_temporary};
-use crate::options::{Credentials, Options, ScopedOptions};
+use crate::health::{Trouble, conditions_of};
+use crate::options::{Credentials, Options};
 
-/// What a connection is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    /// The requests of an ordinary client, which name no shard.
-    Unsharded,
-    /// Requests to any shard, through any member.
-    AnyShard,
-    /// Requests to the shards that one member runs on the same core as `shard`.
-    Core { cluster_id: u64, member_id: u64, keyspace_id: u64, shard: u16 },
-}
-
-/// A connection that is ready for requests.
+/// A connection that has its keyspace.
 pub(crate) struct Dialed {
     pub(crate) stream: Box<dyn Stream>,
+    pub(crate) greeting: Greeting,
+}
+
+/// What the client has learned while it opened a connection.
+pub(crate) struct Greeting {
+    pub(crate) target: Target,
     pub(crate) session: ClientSession,
+    pub(crate) member_id: u64,
     /// Set if the connection has selected a keyspace.
     pub(crate) shard_map: Option<ShardMap>,
+    pub(crate) conditions: Vec<Condition>,
+}
+
+impl Greeting {
+    pub(crate) fn trouble(&self) -> Trouble {
+        Trouble::of(&self.conditions)
+    }
 }
 
 /// A failed attempt to connect.
@@ -45,11 +52,13 @@ pub(crate) struct DialError {
     /// The endpoint responded, but it is the wrong port or its TLS settings do not match. Waiting
     /// does not help.
     pub(crate) is_mismatch: bool,
+    /// The other cluster that responded.
+    pub(crate) stranger: Option<Cluster>,
 }
 
 impl DialError {
     fn mismatch(endpoint: &Endpoint, reason: impl std::fmt::Display) -> DialError {
-        DialError { error: endpoint.unreachable(reason), is_mismatch: true }
+        DialError { is_mismatch: true, ..endpoint.unreachable(reason).into() }
     }
 
     /// Converts an error of the stream. rustls reports its refusals as invalid data.
@@ -57,9 +66,9 @@ impl DialError {
         let is_mismatch = error.kind() == io::ErrorKind::InvalidData;
         #[cfg(feature = "tls")]
         if let Some(reason) = explain_tls(error) {
-            return DialError { error: endpoint.unreachable(reason), is_mismatch };
+            return DialError { error: endpoint.unreachable(reason), is_mismatch, stranger: None };
         }
-        DialError { error: endpoint.unreachable(error), is_mismatch }
+        DialError { error: endpoint.unreachable(error), is_mismatch, stranger: None }
     }
 }
 
@@ -78,7 +87,7 @@ fn explain_tls(error: &io::Error) -> Option<String> {
 
 impl From<Error> for DialError {
     fn from(error: Error) -> DialError {
-        DialError { error, is_mismatch: false }
+        DialError { error, is_mismatch: false, stranger: None }
     }
 }
 
@@ -87,42 +96,85 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// Connects, completes the handshake, and selects the keyspace, which must have the ID `keyspace_id`
-/// unless that is 0. An unsharded connection also authenticates if `options` has credentials; the
-/// others do so for each shard when they first use it.
-pub(crate) async fn dial(
-    endpoint: &Endpoint,
-    options: &ScopedOptions,
-    purpose: Purpose,
-    keyspace_id: u64,
-) -> Result<Dialed, DialError> {
+/// Connects, completes the handshake, selects the keyspace, and asks whether the member can serve it.
+pub(crate) async fn dial(target: Target, destination: &Destination) -> Result<Dialed, DialError> {
+    let (endpoint, Destination { options, purpose, .. }) = (&target.endpoint, destination);
     let timed_out = |_elapsed| endpoint.unreachable("timed out");
-    let opened = timeout(options.connect_timeout, open(endpoint, options));
+    let opened = timeout(options.connect_timeout, open(&target, options));
     let (mut stream, mut session) = opened.await.map_err(timed_out)??;
-    let (mut id, mut home, mut shard_map) = (keyspace_id, None, None);
-    if let Purpose::Core { cluster_id, member_id, keyspace_id, shard } = purpose {
-        let found = session.server().map(|it| (it.identity.cluster_id, it.identity.member_id));
-        if found != Some((cluster_id, member_id)) {
+    let cluster = Cluster::of(&session);
+    if destination.cluster.is_some_and(|own| !own.matches(cluster)) {
+        let reason = format!(
+            "this is another cluster than before, with the ID {:x}; the client moves there once most \
+             of its endpoints lead to it",
+            cluster.id
+        );
+        return Err(DialError { stranger: Some(cluster), ..endpoint.unreachable(reason).into() });
+    }
+    let member_id = session.server().map_or(0, |server| server.identity.member_id);
+    let home = match *purpose {
+        Purpose::Core { member_id: wanted, shard } if wanted == member_id => Some(shard),
+        Purpose::Core { .. } => {
             return Err(DialError::mismatch(endpoint, "this is another member"));
         }
-        (id, home) = (keyspace_id, Some(shard));
-    }
-    if options.keyspace.is_some() || purpose != Purpose::Unsharded {
-        let name = options.keyspace.as_deref().unwrap_or_default();
-        let selected = select(&mut stream, &mut session, endpoint, name, id, home);
+        Purpose::Unsharded | Purpose::AnyShard => None,
+    };
+    let mut shard_map = None;
+    if options.keyspace.is_some() || *purpose != Purpose::Unsharded {
+        let (name, known) =
+            (options.keyspace.as_deref().unwrap_or_default(), destination.shard_map.as_ref());
+        let selected =
+            select(&mut stream, &mut session, endpoint, name, known.map_or(0, |map| map.id), home);
         let map = timeout(options.request_timeout, selected).await.map_err(timed_out)??;
-        if purpose == Purpose::Unsharded && 1 < map.shards() {
+        if *purpose == Purpose::Unsharded && 1 < map.shards() {
             return Err(sharded(name, map.shards()).into());
+        }
+        if known.is_some_and(|known| known.shards() != map.shards()) {
+            let message = format!(
+                "the keyspace {name} now has another number of shards; create a new client"
+            );
+            return Err(Error::Status { code: FAILED_PRECONDITION, message }.into());
         }
         shard_map = Some(map);
     }
-    if let (Some(credentials), Purpose::Unsharded) = (&options.credentials, purpose) {
-        // Checking a password is slow and the server may have others queued, so this uses the
-        // longer timeout.
-        let login = log_in(&mut stream, &mut session, endpoint, credentials);
-        timeout(options.request_timeout, login).await.map_err(timed_out)??;
+    let probed = timeout(options.connect_timeout, probe(&mut stream, &mut session, endpoint));
+    let conditions = probed.await.map_err(timed_out)??;
+    Ok(Dialed { stream, greeting: Greeting { target, session, member_id, shard_map, conditions } })
+}
+
+impl Dialed {
+    /// Authenticates an unsharded connection. The others do so for each shard when they first use it.
+    pub(crate) async fn log_in(&mut self, destination: &Destination) -> Result<(), DialError> {
+        let Destination { options, purpose, .. } = destination;
+        let (Some(credentials), Purpose::Unsharded) = (&options.credentials, purpose) else {
+            return Ok(());
+        };
+        let Greeting { session, target: Target { endpoint, .. }, .. } = &mut self.greeting;
+        // Checking a password is slow and the server may have others queued, so this uses the longer
+        // timeout.
+        let login = log_in(&mut self.stream, session, endpoint, credentials);
+        timeout(options.request_timeout, login)
+            .await
+            .map_err(|_elapsed| endpoint.unreachable("timed out"))?
     }
-    Ok(Dialed { stream, session, shard_map })
+}
+
+async fn probe(
+    stream: &mut impl Stream,
+    session: &mut ClientSession,
+    endpoint: &Endpoint,
+) -> Result<Vec<Condition>, DialError> {
+    if !session.has_failover() {
+        return Ok(Vec::new());
+    }
+    session.request(&FailoverRequest::Conditions).expect("an empty request fits in a frame");
+    let find_response = |message: &Message<'_>| match message {
+        Message::Response { opcode: Opcode::ConditionsReply, body, .. } => {
+            Some(conditions_of(body))
+        }
+        _ => None,
+    };
+    exchange(stream, session, endpoint, find_response).await
 }
 
 fn sharded(name: &str, shards: u16) -> Error {
@@ -169,17 +221,19 @@ pub(crate) async fn select(
 }
 
 async fn open(
-    endpoint: &Endpoint,
+    Target { endpoint, address }: &Target,
     options: &Options,
 ) -> Result<(Box<dyn Stream>, ClientSession), DialError> {
-    let mut stream: Box<dyn Stream> = match endpoint.is_unix {
-        true => connect_unix(endpoint).await?,
-        false => Box::new(connect(endpoint).await?),
+    let mut stream: Box<dyn Stream> = match address {
+        None => connect_unix(endpoint).await?,
+        Some(address) => Box::new(connect(endpoint, address).await?),
     };
     if endpoint.uses_tls {
         stream = start_tls(stream, endpoint, options).await?;
     }
-    let session = exchange_hellos(&mut stream, endpoint, &options.client_name).await?;
+    let session =
+        exchange_hellos(&mut stream, endpoint, &options.client_name, FEATURES | FEATURE_FAILOVER)
+            .await?;
     Ok((stream, session))
 }
 
@@ -189,14 +243,14 @@ pub(crate) async fn dial_plain(
     client_name: &str,
 ) -> Result<(TcpStream, ClientSession), Error> {
     assert!(!endpoint.uses_tls && !endpoint.is_unix);
-    let mut socket = connect(endpoint).await?;
-    let session = exchange_hellos(&mut socket, endpoint, client_name).await;
+    let mut socket = connect(endpoint, &endpoint.address).await?;
+    let session = exchange_hellos(&mut socket, endpoint, client_name, FEATURES).await;
     Ok((socket, session.map_err(|failure| failure.error)?))
 }
 
-async fn connect(endpoint: &Endpoint) -> Result<TcpStream, Error> {
+async fn connect(endpoint: &Endpoint, address: impl ToSocketAddrs) -> Result<TcpStream, Error> {
     let io_error = |error: io::Error| endpoint.unreachable(error);
-    let socket = TcpStream::connect(&endpoint.address).await.map_err(io_error)?;
+    let socket = TcpStream::connect(address).await.map_err(io_error)?;
     socket.set_nodelay(true).map_err(io_error)?;
     Ok(socket)
 }
@@ -248,8 +302,9 @@ async fn exchange_hellos(
     stream: &mut impl Stream,
     endpoint: &Endpoint,
     client_name: &str,
+    features: u64,
 ) -> Result<ClientSession, DialError> {
-    let hello = ClientHello { client: client_name, ..ClientHello::default() };
+    let hello = ClientHello { client: client_name, features, ..ClientHello::default() };
     let mut session = ClientSession::new(&hello);
     let find_response = |message: &Message<'_>| matches!(message, Message::Hello(_)).then_some(());
     exchange(stream, &mut session, endpoint, find_response).await?;

@@ -1,6 +1,6 @@
 //! The client's error type, and what each error implies about whether a write took effect.
 
-use api::status::Status;
+use api::status::{NOT_SUPPORTED_FOR_LEARNER, STOPPED, Status, TOO_MANY_REQUESTS};
 use api::wire::Malformed;
 
 /// Why a request, a watch or a lease renewal failed.
@@ -35,7 +35,8 @@ pub enum Error {
         /// The server's error message.
         message: String,
     },
-    /// A watch needs a revision that has been compacted.
+    /// A watch needs a revision that has been compacted, or the cluster no longer has the history that the
+    /// watch has delivered, as after a restore. Read the keys again.
     #[error(
         "etcdserver: mvcc: required revision has been compacted \
          (oldest available: {compact_revision})"
@@ -86,6 +87,22 @@ impl Error {
             | Error::LeaseExpired
             | Error::InvalidEndpoint { .. }
             | Error::Closed => false,
+        }
+    }
+
+    /// Whether the same request may succeed later, as after an election or at another member.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Error::Unreachable { .. }
+            | Error::Disconnected
+            | Error::Timeout
+            | Error::Status { code: CANCELED | DEADLINE_EXCEEDED | UNAVAILABLE, .. } => true,
+            Error::Status { message, .. } | Error::WatchCanceled { reason: message } => {
+                [TOO_MANY_REQUESTS, NOT_SUPPORTED_FOR_LEARNER, STOPPED]
+                    .iter()
+                    .any(|it| *message == it.message)
+            }
+            _ => false,
         }
     }
 

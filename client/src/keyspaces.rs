@@ -9,8 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::client::Client;
 use crate::connection::Body;
-use crate::dial::Purpose;
-use crate::endpoint::Endpoint;
+use crate::destination::{Destination, Purpose};
 use crate::error::{Error, UNAVAILABLE};
 use crate::options::ScopedOptions;
 use crate::response::Response;
@@ -35,8 +34,12 @@ impl Client {
         if options.is_restored {
             return Ok(created);
         }
-        let options = self.options().clone().in_keyspace(name);
-        let serving = timeout(options.request_timeout, wait_for_leaders(options)).await;
+        let own = self.shared().destination();
+        let options = own.options.base.in_keyspace(name);
+        let destination =
+            Destination { options, purpose: Purpose::AnyShard, shard_map: None, last: None, ..own };
+        let serving =
+            timeout(destination.options.request_timeout, wait_for_leaders(destination)).await;
         serving.unwrap_or(Err(Error::Timeout)).map_err(|error| Error::Status {
             code: UNAVAILABLE,
             message: format!("the keyspace {name} was created, but does not serve yet: {error}"),
@@ -91,13 +94,14 @@ impl Client {
 /// # Errors
 /// [`Error::Status`] if the keyspace does not exist. See also [`Client`](Client#errors).
 pub async fn shard_count(options: &ScopedOptions) -> Result<u16, Error> {
-    Ok(connect_to_shards(options.clone()).await?.1.shards())
+    Ok(connect_to_shards(Destination::new(options.clone(), Purpose::AnyShard)?).await?.1.shards())
 }
 
 /// Opens a connection that reaches every shard, and returns it with its member's shard map.
-pub(crate) async fn connect_to_shards(options: ScopedOptions) -> Result<(Handle, ShardMap), Error> {
-    let endpoints = Endpoint::parse_all(&options)?;
-    let handle = Handle::start(options, endpoints, Purpose::AnyShard);
+pub(crate) async fn connect_to_shards(
+    destination: Destination,
+) -> Result<(Handle, ShardMap), Error> {
+    let handle = Handle::start(destination);
     handle.wait_for_connection().await?;
     let map = handle.shard_map().expect("a connection to shards selects a keyspace");
     Ok((handle, map))
@@ -111,8 +115,8 @@ pub(crate) async fn leader_of(connection: &Shared, shard: u16) -> Result<Respons
     }
 }
 
-async fn wait_for_leaders(options: ScopedOptions) -> Result<(), Error> {
-    let (handle, map) = connect_to_shards(options).await?;
+async fn wait_for_leaders(destination: Destination) -> Result<(), Error> {
+    let (handle, map) = connect_to_shards(destination).await?;
     let connection = &*handle;
     let waits = (0..map.shards()).map(|shard| async move {
         loop {

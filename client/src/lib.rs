@@ -35,15 +35,19 @@
 //!
 //! # Connections and retries
 //! All requests and watches of a client share one connection. Concurrent requests are batched into
-//! one write and may complete in any order. When the connection fails, the client reconnects to the
-//! next endpoint, and:
+//! one write and may complete in any order. When the connection fails, or its member is silent, has no
+//! leader or is a learner, the client moves to another member of the same cluster, and:
 //! - reads, and requests that had not been sent, are retried;
 //! - a write that may have been sent fails with [`Error::Disconnected`], because it may or may not
 //!   have taken effect;
-//! - watches resume after the last revision that they delivered.
+//! - watches resume after the last revision that they delivered, or end with [`Error::Compacted`] if the
+//!   cluster no longer has that history.
 //!
 //! Every request ends within [`Options::request_timeout`]. [`Options`] also bounds the requests in
 //! flight, the unsent bytes and the unread events of each watch.
+//!
+//! # Locks and elections
+//! A [`Session`] takes locks and joins elections, which it can share with etcd's clients.
 //!
 //! # Authentication and TLS
 //! Set [`Options::credentials`] if the cluster has authentication enabled. The `tls` feature adds
@@ -52,16 +56,24 @@
 
 mod backoff;
 mod client;
+mod concurrency;
 mod connection;
+mod connector;
+mod destination;
 mod dial;
 mod endpoint;
 mod error;
+mod health;
+mod history;
 mod keeper;
 mod keyspaces;
 mod logins;
 mod options;
 mod pipeline;
+mod renewals;
 mod response;
+mod search;
+mod settings;
 mod sharded;
 mod shared;
 mod tasks;
@@ -85,6 +97,7 @@ pub use api::{
     TxnResponse,
 };
 pub use client::Client;
+pub use concurrency::{Holder, LockGuard, Observer, Session};
 pub use error::Error;
 pub use keeper::{LeaseKeeper, LeaseState};
 pub use keyspaces::shard_count;

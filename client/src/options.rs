@@ -41,11 +41,11 @@ pub struct Options {
     pub request_timeout: Duration,
     /// The time limit for one connection attempt, including the handshakes. Default: 2 s.
     pub connect_timeout: Duration,
-    /// How long a connection may be silent before the client sends a ping. Must not be zero.
-    /// Default: 2 s.
+    /// The client probes its member twice in this time, and looks for another one if a probe gets no
+    /// response for half of it. Must not be zero. Default: 2 s.
     pub keep_alive_interval: Duration,
-    /// How long the client waits for data after a ping before it abandons the connection. Default:
-    /// 6 s.
+    /// How much longer a connection may be silent before the client closes it, although it has found no
+    /// better member. Default: 6 s.
     pub keep_alive_timeout: Duration,
     /// The initial delay after connecting has failed on every endpoint. It doubles with each such
     /// round, and a random part of up to half is subtracted. Must not exceed `backoff_max`.
@@ -126,6 +126,11 @@ impl Options {
     /// Selects a keyspace: `NAME`, or `NAME/3` for one shard of a sharded keyspace.
     pub fn in_keyspace(self, name: impl Into<String>) -> ScopedOptions {
         ScopedOptions { base: self, keyspace: Some(name.into()) }
+    }
+
+    /// The period of a connection's timers.
+    pub(crate) fn tick(&self) -> Duration {
+        self.keep_alive_interval / 4
     }
 
     #[cfg(feature = "tls")]

@@ -4,10 +4,12 @@
 //! send more: the size of those events is added back to the watch's window.
 
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use api::wire::events_cost_bytes;
+use futures_util::Stream;
 use tokio::sync::mpsc;
 
 use crate::error::Error;
@@ -49,10 +51,10 @@ impl WatchStream {
     ///
     /// An error, such as [`Error::Compacted`], ends the watch. Later calls return `None`.
     pub async fn next(&mut self) -> Option<Result<WatchMessage, Error>> {
-        poll_fn(|context| self.poll_next(context)).await
+        poll_fn(|context| self.poll_message(context)).await
     }
 
-    pub(crate) fn poll_next(
+    pub(crate) fn poll_message(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<WatchMessage, Error>>> {
@@ -69,6 +71,21 @@ impl WatchStream {
     /// has caught up. The request is lost if the client is disconnected.
     pub fn request_progress(&self) {
         self.shared.request_watch_progress(self.key);
+    }
+
+    /// Makes the watch end with `etcdserver: no leader` (code 14) once the client has looked in vain for a
+    /// member with a leader for [`keep_alive_interval`](crate::Options::keep_alive_interval). Without
+    /// this, it waits silently for one.
+    pub fn require_leader(&self) {
+        self.shared.require_leader(self.key);
+    }
+}
+
+impl Stream for WatchStream {
+    type Item = Result<WatchMessage, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.poll_message(context)
     }
 }
 

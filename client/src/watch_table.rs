@@ -9,13 +9,15 @@
 //!
 //! Source: docs/format/wire.md.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::EventList;
-use api::wire::{Malformed, Request, WatchCreateRequest, events_cost_bytes};
+use api::status::{NO_LEADER, STOPPED};
+use api::wire::{Malformed, Request, WatchCreateRequest, WireResponseHeader, events_cost_bytes};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::{Error, UNAVAILABLE, request_too_large};
+use crate::history::{Evidence, History};
 use crate::response::ResponseHeader;
 use crate::watch::{WatchMessage, WatchRequest};
 
@@ -31,6 +33,7 @@ pub(crate) struct WatchEntry {
     /// The generation of the connection that carries the watch, and the watch's ID on it.
     attachment: Option<(u64, u64)>,
     queued_bytes: i64,
+    requires_leader: bool,
 }
 
 /// All watches of a client.
@@ -38,6 +41,9 @@ pub(crate) struct WatchEntry {
 pub(crate) struct WatchTable {
     entries: BTreeMap<u64, WatchEntry>,
     key_last: u64,
+    histories: BTreeMap<Option<u16>, History>,
+    /// A message has had a revision whose history ID is unknown.
+    pub(crate) lacks_history_id: bool,
 }
 
 /// A new watch's key in the table, its message channel, and a channel for the result of its
@@ -70,6 +76,7 @@ impl WatchTable {
             created: Some(created),
             attachment: None,
             queued_bytes: 0,
+            requires_leader: false,
         };
         self.entries.insert(self.key_last, entry);
         (self.key_last, messages_receiver, created_receiver)
@@ -81,11 +88,15 @@ impl WatchTable {
         &mut self,
         generation: u64,
         window_bytes: i64,
+        may_resume: bool,
         mut open: impl FnMut(Option<u16>, &Request<'_>, u64) -> Opened,
     ) {
         let mut too_large = Vec::new();
         for (key, entry) in &mut self.entries {
-            if entry.attachment.is_some() {
+            if entry.attachment.is_some()
+                || (entry.created.is_none() && !may_resume)
+                || self.histories.entry(entry.shard).or_default().needs_proof()
+            {
                 continue;
             }
             let request = Request::WatchCreate(WatchCreateRequest {
@@ -119,18 +130,73 @@ impl WatchTable {
 
     /// Ends every watch with `error`.
     pub(crate) fn end_all(&mut self, error: &Error) {
-        for key in self.entries.keys().copied().collect::<Vec<_>>() {
-            self.end(key, error.clone());
-        }
+        self.end_where(error, |_| true);
     }
 
     /// Ends the watches of one shard that wait for a connection.
     pub(crate) fn end_detached(&mut self, shard: u16, error: &Error) {
-        let is_affected = |it: &WatchEntry| it.shard == Some(shard) && it.attachment.is_none();
+        self.end_where(error, |it| it.shard == Some(shard) && it.attachment.is_none());
+    }
+
+    pub(crate) fn require_leader(&mut self, key: u64) {
+        self.entries.entry(key).and_modify(|entry| entry.requires_leader = true);
+    }
+
+    /// Ends the watches that require a leader in the shards that no member serves. Returns their attachments.
+    pub(crate) fn end_leaderless(
+        &mut self,
+        is_unserved: impl Fn(Option<u16>) -> bool,
+    ) -> Vec<(u64, u64)> {
+        self.end_where(&Error::from_status(&NO_LEADER), |it| {
+            it.requires_leader && is_unserved(it.shard)
+        })
+    }
+
+    fn end_where(
+        &mut self,
+        error: &Error,
+        is_affected: impl Fn(&WatchEntry) -> bool,
+    ) -> Vec<(u64, u64)> {
         let affected = self.entries.iter().filter(|(_, entry)| is_affected(entry));
-        for key in affected.map(|(key, _)| *key).collect::<Vec<_>>() {
-            self.end(key, error.clone());
+        let (keys, attachments): (Vec<u64>, Vec<_>) =
+            affected.map(|(key, entry)| (*key, entry.attachment)).unzip();
+        keys.into_iter().for_each(|key| self.end(key, error.clone()));
+        attachments.into_iter().flatten().collect()
+    }
+
+    /// The client has a new connection, on which the shards with watches need a proof.
+    pub(crate) fn on_connected(&mut self, is_other_cluster: bool) {
+        let watched: BTreeSet<_> = self.entries.values().map(|entry| entry.shard).collect();
+        self.histories.retain(|shard, _| watched.contains(shard));
+        for shard in watched {
+            self.histories.entry(shard).or_default().on_connected(is_other_cluster);
         }
+    }
+
+    /// The shards whose history the member must be asked about now.
+    pub(crate) fn begin_inquiries(
+        &mut self,
+        has_ids: bool,
+    ) -> impl Iterator<Item = (Option<u16>, History)> {
+        self.lacks_history_id = false;
+        self.histories.iter_mut().filter_map(move |(shard, history)| {
+            history.begin_inquiry(has_ids).then_some((*shard, *history))
+        })
+    }
+
+    pub(crate) fn on_evidence(&mut self, shard: Option<u16>, outcome: Result<Evidence, Error>) {
+        let Some(error) = self.histories.entry(shard).or_default().conclude(outcome) else {
+            return;
+        };
+        let is_affected = |it: &WatchEntry| it.shard == shard && it.next_revision != 0;
+        if let Error::Compacted { .. } = error {
+            // Programs expect this error from the stream, and not from the creation of a watch.
+            let affected = self.entries.values_mut().filter(|entry| is_affected(entry));
+            affected
+                .filter_map(|entry| entry.created.take())
+                .for_each(|created| drop(created.send(Ok(ResponseHeader::default()))));
+        }
+        self.end_where(&error, is_affected);
     }
 
     /// The generation of the connection that carries a watch, and the watch's ID on it.
@@ -142,8 +208,16 @@ impl WatchTable {
         self.entries.remove(&key)?.attachment
     }
 
+    /// Records the header of a watch's message, and returns the watch.
+    fn on_message(&mut self, key: u64, header: WireResponseHeader) -> Option<&mut WatchEntry> {
+        let entry = self.entries.get_mut(&key)?;
+        self.lacks_history_id |= self.histories.entry(entry.shard).or_default().on_seen(header);
+        Some(entry)
+    }
+
     pub(crate) fn on_created(&mut self, key: u64, header: ResponseHeader) {
-        let Some(entry) = self.entries.get_mut(&key) else {
+        let ResponseHeader { revision, raft_term, .. } = header;
+        let Some(entry) = self.on_message(key, WireResponseHeader { revision, raft_term }) else {
             return;
         };
         if entry.next_revision == 0 {
@@ -155,8 +229,9 @@ impl WatchTable {
         }
     }
 
-    pub(crate) fn on_events(&mut self, key: u64, revision: i64, events: EventList) {
-        let Some(entry) = self.entries.get_mut(&key) else {
+    pub(crate) fn on_events(&mut self, key: u64, header: WireResponseHeader, events: EventList) {
+        let revision = header.revision;
+        let Some(entry) = self.on_message(key, header) else {
             return;
         };
         let Some(last) = events.iter().last().map(|event| event.kv.mod_revision) else {
@@ -173,8 +248,9 @@ impl WatchTable {
         let _ = entry.messages.send(Ok(WatchMessage { revision, events }));
     }
 
-    pub(crate) fn on_progress(&mut self, key: u64, revision: i64) {
-        let Some(entry) = self.entries.get_mut(&key) else {
+    pub(crate) fn on_progress(&mut self, key: u64, header: WireResponseHeader) {
+        let revision = header.revision;
+        let Some(entry) = self.on_message(key, header) else {
             return;
         };
         entry.next_revision = entry.next_revision.max(revision + 1);
@@ -183,6 +259,14 @@ impl WatchTable {
     }
 
     pub(crate) fn on_canceled(&mut self, key: u64, compact_revision: i64, reason: &str) {
+        // This member's store is out of service, but another's may not be.
+        if let Some(entry) = self.entries.get_mut(&key)
+            && entry.created.is_none()
+            && reason == STOPPED.message
+        {
+            entry.attachment = None;
+            return;
+        }
         let error = if 0 < compact_revision {
             Error::Compacted { compact_revision }
         } else {

@@ -9,11 +9,13 @@
 //! - A grant that fails revokes only what it granted itself.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
+use std::time::Duration;
 
 use api::Reject;
 use api::status::{LEASE_NOT_FOUND, from_reject};
 use api::wire::LeaseTimeToLive;
 use futures_util::future::{join_all, try_join_all};
+use tokio::time::Instant;
 
 use super::merge;
 use crate::client::Client;
@@ -45,6 +47,7 @@ pub(super) async fn grant(
     id: i64,
     ttl_s: i64,
 ) -> Result<Response<Granted>, Error> {
+    let sent_at = Instant::now();
     let first = shards[0].request_lease(id, ttl_s).await?;
     let id = first.id;
     let others = join_all(shards[1..].iter().map(|shard| shard.request_lease(id, ttl_s))).await;
@@ -54,12 +57,18 @@ pub(super) async fn grant(
         // A part that cannot be revoked has no keys, and expires by itself.
         join_all(granted.map(|(shard, _)| shard.lease_revoke(id))).await;
     }
-    Ok(shortest(outcomes.into_iter().collect::<Result<_, _>>()?, |lease| lease.ttl_s))
+    let granted = shortest(outcomes.into_iter().collect::<Result<_, _>>()?, |lease| lease.ttl_s);
+    shards[0].shared().renewals.on_granted(granted.body, sent_at);
+    Ok(granted)
 }
 
 /// Renews the lease in every shard that can be reached, even if another fails.
-pub(super) async fn keep_alive(shards: &[Client], id: i64) -> Result<Response<Granted>, Error> {
-    let outcomes = join_all(shards.iter().map(|shard| shard.lease_keep_alive(id))).await;
+pub(super) async fn keep_alive(
+    shards: &[Client],
+    id: i64,
+    patience: Duration,
+) -> Result<Response<Granted>, Error> {
+    let outcomes = join_all(shards.iter().map(|shard| shard.renew(id, patience))).await;
     let renewals = deciding(id, outcomes, |lease| 0 < lease.ttl_s)?;
     Ok(shortest(renewals, |lease| lease.ttl_s))
 }

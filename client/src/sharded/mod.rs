@@ -33,7 +33,7 @@ pub use watch::ShardedWatch;
 use crate::client::Client;
 use crate::error::{Error, invalid_argument};
 use crate::keeper::LeaseKeeper;
-use crate::options::ScopedOptions;
+use crate::options::{Credentials, ScopedOptions};
 use crate::response::{Granted, Response, ResponseHeader};
 use crate::txn::Txn;
 use crate::watch::WatchRequest;
@@ -66,6 +66,27 @@ impl ShardedClient {
         let router = Router::connect(options).await?;
         let shards = (0..router.shard_count()).map(|shard| Client::routed(&router, shard));
         Ok(ShardedClient { shards: shards.collect() })
+    }
+
+    /// Replaces the endpoints, like [`Client::set_endpoints`].
+    ///
+    /// # Errors
+    /// As for [`Client::set_endpoints`].
+    pub fn set_endpoints<E: Into<String>>(
+        &self,
+        endpoints: impl IntoIterator<Item = E>,
+    ) -> Result<(), Error> {
+        self.shard(0).set_endpoints(endpoints)
+    }
+
+    /// Replaces the credentials, like [`Client::set_credentials`].
+    pub fn set_credentials(&self, credentials: Option<Credentials>) {
+        self.shard(0).set_credentials(credentials);
+    }
+
+    /// Lets the endpoints follow the membership, like [`Client::follow_members`].
+    pub fn follow_members(&self) {
+        self.shard(0).follow_members();
     }
 
     /// The number of shards.
@@ -296,7 +317,7 @@ impl ShardedClient {
     /// # Errors
     /// See [`ShardedClient`](ShardedClient#errors).
     pub async fn lease_keep_alive(&self, id: i64) -> Result<Response<Granted>, Error> {
-        lease::keep_alive(&self.shards, id).await
+        lease::keep_alive(&self.shards, id, crate::renewals::PATIENCE).await
     }
 
     /// Renews a lease in every shard in the background, like [`Client::keep_lease`]. The keeper
@@ -306,9 +327,9 @@ impl ShardedClient {
     /// If called outside a tokio runtime.
     pub fn keep_lease(&self, id: i64, ttl_s: i64) -> LeaseKeeper {
         let shards = Arc::clone(&self.shards);
-        LeaseKeeper::start(id, ttl_s, move || {
+        LeaseKeeper::start(self.shard(0), id, ttl_s, move |patience| {
             let shards = Arc::clone(&shards);
-            async move { lease::keep_alive(&shards, id).await }
+            async move { lease::keep_alive(&shards, id, patience).await }
         })
     }
 

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::routes::Routes;
 use crate::connection::Body;
+use crate::destination::{Destination, Purpose};
 use crate::error::{Error, UNAVAILABLE};
 use crate::keyspaces::{connect_to_shards, leader_of};
 use crate::options::ScopedOptions;
@@ -44,11 +45,11 @@ struct Tracker {
 
 impl Router {
     pub(super) async fn connect(options: ScopedOptions) -> Result<Arc<Router>, Error> {
-        let (seed, map) = connect_to_shards(options).await?;
+        let (seed, map) = connect_to_shards(Destination::new(options, Purpose::AnyShard)?).await?;
         let tracker = Arc::new(Tracker {
             seed: Arc::new(seed),
             moved: map.cores.iter().map(|_| Notify::new()).collect(),
-            routes: Mutex::new(Routes::new(map)),
+            routes: Mutex::new(Routes::new(map.cores.len(), 0)),
             doubted: Notify::new(),
         });
         let (first_round, ended) = oneshot::channel();
@@ -114,7 +115,9 @@ impl Drop for Router {
 
 impl Tracker {
     fn routes(&self) -> MutexGuard<'_, Routes> {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+        let mut routes = self.routes.lock().unwrap_or_else(PoisonError::into_inner);
+        routes.enter(self.seed.epoch());
+        routes
     }
 
     fn doubt(&self, shard: u16) {
@@ -133,11 +136,20 @@ impl Tracker {
         loop {
             let moved = pin!(self.moved[usize::from(shard)].notified());
             let Some(lane) = self.ready_lane(shard, now).await else { break };
+            // The old leader may be cut off, and never respond. A write waits for it unless it has failed.
+            let deposed = async {
+                moved.await;
+                if request.is_write() {
+                    Box::pin(lane.wait_until_failing(shard)).await;
+                }
+            };
             let outcome = tokio::select! {
                 biased;
                 outcome = lane.call_without_deadline(Some(shard), request, sent) => outcome,
-                // The old leader may be cut off, and never respond.
-                () = moved, if !request.is_write() => continue,
+                () = deposed => match request.is_write() && *sent {
+                    true => Err(Error::Disconnected),
+                    false => continue,
+                },
             };
             match outcome {
                 Err(Error::Unreachable { .. }) => break,

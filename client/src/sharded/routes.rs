@@ -11,20 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Member;
-use api::wire::ShardMap;
 use tokio::time::Instant;
 
-use crate::dial::Purpose;
-use crate::endpoint::Endpoint;
+use crate::destination::{Destination, Purpose};
 use crate::response::Response;
 use crate::shared::{Handle, Readiness, Shared};
 
 pub(super) struct Routes {
-    /// The shard map of the first member that the client reached. The others' are usually the same.
-    map: ShardMap,
+    /// The seed's epoch, to which all the rest belongs.
+    epoch: u64,
     shards: Vec<Route>,
     members: Vec<Member>,
-    cluster_id: u64,
 }
 
 #[derive(Clone, Default)]
@@ -47,9 +44,20 @@ pub(super) struct Lane {
 
 impl Routes {
     /// Starts without leaders, so all are in doubt.
-    pub(super) fn new(map: ShardMap) -> Routes {
-        let shards = vec![Route { is_doubted: true, ..Route::default() }; map.cores.len()];
-        Routes { map, shards, members: Vec::new(), cluster_id: 0 }
+    pub(super) fn new(shards: usize, epoch: u64) -> Routes {
+        Routes {
+            epoch,
+            shards: vec![Route { is_doubted: true, ..Route::default() }; shards],
+            members: Vec::new(),
+        }
+    }
+
+    /// Starts again if the seed has other endpoints, other credentials or another cluster.
+    #[inline]
+    pub(super) fn enter(&mut self, epoch: u64) {
+        if self.epoch != epoch {
+            *self = Routes::new(self.shards.len(), epoch);
+        }
     }
 
     /// Returns the lane for a call that begins at `now`, or `None` if no leader is known.
@@ -64,7 +72,7 @@ impl Routes {
         let leader = Some(route.leader).filter(|leader| *leader != 0)?;
         let check = |lane: &Option<Lane>| {
             let lane = lane.as_ref()?;
-            let readiness = lane.connection.readiness(shard, &self.map);
+            let readiness = lane.connection.readiness(shard);
             (readiness != Readiness::OtherCore).then(|| (lane.clone(), readiness))
         };
         if let Some(found) = check(&route.lane) {
@@ -81,18 +89,16 @@ impl Routes {
     /// Looks for the member among the client's own endpoints, and then at the URLs that it
     /// advertises, which may be unreachable from here or name its loopback address.
     fn open(&self, member_id: u64, shard: u16, seed: &Shared) -> Lane {
-        let needs_tls = seed.endpoints.iter().any(|endpoint| endpoint.uses_tls);
-        let advertised = urls_of(&self.members, member_id)
-            .iter()
-            .filter_map(|url| Endpoint::parse(url, &seed.options).ok())
-            .filter(|it| (it.uses_tls || !needs_tls) && !seed.endpoints.contains(it));
-        let endpoints = seed.endpoints.iter().cloned().chain(advertised).collect();
-        let backoff_max = seed.options.backoff_max.max(LANE_BACKOFF_MAX);
-        let mut options = seed.options.clone();
-        options.backoff_max = backoff_max;
-        let (cluster_id, keyspace_id) = (self.cluster_id, self.map.id);
-        let purpose = Purpose::Core { cluster_id, member_id, keyspace_id, shard };
-        let connection = Arc::new(Handle::start(options, endpoints, purpose));
+        let mut destination = Destination {
+            purpose: Purpose::Core { member_id, shard },
+            last: None,
+            ..seed.destination()
+        };
+        let mut advertised = destination.advertised(urls_of(&self.members, member_id));
+        advertised.retain(|endpoint| !destination.endpoints.contains(endpoint));
+        destination.endpoints.extend(advertised);
+        destination.options.backoff_max = seed.options.backoff_max.max(LANE_BACKOFF_MAX);
+        let connection = Arc::new(Handle::start(destination));
         Lane { connection, opened_at: Instant::now() }
     }
 
@@ -123,7 +129,6 @@ impl Routes {
 
     /// Records a member's response about a shard's leader. Returns whether the leader has changed.
     pub(super) fn on_leader(&mut self, shard: u16, response: &Response<u64>) -> bool {
-        self.cluster_id = response.header.cluster_id;
         let route = &mut self.shards[usize::from(shard)];
         // A member that knows of no leader may be the one that is cut off.
         if response.body == 0 || response.header.raft_term < route.term {

@@ -6,8 +6,10 @@
 //! - The shards take turns, so a busy one does not hold back the others.
 
 use std::future::poll_fn;
-use std::task::{Context, Poll};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
+use futures_util::Stream;
 use futures_util::future::try_join_all;
 
 use super::cursor::Cursor;
@@ -78,16 +80,12 @@ impl ShardedWatch {
     /// An error in any shard, such as [`Error::Compacted`], ends the whole watch. Later calls
     /// return `None`.
     pub async fn next(&mut self) -> Option<Result<(u16, WatchMessage), Error>> {
-        let next = poll_fn(|context| self.poll_streams(context)).await;
-        match &next {
-            Some(Ok((shard, message))) => {
-                // The store's revision may be ahead of the events that have been delivered.
-                let last = message.events.iter().last().map(|event| event.kv.mod_revision);
-                self.cursor.advance(*shard, last.unwrap_or(message.revision));
-            }
-            Some(Err(_)) | None => self.streams.clear(),
-        }
-        next
+        poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+
+    /// Like [`WatchStream::require_leader`], for each shard.
+    pub fn require_leader(&self) {
+        self.streams.iter().for_each(|(_, stream)| stream.require_leader());
     }
 
     /// Requests a progress notification from each shard, which moves the cursor forward even in
@@ -105,11 +103,28 @@ impl ShardedWatch {
         let count = self.streams.len();
         for index in (self.turn..count).chain(0..self.turn.min(count)) {
             let (shard, stream) = &mut self.streams[index];
-            if let Poll::Ready(next) = stream.poll_next(context) {
+            if let Poll::Ready(next) = stream.poll_message(context) {
                 self.turn = index + 1;
                 return Poll::Ready(next.map(|message| Ok((*shard, message?))));
             }
         }
         if count == 0 { Poll::Ready(None) } else { Poll::Pending }
+    }
+}
+
+impl Stream for ShardedWatch {
+    type Item = Result<(u16, WatchMessage), Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = ready!(self.poll_streams(context));
+        match &next {
+            Some(Ok((shard, message))) => {
+                // The store's revision may be ahead of the events that have been delivered.
+                let last = message.events.iter().last().map(|event| event.kv.mod_revision);
+                self.cursor.advance(*shard, last.unwrap_or(message.revision));
+            }
+            Some(Err(_)) | None => self.streams.clear(),
+        }
+        Poll::Ready(next)
     }
 }

@@ -1,7 +1,7 @@
 //! The `corestone ctl lease` commands: grant, revoke, timetolive, keep-alive and list.
 
 use std::io::Write;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use corestone_client::ScopedOptions;
 use tokio::time::sleep;
@@ -62,8 +62,17 @@ async fn keep_alive<W: Write>(
     store: &Store,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
+    let mut expires_at = Instant::now();
     loop {
-        let renewed = store.lease_keep_alive(id).await?;
+        let sent_at = Instant::now();
+        let renewed = match store.lease_keep_alive(id).await {
+            // The lease outlasts a failure that is shorter than its TTL.
+            Err(_) if Instant::now() < expires_at => {
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+            outcome => outcome?,
+        };
         if renewed.ttl_s <= 0 {
             if once {
                 let message = "etcdserver: requested lease not found";
@@ -77,9 +86,12 @@ async fn keep_alive<W: Write>(
             return Ok(());
         }
         let ttl = Duration::from_secs(renewed.ttl_s.unsigned_abs());
-        sleep(ttl / 3).await;
+        expires_at = sent_at + ttl;
+        sleep((ttl / 3).saturating_sub(sent_at.elapsed())).await;
     }
 }
+
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 fn single_argument<'a>(words: &'a [String], needs: &str) -> Result<&'a str, Failure> {
     match words {

@@ -11,13 +11,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::Stdio;
 
 use clap::Args;
-use corestone_client::ScopedOptions;
+use corestone_client::{LockGuard, ScopedOptions};
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use rustix::termios::tcgetpgrp;
 use tokio::process::Command;
 
-use super::{Interruption, Participant, Queue, TTL_S_DEFAULT};
-use crate::ctl::printable::Printable;
+use super::{Participant, TTL_S_DEFAULT, connect};
 use crate::ctl::printer::Printer;
 use crate::ctl::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 
@@ -49,15 +48,14 @@ pub(in crate::ctl) async fn run<W: Write>(
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
     };
     let ttl_s = if arguments.ttl <= 0 { TTL_S_DEFAULT } else { arguments.ttl };
-    let queue = Queue::connect(options, name.as_bytes()).await?;
-    let mut holder = Participant::new(queue, ttl_s, "session expired").await?;
+    let client = connect(options, name.as_bytes()).await?;
+    let mut holder = Participant::new(&client, ttl_s, "session expired").await?;
     let held = async {
-        let own = holder.wait_for_turn(b"").await?;
+        let guard = holder.wait_for_turn(name.as_bytes(), b"").await?;
         if let Some((program, words)) = command.split_first() {
-            return run_program(program, words, own.header.revision, &mut holder).await;
+            return run_program(program, words, &guard, &mut holder).await;
         }
-        printer.show(&own.header, &Printable::Get(&own.body))?;
-        holder.hold().await
+        holder.hold(&guard, printer).await
     };
     held.await.and(holder.leave().await)
 }
@@ -66,35 +64,35 @@ pub(in crate::ctl) async fn run<W: Write>(
 async fn run_program(
     program: &OsStr,
     words: &[OsString],
-    revision: i64,
+    guard: &LockGuard,
     holder: &mut Participant,
 ) -> Result<(), Failure> {
     let mut child = Command::new(program)
         .args(words)
-        .env("ETCD_LOCK_KEY", OsStr::from_bytes(&holder.key))
-        .env("ETCD_LOCK_REV", revision.to_string())
+        .env("ETCD_LOCK_KEY", OsStr::from_bytes(guard.holder().kv().key))
+        .env("ETCD_LOCK_REV", guard.holder().header().revision.to_string())
         .stdin(Stdio::null())
         .spawn()
         .map_err(|error| Failure::new(EXIT_ERROR, format!("cannot run {program:?}: {error}")))?;
+    let mut is_lost = false;
     let status = loop {
-        let interruption = tokio::select! {
+        let signal = tokio::select! {
             status = child.wait() => break status?,
-            interruption = holder.interruption() => interruption,
-        };
-        match interruption {
-            // The terminal sends Ctrl-C to the program too, which must not get it twice.
-            Interruption::Signal(Signal::INT) if is_in_foreground() => {}
-            Interruption::Signal(signal) => {
-                if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-                    // If the program may not be signalled, the lock is kept until it ends.
-                    let _ = kill_process(pid, signal);
-                }
-            }
-            Interruption::LeaseExpired => {
-                let warning = "the lock's lease has expired, so another client may take the lock \
-                               while the command is still running";
+            signal = holder.signals.next() => signal,
+            () = guard.lost(), if !is_lost => {
+                is_lost = true;
+                let warning = "the lock's lease has expired or its key was deleted, so another \
+                               client may take the lock while the command is still running";
                 let _ = writeln!(io::stderr(), "Warning: {warning}");
+                continue;
             }
+        };
+        // The terminal sends Ctrl-C to the program too, which must not get it twice.
+        if !(signal == Signal::INT && is_in_foreground())
+            && let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed()))
+        {
+            // If the program may not be signalled, the lock is kept until it ends.
+            let _ = kill_process(pid, signal);
         }
     };
     match status.code() {

@@ -1,151 +1,57 @@
-//! The `corestone ctl lock` and `elect` commands, and the queue of keys that both are built on.
+//! What the `corestone ctl lock` and `elect` commands share: a session that signals interrupt.
 //!
-//! Each participant creates the key `NAME/LEASE_ID` under a lease that it keeps renewing. The
-//! oldest key holds the lock or leads the election. etcd's clients and its Lock and Election
-//! services use the same keys, so they can all take part together.
-//!
-//! Invariants:
-//! - A participant has its turn only if it saw no older key, and afterwards saw its own.
-//! - A participant that ends revokes its lease, which deletes its key. If it cannot, the lease
-//!   expires.
+//! Invariant: a participant that ends revokes its lease, which deletes its key. If it cannot, the lease
+//! expires.
 
 pub(super) mod elect;
 pub(super) mod lock;
 
-use std::time::Duration;
+use std::io::{self, Write};
 
-use api::keyspace::tag_of;
-use corestone_client::{
-    Client, Compare, Error, EventType, LeaseKeeper, LeaseState, PutRequest, RangeRequest,
-    RangeResponse, RequestOp, Response, ResponseOp, ScopedOptions, SortOrder, SortTarget, Txn,
-    WatchRequest, prefix_end,
-};
-use tokio::time::sleep;
+use corestone_client::{Client, Error, Holder, LockGuard, RangeResponse, ScopedOptions, Session};
 
+use super::printable::Printable;
+use super::printer::Printer;
 use super::signals::StopSignals;
 use super::store::Store;
 use super::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
 
-/// The keys of one lock or election.
-struct Queue {
-    client: Client,
-    prefix: Vec<u8>,
-}
-
-impl Queue {
-    /// In a sharded keyspace, all keys must be in one shard, so a name without a tag becomes one.
-    async fn connect(options: ScopedOptions, name: &[u8]) -> Result<Queue, Failure> {
-        let shards = match Store::connect(options).await? {
-            Store::Unsharded(client) => return Ok(Queue { client, prefix: [name, b"/"].concat() }),
-            Store::Sharded(shards) => shards,
-        };
-        let prefixes = [[name, b"/"].concat(), [b"{", name, b"}/"].concat()];
-        let prefix =
-            prefixes.into_iter().find(|prefix| tag_of(prefix).is_some()).ok_or_else(|| {
-                let message = "in a sharded keyspace, the name must not be empty or begin with }";
-                Failure::new(EXIT_BAD_ARGUMENTS, message)
-            })?;
-        Ok(Queue { client: shards.shard(shards.shard_of(&prefix)).clone(), prefix })
-    }
-
-    /// Reads the first key in the given order of creation. A `max_create_revision` other than 0
-    /// leaves out newer keys.
-    async fn first(
-        &self,
-        sort_order: SortOrder,
-        max_create_revision: i64,
-    ) -> Result<Response<RangeResponse>, Error> {
-        let range = RangeRequest {
-            key: &self.prefix,
-            range_end: &prefix_end(&self.prefix),
-            limit: 1,
-            sort_order,
-            sort_target: SortTarget::Create,
-            max_create_revision,
-            ..RangeRequest::default()
-        };
-        self.client.range(range).await
-    }
-
-    /// Creates the key `own.key` unless it exists, waits until no older key is left, and reads it.
-    /// It is safe to repeat.
-    async fn wait_in_line(&self, own: PutRequest<'_>) -> Result<Response<RangeResponse>, Error> {
-        let create = Txn::new()
-            .when(Compare::create_revision(own.key).equal(0))
-            .then(RequestOp::Put(own))
-            .then_get(own.key)
-            .or_else_get(own.key);
-        let created_at = match self.client.txn(&create).await?.responses.last() {
-            Some(ResponseOp::Range(range)) => range.kvs.first().map(|kv| kv.create_revision),
-            _ => None,
-        };
-        let created_at = created_at.ok_or(Error::LeaseExpired)?;
-        loop {
-            let older = self.first(SortOrder::Descend, created_at - 1).await?;
-            let Some(ahead) = older.kvs.first() else { break };
-            let request = WatchRequest::key(ahead.key).from_revision(older.header.revision + 1);
-            let mut watch = self.client.watch(request).await?;
-            while let Some(message) = watch.next().await {
-                if message?.events.iter().any(|event| event.event_type == EventType::Delete) {
-                    break;
-                }
-            }
-        }
-        let own = self.client.get(own.key).await?;
-        if own.kvs.is_empty() { Err(Error::LeaseExpired) } else { Ok(own) }
+/// Returns a client of the shard that has the keys of a lock or an election.
+async fn connect(options: ScopedOptions, name: &[u8]) -> Result<Client, Failure> {
+    match Store::connect(options).await? {
+        Store::Unsharded(client) => Ok(client),
+        Store::Sharded(shards) => shards
+            .shard_for_name(name)
+            .cloned()
+            .map_err(|error| Failure::new(EXIT_BAD_ARGUMENTS, error.to_string())),
     }
 }
 
-/// A participant in a queue, with the lease that keeps its key there.
+/// A participant in a lock or an election.
 struct Participant {
-    queue: Queue,
-    key: Vec<u8>,
-    keeper: LeaseKeeper,
+    session: Session,
     signals: StopSignals,
     /// etcdctl's message for a lease that has expired.
     expired_message: &'static str,
 }
 
-/// Why a participant stopped waiting.
-enum Interruption {
-    Signal(rustix::process::Signal),
-    LeaseExpired,
-}
-
 impl Participant {
     /// Obtains a lease. From here on, signals are caught and the caller must call `leave`.
     async fn new(
-        queue: Queue,
+        client: &Client,
         ttl_s: i64,
         expired_message: &'static str,
     ) -> Result<Participant, Failure> {
-        let lease = queue.client.lease_grant(ttl_s).await.map_err(failure_of)?;
-        Ok(Participant {
-            key: [&queue.prefix[..], format!("{:x}", lease.id).as_bytes()].concat(),
-            keeper: queue.client.keep_lease(lease.id, lease.ttl_s),
-            signals: StopSignals::catch()?,
-            queue,
-            expired_message,
-        })
+        let session = client.session(ttl_s).await.map_err(failure_of)?;
+        Ok(Participant { session, signals: StopSignals::catch()?, expired_message })
     }
 
-    /// Joins the queue and waits for its turn, for as long as the lease lasts. Returns its key.
-    async fn wait_for_turn(&mut self, value: &[u8]) -> Result<Response<RangeResponse>, Failure> {
-        let Participant { queue, key, keeper, signals, .. } = self;
-        let own = PutRequest { key, value, lease: keeper.id(), ..PutRequest::default() };
-        let waiting = async {
-            loop {
-                match queue.wait_in_line(own).await {
-                    Err(error) if is_temporary(&error) => sleep(RETRY_DELAY).await,
-                    outcome => return outcome,
-                }
-            }
-        };
+    /// Joins the queue and waits for its turn, for as long as the lease lasts.
+    async fn wait_for_turn(&mut self, name: &[u8], value: &[u8]) -> Result<LockGuard, Failure> {
         let outcome = tokio::select! {
             biased;
-            _ = signals.next() => return Err(Failure::new(EXIT_ERROR, "context canceled")),
-            () = expiry(keeper) => Err(Error::LeaseExpired),
-            outcome = waiting => outcome,
+            _ = self.signals.next() => return Err(Failure::new(EXIT_ERROR, "context canceled")),
+            outcome = self.session.campaign(name, value) => outcome,
         };
         outcome.map_err(|error| match error {
             Error::LeaseExpired => self.expired(),
@@ -153,19 +59,16 @@ impl Participant {
         })
     }
 
-    /// Waits for a signal or for the lease to expire. The expiry is reported only once.
-    async fn interruption(&mut self) -> Interruption {
+    /// Prints its key, and keeps its turn until a signal arrives.
+    async fn hold<W: Write>(
+        &mut self,
+        guard: &LockGuard,
+        printer: &mut Printer<W>,
+    ) -> Result<(), Failure> {
+        show(guard.holder(), 1, printer)?;
         tokio::select! {
-            signal = self.signals.next() => Interruption::Signal(signal),
-            () = expiry(&mut self.keeper) => Interruption::LeaseExpired,
-        }
-    }
-
-    /// Keeps its turn until a signal arrives.
-    async fn hold(&mut self) -> Result<(), Failure> {
-        match self.interruption().await {
-            Interruption::Signal(_) => Ok(()),
-            Interruption::LeaseExpired => Err(self.expired()),
+            _ = self.signals.next() => Ok(()),
+            () = guard.lost() => Err(self.expired()),
         }
     }
 
@@ -175,33 +78,20 @@ impl Participant {
 
     /// Leaves the queue, so that the next participant need not wait for the lease to expire.
     async fn leave(self) -> Result<(), Failure> {
-        if self.keeper.state() == LeaseState::Expired {
+        if self.session.is_expired() {
             return Ok(());
         }
-        match self.queue.client.lease_revoke(self.keeper.id()).await {
-            Ok(_) | Err(Error::Status { code: NOT_FOUND, .. }) => Ok(()),
-            Err(error) => {
-                let message = format!("the key stays until its lease expires: {error}");
-                Err(Failure::new(EXIT_ERROR, message))
-            }
-        }
+        self.session.close().await.map_err(|error| {
+            Failure::new(EXIT_ERROR, format!("the key stays until its lease expires: {error}"))
+        })
     }
 }
 
-/// Completes when the keeper reports that its lease has expired, and never again afterwards.
-async fn expiry(keeper: &mut LeaseKeeper) {
-    while let Some(state) = keeper.changed().await {
-        if state == LeaseState::Expired {
-            return;
-        }
-    }
-    std::future::pending().await
-}
-
-/// Whether starting again may succeed, as after a leader change or a compaction.
-fn is_temporary(error: &Error) -> bool {
-    error.is_outcome_unknown()
-        || matches!(error, Error::Unreachable { .. } | Error::Compacted { .. })
+/// etcdctl prints a count of 1 with its own key, and of 0 with an observed one.
+fn show<W: Write>(holder: &Holder, count: i64, printer: &mut Printer<W>) -> io::Result<()> {
+    let mut range = RangeResponse { count, ..RangeResponse::default() };
+    range.kvs.push(holder.kv());
+    printer.show(&holder.header(), &Printable::Get(&range))
 }
 
 fn failure_of(error: Error) -> Failure {
@@ -211,8 +101,5 @@ fn failure_of(error: Error) -> Failure {
     }
 }
 
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The time to live that etcd's clients give the lease of a lock or an election.
 const TTL_S_DEFAULT: i64 = 60;
-/// The gRPC status code for a lease that does not exist.
-const NOT_FOUND: u32 = 5;

@@ -1,0 +1,169 @@
+//! [`Session`], a lease that is kept alive, under which a program takes locks and joins elections.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Instant;
+
+use api::status::LEASE_NOT_FOUND;
+
+use super::guard::LockGuard;
+use super::persist;
+use super::place::Place;
+use super::queue::Queue;
+use crate::client::Client;
+use crate::error::Error;
+use crate::keeper::LeaseKeeper;
+use crate::sharded::ShardedClient;
+
+/// A lease that is renewed in the background. Created by [`Client::session`].
+///
+/// Clones share the lease, and still exclude each other from a lock. The renewals stop when the last
+/// clone and the last [`LockGuard`] are dropped. After a session has expired, create a new one.
+#[derive(Clone)]
+pub struct Session(Arc<Inner>);
+
+struct Inner {
+    scope: Scope,
+    keeper: LeaseKeeper,
+    /// By the prefix of their queue.
+    places: Mutex<HashMap<Vec<u8>, Weak<Place>>>,
+}
+
+/// Where the lease exists.
+enum Scope {
+    OneShard(Client),
+    AllShards(ShardedClient),
+}
+
+impl Client {
+    /// Starts a session. If this process dies or is cut off, its locks are released after `ttl_s` seconds.
+    ///
+    /// # Errors
+    /// See [`Client`](Client#errors).
+    pub async fn session(&self, ttl_s: i64) -> Result<Session, Error> {
+        let lease = self.lease_grant(ttl_s).await?;
+        Ok(Session::new(Scope::OneShard(self.clone()), self.keep_lease(lease.id, lease.ttl_s)))
+    }
+}
+
+impl ShardedClient {
+    /// Like [`Client::session`], with a lease in every shard.
+    ///
+    /// # Errors
+    /// See [`ShardedClient::lease_grant`].
+    pub async fn session(&self, ttl_s: i64) -> Result<Session, Error> {
+        let lease = self.lease_grant(ttl_s).await?;
+        Ok(Session::new(Scope::AllShards(self.clone()), self.keep_lease(lease.id, lease.ttl_s)))
+    }
+}
+
+impl Session {
+    fn new(scope: Scope, keeper: LeaseKeeper) -> Session {
+        Session(Arc::new(Inner { scope, keeper, places: Mutex::default() }))
+    }
+
+    /// The ID of the lease, to which other keys can be attached too.
+    pub fn lease_id(&self) -> i64 {
+        self.0.keeper.id()
+    }
+
+    /// See [`LeaseKeeper::deadline`].
+    pub fn deadline(&self) -> Instant {
+        self.0.keeper.deadline()
+    }
+
+    /// Whether the lease may have expired, or the session was closed. This is final.
+    pub fn is_expired(&self) -> bool {
+        self.0.keeper.view.is_expired()
+    }
+
+    /// Completes when [`Session::is_expired`] becomes true.
+    pub fn expired(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.0.keeper.view.clone().expired()
+    }
+
+    /// Waits for a lock, in the order of arrival and through any failure that the session survives.
+    /// Dropping the future leaves the queue.
+    ///
+    /// # Errors
+    /// [`Error::LeaseExpired`] if the session expires or its key is deleted, and [`Error::Status`] for a
+    /// refusal that waiting does not cure.
+    pub async fn lock(&self, name: impl AsRef<[u8]>) -> Result<LockGuard, Error> {
+        self.campaign(name, b"").await
+    }
+
+    /// Takes a lock unless it is held, awaited, or still being released by this session.
+    ///
+    /// # Errors
+    /// See [`Session::lock`].
+    pub async fn try_lock(&self, name: impl AsRef<[u8]>) -> Result<Option<LockGuard>, Error> {
+        self.acquire(name.as_ref(), b"", false).await
+    }
+
+    /// Waits to lead an election. An election is a lock whose holder publishes a value, which others read
+    /// with [`Client::leader`] and [`Client::observe`].
+    ///
+    /// # Errors
+    /// See [`Session::lock`].
+    pub async fn campaign(
+        &self,
+        name: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<LockGuard, Error> {
+        Ok(self
+            .acquire(name.as_ref(), value.as_ref(), true)
+            .await?
+            .expect("waiting ends with a turn or an error"))
+    }
+
+    /// Ends the session and its guards, and revokes the lease, which deletes its keys.
+    ///
+    /// # Errors
+    /// See [`Client`](Client#errors). The keys then stay until the lease expires.
+    pub async fn close(&self) -> Result<(), Error> {
+        self.0.keeper.give_up();
+        let revoked = match &self.0.scope {
+            Scope::OneShard(client) => client.lease_revoke(self.lease_id()).await,
+            Scope::AllShards(client) => client.lease_revoke(self.lease_id()).await,
+        };
+        match revoked {
+            Err(error) if error != Error::from_status(&LEASE_NOT_FOUND) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    async fn acquire(
+        &self,
+        name: &[u8],
+        value: &[u8],
+        waits: bool,
+    ) -> Result<Option<LockGuard>, Error> {
+        let place = self.place(name)?;
+        let acquiring = async {
+            let Some(mut ticket) = place.ticket(waits).await else { return Ok(None) };
+            let created_at = persist(|| place.create(value)).await?;
+            match persist(|| place.first_in_line(created_at, waits)).await? {
+                Some(holder) => Ok(Some(LockGuard::new(self.clone(), ticket, holder))),
+                None => ticket.release(created_at).await.map(|()| None),
+            }
+        };
+        place.while_alive(acquiring).await
+    }
+
+    fn place(&self, name: &[u8]) -> Result<Arc<Place>, Error> {
+        let queue = match &self.0.scope {
+            Scope::OneShard(client) => Queue::new(client, name)?,
+            Scope::AllShards(client) => Queue::new(client.shard_for_name(name)?, name)?,
+        };
+        let mut places = self.0.places.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(place) = places.get(&queue.prefix).and_then(Weak::upgrade) {
+            return Ok(place);
+        }
+        if places.len() == places.capacity() {
+            places.retain(|_, place| 0 < place.strong_count());
+        }
+        let place = Arc::new(Place::new(queue, self.lease_id(), self.0.keeper.view.clone()));
+        places.insert(place.queue.prefix.clone(), Arc::downgrade(&place));
+        Ok(place)
+    }
+}
