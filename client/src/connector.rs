@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::backoff::Backoff;
-use crate::destination::{Destination, Target};
+use crate::destination::{Cluster, Destination, Purpose, Target};
 use crate::dial::{DialError, Dialed, dial};
 use crate::health::Trouble;
 use crate::search::{search, search_at};
@@ -51,15 +51,33 @@ async fn connect(shared: &Arc<Shared>, need: &Need) -> Option<()> {
     let (epoch, destination) = (shared.epoch(), shared.destination());
     let found = match need {
         Need::Redirect(endpoint) => search_at(endpoint.clone(), &destination).await,
-        Need::BetterMember { silent: Some((target, member_id)) }
-            if serving_member(target, &destination).await == Some(*member_id) =>
+        Need::BetterMember { target, member_id, is_silent: true }
+            if examine(target, *member_id, &destination).await == Trouble::NONE =>
         {
+            return None;
+        }
+        // The member may still lead, but out of this client's reach. Another one can forward the calls.
+        Need::BetterMember { member_id, .. } if destination.is_for_one_core() => {
+            let others = Destination { purpose: Purpose::AnyShard, ..destination };
+            let found = search(&others).await.ok()?.greeting;
+            if found.member_id != *member_id && found.trouble() == Trouble::NONE {
+                shared.close_if_silent();
+            }
             return None;
         }
         Need::BetterMember { .. } | Need::Connection => search(&destination).await,
     };
     let mut dialed = found.map_err(|failure| shared.on_dial_failed(failure, None, epoch)).ok()?;
     shared.accepts(need, &dialed.greeting).then_some(())?;
+    if let Need::BetterMember { target, member_id, is_silent: false } = need
+        && destination.cluster.is_some_and(|own| own.matches(Cluster::of(&dialed.greeting.session)))
+    {
+        // An election may have ended since the member's last report, and it may learn that a little later.
+        sleep(shared.options.tick() / 4).await;
+        if examine(target, *member_id, &destination).await <= dialed.greeting.trouble() {
+            return None;
+        }
+    }
     let login = log_in(&mut dialed, &destination).await;
     let Dialed { stream, greeting } = dialed;
     login
@@ -73,13 +91,13 @@ async fn connect(shared: &Arc<Shared>, need: &Need) -> Option<()> {
 
 /// A login may wait behind many others, so it is given up early only if its member fails meanwhile.
 async fn log_in(dialed: &mut Dialed, destination: &Destination) -> Result<(), DialError> {
-    let target = dialed.greeting.target.clone();
+    let (target, member_id) = (dialed.greeting.target.clone(), dialed.greeting.member_id);
     let failed = async {
         let any_cluster = Destination { cluster: None, shard_map: None, ..destination.clone() };
         let mut delay = destination.options.connect_timeout / 2;
         loop {
             sleep(delay).await;
-            if serving_member(&target, &any_cluster).await.is_none() {
+            if examine(&target, member_id, &any_cluster).await != Trouble::NONE {
                 return target.endpoint.unreachable("the member has no leader or does not respond");
             }
             delay *= 2;
@@ -93,10 +111,11 @@ async fn log_in(dialed: &mut Dialed, destination: &Destination) -> Result<(), Di
     }
 }
 
-/// The ID of the member at `target`, if it greets a new connection promptly and serves.
-async fn serving_member(target: &Target, destination: &Destination) -> Option<u64> {
-    let dialing =
-        timeout(destination.options.connect_timeout / 2, dial(target.clone(), destination));
-    let greeting = dialing.await.ok()?.ok()?.greeting;
-    (greeting.trouble() == Trouble::NONE).then_some(greeting.member_id)
+/// What a member says about itself on a new connection. It counts as silent unless it does so promptly.
+async fn examine(target: &Target, member_id: u64, destination: &Destination) -> Trouble {
+    let limit = destination.options.connect_timeout / 2;
+    match timeout(limit, dial(target.clone(), destination)).await {
+        Ok(Ok(Dialed { greeting, .. })) if greeting.member_id == member_id => greeting.trouble(),
+        _ => Trouble::SILENT,
+    }
 }

@@ -8,7 +8,8 @@
 
 use std::io;
 
-use api::status::AUTH_NOT_ENABLED;
+use api::RangeRequest;
+use api::status::{AUTH_NOT_ENABLED, RESTORING};
 use api::wire::{
     ClientHello, ClientSession, Condition, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURES,
     FailoverRequest, KeyspaceReply, KeyspaceRequest, Malformed, Message, Opcode, Password, Request,
@@ -20,7 +21,7 @@ use tokio::time::timeout;
 
 use crate::destination::{Cluster, Destination, Purpose, Target};
 use crate::endpoint::Endpoint;
-use crate::error::{Error, FAILED_PRECONDITION, is_temporary};
+use crate::error::{Error, FAILED_PRECONDITION, NOT_FOUND, UNAVAILABLE, is_temporary};
 use crate::health::{Trouble, conditions_of};
 use crate::options::{Credentials, Options};
 
@@ -143,6 +144,36 @@ pub(crate) async fn dial(target: Target, destination: &Destination) -> Result<Di
 }
 
 impl Dialed {
+    /// Fails while any shard is missing or is still being filled. A member checks that before the login.
+    pub(crate) async fn check_readable(&mut self, options: &Options) -> Result<(), DialError> {
+        let Greeting { session, target: Target { endpoint, .. }, shard_map, .. } =
+            &mut self.greeting;
+        let read = Request::Range(RangeRequest {
+            key: b"health",
+            serializable: true,
+            count_only: true,
+            ..RangeRequest::default()
+        });
+        let find_response = |message: &Message<'_>| match *message {
+            Message::Error { code, message, .. }
+                if matches!(code, NOT_FOUND | UNAVAILABLE) || message == RESTORING.message =>
+            {
+                Some(Err(endpoint.unreachable(message)))
+            }
+            Message::Error { .. } | Message::Response { .. } => Some(Ok(())),
+            _ => None,
+        };
+        for shard in 0..shard_map.as_ref().map_or(1, ShardMap::shards) {
+            session
+                .request_to(shard_map.is_some().then_some(shard), &read)
+                .expect("a short key fits in a frame");
+            let reading = exchange(&mut self.stream, session, endpoint, find_response);
+            let outcome = timeout(options.connect_timeout, reading).await;
+            outcome.unwrap_or_else(|_elapsed| Err(endpoint.unreachable("timed out").into()))??;
+        }
+        Ok(())
+    }
+
     /// Authenticates an unsharded connection. The others do so for each shard when they first use it.
     pub(crate) async fn log_in(&mut self, destination: &Destination) -> Result<(), DialError> {
         let Destination { options, purpose, .. } = destination;

@@ -97,7 +97,9 @@ impl Error {
             | Error::Disconnected
             | Error::Timeout
             | Error::Status { code: CANCELED | DEADLINE_EXCEEDED | UNAVAILABLE, .. } => true,
-            Error::Status { message, .. } | Error::WatchCanceled { reason: message } => {
+            Error::Status { message, .. }
+            | Error::LoginRefused { message }
+            | Error::WatchCanceled { reason: message } => {
                 [TOO_MANY_REQUESTS, NOT_SUPPORTED_FOR_LEARNER, STOPPED]
                     .iter()
                     .any(|it| *message == it.message)
@@ -131,6 +133,7 @@ const CANCELED: u32 = 1;
 pub(crate) const UNKNOWN: u32 = 2;
 const INVALID_ARGUMENT: u32 = 3;
 const DEADLINE_EXCEEDED: u32 = 4;
+pub(crate) const NOT_FOUND: u32 = 5;
 const RESOURCE_EXHAUSTED: u32 = 8;
 pub(crate) const FAILED_PRECONDITION: u32 = 9;
 pub(crate) const UNAVAILABLE: u32 = 14;

@@ -54,7 +54,7 @@ pub(crate) struct LeaseView(watch::Receiver<Record>);
 struct Record {
     state: LeaseState,
     deadline: Instant,
-    /// Later than `deadline` only for a lease whose grant is unknown, until its first renewal.
+    /// Later than `deadline` only for a lease whose grant is old or unknown, until its first renewal.
     gives_up_at: Instant,
 }
 
@@ -87,22 +87,15 @@ impl LeaseKeeper {
         F: Future<Output = Result<Response<Granted>, Error>> + Send + 'static,
     {
         let now = Instant::now();
-        let record =
-            match client.shared().renewals.first_deadline(id).filter(|deadline| now < *deadline) {
-                Some(deadline) => {
-                    Record { state: LeaseState::Alive { ttl_s }, deadline, gives_up_at: deadline }
-                }
-                None => {
-                    let error = Error::Unreachable {
-                        reason: "the lease has not been renewed yet".to_owned(),
-                    };
-                    Record {
-                        state: LeaseState::Retrying(error),
-                        deadline: now,
-                        gives_up_at: deadline_of(now, ttl_s),
-                    }
-                }
-            };
+        let deadline = client.shared().renewals.first_deadline(id).unwrap_or(now);
+        // After an older grant, the lease may have been renewed in another way, and outlive that deadline.
+        let record = if now + seconds(ttl_s) / 2 < deadline {
+            Record { state: LeaseState::Alive { ttl_s }, deadline, gives_up_at: deadline }
+        } else {
+            let reason = "the lease has not been renewed yet".to_owned();
+            let state = LeaseState::Retrying(Error::Unreachable { reason });
+            Record { state, deadline, gives_up_at: deadline_of(now, ttl_s) }
+        };
         let (sender, receiver) = watch::channel(record);
         let task = tokio::spawn(renew_until_expired(renew, ttl_s, sender.clone()));
         LeaseKeeper { task, sender, view: LeaseView(receiver), has_ended: false, id }
@@ -122,6 +115,16 @@ impl LeaseKeeper {
     /// past once the lease is known to have ended. It does not foresee a revocation.
     pub fn deadline(&self) -> std::time::Instant {
         self.view.0.borrow().deadline.into_std()
+    }
+
+    /// Makes the keeper give up at its deadline even before the first renewal. `first_deadline` is that
+    /// of the grant.
+    pub(crate) fn enforce(&self, first_deadline: Instant) {
+        self.sender.send_modify(|record| {
+            if let LeaseState::Retrying(_) = record.state() {
+                (record.deadline, record.gives_up_at) = (first_deadline, first_deadline);
+            }
+        });
     }
 
     /// Stops the renewals and reports the lease as expired, because it is about to be revoked.

@@ -93,8 +93,8 @@ impl Client {
             Ok(Err(_)) if has_reserve => second.await,
             Ok(outcome) => outcome,
             Err(_elapsed) => tokio::select! {
-                            outcome = first => outcome,
-                            Ok(renewed) = second => Ok(renewed),
+                outcome = first => outcome,
+                Ok(renewed) = second => Ok(renewed),
             },
         }
     }

@@ -3,8 +3,8 @@
 //! The addresses are tried in turn. The next attempt starts when one has ended or has taken
 //! [`PATIENCE`], so a silent address delays the search only briefly.
 //!
-//! Invariant: another cluster is chosen only if most endpoints lead to it, and no member of the client's
-//! own cluster was found that serves.
+//! Invariant: another cluster is chosen only if most endpoints lead to it, it has the client's keyspace,
+//! and no member of the client's own cluster was found that serves.
 //!
 //! Source: docs/format/wire.md.
 
@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use crate::destination::{Cluster, Destination, Target};
 use crate::dial::{DialError, Dialed, dial};
 use crate::endpoint::Endpoint;
-use crate::error::Error;
+use crate::error::{Error, NOT_FOUND};
 use crate::health::Trouble;
 
 const PATIENCE: Duration = Duration::from_millis(500);
@@ -32,9 +32,22 @@ pub(crate) async fn search(destination: &Destination) -> Result<Dialed, DialErro
     let is_served = own.as_ref().is_ok_and(|dialed| dialed.greeting.trouble() == Trouble::NONE);
     match census.majority(&destination.endpoints) {
         Some(cluster) if !is_served && !destination.is_for_one_core() => {
-            find_best(&destination.in_cluster(cluster), &mut Census::default()).await
+            let found = search_abroad(&destination.in_cluster(cluster)).await;
+            found.or_else(|failure| own.or(Err(failure)))
         }
         _ => own,
+    }
+}
+
+/// A restored cluster gets its keyspaces only after it has started, so a missing one is no refusal there.
+async fn search_abroad(destination: &Destination) -> Result<Dialed, DialError> {
+    match find_best(destination, &mut Census::default()).await {
+        Ok(mut dialed) => dialed.check_readable(&destination.options).await.map(|()| dialed),
+        Err(DialError { error: Error::Status { code: NOT_FOUND, message }, .. }) => {
+            let reason = format!("the endpoints lead to a new cluster: {message}");
+            Err(Error::Unreachable { reason }.into())
+        }
+        Err(failure) => Err(failure),
     }
 }
 

@@ -133,9 +133,13 @@ impl WatchTable {
         self.end_where(error, |_| true);
     }
 
-    /// Ends the watches of one shard that wait for a connection.
+    /// Ends the watches of one shard that wait for a connection. Established ones outlast a transient error.
     pub(crate) fn end_detached(&mut self, shard: u16, error: &Error) {
-        self.end_where(error, |it| it.shard == Some(shard) && it.attachment.is_none());
+        self.end_where(error, |it| {
+            it.shard == Some(shard)
+                && it.attachment.is_none()
+                && (it.created.is_some() || !error.is_transient())
+        });
     }
 
     pub(crate) fn require_leader(&mut self, key: u64) {

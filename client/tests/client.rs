@@ -10,9 +10,10 @@ mod fake;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::wire::Condition;
 use corestone_client::{
     Answer, Client, Compare, Completion, Credentials, Error, LeaseState, Options, Pipeline,
-    PutRequest, RangeRequest, Request, SubmitError, Txn, WatchRequest, prefix_end,
+    PutRequest, RangeRequest, Request, ShardedClient, SubmitError, Txn, WatchRequest, prefix_end,
 };
 use fake::FakeServer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -282,6 +283,40 @@ async fn the_client_leaves_a_server_that_stops_responding() {
     let lost = client.put("k", "w").await.unwrap_err();
     assert_eq!(lost, Error::Disconnected);
     assert_eq!(client.put("k", "w").await.unwrap().header.member_id, 2);
+}
+
+#[tokio::test]
+async fn the_end_of_a_long_election_moves_no_client() {
+    let (first, second) = (FakeServer::start(1).await, FakeServer::start(2).await);
+    first.change(|state| state.condition = Some(Condition::Serving));
+    let client = Client::connect_with(options(&[&first, &second])).await.unwrap();
+    first.change(|state| state.condition = Some(Condition::NoLeader));
+    // The election ends between the first member's last report and the greeting of the second.
+    second.until(|state| state.connections == 1).await;
+    let probes = first.change(|state| {
+        state.condition = Some(Condition::Serving);
+        state.probes
+    });
+    let probed = first.until(|state| probes + 2 <= state.probes);
+    tokio::time::timeout(Duration::from_secs(20), probed).await.expect("the client stays");
+    assert_eq!(client.put("k", "v").await.unwrap().header.member_id, 1);
+}
+
+#[tokio::test]
+async fn handles_and_futures_can_be_shared_between_threads() {
+    fn check<T: Send + Sync>(_: T) {}
+    let server = FakeServer::start(5).await;
+    let (client, txn) = (client(&server).await, Txn::new());
+    check((Client::connect(["a"]), client.put("k", "v"), client.get("k"), client.txn(&txn)));
+    check((client.lease_grant(1), client.lease_keep_alive(1), client.keep_lease(1, 1).changed()));
+    check(client.keyspace_create("k", Default::default()));
+    check(async { client.watch(WatchRequest::key("k")).await.unwrap().next().await });
+    check(async { client.session(1).await?.lock("k").await?.release().await });
+    check(async {
+        let sharded = ShardedClient::connect(options(&[]).into()).await?;
+        sharded.watch(WatchRequest::key("k")).await?.next().await;
+        sharded.lease_keep_alive(sharded.lease_grant(1).await?.id).await
+    });
 }
 
 /// A TCP proxy for one connection that can be made to drop all responses.

@@ -67,6 +67,27 @@ async fn requests_reach_the_leaders_core_and_follow_an_election() {
 }
 
 #[tokio::test]
+async fn setting_the_same_values_keeps_the_routes() {
+    let (cluster, client) = start().await;
+    until_routed(&cluster, &client, 1, 2).await;
+    client.set_endpoints([&cluster.addresses[0]]).unwrap();
+    client.set_credentials(None);
+    assert_eq!(client.get(key_in(1)).await.unwrap().header.member_id, 2);
+}
+
+#[tokio::test]
+async fn calls_do_not_wait_for_a_leader_that_only_the_client_cannot_reach() {
+    let cluster = FakeCluster::start().await;
+    let mut options = options(&cluster, "jobs");
+    options.keep_alive_timeout = Duration::from_secs(600);
+    let client = ShardedClient::connect(options).await.unwrap();
+    until_routed(&cluster, &client, 1, 2).await;
+    cluster.change(|state| state.frozen.insert(2));
+    let (read, write) = tokio::join!(client.get(key_in(1)), client.put(key_in(1), "v"));
+    assert_eq!((read.unwrap().header.member_id, write), (1, Err(Error::Disconnected)));
+}
+
+#[tokio::test]
 async fn a_failed_leader_fails_a_sent_write_and_nothing_else() {
     let (cluster, client) = start().await;
     until_routed(&cluster, &client, 1, 2).await;

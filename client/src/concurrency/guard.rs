@@ -86,10 +86,11 @@ impl LockGuard {
     /// Releases the lock or resigns, and waits until the key is deleted.
     ///
     /// # Errors
-    /// [`Error::LeaseExpired`] if the session expires first, which releases the lock too.
+    /// [`Error::LeaseExpired`] if the session expires first, which releases the lock too. After any other
+    /// error, the session keeps trying in the background.
     pub async fn release(mut self) -> Result<(), Error> {
         self.is_lost.send_replace(true);
-        self.ticket.release(self.fencing_token()).await
+        self.ticket.release().await
     }
 }
 
@@ -97,7 +98,6 @@ impl Drop for LockGuard {
     fn drop(&mut self) {
         self.watcher.abort();
         self.is_lost.send_replace(true);
-        self.ticket.give_back(self.fencing_token());
     }
 }
 

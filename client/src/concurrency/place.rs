@@ -3,18 +3,20 @@
 //! Invariants:
 //! - One task of a session uses a key at a time, and the next waits until the key is deleted.
 //! - A participant has its turn only if one read shows its key, and no older one.
-//! - A key without a ticket is deleted, even one that a member creates late because it was frozen. It
-//!   would block the queue for the session's whole life.
+//! - A key without a ticket is deleted, even one that a member creates late because it was frozen, or
+//!   whose deletion is refused at first. It would block the queue for the session's whole life.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use api::status::LEASE_NOT_FOUND;
 use api::{EventType, PutRequest, RequestOp, ResponseOp, SortOrder};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
 use super::persist;
 use super::queue::{Holder, Queue};
@@ -22,12 +24,18 @@ use crate::error::Error;
 use crate::keeper::LeaseView;
 use crate::txn::{Compare, Txn};
 
+/// The pause after a failed sweep. The next one may cost a login.
+const SWEEP_DELAY: Duration = Duration::from_secs(1);
+
 pub(super) struct Place {
     pub(super) queue: Queue,
     pub(super) key: Vec<u8>,
     lease_id: i64,
     lease: LeaseView,
+    /// Held by the ticket.
     turn: Arc<Mutex<()>>,
+    /// Held by the ticket, and by each deletion of the key.
+    access: Arc<Mutex<()>>,
     /// A request to create the key has had no definite response, so it may still take effect.
     is_uncertain: AtomicBool,
     is_swept: AtomicBool,
@@ -37,30 +45,35 @@ pub(super) struct Place {
 /// The right to use a place. Dropping it deletes the key in the background.
 pub(super) struct Ticket {
     pub(super) place: Arc<Place>,
-    turn: Option<OwnedMutexGuard<()>>,
+    /// The key's create revision, or 0 while that is unknown.
+    pub(super) created_at: i64,
+    _turn: OwnedMutexGuard<()>,
+    access: Option<OwnedMutexGuard<()>>,
 }
 
 impl Place {
     pub(super) fn new(queue: Queue, lease_id: i64, lease: LeaseView) -> Place {
         let key = [&queue.prefix[..], format!("{lease_id:x}").as_bytes()].concat();
-        let (turn, is_uncertain, is_swept) = Default::default();
+        let (turn, access, is_uncertain, is_swept) = Default::default();
         Place {
             queue,
             key,
             lease_id,
             lease,
             turn,
+            access,
             is_uncertain,
             is_swept,
             runtime: Handle::current(),
         }
     }
 
-    /// Waits for the session's other tasks, unless `waits` is false.
+    /// Waits for the session's other tasks, unless `waits` is false. It always waits for a deletion.
     pub(super) async fn ticket(self: &Arc<Place>, waits: bool) -> Option<Ticket> {
         let turn = Arc::clone(&self.turn);
         let turn = if waits { turn.lock_owned().await } else { turn.try_lock_owned().ok()? };
-        Some(Ticket { place: Arc::clone(self), turn: Some(turn) })
+        let access = Some(Arc::clone(&self.access).lock_owned().await);
+        Some(Ticket { place: Arc::clone(self), created_at: 0, _turn: turn, access })
     }
 
     /// Runs `work` until the lease may have expired.
@@ -156,34 +169,44 @@ impl Place {
     /// Deletes the key whenever it exists without a ticket.
     async fn sweep(&self) -> Result<(), Error> {
         loop {
-            let turn = self.turn.lock().await;
-            let found = self.queue.client.get(&self.key).await?;
-            let absent_at = match found.kvs.first() {
-                Some(stray) => persist(|| self.delete(stray.create_revision)).await?,
-                None => found.header.revision,
-            };
-            drop(turn);
-            self.queue.wait_for(EventType::Put, &self.key, absent_at).await?;
+            if self.sweep_once().await.is_err() {
+                sleep(SWEEP_DELAY).await;
+            }
         }
+    }
+
+    /// Deletes the key if it exists, and waits until it does again.
+    async fn sweep_once(&self) -> Result<(), Error> {
+        let access = self.access.lock().await;
+        let found = self.queue.client.get(&self.key).await?;
+        let absent_at = match found.kvs.first() {
+            Some(stray) => persist(|| self.delete(stray.create_revision)).await?,
+            None => found.header.revision,
+        };
+        drop(access);
+        self.queue.wait_for(EventType::Put, &self.key, absent_at).await
     }
 }
 
 impl Ticket {
     /// Deletes the key, and waits for that.
-    pub(super) async fn release(&mut self, created_at: i64) -> Result<(), Error> {
-        let Some(task) = self.give_back(created_at) else { return Ok(()) };
+    pub(super) async fn release(&mut self) -> Result<(), Error> {
+        let Some(task) = self.give_back() else { return Ok(()) };
         task.await.unwrap_or(Err(Error::Closed))
     }
 
-    /// Deletes the key in a task, which goes on if its caller is dropped. `created_at` is 0 if unknown.
-    pub(super) fn give_back(&mut self, created_at: i64) -> Option<JoinHandle<Result<(), Error>>> {
-        let (turn, place) = (self.turn.take()?, Arc::clone(&self.place));
+    /// Deletes the key in a task, which goes on if its caller is dropped.
+    fn give_back(&mut self) -> Option<JoinHandle<Result<(), Error>>> {
+        let (access, place, created_at) =
+            (self.access.take()?, Arc::clone(&self.place), self.created_at);
         Some(self.place.runtime.spawn(async move {
             let deleted = place.while_alive(persist(|| place.delete(created_at))).await;
-            if place.is_uncertain.load(Relaxed) && !place.is_swept.swap(true, Relaxed) {
-                tokio::spawn(async move { place.while_alive(persist(|| place.sweep())).await });
+            let may_exist =
+                place.is_uncertain.load(Relaxed) || (created_at != 0 && deleted.is_err());
+            if may_exist && !place.is_swept.swap(true, Relaxed) {
+                tokio::spawn(async move { place.while_alive(place.sweep()).await });
             }
-            drop(turn);
+            drop(access);
             deleted.map(drop)
         }))
     }
@@ -191,6 +214,6 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.give_back(0);
+        self.give_back();
     }
 }

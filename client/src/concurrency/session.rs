@@ -12,7 +12,7 @@ use super::place::Place;
 use super::queue::Queue;
 use crate::client::Client;
 use crate::error::Error;
-use crate::keeper::LeaseKeeper;
+use crate::keeper::{LeaseKeeper, deadline_of};
 use crate::sharded::ShardedClient;
 
 /// A lease that is renewed in the background. Created by [`Client::session`].
@@ -41,8 +41,10 @@ impl Client {
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn session(&self, ttl_s: i64) -> Result<Session, Error> {
-        let lease = self.lease_grant(ttl_s).await?;
-        Ok(Session::new(Scope::OneShard(self.clone()), self.keep_lease(lease.id, lease.ttl_s)))
+        let (sent_at, lease) = (tokio::time::Instant::now(), self.lease_grant(ttl_s).await?);
+        let keeper = self.keep_lease(lease.id, lease.ttl_s);
+        keeper.enforce(deadline_of(sent_at, lease.ttl_s));
+        Ok(Session::new(Scope::OneShard(self.clone()), keeper))
     }
 }
 
@@ -52,8 +54,10 @@ impl ShardedClient {
     /// # Errors
     /// See [`ShardedClient::lease_grant`].
     pub async fn session(&self, ttl_s: i64) -> Result<Session, Error> {
-        let lease = self.lease_grant(ttl_s).await?;
-        Ok(Session::new(Scope::AllShards(self.clone()), self.keep_lease(lease.id, lease.ttl_s)))
+        let (sent_at, lease) = (tokio::time::Instant::now(), self.lease_grant(ttl_s).await?);
+        let keeper = self.keep_lease(lease.id, lease.ttl_s);
+        keeper.enforce(deadline_of(sent_at, lease.ttl_s));
+        Ok(Session::new(Scope::AllShards(self.clone()), keeper))
     }
 }
 
@@ -92,7 +96,7 @@ impl Session {
         self.campaign(name, b"").await
     }
 
-    /// Takes a lock unless it is held, awaited, or still being released by this session.
+    /// Takes a lock unless it is held or awaited.
     ///
     /// # Errors
     /// See [`Session::lock`].
@@ -142,9 +146,10 @@ impl Session {
         let acquiring = async {
             let Some(mut ticket) = place.ticket(waits).await else { return Ok(None) };
             let created_at = persist(|| place.create(value)).await?;
+            ticket.created_at = created_at;
             match persist(|| place.first_in_line(created_at, waits)).await? {
                 Some(holder) => Ok(Some(LockGuard::new(self.clone(), ticket, holder))),
-                None => ticket.release(created_at).await.map(|()| None),
+                None => ticket.release().await.map(|()| None),
             }
         };
         place.while_alive(acquiring).await

@@ -20,9 +20,11 @@ pub(crate) enum Need {
     Connection,
     /// The server has asked the client to move.
     Redirect(Endpoint),
-    /// The member says that it cannot serve some shard, or is `silent`, with this address and ID.
+    /// The member says that it cannot serve some shard, or is silent.
     BetterMember {
-        silent: Option<(Target, u64)>,
+        target: Target,
+        member_id: u64,
+        is_silent: bool,
     },
 }
 
@@ -32,6 +34,7 @@ pub(crate) enum Readiness {
     Ready,
     /// The first round of attempts to connect has not ended.
     Connecting,
+    /// It is not connected, or its member is silent or cannot serve the shard.
     Down,
     /// The member runs the shard on another core.
     OtherCore,
@@ -48,7 +51,7 @@ impl Shared {
             && core_of(home) != core_of(shard)
         {
             Readiness::OtherCore
-        } else if state.current.is_some() {
+        } else if state.current.as_ref().is_some_and(|it| !it.health.fails(Some(shard))) {
             Readiness::Ready
         } else if state.generation_last == 0 && state.attempts_failed == 0 {
             Readiness::Connecting
@@ -125,6 +128,16 @@ impl Shared {
         is_better
     }
 
+    /// Ends the current connection and its calls, if its member is still silent.
+    pub(crate) fn close_if_silent(&self) {
+        let is_silent = |it: &&Connection| it.health.trouble() == Trouble::SILENT;
+        let silent = self.lock().current.as_ref().filter(is_silent).map(|it| it.generation);
+        if let Some(generation) = silent {
+            let reason = "the member does not respond".to_owned();
+            self.on_connection_lost(generation, Error::Unreachable { reason });
+        }
+    }
+
     /// A search has failed, or the login at `target`. It began in `epoch`.
     pub(crate) fn on_dial_failed(&self, failure: DialError, target: Option<Target>, epoch: u64) {
         let (state, DialError { error, is_mismatch, .. }) = (&mut *self.lock(), failure);
@@ -138,7 +151,9 @@ impl Shared {
         let is_misconfigured = state.generation_last == 0 && is_mismatch;
         // A connection to one core has no calls that would start the next attempt.
         let is_refused = !state.destination.is_for_one_core()
-            && matches!(error, Error::LoginRefused { .. } | Error::Status { .. });
+            && matches!(error, Error::LoginRefused { .. } | Error::Status { .. })
+            // A learner refuses logins, and a running client outlasts that.
+            && (state.generation_last == 0 || !error.is_transient());
         if (is_refused || is_misconfigured) && state.current.is_none() {
             (state.refusal, state.is_refused) = (Some(error.clone()), is_refused);
             state.refusals += 1;
@@ -197,9 +212,12 @@ impl State {
             return (!self.is_refused).then_some(Need::Connection);
         };
         let trouble = current.health.trouble();
-        let silent =
-            (trouble == Trouble::SILENT).then(|| (current.target.clone(), current.member_id));
-        (trouble != Trouble::NONE && !self.destination.is_for_one_core())
-            .then_some(Need::BetterMember { silent })
+        let is_needed = trouble == Trouble::SILENT
+            || (trouble != Trouble::NONE && !self.destination.is_for_one_core());
+        is_needed.then(|| Need::BetterMember {
+            target: current.target.clone(),
+            member_id: current.member_id,
+            is_silent: trouble == Trouble::SILENT,
+        })
     }
 }

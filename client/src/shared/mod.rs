@@ -100,7 +100,6 @@ struct State {
     is_refused: bool,
     /// A search that finds nothing counts once for each endpoint.
     attempts_failed: usize,
-
     error_last: Option<Error>,
     closed: bool,
 }
@@ -122,7 +121,6 @@ impl Shared {
             refusals: 0,
             is_refused: false,
             attempts_failed: 0,
-
             error_last: None,
             closed: false,
         };
@@ -171,12 +169,16 @@ impl Shared {
     /// Changes the endpoints or the credentials. Later calls use a connection that fits them.
     pub(crate) fn reconfigure(&self, change: impl FnOnce(&mut Destination)) {
         let state = &mut *self.lock();
-        let credentials = state.destination.options.credentials.clone();
+        let before = state.destination.clone();
         change(&mut state.destination);
-        self.epoch.fetch_add(1, Ordering::Release);
         let Destination { options, endpoints, .. } = &state.destination;
+        let is_other_user = options.credentials != before.options.credentials;
+        // A program may set the same values again and again, which must not cost it any connection.
+        if is_other_user || *endpoints != before.endpoints {
+            self.epoch.fetch_add(1, Ordering::Release);
+        }
         if let Some(current) = &state.current
-            && (options.credentials != credentials || !endpoints.contains(&current.target.endpoint))
+            && (is_other_user || !endpoints.contains(&current.target.endpoint))
         {
             self.retire(state, current.generation);
         }

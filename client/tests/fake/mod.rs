@@ -13,9 +13,9 @@ use api::status::{
     Status, USER_EMPTY,
 };
 use api::wire::{
-    ClusterRequest, Delivery, FeedOutcome, Flow, LeaseTimeToLive, MemberStatus, Outbox, Request,
-    ServerIdentity, ServerLimits, WatchCanceled, WireApplication, WireResponse, WireResponseHeader,
-    WireSession,
+    ClusterRequest, Condition, Delivery, FailoverRequest, FeedOutcome, Flow, LeaseTimeToLive,
+    MemberStatus, Outbox, Request, ServerIdentity, ServerLimits, WatchCanceled, WireApplication,
+    WireResponse, WireResponseHeader, WireSession,
 };
 use api::{
     DeleteRangeResponse, Event, EventList, EventType, KeyValue, Member, PutResponse, RangeResponse,
@@ -60,6 +60,9 @@ pub struct ServerState {
     pub requests: usize,
     /// How often a watch had events but no credit.
     pub no_credit: usize,
+    /// If set, new connections support failover, and report this.
+    pub condition: Option<Condition>,
+    pub probes: usize,
 }
 
 pub struct FakeServer {
@@ -244,6 +247,14 @@ impl WireApplication for App {
         state.requests += 1;
         let response = execute_cluster_request(&mut state.members, request);
         self.responses.push((request_id, response));
+        Flow::Continue
+    }
+
+    fn on_failover_request(&mut self, outbox: &mut Outbox, id: u64, it: FailoverRequest) -> Flow {
+        assert_eq!(it, FailoverRequest::Conditions);
+        let mut state = self.state.lock().unwrap();
+        state.probes += 1;
+        outbox.respond_with_conditions(id, state.condition.into_iter());
         Flow::Continue
     }
 
@@ -448,6 +459,9 @@ async fn serve(
     let cuts = {
         let mut state = state.lock().unwrap();
         state.connections += 1;
+        if state.condition.is_some() {
+            session = session.with_failover(1);
+        }
         state.cuts
     };
     let mut hinted = false;
