@@ -1,0 +1,18 @@
+//! Directed tests of `corestone-client` with real members: which member it uses, when its watches resume,
+//! and how long its leases and locks last.
+
+#![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
+
+mod history;
+mod leases;
+mod locks;
+mod members;
+mod older_release;
+mod protocol;
+mod relay;
+mod settings;
+mod support;
+#[path = "../operations/ctl/tool.rs"]
+#[allow(dead_code, reason = "shared with the target that uses all of it")]
+mod tool;
+mod trio;

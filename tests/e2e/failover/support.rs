@@ -1,0 +1,110 @@
+//! Starts members and clients, and waits for what they do.
+
+use std::time::Duration;
+
+use ::tests::process::Member;
+use corestone_client::{
+    Client, Credentials, Error, KeyspaceOptions, Options, ShardedClient, WatchRequest, WatchStream,
+};
+use tokio::time::{sleep, timeout};
+
+use crate::tool::{CORESTONE, TIMEOUT, Tool, binary_endpoint};
+
+pub const FLAGS: [&str; 3] = ["--cores=1", "--pin=false", "--bcrypt-cost=4"];
+/// The key that the tests watch.
+pub const KEY: &str = "key";
+
+/// Runs a test within the timeout. The clients' tasks have another thread, so the test may block.
+pub fn run(test: impl Future<Output = ()>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (handle, (_running, ended)) =
+        (runtime.handle().clone(), tokio::sync::oneshot::channel::<()>());
+    std::thread::spawn(move || runtime.block_on(ended));
+    handle
+        .block_on(async { timeout(TIMEOUT, Box::pin(test)).await.expect("the test ends in time") });
+}
+
+pub async fn until(mut condition: impl AsyncFnMut() -> bool) {
+    while !condition().await {
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+pub fn unstarted(flags: &[&str]) -> Member {
+    let mut member = Member::unstarted(&CORESTONE, &[&FLAGS, flags].concat());
+    member.use_tmpfs();
+    member
+}
+
+pub fn start(flags: &[&str]) -> Member {
+    let mut member = unstarted(flags);
+    member.restart();
+    member
+}
+
+pub fn options<'a>(members: impl IntoIterator<Item = &'a Member>) -> Options {
+    patient(members.into_iter().map(binary_endpoint))
+}
+
+pub fn patient(endpoints: impl IntoIterator<Item = String>) -> Options {
+    Options {
+        request_timeout: TIMEOUT / 2,
+        backoff_max: Duration::from_millis(100),
+        ..Options::new(endpoints)
+    }
+}
+
+pub async fn connect(options: Options) -> Client {
+    Client::connect_with(options).await.unwrap()
+}
+
+pub async fn create(member: &Member, name: &str, shards: u16) {
+    let settings = KeyspaceOptions { shards, ..KeyspaceOptions::default() };
+    connect(options([member])).await.keyspace_create(name, settings).await.unwrap();
+}
+
+/// The shard of a sharded client that has [`KEY`].
+pub async fn connect_sharded(options: Options, name: &str) -> Client {
+    let client = ShardedClient::connect(options.in_keyspace(name)).await.unwrap();
+    client.shard(client.shard_of(KEY)).clone()
+}
+
+/// Adds the users `root`, `ann`, who may write everything, and `bob`, who may only read.
+pub fn enable_auth(ctl: &Tool) {
+    for (name, permission) in [("root", None), ("ann", Some("readwrite")), ("bob", Some("read"))] {
+        ctl.ok(&format!("user add {name}:secret"));
+        if let Some(permission) = permission {
+            ctl.ok(&format!("role add {name}"));
+            ctl.ok(&format!("role grant-permission {name} {permission} a --from-key"));
+        }
+        ctl.ok(&format!("user grant-role {name} {name}"));
+    }
+    ctl.ok("auth enable");
+}
+
+pub fn user(name: &str) -> Option<Credentials> {
+    Some(Credentials { name: name.to_owned(), password: "secret".to_owned() })
+}
+
+pub async fn member_of(client: &Client) -> u64 {
+    client.status().await.unwrap().header.member_id
+}
+
+/// Returns a watch of [`KEY`] that has delivered an event.
+pub async fn running_watch(client: &Client) -> WatchStream {
+    let mut watch = client.watch(WatchRequest::key(KEY)).await.unwrap();
+    assert_delivers(client, &mut watch).await;
+    watch
+}
+
+/// Writes [`KEY`], which must be the watch's next event.
+pub async fn assert_delivers(writer: &Client, watch: &mut WatchStream) {
+    let revision = writer.put(KEY, "").await.unwrap().header.revision;
+    let message = watch.next().await.unwrap().unwrap();
+    assert_eq!(message.events.iter().map(|it| it.kv.mod_revision).collect::<Vec<_>>(), [revision]);
+}
+
+pub async fn assert_compacted(watch: &mut WatchStream) {
+    let next = watch.next().await;
+    assert!(matches!(next, Some(Err(Error::Compacted { .. }))), "{next:?}");
+}
