@@ -1,0 +1,55 @@
+//! Seeded tests of the Rust client while members fail. Lock holders, an election, registrations, caches
+//! and writers use three voters and a learner, with default options, TLS and authentication. Odd seeds
+//! use a sharded keyspace.
+//!
+//! The oracle (`oracle.rs`) names what must not happen. tests/README.md says how to run more seeds.
+//! Except for `locks.rs`, the modules must also compile with the client that `older_client.rs` tests.
+#![allow(clippy::unwrap_used)]
+
+#[allow(dead_code, reason = "the etcd tests use the rest")]
+#[path = "../etcd/ca.rs"]
+mod ca;
+mod faults;
+mod locks;
+mod network;
+mod oracle;
+mod run;
+mod services;
+mod site;
+mod store;
+
+use std::ops::Range;
+
+use faults::Fault;
+use run::{Plan, run_all, show};
+
+const SEEDS: Range<u64> = 0..4;
+
+#[test]
+fn locks_leases_and_caches_outlast_the_faults_of_one_member() {
+    let seeds = std::env::var("CORESTONE_TEST_SEEDS").map_or(SEEDS, |text| {
+        let (first, end) = text.split_once("..").expect("CORESTONE_TEST_SEEDS is a range");
+        first.parse().unwrap()..end.parse().unwrap()
+    });
+    assert!(!seeds.is_empty(), "CORESTONE_TEST_SEEDS does not include its end");
+    assert_all_pass(seeds.map(Plan::new));
+}
+
+/// Those members cannot say that they lack a leader, so they are not partitioned.
+#[test]
+fn the_client_works_with_members_of_an_older_release() {
+    let Some(released) = std::env::var_os("CORESTONE_TEST_RELEASED") else {
+        return show("skipped: members of an older release need CORESTONE_TEST_RELEASED");
+    };
+    assert_all_pass((0..2).map(|seed| Plan {
+        faults: vec![Fault::Kill, Fault::Freeze],
+        endpoints: &site::VOTERS,
+        older_server: Some(released.clone().into()),
+        ..Plan::new(seed)
+    }));
+}
+
+fn assert_all_pass(plans: impl Iterator<Item = Plan> + Send) {
+    let failed = run_all(plans, locks::start);
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+}

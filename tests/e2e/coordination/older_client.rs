@@ -1,0 +1,41 @@
+//! Runs the registrations, caches and writers with the client of commit 66df66a6, which has no locks.
+//! They must pass without faults. With faults they must fail, or the suite has become too weak.
+//!
+//! `older-client.sh` builds this program.
+#![allow(dead_code, reason = "the suite uses the rest")]
+
+extern crate self as tests;
+
+#[path = "../etcd/ca.rs"]
+mod ca;
+mod faults;
+mod network;
+mod oracle;
+#[path = "../../process/mod.rs"]
+pub mod process;
+mod run;
+mod services;
+mod site;
+mod store;
+
+use faults::Fault;
+use oracle::Violation;
+use run::{Plan, run_all, show};
+
+fn main() {
+    let calm = (0..2).map(|seed| Plan {
+        faults: vec![Fault::Nothing],
+        endpoints: &site::VOTERS,
+        ..Plan::new(seed)
+    });
+    let failed = run_all(calm, |_| {});
+    assert!(failed.is_empty(), "the older client fails without faults: {failed:?}");
+
+    // Three of these begin by cutting a member from its peers.
+    let failed = run_all([0, 1, 7, 14].into_iter().map(Plan::new), |_| {});
+    for violation in [Violation::LostLease, Violation::StaleCache, Violation::LateWrite] {
+        let is_found = failed.values().any(|found| found.contains(&violation));
+        assert!(is_found, "the suite finds no {violation:?} with the older client");
+    }
+    show(&format!("as expected, the older client fails only under faults: {failed:?}"));
+}
