@@ -55,6 +55,8 @@ fn a_rate_allows_one_second_of_calls_at_once_and_refusals_cost_nothing() {
         assert_eq!((served(group, &gets(b"a")), served(group, &puts("abcdefgh"))), (reads, writes));
     }
     assert_eq!(served(group, &gets(b"health")), 20);
+    let time_to_live = |keys| [Request::LeaseTimeToLive { id: 1, keys }];
+    assert_eq!([false, true].map(|keys| served(group, &time_to_live(keys))), [1, 0]);
     assert_eq!(group.member(0).warnings.len(), 2, "one line for each limit");
     set(group, "", Limit::Reads, 0);
     assert_eq!(served(group, &gets(b"a")), 20);
@@ -103,4 +105,6 @@ fn limits_spare_the_operator_and_strangers_do_not_use_them_up() {
         let response = call_now(group, 0, token, "lease/grant", r#"{"TTL":60}"#);
         assert!(response.contains(expected), "{response}");
     }
+    let response = call_now(group, 0, &ann, "auth/role/delete", r#"{"role":"any"}"#);
+    assert!(response.contains(TOO_MANY), "only root revokes for free: {response}");
 }

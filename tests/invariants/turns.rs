@@ -3,6 +3,7 @@
 
 use api::keyspace::HostedId;
 use net::etcd::method::Method;
+use net::etcd::proto::authpb::UserAddOptions;
 use net::etcd::proto::etcdserverpb as pb;
 use shard::input::CoreId;
 use shard::limits::{CONTENTION_US, STEP_OUTPUT_BYTES_MAX, WAL_SHARE_BYTES};
@@ -119,6 +120,41 @@ fn a_flood_of_puts_pauses_only_its_own_connections() {
         assert!(peak.responses <= 64, "{keyspace}: {peak:?}");
         assert!(!core.noisy.iter().any(|grpc| core.member.is_paused(grpc.connection)));
     }
+}
+
+#[test]
+fn callers_without_credentials_do_not_use_the_turns_of_a_keyspace() {
+    let Neighbours { mut member, mut quiet, .. } = Neighbours::start("noisy");
+    let options = Some(UserAddOptions { no_password: true });
+    let (name, user, role) = ("root".into(), "root".into(), "root".into());
+    quiet.begin(
+        "quiet",
+        Method::UserAdd,
+        &pb::AuthUserAddRequest { name, options, ..Default::default() },
+    );
+    quiet.exchange(&mut member);
+    quiet.begin("quiet", Method::UserGrantRole, &pb::AuthUserGrantRoleRequest { user, role });
+    let enabling = quiet.begin("quiet", Method::AuthEnable, &pb::AuthEnableRequest {});
+    quiet.exchange(&mut member);
+    assert_eq!(quiet.end(enabling), Some(Ok(())));
+    member.run_for(200_000);
+    let mut connect = |keyspace| {
+        let mut grpc = Grpc::connect(&mut member, CORE, &[]);
+        grpc.begin(keyspace, Method::Range, &list());
+        grpc.exchange(&mut member);
+        grpc
+    };
+    let mut strangers: Vec<_> = (0..CONNECTIONS).map(|_| connect("quiet")).collect();
+    connect("noisy");
+    for grpc in &mut strangers {
+        for _ in 0..60 {
+            grpc.begin("quiet", Method::Put, &put("k", 1_000));
+        }
+        grpc.poll(&mut member);
+    }
+    member.step(CoreId(CORE));
+    assert!(strangers.iter().all(|grpc| member.is_paused(grpc.connection)));
+    assert!(!member.is_paused(quiet.connection));
 }
 
 #[test]

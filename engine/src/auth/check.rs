@@ -29,7 +29,7 @@ impl Auth {
     /// The caller is anonymous, the user does not exist, or the password has changed since the
     /// caller authenticated. Other auth changes do not invalidate a caller: the current permissions
     /// apply.
-    fn user_of(&self, caller: Option<&Caller<'_>>) -> Result<&User, Reject> {
+    pub fn user_of(&self, caller: Option<&Caller<'_>>) -> Result<&User, Reject> {
         let caller = caller.ok_or(Reject::UserEmpty)?;
         let user = self.users.get(caller.name).ok_or(Reject::PermissionDenied)?;
         if caller.revision < user.since.max(self.enabled_since) {

@@ -91,7 +91,9 @@ impl Accounts {
     /// Gives root these credentials, and turns authentication on.
     pub(crate) fn set_root(&mut self, root: &Root) {
         if !root.common_name.is_empty() {
-            self.administrator(&root.common_name);
+            let user = self.administrator(&root.common_name);
+            user.password.clear();
+            user.options = Some(UserAddOptions { no_password: true });
         }
         let user = self.administrator(ROOT);
         (user.password, user.options) = (root.password_hash.clone().into(), None);

@@ -20,7 +20,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use api::status::{AUTH_OLD_REVISION, COMPACTED, INVALID_AUTH_TOKEN, NOT_STANDBY};
+use api::status::{
+    AUTH_OLD_REVISION, COMPACTED, INVALID_AUTH_TOKEN, NOT_STANDBY, TOO_MANY_REQUESTS,
+};
 use bytes::Bytes;
 pub use changes::{Change, Changes, ChangesError, Revision};
 use corestone_client::Credentials;
@@ -39,13 +41,15 @@ pub use operator::Operator;
 use prost::Message;
 use rustls::ClientConfig;
 use tokio::sync::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status, Streaming};
 
 use crate::grpc_client::{self, Connection, Endpoint, with_cause};
 
 /// The time for connecting, and for a call that does little work.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause before a call is repeated that the source has refused as too many.
+const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 /// The wait for each piece of a snapshot. corestone reads its whole store before it sends the first.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// The leases whose TTLs are requested at the same time.
@@ -76,6 +80,8 @@ pub struct Source {
     endpoint: Endpoint,
     connection: Arc<Mutex<Connection>>,
     received_bytes: Arc<AtomicUsize>,
+    /// Counts the repeated logins, so that the calls that fail together make only one.
+    logins: Arc<Mutex<u64>>,
     operator: Option<Operator>,
     credentials: Option<Credentials>,
 }
@@ -141,6 +147,7 @@ impl SourceAddress {
         Ok(Source {
             endpoint: endpoint.clone(),
             received_bytes: connection.received_bytes(),
+            logins: Arc::default(),
             connection: Arc::new(Mutex::new(connection)),
             credentials: self.credentials.clone(),
             operator: self.operator.clone(),
@@ -285,14 +292,32 @@ impl Source {
         request: impl Message + Clone + 'static,
     ) -> Result<R, Status> {
         let attempt = || async {
-            self.within(limit, self.connection().await.unary(method, request.clone())).await
+            let began = Instant::now();
+            loop {
+                match self
+                    .within(limit, self.connection().await.unary(method, request.clone()))
+                    .await
+                {
+                    Err(status)
+                        if status.message() == TOO_MANY_REQUESTS.message
+                            && began.elapsed() < limit => {}
+                    response => return response,
+                }
+                sleep(REFUSAL_DELAY).await;
+            }
         };
+        let logins_before = *self.logins.lock().await;
         match attempt().await {
             Err(status)
                 if (self.credentials.is_some() || self.operator.is_some())
                     && needs_login(&status) =>
             {
-                self.log_in().await?;
+                let mut logins = self.logins.lock().await;
+                if *logins == logins_before {
+                    self.log_in().await?;
+                    *logins += 1;
+                }
+                drop(logins);
                 attempt().await
             }
             response => response,

@@ -151,6 +151,12 @@ impl Session {
         self.meter.state.resize(size_of::<Session>() + TRANSPORT_BYTES + tls_bytes + codec_bytes);
     }
 
+    /// Whose turns the connection uses.
+    #[inline]
+    pub fn turn(&self) -> KeyspaceId {
+        if self.meter.is_anonymous() { self.keyspace.strangers() } else { self.keyspace }
+    }
+
     /// Whether a large request waits for its reservation.
     #[inline]
     pub fn awaits_memory(&self) -> bool {

@@ -69,6 +69,18 @@ impl Meter {
         self.is_proven
     }
 
+    /// Whether it has named a keyspace with authentication, and has no credentials that were accepted.
+    #[inline]
+    pub fn is_anonymous(&self) -> bool {
+        self.payer.is_anonymous
+    }
+
+    /// Whether `group` has authentication, and the connection pays in another keyspace.
+    #[inline]
+    pub fn is_stranger_to(&self, group: GroupKey, memory: &CoreMemory) -> bool {
+        memory.is_protected(group) && self.payer.keyspace != memory.keyspace_of(group)
+    }
+
     /// A request of the connection is for `group`.
     #[inline]
     pub fn on_named(&mut self, group: GroupKey, memory: &CoreMemory) {

@@ -216,8 +216,12 @@ impl SessionLayer {
         let calls = self.context.calls.len();
         let left_bytes = session.feed(connection, bytes, &mut self.context);
         if calls < self.context.calls.len() {
-            session.keyspace = KeyspaceId::of(self.context.last_route.hosted());
-            self.contention.on_use(session.keyspace, self.context.now_us);
+            let (route, memory) = (self.context.last_route, &self.context.memory);
+            let named = KeyspaceId::of(route.hosted());
+            if !session.meter.is_stranger_to(route.group(), memory) {
+                session.keyspace = named;
+            }
+            self.contention.on_use(named, self.context.now_us);
         }
         let received = match (&session.codec, session.client.port) {
             (Codec::Binary(_), _) | (Codec::Unknown(_), ListenerKind::Binary) => {

@@ -153,7 +153,7 @@ impl SessionLayer {
     fn defer(&mut self, connection: ConnectionId, bytes: &[u8]) {
         let Some(session) = self.sessions.get_mut(&connection) else { return };
         session.touch(connection, &mut self.touched);
-        let keyspace = session.keyspace;
+        let keyspace = session.turn();
         self.deferred.push(keyspace, connection, bytes);
         if self.is_contended()
             && KEYSPACE_DEFERRED_BYTES_MAX < self.deferred.size_bytes_of(keyspace)
@@ -181,7 +181,7 @@ impl SessionLayer {
                 // A flush may produce its first call, which can move it only in this step.
                 session.flush(connection, context, fx);
             } else if queued_senders.insert(connection) {
-                senders.push(session.keyspace, connection);
+                senders.push(session.turn(), connection);
             }
         }
         output.begin_step();
@@ -193,7 +193,7 @@ impl SessionLayer {
             session.touch(connection, touched);
             if let sent_bytes @ 1.. = session.unsent_bytes - before_bytes {
                 let units = SEND_UNITS + sent_bytes / SENT_PER_UNIT_BYTES;
-                output.spend(session.keyspace, units as u32);
+                output.spend(session.turn(), units as u32);
             }
         }
         for connection in touched.all.drain(..) {
@@ -204,7 +204,7 @@ impl SessionLayer {
                 true => session.is_paused && queued_senders.contains(&connection),
                 false => deferred.has(connection),
             };
-            session.update_pause(connection, awaits_turn || paused.contains(&session.keyspace), fx);
+            session.update_pause(connection, awaits_turn || paused.contains(&session.turn()), fx);
         }
         // Input that waits for the WAL gets a step from the sync, or from the sessions' next tick.
         if !senders.is_empty() || deferred.has_any(|it| !awaiting_wal.contains(&it)) {
@@ -213,11 +213,11 @@ impl SessionLayer {
     }
 
     fn keyspace_of(&self, connection: ConnectionId) -> KeyspaceId {
-        self.sessions.get(&connection).map_or(KeyspaceId::UNKNOWN, |session| session.keyspace)
+        self.sessions.get(&connection).map_or(KeyspaceId::UNKNOWN, |session| session.turn())
     }
 
     fn touch_keyspace(&mut self, keyspace: KeyspaceId) {
-        let of_keyspace = self.sessions.iter().filter(|(_, session)| session.keyspace == keyspace);
+        let of_keyspace = self.sessions.iter().filter(|(_, session)| session.turn() == keyspace);
         let in_order: BTreeSet<_> = of_keyspace.map(|(connection, _)| *connection).collect();
         in_order.into_iter().for_each(|connection| self.touch(connection));
     }

@@ -35,6 +35,11 @@ impl KeyspaceId {
     pub fn of(group: Option<HostedId>) -> KeyspaceId {
         KeyspaceId(group.map_or(0, HostedId::created_index))
     }
+
+    /// Stands for the connections that name this keyspace without having its credentials.
+    pub(crate) fn strangers(self) -> KeyspaceId {
+        KeyspaceId(self.0 | 1 << 63)
+    }
 }
 
 /// Detects whether several keyspaces have used something within the last [`CONTENTION_US`].

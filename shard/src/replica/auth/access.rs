@@ -42,7 +42,7 @@ impl Identity {
         if let Identity::User(name, _) = self { Some(name) } else { None }
     }
 
-    fn caller(&self) -> Option<Caller<'_>> {
+    pub fn caller(&self) -> Option<Caller<'_>> {
         match self {
             Identity::User(name, revision) => Some(Caller { name, revision: *revision }),
             Identity::Member | Identity::Anonymous => None,

@@ -10,6 +10,7 @@ use engine::page::map::PageMap;
 
 use super::keys;
 use crate::call::{AuthCall, Call, InsightCall, ProposalClass};
+use crate::memory::SMALL_CALL_BYTES_MAX;
 use crate::replica::context::Context;
 
 pub(super) enum Demand<'c> {
@@ -25,14 +26,15 @@ pub(super) enum Demand<'c> {
     Write(Option<Command<'c>>),
 }
 
-pub(super) fn of(call: &Call) -> Demand<'_> {
+/// Permissions are checked only when an entry is applied, so entries are free only for a caller who
+/// may make them.
+pub(super) fn of(call: &Call, is_root: impl Fn() -> bool) -> Demand<'_> {
     match call {
         Call::Propose { class: ProposalClass::Cleanup, .. } => Demand::Outside,
         Call::Propose { command, .. } => match command::decode(command).ok().map(|it| it.1) {
+            Some(Command::LeaseRevoke { .. }) => Demand::Free,
             Some(
-                Command::LeaseRevoke { .. }
-                | Command::Alarm { .. }
-                | Command::Import { .. }
+                Command::Alarm { .. }
                 | Command::Auth(
                     AuthChange::Enable
                     | AuthChange::UserDelete { .. }
@@ -40,7 +42,7 @@ pub(super) fn of(call: &Call) -> Demand<'_> {
                     | AuthChange::RoleDelete { .. }
                     | AuthChange::RoleRevokePermission { .. },
                 ),
-            ) => Demand::Free,
+            ) if command.len() <= SMALL_CALL_BYTES_MAX && is_root() => Demand::Free,
             command => Demand::Write(command),
         },
         Call::Auth(call) => match call {
@@ -61,12 +63,14 @@ pub(super) fn of(call: &Call) -> Demand<'_> {
         },
         Call::Range(_)
         | Call::ReadTxn { .. }
-        | Call::LeaseTimeToLive { .. }
+        | Call::LeaseTimeToLive { keys: true, .. }
         | Call::LeaseLeases
         | Call::Hash
         | Call::HashKv { .. }
         | Call::Backup => Demand::Read,
         Call::WatchCreate(_) => Demand::Watch,
+        // A promoted standby keeps a lease alive for as long as this shows it alive.
+        Call::LeaseTimeToLive { keys: false, .. } => Demand::Free,
         Call::LeaseKeepAlive { .. } | Call::Defragment | Call::MoveLeader { .. } => Demand::Free,
         Call::Status
         | Call::Health { .. }

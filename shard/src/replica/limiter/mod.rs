@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 
 use super::Replica;
 use super::auth::Admission;
-use super::auth::access::Identity;
+use super::auth::access::{Identity, is_root};
 use crate::call::{Call, Message, Origin};
 use crate::catalog::Catalog;
 use crate::config::DEFAULT_OWNER;
@@ -127,7 +127,7 @@ impl<M: PageMap> Replica<M> {
         let Some(policy) = cx.policy.as_deref().filter(|_| !is_exempt) else {
             return Verdict::Serve;
         };
-        let demand = demand::of(call);
+        let demand = demand::of(call, || is_root(cx, identity));
         let name = match (&demand, rules.is_enabled()) {
             (Demand::Outside, _) | (Demand::Login(_), false) => return Verdict::Serve,
             (_, false) | (Demand::Write(Some(Command::Auth(AuthChange::Disable))), _)
@@ -142,7 +142,11 @@ impl<M: PageMap> Replica<M> {
             (_, true) if *identity == Identity::Anonymous => return Verdict::Serve,
             (_, true) => identity.user().map(|name| &**name),
         };
-        let user = name.and_then(|name| rules.users().get(name));
+        let user = match demand {
+            Demand::Login(name) => rules.users().get(name),
+            // The holder of a revoked token is a stranger.
+            _ => name.and_then(|_| rules.user_of(identity.caller().as_ref()).ok()),
+        };
         let is_operator =
             !cx.config.follows_default() && user.is_some_and(|it| it.roles.contains(ROOT));
         if is_operator || demand::is_probe(cx, call) {

@@ -4,6 +4,7 @@
 //! Invariant: the group never sees the operator's credentials.
 
 use api::{ClusterVersion, Command, Reject};
+use engine::auth::ROOT;
 use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::{AccessResponse, KeyspaceStatusResponse};
 
@@ -65,6 +66,17 @@ impl<M: PageMap> Replica<M> {
             }
             GroupAction::ResetRoot(_) if cx.engine.cluster_version() < ClusterVersion::V7 => {
                 return self.cx.fail(origin, Unavailable::ClusterVersionTooOld);
+            }
+            // The role is for the certificate alone, and not for those who know that user's password.
+            GroupAction::ResetRoot(root)
+                if root.common_name != ROOT
+                    && cx
+                        .rules()
+                        .users()
+                        .get(&*root.common_name)
+                        .is_some_and(|user| !user.password_hash.is_empty()) =>
+            {
+                return self.cx.respond(origin, Outcome::Refused(Reject::UserExists));
             }
             GroupAction::ResetRoot(root) => {
                 let (command, class) =

@@ -135,6 +135,11 @@ fn the_operator_backs_up_and_resets_keyspaces_in_which_it_has_no_account() {
         [None, Some(7), Some(16)]
     );
     run(member, &format!("{OPERATOR} keyspace reset-root events --root-cn=app"));
+    refused(
+        member,
+        &format!("{OPERATOR} keyspace reset-root default --root-cn=ann"),
+        "already exists",
+    );
     member.terminate();
     let audit = std::fs::read_to_string(audit).unwrap();
     for word in ["keyspace-access", "keyspace-reset-root", "operator:root"] {
