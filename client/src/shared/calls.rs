@@ -1,7 +1,5 @@
 //! Runs a call on the current connection, and repeats it on the next one when that is safe.
 
-use std::pin::pin;
-
 use api::status::Code;
 use api::wire::limits::CHUNK_SIZE_BYTES;
 use api::wire::{ClientRequest, Opcode};
@@ -84,8 +82,8 @@ impl Shared {
         refusals: u64,
     ) -> Result<(oneshot::Receiver<Outcome>, u64), Error> {
         loop {
-            let mut changed = pin!(self.changed.notified());
-            changed.as_mut().enable();
+            // It sees every `notify_waiters` from here on, without the cost of registering.
+            let changed = self.changed.notified();
             match self.maybe_submit(shard, request, refusals) {
                 Submitted::Waiting(receiver, generation) => return Ok((receiver, generation)),
                 Submitted::Failed(error) => return Err(error),
