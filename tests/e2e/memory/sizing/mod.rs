@@ -13,15 +13,12 @@ use shard::shared_budget::plan::ResourcePlan;
 use site::{KEYS, PASS_BYTES, Site, Usage, count_keys, wait_until};
 use tests::process::corestone_binary;
 
-use crate::TIMEOUT;
-
 /// The numbers of cores in the manual's table.
 const CORES: [u64; 4] = [1, 4, 16, 64];
 
 #[track_caller]
 fn assert_within_plan(site: &Site, used: Usage, (wal_bytes, heap_bytes): (u64, u64)) {
-    let logged = site.member.log().wait_for("resource plan", TIMEOUT).unwrap();
-    let threads = serde_json::from_str::<Value>(&logged).unwrap()["threads-max"].as_u64().unwrap();
+    let [_, threads] = threads_by_doctor(site.plan.cores);
     // The client has a connection to each core, and one for the catalog.
     let files = site.plan.files() + site.plan.cores + 1;
     let planned = Usage { wal_bytes, heap_bytes, files, threads };
