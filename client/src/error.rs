@@ -91,7 +91,8 @@ impl Error {
     }
 
     /// Whether the same request may succeed later, as after an election or at another member.
-    pub(crate) fn is_transient(&self) -> bool {
+    /// Before repeating a write, also check [`Error::is_outcome_unknown`].
+    pub fn is_transient(&self) -> bool {
         match self {
             Error::Unreachable { .. }
             | Error::Disconnected

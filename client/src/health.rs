@@ -62,9 +62,11 @@ impl Health {
     }
 
     pub(crate) fn on_report(&mut self, body: &[u8]) {
-        let (before, mut next) = (self.reports, Health::new(conditions_of(body)));
-        next.reports *= REPORTS_MIN.min(before + 1);
-        *self = next;
+        let earlier = self.reports;
+        *self = Health::new(conditions_of(body));
+        if 0 < self.reports {
+            self.reports = earlier.saturating_add(1);
+        }
     }
 
     pub(crate) fn trouble(&self) -> Trouble {

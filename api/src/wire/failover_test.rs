@@ -114,3 +114,17 @@ fn short_responses_overtake_long_ones_only_with_the_feature() {
 fn a_cancelled_response_is_not_sent_to_its_end() {
     assert_eq!(long_reads(FEATURE_FAILOVER, true), (vec![(3, true), (1, false), (2, true)], 2));
 }
+
+#[test]
+fn unread_long_responses_stop_the_input_unless_there_is_only_one() {
+    let (mut client, mut server) = sessions(FEATURE_FAILOVER);
+    let congested = [limits::LONG_RESPONSES_BYTES_MAX >> 20, 1].map(|mebibytes| {
+        let (mut range, value) = (RangeResponse::default(), &vec![7; 1 << 20]);
+        (0..mebibytes).for_each(|_| range.kvs.push(KeyValue { value, ..KeyValue::default() }));
+        let id = client.request(&Request::Range(RangeRequest::default())).unwrap();
+        send(&mut client, &mut server);
+        server.outbox().respond(id, 1, WireResponse::Range(&range));
+        server.congested()
+    });
+    assert_eq!(congested, [false, true]);
+}

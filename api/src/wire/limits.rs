@@ -29,6 +29,9 @@ pub const REQUEST_SIZE_BYTES_MAX: usize = 1_572_864;
 /// A session stops processing requests while this much output is unsent.
 pub const OUTPUT_PENDING_BYTES_MAX: usize = 8 * 1024 * 1024;
 
+/// It also stops while several long responses take this much. A single one can always be cancelled.
+pub const LONG_RESPONSES_BYTES_MAX: usize = 64 * 1024 * 1024;
+
 /// How much unprocessed input a session buffers beyond one maximum frame. More closes the
 /// connection.
 pub const INPUT_PENDING_BYTES_MAX: usize = 4 * 1024 * 1024;

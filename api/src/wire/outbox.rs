@@ -288,6 +288,8 @@ impl Outbox {
     pub fn congested(&self) -> bool {
         self.is_input_held
             || self.in_flight_max <= self.in_flight + self.long_responses.len()
+            || (1 < self.long_responses.len()
+                && limits::LONG_RESPONSES_BYTES_MAX <= self.long_responses.size_bytes())
             || limits::OUTPUT_PENDING_BYTES_MAX <= self.output.len()
     }
 

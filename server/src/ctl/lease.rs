@@ -67,7 +67,7 @@ async fn keep_alive<W: Write>(
         let sent_at = Instant::now();
         let renewed = match store.lease_keep_alive(id).await {
             // The lease outlasts a failure that is shorter than its TTL.
-            Err(_) if Instant::now() < expires_at => {
+            Err(error) if error.is_transient() && Instant::now() < expires_at => {
                 sleep(RETRY_DELAY).await;
                 continue;
             }

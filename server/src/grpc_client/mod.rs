@@ -58,6 +58,7 @@ pub struct Connection {
     grpc: Grpc<Channel>,
     token: Option<AsciiMetadataValue>,
     keyspace: Option<AsciiMetadataValue>,
+    requires_leader: bool,
     received_bytes: Arc<AtomicUsize>,
 }
 
@@ -71,12 +72,18 @@ impl Connection {
         let channel = transport::connect(endpoint, options, Arc::clone(&received_bytes)).await;
         let channel = channel.map_err(Status::unavailable)?;
         let grpc = Grpc::new(channel).max_decoding_message_size(options.response_bytes_max);
-        Ok(Connection { grpc, token: None, keyspace: None, received_bytes })
+        Ok(Connection { grpc, token: None, keyspace: None, requires_leader: false, received_bytes })
     }
 
     /// Counts the bytes that have arrived for all calls.
     pub fn received_bytes(&self) -> Arc<AtomicUsize> {
         Arc::clone(&self.received_bytes)
+    }
+
+    /// The same connection, for calls that a member without a leader refuses at once.
+    #[must_use]
+    pub fn requiring_leader(&self) -> Connection {
+        Connection { requires_leader: true, ..self.clone() }
     }
 
     /// Names the keyspace of later calls. This ends the login, because each keyspace has its own
@@ -157,6 +164,9 @@ impl Connection {
         }
         if let Some(keyspace) = &self.keyspace {
             request.metadata_mut().insert("corestone-keyspace", keyspace.clone());
+        }
+        if self.requires_leader {
+            request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
         }
         request
     }

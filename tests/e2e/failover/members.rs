@@ -120,6 +120,11 @@ fn a_watch_that_requires_a_leader_ends_only_if_no_member_has_one() {
         assert_delivers(&writer, &mut moving).await;
         let no_leader = Error::Status { code: 14, message: "etcdserver: no leader".to_owned() };
         assert_eq!(ending.next().await, Some(Err(no_leader)));
+        // The commands that use gRPC pass over that member too.
+        let endpoints = format!("--endpoints={}", trio.options(follower).endpoints.join(","));
+        let mut ctl = std::process::Command::new(tests::process::corestone_binary());
+        let output = ctl.args(["ctl", &endpoints, "role", "add", "any"]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
         trio.cut_off(None);
         assert_eq!(waiting.next().await.unwrap().unwrap().events.len(), 1);
         assert_delivers(&writer, &mut moving).await;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN};
 use corestone_client::{Credentials, Error, Options, ScopedOptions};
 use net::etcd::method::Method;
+use net::etcd::proto::etcdserverpb::{AuthStatusRequest, AuthStatusResponse};
 use net::etcd::proto::health::{HealthCheckRequest, HealthCheckResponse};
 use prost::Message;
 use tokio::time::{Instant, timeout};
@@ -173,19 +174,42 @@ async fn find_member(options: &ScopedOptions) -> Result<Connection, Failure> {
     })
 }
 
-/// Tries each endpoint once. The error is a timeout if any attempt timed out.
+/// Tries each endpoint once, and prefers a voter that has a leader. The error is a timeout if any attempt
+/// timed out.
 async fn open_any(endpoints: &[Endpoint], options: &ScopedOptions) -> Result<Connection, Status> {
     let mut error = Status::unavailable("no endpoint was given");
+    let mut fallback = None;
     for endpoint in endpoints {
-        match within(options.connect_timeout, open(endpoint, options)).await {
-            Ok(connection) => return Ok(connection),
+        // The search for a better member must leave time for the command.
+        let limit = match fallback {
+            None => options.connect_timeout,
+            Some(_) => {
+                options.connect_timeout.min(options.request_timeout / 2 / endpoints.len() as u32)
+            }
+        };
+        match within(limit, open(endpoint, options)).await {
+            Ok(connection) if endpoints.len() == 1 || can_serve(&connection, limit).await => {
+                return Ok(connection);
+            }
+            Ok(connection) => fallback = fallback.or(Some(connection)),
             Err(_) if error.code() == Code::DeadlineExceeded => {}
             Err(status) => {
                 error = Status::new(status.code(), format!("{endpoint}: {}", status.message()));
             }
         }
     }
-    Err(error)
+    fallback.ok_or(error)
+}
+
+/// Asks with a call that needs no login, and that a learner refuses.
+async fn can_serve(connection: &Connection, limit: Duration) -> bool {
+    let connection = connection.requiring_leader();
+    within(
+        limit,
+        connection.unary::<_, AuthStatusResponse>(Method::AuthStatus, AuthStatusRequest {}),
+    )
+    .await
+    .is_ok()
 }
 
 /// Connects, and checks that the endpoint responds in gRPC.

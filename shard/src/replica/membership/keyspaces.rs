@@ -12,6 +12,7 @@
 
 use std::collections::VecDeque;
 
+use api::keyspace::SHARDS_MAX;
 use api::keyspace::{DEFAULT_NAME, KeyspaceInfo, KeyspaceKind, KeyspaceOptions, is_valid_name};
 use api::policy::{Configuration, RecordChange};
 use api::{Command, Reject};
@@ -119,8 +120,9 @@ fn shortage_of<M: PageMap>(cx: &Context<M>, call: &KeyspaceCall) -> Option<Short
     let groups = cx.engine.keyspaces().map(|it| u64::from(it.options.shards)).sum();
     let plan = ResourcePlan { groups, ..cx.tenant.budget.plan() };
     let peers = vec![plan.hosts(); cx.members.list().len().saturating_sub(1)];
-    plan.creation_shortage(options.shards.into(), &peers)
-        .filter(|_| cx.engine.keyspace(name).is_none())
+    // A request that no machine could serve gets its own error when it is applied.
+    let is_valid = options.shards <= SHARDS_MAX && cx.engine.keyspace(name).is_none();
+    plan.creation_shortage(options.shards.into(), &peers).filter(|_| is_valid)
 }
 
 /// Lists the keyspaces.

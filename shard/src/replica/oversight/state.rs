@@ -33,11 +33,13 @@ impl<M: PageMap> Replica<M> {
         }
     }
 
-    /// What a client needs to know of `summary` in order to choose a member. A full store is full on all.
+    /// What a client needs to know of `summary` in order to choose a member. NOSPACE holds on all members alike.
     fn condition(&self, summary: &GroupSummary) -> Condition {
+        // An alarm without a member is the fence of a cut-over.
+        let is_own = |alarm: &GroupAlarm| [0, self.cx.config.member_id].contains(&alarm.member_id);
         let is_impaired = self.cx.disk.stall().is_some()
             || self.membership.removal.is_removed()
-            || summary.alarms.iter().any(|alarm| alarm.is_corrupt);
+            || summary.alarms.iter().any(|alarm| alarm.is_corrupt && is_own(alarm));
         match summary.state() {
             State::NoQuorum => Condition::NoLeader,
             State::Running | State::Alarmed if !is_impaired => Condition::Serving,
