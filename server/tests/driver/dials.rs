@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use shard::effect::{Effect, Effects};
 use shard::input::{ConnectionId, DialFailure, DialId, Input};
@@ -21,13 +21,13 @@ fn dial(driver: Driver, urls: Vec<String>) -> (Running, Receiver<Dialed>) {
     let running = Running::start(driver, move |_| {
         let mut is_first = true;
         let mut started = None;
-        move |_, inputs: &mut Vec<Input>, effects: &mut Effects| {
+        move |now_us: u64, inputs: &mut Vec<Input>, effects: &mut Effects| {
             serve_and_stop(&mut is_first, inputs, effects);
             let started = *started.get_or_insert_with(|| {
                 for (n, url) in urls.iter().enumerate() {
                     effects.push(Effect::Dial { dial: DialId(n as u64), url: url.clone() });
                 }
-                Instant::now()
+                now_us
             });
             for input in inputs.drain(..) {
                 let (dial, outcome) = match input {
@@ -44,7 +44,7 @@ fn dial(driver: Driver, urls: Vec<String>) -> (Running, Receiver<Dialed>) {
                     _ => continue,
                 };
                 // The test may already have dropped the receiver.
-                let _ = ended.send((dial, outcome, started.elapsed()));
+                let _ = ended.send((dial, outcome, Duration::from_micros(now_us - started)));
             }
         }
     });

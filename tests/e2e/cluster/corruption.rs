@@ -35,9 +35,9 @@ fn wals_corrupt_in_different_places_are_repaired_from_each_other() {
             wait_for_idle_frame(cluster.member(member));
         }
         ALL.iter().for_each(|&member| cluster.member(member).kill());
-        for member in 0..=round {
+        for (member, end) in ends[..=round].iter().enumerate() {
             // Use a different position in each log, so that no entry is lost on two members.
-            corrupt_wal_frame(&mut cluster, member, &ends[member], 4 + 4 * member + round);
+            corrupt_wal_frame(&mut cluster, member, end, 4 + 4 * member + round);
         }
         ALL.iter().for_each(|&member| cluster.member(member).spawn());
         for member in ALL {

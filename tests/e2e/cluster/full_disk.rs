@@ -151,7 +151,8 @@ fn a_member_waits_for_space_when_its_reserve_is_used_up() {
     let Some(_mount) = start_with_shards(&mut member, "200m", 4) else { return };
     assert_eq!(count_keys(&member), 0);
     let data = member.data_directory();
-    wait_until(|| data.join("wal-0/0000000000000002.wal").exists());
+    let has_next = |host| data.join(format!("wal-{host}/0000000000000002.wal")).exists();
+    wait_until(|| (0..4).all(has_next));
     let mut filler = std::fs::File::create(data.join("lost+found")).unwrap();
     while filler.write_all(&[0; 65_536]).is_ok() {}
     let written = put_until_refused(&member, 20);

@@ -16,7 +16,7 @@ use crate::enable_auth;
 use crate::hung_disk::read_all;
 
 /// Eight more than a member with one core and io_uring needs.
-const TASKS: u64 = 22;
+const TASKS: u64 = 23;
 
 struct Thread {
     name: String,
@@ -67,8 +67,8 @@ pub fn workers_are_not_pinned(program: &Program) {
     }
     // io_uring's workers belong to the kernel.
     let own = || threads.iter().filter(|thread| !thread.name.starts_with("iou-"));
-    // Only password hashing gives way to a core.
-    assert!(own().all(|thread| thread.nice == nice || thread.name == "passwords"));
+
+    assert!(own().all(|thread| thread.nice == nice));
     let pinned: Vec<_> = own().filter(|thread| thread.mask != mask).map(|it| &it.name).collect();
     assert_eq!(pinned, if mask.count() == 1 { &[][..] } else { &["core-0"] });
 }

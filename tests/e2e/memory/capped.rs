@@ -117,14 +117,17 @@ pub fn free_large_buffers(command: &mut Command) {
 
 /// A new connection of the binary protocol.
 pub async fn connect(member: &Member) -> Client {
+    Client::connect_with(patient_options(member)).await.unwrap()
+}
+
+pub fn patient_options(member: &Member) -> Options {
     let (host, port) = member.binary_address();
-    let options = Options {
+    Options {
         request_timeout: TIMEOUT,
         connect_timeout: TIMEOUT,
         keep_alive_timeout: TIMEOUT,
         ..Options::new([format!("{host}:{port}")])
-    };
-    Client::connect_with(options).await.unwrap()
+    }
 }
 
 pub fn key(number: usize) -> String {

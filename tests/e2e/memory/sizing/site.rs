@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use corestone_client::{Error, Options, RangeRequest, ShardedClient};
+use corestone_client::{Error, RangeRequest, ShardedClient};
 use shard::shared_budget::plan::ResourcePlan;
 use tests::process::{IoDriver, Member, Mount, Program, corestone_binary};
 
@@ -124,13 +124,7 @@ pub async fn put_all(client: &ShardedClient) -> Result<(), Error> {
 }
 
 pub async fn connect(member: &Member) -> ShardedClient {
-    let (host, port) = member.binary_address();
-    let options = Options {
-        request_timeout: TIMEOUT,
-        connect_timeout: TIMEOUT,
-        keep_alive_timeout: TIMEOUT,
-        ..Options::new([format!("{host}:{port}")])
-    };
+    let options = crate::capped::patient_options(member);
     ShardedClient::connect(options.in_keyspace("wide")).await.unwrap()
 }
 

@@ -42,7 +42,7 @@ fn a_slow_sync_of_the_page_file_is_commit_time() {
     let url = member.client_url();
     let threads = std::fs::read_dir(format!("/proc/{}/task", member.process_id())).unwrap();
     let page_thread = threads.map(Result::unwrap).find(|thread| {
-        std::fs::read_to_string(thread.path().join("comm")).is_ok_and(|it| it.contains("pages"))
+        std::fs::read_to_string(thread.path().join("comm")).is_ok_and(|it| it.trim() == "pages")
     });
     // Either sync of a commit is within the alert's bound, but their sum is not.
     let mut tracer = Command::new(strace)
