@@ -1,5 +1,8 @@
-//! Checks the repository's own text: its vocabulary, its links and citations, its file names, and
-//! where it uses `unsafe`. Each test lists all of its findings, with what to do about them.
+//! Checks the repository's own text: its vocabulary, its links and citations, its file names, its
+//! imports and where it uses `unsafe`. Each test lists all of its findings, with what to do about them.
+
+#[path = "tidy/imports.rs"]
+mod imports;
 
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
@@ -53,25 +56,24 @@ const RECORDED: &[&str] = &[
     "tests/tidy.rs",
 ];
 
-/// The files that may use `unsafe`. Outside `server`, only test and benchmark code does.
+/// The files that may use `unsafe`. Outside `member` and `server`, only test and benchmark code does.
 const UNSAFE_FILES: &[&str] = &[
     "bench/src/floor.rs",
+    "member/src/driver/pages/checked_read.rs",
+    "member/src/driver/pages/fault_signal.rs",
+    "member/src/driver/pages/major_faults.rs",
+    "member/src/driver/pages/page_cache.rs",
+    "member/src/driver/pages/page_file.rs",
+    "member/src/driver/pages/write_back.rs",
+    "member/src/driver/uring/read_ring.rs",
+    "member/src/driver/uring/ring.rs",
+    "member/src/start/resources/monitor.rs",
+    "member/src/tls/aws_lc/certificate.rs",
+    "member/src/tls/aws_lc/mod.rs",
+    "member/src/tls/aws_lc/path.rs",
+    "member/src/tls/peer_address.rs",
     "net/tests/counting/mod.rs",
-    "server/examples/disk_cost.rs",
-    "server/src/driver/pages/checked_read.rs",
-    "server/src/driver/pages/fault_signal.rs",
-    "server/src/driver/pages/major_faults.rs",
-    "server/src/driver/pages/page_cache.rs",
-    "server/src/driver/pages/page_file.rs",
-    "server/src/driver/pages/write_back.rs",
-    "server/src/driver/uring/read_ring.rs",
-    "server/src/driver/uring/ring.rs",
-    "server/src/resources/monitor.rs",
     "server/src/static_resolver.rs",
-    "server/src/tls/aws_lc/certificate.rs",
-    "server/src/tls/aws_lc/mod.rs",
-    "server/src/tls/aws_lc/path.rs",
-    "server/src/tls/peer_address.rs",
     "tests/e2e/hostile/kernel.rs",
     "tests/e2e/hostile/power_cut.rs",
     "tests/e2e/hostile/threads.rs",
@@ -232,8 +234,7 @@ fn markdown_links_lead_somewhere() {
 #[test]
 fn cited_files_exist() {
     let file_name = r"[\w./-]*\w\.(?:md|rs|sh)\b";
-    let folder =
-        r"`(?:api|bench|client|docs|engine|net|raft|server|shard|tests|tuning)/[a-z0-9_/-]+`";
+    let folder = r"`(?:api|bench|client|docs|engine|member/(?:console|src|tests)|net|raft|server|shard|tests|tools|tuning)/[a-z0-9_/-]+`";
     let citation = regex(&format!("{file_name}|{folder}"));
     check_lines(|file, line| {
         // In Rust and in scripts, only comments cite.

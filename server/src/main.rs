@@ -1,23 +1,30 @@
 //! The `corestone` binary: runs a member, or one of the subcommands `backup`, `ctl`, `doctor`,
 //! `generate`, `inspect` and `snapshot`.
 
+#[cfg(target_env = "gnu")]
+mod static_resolver;
+
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
+use member::Ended;
+use member::base::ETCD_VERSION;
+use member::base::config_error::ConfigError;
+use member::base::error::{DirectoryError, StartError};
+use member::base::log::{LogLevel, Logger};
+use member::config::{self, Invocation, Settings};
 use serde_json::json;
-use server::config::{self, ConfigError, Invocation, Settings};
-use server::error::{DirectoryError, StartError};
-use server::log::{LogLevel, Logger};
-use server::member::{self, ETCD_VERSION, Ended};
-use server::{archive, backup, ctl, doctor, generate, inspect};
+use tools::{archive, ctl, doctor, generate, inspect, snapshot};
 
 const CANNOT_START: &str = "the member cannot start";
 
 fn main() -> ExitCode {
     abort_on_panic();
-    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-    server::static_resolver::restrict_sources();
+    #[cfg(target_env = "gnu")]
+    if cfg!(target_feature = "crt-static") {
+        static_resolver::restrict_sources();
+    }
     let mut words = words_after_program();
     match words.next() {
         Some(word) if word == "backup" => return archive::run_from(words),
@@ -27,7 +34,7 @@ fn main() -> ExitCode {
         }
         Some(word) if word == "generate" => return generate::run_from(words),
         Some(word) if word == "inspect" => return inspect::run_from(words),
-        Some(word) if word == "snapshot" => return backup::run_from(words),
+        Some(word) if word == "snapshot" => return snapshot::run_from(words),
         _ => {}
     }
     let (arguments, environment) = (as_text(words_after_program()), environment());

@@ -15,7 +15,7 @@ export default [
     },
   },
   {
-    files: ["server/console/*.js"],
+    files: ["member/console/*.js"],
     languageOptions: { globals: globals.browser },
     rules: {
       "no-console": "error",

@@ -19,7 +19,7 @@ PATH="$root/tests/console/node_modules/.bin:$PATH"
 # ESLint checks only files below the directory in which it runs.
 cd "$root"
 prettier --config tests/console/prettier.json --ignore-path tests/console/.gitignore \
-    --log-level warn --check server/console 'tests/console/**/*.js'
-eslint --config tests/console/eslint.config.js --max-warnings 0 server/console tests/console
+    --log-level warn --check member/console 'tests/console/**/*.js'
+eslint --config tests/console/eslint.config.js --max-warnings 0 member/console tests/console
 tsc --project tests/console
 node --test --test-reporter=spec "$@" tests/console/console.test.js

@@ -88,7 +88,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("MEMBER_URLS_MAX", Count, "URLs of a member in a binary message"),
     ]),
     ("raft/src/quorum.rs", &[("MEMBERS_COUNT_MAX", Count, "Members")]),
-    ("server/src/driver/workers/password.rs", &[("PASSWORD_SIZE_BYTES_MAX", Count, "Password")]),
+    ("member/src/driver/workers/password.rs", &[("PASSWORD_SIZE_BYTES_MAX", Count, "Password")]),
     ("shard/src/shared_budget/plan.rs", &[
         ("FILES_RESERVED", Count, "Client connections"),
         ("PEER_FILES", Count, "Client connections"),
@@ -132,7 +132,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("TOP_CALLS_MAX", Count, "Calls of `top`, per keyspace or shard of a member"),
     ]),
     ("shard/src/replica/watch/slow.rs", &[("EXAMINED_MAX", Count, "Watches that `top` examines")]),
-    ("server/src/audit/mod.rs", &[
+    ("member/src/driver/audit/mod.rs", &[
         ("QUEUE_BYTES_MAX", Bytes, "[Audit lines](audit-log.md#dropped-lines) that wait for the file"),
     ]),
     ("shard/src/observer/audit/describe.rs", &[("KEYS_MAX", Count, "Keys in an audit line")]),

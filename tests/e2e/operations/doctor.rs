@@ -1,5 +1,5 @@
 //! Tests `corestone doctor` on this host, with real causes for each exit status. The unit tests in
-//! `server/src/doctor` cover hosts of other shapes.
+//! `tools/src/doctor` cover hosts of other shapes.
 //!
 //! What the host is like is not known, so a test of the exit status skips the checks that it does
 //! not control.

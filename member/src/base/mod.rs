@@ -1,0 +1,16 @@
+//! What every other module may use: errors, the log, text that is safe to print, and facts about the
+//! host.
+
+pub mod config_error;
+pub(crate) mod descriptors;
+pub mod error;
+pub mod log;
+pub mod log_file;
+pub mod machine;
+pub mod progress;
+pub mod quoted;
+pub mod safe_text;
+pub mod secrets;
+
+/// The etcd version whose API is served.
+pub const ETCD_VERSION: &str = "3.7.1";

@@ -1,0 +1,88 @@
+//! Writes the keys and names that clients chose so that a terminal shows them as text. Control
+//! characters, and those that reorder or hide text, are escaped.
+
+use std::fmt::Write;
+
+use base64::Engine;
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+/// Escapes whatever is not a printable character, and the backslash.
+pub fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match character {
+                '"' | '\'' => text.push(character),
+                _ => text.extend(character.escape_debug()),
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
+
+/// Quotes a word for a shell command, if it needs that.
+pub fn shell_word(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:=".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+/// Encodes a value as JSON in printable ASCII.
+pub fn ascii_json(value: &impl Serialize) -> String {
+    let json = serde_json::to_string(value).expect("the value has only strings as keys");
+    let mut text = String::with_capacity(json.len());
+    for character in json.chars() {
+        match character {
+            ' '..='~' => text.push(character),
+            _ => character.encode_utf16(&mut [0; 2]).iter().for_each(|unit| {
+                write!(text, "\\u{unit:04x}").expect("writing to a String cannot fail");
+            }),
+        }
+    }
+    text
+}
+
+/// Adds bytes to a JSON object as the text `name`. If they are not UTF-8, that text has replacement
+/// characters, and the exact bytes are added as `name_base64`.
+pub fn add_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
+    object.insert(name.to_owned(), String::from_utf8_lossy(bytes).into());
+    if str::from_utf8(bytes).is_err() {
+        let exact = base64::engine::general_purpose::STANDARD.encode(bytes);
+        object.insert(format!("{name}_base64"), exact.into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOSTILE: &str = "a\x1b[2J\n\x7f\u{9b}\u{202e}\\'é😀";
+
+    #[test]
+    fn a_path_stays_one_word_in_a_command() {
+        assert_eq!(shell_word("/var/lib/a-1"), "/var/lib/a-1");
+        assert_eq!(shell_word("/my disk/it's $x"), r"'/my disk/it'\''s $x'");
+    }
+
+    #[test]
+    fn only_printable_characters_reach_the_terminal() {
+        let bytes = [HOSTILE.as_bytes(), b"\xff"].concat();
+        assert_eq!(escaped(&bytes), r"a\u{1b}[2J\n\u{7f}\u{9b}\u{202e}\\'é😀\xff");
+    }
+
+    #[test]
+    fn json_is_ascii_and_keeps_every_byte() {
+        let mut object = Map::new();
+        add_bytes(&mut object, "text", HOSTILE.as_bytes());
+        add_bytes(&mut object, "binary", b"a\xff");
+        let json = ascii_json(&object);
+        assert!(json.bytes().all(|byte| (b' '..=b'~').contains(&byte)), "{json}");
+        let expected =
+            serde_json::json!({"text": HOSTILE, "binary": "a\u{fffd}", "binary_base64": "Yf8="});
+        assert_eq!(serde_json::from_str::<Value>(&json).unwrap(), expected);
+    }
+}

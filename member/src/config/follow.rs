@@ -1,0 +1,92 @@
+//! Validates the flags with which a standby reaches its source.
+
+use std::path::PathBuf;
+
+use corestone_client::Credentials;
+
+use super::Values;
+use crate::base::config_error::ConfigError;
+use crate::base::secrets::shown_path;
+use crate::remote::grpc_client::Endpoint;
+use crate::remote::source::SourceAddress;
+use crate::tls::{KeyFiles, client_config};
+
+const DEPENDENT_FLAGS: [&str; 6] = [
+    "follow-cacert",
+    "follow-cert",
+    "follow-key",
+    "follow-user",
+    "follow-password",
+    "follow-password-file",
+];
+
+/// How to reach the source. The `Debug` output omits the password.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Follow {
+    /// The source's client URLs; at least one.
+    pub endpoints: Vec<Endpoint>,
+    ca_file: Option<PathBuf>,
+    key_files: Option<KeyFiles>,
+    credentials: Option<Credentials>,
+    password_file: Option<PathBuf>,
+}
+
+/// Returns the source, if the flags name one.
+pub(super) fn check(values: &Values) -> Result<Option<Follow>, ConfigError> {
+    let invalid = |text: &str| Err(ConfigError::Invalid(text.to_owned()));
+    let has = |flag: &str| !values.text(flag).is_empty();
+    if !has("follow") {
+        return match DEPENDENT_FLAGS.into_iter().find(|flag| has(flag)) {
+            Some(flag) => invalid(&format!("--{flag} needs --follow")),
+            None => Ok(None),
+        };
+    }
+    let endpoints = values.text("follow").split(',').map(|url| url.trim().parse());
+    let Ok(endpoints) = endpoints.collect() else {
+        return invalid("--follow must be client URLs separated by commas, such as https://a:2379");
+    };
+    let path = |flag: &str| has(flag).then(|| PathBuf::from(values.text(flag)));
+    let key_files = match (path("follow-cert"), path("follow-key")) {
+        (Some(certificates), Some(key)) => Some(KeyFiles { certificates, key }),
+        (None, None) => None,
+        _ => return invalid("--follow-cert and --follow-key must be used together"),
+    };
+    let passwords = usize::from(has("follow-password")) + usize::from(has("follow-password-file"));
+    if passwords != usize::from(has("follow-user")) {
+        return invalid(
+            "--follow-user must be used with either --follow-password or --follow-password-file",
+        );
+    }
+    let credentials = has("follow-user").then(|| Credentials {
+        name: values.text("follow-user").to_owned(),
+        password: values.text("follow-password").to_owned(),
+    });
+    let (ca_file, password_file) = (path("follow-cacert"), path("follow-password-file"));
+    Ok(Some(Follow { endpoints, ca_file, key_files, credentials, password_file }))
+}
+
+impl Follow {
+    /// Reads the password and the TLS files.
+    pub(crate) fn load(&self) -> Result<SourceAddress, ConfigError> {
+        let mut credentials = self.credentials.clone();
+        if let (Some(credentials), Some(path)) = (&mut credentials, &self.password_file) {
+            let text = std::fs::read_to_string(path).map_err(|error| {
+                let path = shown_path(path);
+                ConfigError::Invalid(format!("cannot read --follow-password-file {path}: {error}"))
+            })?;
+            credentials.password = text.trim_end_matches(['\r', '\n']).to_owned();
+        }
+        let has_files = self.ca_file.is_some() || self.key_files.is_some();
+        let uses_tls = self.endpoints.iter().any(|endpoint| endpoint.uses_tls(has_files));
+        let load = || client_config(self.ca_file.as_deref(), self.key_files.as_ref(), false);
+        let (endpoints, tls) = (self.endpoints.clone(), uses_tls.then(load).transpose()?);
+        Ok(SourceAddress {
+            endpoints,
+            tls,
+            credentials,
+            keyspace: None,
+            operator: None,
+            attempts: Default::default(),
+        })
+    }
+}

@@ -1,0 +1,228 @@
+//! Maps the page file, which holds the store's B+trees, into memory.
+//!
+//! Installing a Raft snapshot can replace the whole file by a rename. A worker thread then passes
+//! the new file to the event-loop thread through [`SharedFile`]. The old file goes back the same
+//! way, because unmapping and closing a large file is slow and may wait for the disk.
+//!
+//! Invariants:
+//! - A core's own file is mapped once, with far more address space than it needs. The thousands of
+//!   hosted files would not fit that way, so each gets a larger map whenever it outgrows its own.
+//! - Only the event-loop thread switches to a new file, and it never closes an old one.
+//! - No file is closed, and no other I/O is done, under the lock that the threads share.
+//!
+//! The `page_file` module explains why reading the mapped memory is sound.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use engine::page::map::PAGE_SIZE_BYTES;
+use memmap2::{MmapOptions, MmapRaw};
+use rustix::fs::{Advice, fadvise};
+
+use super::fault_signal;
+use crate::base::descriptors::with_descriptor;
+use crate::driver::wal::files::refuses_direct_io;
+
+/// The state that a page file's worker shares with its readers.
+#[derive(Debug)]
+pub struct SharedFile {
+    /// The file's length in whole pages. The worker raises it after each write.
+    pub(super) length_pages: AtomicU64,
+    /// The worker is writing, so the page cache may hold pages whose write-back has not begun.
+    pub(super) may_be_dirty: AtomicBool,
+    files: Mutex<Files>,
+}
+
+#[derive(Debug)]
+struct Files {
+    /// The file that the engine's map shows.
+    current: Arc<MappedFile>,
+    /// Its replacement, for the map to take.
+    incoming: Option<MappedFile>,
+    /// A larger map of the same file, for the map to take.
+    larger: Option<MappedFile>,
+    /// Its predecessors, for the worker to drop.
+    retired: Vec<Arc<MappedFile>>,
+}
+
+impl SharedFile {
+    pub(super) fn new(current: Arc<MappedFile>) -> SharedFile {
+        SharedFile {
+            length_pages: AtomicU64::new(current.length_pages),
+            may_be_dirty: AtomicBool::new(false),
+            files: Mutex::new(Files { current, incoming: None, larger: None, retired: Vec::new() }),
+        }
+    }
+
+    /// The file that the engine's map shows.
+    pub(super) fn current(&self) -> Arc<MappedFile> {
+        Arc::clone(&self.files().current)
+    }
+
+    /// Leaves a replacement for the map to take. For the worker.
+    pub(super) fn offer(&self, new: MappedFile) {
+        let mut files = self.files();
+        let unused = (files.incoming.replace(new), files.larger.take());
+        drop(files);
+        drop(unused);
+    }
+
+    /// Leaves a larger map of the worker's file for the map to take. For the worker.
+    pub(super) fn offer_larger(&self, new: MappedFile) {
+        let mut files = self.files();
+        let unused = match files.incoming.is_some() {
+            true => files.incoming.replace(new),
+            false => files.larger.replace(new),
+        };
+        drop(files);
+        drop(unused);
+    }
+
+    /// Whether the file has outgrown its map, and `PageFileMap::switch_to_larger` is due.
+    pub fn has_larger_map(&self) -> bool {
+        self.files().larger.is_some()
+    }
+
+    /// If a replacement is waiting, puts it in `mapped`.
+    pub(super) fn switch(&self, mapped: &mut Arc<MappedFile>) {
+        let mut files = self.files();
+        if let Some(new) = files.incoming.take() {
+            self.length_pages.store(new.length_pages, Ordering::Release);
+            files.replace_current(mapped, new);
+        }
+    }
+
+    /// If a larger map is waiting, puts it in `mapped`.
+    pub(super) fn switch_to_larger(&self, mapped: &mut Arc<MappedFile>) {
+        let mut files = self.files();
+        if let Some(new) = files.larger.take() {
+            files.replace_current(mapped, new);
+        }
+    }
+
+    /// Lets go of the replaced files. For the worker.
+    pub(super) fn drop_retired(&self) {
+        let retired = std::mem::take(&mut self.files().retired);
+        drop(retired);
+    }
+
+    fn files(&self) -> MutexGuard<'_, Files> {
+        self.files.lock().expect("a panic ends the process")
+    }
+}
+
+impl Files {
+    fn replace_current(&mut self, mapped: &mut Arc<MappedFile>, new: MappedFile) {
+        *mapped = Arc::new(new);
+        self.retired.push(std::mem::replace(&mut self.current, Arc::clone(mapped)));
+    }
+}
+
+/// Whose page file it is, which decides how much address space and how many descriptors it takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Usage {
+    /// That of a core's own keyspace: one map for life, and a second descriptor for direct I/O.
+    Own,
+    /// That of a hosted group: a map a few times its size, and one descriptor.
+    Hosted,
+}
+
+/// How to read a file past the page cache.
+#[derive(Debug)]
+pub enum DirectAccess {
+    /// Through this descriptor.
+    Open(File),
+    /// By opening this path for each read.
+    ByPath(PathBuf),
+    /// The file system refuses direct I/O.
+    Refused,
+}
+
+/// A page file and its map.
+#[derive(Debug)]
+pub struct MappedFile {
+    /// A read-only map that extends beyond the end of the file.
+    pub map: MmapRaw,
+    /// The file.
+    pub file: Arc<File>,
+    /// The file, for direct I/O.
+    pub direct: DirectAccess,
+    /// The file's length in pages when it was mapped.
+    pub length_pages: u64,
+}
+
+impl MappedFile {
+    /// Maps the file that is at `path`, and turns off the kernel's read-ahead for it.
+    ///
+    /// # Errors
+    /// Too little address space is available, or the file cannot be opened a second time.
+    pub fn new(file: Arc<File>, path: &Path, usage: Usage) -> io::Result<MappedFile> {
+        let length_bytes = file.metadata()?.len();
+        let (direct, size_bytes_min, size_bytes_max) = match usage {
+            Usage::Own => {
+                let direct = match with_descriptor(|| open_direct(path)) {
+                    Err(error) if refuses_direct_io(&error) => DirectAccess::Refused,
+                    opened => DirectAccess::Open(opened?),
+                };
+                (direct, RESERVED_BYTES_MIN, RESERVED_BYTES)
+            }
+            Usage::Hosted => {
+                let least = (length_bytes as usize).max(HOSTED_BYTES_MIN).next_power_of_two();
+                (DirectAccess::ByPath(path.to_path_buf()), least, least * HOSTED_GROWTH)
+            }
+        };
+        let map = map(&file, size_bytes_min, size_bytes_max)?;
+        // A failure only makes reads larger than necessary.
+        let _ = map.advise(memmap2::Advice::Random);
+        let _ = fadvise(&file, 0, None, Advice::Random);
+        fault_signal::register_map(map.as_ptr(), map.len());
+        Ok(MappedFile { map, file, direct, length_pages: length_bytes / PAGE_SIZE_BYTES as u64 })
+    }
+
+    /// Opens `path` for direct I/O, unless that fails or a snapshot has put another file there.
+    pub(super) fn reopen_direct(&self, path: &Path) -> Option<File> {
+        let (direct, own) = (open_direct(path).ok()?, self.file.metadata().ok()?);
+        (direct.metadata().ok()?.ino() == own.ino()).then_some(direct)
+    }
+}
+
+impl Drop for MappedFile {
+    fn drop(&mut self) {
+        fault_signal::unregister_map(self.map.as_ptr());
+    }
+}
+
+fn open_direct(path: &Path) -> io::Result<File> {
+    File::options().read(true).custom_flags(libc::O_DIRECT).open(path)
+}
+
+/// Maps as much of the file, read-only, as the address space allows between the two sizes.
+/// `PageFileMap::is_within` keeps reads inside the file's actual length.
+fn map(file: &File, size_bytes_min: usize, mut size_bytes: usize) -> io::Result<MmapRaw> {
+    loop {
+        match MmapOptions::new().len(size_bytes).no_reserve_swap().map_raw_read_only(file) {
+            Err(_) if size_bytes_min < size_bytes => size_bytes /= 2,
+            Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
+                let message = format!(
+                    "no {} MiB of address space are left to map the file (see ulimit -v and \
+                     vm.max_map_count)",
+                    size_bytes >> 20
+                );
+                return Err(io::Error::new(error.kind(), message));
+            }
+            mapped => return mapped,
+        }
+    }
+}
+
+/// The address space to reserve for a core's own file, which limits how large it can grow.
+const RESERVED_BYTES: usize = 1 << 40;
+const RESERVED_BYTES_MIN: usize = 1 << 32;
+/// A hosted file's map is this many times its length, or times the minimum, rounded up to a power of
+/// two.
+const HOSTED_GROWTH: usize = 4;
+const HOSTED_BYTES_MIN: usize = 1 << 20;

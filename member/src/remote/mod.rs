@@ -1,0 +1,4 @@
+//! Calls another cluster, of corestone or of etcd, through etcd's gRPC API.
+
+pub mod grpc_client;
+pub mod source;

@@ -1,0 +1,375 @@
+//! The stream of a source's revisions, read from a watch on all keys.
+//!
+//! etcd sends a watch that is behind 1,000 revisions every 100 ms, which is less than it can write.
+//! While that is the case, further watches are opened at later revisions, and read in turn.
+//!
+//! Invariants:
+//! - Revisions arrive in order and without a gap, a large one in several parts. Every revision of etcd
+//!   changes a key, so a revision that the watch skips is reported as unavailable.
+//! - A revision that was read from history at the source's compact revision is unavailable too. Older
+//!   releases of etcd have dropped its deletions by then.
+//! - At most [`QUEUED_BYTES_MAX`] wait for the reader, or one fragment or part if that is larger.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use net::etcd::method::Method;
+use net::etcd::proto::etcdserverpb::watch_request::RequestUnion;
+use net::etcd::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use net::etcd::proto::mvccpb::event::EventType;
+use net::etcd::proto::mvccpb::{Event, KeyValue};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+use super::{History, Source};
+use crate::remote::grpc_client::with_cause;
+
+const QUEUED_BYTES_MAX: usize = 32 << 20;
+/// A larger revision is passed on in parts of about this size.
+const PART_SIZE_BYTES: usize = 8 << 20;
+/// What a change costs in the queue besides its key and value.
+const CHANGE_OVERHEAD_BYTES: usize = 256;
+/// The revisions that etcd sends at a time to a watch that is behind.
+const CATCH_UP_REVISIONS: i64 = 1_000;
+/// The most watches that are opened ahead of the current one.
+const WATCHES_AHEAD_MAX: usize = 16;
+
+/// The changes of one revision, or a part of them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Revision {
+    /// The revision's number.
+    pub number: i64,
+    /// Its history ID, if the source has one for it.
+    pub history_id: Option<u64>,
+    /// The sub-revision of the first change.
+    pub offset: u64,
+    /// At least one, in the order of their sub-revisions.
+    pub changes: Vec<Change>,
+    /// Whether another part of this revision follows.
+    pub has_more: bool,
+}
+
+/// A put or a deletion.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Change {
+    /// Of a deletion, only the key and the mod revision are set.
+    pub kv: KeyValue,
+    /// Whether the key was deleted.
+    pub is_deletion: bool,
+}
+
+/// Why a stream of revisions has ended.
+#[derive(Debug, thiserror::Error)]
+pub enum ChangesError {
+    /// The source has compacted or skipped the next revision. Only a new snapshot helps.
+    #[error("the source no longer has revision {0}")]
+    Unavailable(i64),
+    /// The connection failed, or the source ended the watch.
+    #[error("{}", .0.message())]
+    Interrupted(#[from] Status),
+}
+
+/// Revisions, and their share of the queue.
+type Queued = Result<(Vec<Revision>, OwnedSemaphorePermit), ChangesError>;
+
+/// The revisions of a source from some revision on. Dropping it cancels the watches.
+#[derive(Debug)]
+pub struct Changes {
+    queue: mpsc::UnboundedReceiver<Queued>,
+    /// An error that follows the revisions which were returned last.
+    error: Option<ChangesError>,
+    _reader: JoinSet<()>,
+}
+
+impl Source {
+    /// Starts to read the revisions from `first` on, in a task of its own.
+    pub fn changes(&self, first: i64) -> Changes {
+        self.changes_within(first, QUEUED_BYTES_MAX)
+    }
+
+    /// Like [`Source::changes`], with another bound on the bytes that wait for the reader.
+    pub fn changes_within(&self, first: i64, queued_bytes_max: usize) -> Changes {
+        // The semaphore of `Watches::forward` bounds the queue.
+        let (sender, queue) = mpsc::unbounded_channel();
+        let assembler = Assembler { next: first, ..Assembler::default() };
+        let watches = Watches { source: self.clone(), assembler, ahead: VecDeque::new() };
+        let mut reader = JoinSet::new();
+        reader.spawn(async move {
+            if let Err(error) = watches.forward(&sender, queued_bytes_max).await {
+                // If the receiver is gone, the error does not matter.
+                let _ = sender.send(Err(error));
+            }
+        });
+        Changes { queue, error: None, _reader: reader }
+    }
+}
+
+impl Changes {
+    /// Waits for the next revision, and returns it with all others that have arrived. It is safe to
+    /// cancel.
+    ///
+    /// # Errors
+    /// The stream has ended.
+    pub async fn next(&mut self) -> Result<Vec<Revision>, ChangesError> {
+        self.error.take().map_or(Ok(()), Err)?;
+        let ended = || Err(Status::unavailable("the watch has ended").into());
+        let (mut revisions, _) = self.queue.recv().await.unwrap_or_else(ended)?;
+        while let Ok(queued) = self.queue.try_recv() {
+            match queued {
+                Ok((more, _)) => revisions.extend(more),
+                Err(error) => self.error = Some(error),
+            }
+        }
+        Ok(revisions)
+    }
+}
+
+/// A stream with one watch. Dropping it cancels the watch.
+struct Watch {
+    responses: Streaming<WatchResponse>,
+    /// The stream is reset only after its requests have ended too.
+    _requests: mpsc::Sender<WatchRequest>,
+}
+
+struct Watches {
+    source: Source,
+    assembler: Assembler,
+    /// Watches that are not read yet, with their first revisions in ascending order.
+    ahead: VecDeque<(i64, Watch)>,
+}
+
+impl Watches {
+    async fn forward(
+        mut self,
+        queue: &mpsc::UnboundedSender<Queued>,
+        queued_bytes_max: usize,
+    ) -> Result<(), ChangesError> {
+        let space = Arc::new(Semaphore::new(queued_bytes_max));
+        let mut history = self.source.applied_history().await?;
+        let mut is_early = !history.is_of_corestone();
+        let mut watch = match is_early {
+            true => self.open_early(self.assembler.next).await?,
+            false => self.open_checked().await?,
+        };
+        // The first revision of the current response, and whether the watch was behind before it.
+        let (mut first, mut was_behind) = (None, false);
+        loop {
+            let WatchResponse { header, events, fragment, .. } =
+                match self.receive(&mut watch).await {
+                    // An older corestone says the same if the early revision is too large for a watch.
+                    Err(ChangesError::Unavailable(_)) if std::mem::take(&mut is_early) => {
+                        watch = self.open_checked().await?;
+                        continue;
+                    }
+                    response => response?,
+                };
+            is_early &= events.is_empty();
+            let (header, next) = (header.unwrap_or_default(), self.assembler.next);
+            let last = events.last().map_or(0, revision_of);
+            if let (None, Some(event)) = (first, events.first()) {
+                first = Some(revision_of(event));
+                // A compaction may have reached exactly the revision at which a slow watch stood.
+                let is_from_history = was_behind || next < header.revision;
+                if first == Some(next)
+                    && is_from_history
+                    && !history.is_of_corestone()
+                    && self.source.is_compacted(next - 1).await?
+                {
+                    return Err(ChangesError::Unavailable(next));
+                }
+            }
+            if !history.covers(last, header.raft_term) {
+                history = self.source.applied_history().await?;
+            }
+            let revisions = self.assembler.take(events, fragment, &history)?;
+            let changes = revisions.iter().flat_map(|revision| &revision.changes);
+            let size_bytes = changes.map(size_of_change).sum::<usize>().min(queued_bytes_max);
+            let share = Arc::clone(&space).acquire_many_owned(size_bytes as u32).await;
+            let share = share.expect("the semaphore is never closed");
+            if !revisions.is_empty() && queue.send(Ok((revisions, share))).is_err() {
+                return Ok(());
+            }
+            let Some(first) = first.take_if(|_| !fragment) else { continue };
+            was_behind = last < header.revision;
+            if last.saturating_sub(first) == CATCH_UP_REVISIONS - 1 {
+                self.open_ahead(header.revision).await?;
+            }
+            while let Some((first, _)) = self.ahead.front()
+                && *first <= self.assembler.next
+            {
+                (_, watch) = self.ahead.pop_front().expect("checked above");
+            }
+        }
+    }
+
+    /// The watch begins a revision early, so the source refuses it if `first` is the compact revision.
+    async fn open_early(&self, first: i64) -> Result<Watch, Status> {
+        self.open((first - 1).max(1)).await
+    }
+
+    /// For a source whose own compactions keep their revision whole, so that they cannot race with this.
+    async fn open_checked(&self) -> Result<Watch, ChangesError> {
+        let next = self.assembler.next;
+        match self.source.is_compacted(next - 1).await? {
+            true => Err(ChangesError::Unavailable(next)),
+            false => Ok(self.open(next).await?),
+        }
+    }
+
+    async fn open(&self, start_revision: i64) -> Result<Watch, Status> {
+        let all = Bytes::from_static(b"\0");
+        let create = WatchCreateRequest {
+            key: all.clone(),
+            range_end: all,
+            start_revision,
+            fragment: true,
+            ..Default::default()
+        };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let (sender, requests) = mpsc::channel(1);
+        sender.try_send(request).expect("the channel is new");
+        let connection = &mut self.source.connection().await;
+        let responses = connection.stream(Method::Watch, ReceiverStream::new(requests)).await?;
+        Ok(Watch { responses, _requests: sender })
+    }
+
+    async fn open_ahead(&mut self, head: i64) -> Result<(), Status> {
+        while self.ahead.len() < WATCHES_AHEAD_MAX {
+            let previous = self.ahead.back().map_or(self.assembler.next, |(first, _)| *first);
+            let first = previous + CATCH_UP_REVISIONS - 1;
+            if head < first {
+                break;
+            }
+            self.ahead.push_back((first, self.open_early(first).await?));
+        }
+        Ok(())
+    }
+
+    /// Returns the next response, or the next fragment of one.
+    async fn receive(&self, watch: &mut Watch) -> Result<WatchResponse, ChangesError> {
+        let response = watch.responses.message().await.map_err(with_cause)?;
+        let response = response.ok_or_else(|| Status::unavailable("the watch has ended"))?;
+        if self.assembler.next <= response.compact_revision {
+            return Err(ChangesError::Unavailable(self.assembler.next));
+        }
+        if response.canceled {
+            let reason = format!("the source cancelled the watch: {}", response.cancel_reason);
+            return Err(Status::aborted(reason).into());
+        }
+        Ok(response)
+    }
+}
+
+fn size_of_change(change: &Change) -> usize {
+    CHANGE_OVERHEAD_BYTES + change.kv.key.len() + change.kv.value.len()
+}
+
+fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}
+
+/// Groups the events of responses and fragments by revision.
+#[derive(Default)]
+struct Assembler {
+    /// The first revision that has not been passed on completely.
+    next: i64,
+    /// The changes of that revision that were passed on, and those that are held, with their size.
+    offset: u64,
+    held: Vec<Change>,
+    held_bytes: usize,
+}
+
+impl Assembler {
+    /// Returns what can be passed on. A further fragment may continue the last revision.
+    fn take(
+        &mut self,
+        events: Vec<Event>,
+        is_fragment: bool,
+        history: &History,
+    ) -> Result<Vec<Revision>, ChangesError> {
+        let mut revisions = Vec::new();
+        for event in events {
+            let (number, is_deletion) = (revision_of(&event), event.r#type() == EventType::Delete);
+            if self.held.is_empty() {
+                if number < self.next {
+                    // It was passed on before this watch was opened.
+                    continue;
+                }
+            } else if number != self.next || PART_SIZE_BYTES <= self.held_bytes {
+                revisions.push(self.release(number == self.next, history));
+            }
+            if number != self.next {
+                return Err(ChangesError::Unavailable(self.next));
+            }
+            let change = Change { kv: event.kv.unwrap_or_default(), is_deletion };
+            self.held_bytes += size_of_change(&change);
+            self.held.push(change);
+        }
+        if !is_fragment && !self.held.is_empty() {
+            revisions.push(self.release(false, history));
+        }
+        Ok(revisions)
+    }
+
+    fn release(&mut self, has_more: bool, history: &History) -> Revision {
+        let Assembler { next: number, offset, held: changes, .. } = std::mem::take(self);
+        (self.next, self.offset) =
+            if has_more { (number, offset + changes.len() as u64) } else { (number + 1, 0) };
+        Revision { number, history_id: history.id_at(number), offset, changes, has_more }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Part = (i64, u64, usize, bool);
+
+    fn from(next: i64) -> Assembler {
+        Assembler { next, ..Assembler::default() }
+    }
+
+    /// Returns the number, offset, length and `has_more` of each part, or the unavailable revision.
+    fn take(to: &mut Assembler, revisions: &[i64], is_fragment: bool) -> Result<Vec<Part>, i64> {
+        let kv = |mod_revision| Some(KeyValue { mod_revision, ..Default::default() });
+        let events = revisions.iter().map(|number| Event { kv: kv(*number), ..Default::default() });
+        let part = |it: Revision| (it.number, it.offset, it.changes.len(), it.has_more);
+        match to.take(events.collect(), is_fragment, &History::default()) {
+            Ok(revisions) => Ok(revisions.into_iter().map(part).collect()),
+            Err(ChangesError::Unavailable(number)) => Err(number),
+            Err(other) => panic!("{other}"),
+        }
+    }
+
+    #[test]
+    fn events_are_grouped_by_revision_and_repeated_ones_are_dropped() {
+        let parts = take(&mut from(5), &[3, 4, 4, 5, 6, 6, 7], false).unwrap();
+        assert_eq!(parts, [(5, 0, 1, false), (6, 0, 2, false), (7, 0, 1, false)]);
+    }
+
+    #[test]
+    fn only_the_last_revision_of_a_fragment_is_held_back() {
+        let assembler = &mut from(4);
+        assert_eq!(take(assembler, &[4, 4, 5, 5], true).unwrap(), [(4, 0, 2, false)]);
+        assert_eq!(take(assembler, &[5], true).unwrap(), []);
+        assert_eq!(take(assembler, &[], false).unwrap(), [(5, 0, 3, false)]);
+    }
+
+    #[test]
+    fn a_large_revision_is_passed_on_in_parts() {
+        let (assembler, count) = (&mut from(5), PART_SIZE_BYTES / CHANGE_OVERHEAD_BYTES);
+        assert_eq!(take(assembler, &vec![5; 2 * count], true).unwrap(), [(5, 0, count, true)]);
+        let rest = take(assembler, &[6], false).unwrap();
+        assert_eq!(rest, [(5, count as u64, count, false), (6, 0, 1, false)]);
+    }
+
+    #[test]
+    fn a_skipped_revision_is_unavailable() {
+        for (revisions, missing) in [(&[6][..], 5), (&[5, 7], 6), (&[5, 6, 5], 7)] {
+            assert_eq!(take(&mut from(5), revisions, false), Err(missing));
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! One thread for the work that concerns the whole process. It measures the heap and the free disk space
+//! for the cores, and returns free heap memory to the kernel.
+//!
+//! Invariant: a *trim* of the heap blocks each thread's allocations in turn. It therefore happens only
+//! while the whole member is quiet, or when free memory takes much of the budget.
+//!
+//! Source: docs/design/memory.md.
+
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+use shard::shared_budget::SharedBudget;
+
+use crate::start::cores::Plan;
+
+const ROUND: Duration = Duration::from_secs(1);
+/// A flood of requests can free much of the budget within one round.
+const SAMPLES_PER_ROUND: u32 = 10;
+/// The member is quiet in a round in which it uses less CPU time than this.
+const QUIET_CPU_TIME: Duration = Duration::from_millis(200);
+/// The checkpoints that follow a load have freed its memory after this many rounds.
+const SETTLING_ROUNDS: u64 = 3;
+/// A quiet member trims the heap this often, for the buffers that no core counts.
+const REPEAT_ROUNDS: u64 = 60;
+/// It does so at once for this much.
+const FREED_BYTES_MIN: u64 = 4 << 20;
+/// A busy one does when the uncounted part has grown by the budget divided by this.
+const FREED_SHARE_MAX: u64 = 12;
+
+/// Starts the thread, which runs until the process ends.
+pub(crate) fn start(plan: &Plan, budget_bytes: u64) -> std::io::Result<()> {
+    let (budget, wal_base) = (plan.budget.clone(), plan.hosted_files.wal_base().to_owned());
+    let start_bytes = heap_bytes();
+    let thread = std::thread::Builder::new().name("monitor".to_owned());
+    thread.spawn(move || run(&budget, budget_bytes, start_bytes, &wal_base)).map(drop)
+}
+
+fn run(budget: &SharedBudget, budget_bytes: u64, start_bytes: Option<u64>, wal_base: &Path) {
+    let mut trims = Trims::new(budget_bytes);
+    let measure = || {
+        budget.set_heap_bytes(heap_bytes()?.saturating_sub(start_bytes?));
+        budget.uncounted_bytes()
+    };
+    let trim = |trims: &mut Trims| {
+        trim_heap();
+        trims.least_bytes = measure().unwrap_or(0);
+    };
+    loop {
+        let before = cpu_time();
+        for _ in 0..SAMPLES_PER_ROUND {
+            if measure().is_some_and(|excess_bytes| trims.is_urgent(excess_bytes)) {
+                trim(&mut trims);
+            }
+            std::thread::sleep(ROUND / SAMPLES_PER_ROUND);
+        }
+        let is_quiet = cpu_time().saturating_sub(before) < QUIET_CPU_TIME;
+        if trims.is_due(measure().unwrap_or(0), is_quiet) {
+            trim(&mut trims);
+        }
+        budget.set_free_bytes(super::space_of(wal_base).1);
+    }
+}
+
+/// Decides on trims by the *excess*: the size of the heap less the counted uses of memory.
+struct Trims {
+    busy_bytes_max: u64,
+    /// The least excess since the last trim.
+    least_bytes: u64,
+    quiet_rounds: u64,
+}
+
+impl Trims {
+    fn new(budget_bytes: u64) -> Trims {
+        Trims { busy_bytes_max: budget_bytes / FREED_SHARE_MAX, least_bytes: 0, quiet_rounds: 0 }
+    }
+
+    /// Whether the budget needs a trim, however busy the member is.
+    fn is_urgent(&mut self, excess_bytes: u64) -> bool {
+        self.least_bytes = self.least_bytes.min(excess_bytes);
+        self.busy_bytes_max <= excess_bytes - self.least_bytes
+    }
+
+    /// Whether a round ends with a trim.
+    fn is_due(&mut self, excess_bytes: u64, is_quiet: bool) -> bool {
+        self.quiet_rounds = if is_quiet { self.quiet_rounds + 1 } else { 0 };
+        let has_freed = self.least_bytes + FREED_BYTES_MIN <= excess_bytes;
+        self.quiet_rounds % REPEAT_ROUNDS == SETTLING_ROUNDS
+            || (SETTLING_ROUNDS < self.quiet_rounds && has_freed)
+    }
+}
+
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
+}
+
+/// The resident memory that no file backs (proc_pid_statm(5)).
+fn heap_bytes() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/self/statm").ok()?;
+    let mut pages = text.split(' ').skip(1).map(|field| field.parse::<u64>().ok());
+    Some(pages.next()??.saturating_sub(pages.next()??) * rustix::param::page_size() as u64)
+}
+
+fn trim_heap() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call has no precondition and touches free memory only.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_member_trims_its_heap_only_to_keep_its_budget() {
+        let mut trims = Trims::new(1200 << 20);
+        let busy = [0, 50, 99, 100]
+            .map(|mib| trims.is_urgent(mib << 20) || trims.is_due(mib << 20, false));
+        assert_eq!(busy, [false, false, false, true]);
+        let quiet = [0, 0, 0, 3, 4].map(|mib| trims.is_due(mib << 20, true));
+        assert_eq!(quiet, [false, false, true, false, true]);
+    }
+}

@@ -1,0 +1,148 @@
+//! Holds the trusted certificates, which come from the CA file or from the operating system.
+//!
+//! Invariants:
+//! - A change of the CA file applies from the next handshake on. While the file is unusable, the
+//!   previous certificates stay trusted.
+//! - The system's certificates are read once.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use jiff::Timestamp;
+use rustls::DistinguishedName;
+
+use super::aws_lc::{Certificate, Origin};
+use super::watched::{ReloadLog, Reloadable, Watched};
+use super::{pem, read_file, unusable};
+use crate::base::config_error::ConfigError;
+
+/// The trusted certificates.
+#[derive(Debug)]
+pub(super) struct Authorities {
+    source: Source,
+    /// Each list of names that has been announced. rustls borrows such a list for as long as the
+    /// verifier lives, so none can be freed.
+    announced: Vec<OnceLock<Vec<DistinguishedName>>>,
+}
+
+#[derive(Debug)]
+enum Source {
+    File(Watched<Bundle>),
+    System(Arc<Bundle>),
+}
+
+/// The trusted certificates at one time.
+#[derive(Debug)]
+pub(super) struct Bundle(pub Vec<Certificate>);
+
+impl Authorities {
+    /// Loads the file at `path` or, without one, the operating system's trusted certificates.
+    ///
+    /// # Errors
+    /// The file is unusable or has no certificate that is currently valid, or the system has no
+    /// trusted certificates.
+    pub fn load(path: Option<&Path>, log: &ReloadLog) -> Result<Authorities, ConfigError> {
+        let source = match path {
+            Some(path) => Source::File(Watched::load(&[path], log)?),
+            None => Source::System(Arc::new(Bundle::of_system()?)),
+        };
+        Ok(Authorities { source, announced: vec![OnceLock::new(); ANNOUNCED_LISTS_MAX] })
+    }
+
+    /// The certificates that are trusted now.
+    pub fn current(&self) -> Arc<Bundle> {
+        match &self.source {
+            Source::File(watched) => watched.current_or_last(),
+            Source::System(bundle) => Arc::clone(bundle),
+        }
+    }
+
+    /// The CA names for a certificate request, by which some clients choose their certificate.
+    /// Beyond either bound the list is empty, which invites any certificate.
+    pub fn subjects(&self) -> &[DistinguishedName] {
+        let bundle = self.current();
+        let names = || bundle.0.iter().map(|certificate| &certificate.subject_der[..]);
+        if ANNOUNCED_BYTES_MAX < names().map(|name| 2 + name.len()).sum() {
+            return &[];
+        }
+        let copy = || names().map(|name| name.to_vec().into()).collect();
+        let mut lists = self.announced.iter().map(|slot| slot.get_or_init(copy));
+        lists.find(|list| list.iter().map(AsRef::<[u8]>::as_ref).eq(names())).map_or(&[], |it| it)
+    }
+}
+
+const ANNOUNCED_LISTS_MAX: usize = 64;
+/// Half of what fits into a certificate request.
+const ANNOUNCED_BYTES_MAX: usize = 32 << 10;
+
+impl Bundle {
+    /// Leaves out malformed certificates, so that one does not disable the others.
+    fn parse(certificates: &[impl AsRef<[u8]>]) -> Bundle {
+        let parsed =
+            certificates.iter().map(|der| Certificate::parse(der.as_ref(), Origin::Trusted));
+        Bundle(parsed.flatten().collect())
+    }
+
+    fn of_system() -> Result<Bundle, ConfigError> {
+        let bundle = Bundle::parse(&rustls_native_certs::load_native_certs().certs);
+        if bundle.0.is_empty() {
+            let store = Path::new("the system's certificate store");
+            return Err(unusable(store, "it is empty; set a CA file"));
+        }
+        Ok(bundle)
+    }
+}
+
+impl Reloadable for Bundle {
+    const RELOADED: &'static str = "reloaded the CA file";
+    const FAILED: &'static str = "cannot reload the CA file; the previous CAs stay trusted";
+
+    fn read(paths: &[PathBuf]) -> Result<Bundle, ConfigError> {
+        let [path] = paths else { unreachable!("a bundle is one file") };
+        let bundle = Bundle::parse(&read_file(path, pem::certificates)?);
+        let now_s = Timestamp::now().as_second();
+        if !bundle.0.iter().any(|it| (it.not_before_s..=it.not_after_s).contains(&now_s)) {
+            return Err(unusable(path, "it contains no certificate that is currently valid"));
+        }
+        Ok(bundle)
+    }
+
+    fn summary(&self) -> String {
+        let subjects: Vec<_> = self.0.iter().take(SUBJECTS_SHOWN).map(|it| &it.subject).collect();
+        format!("{} trusted: {subjects:?}", self.0.len())
+    }
+}
+
+const SUBJECTS_SHOWN: usize = 8;
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DnType, KeyPair};
+
+    use super::*;
+
+    #[test]
+    fn the_announced_names_follow_the_file_up_to_a_bound() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let key = KeyPair::generate().unwrap();
+        let mut text = String::new();
+        let mut append = |name: String| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name.push(DnType::CommonName, name);
+            text += &params.self_signed(&key).unwrap().pem();
+            std::fs::write(file.path(), &text).unwrap();
+        };
+        append("first".to_owned());
+        let authorities = Authorities::load(Some(file.path()), &ReloadLog::default()).unwrap();
+        for count in 1..=ANNOUNCED_LISTS_MAX {
+            assert_eq!([(); 2].map(|()| authorities.subjects().len()), [count; 2]);
+            append(count.to_string());
+        }
+        assert!(authorities.subjects().is_empty());
+        assert_eq!(authorities.current().0.len(), ANNOUNCED_LISTS_MAX + 1);
+
+        append("x".repeat(ANNOUNCED_BYTES_MAX));
+        let large = Authorities::load(Some(file.path()), &ReloadLog::default()).unwrap();
+        assert!(large.subjects().is_empty());
+    }
+}

@@ -1,0 +1,304 @@
+//! Rebuilds one moment of a group as an ordinary backup file: the newest version of each key, the
+//! events of the last revision, the leases and the base's users.
+//!
+//! The changes since the base are kept in a temporary file. Memory holds a digest and a position for
+//! each live key, and no values.
+//!
+//! Invariants:
+//! - The same moment gives the same bytes.
+//! - Every lease that a key has is in the file.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+
+use api::KeyValue;
+use aws_lc_rs::digest::{SHA256, digest};
+use engine::mvcc::version::Position;
+use member::base::progress;
+use member::restore::file::BackupFile;
+use member::restore::{SnapshotError, versions};
+use net::etcd::backup::record::{self, RevisionKey};
+use net::etcd::backup::{Checksum, Plan, Writer, users};
+use prost::Message;
+
+use super::error::{ArchiveError, in_thread};
+use super::moment::{Moment, Replayed};
+use super::segment::{Change, Revision};
+use super::series::Series;
+use super::store::Scratch;
+use super::time;
+
+/// The TTL of a lease that had ended before the backup could ask for its TTL.
+const UNKNOWN_TTL_S: i64 = 60;
+/// How much of the file is passed on at a time.
+const PIECE_SIZE_BYTES: usize = 1 << 20;
+
+/// Receives the bytes of the file.
+pub(super) type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> Result<(), SnapshotError>;
+type Visitor<'a> = &'a mut dyn FnMut(Position, KeyValue<'_>, bool) -> Result<(), SnapshotError>;
+
+/// A moment that is ready to be written.
+#[derive(Debug)]
+pub(super) struct Rebuilt {
+    versions: Versions,
+    pub revision: i64,
+    /// The base's Raft term.
+    term: u64,
+    /// The positions of the versions that are live, in order.
+    live: Vec<Position>,
+    /// By their IDs' bits, which is the order in the file.
+    leases: BTreeMap<u64, i64>,
+    /// Whether the file has the deletions of its revision.
+    keeps_deletions: bool,
+    /// How and why the result differs from the cluster at that moment.
+    pub warnings: Vec<String>,
+}
+
+/// The versions of the base, and those after it.
+#[derive(Debug)]
+struct Versions {
+    base: BackupFile,
+    /// Changes in order, each after its size.
+    changes: File,
+}
+
+/// Writes the file of changes, and leaves out the parts of revisions that were not finished.
+struct ChangesWriter {
+    file: BufWriter<File>,
+    size_bytes: u64,
+    /// Where the last whole revision ends.
+    whole_bytes: u64,
+}
+
+impl ChangesWriter {
+    fn add(&mut self, part: &Revision) -> io::Result<()> {
+        if part.offset == 0 && self.whole_bytes < self.size_bytes {
+            self.size_bytes = self.file.seek(SeekFrom::Start(self.whole_bytes))?;
+        }
+        for change in part.changes.iter().map(Message::encode_to_vec) {
+            self.file.write_all(&(change.len() as u32).to_le_bytes())?;
+            self.file.write_all(&change)?;
+            self.size_bytes += (size_of::<u32>() + change.len()) as u64;
+        }
+        if !part.has_more {
+            self.whole_bytes = self.size_bytes;
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> io::Result<File> {
+        let file = self.file.into_inner()?;
+        file.set_len(self.whole_bytes).map(|()| file)
+    }
+}
+
+impl Rebuilt {
+    pub(super) async fn read(
+        series: &Series,
+        moment: &Moment,
+        scratch: &Scratch,
+    ) -> Result<Rebuilt, ArchiveError> {
+        let (base, contents) = series.fetch_base(&moment.base, scratch).await?;
+        let file = BufWriter::new(scratch.file()?);
+        let mut changes = ChangesWriter { file, size_bytes: 0, whole_bytes: 0 };
+        let keep = |part: &Revision| changes.add(part).map_err(Scratch::failed);
+        let state = moment.replay(series, &contents.leases, keep).await?;
+        let versions = Versions { base, changes: changes.finish().map_err(Scratch::failed)? };
+        let (found, versions) = in_thread(move || (versions.find_live(), versions)).await;
+        let (live, used_leases) =
+            found.map_err(|error| series.unusable_base(&moment.base, error))?;
+        let mut warnings = Vec::new();
+        if state.has_newer_users {
+            warnings.push(format!(
+                "users or roles changed shortly before this moment; those of {} are restored",
+                time::show(moment.base.time_us)
+            ));
+        }
+        Ok(Rebuilt {
+            versions,
+            revision: state.revision,
+            term: contents.term.max(1),
+            live,
+            leases: leases_of(&state, &used_leases, &mut warnings),
+            keeps_deletions: !contents.may_lack_deletions || contents.revision < state.revision,
+            warnings,
+        })
+    }
+
+    /// Visits the live keys, in the order of their revisions.
+    pub(super) fn for_each_key(
+        &self,
+        mut visit: impl FnMut(&KeyValue<'_>),
+    ) -> Result<(), SnapshotError> {
+        let mut live = self.live.iter().peekable();
+        self.versions.for_each(&mut |at, kv, _| {
+            if live.next_if_eq(&&at).is_some() {
+                visit(&kv);
+            }
+            Ok(())
+        })
+    }
+
+    pub(super) fn write(&self, sink: Sink<'_>) -> Result<(), SnapshotError> {
+        let _spinner = progress::spinner("Writing the backup");
+        let plan = self.pass(None, &mut |_| Ok(()))?;
+        let mut checksum = Checksum::default();
+        self.pass(Some(plan), &mut |bytes| {
+            checksum.update(bytes);
+            sink(bytes)
+        })?;
+        sink(&checksum.finish())
+    }
+
+    /// Produces the file without its checksum. The first pass has no plan, and only measures.
+    fn pass(&self, plan: Option<Plan>, sink: Sink<'_>) -> Result<Plan, SnapshotError> {
+        let (mut bytes, mut value) = (Vec::new(), Vec::new());
+        let mut writer = Writer::new(plan, &mut bytes);
+        let (mut live, mut has_events) = (self.live.iter().peekable(), false);
+        self.versions.for_each(&mut |at, kv, is_deletion| {
+            if live.next_if_eq(&&at).is_none() && at.main != self.revision {
+                return Ok(());
+            }
+            has_events = at.main == self.revision;
+            let place = RevisionKey { main: at.main, sub: at.sub.into() };
+            value.clear();
+            if is_deletion {
+                record::encode_key_value(
+                    &mut value,
+                    &KeyValue { key: kv.key, ..KeyValue::default() },
+                );
+                writer.put(&place.encode_deletion(), &value, &mut bytes);
+            } else {
+                record::encode_key_value(&mut value, &kv);
+                writer.put(&place.encode(), &value, &mut bytes);
+            }
+            if PIECE_SIZE_BYTES <= bytes.len() {
+                sink(&bytes)?;
+                bytes.clear();
+            }
+            Ok(())
+        })?;
+        if !has_events {
+            // etcd's tools read the store's revision from the last record.
+            let place = RevisionKey { main: self.revision, sub: 0 };
+            writer.put(&place.encode_deletion(), &[], &mut bytes);
+        }
+        writer.end_bucket(record::KEYS, &mut bytes);
+        self.write_metadata(&mut writer, &mut bytes)?;
+        let plan = writer.finish(&mut bytes);
+        sink(&bytes).map(|()| plan)
+    }
+
+    fn write_metadata(
+        &self,
+        writer: &mut Writer,
+        bytes: &mut Vec<u8>,
+    ) -> Result<(), SnapshotError> {
+        for (id, ttl_s) in &self.leases {
+            let (key, value) = record::encode_lease(id.cast_signed(), *ttl_s);
+            writer.put(&key, &value, bytes);
+        }
+        writer.end_bucket(record::LEASES, bytes);
+        let (compacted, one) =
+            (RevisionKey { main: self.revision, sub: 0 }.encode(), 1_u64.to_be_bytes());
+        let term = self.term.to_be_bytes();
+        let mut meta = BTreeMap::<&[u8], &[u8]>::from([
+            (record::APPLIED_INDEX, &one[..]),
+            (record::APPLIED_TERM, &term),
+            (record::COMPACTED, &compacted),
+            (record::COMPACTING, &compacted),
+            (record::STORAGE_VERSION, b"3.6.0"),
+        ]);
+        if self.keeps_deletions {
+            meta.insert(record::KEEPS_DELETIONS, &[1]);
+        }
+        meta.iter().for_each(|(key, value)| writer.put(key, value, bytes));
+        writer.end_bucket(record::META, bytes);
+        for bucket in record::OTHERS {
+            if [record::AUTH, users::ROLES, users::USERS].contains(&bucket) {
+                let base = &self.versions.base;
+                base.for_each(bucket, |key, value| {
+                    if key.is_empty() {
+                        return Err(base.refuse(format_args!("a record of {bucket} has no key")));
+                    }
+                    writer.put(key, value, bytes);
+                    Ok(())
+                })?;
+            }
+            writer.end_bucket(bucket, bytes);
+        }
+        Ok(())
+    }
+}
+
+impl Versions {
+    /// Visits every version, oldest first, with whether it is a deletion.
+    fn for_each(&self, visit: Visitor<'_>) -> Result<(), SnapshotError> {
+        versions::for_each(&self.base, &indicatif::ProgressBar::hidden(), &mut *visit)?;
+        let unreadable = |error| SnapshotError::Usage(Scratch::failed(error).to_string());
+        let mut changes = BufReader::new(&self.changes);
+        changes.rewind().map_err(unreadable)?;
+        let mut at = Position::first_of(0);
+        while let Some(Change { kv, is_deletion }) =
+            read_change(&mut changes).map_err(unreadable)?
+        {
+            let sub = if at.main == kv.mod_revision { at.sub + 1 } else { 0 };
+            at = Position { main: kv.mod_revision, sub };
+            visit(at, KeyValue::from(&kv), is_deletion)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the positions of the live versions in order, and their leases.
+    fn find_live(&self) -> Result<(Vec<Position>, BTreeSet<i64>), SnapshotError> {
+        let _spinner = progress::spinner("Finding the live keys");
+        let mut live = HashMap::new();
+        self.for_each(&mut |at, kv, is_deletion| {
+            let name: [u8; 16] =
+                *digest(&SHA256, kv.key).as_ref().first_chunk().expect("SHA-256 has 32 bytes");
+            match is_deletion {
+                true => live.remove(&name),
+                false => live.insert(name, (at, kv.lease)),
+            };
+            Ok(())
+        })?;
+        let leases = live.values().map(|(_, lease)| *lease).filter(|lease| *lease != 0).collect();
+        let mut positions: Vec<_> = live.into_values().map(|(at, _)| at).collect();
+        positions.sort_unstable();
+        Ok((positions, leases))
+    }
+}
+
+fn read_change(changes: &mut impl BufRead) -> io::Result<Option<Change>> {
+    if changes.fill_buf()?.is_empty() {
+        return Ok(None);
+    }
+    let mut size_bytes = [0; 4];
+    changes.read_exact(&mut size_bytes)?;
+    let mut change = Vec::new();
+    changes.take(u32::from_le_bytes(size_bytes).into()).read_to_end(&mut change)?;
+    Change::decode(bytes::Bytes::from(change)).map(Some).map_err(io::Error::other)
+}
+
+/// The leases that were last seen, and those that keys have besides.
+fn leases_of(
+    state: &Replayed,
+    used: &BTreeSet<i64>,
+    warnings: &mut Vec<String>,
+) -> BTreeMap<u64, i64> {
+    let mut unknown = 0;
+    let mut ttl_of = |id: &i64| {
+        let ttl_s = state.leases.get(id).or_else(|| state.other_ttls.get(id));
+        unknown += usize::from(ttl_s.is_none());
+        (id.cast_unsigned(), ttl_s.copied().unwrap_or(UNKNOWN_TTL_S))
+    };
+    let leases = state.leases.keys().chain(used).map(&mut ttl_of).collect();
+    if 0 < unknown {
+        warnings.push(format!(
+            "leases that ended before the backup could read their TTLs get {UNKNOWN_TTL_S} s; \
+             there are {unknown}"
+        ));
+    }
+    leases
+}

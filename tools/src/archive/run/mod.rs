@@ -1,0 +1,308 @@
+//! `corestone backup run`: follows every keyspace and shard of a cluster, each in its own task, and
+//! starts and stops those tasks as keyspaces are created and dropped.
+//!
+//! Invariants:
+//! - A failure of the cluster or of the storage is logged and outlasted. The command ends only on a
+//!   signal, or if the cluster is not the one that the archive belongs to.
+//! - Before it ends, each task gets some time to write what it has received.
+
+mod appender;
+mod arguments;
+mod bases;
+mod clock;
+mod cluster;
+mod context;
+mod dropped;
+mod follower;
+mod health;
+mod key_digest;
+mod leases;
+mod marker;
+mod metrics;
+mod observer;
+mod proof;
+mod retention;
+mod session;
+mod siblings;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+pub(super) use arguments::RunArguments;
+use clock::uptime_us;
+use cluster::{Cluster, Route};
+use context::{Context, Job, Warning};
+use dropped::Dropped;
+use member::base::log::{LogLevel, Logger};
+use member::files::data_directory::random_u64;
+use rustix::fs::Mode;
+use serde_json::json;
+use siblings::Siblings;
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tonic::Code;
+
+use super::error::{ArchiveError, failed};
+use super::group::Group;
+use super::store::{Scratch, Store};
+use crate::common::signals::StopSignals;
+
+/// A member serves four backups at a time, and its operators may need some of them.
+const BASES_IN_PROGRESS_MAX: usize = 2;
+/// Each needs as much memory and temporary space as a restore.
+const COMPARISONS_MAX: usize = 1;
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest time between two searches for dropped keyspaces that have expired.
+const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(3600);
+/// How often a cluster without keyspaces is asked again. It may have been replaced by corestone.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) async fn run(
+    arguments: RunArguments,
+    scratch: Scratch,
+) -> Result<ExitCode, ArchiveError> {
+    // The archive holds every value and password hash.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    member::base::machine::raise_file_limit();
+    let is_json = arguments.log_format == "json";
+    let logger = Logger::start(&arguments.log_level, is_json, &["stderr".to_owned()]);
+    scratch.file()?;
+    let context = Arc::new(Context {
+        cluster: Cluster::new(&arguments)?,
+        store: Store::open_or_create(&arguments.to)?,
+        marker: Default::default(),
+        clock: Default::default(),
+        clock_warning: Default::default(),
+        run: random_u64().map_err(|error| failed("cannot read /dev/urandom", error))?,
+        scratch,
+        retention: arguments.retention,
+        base_interval: arguments.base_interval,
+        flush_interval: arguments.flush_interval,
+        base_slots: Semaphore::new(BASES_IN_PROGRESS_MAX),
+        comparison_slots: Semaphore::new(COMPARISONS_MAX),
+        groups: 0.into(),
+        metrics: Default::default(),
+        logger: logger.map_err(|error| failed("cannot start the log", error))?,
+    });
+    context.metrics.listed_at_us.set(uptime_us());
+    let mut signals =
+        StopSignals::catch().map_err(|error| failed("cannot catch signals", error))?;
+    let mut server = JoinSet::new();
+    if let Some(address) = arguments.listen_metrics {
+        let unusable = |error| failed(format_args!("cannot listen on {address}"), error);
+        let listener = TcpListener::bind(address).await.map_err(unusable)?;
+        let url = format!("http://{}/metrics", listener.local_addr().map_err(unusable)?);
+        context.logger.log(LogLevel::Info, "serving metrics", &[("url", json!(url))]);
+        server.spawn(metrics::serve(listener, Arc::clone(&context)));
+    }
+    let mut jobs = Jobs::new(Arc::clone(&context), arguments.keyspace);
+    let ended = tokio::select! {
+        ended = jobs.supervise() => ended,
+        _ = signals.next() => Ok(()),
+    };
+    let stopped = jobs.stop().await;
+    context.logger.flush();
+    ended.and(stopped).map(|()| ExitCode::SUCCESS)
+}
+
+/// The tasks that follow the groups.
+struct Jobs {
+    context: Arc<Context>,
+    /// The names of the keyspaces to follow. If there is none, all are followed.
+    selected: Vec<String>,
+    /// Dropping a sender stops its task.
+    running: BTreeMap<Group, watch::Sender<()>>,
+    tasks: JoinSet<Result<(), ArchiveError>>,
+    expiry: JoinSet<Dropped>,
+}
+
+impl Jobs {
+    fn new(context: Arc<Context>, selected: Vec<String>) -> Jobs {
+        let (running, tasks, expiry) = Default::default();
+        Jobs { context, selected, running, tasks, expiry }
+    }
+
+    async fn supervise(&mut self) -> Result<(), ArchiveError> {
+        let context = Arc::clone(&self.context);
+        let default = Group::default_keyspace();
+        if self.is_selected(&default) {
+            // The lag counts from now, also if the cluster is never reached.
+            context.metrics.add(&default);
+        }
+        // A mistake in the destination is reported without waiting for the cluster.
+        marker::owner(&context.store).await?;
+        let cluster_id = identify(&context).await?;
+        context.marker.claim(&context.store, cluster_id).await?;
+        let mut marker = JoinSet::new();
+        marker.spawn(marker::keep(Arc::clone(&context), cluster_id));
+        let fields = [
+            ("cluster-id", json!(format!("{cluster_id:x}"))),
+            ("archive", json!(context.store.location())),
+        ];
+        context.logger.log(LogLevel::Info, "started the continuous backup", &fields);
+        let default = context.cluster.default_route(cluster_id);
+        self.follow_only(vec![default.clone()]);
+        let wants_others = self.selected.is_empty()
+            || self.selected.iter().any(|it| *it != default.group.keyspace);
+        let mut finder = Finder { has_keyspaces: None, cluster_id };
+        let (mut warning, mut absent) = (Warning::default(), Warning::default());
+        loop {
+            match if wants_others { finder.routes(&context).await } else { Ok(None) } {
+                Ok(others) => {
+                    context.metrics.listed_at_us.set(uptime_us());
+                    if let Some(others) = others {
+                        self.expire_all_but(
+                            others.iter().map(|route| route.group.clone()).collect(),
+                        );
+                        self.follow_only(others.into_iter().chain([default.clone()]).collect());
+                    }
+                    let is_absent =
+                        |name: &&String| self.running.keys().all(|it| it.keyspace != **name);
+                    if let Some(name) = self.selected.iter().find(is_absent) {
+                        let message = "a keyspace in --keyspace does not exist; waiting for it";
+                        absent.log(
+                            &context.logger,
+                            message,
+                            format!("there is no keyspace {name}"),
+                        );
+                    }
+                }
+                Err(error) => {
+                    let message = "cannot list the keyspaces, so some may not be backed up; give \
+                                   --endpoints the binary ports, or --keyspace default";
+                    warning.log(&context.logger, message, error);
+                }
+            }
+            tokio::select! {
+                () = sleep(context.poll_interval()) => {}
+                Some(ended) = self.tasks.join_next() => outcome(ended)?,
+                Some(ended) = marker.join_next() => return outcome(ended.map(Err)),
+            }
+            while self.tasks.try_join_next().map(outcome).transpose()?.is_some() {}
+        }
+    }
+
+    fn is_selected(&self, group: &Group) -> bool {
+        self.selected.is_empty() || self.selected.contains(&group.keyspace)
+    }
+
+    /// Starts a task for each selected route that has none, and stops all other tasks.
+    fn follow_only(&mut self, mut routes: Vec<Route>) {
+        routes.retain(|route| self.is_selected(&route.group));
+        let (context, groups) =
+            (&self.context, routes.iter().map(|it| &it.group).collect::<BTreeSet<_>>());
+        context.groups.store(groups.len(), Ordering::Relaxed);
+        self.running.retain(|group, _| {
+            let exists = groups.contains(group);
+            if !exists {
+                context.metrics.remove(group);
+                let message =
+                    "the keyspace was dropped; its archive stays until the retention ends";
+                context.logger.for_keyspace(&group.to_string()).log(LogLevel::Info, message, &[]);
+            }
+            exists
+        });
+        // The shards of a keyspace start and stop together.
+        let mut keyspaces = BTreeMap::new();
+        for route in routes {
+            self.running.entry(route.group.clone()).or_insert_with(|| {
+                let (sender, stop) = watch::channel(());
+                let metrics = context.metrics.add(&route.group);
+                let logger = context.logger.for_keyspace(&route.group.to_string());
+                let new = || Arc::new(Siblings::new(route.group.shards));
+                let siblings =
+                    Arc::clone(keyspaces.entry(route.group.keyspace.clone()).or_insert_with(new));
+                let job =
+                    Job { context: Arc::clone(context), route, siblings, metrics, logger, stop };
+                self.tasks.spawn(follower::follow(job));
+                sender
+            });
+        }
+    }
+
+    /// Starts a search for expired keyspaces other than `existing`, unless there was one recently.
+    fn expire_all_but(&mut self, existing: BTreeSet<Group>) {
+        let mut dropped = self.expiry.try_join_next().and_then(Result::ok).unwrap_or_default();
+        if !self.expiry.is_empty() {
+            return;
+        }
+        let context = Arc::clone(&self.context);
+        self.expiry.spawn(async move {
+            dropped.expire_all_but(&context, &existing).await;
+            sleep(EXPIRY_INTERVAL_MAX.min(context.retention / 4)).await;
+            dropped
+        });
+    }
+
+    async fn stop(mut self) -> Result<(), ArchiveError> {
+        self.running.clear();
+        let finish = async {
+            let mut ended = Ok(());
+            while let Some(next) = self.tasks.join_next().await {
+                ended = ended.and(outcome(next));
+            }
+            ended
+        };
+        let reason = "the last changes could not be written; the next start fetches them again";
+        timeout(STOP_TIMEOUT, finish).await.map_err(|_| ArchiveError::Failed(reason.to_owned()))?
+    }
+}
+
+fn outcome(
+    ended: Result<Result<(), ArchiveError>, tokio::task::JoinError>,
+) -> Result<(), ArchiveError> {
+    ended.map_err(|error| failed("a task has ended", error))?
+}
+
+/// Finds the groups of the keyspaces other than the default one.
+struct Finder {
+    /// Whether the cluster can have such keyspaces, and when it was asked.
+    has_keyspaces: Option<(bool, Instant)>,
+    cluster_id: u64,
+}
+
+impl Finder {
+    /// `None` if the cluster cannot have further keyspaces.
+    async fn routes(&mut self, context: &Context) -> Result<Option<Vec<Route>>, String> {
+        let known = self.has_keyspaces.filter(|(has, at)| *has || at.elapsed() < RECHECK_INTERVAL);
+        let known = match known {
+            Some(known) => known,
+            None => (context.cluster.has_keyspaces().await?, Instant::now()),
+        };
+        if !self.has_keyspaces.insert(known).0 {
+            return Ok(None);
+        }
+        let keyspaces = context.cluster.keyspaces().await?;
+        let routes = keyspaces.iter().flat_map(|it| context.cluster.routes(it, self.cluster_id));
+        Ok(Some(routes.collect()))
+    }
+}
+
+/// Waits for the cluster, and returns its ID. A refused login ends the wait.
+async fn identify(context: &Context) -> Result<u64, ArchiveError> {
+    let mut warning = Warning::default();
+    loop {
+        match context.cluster.identify().await {
+            Ok(cluster_id) => return Ok(cluster_id),
+            Err(status)
+                if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) =>
+            {
+                let remedy = "give --user the name and password of a user with the role root";
+                return Err(ArchiveError::Refused(format!("{}; {remedy}", status.message())));
+            }
+            Err(status) => {
+                warning.log(
+                    &context.logger,
+                    "cannot reach the cluster; trying again",
+                    status.message(),
+                );
+                sleep(context.poll_interval()).await;
+            }
+        }
+    }
+}

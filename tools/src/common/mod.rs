@@ -1,0 +1,12 @@
+//! What several commands share: flags, output, exit codes and backup files.
+
+pub(crate) mod batches;
+pub(crate) mod failure;
+pub(crate) mod part_file;
+pub(crate) mod password;
+pub(crate) mod root_password;
+pub(crate) mod security;
+pub(crate) mod shards;
+pub(crate) mod signals;
+pub(crate) mod size;
+pub(crate) mod table;

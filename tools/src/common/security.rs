@@ -1,0 +1,126 @@
+//! The authentication and TLS flags of `corestone ctl`, which have etcdctl's names.
+
+use std::io;
+use std::path::PathBuf;
+
+use clap::Args;
+use corestone_client::{Credentials, Options};
+use member::base::config_error::ConfigError;
+use member::tls::{KeyFiles, client_config};
+
+use super::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
+use super::password;
+
+#[derive(Debug, Args)]
+pub(crate) struct SecurityArguments {
+    /// Log in as NAME or NAME:PASSWORD; a missing password is read from the terminal
+    #[arg(long, global = true, default_value = "", hide_default_value = true)]
+    user: String,
+    /// The password to log in with; --user is then only a name
+    #[arg(long, global = true, default_value = "", hide_default_value = true)]
+    password: String,
+    /// PEM file of the CAs that may sign the server's certificate [default: the system's CAs]
+    #[arg(long, global = true)]
+    cacert: Option<PathBuf>,
+    /// PEM file of the client certificate to present
+    #[arg(long, global = true)]
+    cert: Option<PathBuf>,
+    /// PEM file of the private key for --cert
+    #[arg(long, global = true)]
+    key: Option<PathBuf>,
+    /// Accept any server certificate; this is unsafe outside tests
+    #[arg(long, global = true)]
+    insecure_skip_tls_verify: bool,
+}
+
+impl SecurityArguments {
+    /// Returns the client options for `endpoints`, for a command outside `corestone ctl`.
+    pub(crate) fn options(&self, endpoints: Vec<String>) -> Result<Options, String> {
+        let mut options = Options { endpoints, ..Options::default() };
+        self.apply(&mut options).map_err(|failure| failure.message)?;
+        Ok(options)
+    }
+
+    /// Adds the credentials and TLS configuration to `options`, whose endpoints must already be
+    /// set.
+    pub(crate) fn apply(&self, options: &mut Options) -> Result<(), Failure> {
+        options.credentials = self.credentials(|| password::from_terminal("Password: "))?;
+        let key_files = match (&self.cert, &self.key) {
+            (Some(certificates), Some(key)) => {
+                Some(KeyFiles { certificates: certificates.clone(), key: key.clone() })
+            }
+            (None, None) => None,
+            _ => {
+                let message = "--cert and --key must both be present or both absent";
+                return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
+            }
+        };
+        if self.cacert.is_some() || key_files.is_some() || self.insecure_skip_tls_verify {
+            let authorities = self.cacert.as_deref();
+            let config =
+                client_config(authorities, key_files.as_ref(), self.insecure_skip_tls_verify);
+            options.tls = Some(config.map_err(unusable)?);
+        }
+        enable_tls_for_https(options)
+    }
+
+    fn credentials(
+        &self,
+        prompt: impl FnOnce() -> io::Result<String>,
+    ) -> Result<Option<Credentials>, Failure> {
+        let (name, password) = match self.user.split_once(':') {
+            _ if self.user.is_empty() => return Ok(None),
+            _ if !self.password.is_empty() => (&self.user[..], self.password.clone()),
+            Some((name, password)) => (name, password.to_owned()),
+            None => {
+                let failed =
+                    |error| Failure::new(EXIT_ERROR, format!("cannot read the password: {error}"));
+                (&self.user[..], prompt().map_err(failed)?)
+            }
+        };
+        Ok(Some(Credentials { name: name.to_owned(), password }))
+    }
+}
+
+/// Enables TLS with the system's CAs if an endpoint is https or unixs and no TLS flag was given.
+pub(crate) fn enable_tls_for_https(options: &mut Options) -> Result<(), Failure> {
+    let is_secure = |url: &str| url.starts_with("https://") || url.starts_with("unixs:");
+    let uses_tls = options.endpoints.iter().any(|endpoint| is_secure(endpoint));
+    if uses_tls && options.tls.is_none() {
+        options.tls = Some(client_config(None, None, false).map_err(unusable)?);
+    }
+    Ok(())
+}
+
+fn unusable(error: ConfigError) -> Failure {
+    Failure::new(EXIT_BAD_ARGUMENTS, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Debug, Parser)]
+    struct Words {
+        #[command(flatten)]
+        security: SecurityArguments,
+    }
+
+    #[test]
+    fn a_password_comes_from_where_etcdctl_takes_it() {
+        for (words, name, password) in [
+            (&["--user=ann:a:b"][..], "ann", "a:b"),
+            (&["--user=ann:x", "--password=y"], "ann:x", "y"),
+            (&["--user=ann"], "ann", "typed"),
+        ] {
+            let words = Words::try_parse_from([&["ctl"], words].concat()).unwrap();
+            let credentials = words.security.credentials(|| Ok("typed".to_owned())).unwrap();
+            let wanted = Credentials { name: name.to_owned(), password: password.to_owned() };
+            assert_eq!(credentials, Some(wanted));
+        }
+        let words = Words::try_parse_from(["ctl", "--password=y"]).unwrap();
+        assert_eq!(words.security.credentials(|| unreachable!()).unwrap(), None);
+    }
+}

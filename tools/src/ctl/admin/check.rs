@@ -1,0 +1,172 @@
+//! The `corestone ctl cluster check` command, the gate between the steps of a rolling restart or a
+//! replacement. One member surveys the others, so any one endpoint is enough.
+//!
+//! Invariant: the exit status follows from the one survey that is printed.
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use api::status::{AUTH_FAILED, PERMISSION_DENIED, USER_EMPTY};
+use clap::Args;
+use corestone_client::ScopedOptions;
+use member::base::progress;
+use net::etcd::proto::corestonepb::MemberSummary;
+use net::etcd::proto::corestonepb::member_summary::Presence;
+use serde_json::json;
+use shard::summary::verdict::{Verdict, judge, name_of, name_of_member};
+
+use super::client::AdminClient;
+use super::others::{listed, note, survey};
+use super::refuse;
+use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
+use crate::common::table::draw_table;
+use crate::ctl::arguments::go_duration;
+use crate::ctl::connection::with_endpoint;
+use crate::ctl::printer::{Format, Printer};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const COLUMNS: [&str; 5] = ["KEYSPACE", "LEADER", "CURRENT", "CAN STOP", "STATE"];
+
+#[derive(Debug, Args)]
+pub(in crate::ctl) struct CheckArguments {
+    /// Succeed if every keyspace keeps its quorum without this member, even if something else is wrong
+    #[arg(long, value_name = "NAME|ID")]
+    stop: Option<String>,
+    /// Repeat the check until it passes, for at most this long [without a value: 10m]
+    #[arg(long, value_name = "TIME", value_parser = go_duration)]
+    #[arg(num_args = 0..=1, default_missing_value = "10m")]
+    wait: Option<Duration>,
+}
+
+pub(in crate::ctl) async fn run<W: Write>(
+    arguments: &CheckArguments,
+    options: &ScopedOptions,
+    printer: &mut Printer<W>,
+) -> Result<(), Failure> {
+    let (began, mut client) = (Instant::now(), None);
+    let waiting = arguments.wait.map(|_| progress::spinner("Waiting for the keyspaces"));
+    let has_time = || arguments.wait.is_some_and(|wait| began.elapsed() < wait);
+    let (members, objection) = loop {
+        match survey_any(&mut client, options).await {
+            Ok(members) => match objection(&members, arguments.stop.as_deref())? {
+                Some(_) if has_time() => {}
+                objection => break (members, objection),
+            },
+            Err(failure) if has_time() && !is_final(&failure) => {}
+            Err(failure) => return Err(failure),
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    };
+    drop(waiting);
+    show(&members, objection.is_none(), printer)?;
+    let older = members.iter().filter(|member| member.presence() == Presence::OlderRelease);
+    if let Some(names) = listed(older.map(name_of_member)) {
+        note(&format!(
+            "these members run an older release, and count as current because they \
+             respond: {names}"
+        ));
+    }
+    objection.map_or(Ok(()), |message| Err(Failure::new(EXIT_ERROR, message)))
+}
+
+/// Asks the member that responded last, or else each endpoint. Some may be cut off or too old.
+async fn survey_any(
+    last: &mut Option<AdminClient>,
+    options: &ScopedOptions,
+) -> Result<Vec<MemberSummary>, Failure> {
+    if let Some(client) = last
+        && let Ok(members) = survey(client).await
+        && has_quorum(&members)
+    {
+        return Ok(members);
+    }
+    let mut outcome = Err(refuse("no endpoint was given"));
+    for endpoint in &options.endpoints {
+        *last = None;
+        let next = match AdminClient::try_connect(&with_endpoint(options, endpoint)).await {
+            Ok(client) => survey(last.insert(client)).await,
+            Err(failure) => Err(failure),
+        };
+        if next.as_ref().map_or_else(is_final, |members| has_quorum(members)) {
+            return next;
+        }
+        outcome = outcome.or(next);
+    }
+    outcome
+}
+
+fn has_quorum(members: &[MemberSummary]) -> bool {
+    judge(members).first().is_some_and(Verdict::is_available)
+}
+
+/// Whether neither waiting nor another endpoint would help.
+fn is_final(failure: &Failure) -> bool {
+    failure.code == EXIT_BAD_ARGUMENTS
+        || [AUTH_FAILED, PERMISSION_DENIED, USER_EMPTY]
+            .iter()
+            .any(|it| it.message == failure.message)
+}
+
+/// Why the check does not pass.
+fn objection(members: &[MemberSummary], stop: Option<&str>) -> Result<Option<String>, Failure> {
+    let verdicts = judge(members);
+    let names = |fails: &dyn Fn(&Verdict<'_>) -> bool| {
+        listed(verdicts.iter().filter(|it| fails(it)).map(|it| name_of(it.group)))
+    };
+    let Some(word) = stop else {
+        let names = names(&|verdict| !verdict.problems().is_empty());
+        return Ok(names.map(|names| format!("not fully replicated, or refusing writes: {names}")));
+    };
+    let is_meant =
+        |it: &&MemberSummary| it.name == word || u64::from_str_radix(word, 16) == Ok(it.id);
+    let [member] = members.iter().filter(is_meant).collect::<Vec<_>>()[..] else {
+        return Err(refuse(format!("--stop {word:?} does not name one member; see `member list`")));
+    };
+    let (names, name) = (names(&|it| !it.survives_stop_of(member.id)), name_of_member(member));
+    Ok(names.map(|names| format!("do not stop {name}: there would be no quorum in {names}")))
+}
+
+fn show<W: Write>(
+    members: &[MemberSummary],
+    passes: bool,
+    printer: &mut Printer<W>,
+) -> Result<(), Failure> {
+    let verdicts = judge(members);
+    if printer.format() == Format::Json {
+        let member = |it: &MemberSummary| {
+            let can_stop = verdicts.iter().all(|verdict| verdict.survives_stop_of(it.id));
+            json!({"id": it.id, "name": it.name, "can_stop": can_stop})
+        };
+        let group = |it: &Verdict<'_>| {
+            json!({
+                "keyspace": it.group.keyspace,
+                "shard": it.group.shard,
+                "leader": it.group.leader,
+                "current": it.current,
+                "problems": it.problems(),
+            })
+        };
+        let members: Vec<_> = members.iter().map(member).collect();
+        let groups: Vec<_> = verdicts.iter().map(group).collect();
+        return Ok(printer.show_json(&json!({"ok": passes, "members": members, "groups": groups}))?);
+    }
+    let names = |is_listed: &dyn Fn(u64) -> bool| {
+        let mut names: Vec<_> =
+            members.iter().filter(|it| is_listed(it.id)).map(name_of_member).collect();
+        names.sort();
+        if names.is_empty() { "none".to_owned() } else { names.join(" or ") }
+    };
+    let row = |verdict: &Verdict<'_>| {
+        let problems = Some(verdict.problems().join("; ")).filter(|text| !text.is_empty());
+        vec![
+            name_of(verdict.group),
+            names(&|id| id == verdict.group.leader),
+            format!("{} of {}", verdict.current.len(), members.len()),
+            names(&|id| verdict.survives_stop_of(id)),
+            problems.unwrap_or_else(|| "fully replicated".to_owned()),
+        ]
+    };
+    let mut text = Vec::new();
+    draw_table(&mut text, &COLUMNS, &verdicts.iter().map(row).collect::<Vec<_>>())?;
+    Ok(printer.show_bytes(&text)?)
+}

@@ -1,0 +1,282 @@
+//! The gRPC client of `corestone ctl`. It finds an endpoint that responds, logs in, and applies
+//! the command timeout.
+//!
+//! Invariants:
+//! - An endpoint is chosen before the command's first request is sent. A request is repeated only
+//!   if the server refused its token, so no change is made twice.
+
+use std::time::Duration;
+
+use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN};
+use corestone_client::{Credentials, Error, Options, ScopedOptions};
+use member::remote::grpc_client::{self, Connection, Endpoint, Ticket};
+use net::etcd::method::Method;
+use net::etcd::proto::etcdserverpb::{AuthStatusRequest, AuthStatusResponse};
+use net::etcd::proto::health::{HealthCheckRequest, HealthCheckResponse};
+use prost::Message;
+use tokio::time::{Instant, timeout};
+use tonic::{Code, Status, Streaming};
+
+use super::others::note;
+use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
+use crate::ctl::connection::{connect, with_endpoint};
+
+/// A connection to one member, logged in if there are credentials.
+pub(in crate::ctl) struct AdminClient {
+    connection: Connection,
+    credentials: Option<Credentials>,
+    request_timeout: Duration,
+}
+
+impl AdminClient {
+    /// Connects to the first endpoint that responds, waiting up to the command timeout for one.
+    pub(in crate::ctl) async fn connect(options: &ScopedOptions) -> Result<AdminClient, Failure> {
+        AdminClient::over(find_member(options).await?, options).await
+    }
+
+    /// Connects for reading the selected keyspace as the cluster's operator, and returns its number of
+    /// shards too. `None` if the credentials are not the operator's.
+    pub(super) async fn as_operator(
+        options: &ScopedOptions,
+    ) -> Result<Option<(AdminClient, u16)>, Failure> {
+        let Some(keyspace) = &options.keyspace else { return Ok(None) };
+        let (mut connection, ticket) = (find_member(options).await?, Ticket::draw(keyspace)?);
+        let request_timeout = options.request_timeout;
+        let asked = ticket.register(connection.clone(), options.credentials.as_ref());
+        // A tenant's own backup must not depend on the default keyspace.
+        let access = within(request_timeout, asked).await.unwrap_or_else(|status| {
+            let reason = status.message();
+            note(&format!(
+                "cannot act as the cluster's operator ({reason}); trying in the keyspace"
+            ));
+            None
+        });
+        let Some(access) = access else { return Ok(None) };
+        if let Some(url) = access.fixed_urls.first() {
+            connection = find_member(&with_endpoint(options, url)).await?;
+        }
+        ticket.attach(&mut connection)?;
+        let shards = if keyspace.contains('/') { 1 } else { access.shards as u16 };
+        Ok(Some((AdminClient { connection, credentials: None, request_timeout }, shards)))
+    }
+
+    /// Tries each endpoint once, for a request that only adds a note to a command's result.
+    pub(in crate::ctl) async fn try_connect(
+        options: &ScopedOptions,
+    ) -> Result<AdminClient, Failure> {
+        let endpoints: Vec<_> = options.endpoints.iter().map(parse).collect::<Result<_, _>>()?;
+        AdminClient::over(open_any(&endpoints, options).await?, options).await
+    }
+
+    /// Returns a client on the same connection for the keyspace or shard that `options` select.
+    pub(super) async fn for_keyspace(
+        &self,
+        options: &ScopedOptions,
+    ) -> Result<AdminClient, Failure> {
+        AdminClient::over(self.connection.clone(), options).await
+    }
+
+    async fn over(
+        mut connection: Connection,
+        options: &ScopedOptions,
+    ) -> Result<AdminClient, Failure> {
+        connection.select_keyspace(options.keyspace.as_deref())?;
+        let mut client = AdminClient {
+            connection,
+            credentials: options.credentials.clone(),
+            request_timeout: options.request_timeout,
+        };
+        client.log_in().await?;
+        Ok(client)
+    }
+
+    /// Sets the time limit of later calls.
+    pub(super) fn set_request_timeout(&mut self, limit: Duration) {
+        self.request_timeout = limit;
+    }
+
+    /// Sends a request and waits for its response.
+    pub(in crate::ctl) async fn call<R: Message + Default + 'static>(
+        &mut self,
+        method: Method,
+        request: impl Message + Clone + 'static,
+    ) -> Result<R, Failure> {
+        let limit = self.request_timeout;
+        match within(limit, self.connection.unary(method, request.clone())).await {
+            Err(status) if self.credentials.is_some() && is_token_outdated(&status) => {
+                self.log_in().await?;
+                Ok(within(limit, self.connection.unary(method, request)).await?)
+            }
+            Err(status)
+                if status.code() == tonic::Code::Unimplemented
+                    && method.path().starts_with("/corestonepb.") =>
+            {
+                Err(tonic::Status::unimplemented(LACKS_COMMAND).into())
+            }
+            response => Ok(response?),
+        }
+    }
+
+    /// Sends a request whose responses are a stream. No time limit applies.
+    pub(super) async fn stream<R: Message + Default + 'static>(
+        &self,
+        method: Method,
+        request: impl Message + 'static,
+    ) -> Result<Streaming<R>, Failure> {
+        Ok(self.connection.stream(method, tokio_stream::once(request)).await?)
+    }
+
+    async fn log_in(&mut self) -> Result<(), Failure> {
+        let Some(Credentials { name, password }) = &self.credentials else { return Ok(()) };
+        let login = within(self.request_timeout, self.connection.log_in(name, password)).await;
+        login.map_err(|status| Failure::new(EXIT_BAD_CONNECTION, status.message()))
+    }
+}
+
+impl From<Status> for Failure {
+    fn from(status: Status) -> Failure {
+        Failure::new(EXIT_ERROR, grpc_client::with_cause(status).message())
+    }
+}
+
+/// Connects to an endpoint that serves gRPC.
+///
+/// If none does, the binary protocol's client finds out why. It waits for a member that is still
+/// starting, names a wrong port or certificate, and reaches a member that is too old.
+async fn find_member(options: &ScopedOptions) -> Result<Connection, Failure> {
+    let endpoints: Vec<_> = options.endpoints.iter().map(parse).collect::<Result<_, _>>()?;
+    let started_at = Instant::now();
+    let time_left = || options.request_timeout.saturating_sub(started_at.elapsed());
+    let first_error = match within(time_left(), open_any(&endpoints, options)).await {
+        Ok(connection) => return Ok(connection),
+        Err(status) if time_left().is_zero() => return Err(status.into()),
+        Err(status) => status,
+    };
+    let anonymous =
+        Options { credentials: None, request_timeout: time_left(), ..options.base.clone() }.into();
+    let Ok(binary_client) = connect(anonymous) else { return Err(first_error.into()) };
+    let binary_response = binary_client.versions().await;
+    let status = match within(time_left(), open_any(&endpoints, options)).await {
+        Ok(connection) => return Ok(connection),
+        Err(status) => status,
+    };
+    Err(match binary_response {
+        Ok(_) | Err(Error::Status { .. }) if status.code() == Code::Unavailable => {
+            let message = format!(
+                "the member at {} runs an older release, which does not serve this command on \
+                 its binary port; upgrade the member, or give its client URL in --endpoints",
+                options.endpoints.join(" or ")
+            );
+            Failure::new(EXIT_ERROR, message)
+        }
+        Ok(_) | Err(Error::Status { .. }) => status.into(),
+        Err(error) => error.into(),
+    })
+}
+
+/// Tries each endpoint once, and prefers a voter that has a leader. The error is a timeout if any attempt
+/// timed out.
+async fn open_any(endpoints: &[Endpoint], options: &ScopedOptions) -> Result<Connection, Status> {
+    let mut error = Status::unavailable("no endpoint was given");
+    let mut fallback = None;
+    for endpoint in endpoints {
+        // The search for a better member must leave time for the command.
+        let limit = match fallback {
+            None => options.connect_timeout,
+            Some(_) => {
+                options.connect_timeout.min(options.request_timeout / 2 / endpoints.len() as u32)
+            }
+        };
+        match within(limit, open(endpoint, options)).await {
+            Ok(connection) if endpoints.len() == 1 || can_serve(&connection, limit).await => {
+                return Ok(connection);
+            }
+            Ok(connection) => fallback = fallback.or(Some(connection)),
+            Err(_) if error.code() == Code::DeadlineExceeded => {}
+            Err(status) => {
+                error = Status::new(status.code(), format!("{endpoint}: {}", status.message()));
+            }
+        }
+    }
+    fallback.ok_or(error)
+}
+
+/// Asks with a call that needs no login, and that a learner refuses.
+async fn can_serve(connection: &Connection, limit: Duration) -> bool {
+    let connection = connection.requiring_leader();
+    within(
+        limit,
+        connection.unary::<_, AuthStatusResponse>(Method::AuthStatus, AuthStatusRequest {}),
+    )
+    .await
+    .is_ok()
+}
+
+/// Connects, and checks that the endpoint responds in gRPC.
+async fn open(endpoint: &Endpoint, options: &ScopedOptions) -> Result<Connection, Status> {
+    let grpc_options = grpc_client::Options {
+        tls: options.tls.clone(),
+        server_name: None,
+        // The caller's shorter limit must end first, so that it sees a timeout as one.
+        dial_timeout: options.connect_timeout.saturating_mul(2),
+        keepalive_time: options.keep_alive_interval,
+        keepalive_timeout: options.keep_alive_timeout,
+        response_bytes_max: RESPONSE_BYTES_MAX,
+        reconnects: true,
+    };
+    let connection = Connection::open(endpoint, &grpc_options).await?;
+    let check = HealthCheckRequest::default();
+    match connection.unary::<_, HealthCheckResponse>(Method::HealthCheck, check).await {
+        Err(status) if status.code() == Code::Unavailable => Err(status),
+        _ => Ok(connection),
+    }
+}
+
+/// Parses an endpoint, with the binary client's default port and its `tcp` scheme.
+fn parse(text: impl AsRef<str>) -> Result<Endpoint, Failure> {
+    let text = text.as_ref();
+    let url = text.strip_prefix("tcp://").map_or(text.to_owned(), |rest| format!("http://{rest}"));
+    let url = url.strip_suffix('/').unwrap_or(&url);
+    let endpoint = url.parse().or_else(|_| format!("{url}:{PORT_DEFAULT}").parse());
+    endpoint.map_err(|_| Failure::new(EXIT_BAD_ARGUMENTS, format!("invalid endpoint {text:?}")))
+}
+
+/// Gives up on a call after `limit`, with etcdctl's message.
+pub(super) async fn within<T, E: From<Status>>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    let timed_out = |_| Status::deadline_exceeded("context deadline exceeded");
+    timeout(limit, call).await.map_err(timed_out)?
+}
+
+fn is_token_outdated(status: &Status) -> bool {
+    [INVALID_AUTH_TOKEN, AUTH_OLD_REVISION]
+        .iter()
+        .any(|refusal| refusal.message == status.message())
+}
+
+pub(super) const LACKS_COMMAND: &str = "the endpoint is etcd or an older release of corestone, which \
+                                        lacks this command; check --endpoints";
+const PORT_DEFAULT: u16 = 2378;
+/// etcdctl's limit.
+const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoints_are_read_as_the_binary_client_reads_them() {
+        for (text, expected) in [
+            ("a:1/", "a:1"),
+            ("a", "a:2378"),
+            ("https://[::1]/", "https://[::1]:2378"),
+            ("tcp://a:1", "http://a:1"),
+            ("unix:///run/a", "unix:///run/a"),
+        ] {
+            assert_eq!(parse(text).unwrap().to_string(), expected);
+        }
+        assert_eq!(parse("a:b").unwrap_err().code, EXIT_BAD_ARGUMENTS);
+    }
+}

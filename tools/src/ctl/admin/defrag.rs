@@ -1,0 +1,74 @@
+//! The `corestone ctl defrag` command, which asks each endpoint in turn to defragment its store.
+
+use std::io::{self, Write};
+use std::time::Instant;
+
+use clap::Args;
+use corestone_client::ScopedOptions;
+use member::base::secrets::redact;
+use net::etcd::method::Method;
+use net::etcd::proto::etcdserverpb::{DefragmentRequest, MemberListRequest, MemberListResponse};
+
+use super::client::AdminClient;
+use super::report::Done;
+use super::shards::Shards;
+use crate::common::failure::{EXIT_ERROR, Failure};
+use crate::common::security::enable_tls_for_https;
+use crate::ctl::connection::{with_endpoint, with_shard};
+use crate::ctl::printer::Printer;
+
+#[derive(Debug, Args)]
+pub(in crate::ctl) struct DefragArguments {
+    /// Defragment every member of the cluster, through its advertised client URLs
+    #[arg(long)]
+    cluster: bool,
+}
+
+pub(super) async fn run<W: Write>(
+    arguments: &DefragArguments,
+    mut options: ScopedOptions,
+    printer: &mut Printer<W>,
+) -> Result<(), Failure> {
+    let shards = Shards::list(&options).await?;
+    if arguments.cluster {
+        options.endpoints = client_urls(&with_shard(&options, shards[0])).await.map_err(
+            |Failure { message, .. }| {
+                let context = "failed to fetch endpoints from etcd cluster member list";
+                Failure::new(EXIT_ERROR, format!("{context}: {message}"))
+            },
+        )?;
+        enable_tls_for_https(&mut options)?;
+    }
+    let mut outcome = Ok(());
+    for endpoint in &options.endpoints {
+        let started_at = Instant::now();
+        let options = with_endpoint(&options, endpoint);
+        let done = match Shards::connect_to(&options, &shards).await {
+            Ok(mut all) => {
+                Done::call_each(&mut all, Method::Defragment, DefragmentRequest {}).await
+            }
+            Err(failure) => Err(failure),
+        };
+        let member = format!("etcd member[{endpoint}]. took {:?}", started_at.elapsed());
+        match done {
+            Ok(_) => printer.show_line(&format!("Finished defragmenting {member}"))?,
+            Err(Failure { code: EXIT_ERROR, message }) => {
+                let line = format!("Failed to defragment {member}. ({message})");
+                // If the message cannot be written, the exit code still reports the failure.
+                let _ = writeln!(io::stderr(), "{}", redact(&line));
+                outcome = Err(Failure::new(EXIT_ERROR, "failed to defragment some endpoints"));
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    outcome
+}
+
+/// Lists the members' client URLs. Their binary URLs would not do: by default, those name each
+/// member's own loopback address.
+async fn client_urls(options: &ScopedOptions) -> Result<Vec<String>, Failure> {
+    let mut client = AdminClient::connect(options).await?;
+    let request = MemberListRequest { linearizable: true };
+    let list: MemberListResponse = client.call(Method::MemberList, request).await?;
+    Ok(list.members.into_iter().flat_map(|member| member.client_urls).collect())
+}

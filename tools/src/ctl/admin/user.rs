@@ -1,0 +1,206 @@
+//! The `corestone ctl user` commands, which manage users, their passwords and their roles.
+
+use std::io::Write;
+
+use clap::{ArgAction, Args, Subcommand};
+use corestone_client::ScopedOptions;
+use net::etcd::method::Method;
+use net::etcd::proto::authpb::UserAddOptions;
+use net::etcd::proto::etcdserverpb::{
+    AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
+    AuthUserGetResponse, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserListResponse,
+    AuthUserRevokeRoleRequest,
+};
+
+use super::report::{Done, Report};
+use super::shards::Shards;
+use super::{exactly, refuse, role};
+use crate::common::failure::Failure;
+use crate::common::password;
+use crate::ctl::arguments::go_bool;
+use crate::ctl::printer::Printer;
+
+#[derive(Debug, Subcommand)]
+pub(in crate::ctl) enum UserCommand {
+    /// Create a user
+    Add(AddArguments),
+    /// Delete a user
+    Delete {
+        /// The user's name
+        #[arg(value_name = "NAME")]
+        words: Vec<String>,
+    },
+    /// Print a user's roles
+    Get {
+        /// The user's name
+        #[arg(value_name = "NAME")]
+        words: Vec<String>,
+        /// Print each role's permissions
+        #[arg(long)]
+        detail: bool,
+    },
+    /// Print the names of all users
+    List {
+        #[arg(hide = true)]
+        words: Vec<String>,
+    },
+    /// Change a user's password
+    Passwd {
+        /// The user's name
+        #[arg(value_name = "NAME")]
+        words: Vec<String>,
+        #[command(flatten)]
+        input: PasswordInput,
+    },
+    /// Give a user a role
+    GrantRole {
+        /// The user's name and the role's name
+        #[arg(value_name = "USER ROLE")]
+        words: Vec<String>,
+    },
+    /// Take a role away from a user
+    RevokeRole {
+        /// The user's name and the role's name
+        #[arg(value_name = "USER ROLE")]
+        words: Vec<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(in crate::ctl) struct AddArguments {
+    /// The user's name, or NAME:PASSWORD; a missing password is prompted for
+    #[arg(value_name = "NAME")]
+    words: Vec<String>,
+    /// The new user's password; the name may then contain a colon
+    #[arg(long, default_value = "", hide_default_value = true)]
+    new_user_password: String,
+    /// Create a user who can log in only with a client certificate
+    #[arg(long)]
+    no_password: bool,
+    #[command(flatten)]
+    input: PasswordInput,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::ctl) struct PasswordInput {
+    /// Prompt for the password twice; with --interactive=false, read one line of standard input
+    #[arg(long, action = ArgAction::Set, value_parser = go_bool, value_name = "BOOL")]
+    #[arg(num_args = 0..=1, require_equals = true)]
+    #[arg(default_value = "true", default_missing_value = "true")]
+    interactive: bool,
+}
+
+pub(super) async fn run<W: Write>(
+    command: UserCommand,
+    options: &ScopedOptions,
+    printer: &mut Printer<W>,
+) -> Result<(), Failure> {
+    match command {
+        UserCommand::Add(arguments) => {
+            let request = arguments.into_request()?;
+            let line = format!("User {} created", request.name);
+            Done::call(options, Method::UserAdd, request).await?.show(line, printer)
+        }
+        UserCommand::Delete { words } => {
+            let [name] = exactly(words, "user delete command requires user name as its argument")?;
+            let line = format!("User {name} deleted");
+            let request = AuthUserDeleteRequest { name };
+            Done::call(options, Method::UserDelete, request).await?.show(line, printer)
+        }
+        UserCommand::Get { words, detail } => {
+            let [name] = exactly(words, "user get command requires user name as its argument")?;
+            get(&name, detail, &mut Shards::connect(options).await?, printer).await
+        }
+        UserCommand::List { words } => {
+            let [] = exactly(words, "user list command requires no arguments")?;
+            let mut shards = Shards::connect(options).await?;
+            let content = |list: &AuthUserListResponse| list.users.clone();
+            let list = shards.read(Method::UserList, AuthUserListRequest {}, content).await?;
+            let mut report = Report::of(&list, list.header);
+            for name in &list.users {
+                report.line(name);
+            }
+            report.json("users", &list.users).show(printer)
+        }
+        UserCommand::Passwd { words, input } => {
+            let [name] = exactly(words, "user passwd command requires user name as its argument")?;
+            let password = input.read(&name)?;
+            let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
+            let done = Done::call(options, Method::UserChangePassword, request).await?;
+            done.show("Password updated", printer)
+        }
+        UserCommand::GrantRole { words } => {
+            let needs = "user grant command requires user name and role name as its argument";
+            let [user, role] = exactly(words, needs)?;
+            let line = format!("Role {role} is granted to user {user}");
+            let request = AuthUserGrantRoleRequest { user, role };
+            Done::call(options, Method::UserGrantRole, request).await?.show(line, printer)
+        }
+        UserCommand::RevokeRole { words } => {
+            let needs = "user revoke-role requires user name and role name as its argument";
+            let [name, role] = exactly(words, needs)?;
+            let line = format!("Role {role} is revoked from user {name}");
+            let request = AuthUserRevokeRoleRequest { name, role };
+            Done::call(options, Method::UserRevokeRole, request).await?.show(line, printer)
+        }
+    }
+}
+
+async fn get<W: Write>(
+    name: &str,
+    with_permissions: bool,
+    shards: &mut Shards,
+    printer: &mut Printer<W>,
+) -> Result<(), Failure> {
+    let request = AuthUserGetRequest { name: name.to_owned() };
+    let content = |user: &AuthUserGetResponse| user.roles.clone();
+    let user = shards.read(Method::UserGet, request, content).await?;
+    let title = format!("User: {name}");
+    if with_permissions {
+        printer.show_line(&title)?;
+        for role in &user.roles {
+            printer.show_line("")?;
+            role::get(role, shards, printer).await?;
+        }
+        return Ok(());
+    }
+    let roles: String = user.roles.iter().flat_map(|role| [" ", role]).collect();
+    let mut report = Report::of(&user, user.header);
+    report.line(title).line(format!("Roles:{roles}")).json("roles", &user.roles).show(printer)
+}
+
+impl AddArguments {
+    fn into_request(self) -> Result<AuthUserAddRequest, Failure> {
+        let [word] = exactly(self.words, "user add command requires user name as its argument")?;
+        let (name, password) = match word.split_once(':') {
+            _ if self.no_password => (&word[..], String::new()),
+            _ if !self.new_user_password.is_empty() => (&word[..], self.new_user_password),
+            Some(("", _)) => return Err(refuse("empty user name is not allowed")),
+            Some((name, password)) => (name, password.to_owned()),
+            None => (&word[..], self.input.read(&word)?),
+        };
+        let options = Some(UserAddOptions { no_password: self.no_password });
+        Ok(AuthUserAddRequest { name: name.to_owned(), password, options, ..Default::default() })
+    }
+}
+
+impl PasswordInput {
+    /// Reads a new password for the user `name`.
+    fn read(&self, name: &str) -> Result<String, Failure> {
+        let ask = |prompt: &str| {
+            password::from_stdin(prompt)
+                .map_err(|error| refuse(format!("failed to ask password: {error}")))
+        };
+        if !self.interactive {
+            return Ok(ask("")?.trim().to_owned());
+        }
+        let password = ask(&format!("Password of {name}: "))?;
+        if password.is_empty() {
+            return Err(refuse("empty password"));
+        }
+        if password != ask(&format!("Type password of {name} again for confirmation: "))? {
+            return Err(refuse("given passwords are different"));
+        }
+        Ok(password)
+    }
+}

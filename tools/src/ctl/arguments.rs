@@ -1,0 +1,474 @@
+//! The command-line syntax of `corestone ctl`, declared with clap.
+//!
+//! Doc comments on the fields and variants are the `--help` text. Positional arguments are
+//! collected unchecked and validated by each command, so that the errors match etcdctl's.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::error::ErrorKind;
+use clap::{Arg, ArgAction, Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+use corestone_client::Cursor;
+
+use super::admin::AdminCommand;
+use super::concurrency::elect::ElectArguments;
+use super::concurrency::lock::LockArguments;
+use super::keyspace::KeyspaceCommand;
+use crate::common::security::SecurityArguments;
+
+/// A command-line client with etcdctl's commands, flags and output.
+#[derive(Debug, Parser)]
+#[command(name = "corestone ctl", subcommand_required = true, arg_required_else_help = true)]
+#[command(max_term_width = 100, args_override_self = true, next_help_heading = "Global options")]
+pub struct CtlArguments {
+    /// Comma-separated addresses of the members' binary ports (not their etcd client ports)
+    #[arg(long, global = true, value_delimiter = ',', default_value = "127.0.0.1:2378")]
+    pub(super) endpoints: Vec<String>,
+    /// The keyspace to use, or NAME/SHARD for one of its shards [default: $CORESTONE_KEYSPACE, or
+    /// else the keyspace of the port]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(super) keyspace: Option<String>,
+    /// Output format: simple, json or fields; some commands also have table or protobuf
+    #[arg(long, short = 'w', global = true, default_value = "simple")]
+    pub(super) write_out: String,
+    /// Print keys, values and IDs in hexadecimal
+    #[arg(long, global = true)]
+    pub(super) hex: bool,
+    /// Time limit for one connection attempt
+    #[arg(long, global = true, default_value = "2s", value_parser = go_duration)]
+    pub(super) dial_timeout: Duration,
+    /// Time limit for a request; a watch, keep-alive, lock or election runs until it is stopped
+    /// [default: 5s, and none for the download of a backup]
+    #[arg(long, global = true, value_parser = go_duration)]
+    pub(super) command_timeout: Option<Duration>,
+    /// Idle time after which the client pings the server
+    #[arg(long, global = true, default_value = "2s", value_parser = go_duration)]
+    pub(super) keepalive_time: Duration,
+    /// Time limit for the response to a ping
+    #[arg(long, global = true, default_value = "6s", value_parser = go_duration)]
+    pub(super) keepalive_timeout: Duration,
+    #[command(flatten)]
+    pub(super) security: SecurityArguments,
+    #[command(subcommand)]
+    pub(super) command: CtlCommand,
+}
+
+impl CtlArguments {
+    /// Parses a command line. As in Go programs, a switch may have a value: `--prefix=true`.
+    pub(super) fn parse_like_go(words: &[OsString]) -> Result<CtlArguments, clap::Error> {
+        match CtlArguments::try_parse_from(words) {
+            // The values are allowed only when one is given, which keeps them out of the help.
+            Err(error) if error.kind() == ErrorKind::TooManyValues => {
+                let command = allow_switch_values(CtlArguments::command());
+                CtlArguments::from_arg_matches(&command.try_get_matches_from(words)?)
+            }
+            parsed => parsed,
+        }
+    }
+}
+
+fn allow_switch_values(command: Command) -> Command {
+    let allow_value = |flag: Arg| match flag.get_action() {
+        ArgAction::SetTrue => flag
+            .action(ArgAction::Set)
+            .value_parser(go_bool)
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_value("false")
+            .default_missing_value("true"),
+        _ => flag,
+    };
+    command.mut_args(allow_value).mut_subcommands(allow_switch_values)
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum CtlCommand {
+    /// Store a value under a key
+    Put(PutArguments),
+    /// Read a key or a range of keys
+    Get(GetArguments),
+    /// Delete a key or a range of keys
+    Del(DelArguments),
+    /// Run a transaction that is read from standard input
+    ///
+    /// The input has three sections, each ended by an empty line: comparisons such as mod("key") >
+    /// "0", the requests to run if all comparisons hold, and the requests to run otherwise. A
+    /// request is a get, put or del command.
+    Txn(TxnArguments),
+    /// Print changes to a key or a range of keys as they happen
+    Watch(WatchArguments),
+    /// Grant, renew, examine and revoke leases
+    #[command(subcommand)]
+    Lease(LeaseCommand),
+    /// Discard the history before a revision
+    #[command(alias = "compact")]
+    Compaction(CompactionArguments),
+    /// Print the status of each endpoint (short for `endpoint status`)
+    Status,
+    /// Check the status or health of individual members
+    Endpoint(EndpointArguments),
+    /// List and change the members of the cluster
+    #[command(subcommand)]
+    Member(MemberCommand),
+    /// Make another member the leader; --endpoints must include the current leader
+    MoveLeader {
+        /// ID of the new leader, in hexadecimal
+        #[arg(num_args = 0.., value_name = "ID")]
+        words: Vec<String>,
+    },
+    /// Check that all keyspaces are fully replicated, or raise the cluster version
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+    /// Create, list, update and drop keyspaces
+    #[command(subcommand)]
+    Keyspace(Box<KeyspaceCommand>),
+    #[command(flatten)]
+    Admin(AdminCommand),
+    /// Hold a named lock while a program runs, or until this command is stopped
+    Lock(LockArguments),
+    /// Campaign in a named election and lead until this command is stopped, or observe it
+    Elect(ElectArguments),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ClusterCommand {
+    /// Show whether each keyspace is fully replicated, and which members can be stopped
+    ///
+    /// The exit status is 0 if every keyspace is current on every member and takes writes. Run this
+    /// before you go on to the next member in a rolling restart or a replacement.
+    Check(super::admin::check::CheckArguments),
+    /// Switch to the newest cluster version once all members support it; this cannot be undone
+    Upgrade,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct PutArguments {
+    /// The key and its value; without a value, it is read from standard input
+    #[arg(num_args = 0.., value_name = "KEY VALUE")]
+    pub(super) words: Vec<OsString>,
+    /// Attach the key to this lease (ID in hexadecimal)
+    #[arg(long, default_value = "0")]
+    pub(super) lease: String,
+    /// Also print the key-value pair that the put replaces
+    #[arg(long)]
+    pub(super) prev_kv: bool,
+    /// Keep the key's current value
+    #[arg(long)]
+    pub(super) ignore_value: bool,
+    /// Keep the key's current lease
+    #[arg(long)]
+    pub(super) ignore_lease: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct GetArguments {
+    /// The key, or the first key and the exclusive end of a range
+    #[arg(num_args = 0.., value_name = "KEY RANGE_END")]
+    pub(super) words: Vec<OsString>,
+    /// Read consistency: l (linearizable) or s (serializable, which may be stale)
+    #[arg(long, default_value = "l")]
+    pub(super) consistency: String,
+    /// Sort direction: ASCEND or DESCEND
+    #[arg(long, default_value = "")]
+    pub(super) order: String,
+    /// Field to sort by: KEY, VALUE, VERSION, CREATE or MODIFY
+    #[arg(long, default_value = "")]
+    pub(super) sort_by: String,
+    /// Return at most this many keys; 0 means no limit
+    #[arg(long, default_value_t = 0)]
+    pub(super) limit: i64,
+    /// Read all keys that begin with KEY
+    #[arg(long)]
+    pub(super) prefix: bool,
+    /// Read all keys from KEY onward, in byte order
+    #[arg(long)]
+    pub(super) from_key: bool,
+    /// Read as of this revision; 0 means the newest
+    #[arg(long, default_value_t = 0)]
+    pub(super) rev: i64,
+    /// Read a sharded keyspace as of this cursor, which has one revision per shard
+    #[arg(long, conflicts_with = "rev")]
+    pub(super) cursor: Option<Cursor>,
+    /// Leave out the values
+    #[arg(long)]
+    pub(super) keys_only: bool,
+    /// Print only the number of keys; requires --write-out=fields
+    #[arg(long)]
+    pub(super) count_only: bool,
+    /// Leave out the keys; requires --write-out=simple
+    #[arg(long)]
+    pub(super) print_value_only: bool,
+    /// Skip keys created before this revision
+    #[arg(long, default_value_t = 0)]
+    pub(super) min_create_rev: i64,
+    /// Skip keys created after this revision; 0 means no limit
+    #[arg(long, default_value_t = 0)]
+    pub(super) max_create_rev: i64,
+    /// Skip keys last modified before this revision
+    #[arg(long, default_value_t = 0)]
+    pub(super) min_mod_rev: i64,
+    /// Skip keys last modified after this revision; 0 means no limit
+    #[arg(long, default_value_t = 0)]
+    pub(super) max_mod_rev: i64,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct DelArguments {
+    /// The key, or the first key and the exclusive end of a range
+    #[arg(num_args = 0.., value_name = "KEY RANGE_END")]
+    pub(super) words: Vec<OsString>,
+    /// Delete all keys that begin with KEY
+    #[arg(long)]
+    pub(super) prefix: bool,
+    /// Delete all keys from KEY onward, in byte order
+    #[arg(long)]
+    pub(super) from_key: bool,
+    /// Confirm that a range is meant; requires RANGE_END
+    #[arg(long)]
+    pub(super) range: bool,
+    /// Also print the deleted key-value pairs
+    #[arg(long)]
+    pub(super) prev_kv: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct TxnArguments {
+    /// Prompt for each section of the transaction
+    #[arg(long, short = 'i')]
+    pub(super) interactive: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct WatchArguments {
+    /// The key, or the first key and the exclusive end of a range
+    #[arg(num_args = 0.., value_name = "KEY RANGE_END")]
+    pub(super) words: Vec<OsString>,
+    /// Watch all keys that begin with KEY
+    #[arg(long)]
+    pub(super) prefix: bool,
+    /// Start at this revision; 0 means the next change
+    #[arg(long, default_value_t = 0)]
+    pub(super) rev: i64,
+    /// In a sharded keyspace, start after this cursor, which has one revision per shard
+    #[arg(long, conflicts_with = "rev")]
+    pub(super) cursor: Option<Cursor>,
+    /// Also print each key's previous key-value pair
+    #[arg(long)]
+    pub(super) prev_kv: bool,
+    /// Print the current revision periodically while there are no events
+    #[arg(long)]
+    pub(super) progress_notify: bool,
+    /// A command to run for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
+    /// ETCD_WATCH_KEY and ETCD_WATCH_VALUE set, and in a sharded keyspace CORESTONE_WATCH_CURSOR
+    #[arg(last = true, value_name = "COMMAND")]
+    pub(super) exec: Vec<OsString>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum LeaseCommand {
+    /// Create a lease and print its ID
+    Grant {
+        /// Time to live, in seconds
+        #[arg(num_args = 0.., value_name = "TTL")]
+        words: Vec<String>,
+    },
+    /// End a lease and delete its keys
+    Revoke {
+        /// Lease ID, in hexadecimal
+        #[arg(num_args = 0.., value_name = "ID")]
+        words: Vec<String>,
+    },
+    /// Print a lease's granted and remaining time to live
+    Timetolive {
+        /// Lease ID, in hexadecimal
+        #[arg(num_args = 0.., value_name = "ID")]
+        words: Vec<String>,
+        /// Also list the keys attached to the lease
+        #[arg(long)]
+        keys: bool,
+    },
+    /// Renew a lease repeatedly, until this command is stopped
+    KeepAlive {
+        /// Lease ID, in hexadecimal
+        #[arg(num_args = 0.., value_name = "ID")]
+        words: Vec<String>,
+        /// Renew once and exit
+        #[arg(long)]
+        once: bool,
+    },
+    /// Print the IDs of all leases
+    List,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct CompactionArguments {
+    /// The oldest revision to keep; for a sharded keyspace, a cursor
+    #[arg(num_args = 0.., value_name = "REVISION")]
+    pub(super) words: Vec<String>,
+    /// Wait until the old revisions have been removed from the store
+    #[arg(long)]
+    pub(super) physical: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct EndpointArguments {
+    /// Query every member of the cluster instead of only --endpoints
+    #[arg(long, global = true)]
+    pub(super) cluster: bool,
+    #[command(subcommand)]
+    pub(super) command: EndpointCommand,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Subcommand)]
+pub(super) enum EndpointCommand {
+    /// Print each endpoint's version, store size and Raft state
+    Status,
+    /// Check that each endpoint can serve a linearizable read
+    Health,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum MemberCommand {
+    /// Print each member's ID, name and URLs
+    List {
+        /// Read consistency: l (linearizable) or s (serializable, which may be stale)
+        #[arg(long, default_value = "l")]
+        consistency: String,
+    },
+    /// Add a member and print the environment variables to start it with
+    Add {
+        /// The new member's name
+        #[arg(num_args = 0.., value_name = "NAME")]
+        words: Vec<String>,
+        /// The new member's peer URLs, separated by commas
+        #[arg(long, default_value = "")]
+        peer_urls: String,
+        /// Add it as a learner, which does not vote until it is promoted
+        #[arg(long)]
+        learner: bool,
+    },
+    /// Remove a member permanently
+    Remove {
+        /// Member ID, in hexadecimal
+        #[arg(num_args = 0.., value_name = "ID")]
+        words: Vec<String>,
+    },
+    /// Change a member's peer URLs
+    Update {
+        /// Member ID, in hexadecimal
+        #[arg(num_args = 0.., value_name = "ID")]
+        words: Vec<String>,
+        /// The member's new peer URLs, separated by commas
+        #[arg(long, default_value = "")]
+        peer_urls: String,
+    },
+    /// Turn a learner into a voting member
+    Promote {
+        /// Member ID, in hexadecimal
+        #[arg(num_args = 0.., value_name = "ID")]
+        words: Vec<String>,
+    },
+}
+
+/// One request in a transaction's text. It has the same syntax as the command line.
+#[derive(Debug, Parser)]
+#[command(no_binary_name = true, disable_help_flag = true, disable_help_subcommand = true)]
+pub(super) struct TxnLine {
+    #[command(subcommand)]
+    pub(super) op: TxnOp,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum TxnOp {
+    Put(PutArguments),
+    Get(GetArguments),
+    Del(DelArguments),
+}
+
+/// Parses a Boolean in one of Go's spellings.
+pub(super) fn go_bool(text: &str) -> Result<bool, String> {
+    match text {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
+        _ => Err("expected true or false".to_owned()),
+    }
+}
+
+/// Parses a duration in Go's syntax, such as `1m30s`, `500ms` or `0`.
+pub(super) fn go_duration(text: &str) -> Result<Duration, String> {
+    let invalid = || format!("invalid duration {text:?}");
+    let mut rest = text;
+    let mut sum = Duration::ZERO;
+    if rest == "0" {
+        return Ok(sum);
+    }
+    if rest.is_empty() {
+        return Err(invalid());
+    }
+    while !rest.is_empty() {
+        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(invalid)?;
+        let number: f64 = rest[..digits].parse().map_err(|_| invalid())?;
+        rest = &rest[digits..];
+        let unit_size = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
+        let seconds = match &rest[..unit_size] {
+            "ns" => 1e-9,
+            "us" | "µs" => 1e-6,
+            "ms" => 1e-3,
+            "s" => 1.0,
+            "m" => 60.0,
+            "h" => 3600.0,
+            _ => return Err(invalid()),
+        };
+        let part = Duration::try_from_secs_f64(number * seconds).map_err(|_| invalid())?;
+        sum = sum.checked_add(part).ok_or_else(invalid)?;
+        rest = &rest[unit_size..];
+    }
+    Ok(sum)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_read_as_go_does() {
+        assert_eq!(go_duration("1m30s"), Ok(Duration::from_secs(90)));
+        assert_eq!(go_duration("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(go_duration("1.5s"), Ok(Duration::from_millis(1500)));
+        assert_eq!(go_duration("0"), Ok(Duration::ZERO));
+        for text in ["", "5", "s", "1x", "-1s", "1s2"] {
+            assert!(go_duration(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn flags_stand_before_and_behind_the_command() {
+        let words =
+            ["ctl", "--endpoints=a:1,b:2", "get", "k", "--prefix", "-w", "json", "--limit=3"];
+        let arguments = CtlArguments::try_parse_from(words).unwrap();
+        assert_eq!(arguments.endpoints, ["a:1", "b:2"]);
+        assert_eq!(arguments.write_out, "json");
+        let CtlCommand::Get(get) = arguments.command else { panic!("a get") };
+        assert!(get.prefix && get.limit == 3 && get.words == ["k"]);
+
+        let words = ["ctl", "watch", "k", "l", "--rev", "3", "--", "sh", "-c", "env"];
+        let arguments = CtlArguments::try_parse_from(words).unwrap();
+        let CtlCommand::Watch(watch) = arguments.command else { panic!("a watch") };
+        assert_eq!((watch.words.len(), watch.rev, watch.exec.len()), (2, 3, 3));
+        assert_eq!(arguments.endpoints, ["127.0.0.1:2378"]);
+        assert_eq!(arguments.command_timeout, None);
+    }
+
+    #[test]
+    fn switches_take_go_values_and_the_last_flag_counts() {
+        let parse = |line: &str| {
+            CtlArguments::parse_like_go(&line.split(' ').map(OsString::from).collect::<Vec<_>>())
+        };
+        let line = "ctl get --prefix=true --keys-only k --from-key=F --hex=1 --limit=1 --limit=2";
+        let arguments = parse(line).unwrap();
+        let CtlCommand::Get(get) = arguments.command else { panic!("a get") };
+        assert!(arguments.hex && get.prefix && get.keys_only && !get.from_key && !get.count_only);
+        assert!(get.words == ["k"] && get.limit == 2);
+        assert_eq!(parse("ctl get k --prefix=no").unwrap_err().kind(), ErrorKind::ValueValidation);
+    }
+}

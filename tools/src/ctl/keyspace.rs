@@ -1,0 +1,452 @@
+//! The `corestone ctl keyspace` commands, which create, restore, list, update and drop keyspaces.
+//!
+//! Invariant: nothing is dropped unless `--yes` was given, or its name was typed at a terminal.
+
+use std::io::{self, BufRead, IsTerminal, Write};
+use std::path::PathBuf;
+
+use api::policy::Root;
+use clap::{Args, Subcommand, ValueEnum};
+use corestone_client::{
+    KeyspaceInfo, KeyspaceKind, KeyspaceOptions, ResponseHeader, Retention, ScopedOptions,
+};
+use member::config::duration;
+use net::etcd::method::Method;
+use net::etcd::proto::corestonepb::{ConfigureRequest, Creation, UpdateRequest, update_request};
+use serde::Serialize;
+
+use super::admin::client::AdminClient;
+use super::admin::others::{Others, note, warn_of_trouble};
+use super::connection::{connect, without_keyspace};
+use super::policy::PolicyArguments;
+use super::printer::{Format, Printer};
+use super::{capacity, json, keyspace_status, restore, root};
+use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
+use crate::common::root_password::RootArguments;
+use crate::common::size::human_size;
+use crate::common::table::draw_table;
+
+#[derive(Debug, Subcommand)]
+pub(super) enum KeyspaceCommand {
+    /// Create a keyspace, and wait until it serves
+    Create {
+        /// The new keyspace's name
+        name: String,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// Create a keyspace from a backup; with --shards, a backup file is split among the shards
+    Restore {
+        /// The new keyspace's name
+        name: String,
+        /// A backup of corestone or etcd, or the directory of a sharded keyspace's backup
+        #[arg(value_name = "FILE|DIR")]
+        source: PathBuf,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// Print each keyspace's name and settings
+    List,
+    /// Change a keyspace's quota, retention, limits or state while it runs
+    Update {
+        /// The keyspace's name
+        name: String,
+        #[command(flatten)]
+        limits: Limits,
+        #[command(flatten)]
+        policy: PolicyArguments,
+        #[command(flatten)]
+        root: RootArguments,
+    },
+    /// Print a keyspace's limits, and its use of them at one member
+    Status {
+        /// The keyspace's name
+        name: String,
+    },
+    /// Give a keyspace's root new credentials, and turn authentication on there
+    ResetRoot {
+        /// The keyspace's name
+        name: String,
+        #[command(flatten)]
+        root: RootArguments,
+    },
+    /// Delete a keyspace with all its keys, leases and users; this cannot be undone
+    Drop {
+        /// The keyspace's name
+        name: String,
+        /// Do not ask for confirmation; required without a terminal
+        #[arg(long, short = 'y')]
+        yes: bool,
+    },
+}
+
+/// The settings of a new keyspace. The flags have the meaning of the member's flags.
+#[derive(Debug, Args)]
+pub(super) struct Settings {
+    /// Spread the keys over this many Raft groups; etcd's clients cannot use more than one
+    #[arg(long, default_value_t = 1)]
+    shards: u16,
+    #[command(flatten)]
+    limits: Limits,
+    #[command(flatten)]
+    policy: PolicyArguments,
+    #[command(flatten)]
+    pub root: RootArguments,
+}
+
+/// The settings that can be changed later. A new keyspace has the members' unless it is given its own.
+#[derive(Debug, Args)]
+pub(super) struct Limits {
+    /// Storage quota of each shard; 0 means the members' setting, and a negative value none
+    #[arg(long, allow_negative_numbers = true, value_name = "BYTES")]
+    quota_backend_bytes: Option<i64>,
+    /// Whether the retention is a time or a number of revisions [default: periodic]
+    #[arg(long, requires = "auto_compaction_retention", value_name = "MODE")]
+    auto_compaction_mode: Option<CompactionMode>,
+    /// History to keep: hours or a duration such as 10m, or revisions; 0 keeps all of it, and
+    /// `inherited` means the members' setting
+    #[arg(long, value_name = "AMOUNT")]
+    auto_compaction_retention: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum CompactionMode {
+    Periodic,
+    Revision,
+}
+
+impl Settings {
+    pub(super) fn options(&self) -> Result<KeyspaceOptions, Failure> {
+        let (shards, quota_bytes) = (self.shards, self.limits.quota_backend_bytes.unwrap_or(0));
+        let retention = self.limits.retention()?;
+        Ok(KeyspaceOptions { shards, quota_bytes, retention, ..KeyspaceOptions::default() })
+    }
+
+    /// Creates the keyspace. An error comes with whether it may exist nevertheless.
+    pub(super) async fn create(
+        &self,
+        name: &str,
+        shape: KeyspaceOptions,
+        root: Option<Root>,
+        options: &ScopedOptions,
+    ) -> Result<ResponseHeader, (Failure, bool)> {
+        let (certain, uncertain) = (|failure| (failure, false), |failure| (failure, true));
+        let (cluster, mut request) =
+            (connect(options.clone()).map_err(certain)?, self.policy.request());
+        // This request works at earlier cluster versions too.
+        if root.is_none() && request == ConfigureRequest::default() {
+            let created = cluster.keyspace_create(name, shape).await;
+            return created.map(|it| it.header).map_err(|error| {
+                let may_exist = error.is_outcome_unknown();
+                (error.into(), may_exist)
+            });
+        }
+        let (shards, root) = (shape.shards.into(), root.map(root::credentials));
+        request.settings = Some(self.limits.update_of(name).map_err(certain)?);
+        request.creation = Some(Creation { shards, is_restored: shape.is_restored, root });
+        let header = cluster.keyspace_list().await.map_err(|error| certain(error.into()))?.header;
+        let mut client = AdminClient::connect(options).await.map_err(certain)?;
+        client.call::<()>(Method::KeyspacesConfigure, request).await.map_err(uncertain)?;
+        // A shard responds once it serves.
+        keyspace_status::fetch(&mut client, name).await.map_err(
+            |Failure { message, .. }| {
+                let message =
+                    format!("the keyspace {name} was created, but does not serve yet: {message}");
+                uncertain(Failure::new(EXIT_ERROR, message))
+            },
+        )?;
+        Ok(header)
+    }
+}
+
+impl Limits {
+    fn update_of(&self, name: &str) -> Result<UpdateRequest, Failure> {
+        use update_request::Retention as Mode;
+        let (mode, retention_amount) = match self.retention()? {
+            _ if self.auto_compaction_retention.is_none() => (Mode::Unchanged, 0),
+            Retention::Inherited => (Mode::Inherited, 0),
+            Retention::Unlimited => (Mode::Unlimited, 0),
+            Retention::Seconds(seconds) => (Mode::Seconds, seconds),
+            Retention::Revisions(count) => (Mode::Revisions, count),
+        };
+        Ok(UpdateRequest {
+            name: name.to_owned(),
+            changes_quota: self.quota_backend_bytes.is_some(),
+            quota_bytes: self.quota_backend_bytes.unwrap_or(0),
+            retention: mode.into(),
+            retention_amount,
+        })
+    }
+
+    fn retention(&self) -> Result<Retention, Failure> {
+        let text = self.auto_compaction_retention.as_ref().filter(|text| *text != "inherited");
+        let Some(text) = text else { return Ok(Retention::Inherited) };
+        let count: Option<u64> = text.parse().ok();
+        let (retention, expected) = if self.auto_compaction_mode == Some(CompactionMode::Revision) {
+            (count.map(Retention::Revisions), "a number of revisions")
+        } else {
+            let seconds = match count {
+                Some(hours) => hours.checked_mul(3600),
+                None => duration::parse_ns(text)
+                    .and_then(|ns| u64::try_from(ns).ok())
+                    .map(|ns| ns.div_ceil(1_000_000_000)),
+            };
+            (seconds.map(Retention::Seconds), "a number of hours, or a duration such as 10m")
+        };
+        match retention {
+            Some(Retention::Seconds(0) | Retention::Revisions(0)) => Ok(Retention::Unlimited),
+            Some(retention) => Ok(retention),
+            None => {
+                let message = format!("--auto-compaction-retention needs {expected}, not {text:?}");
+                Err(Failure::new(EXIT_BAD_ARGUMENTS, message))
+            }
+        }
+    }
+}
+
+pub(super) async fn run<W: Write>(
+    command: KeyspaceCommand,
+    options: &ScopedOptions,
+    printer: &mut Printer<W>,
+) -> Result<(), Failure> {
+    let options = without_keyspace(options);
+    match command {
+        KeyspaceCommand::Create { name, settings } => {
+            capacity::check(&name, settings.shards, &options).await?;
+            let root = settings.root.read_or_ask(None, None).map_err(bad_arguments)?;
+            let created = settings.create(&name, settings.options()?, root, &options).await;
+            show_change(&created.map_err(|(failure, _)| failure)?, &name, "created", printer)
+        }
+        KeyspaceCommand::Restore { name, source, settings } => {
+            capacity::check(&name, settings.shards, &options).await?;
+            let header = restore::run(&name, &source, &settings, &options).await?;
+            show_change(&header, &name, "restored", printer)
+        }
+        KeyspaceCommand::List => {
+            let list = connect(options.clone())?.keyspace_list().await?;
+            show_list(&list.header, &list.body, printer)?;
+            warn_of_trouble(&options).await;
+            Ok(())
+        }
+        KeyspaceCommand::Status { name } => {
+            let shards =
+                keyspace_status::fetch(&mut AdminClient::connect(&options).await?, &name).await?;
+            keyspace_status::show(&name, shards, printer)
+        }
+        KeyspaceCommand::ResetRoot { name, root } => {
+            let reason = "root needs new credentials";
+            let root = root.read_or_ask(Some(reason), None).map_err(bad_arguments)?;
+            let missing =
+                || bad_arguments(format!("{reason}; give --root-password-file or --root-cn"));
+            let root = root.ok_or_else(missing)?;
+            root::reset(&mut AdminClient::connect(&options).await?, &name, root).await?;
+            show_change(&ResponseHeader::default(), &name, "has a new root", printer)
+        }
+        KeyspaceCommand::Update { name, limits, policy, root } => {
+            let root = root.read_or_ask(None, None).map_err(bad_arguments)?;
+            update(limits.update_of(&name)?, &policy, root, &options).await?;
+            show_change(&ResponseHeader::default(), &name, "updated", printer)
+        }
+        KeyspaceCommand::Drop { name, yes } => {
+            if !yes {
+                let terminal = Some(io::stdin()).filter(IsTerminal::is_terminal);
+                confirm_drop(&name, terminal.map(|stdin| stdin.lock()), io::stderr())?;
+            }
+            let dropped = connect(options)?.keyspace_drop(&name).await?;
+            show_change(&dropped.header, &name, "dropped", printer)
+        }
+    }
+}
+
+async fn update(
+    settings: UpdateRequest,
+    policy: &PolicyArguments,
+    root: Option<Root>,
+    options: &ScopedOptions,
+) -> Result<(), Failure> {
+    let (name, request) = (settings.name.clone(), policy.request());
+    let has_policy = request != ConfigureRequest::default();
+    let has_settings = settings != UpdateRequest { name: name.clone(), ..UpdateRequest::default() };
+    if !has_policy && !has_settings && root.is_none() {
+        return Err(bad_arguments("give at least one setting to change; see --help".to_owned()));
+    }
+    let mut client = AdminClient::connect(options).await?;
+    if let Some(root) = root {
+        root::reset(&mut client, &name, root).await?;
+    } else if policy.require_auth == Some(true)
+        && keyspace_status::fetch(&mut client, &name).await?.iter().any(|it| !it.is_auth_enabled)
+    {
+        let advice = "add --root-password-file or --root-cn to turn it on";
+        return Err(Failure::new(EXIT_ERROR, format!("authentication is off in {name}; {advice}")));
+    }
+    if has_policy {
+        let request = ConfigureRequest { settings: Some(settings), ..request };
+        client.call::<()>(Method::KeyspacesConfigure, request).await?;
+    } else if has_settings {
+        client.call::<()>(Method::KeyspacesUpdate, settings).await?;
+    }
+    let groups = Others::fetch(&mut client).await.visible();
+    if groups.iter().any(|group| group.keyspace == name && !group.alarms.is_empty()) {
+        note("the keyspace refuses writes until you run `corestone ctl alarm disarm`");
+    }
+    Ok(())
+}
+
+fn bad_arguments(message: String) -> Failure {
+    Failure::new(EXIT_BAD_ARGUMENTS, message)
+}
+
+fn confirm_drop(
+    name: &str,
+    terminal: Option<impl BufRead>,
+    mut prompts: impl Write,
+) -> Result<(), Failure> {
+    let warning = format!("dropping the keyspace {name:?} deletes all its data for good");
+    let Some(mut terminal) = terminal else {
+        return Err(Failure::new(EXIT_BAD_ARGUMENTS, format!("{warning}; confirm with --yes")));
+    };
+    write!(prompts, "Warning: {warning}.\nType its name to confirm: ")?;
+    let mut line = String::new();
+    terminal.read_line(&mut line)?;
+    if line.trim() != name {
+        return Err(Failure::new(EXIT_ERROR, "that is not its name; nothing was dropped"));
+    }
+    Ok(())
+}
+
+fn show_change<W: Write>(
+    header: &ResponseHeader,
+    name: &str,
+    done: &str,
+    printer: &mut Printer<W>,
+) -> Result<(), Failure> {
+    #[derive(Serialize)]
+    struct Change<'a> {
+        header: json::Header,
+        name: &'a str,
+    }
+    Ok(match printer.format() {
+        Format::Json => printer.show_json(&Change { header: json::Header::of(header), name }),
+        _ => printer.show_line(&format!("Keyspace {name} {done}")),
+    }?)
+}
+
+fn show_list<W: Write>(
+    header: &ResponseHeader,
+    keyspaces: &[KeyspaceInfo],
+    printer: &mut Printer<W>,
+) -> Result<(), Failure> {
+    #[derive(Serialize)]
+    struct List<'a> {
+        header: json::Header,
+        keyspaces: Vec<JsonKeyspace<'a>>,
+    }
+    let rows: Vec<_> = keyspaces.iter().map(row).collect();
+    match printer.format() {
+        Format::Json => {
+            let keyspaces = keyspaces.iter().map(JsonKeyspace::of).collect();
+            printer.show_json(&List { header: json::Header::of(header), keyspaces })?;
+        }
+        Format::Table => {
+            let mut text = Vec::new();
+            draw_table(&mut text, &COLUMNS, &rows)?;
+            printer.show_bytes(&text)?;
+        }
+        _ => rows.iter().try_for_each(|row| printer.show_line(&row.join(", ")))?,
+    }
+    Ok(())
+}
+
+const COLUMNS: [&str; 5] = ["NAME", "SHARDS", "QUOTA PER SHARD", "RETENTION", "CREATED"];
+
+fn row(KeyspaceInfo { name, kind, options, .. }: &KeyspaceInfo) -> Vec<String> {
+    let quota = match options.quota_bytes {
+        0 => "inherited".to_owned(),
+        ..0 => "unlimited".to_owned(),
+        bytes => human_size(bytes),
+    };
+    let retention = match options.retention {
+        Retention::Inherited => "inherited".to_owned(),
+        Retention::Unlimited => "unlimited".to_owned(),
+        Retention::Seconds(seconds) => duration::format_us(seconds.saturating_mul(1_000_000)),
+        Retention::Revisions(revisions) => format!("{revisions} revisions"),
+    };
+    let created = match kind {
+        KeyspaceKind::Default | KeyspaceKind::Fixed => "at bootstrap",
+        KeyspaceKind::Hosted if options.is_restored => "from a backup",
+        KeyspaceKind::Hosted => "at run time",
+    };
+    let name = name.escape_debug().to_string();
+    vec![name, options.shards.to_string(), quota, retention, created.to_owned()]
+}
+
+/// A keyspace with the flags that would create it. A setting that it inherits is left out.
+#[derive(Serialize)]
+struct JsonKeyspace<'a> {
+    name: &'a str,
+    id: u64,
+    droppable: bool,
+    shards: u16,
+    #[serde(skip_serializing_if = "json::is_zero")]
+    quota_backend_bytes: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auto_compaction_mode: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auto_compaction_retention: Option<String>,
+    restored: bool,
+}
+
+impl<'a> JsonKeyspace<'a> {
+    fn of(KeyspaceInfo { name, id, kind, options }: &'a KeyspaceInfo) -> JsonKeyspace<'a> {
+        let (auto_compaction_mode, auto_compaction_retention) = match options.retention {
+            Retention::Inherited => None,
+            Retention::Unlimited => Some(("periodic", "0".to_owned())),
+            Retention::Seconds(seconds) => Some(("periodic", format!("{seconds}s"))),
+            Retention::Revisions(revisions) => Some(("revision", revisions.to_string())),
+        }
+        .unzip();
+        JsonKeyspace {
+            name,
+            id: *id,
+            droppable: *kind == KeyspaceKind::Hosted,
+            shards: options.shards,
+            quota_backend_bytes: options.quota_bytes,
+            auto_compaction_mode,
+            auto_compaction_retention,
+            restored: options.is_restored,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drop_needs_the_name_from_a_terminal() {
+        let code = |typed: Option<&str>| {
+            confirm_drop("jobs", typed.map(str::as_bytes), io::sink()).map_err(|it| it.code)
+        };
+        assert_eq!(code(Some("jobs\n")), Ok(()));
+        for typed in ["", "y\n", "job\n"] {
+            assert_eq!(code(Some(typed)), Err(EXIT_ERROR));
+        }
+        assert_eq!(code(None), Err(EXIT_BAD_ARGUMENTS));
+    }
+
+    #[test]
+    fn retention_is_read_as_the_member_reads_it() {
+        let retention = |auto_compaction_mode, text: &str| {
+            let auto_compaction_retention = Some(text.to_owned());
+            Limits { quota_backend_bytes: None, auto_compaction_mode, auto_compaction_retention }
+                .retention()
+                .ok()
+        };
+        let revision = Some(CompactionMode::Revision);
+        assert_eq!(retention(None, "2"), Some(Retention::Seconds(7200)));
+        assert_eq!(retention(None, "1m500ms"), Some(Retention::Seconds(61)));
+        assert_eq!(retention(None, "0"), Some(Retention::Unlimited));
+        assert_eq!(retention(revision, "2"), Some(Retention::Revisions(2)));
+        assert_eq!([retention(revision, "5m"), retention(None, "-1s")], [None, None]);
+    }
+}

@@ -1,0 +1,120 @@
+//! `corestone ctl keyspace status`, which shows a keyspace's limits beside their use at one member.
+
+use std::io::Write;
+
+use net::etcd::method::Method;
+use net::etcd::proto::corestonepb::keyspace_status_response::RootPassword;
+use net::etcd::proto::corestonepb::{KeyspaceStatusRequest, KeyspaceStatusResponse};
+use serde::Serialize;
+
+use super::admin::client::AdminClient;
+use super::admin::others::note;
+use super::printer::{Format, Printer};
+use crate::common::failure::Failure;
+use crate::common::table::draw_table;
+
+const COLUMNS: [&str; 6] = ["SHARD", "USER", "LIMIT", "USED", "MAX", "EXCEEDED"];
+
+#[derive(Serialize)]
+struct Report<'a> {
+    name: &'a str,
+    state: &'static str,
+    limit_mode: &'static str,
+    require_auth: bool,
+    auth_enabled: bool,
+    root_password: String,
+    limits: Vec<Row>,
+}
+
+#[derive(Serialize)]
+struct Row {
+    shard: usize,
+    user: Option<String>,
+    limit: String,
+    used: Option<u64>,
+    max: Option<u64>,
+    exceeded: Option<u64>,
+}
+
+/// The status of each shard. There is at least one.
+pub(super) async fn fetch(
+    client: &mut AdminClient,
+    name: &str,
+) -> Result<Vec<KeyspaceStatusResponse>, Failure> {
+    let mut all: Vec<KeyspaceStatusResponse> = Vec::new();
+    while all.first().is_none_or(|first| all.len() < first.shards as usize) {
+        let request = KeyspaceStatusRequest { name: name.to_owned(), shard: all.len() as u32 };
+        all.push(client.call(Method::KeyspacesStatus, request).await?);
+    }
+    Ok(all)
+}
+
+pub(super) fn show<W: Write>(
+    name: &str,
+    shards: Vec<KeyspaceStatusResponse>,
+    printer: &mut Printer<W>,
+) -> Result<(), Failure> {
+    if shards.iter().any(|shard| shard.root_password() == RootPassword::Copied) {
+        note(&format!(
+            "the keyspace and its backups hold the hash of the cluster's root password; run \
+             `corestone ctl keyspace reset-root {name}`, and change the cluster's password"
+        ));
+    }
+    let report = Report::of(name, shards);
+    if printer.format() == Format::Json {
+        return Ok(printer.show_json(&report)?);
+    }
+    let Report { state, limit_mode, root_password, .. } = &report;
+    let auth = if report.auth_enabled { "on" } else { "off" };
+    let required = if report.require_auth { " (required)" } else { "" };
+    printer.show_line(&format!(
+        "State: {state}\nLimit mode: {limit_mode}\nAuthentication: {auth}{required}\n\
+         Root password: {root_password}"
+    ))?;
+    let rows: Vec<_> = report.limits.iter().map(Row::cells).collect();
+    if printer.format() == Format::Table {
+        let mut text = Vec::new();
+        draw_table(&mut text, &COLUMNS, &rows)?;
+        return Ok(printer.show_bytes(&text)?);
+    }
+    printer.show_line(&COLUMNS.join(", "))?;
+    Ok(rows.iter().try_for_each(|row| printer.show_line(&row.join(", ")))?)
+}
+
+impl Report<'_> {
+    /// Where shards differ in their authentication, this has the weakest.
+    fn of(name: &str, shards: Vec<KeyspaceStatusResponse>) -> Report<'_> {
+        let policy = shards[0].policy.clone().unwrap_or_default();
+        let root_password = shards.iter().map(|it| it.root_password()).max().unwrap_or_default();
+        let auth_enabled = shards.iter().all(|shard| shard.is_auth_enabled);
+        let rows = shards.into_iter().enumerate().flat_map(|(shard, status)| {
+            status.policy.unwrap_or_default().limits.into_iter().map(move |it| Row {
+                shard,
+                used: it.is_measured.then_some(it.used),
+                max: (0 < it.max).then_some(it.max),
+                exceeded: (0 < it.exceeded).then_some(it.exceeded),
+                user: (!it.user.is_empty()).then_some(it.user),
+                limit: it.limit,
+            })
+        });
+        Report {
+            name,
+            state: if policy.is_read_only { "read-only" } else { "serving" },
+            limit_mode: if policy.only_warns { "warn" } else { "enforce" },
+            require_auth: policy.requires_auth,
+            auth_enabled,
+            root_password: root_password.as_str_name().to_ascii_lowercase(),
+            limits: rows.collect(),
+        }
+    }
+}
+
+impl Row {
+    fn cells(&self) -> Vec<String> {
+        let names = [self.user.as_deref().unwrap_or("-"), &self.limit];
+        let names = names.map(|name| name.escape_debug().to_string());
+        let numbers = [self.used, self.max, self.exceeded];
+        let numbers = numbers.map(|number| number.map_or("-".to_owned(), |it| it.to_string()));
+        std::iter::once(self.shard.to_string()).chain(names).chain(numbers).collect()
+    }
+}

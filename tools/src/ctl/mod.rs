@@ -1,0 +1,100 @@
+//! `corestone ctl`, a command-line client.
+//!
+//! Its commands, flags, output and exit codes follow etcdctl 3.7.1, so that existing scripts keep
+//! working. Its endpoints are the members' binary ports. Most commands use corestone's own binary
+//! protocol there, and those in `admin` use gRPC.
+
+mod admin;
+mod arguments;
+mod capacity;
+mod commands;
+mod concurrency;
+mod connection;
+mod fields;
+mod json;
+mod keyspace;
+mod keyspace_status;
+mod lease;
+mod membership;
+mod policy;
+mod printable;
+mod printer;
+mod quoted;
+mod requests;
+mod restore;
+mod root;
+mod simple;
+mod status;
+mod store;
+mod table;
+mod txn_text;
+mod watch;
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::process::ExitCode;
+
+pub use arguments::CtlArguments;
+use clap::CommandFactory;
+use clap::error::ErrorKind;
+
+use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
+
+/// Returns the syntax of `corestone ctl`, for manual pages and shell completions.
+pub fn command() -> clap::Command {
+    CtlArguments::command()
+}
+
+/// Runs a parsed command to completion.
+pub fn run(arguments: CtlArguments) -> ExitCode {
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return report_failure(&Failure::from(error)),
+    };
+    match runtime.block_on(commands::run(arguments, io::stdout())) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => report_failure(&failure),
+    }
+}
+
+/// Parses the arguments after `corestone ctl` and runs the command. Usage errors get etcdctl's exit
+/// codes.
+pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let name = OsString::from("corestone ctl");
+    match CtlArguments::parse_like_go(&std::iter::once(name).chain(words).collect::<Vec<_>>()) {
+        Ok(arguments) => run(arguments),
+        Err(error) => {
+            // If the message cannot be written, the exit code still reports the failure.
+            let _ = error.print();
+            ExitCode::from(exit_code_of(error.kind()))
+        }
+    }
+}
+
+fn exit_code_of(kind: ErrorKind) -> u8 {
+    match kind {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => 0,
+        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => 0,
+        ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand | ErrorKind::InvalidValue => {
+            EXIT_ERROR
+        }
+        ErrorKind::ValueValidation => EXIT_ERROR,
+        _ => EXIT_BAD_ARGUMENTS,
+    }
+}
+
+fn report_failure(failure: &Failure) -> ExitCode {
+    // If the message cannot be written, the exit code still reports the failure.
+    let _ = writeln!(io::stderr(), "Error: {}", member::base::secrets::redact(&failure.message));
+    ExitCode::from(failure.code)
+}
+
+#[cfg(test)]
+mod end_to_end_test;
+// Shared with the client crate's tests, which use more of it.
+#[cfg(test)]
+#[allow(dead_code)]
+#[path = "../../../client/tests/fake/mod.rs"]
+mod fake;
+#[cfg(test)]
+mod printer_test;

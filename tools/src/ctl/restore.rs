@@ -1,0 +1,151 @@
+//! `corestone ctl keyspace restore`, which creates a keyspace in a running cluster and sends it a
+//! backup.
+//!
+//! Invariants:
+//! - The keyspace is created only after the whole backup has passed its checks.
+//! - A shard's batches are sent one at a time. The cluster ignores a batch that it has applied
+//!   before, so one whose outcome is unknown is sent again.
+//! - The command never drops a keyspace. After a failure, it says how to.
+
+use std::io::{self, Write};
+use std::path::Path;
+use std::time::Duration;
+
+use api::keyspace::KeyspaceOptions;
+use api::status::{
+    AUTH_OLD_REVISION, Code, KEYSPACE_EXISTS, NO_SPACE, REQUEST_TOO_LARGE, TOO_MANY_REQUESTS,
+    USER_EMPTY,
+};
+use corestone_client::{Client, Error, ResponseHeader, ScopedOptions};
+use member::files::data_directory::random_u64;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use super::connection::connect;
+use super::keyspace::Settings;
+use crate::common::batches::{KeyspaceBackup, ShardBatch};
+use crate::common::failure::{EXIT_ERROR, Failure};
+use crate::common::root_password::INHERITED;
+use crate::common::signals::StopSignals;
+
+/// A batch is repeated for this many command timeouts, which outlasts the restart of a member.
+const TIMEOUTS_PER_BATCH: u32 = 6;
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The batches that are read ahead of the one in flight.
+const QUEUED_BATCHES_MAX: usize = 2;
+
+/// Restores `source` as the keyspace `name`. If `settings` has one shard, the keyspace gets as many as
+/// the backup has. Returns the header of the response to its creation.
+pub(super) async fn run(
+    name: &str,
+    source: &Path,
+    settings: &Settings,
+    options: &ScopedOptions,
+) -> Result<ResponseHeader, Failure> {
+    let shape = settings.options()?;
+    let mut backup = KeyspaceBackup::open(source, shape.shards).map_err(failure)?;
+    for warning in backup.warnings() {
+        writeln!(io::stderr(), "Warning: {warning}")?;
+    }
+    let root = settings.root.read_or_ask(backup.inherits_root().then_some(INHERITED), None);
+    let root = root.map_err(failure)?;
+    if let Some(root) = &root {
+        backup.set_root(root);
+    } else if backup.inherits_root() {
+        writeln!(
+            io::stderr(),
+            "Warning: {INHERITED}. Root inherits this cluster's password, or has none if \
+             authentication is off here; give it one with `corestone ctl keyspace reset-root {name}`"
+        )?;
+    }
+    let (shards, has_authentication) = (backup.shards(), backup.has_authentication());
+    let remedy = format!("run `corestone ctl keyspace drop {name}` and restore it again");
+    let shape = KeyspaceOptions { shards, is_restored: true, ..shape };
+    let header = settings.create(name, shape, None, options).await;
+    let header = header.map_err(|(Failure { message, .. }, may_exist)| match may_exist {
+        _ if message == KEYSPACE_EXISTS.message => {
+            failure(format!("{message}; if it is left from an interrupted restore, {remedy}"))
+        }
+        true => failure(format!("{message}; if the keyspace was created, {remedy}")),
+        false => failure(message),
+    })?;
+    let mut signals = StopSignals::catch()?;
+    let sent = tokio::select! {
+        sent = send_all(name, backup, options) => sent,
+        _ = signals.next() => Err(failure("interrupted by a signal")),
+    };
+    sent.map_err(|Failure { message, .. }| {
+        failure(format!("{message}\nThe restore of {name} is incomplete: {remedy}."))
+    })?;
+    if has_authentication && root.is_none() {
+        let note = "authentication is on in it, with the users and passwords of the backup";
+        writeln!(io::stderr(), "Note: {note}")?;
+    }
+    Ok(header)
+}
+
+async fn send_all(
+    name: &str,
+    backup: KeyspaceBackup,
+    options: &ScopedOptions,
+) -> Result<(), Failure> {
+    let client_of = |shard| connect(options.base.clone().in_keyspace(format!("{name}/{shard}")));
+    let clients: Vec<Client> = (0..backup.shards()).map(client_of).collect::<Result<_, _>>()?;
+    let import_id = random_u64()?;
+    let (queue, mut batches) = mpsc::channel(QUEUED_BATCHES_MAX);
+    let reader = tokio::task::spawn_blocking(move || {
+        backup.for_each_batch(import_id, &mut |batch| queue.blocking_send(batch).is_ok())
+    });
+    let patience = options.request_timeout.saturating_mul(TIMEOUTS_PER_BATCH);
+    while let Some(batch) = batches.recv().await {
+        send(&clients[usize::from(batch.shard)], &batch, patience).await.map_err(explain)?;
+    }
+    reader.await.map_err(|error| failure(error.to_string()))?.map_err(failure)
+}
+
+async fn send(client: &Client, batch: &ShardBatch, patience: Duration) -> Result<(), Error> {
+    let (started_at, mut may_be_applied) = (Instant::now(), false);
+    loop {
+        let Err(error) = client.keyspace_import(&batch.bytes).await else { return Ok(()) };
+        // Only the last batch can change root's password or turn authentication on.
+        if batch.is_last && may_be_applied && is_login_outdated(&error) {
+            return Ok(());
+        }
+        may_be_applied |= error.is_outcome_unknown();
+        if !is_passing(&error) || patience <= started_at.elapsed() {
+            return Err(error);
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+fn is_login_outdated(error: &Error) -> bool {
+    matches!(error, Error::LoginRefused { .. })
+        || [USER_EMPTY, AUTH_OLD_REVISION].iter().any(|it| it.message == error.to_string())
+}
+
+/// Whether a later attempt may succeed. A member may not know the new keyspace yet.
+fn is_passing(error: &Error) -> bool {
+    match error {
+        Error::Unreachable { .. } => true,
+        Error::Status { code, .. } if *code == Code::NotFound as u32 => true,
+        _ => error.is_outcome_unknown() || error.to_string() == TOO_MANY_REQUESTS.message,
+    }
+}
+
+fn explain(error: Error) -> Failure {
+    let message = error.to_string();
+    let advice = match error {
+        Error::LoginRefused { .. } => "; a new keyspace knows only the user root",
+        _ if message == NO_SPACE.message => "; the keyspace needs a larger quota",
+        _ if message == REQUEST_TOO_LARGE.message => {
+            "; a key and value of the backup need a larger --max-request-bytes on the members"
+        }
+        _ => "",
+    };
+    failure(message + advice)
+}
+
+fn failure(message: impl Into<String>) -> Failure {
+    Failure::new(EXIT_ERROR, message)
+}

@@ -1,0 +1,15 @@
+//! The subcommands of the `corestone` binary.
+//!
+//! - `ctl` is the command-line client.
+//! - `inspect` examines a member's files, and `doctor` checks whether a host suits a member.
+//! - `snapshot` restores a member from a backup, or salvages a backup from a member's files.
+//! - `archive` is `corestone backup`, the continuous backup.
+//! - `generate` writes man pages and shell completions.
+
+pub mod archive;
+mod common;
+pub mod ctl;
+pub mod doctor;
+pub mod generate;
+pub mod inspect;
+pub mod snapshot;
