@@ -7,11 +7,8 @@
 //! by a cluster version (`Command::ClusterUpgrade`): record a new log for it and leave the existing
 //! logs unchanged.
 //!
-//! `RECORD_LOGS=DIRECTORY cargo test -p corestone-engine --test apply_golden can_be_recorded`
+//! `RECORD_LOGS=DIRECTORY cargo test -p corestone-engine --test storage can_be_recorded`
 //! records logs with the current code.
-#![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
-
-mod common;
 
 use std::path::Path;
 
@@ -21,14 +18,15 @@ use api::{
     Access, AlarmAction, AuthChange, BootstrapMember, Caller, ClusterVersion, Command, KeyValue,
     PutRequest, RangeRequest, RequestOp, TxnRequest, VersionLayout,
 };
-use common::naive::Naive;
-use common::random::Pool;
-use common::{Random, Replica, genesis_with_range_tombstones, with_layout};
 use engine::command::import::Record;
 use engine::command::standby::{AuthVersion, HistoryMark, Mismatch, Step};
 use engine::lease::Lease;
 use engine::mvcc::version::Position;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::common::naive::Naive;
+use crate::common::random::Pool;
+use crate::common::{Random, Replica, genesis_with_range_tombstones, with_layout};
 
 /// The logs, each with the checksum of the pages that it produces.
 const RECORDED: [(&[u8], u64); 9] = [

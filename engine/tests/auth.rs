@@ -1,14 +1,12 @@
 //! Tests that log entries change users, roles and permissions, and that permissions are enforced
 //! when entries are applied.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use api::{
     Access, AuthChange, Caller, Command, DeleteRangeRequest, PutRequest, RangeRequest, Reject,
     RequestOp, Response, RevokeCause, TxnRequest,
 };
-use common::{Random, Replica};
+
+use crate::common::{Random, Replica};
 
 const HASH: &str = "hash";
 

@@ -1,8 +1,5 @@
 //! Tests the catalog, the default keyspace's list of the keyspaces that were created at run time: the
 //! entries that create and drop them, their limits and permissions, and their stored records.
-#![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
-
-mod common;
 
 use api::keyspace::{GROUPS_MAX, KeyspaceOptions, KeyspaceRecord, Retention, SHARDS_MAX};
 use api::policy::{Configuration, PolicyChange, RecordChange, Root};
@@ -10,8 +7,9 @@ use api::{
     AlarmAction, AlarmType, AuthChange, BootstrapMember, Caller, ClusterVersion, Command, Reject,
     Response,
 };
-use common::Replica;
 use engine::page::meta::choose_meta;
+
+use crate::common::Replica;
 
 /// A store at cluster version 1 with the voters 3 and 5 and the learner 4.
 fn old_cluster() -> Replica {

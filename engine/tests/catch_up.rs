@@ -1,12 +1,7 @@
 //! Tests that watchers catch up from history, and that leases are listed, without blocking when
 //! hardly any page stays in memory.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use api::*;
-use common::{Random, Replica, genesis_with_range_tombstones};
 use engine::engine::Engine;
 use engine::lease::LeaseScan;
 use engine::mvcc::budget::WorkBudget;
@@ -16,6 +11,8 @@ use engine::page::meta::choose_meta;
 use engine::watch::catch_up::{CatchUp, CatchUpState};
 use engine::watch::registry::Registry;
 use engine::watch::watcher::{Credit, PrevKv, WatcherSpec};
+
+use crate::common::{Random, Replica, genesis_with_range_tombstones};
 
 /// A store with overwritten keys, large values, and deletions with and without a range tombstone.
 fn store() -> Replica {

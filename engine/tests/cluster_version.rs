@@ -1,12 +1,10 @@
 //! Tests upgrades of the cluster version, the replicated number that determines which log entries
 //! may be used. Also tests the commands that version 2 adds: lease clock ticks, lease renewals and
 //! the membership reset.
-#![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
-
-mod common;
 
 use api::{BootstrapMember, ClusterVersion, Command};
-use common::{GENESIS, Replica};
+
+use crate::common::{GENESIS, Replica};
 
 const UPGRADE: Command<'static> = Command::ClusterUpgrade(ClusterVersion::V2);
 

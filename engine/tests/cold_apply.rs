@@ -1,14 +1,7 @@
 //! Tests applying log entries to a store whose pages are not in memory. An entry must wait for its
 //! pages without blocking, read few of them, and give the same results as with all pages in memory.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use api::*;
-use common::naive::Naive;
-use common::random::Pool;
-use common::{GENESIS, Random, Replica, genesis_with_range_tombstones, with_layout};
 use engine::command;
 use engine::engine::{Applied, ApplyError, Engine, Outcome, Step};
 use engine::mvcc::budget::WorkBudget;
@@ -16,6 +9,10 @@ use engine::page::heap::HeapPages;
 use engine::page::map::PageNumber;
 use engine::page::meta::choose_meta;
 use engine::page::pager::OnMiss;
+
+use crate::common::naive::Naive;
+use crate::common::random::Pool;
+use crate::common::{GENESIS, Random, Replica, genesis_with_range_tombstones, with_layout};
 
 /// An engine that applies without blocking, and whose fetches complete whenever it waits.
 struct Cold {

@@ -1,12 +1,9 @@
 //! Tests that applying a compaction step a second time changes nothing. Compaction proceeds in
 //! bounded steps, each a log entry, and a new leader may propose a step again.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use api::{Command, PutRequest};
-use common::Replica;
+
+use crate::common::Replica;
 
 /// A replica with a compaction that takes several steps.
 fn compacting() -> Replica {

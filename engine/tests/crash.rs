@@ -5,18 +5,15 @@
 //!
 //! Source: `docs/format/wal.md`.
 
-#![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
-
-mod device;
-
 use api::random::Random;
-use device::{BLOCK_SIZE_BYTES, FrameLocation, LOG_ID, Model, SIZES, World};
 use engine::wal::limits::{SEGMENT_FIRST_SIZE_BYTES, SEGMENT_SIZE_BYTES};
 use engine::wal::position::{GroupId, RunNumber, SegmentId, WalPosition};
 use engine::wal::record::{EntryId, EntryRecord, HardState};
 use engine::wal::recovered::{RecoverError, Recovered, RecoveredGroup};
 use engine::wal::recovery::recover;
 use engine::wal::writer::{Start, Writer};
+
+use crate::device::{BLOCK_SIZE_BYTES, FrameLocation, LOG_ID, Model, SIZES, World};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -304,7 +301,7 @@ fn an_idle_group_does_not_pin_old_segments() {
     let idle = GroupId(9);
     let mut writer = Writer::new(Start { sizes: SIZES, ..Start::fresh(LOG_ID, RunNumber(1)) });
     std::mem::swap(&mut world.writer, &mut writer);
-    world.device = device::Device::default();
+    world.device = crate::device::Device::default();
     world.submit_all();
     world.append(idle);
     world.append(idle);
@@ -469,7 +466,12 @@ fn check_corrupt(model: &Model, recovered: &Recovered, what: &str) {
     }
 }
 
-fn check_entries(truth: &device::ModelGroup, found: &RecoveredGroup, is_certain: bool, what: &str) {
+fn check_entries(
+    truth: &crate::device::ModelGroup,
+    found: &RecoveredGroup,
+    is_certain: bool,
+    what: &str,
+) {
     for entry in &found.entries {
         if truth.checkpoint.index < entry.index {
             let expected = truth.entries.get(&entry.index);
@@ -605,7 +607,7 @@ fn files_that_are_no_log_are_refused() {
 #[test]
 fn large_appends_make_several_frames() {
     let mut writer = Writer::new(Start::fresh(LOG_ID, RunNumber(1)));
-    let mut device = device::Device::default();
+    let mut device = crate::device::Device::default();
     let data = vec![7; 400_000];
     for index in 1..=20 {
         writer.append_entry(EntryRecord { group: GROUP, index, term: 1, kind: 0, data: &data });

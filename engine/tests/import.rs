@@ -1,18 +1,16 @@
 //! Tests filling the store of a running group from import batches, as a restore into a running
 //! cluster does.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use api::{
     Access, AlarmAction, AlarmType, AuthChange, Caller, ClusterVersion, Command, KeyValue,
     PutRequest, Reject, Response,
 };
-use common::{Random, Replica};
 use engine::command::import::{Finish, RECORDS_MAX, REVISION_MAX, Record, begin_batch};
 use engine::engine::Imported;
 use engine::lease::Lease;
 use engine::mvcc::version::Position;
+
+use crate::common::{Random, Replica};
 
 const ID: u64 = 0x1d;
 const PUT: Command<'static> = Command::Put(PutRequest {

@@ -1,16 +1,14 @@
 //! Tests loading a new store with the MVCC history (the stored versions of each key) of an existing
 //! store or of a backup.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use api::{Command, KeyValue, PutRequest, RangeRequest};
-use common::Replica;
 use engine::engine::{Engine, Step};
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::SinkState;
 use engine::mvcc::version::Position;
 use engine::page::heap::HeapPages;
+
+use crate::common::Replica;
 
 /// All key-values in the order in which they were written, read with a small window and budget.
 fn versions(engine: &Engine<HeapPages>, units: u32) -> Vec<(Position, Vec<u8>, Vec<u8>)> {

@@ -2,20 +2,17 @@
 //! often-changed keys at old revisions, and the cost of compaction. Also compares HashKV with
 //! hashes recorded from etcd.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::cell::Cell;
 
 use api::*;
-use common::{GENESIS, Replica};
 use engine::command;
 use engine::engine::{Applied, Engine, EventsState, Outcome, Step};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::heap::HeapPages;
 use engine::page::map::{Checksum, PageError, PageMap, PageNumber};
 use engine::page::meta::choose_meta;
+
+use crate::common::{GENESIS, Replica};
 
 /// A replica for many entries: checked by its test, not at each checkpoint.
 fn large() -> Replica {

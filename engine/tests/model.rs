@@ -2,20 +2,17 @@
 //! responses, events, hashes, reads at every revision, and watches from every start revision. The
 //! tests also restart the engine and vary how much work it may do per call.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use api::*;
-use common::naive::{Naive, NaiveEvent, as_kv};
-use common::random::Pool;
-use common::{Random, Replica, genesis_with_range_tombstones, with_layout};
 use engine::engine::{Engine, EventsState, Step};
 use engine::lease::Lease;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::{HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
 use engine::page::heap::HeapPages;
+
+use crate::common::naive::{Naive, NaiveEvent, as_kv};
+use crate::common::random::Pool;
+use crate::common::{Random, Replica, genesis_with_range_tombstones, with_layout};
 
 type Store = Engine<HeapPages>;
 

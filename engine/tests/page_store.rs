@@ -1,8 +1,6 @@
 //! Tests of the page store alone: choosing the newest valid checkpoint when a file is opened,
 //! crashing during a checkpoint, and reusing freed space.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeMap;
 
 use api::random::Random;

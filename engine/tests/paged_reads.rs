@@ -1,13 +1,9 @@
 //! Tests reads of a store that does not fit in memory: they return what they return in memory, never
 //! block, read ahead within their bounds, and leave hot pages in place.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::collections::VecDeque;
 
 use api::*;
-use common::{Random, Replica, genesis_with_range_tombstones, with_layout};
 use engine::engine::{Applied, Engine, Step};
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::SinkState;
@@ -15,6 +11,8 @@ use engine::page::fetches::Fetch;
 use engine::page::heap::HeapPages;
 use engine::page::holds::Hold;
 use engine::page::map::{Cause, PageError};
+
+use crate::common::{Random, Replica, genesis_with_range_tombstones, with_layout};
 
 type Store = Engine<HeapPages>;
 type Sliced<T> = Result<Result<Step<T>, Reject>, PageError>;

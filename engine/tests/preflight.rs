@@ -1,13 +1,7 @@
 //! Tests the *preflight*, which reads the pages that a command will need before it is proposed. A
 //! command that passed its preflight must hit no corrupt page when it is applied.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use api::*;
-use common::watched::WatchedPages;
-use common::{GENESIS, Random, Replica};
 use engine::command;
 use engine::engine::{Applied, ApplyError, CompactMark, Engine};
 use engine::mvcc::budget::WorkBudget;
@@ -15,6 +9,9 @@ use engine::mvcc::write::preflight::Preflight;
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use engine::page::meta::{Meta, choose_meta};
+
+use crate::common::watched::WatchedPages;
+use crate::common::{GENESIS, Random, Replica};
 
 const LEASE: i64 = 77;
 

@@ -3,12 +3,8 @@
 //!
 //! Such a deletion must be as fast as deleting a few keys. It must also behave as if each key had
 //! been deleted separately, which `model.rs` checks for responses, events and hashes.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use api::*;
-use common::{Replica, genesis_with_range_tombstones};
 use engine::engine::{EventsState, Step};
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::{HistoryProgress, SinkState};
@@ -17,6 +13,8 @@ use engine::page::limits::RANGE_TOMBSTONES_MAX;
 use engine::watch::catch_up::{CatchUp, CatchUpState};
 use engine::watch::registry::Registry;
 use engine::watch::watcher::{Credit, PrevKv, WatcherSpec};
+
+use crate::common::{Replica, genesis_with_range_tombstones};
 
 const KEYS: u32 = 30_000;
 

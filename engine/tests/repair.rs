@@ -1,12 +1,7 @@
 //! Tests that reads, backups and applied entries that hit a corrupt page continue correctly once
 //! the page is repaired.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use api::*;
-use common::Replica;
 use engine::command;
 use engine::engine::{Applied, ApplyError, Engine, Step};
 use engine::mvcc::budget::WorkBudget;
@@ -15,6 +10,8 @@ use engine::mvcc::version::Position;
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageError};
 use engine::page::meta::{Meta, choose_meta};
+
+use crate::common::Replica;
 
 /// A checkpoint with small and large values, long keys, old versions and a pending compaction.
 fn store() -> (HeapPages, Meta) {

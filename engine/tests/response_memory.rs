@@ -4,14 +4,11 @@
 //! Also tests that long lists reuse their memory, and that a large sorted range read is split into
 //! bounded steps.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use api::*;
-use common::Replica;
 use engine::engine::Step;
 use engine::mvcc::budget::WorkBudget;
+
+use crate::common::Replica;
 
 static VALUE: [u8; 20_000] = [7; 20_000];
 

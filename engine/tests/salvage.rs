@@ -1,8 +1,5 @@
 //! Tests *salvage*, which rebuilds a store from the readable pages of a corrupt checkpoint. Each
 //! page of a checkpoint is corrupted in turn.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::collections::BTreeSet;
 
@@ -11,7 +8,6 @@ use api::{
     DeleteRangeRequest, KeyValue, Operand, ProposalId, PutRequest, RangeRequest, RequestOp,
     RevokeCause, TxnRequest,
 };
-use common::Replica;
 use engine::command::import::Record;
 use engine::command::standby::Step;
 use engine::engine::Engine;
@@ -20,6 +16,8 @@ use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use engine::page::meta::{Meta, choose_meta};
 use engine::salvage::{Gap, Losses, REGRANTED_TTL_S, Rebuild, RecordKind};
+
+use crate::common::Replica;
 
 const LEASES: i64 = 200;
 const HASH: &str = "$2a$04$0123456789012345678901234567890123456789012345678901234";

@@ -1,15 +1,10 @@
 //! Tests the *scrub*, the background pass that verifies a store's pages. When a scrub finishes,
 //! every page in use has been verified, even if the store changed while its reads were in flight.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 use api::*;
-use common::{Random, Replica, genesis_with_range_tombstones};
 use engine::command;
 use engine::engine::{Applied, Engine};
 use engine::mvcc::budget::WorkBudget;
@@ -19,6 +14,8 @@ use engine::page::fetches::Fetch;
 use engine::page::heap::HeapPages;
 use engine::page::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
 use engine::page::meta::{Meta, choose_meta};
+
+use crate::common::{Random, Replica, genesis_with_range_tombstones};
 
 const LEASE: i64 = 77;
 const KEYS: u64 = 1_500;

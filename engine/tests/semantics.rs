@@ -1,18 +1,15 @@
 //! Directed tests of the etcd semantics that clients can observe: revisions, transactions, ranges,
 //! leases, compaction, alarms and membership.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use api::{Member, *};
-use common::{GENESIS, Replica};
 use engine::command::Malformed;
 use engine::engine::{Applied, ApplyError, Step};
 use engine::lease::{Lease, LeaseChange};
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::{HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
+
+use crate::common::{GENESIS, Replica};
 
 fn put<'a>(key: &'a [u8], value: &'a [u8]) -> PutRequest<'a> {
     PutRequest { key, value, ..PutRequest::default() }

@@ -1,14 +1,8 @@
 //! Tests sending a snapshot between two stores while the sender keeps applying entries. It covers
 //! random logs, restarted transfers, and reused or corrupt pages. In the end both stores must have
 //! identical pages.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use api::Command;
-use common::naive::Naive;
-use common::random::Pool;
-use common::{Random, Replica};
 use engine::engine::{Engine, OpenError};
 use engine::page::checkpoint::{PageBytes, PageWrite};
 use engine::page::heap::HeapPages;
@@ -19,6 +13,10 @@ use engine::snapshot::manifest::Manifest;
 use engine::snapshot::sink::{Sink, SinkError};
 use engine::snapshot::source::{Location, locate};
 use engine::wal::record::EntryId;
+
+use crate::common::naive::Naive;
+use crate::common::random::Pool;
+use crate::common::{Random, Replica};
 
 const GROUP: u64 = 7;
 

@@ -1,17 +1,15 @@
 //! Tests the steps with which a standby copies its source. The simulator tests them under faults.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use api::{
     AlarmAction, AlarmType, AuthChange, ClusterVersion, Command, KeyValue, PutRequest,
     RangeRequest, Reject, Response,
 };
-use common::{Random, Replica};
 use engine::command::import::{REVISION_MAX, Record};
 use engine::command::standby::{AuthVersion, HistoryMark, Mismatch, Step};
 use engine::lease::Lease;
 use engine::mvcc::version::Position;
+
+use crate::common::{Random, Replica};
 
 const LOAD: Step<'static> = Step::Load { source_id: 7, compact_revision: 0 };
 const PROMOTE: Step<'static> = Step::Promote { bump: 0 };

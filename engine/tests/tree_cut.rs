@@ -3,19 +3,17 @@
 //!
 //! Both trees must be valid after any sequence of cuts, writes and checkpoints. A cut must stay
 //! cheap however many entries the range has.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::collections::BTreeMap;
 
-use common::Random;
 use engine::page::heap::HeapPages;
 use engine::page::limits::{RANGE_TOMBSTONES_MAX, TREES};
 use engine::page::meta::choose_meta;
 use engine::page::store::Store;
 use engine::tree::verify::verify;
 use engine::tree::{EntryFlags, Tree, cut, trim};
+
+use crate::common::Random;
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 

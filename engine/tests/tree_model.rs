@@ -4,7 +4,6 @@
 //!
 //! Every test run is determined by its seed. As in the real store, a value may refer to overflow
 //! pages that hold its data.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 

@@ -4,16 +4,13 @@
 //! - A *trim* removes entries in bulk from the left edge of a tree. It must free whole leaves
 //!   without reading them, except for leaves with an entry that is flagged as needing to be read.
 
-#![allow(clippy::unwrap_used)]
-
-mod common;
-
 use api::random::Random;
-use common::watched::WatchedPages;
 use engine::page::limits::TREES;
 use engine::page::store::Store;
 use engine::tree::verify::verify;
 use engine::tree::{EntryFlags, Tree, Trimmed, trim};
+
+use crate::common::watched::WatchedPages;
 
 type Watched = (Store<WatchedPages>, [Tree; TREES]);
 

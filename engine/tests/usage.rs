@@ -1,22 +1,20 @@
 //! Compares the measurement of keys and history with a model, while entries are applied between its
 //! slices.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use api::{Command, PutRequest, Reject, VersionLayout};
-use common::naive::Naive;
-use common::random::Pool;
-use common::{Random, Replica, genesis_with_range_tombstones, with_layout};
 use engine::auth::Interval;
 use engine::engine::Step;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::usage::{
     KEY_BYTES_MAX, KeyUsage, Levels, PrefixUsage, Sizes, Usage, UsageOptions,
 };
+
+use crate::common::naive::Naive;
+use crate::common::random::Pool;
+use crate::common::{Random, Replica, genesis_with_range_tombstones, with_layout};
 
 /// The sizes and the version of each key at `revision`, from the list of all events.
 fn keys_at(naive: &Naive, revision: i64) -> BTreeMap<Vec<u8>, (Sizes, i64)> {

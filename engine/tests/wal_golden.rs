@@ -2,7 +2,6 @@
 //! accident. The golden file lists every 16-byte row that is not all zero.
 //!
 //! Source: `docs/format/wal.md`.
-#![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
 
 use std::fmt::Write;
 

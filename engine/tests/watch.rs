@@ -1,7 +1,6 @@
 //! Tests the delivery of events to watchers against a naive model. Each watcher must receive every
 //! event that it wants exactly once, in order and in whole revisions, and progress notifications
 //! must never run ahead of the events.
-#![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,11 @@
 //! Tests each size, rate and time limit of the HTTP/2 server by sending it raw frames as an abusive
 //! client would.
-#![allow(clippy::unwrap_used)]
 
-mod http2_support;
-
-use http2_support::*;
 use net::http2::frame::{flag, kind, setting};
 use net::http2::limits::*;
 use net::http2::{InputBudget, Limits, StreamId, Work};
+
+use crate::http2_support::*;
 
 const CALM: u32 = 11;
 const PUT_PATH: &str = "/etcdserverpb.KV/Put";

@@ -1,13 +1,11 @@
 //! Tests edge cases of HTTP/2 and gRPC with raw frames: early responses, interleaved streams,
 //! padding, window changes, malformed requests and graceful shutdown.
-#![allow(clippy::unwrap_used)]
 
-mod http2_support;
-
-use http2_support::*;
 use net::http2::frame::{flag, kind};
 use net::http2::hpack::encode;
 use net::http2::{Limits, StreamId};
+
+use crate::http2_support::*;
 
 const PUT_PATH: &str = "/etcdserverpb.KV/Put";
 const LATER_PATH: &str = "/etcdserverpb.KV/Txn";

@@ -3,9 +3,6 @@
 //!
 //! The two are connected by in-memory pipes that move bytes in pieces of random size. One thread
 //! polls everything in turn, and the test fails with a deadlock if nothing moves for many rounds.
-#![allow(clippy::unwrap_used)]
-
-mod http2_support;
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -19,9 +16,10 @@ use bytes::{Bytes, BytesMut};
 use h2::client::{Builder, SendRequest};
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, Request};
-use http2_support::*;
 use net::http2::{Connection, Limits};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::http2_support::*;
 
 #[derive(Default)]
 struct Buffers {

@@ -1,13 +1,11 @@
 //! Property tests of the HTTP/2 server with random input: the result must not depend on how the
 //! input is split, and no input may cause a panic.
-#![allow(clippy::unwrap_used)]
 
-mod http2_support;
-
-use http2_support::*;
 use net::http2::frame::{PREFACE, flag, kind};
 use net::http2::{Connection, Limits, fuzz_feed};
 use proptest::prelude::*;
+
+use crate::http2_support::*;
 
 /// One action of a client.
 #[derive(Clone, Debug)]

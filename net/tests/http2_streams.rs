@@ -1,13 +1,11 @@
 //! Tests HTTP/2 connections with very many streams: their memory accounting, and that legitimate
 //! bursts of frames and resets are not mistaken for abuse.
-#![allow(clippy::unwrap_used)]
 
-mod http2_support;
-
-use http2_support::*;
 use net::http2::frame::{flag, kind, setting};
 use net::http2::limits::{STREAM_SIZE_BYTES, STREAMS_SIZE_BYTES_FREE};
 use net::http2::{InputBudget, Limits, StreamId};
+
+use crate::http2_support::*;
 
 const REFUSED: u32 = 7;
 const LATER_PATH: &str = "/etcdserverpb.KV/Txn";

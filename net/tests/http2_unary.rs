@@ -1,10 +1,6 @@
 //! Tests that `Transmit::send_unary` produces the same frames as `send` followed by `finish`,
 //! including when windows, frame sizes or limits rule out its fast path.
-#![allow(clippy::unwrap_used)]
 
-mod http2_support;
-
-use http2_support::*;
 use net::grpc::status;
 use net::http2::frame::{kind, setting};
 use net::http2::{Limits, StreamId};
@@ -20,6 +16,8 @@ enum Step {
     Take,
 }
 use Step::{Feed, Respond, Take};
+
+use crate::http2_support::*;
 
 /// Runs the steps once with `send_unary` and once with `send` and `finish`. The frames sent and the
 /// remaining stream state must be equal.

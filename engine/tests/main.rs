@@ -1,0 +1,37 @@
+//! The engine's integration tests. They share one program, so that the generic engine is compiled once.
+
+#![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
+
+mod apply_golden;
+mod auth;
+mod catalog;
+mod catch_up;
+mod cluster_version;
+mod cold_apply;
+mod common;
+mod compaction;
+mod crash;
+mod device;
+mod import;
+mod load;
+mod long;
+mod model;
+mod page_golden;
+mod page_store;
+mod paged_reads;
+mod pager;
+mod preflight;
+mod range_tombstone;
+mod repair;
+mod response_memory;
+mod salvage;
+mod scrub;
+mod semantics;
+mod snapshot;
+mod standby;
+mod tree_cut;
+mod tree_model;
+mod tree_reads;
+mod usage;
+mod wal_golden;
+mod watch;
