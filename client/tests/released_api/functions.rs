@@ -1,0 +1,324 @@
+//! The signatures of the released functions and methods.
+
+use api::wire::{Malformed, Opcode, ServerLimits, WireResponseHeader};
+use api::{EventListMark, Reject, ResponseSize};
+use corestone_client::*;
+
+/// Calls a method on its first argument if that is named `this`, and otherwise an associated function.
+macro_rules! call {
+    ($type:ident::$name:ident[this $($_:ident)*]($this:ident $(, $argument:ident)*)) => {
+        $this.$name($($argument),*)
+    };
+    ($type:ident::$name:ident[$($_:ident)*]($($argument:ident),*)) => {
+        $type::$name($($argument),*)
+    };
+}
+
+/// Calls each function from one that has the released signature.
+macro_rules! functions {
+    ($($type:ident { $(
+        fn $name:ident($($argument:ident: $argument_type:ty),*) $(-> $result:ty)?;
+    )* })*) => {$($(
+        const _: () = {
+            fn by_path<'a, 'b>($($argument: $argument_type),*) $(-> $result)? {
+                $type::$name($($argument),*)
+            }
+            fn as_method<'a, 'b>($($argument: $argument_type),*) $(-> $result)? {
+                call!($type::$name[$($argument)*]($($argument),*))
+            }
+        };
+    )*)*};
+}
+
+/// Like `functions!`. Each future must also be `Send` and `Sync` if its arguments are.
+macro_rules! async_functions {
+    ($($type:ident { $(
+        fn $name:ident($($argument:ident: $argument_type:ty),*) -> $result:ty
+        $(where $($parameter:ident: $bound:path),*)?;
+    )* })*) => {$($(
+        const _: () = {
+            fn by_path$(<$($parameter: $bound),*>)?(
+                $($argument: $argument_type),*
+            ) -> impl Future<Output = $result> {
+                $type::$name($($argument),*)
+            }
+            fn across_threads$(<$($parameter: $bound + Send + Sync),*>)?(
+                $($argument: $argument_type),*
+            ) -> impl Send + Sync {
+                call!($type::$name[$($argument)*]($($argument),*))
+            }
+        };
+    )*)*};
+}
+
+const _: fn(&[u8]) -> Vec<u8> = prefix_end;
+const _: &[Opcode] = Opcode::ALL;
+
+fn count_shards(options: &ScopedOptions) -> impl Future<Output = Result<u16, Error>> + Send + Sync {
+    shard_count(options)
+}
+
+fn explicit_type_arguments(endpoints: [&str; 1]) -> impl Sized {
+    (Options::new::<&str>(endpoints), Client::connect::<&str>(endpoints))
+}
+
+functions! {
+    Answer {
+        fn decode(opcode: Opcode, body: &[u8]) -> Result<(WireResponseHeader, Answer), Malformed>;
+    }
+    Client {
+        fn lazy(options: Options) -> Result<Client, Error>;
+        fn lazy_scoped(options: ScopedOptions) -> Result<Client, Error>;
+        fn keep_lease(this: &Client, id: i64, ttl_s: i64) -> LeaseKeeper;
+    }
+    ClusterRequest {
+        fn opcode(this: &ClusterRequest<'a>) -> Opcode;
+        fn is_write(this: &ClusterRequest<'a>) -> bool;
+    }
+    Compare {
+        fn version(key: &'a (impl AsRef<[u8]> + ?Sized)) -> CompareColumn<'a>;
+        fn create_revision(key: &'a (impl AsRef<[u8]> + ?Sized)) -> CompareColumn<'a>;
+        fn mod_revision(key: &'a (impl AsRef<[u8]> + ?Sized)) -> CompareColumn<'a>;
+        fn lease(key: &'a (impl AsRef<[u8]> + ?Sized)) -> CompareColumn<'a>;
+        fn value_equal(key: &'a (impl AsRef<[u8]> + ?Sized), value: &'a (impl AsRef<[u8]> + ?Sized))
+            -> Guard<'a>;
+    }
+    CompareColumn {
+        fn equal(this: CompareColumn<'a>, number: i64) -> Guard<'a>;
+        fn not_equal(this: CompareColumn<'a>, number: i64) -> Guard<'a>;
+        fn greater(this: CompareColumn<'a>, number: i64) -> Guard<'a>;
+        fn less(this: CompareColumn<'a>, number: i64) -> Guard<'a>;
+    }
+    Completion {
+        fn is_ok(this: &Completion<'a>) -> bool;
+        fn answer(this: &Completion<'a>) -> Result<(ResponseHeader, Answer), Error>;
+    }
+    Cursor {
+        fn new(shard_count: u16) -> Cursor;
+        fn revisions(this: &Cursor) -> &[i64];
+        fn revision(this: &Cursor, shard: u16) -> i64;
+        fn set(this: &mut Cursor, shard: u16, revision: i64);
+    }
+    Error {
+        fn is_outcome_unknown(this: &Error) -> bool;
+    }
+    Event {
+        fn packed_size_bytes(this: &Event<'a>) -> usize;
+    }
+    EventList {
+        fn len(this: &EventList) -> usize;
+        fn is_empty(this: &EventList) -> bool;
+        fn size_bytes(this: &EventList) -> usize;
+        fn parts(this: &EventList) -> (&[u8], &KvList);
+        fn check_parts(kinds: &[u8], kvs: KvList) -> Option<EventList>;
+        fn push(this: &mut EventList, event: Event<'_>);
+        fn clear(this: &mut EventList);
+        fn event(this: &EventList, slot: usize) -> Event<'_>;
+        fn mark(this: &EventList) -> EventListMark;
+        fn truncate(this: &mut EventList, mark: EventListMark);
+        fn iter(this: &EventList) -> impl Iterator<Item = Event<'_>> + Send + Sync + Unpin;
+    }
+    EventListMark {
+        fn size_bytes(this: &EventListMark) -> usize;
+    }
+    KeyValue {
+        fn packed_size_bytes(this: &KeyValue<'a>) -> usize;
+        fn message_size_bytes(this: &KeyValue<'a>) -> usize;
+    }
+    KeyspaceOptions {
+        fn check(this: &KeyspaceOptions) -> Result<(), Reject>;
+    }
+    KvList {
+        fn size(this: &KvList) -> ResponseSize;
+        fn with_capacity(size_bytes: usize) -> KvList;
+        fn len(this: &KvList) -> usize;
+        fn is_empty(this: &KvList) -> bool;
+        fn size_bytes(this: &KvList) -> usize;
+        fn messages_size_bytes(this: &KvList) -> usize;
+        fn packed(this: &KvList) -> &[u8];
+        fn check_packed(bytes: &[u8]) -> Option<KvList>;
+        fn push(this: &mut KvList, kv: KeyValue<'_>);
+        fn clear(this: &mut KvList);
+        fn iter(this: &KvList) -> impl Iterator<Item = KeyValue<'_>> + Send + Sync + Unpin;
+        fn at(this: &KvList, offset: usize) -> Option<(KeyValue<'_>, usize)>;
+        fn first(this: &KvList) -> Option<KeyValue<'_>>;
+    }
+    LeaseKeeper {
+        fn id(this: &LeaseKeeper) -> i64;
+        fn state(this: &LeaseKeeper) -> LeaseState;
+        fn stop(this: LeaseKeeper);
+    }
+    Malformed {
+        fn message(this: Malformed) -> &'static str;
+    }
+    Opcode {
+        fn opens_request(this: Opcode) -> bool;
+        fn is_reply(this: Opcode) -> bool;
+    }
+    Options {
+        fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Options;
+        fn in_keyspace(this: Options, name: impl Into<String>) -> ScopedOptions;
+    }
+    Pipeline {
+        fn server(this: &Pipeline) -> &ServerHello;
+        fn submit(this: &mut Pipeline, request: &Request<'_>, token: u64)
+            -> Result<(), SubmitError>;
+        fn submit_to(this: &mut Pipeline, shard: Option<u16>, request: &Request<'_>, token: u64)
+            -> Result<(), SubmitError>;
+        fn in_flight(this: &Pipeline) -> usize;
+    }
+    Request {
+        fn opcode(this: &Request<'a>) -> Opcode;
+        fn is_write(this: &Request<'a>) -> bool;
+    }
+    ResponseOp {
+        fn size(this: &ResponseOp) -> ResponseSize;
+    }
+    ResponseSize {
+        fn is_large_list(this: ResponseSize) -> bool;
+    }
+    ServerLimits {
+        fn frame_size_bytes_max(this: &ServerLimits) -> usize;
+    }
+    ShardMap {
+        fn shards(this: &ShardMap) -> u16;
+    }
+    ShardedClient {
+        fn shard_count(this: &ShardedClient) -> u16;
+        fn shard_of(this: &ShardedClient, key: impl AsRef<[u8]>) -> u16;
+        fn shard(this: &ShardedClient, shard: u16) -> &Client;
+        fn shard_of_range(this: &ShardedClient, key: &[u8], range_end: &[u8]) -> Option<u16>;
+        fn keep_lease(this: &ShardedClient, id: i64, ttl_s: i64) -> LeaseKeeper;
+    }
+    ShardedWatch {
+        fn cursor(this: &ShardedWatch) -> &Cursor;
+        fn header(this: &ShardedWatch) -> ResponseHeader;
+        fn request_progress(this: &ShardedWatch);
+    }
+    Txn {
+        fn new() -> Txn<'a>;
+        fn when(this: Txn<'a>, guard: Guard<'a>) -> Txn<'a>;
+        fn then(this: Txn<'a>, op: RequestOp<'a>) -> Txn<'a>;
+        fn or_else(this: Txn<'a>, op: RequestOp<'a>) -> Txn<'a>;
+        fn then_put(this: Txn<'a>, key: &'a (impl AsRef<[u8]> + ?Sized),
+            value: &'a (impl AsRef<[u8]> + ?Sized)) -> Txn<'a>;
+        fn then_delete(this: Txn<'a>, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Txn<'a>;
+        fn then_get(this: Txn<'a>, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Txn<'a>;
+        fn or_else_get(this: Txn<'a>, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Txn<'a>;
+        fn request(this: &'b Txn<'a>) -> &'b TxnRequest<'a>;
+    }
+    TxnResponse {
+        fn size(this: &TxnResponse) -> ResponseSize;
+    }
+    Versions {
+        fn new(release: &str, cluster_version: u16, cluster_version_max: u16) -> Versions;
+        fn decode(body: &[u8]) -> Result<(WireResponseHeader, Versions), Malformed>;
+    }
+    WatchMessage {
+        fn is_progress(this: &WatchMessage) -> bool;
+    }
+    WatchRequest {
+        fn key(key: impl Into<Vec<u8>>) -> WatchRequest;
+        fn prefix(prefix: impl Into<Vec<u8>>) -> WatchRequest;
+        fn from_revision(this: WatchRequest, revision: i64) -> WatchRequest;
+    }
+    WatchStream {
+        fn header(this: &WatchStream) -> ResponseHeader;
+        fn request_progress(this: &WatchStream);
+    }
+}
+
+async_functions! {
+    Client {
+        fn connect(endpoints: I) -> Result<Client, Error>
+            where E: Into<String>, I: IntoIterator<Item = E>;
+        fn connect_with(options: Options) -> Result<Client, Error>;
+        fn connect_scoped(options: ScopedOptions) -> Result<Client, Error>;
+        fn put(this: &Client, key: K, value: V) -> Result<Response<PutResponse>, Error>
+            where K: AsRef<[u8]>, V: AsRef<[u8]>;
+        fn put_with(this: &Client, put: PutRequest<'_>) -> Result<Response<PutResponse>, Error>;
+        fn get(this: &Client, key: K) -> Result<Response<RangeResponse>, Error>
+            where K: AsRef<[u8]>;
+        fn range(this: &Client, range: RangeRequest<'_>) -> Result<Response<RangeResponse>, Error>;
+        fn delete(this: &Client, key: K) -> Result<Response<DeleteRangeResponse>, Error>
+            where K: AsRef<[u8]>;
+        fn delete_range(this: &Client, delete: DeleteRangeRequest<'_>)
+            -> Result<Response<DeleteRangeResponse>, Error>;
+        fn txn(this: &Client, txn: &Txn<'_>) -> Result<Response<TxnResponse>, Error>;
+        fn compact(this: &Client, revision: i64) -> Result<Response<()>, Error>;
+        fn compact_physical(this: &Client, revision: i64) -> Result<Response<()>, Error>;
+        fn watch(this: &Client, request: WatchRequest) -> Result<WatchStream, Error>;
+        fn lease_grant(this: &Client, ttl_s: i64) -> Result<Response<Granted>, Error>;
+        fn lease_grant_with(this: &Client, id: i64, ttl_s: i64) -> Result<Response<Granted>, Error>;
+        fn lease_revoke(this: &Client, id: i64) -> Result<Response<()>, Error>;
+        fn lease_keep_alive(this: &Client, id: i64) -> Result<Response<Granted>, Error>;
+        fn lease_time_to_live(this: &Client, id: i64) -> Result<Response<LeaseTimeToLive>, Error>;
+        fn lease_keys(this: &Client, id: i64) -> Result<Response<LeaseTimeToLive>, Error>;
+        fn leases(this: &Client) -> Result<Response<Vec<i64>>, Error>;
+        fn status(this: &Client) -> Result<Response<MemberStatus>, Error>;
+        fn member_list(this: &Client) -> Result<Response<Vec<ClusterMember>>, Error>;
+        fn member_list_with(this: &Client, is_linearizable: bool)
+            -> Result<Response<Vec<ClusterMember>>, Error>;
+        fn member_add(this: &Client, peer_urls: &[&str], is_learner: bool)
+            -> Result<Response<MemberAdded>, Error>;
+        fn member_remove(this: &Client, id: u64) -> Result<Response<Vec<ClusterMember>>, Error>;
+        fn member_update(this: &Client, id: u64, peer_urls: &[&str])
+            -> Result<Response<Vec<ClusterMember>>, Error>;
+        fn member_promote(this: &Client, id: u64) -> Result<Response<Vec<ClusterMember>>, Error>;
+        fn move_leader(this: &Client, target_id: u64) -> Result<Response<()>, Error>;
+        fn versions(this: &Client) -> Result<Response<Versions>, Error>;
+        fn cluster_upgrade(this: &Client) -> Result<Response<Versions>, Error>;
+        fn keyspace_create(this: &Client, name: &str, options: KeyspaceOptions)
+            -> Result<Response<KeyspaceInfo>, Error>;
+        fn keyspace_list(this: &Client) -> Result<Response<Vec<KeyspaceInfo>>, Error>;
+        fn keyspace_drop(this: &Client, name: &str) -> Result<Response<()>, Error>;
+    }
+    LeaseKeeper {
+        fn changed(this: &mut LeaseKeeper) -> Option<LeaseState>;
+    }
+    Pipeline {
+        fn connect(endpoint: &str) -> Result<Pipeline, Error>;
+        fn connect_to_shard(endpoint: &str, keyspace: &str, shard: u16)
+            -> Result<(Pipeline, ShardMap), Error>;
+        fn drive(this: &mut Pipeline, on_completion: &mut F) -> Result<usize, Error>
+            where F: FnMut(Completion<'_>);
+    }
+    ShardedClient {
+        fn connect(options: ScopedOptions) -> Result<ShardedClient, Error>;
+        fn put(this: &ShardedClient, key: K, value: V) -> Result<Response<PutResponse>, Error>
+            where K: AsRef<[u8]>, V: AsRef<[u8]>;
+        fn put_with(this: &ShardedClient, put: PutRequest<'_>)
+            -> Result<Response<PutResponse>, Error>;
+        fn get(this: &ShardedClient, key: K) -> Result<Response<RangeResponse>, Error>
+            where K: AsRef<[u8]>;
+        fn delete(this: &ShardedClient, key: K) -> Result<Response<DeleteRangeResponse>, Error>
+            where K: AsRef<[u8]>;
+        fn txn(this: &ShardedClient, txn: &Txn<'_>) -> Result<Response<TxnResponse>, Error>;
+        fn range(this: &ShardedClient, range: RangeRequest<'_>)
+            -> Result<Merged<RangeResponse>, Error>;
+        fn range_at(this: &ShardedClient, range: RangeRequest<'_>, cursor: &Cursor)
+            -> Result<Merged<RangeResponse>, Error>;
+        fn delete_range(this: &ShardedClient, delete: DeleteRangeRequest<'_>)
+            -> Result<Merged<DeleteRangeResponse>, Error>;
+        fn compact(this: &ShardedClient, cursor: &Cursor) -> Result<(), Error>;
+        fn compact_physical(this: &ShardedClient, cursor: &Cursor) -> Result<(), Error>;
+        fn watch(this: &ShardedClient, request: WatchRequest) -> Result<ShardedWatch, Error>;
+        fn watch_after(this: &ShardedClient, request: WatchRequest, cursor: &Cursor)
+            -> Result<ShardedWatch, Error>;
+        fn lease_grant(this: &ShardedClient, ttl_s: i64) -> Result<Response<Granted>, Error>;
+        fn lease_grant_with(this: &ShardedClient, id: i64, ttl_s: i64)
+            -> Result<Response<Granted>, Error>;
+        fn lease_revoke(this: &ShardedClient, id: i64) -> Result<Response<()>, Error>;
+        fn lease_keep_alive(this: &ShardedClient, id: i64) -> Result<Response<Granted>, Error>;
+        fn lease_time_to_live(this: &ShardedClient, id: i64)
+            -> Result<Response<LeaseTimeToLive>, Error>;
+        fn lease_keys(this: &ShardedClient, id: i64) -> Result<Response<LeaseTimeToLive>, Error>;
+        fn leases(this: &ShardedClient) -> Result<Response<Vec<i64>>, Error>;
+    }
+    ShardedWatch {
+        fn next(this: &mut ShardedWatch) -> Option<Result<(u16, WatchMessage), Error>>;
+    }
+    WatchStream {
+        fn next(this: &mut WatchStream) -> Option<Result<WatchMessage, Error>>;
+    }
+}
