@@ -8,9 +8,10 @@ pub mod log;
 pub mod log_file;
 pub mod machine;
 pub mod progress;
-pub mod quoted;
 pub mod safe_text;
 pub mod secrets;
+
+pub(crate) use safe_text as quoted;
 
 /// The etcd version whose API is served.
 pub const ETCD_VERSION: &str = "3.7.1";

@@ -1,7 +1,7 @@
-//! Writes the keys and names that clients chose so that a terminal shows them as text. Control
-//! characters, and those that reorder or hide text, are escaped.
+//! Writes keys, names and other text from outside so that a terminal shows them as text. Control
+//! characters, and those that reorder text, are escaped.
 
-use std::fmt::Write;
+use std::fmt::{self, Write};
 
 use base64::Engine;
 use serde::Serialize;
@@ -21,6 +21,35 @@ pub fn escaped(bytes: &[u8]) -> String {
     }
     text
 }
+
+/// Escapes only control characters. Unlike [`escaped`], this leaves a shell command fit to be copied.
+pub fn escaped_controls(text: &str) -> String {
+    let escape = |c: char| if is_control(c) { c.escape_default().collect() } else { c.to_string() };
+    text.chars().map(escape).collect()
+}
+
+/// Whether a character controls the terminal, separates lines or reverses the direction of text.
+pub fn is_control(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Displays bytes in double quotes and escapes everything but printable ASCII, so that a key cannot
+/// forge a line or control the terminal. Long input is truncated and followed by its size.
+#[derive(Clone, Copy, Debug)]
+pub struct Quoted<'a>(pub &'a [u8]);
+
+impl fmt::Display for Quoted<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shown = &self.0[..self.0.len().min(SHOWN_BYTES_MAX)];
+        write!(f, "\"{}\"", shown.escape_ascii())?;
+        if shown.len() < self.0.len() {
+            write!(f, "... ({} bytes)", self.0.len())?;
+        }
+        Ok(())
+    }
+}
+
+const SHOWN_BYTES_MAX: usize = 512;
 
 /// Quotes a word for a shell command, if it needs that.
 pub fn shell_word(word: &str) -> String {
@@ -72,6 +101,13 @@ mod tests {
     fn only_printable_characters_reach_the_terminal() {
         let bytes = [HOSTILE.as_bytes(), b"\xff"].concat();
         assert_eq!(escaped(&bytes), r"a\u{1b}[2J\n\u{7f}\u{9b}\u{202e}\\'é😀\xff");
+    }
+
+    #[test]
+    fn control_bytes_are_escaped_and_long_keys_are_cut() {
+        assert_eq!(Quoted(b"a\n\x1b[2J\"\\\xff").to_string(), r#""a\n\x1b[2J\"\\\xff""#);
+        let expected = format!("\"{}\"... (513 bytes)", "k".repeat(512));
+        assert_eq!(Quoted(&[b'k'; 513]).to_string(), expected);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use api::policy::Root;
 use engine::command::import::{Batch, Finish, RECORDS_MAX, Record, begin_batch};
 use engine::lease::Lease;
 use member::base::progress;
-use member::base::quoted::Quoted;
+use member::base::safe_text::Quoted;
 use member::restore::contents::{Contents, REVISION_MAX};
 use member::restore::file::BackupFile;
 use member::restore::{SnapshotError, versions};

@@ -6,6 +6,7 @@
 
 use std::fmt::Write;
 
+use member::base::safe_text::{escaped_controls, is_control};
 use member::base::secrets::redact;
 use member::config::Settings;
 use serde::Serialize;
@@ -139,13 +140,7 @@ fn wrapped(text: &str) -> String {
 
 /// Escapes control characters, and removes credentials from URLs.
 pub(super) fn printable(text: &str) -> String {
-    let escape = |c: char| if is_control(c) { c.escape_default().collect() } else { c.to_string() };
-    redact(text).chars().map(escape).collect()
-}
-
-/// Includes the characters that separate lines or reverse the direction of text.
-fn is_control(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    escaped_controls(&redact(text))
 }
 
 const LABEL_WIDTH: usize = 24;

@@ -9,7 +9,7 @@ use engine::engine::Engine;
 use engine::page::map::{PageError, PageMap};
 use engine::page::meta::Meta;
 use engine::salvage::{Gap, Losses, LostRecords, REGRANTED_TTL_S, RecordKind};
-use member::base::quoted::Quoted;
+use member::base::safe_text::Quoted;
 
 /// The findings of a salvage.
 #[derive(Clone, Debug, Default)]
