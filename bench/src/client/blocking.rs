@@ -1,7 +1,7 @@
 //! Runs the client from synchronous code: [`block_on`] for a whole future, and [`BlockingClient`]
 //! for single gRPC calls.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use net::etcd::proto::etcdserverpb::{
@@ -84,25 +84,6 @@ impl BlockingClient {
     /// Connects to `host:port` without TLS or a user.
     pub fn connect(address: &str) -> Result<BlockingClient, BenchError> {
         BlockingClient::open(&Endpoint::parse(address)?, &Security::default())
-    }
-
-    /// Reconnects until a linearizable read succeeds, and returns the time that took.
-    ///
-    /// # Errors
-    /// The last error, if `timeout` expires first.
-    pub fn first_read(address: &str, timeout: Duration) -> Result<Duration, BenchError> {
-        let begin = Instant::now();
-        loop {
-            let read = BlockingClient::connect(address).and_then(|mut client| {
-                client.set_timeout(timeout.saturating_sub(begin.elapsed()));
-                client.get(b"first")
-            });
-            match read {
-                Ok(_) => return Ok(begin.elapsed()),
-                Err(error) if timeout <= begin.elapsed() => return Err(error),
-                Err(_) => std::thread::yield_now(),
-            }
-        }
     }
 
     /// Sets the time that each later call may take. The default is ten minutes.

@@ -1,4 +1,4 @@
-//! Progress bars for the long steps of `corestone ctl`, `snapshot` and `inspect`.
+//! Progress bars for the long steps of a restore and of the command-line tools.
 //!
 //! Invariants:
 //! - A bar is drawn on standard error, and only if that is a terminal that can redraw a line.

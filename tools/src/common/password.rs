@@ -1,4 +1,4 @@
-//! Reads passwords for `corestone ctl`, from the terminal, standard input or a file.
+//! Reads passwords from the terminal, standard input or a file.
 //!
 //! Invariants:
 //! - A terminal does not echo a password: echo is off before the prompt appears.

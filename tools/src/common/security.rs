@@ -1,4 +1,4 @@
-//! The authentication and TLS flags of `corestone ctl`, which have etcdctl's names.
+//! The authentication and TLS flags of `corestone ctl` and `backup run`, which have etcdctl's names.
 
 use std::io;
 use std::path::PathBuf;

@@ -61,7 +61,7 @@ pub(super) enum Printable<'a> {
     MemberChange { id: u64, change: MemberChange, members: &'a [ClusterMember] },
 }
 
-/// ScopedOptions for printing keys and values.
+/// Options for printing keys and values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Style {
     pub(super) hex: bool,

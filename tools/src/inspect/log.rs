@@ -26,11 +26,11 @@ pub(super) fn inspect(
     notes: &mut impl Write,
 ) -> Result<Verdict, InspectError> {
     // Read the checkpoint before the WAL, so that a running member's log reaches at least as far.
-    let newest = PageReader::open(paths.page_file())?.and_then(|reader| reader.newest());
+    let newest = PageReader::open(&paths.page_file)?.and_then(|reader| reader.newest());
     let applied_index = newest.map_or(0, |meta| meta.applied_index);
     let mut verdict = Verdict::Intact;
     let mut group = RecoveredGroup::default();
-    if let Some((name, path)) = paths.wal() {
+    if let Some((name, path)) = paths.existing_wal() {
         let segments = Segments::new(path);
         match segments.recover() {
             Ok(mut recovered) => {
@@ -38,7 +38,7 @@ pub(super) fn inspect(
                     writeln!(notes, "{name} is corrupt; run `corestone inspect wal` for details")?;
                     verdict = Verdict::Corrupt;
                 }
-                group = recovered.groups.remove(&paths.group()).unwrap_or_default();
+                group = recovered.groups.remove(&paths.group).unwrap_or_default();
             }
             Err(RecoverError::NoFrames) if segments.is_new() => {}
             Err(error) => {

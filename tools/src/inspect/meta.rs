@@ -15,7 +15,7 @@ pub(super) fn inspect(
     paths: &KeyspacePaths,
     out: &mut impl Write,
 ) -> Result<Verdict, InspectError> {
-    let Some(reader) = PageReader::open(paths.page_file())? else {
+    let Some(reader) = PageReader::open(&paths.page_file)? else {
         writeln!(out, "no page file yet")?;
         return Ok(Verdict::Intact);
     };

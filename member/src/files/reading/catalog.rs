@@ -30,15 +30,15 @@ pub struct Catalog {
 
 /// Looks a keyspace up in the catalog.
 pub(crate) fn find_record(name: &str, default: &KeyspacePaths) -> Option<Arc<KeyspaceRecord>> {
-    let wal = default.wal().and_then(|(_, wal)| recover(&SegmentFiles::new(wal)).ok());
-    let log = wal.and_then(|mut wal| wal.groups.remove(&default.group())).unwrap_or_default();
+    let wal = default.existing_wal().and_then(|(_, wal)| recover(&SegmentFiles::new(wal)).ok());
+    let log = wal.and_then(|mut wal| wal.groups.remove(&default.group)).unwrap_or_default();
     Catalog::read(default, &log).records.into_iter().find(|record| record.name == name)
 }
 
 impl Catalog {
     /// Starts from the checkpoint. If that is corrupt, the log alone may reach further.
     pub fn read(default: &KeyspacePaths, log: &RecoveredGroup) -> Catalog {
-        let checkpoint = PageReader::open_newest(default.page_file(), log.state.install);
+        let checkpoint = PageReader::open_newest(&default.page_file, log.state.install);
         let stored = checkpoint.and_then(|(reader, meta)| {
             Some(Catalog::after(Engine::open(CopiedPages::new(&reader, &meta), &meta).ok()?, log))
         });
@@ -46,7 +46,7 @@ impl Catalog {
         if log.state.last.index <= stored.index {
             return stored;
         }
-        let replayed = Catalog::after(Engine::create(HeapPages::new(), default.group().0), log);
+        let replayed = Catalog::after(Engine::create(HeapPages::new(), default.group.0), log);
         std::cmp::max_by_key(replayed, stored, |catalog| catalog.index)
     }
 

@@ -19,7 +19,7 @@ use crate::files::segment_files::SegmentFiles;
 pub fn recorded_members(paths: &KeyspacePaths) -> Option<Vec<KnownMember>> {
     let (mut members, mut applied_index) = (BTreeMap::new(), 0);
     // Read the checkpoint before the WAL, so that a running member's log reaches at least as far.
-    let reader = PageReader::open(paths.page_file()).ok()??;
+    let reader = PageReader::open(&paths.page_file).ok()??;
     if let Some(meta) = reader.newest() {
         let engine = Engine::open(CopiedPages::new(&reader, &meta), &meta).ok()?;
         for api::Member { id, name, peer_urls, .. } in engine.members().ok()? {
@@ -28,7 +28,8 @@ pub fn recorded_members(paths: &KeyspacePaths) -> Option<Vec<KnownMember>> {
         applied_index = meta.applied_index;
     }
     // Unlike `inspect`, this keeps no entry that the member has discarded, to save memory.
-    let group = recover(&SegmentFiles::new(paths.wal()?.1)).ok()?.groups.remove(&paths.group());
+    let group =
+        recover(&SegmentFiles::new(paths.existing_wal()?.1)).ok()?.groups.remove(&paths.group);
     let entries = group.iter().flat_map(|group| &group.entries);
     for entry in entries.filter(|entry| applied_index < entry.index) {
         if let Ok((_, command)) = decode(&entry.data) {

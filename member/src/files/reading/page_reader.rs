@@ -156,7 +156,7 @@ impl<'a> CopiedPages<'a> {
         CopiedPages { reader, copies, copied_bytes: Cell::new(0) }
     }
 
-    /// Drops all copies if they exceed [`TRIM_SIZE_BYTES`]. They are read again on demand.
+    /// Drops all copies if they exceed `TRIM_SIZE_BYTES`. They are read again on demand.
     pub fn trim(&mut self) {
         if TRIM_SIZE_BYTES < self.copied_bytes.get() {
             self.copies.iter_mut().for_each(|copy| drop(copy.take()));

@@ -44,19 +44,9 @@ impl KeyspacePaths {
         Ok(KeyspacePaths { group: GroupId(group), page_file, wal })
     }
 
-    /// Returns the keyspace's Raft group.
-    pub fn group(&self) -> GroupId {
-        self.group
-    }
-
-    /// Returns the path of the page file.
-    pub fn page_file(&self) -> &Path {
-        &self.page_file
-    }
-
     /// Returns the name and path of the WAL directory. It may not exist if the first start was
     /// interrupted.
-    pub fn wal(&self) -> Option<(&str, &Path)> {
+    pub fn existing_wal(&self) -> Option<(&str, &Path)> {
         self.wal.is_dir().then_some((self.wal.file_name()?.to_str()?, self.wal.as_path()))
     }
 }

@@ -34,9 +34,9 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn read(paths: &KeyspacePaths) -> Log {
-        match paths.wal() {
+        match paths.existing_wal() {
             Some((_, path)) => {
-                Log::recover(WithProgress::new(SegmentFiles::new(path)), paths.group())
+                Log::recover(WithProgress::new(SegmentFiles::new(path)), paths.group)
             }
             None => Log::unknown(
                 "the WAL was not found; if the member ran with --wal-dir, pass the same flag"

@@ -191,7 +191,7 @@ fn salvage_shards(shards: &[&Group], output: &Output) -> Result<Vec<Report>, Sna
 fn salvage_group(group: &Group, output: &Output) -> Result<Report, SnapshotError> {
     let log = Log::read(&group.paths);
     let mut report = Report::default();
-    let checkpoints = Checkpoints::read(group.paths.page_file(), log.install(), &mut report)?;
+    let checkpoints = Checkpoints::read(&group.paths.page_file, log.install(), &mut report)?;
     let newest = checkpoints.newest_first().next();
     let end = log.end_after(newest.map_or(0, |(_, meta)| meta.applied_index));
     if end == 0 {
