@@ -7,3 +7,6 @@ pub mod check;
 pub mod model;
 pub mod process;
 pub mod sim;
+mod skip;
+
+pub use skip::skip;

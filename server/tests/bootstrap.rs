@@ -5,6 +5,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a step of a test that fails ends it")]
 
+#[path = "../../tests/skip.rs"]
+mod skip;
+
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
@@ -318,14 +321,14 @@ fn clients_cannot_exhaust_the_file_descriptors() {
     assert!(!serving.log.contains("out of file descriptors"), "{}", serving.log);
 }
 
-/// Mounts a small file system, which needs root. Without it, the test prints that it was skipped.
+/// Mounts a small file system, which needs root.
 #[test]
 fn a_member_starts_on_a_disk_without_a_free_byte() {
     let base = tempfile::tempdir().unwrap();
     let mount = ["-t", "tmpfs", "-o", "size=400m", "corestone"];
     let mounted = Command::new("mount").args(mount).arg(base.path()).status();
     if !mounted.is_ok_and(|status| status.success()) {
-        return println!("skipped: no mount");
+        return skip::skip("tmpfs cannot be mounted");
     }
     let _mounted = Mounted(base.path());
     let data = base.path().join("data");

@@ -3,6 +3,8 @@
 # removed at the end, after the processes in $pids are stopped.
 
 repository=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
+# shellcheck source=tests/skip.sh
+source "$repository/tests/skip.sh"
 export CARGO_TARGET_DIR
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-$repository/target}")
 work=$(mktemp -d)

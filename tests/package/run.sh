@@ -22,10 +22,10 @@ expect "Git SHA: $(git -C "$repository" rev-parse HEAD | cut -c 1-12)" tarball/b
 tarball/bin/corestone generate completion bash | bash -n
 "$here/client/build.sh" "$work/client"
 
-if ! command -v dpkg-deb >/dev/null || ! unshare --net --mount true 2>/dev/null; then
-    echo "skipped: the packages were built, but running them needs root and dpkg"
-    exit
-fi
+command -v dpkg-deb >/dev/null || { skip "dpkg-deb is not installed" && exit; }
+unshare --net --mount true 2>/dev/null || { skip "namespaces are unavailable" && exit; }
+# debian.sh cannot report this itself, because its overlays may hide the file of skips.
+command -v systemd-analyze >/dev/null || skip "systemd-analyze is not installed"
 isolated "$here/debian.sh" "$work"/dist/*.deb
 
 "$repository/tuning/container/rootfs.sh" "$work/rootfs" "$@"

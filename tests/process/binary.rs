@@ -1,5 +1,4 @@
-//! Locates the executables under test: builds corestone from this source tree, and finds etcd if it
-//! is installed.
+//! Builds the corestone under test from this source tree.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -50,20 +49,6 @@ fn executable(messages: &str) -> Option<PathBuf> {
         let (path, _) = rest.split_once('"')?;
         Some(PathBuf::from(path))
     })
-}
-
-/// The etcd to compare with: `CORESTONE_TEST_ETCD`, or else `etcd` on `PATH`.
-pub fn etcd_binary() -> Option<PathBuf> {
-    match std::env::var_os("CORESTONE_TEST_ETCD") {
-        Some(path) => Some(PathBuf::from(path)),
-        None => find_on_path("etcd"),
-    }
-}
-
-/// The first file of this name in the folders of `PATH`.
-pub fn find_on_path(name: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|folder| folder.join(name)).find(|file| file.is_file())
 }
 
 #[cfg(test)]

@@ -11,10 +11,15 @@ mod cluster;
 mod log_capture;
 mod member;
 mod mount;
+mod optional;
 pub mod wal_frames;
 
-pub use binary::{corestone_binary, etcd_binary, find_on_path};
+pub use binary::corestone_binary;
 pub use cluster::Cluster;
 pub use log_capture::LogCapture;
 pub use member::{CommandHook, IoDriver, Member, Program, StartError};
 pub use mount::Mount;
+pub use optional::{
+    configured_or_installed, etcd, etcd_3_4_binary, etcd_binary, etcdctl_binary, etcdutl_binary,
+    faketime_library, installed, older_etcd_binaries, previous_binary, released_binary, uring,
+};

@@ -3,20 +3,27 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use super::installed;
+use crate::skip;
+
 /// A mount that is unmounted on drop.
 pub struct Mount {
     path: PathBuf,
 }
 
 impl Mount {
-    /// Runs `mount ARGUMENTS PATH`. If that fails, prints that the test is skipped and returns
-    /// `None`.
+    /// Runs `mount ARGUMENTS PATH`. If that fails, reports a skip and returns `None`.
     pub fn make(arguments: &[&str], path: &Path) -> Option<Mount> {
-        let output = Command::new("mount").args(arguments).arg(path).output().ok()?;
+        let output = Command::new(installed("mount")?).args(arguments).arg(path).output();
+        let output = output.expect("mount can be started");
         if output.status.success() {
             return Some(Mount { path: path.to_path_buf() });
         }
-        println!("skipped: no mount: {}", String::from_utf8_lossy(&output.stderr).trim());
+        print!("{}", String::from_utf8_lossy(&output.stderr));
+        match arguments {
+            ["-t", file_system, ..] => skip(&format!("{file_system} cannot be mounted")),
+            _ => skip("mounts are not permitted"),
+        }
         None
     }
 
@@ -33,7 +40,7 @@ impl Mount {
     /// Formats a new sparse `image` of `size_bytes` as `file_system` and mounts it through a loop device.
     ///
     /// # Panics
-    /// When the image cannot be created.
+    /// When the image cannot be created or formatted.
     pub fn formatted(
         file_system: &str,
         size_bytes: u64,
@@ -42,12 +49,10 @@ impl Mount {
     ) -> Option<Mount> {
         let created = std::fs::File::create(image).and_then(|file| file.set_len(size_bytes));
         created.expect("a sparse file can be created");
-        let made = Command::new(format!("mkfs.{file_system}")).arg("-q").arg(image).output();
-        if !made.is_ok_and(|output| output.status.success()) {
-            println!("skipped: mkfs.{file_system} is missing or failed");
-            return None;
-        }
-        Mount::image(image, path)
+        let mkfs = installed(&format!("mkfs.{file_system}"))?;
+        let made = Command::new(mkfs).arg("-q").arg(image).output().expect("mkfs can be started");
+        assert!(made.status.success(), "{made:?}");
+        Mount::make(&["-t", file_system, "-o", "loop", &image.to_string_lossy()], path)
     }
 
     /// Mounts a file system image through a loop device.

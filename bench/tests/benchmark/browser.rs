@@ -10,24 +10,21 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
+use std::thread;
 use std::time::Duration;
-use std::{env, thread};
 
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tests::process::configured_or_installed;
 use tungstenite::{Message, WebSocket};
 
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// The program in `CORESTONE_TEST_CHROMIUM`, or else a Chromium on the `PATH`.
 pub fn find_chromium() -> Option<PathBuf> {
-    env::var_os("CORESTONE_TEST_CHROMIUM").map(PathBuf::from).or_else(|| {
-        let path = env::var_os("PATH")?;
-        let places = |name| env::split_paths(&path).map(move |directory| directory.join(name));
-        let names = ["chromium", "chromium-browser", "google-chrome"];
-        names.into_iter().flat_map(places).find(|program| program.is_file())
-    })
+    let names = ["chromium", "chromium-browser", "google-chrome"];
+    configured_or_installed("CORESTONE_TEST_CHROMIUM", &names)
 }
 
 /// The browser's process group and profile.

@@ -11,7 +11,7 @@ use bench::client::{
     BlockingClient, CallError, Connection, Endpoint, List, Protocol, Security, Swapped, Watch,
     WatchOptions, block_on, http_get,
 };
-use tests::process::{IoDriver, Member, Program, etcd_binary};
+use tests::process::{IoDriver, Member, Program, etcd, older_etcd_binaries};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::JoinSet;
 
@@ -19,14 +19,6 @@ pub const CORESTONE: Program = Program::Corestone(IoDriver::Auto);
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Makes a lone etcd member elect itself sooner.
 pub const QUICK_ELECTION: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"];
-
-pub fn etcd() -> Option<Program> {
-    let etcd = etcd_binary().map(Program::Etcd);
-    if etcd.is_none() {
-        println!("skipped: no etcd binary");
-    }
-    etcd
-}
 
 pub fn run<T>(test: impl Future<Output = T>) -> T {
     block_on(async { tokio::time::timeout(TIMEOUT, test).await }).unwrap().expect("in time")
@@ -59,10 +51,9 @@ fn every_call_works_on_etcd() {
 
 #[test]
 fn every_call_works_on_older_etcd() {
-    let Some(paths) = std::env::var_os("CORESTONE_TEST_OLDER_ETCD") else {
-        return println!("skipped: CORESTONE_TEST_OLDER_ETCD is not set");
-    };
-    std::env::split_paths(&paths).for_each(|path| every_call(&Program::Etcd(path), Protocol::Grpc));
+    older_etcd_binaries()
+        .into_iter()
+        .for_each(|path| every_call(&Program::Etcd(path), Protocol::Grpc));
 }
 
 fn every_call(program: &Program, protocol: Protocol) {

@@ -13,9 +13,9 @@ use net::etcd::proto::etcdserverpb::{
     AuthUserGrantRoleRequest,
 };
 use tempfile::TempDir;
-use tests::process::{Member, Program};
+use tests::process::{Member, Program, etcd};
 
-use crate::client::{CORESTONE, QUICK_ELECTION, TIMEOUT, etcd, run};
+use crate::client::{CORESTONE, QUICK_ELECTION, TIMEOUT, run};
 
 fn certificates() -> (TempDir, Certificates) {
     let directory = TempDir::new().unwrap();

@@ -25,13 +25,8 @@ pub fn corestone() -> Program {
     Program::Corestone(corestone_binary().to_owned())
 }
 
-/// etcd, or `None` after printing that the test is skipped.
 pub fn etcd() -> Option<Program> {
-    let etcd = etcd_binary().map(Program::Etcd);
-    if etcd.is_none() {
-        println!("skipped: etcd is not installed");
-    }
-    etcd
+    etcd_binary().map(Program::Etcd)
 }
 
 fn both() -> impl Iterator<Item = Program> {

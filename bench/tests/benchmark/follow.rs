@@ -6,9 +6,7 @@ use crate::command::{bench, errors};
 
 #[test]
 fn every_phase_is_measured_and_its_hashes_are_compared() {
-    let Some(etcd) = etcd_binary() else {
-        return println!("skipped: no etcd; set CORESTONE_TEST_ETCD");
-    };
+    let Some(etcd) = etcd_binary() else { return };
     let directory = tempfile::tempdir().unwrap();
     let mut command = bench(directory.path(), "follow --keys 200 --clients 4 --seconds 0.3 --etcd");
     let output = command.arg(etcd).arg("--corestone").arg(corestone_binary()).output().unwrap();

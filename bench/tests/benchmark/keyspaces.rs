@@ -26,16 +26,15 @@ fn the_quiet_tenant_gets_no_error_beside_any_noise() {
     let words = "noisy-neighbour --keys 200 --seconds 0.2 --rounds 1 --corestone";
     let mut command = bench(directory.path(), words);
     command.arg(corestone_binary());
-    if let Some(etcd) = etcd_binary() {
+    let etcd = etcd_binary();
+    if let Some(etcd) = &etcd {
         command.arg("--etcd").arg(etcd);
-    } else {
-        println!("skipped the half with etcd; set CORESTONE_TEST_ETCD");
     }
     let output = command.args(["--", "--bcrypt-cost=4"]).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{text}{}", errors(&output));
     assert_eq!(text.matches("goal: at most 5").count(), 4, "{text}");
     assert_eq!(text.matches("goal: at most 0, met").count(), 4, "{text}");
-    assert_eq!(text.matches("\netcd: ").count(), etcd_binary().map_or(0, |_| 4), "{text}");
+    assert_eq!(text.matches("\netcd: ").count(), etcd.map_or(0, |_| 4), "{text}");
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
 }

@@ -9,6 +9,7 @@ use bench::limited::results::{Results, Server};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tests::process::{corestone_binary, etcd_binary};
+use tests::skip;
 
 use crate::command::{bench, errors};
 
@@ -24,12 +25,12 @@ fn limited(directory: &Path, words: &str) -> Command {
 }
 
 fn is_skipped(output: &Output) -> bool {
-    let reasons = ["cannot create a memory cgroup", "is in memory, so"];
-    let is_skipped = reasons.iter().any(|reason| errors(output).contains(reason));
-    if is_skipped {
-        println!("skipped: {}", errors(output));
-    }
-    is_skipped
+    let reasons = [
+        ("cannot create a memory cgroup", "a memory cgroup cannot be created"),
+        ("is in memory, so", "the temporary directory is in memory"),
+    ];
+    let found = reasons.iter().find(|(error, _)| errors(output).contains(error));
+    found.inspect(|(_, reason)| skip(reason)).is_some()
 }
 
 fn results(directory: &Path) -> Results {
@@ -63,7 +64,7 @@ fn cgroups_of(bench: u32) -> Vec<PathBuf> {
 
 #[test]
 fn both_servers_start_cold_under_the_limit_and_are_compared() {
-    let Some(etcd) = etcd_binary() else { return println!("skipped: no etcd") };
+    let Some(etcd) = etcd_binary() else { return };
     let directory = directory();
     let mut command = limited(directory.path(), "memory --keys 2000 --limit-mib 256 --seconds 0.3");
     let output = command.arg("--etcd").arg(etcd).output().unwrap();

@@ -17,9 +17,7 @@ const SERVERS: [&str; 2] = ["corestone", "etcd"];
 
 #[test]
 fn a_quick_run_writes_a_complete_report() {
-    let Some(etcd) = etcd_binary() else {
-        return println!("skipped: no etcd in PATH or CORESTONE_TEST_ETCD");
-    };
+    let Some(etcd) = etcd_binary() else { return };
     let directory = tempfile::tempdir().unwrap();
     let out = directory.path();
     let output = Command::new(BENCH)

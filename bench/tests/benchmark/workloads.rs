@@ -117,7 +117,7 @@ fn every_workload_runs_on_corestone_over_the_binary_protocol() {
 
 #[test]
 fn every_workload_runs_on_etcd() {
-    let Some(etcd) = etcd_binary() else { return println!("skipped: etcd is not installed") };
+    let Some(etcd) = etcd_binary() else { return };
     run_every_workload(Store::start(&options(Program::Etcd(etcd)), Protocol::Grpc));
 }
 

@@ -27,5 +27,7 @@ mod overload;
 mod page_reads;
 mod pages;
 mod running;
+#[path = "../../../tests/skip.rs"]
+mod skip;
 mod sockets;
 mod wal;

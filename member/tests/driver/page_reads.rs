@@ -91,13 +91,13 @@ impl Remote {
         })
     }
 
-    /// Whether single pages can leave the cache here. If not, prints why.
+    /// Whether single pages can leave the cache here. If not, reports a skip.
     fn can_evict(&self) -> bool {
         const TMPFS: rustix::fs::FsWord = 0x0102_1994;
         let file_system = rustix::fs::statfs(self.running.directory.path()).unwrap().f_type;
         let can_evict = file_system != TMPFS && rustix::param::page_size() == PAGE_SIZE_BYTES;
         if !can_evict {
-            println!("skipped: the test needs a disk, and system pages of 4 KiB");
+            crate::skip::skip("single pages cannot leave the page cache");
         }
         can_evict
     }

@@ -33,12 +33,13 @@ pub(super) enum Driver {
     Uring,
 }
 
-/// Returns true, and prints the reason, if io_uring is unavailable, as in most containers.
+/// Returns true, and reports a skip, if io_uring is unavailable, as in most containers.
 pub(super) fn is_uring_refused() -> bool {
     let directory = tempfile::TempDir::new().unwrap();
     let failure = probe(directory.path(), None).err();
     if let Some(failure) = &failure {
-        println!("skipped: {failure}");
+        println!("{failure}");
+        crate::skip::skip("io_uring is unavailable");
     }
     failure.is_some()
 }

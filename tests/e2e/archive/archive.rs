@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use ::tests::process::{LogCapture, Member};
+use ::tests::skip;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::client::Client;
 use crate::model::State;
-use crate::{Outcome, TIMEOUT, corestone, endpoint_of, eventually, now_us, skip, unstarted};
+use crate::{Outcome, TIMEOUT, corestone, endpoint_of, eventually, now_us, unstarted};
 
 /// `with-s3.sh` has these too.
 pub const S3_KEY: &str = "corestone-test-key";
@@ -34,12 +35,10 @@ impl Archive {
         Archive { location, variables: Vec::new(), scratch }
     }
 
-    /// `None` if there is no server.
+    /// `None` if there is no server. `with-s3.sh` starts one.
     pub fn in_s3() -> Option<Archive> {
         let Ok(endpoint) = std::env::var("CORESTONE_TEST_S3_ENDPOINT") else {
-            skip(
-                "CORESTONE_TEST_S3_ENDPOINT is not set, so no backup to S3 is tested; see tests/e2e/archive/with-s3.sh",
-            );
+            skip("CORESTONE_TEST_S3_ENDPOINT is not set");
             return None;
         };
         assert!(endpoint.starts_with("http://127.0.0.1:"), "the S3 server must be on loopback");

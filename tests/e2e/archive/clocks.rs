@@ -1,22 +1,17 @@
 //! Runs the backup with a wrong clock, which libfaketime gives it. The storage's clock stays right.
 
-use std::path::Path;
+use tests::process::faketime_library;
 
 use crate::archive::{Archive, Backup};
 use crate::client::Client;
 use crate::model::State;
-use crate::{ctl, now_us, skip, start, to_time};
+use crate::{ctl, now_us, start, to_time};
 
 /// Longer than the default retention.
 const MONTH_S: i64 = 30 * 86_400;
 
 fn archive_with_clock() -> Option<Archive> {
-    let libraries = [&format!("lib/{}-linux-gnu", std::env::consts::ARCH), "lib64", "lib"]
-        .map(|it| format!("/usr/{it}/faketime/libfaketimeMT.so.1"));
-    let Some(library) = libraries.into_iter().find(|it| Path::new(it).exists()) else {
-        skip("libfaketime is not installed, so no backup with a wrong clock is tested");
-        return None;
-    };
+    let library = faketime_library()?;
     let mut archive = Archive::in_directory();
     let file = archive.scratch("clock").to_str().unwrap().to_owned();
     let switches = ["FAKETIME_NO_CACHE", "FAKETIME_DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"];

@@ -4,10 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use tests::process::released_binary;
+
 use crate::archive::{Archive, revisions_in};
 use crate::client::Client;
 use crate::model::State;
-use crate::{Outcome, ctl, skip, unstarted};
+use crate::{Outcome, ctl, unstarted};
 
 const GROUP: &str = "keyspaces/default.0000000000000000.0-of-1";
 
@@ -84,9 +86,7 @@ fn the_first_format_is_continued_and_then_refused_by_its_release() {
     assert_eq!(archive.verified_ranges(), [(2, 6), (8, 11)]);
     assert_eq!(archive.state_at_revision(10), expected);
 
-    let Some(released) = std::env::var_os("CORESTONE_TEST_RELEASED") else {
-        return skip("CORESTONE_TEST_RELEASED is not set, so no earlier release reads the archive");
-    };
+    let Some(released) = released_binary() else { return };
     Outcome::of(Command::new(released).args(["backup", "list", "--from"]).arg(archive.directory()))
         .fails_with("use a newer release");
 }

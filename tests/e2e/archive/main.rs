@@ -23,7 +23,6 @@ mod random;
 mod storage;
 mod timelines;
 
-use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -120,9 +119,4 @@ fn now_us() -> i64 {
 /// The flag for a restore to a time.
 fn to_time(time_us: i64) -> String {
     format!("--to-time={}", jiff::Timestamp::from_microsecond(time_us).unwrap())
-}
-
-/// Prints a line that the test harness does not capture.
-fn skip(reason: &str) {
-    std::io::stderr().write_all(format!("\nskipped: {reason}\n").as_bytes()).unwrap();
 }

@@ -6,14 +6,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::process::{Member, Program, etcd_binary};
+use ::tests::process::{Member, Program, etcd_binary, etcdutl_binary};
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb as pb;
 
 use crate::archive::{Archive, OFTEN, S3_KEY, S3_SECRET};
 use crate::client::Client;
 use crate::model::Model;
-use crate::{Outcome, eventually, now_us, skip, start, to_time};
+use crate::{Outcome, eventually, now_us, start, to_time};
 
 /// Backs up a random workload, with several bases, compactions and a kill of the backup process. Then
 /// restores `count` revisions and `count` times.
@@ -93,15 +93,11 @@ fn restores_from_s3_equal_the_model() {
 
 #[test]
 fn restores_of_etcd_equal_the_model_and_etcd_takes_them_back() {
-    let Some(etcd) = etcd_binary() else {
-        return skip("etcd is not installed, so it is not backed up");
-    };
-    let (archive, etcdutl) = (Archive::in_directory(), etcd.with_file_name("etcdutl"));
+    let Some(etcd) = etcd_binary() else { return };
+    let archive = Archive::in_directory();
     let program = Program::Etcd(etcd);
     restores_equal_the_model(&archive, &Member::start(&program, &[]), 4);
-    if !etcdutl.exists() {
-        return skip("etcdutl is not installed, so etcd is not restored from an archive");
-    }
+    let Some(etcdutl) = etcdutl_binary() else { return };
     let mut member = Member::unstarted(&program, &[]);
     let mut command = Command::new(etcdutl);
     command.args(["snapshot", "restore"]).arg(archive.save("backup.db", &["--to-revision=200"]));

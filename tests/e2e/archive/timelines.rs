@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::archive::{Archive, OFTEN};
 use crate::client::Client;
 use crate::model::Model;
-use crate::{Outcome, ctl, eventually, now_us, skip, start, to_time};
+use crate::{Outcome, ctl, eventually, now_us, start, to_time};
 
 /// Stops the member, replaces the directory `to` with a copy of `from`, and starts the member.
 fn copy_while_stopped(member: &mut Member, from: &Path, to: &Path) {
@@ -90,9 +90,7 @@ fn a_fork_of_corestone_is_found_by_its_history_ids() {
 
 #[test]
 fn a_fork_of_etcd_is_found_by_its_keys() {
-    let Some(etcd) = etcd_binary() else {
-        return skip("etcd is not installed, so no fork of it is backed up");
-    };
+    let Some(etcd) = etcd_binary() else { return };
     a_fork_begins_a_timeline(Member::start(&Program::Etcd(etcd), &[]), "other keys at revision 4");
 }
 

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ::tests::process::{Cluster, Member, corestone_binary};
+use ::tests::process::{Cluster, Member, corestone_binary, previous_binary};
 
 use crate::fields::{list, number, text};
 use crate::load::{Load, verify};
@@ -208,9 +208,7 @@ fn change_release(cluster: &mut Cluster, load: &Load, number: usize, binary: Opt
 
 #[test]
 fn a_cluster_of_the_previous_release_upgrades_member_by_member_under_load() {
-    let Some(previous) = std::env::var_os("CORESTONE_TEST_PREVIOUS").map(PathBuf::from) else {
-        return println!("skipped: CORESTONE_TEST_PREVIOUS does not name a build of release 0.1");
-    };
+    let Some(previous) = previous_binary() else { return };
     let _guard = run_exclusively();
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
     ALL.iter().for_each(|number| cluster.member(*number).set_binary(Some(&previous)));

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Instant;
 
-use ::tests::process::{Cluster, Member, corestone_binary, find_on_path};
+use ::tests::process::{Cluster, Member, corestone_binary, etcdctl_binary, previous_binary};
 
 use crate::fields::{list, value};
 use crate::load::{Load, verify, verify_at};
@@ -59,10 +59,8 @@ fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 
 #[test]
 fn a_cluster_of_the_previous_release_gains_backs_up_restores_and_drops_a_keyspace() {
-    let variable = |name| std::env::var_os(name).map(PathBuf::from);
-    let etcdctl = variable("CORESTONE_TEST_ETCDCTL").or_else(|| find_on_path("etcdctl"));
-    let (Some(previous), Some(etcdctl)) = (variable("CORESTONE_TEST_PREVIOUS"), etcdctl) else {
-        return println!("skipped: this needs CORESTONE_TEST_PREVIOUS and etcdctl");
+    let (Some(previous), Some(etcdctl)) = (previous_binary(), etcdctl_binary("3.7")) else {
+        return;
     };
     let _guard = run_exclusively();
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[FLAGS, &["--cores=2"]].concat());

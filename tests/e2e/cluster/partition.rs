@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use ::tests::process::Cluster;
+use ::tests::skip;
 
 use crate::client::{Client, Method};
 use crate::fields::{is_set, list, number, text};
@@ -112,9 +113,8 @@ fn ip(arguments: &str) -> Result<(), String> {
 #[test]
 fn the_minority_of_a_partition_refuses_and_heals() {
     let _guard = run_exclusively();
-    let network = match Network::new() {
-        Ok(network) => network,
-        Err(reason) => return println!("skipped: no network namespaces here: {}", reason.trim()),
+    let Ok(network) = Network::new().inspect_err(|error| println!("{error}")) else {
+        return skip("a network bridge cannot be created");
     };
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
     for member in ALL {

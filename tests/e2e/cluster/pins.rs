@@ -1,11 +1,10 @@
 //! Tests backups that a compaction overtakes: of a shard, from a learner, from a standby, and beside
 //! members of the last release.
 
-use std::path::PathBuf;
 use std::process::Command;
 
 use ::tests::check::backups::Backup;
-use ::tests::process::{Cluster, Member, corestone_binary};
+use ::tests::process::{Cluster, Member, corestone_binary, released_binary};
 use prost_reflect::DynamicMessage;
 use tonic::Status;
 
@@ -142,9 +141,7 @@ fn a_backup_from_a_standby_outlasts_its_sources_compaction() {
 
 #[test]
 fn members_of_the_last_release_are_sent_no_pins() {
-    let Some(released) = std::env::var_os("CORESTONE_TEST_RELEASED").map(PathBuf::from) else {
-        return println!("skipped: CORESTONE_TEST_RELEASED does not name the last release's build");
-    };
+    let Some(released) = released_binary() else { return };
     let _guard = run_exclusively();
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
     cluster.use_tmpfs();

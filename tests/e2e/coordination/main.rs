@@ -21,7 +21,8 @@ mod store;
 use std::ops::Range;
 
 use faults::Fault;
-use run::{Plan, run_all, show};
+use run::{Plan, run_all};
+use tests::process::released_binary;
 
 const SEEDS: Range<u64> = 0..4;
 
@@ -38,13 +39,11 @@ fn locks_leases_and_caches_outlast_the_faults_of_one_member() {
 /// Those members cannot say that they lack a leader, so they are not partitioned.
 #[test]
 fn the_client_works_with_members_of_an_older_release() {
-    let Some(released) = std::env::var_os("CORESTONE_TEST_RELEASED") else {
-        return show("skipped: members of an older release need CORESTONE_TEST_RELEASED");
-    };
+    let Some(released) = released_binary() else { return };
     assert_all_pass((0..2).map(|seed| Plan {
         faults: vec![Fault::Kill, Fault::Freeze],
         endpoints: &site::VOTERS,
-        older_server: Some(released.clone().into()),
+        older_server: Some(released.clone()),
         ..Plan::new(seed)
     }));
 }

@@ -16,11 +16,14 @@ pub mod process;
 mod run;
 mod services;
 mod site;
+#[path = "../../skip.rs"]
+mod skip;
 mod store;
 
 use faults::Fault;
 use oracle::Violation;
 use run::{Plan, run_all, show};
+use skip::skip;
 
 fn main() {
     let calm = (0..2).map(|seed| Plan {

@@ -17,7 +17,7 @@ mod recover;
 
 use std::time::{Duration, Instant};
 
-use ::tests::process::{IoDriver, Member, Program, StartError};
+use ::tests::process::{IoDriver, Member, Program, StartError, uring};
 use corestone_client::Client;
 use load::{Round, Start};
 use operation::Weight;
@@ -136,13 +136,7 @@ fn try_restart(member: &mut Member) -> Result<(), StartError> {
 
 /// The portable driver, and the io_uring driver if it is available.
 fn drivers() -> Vec<Program> {
-    let auto = Member::start(&Program::Corestone(IoDriver::Auto), &[]);
-    let portable = Program::Corestone(IoDriver::Portable);
-    if auto.log().contains(r#""io-driver":"uring""#) {
-        return vec![Program::Corestone(IoDriver::Uring), portable];
-    }
-    println!("skipped: io_uring cannot be used here, all of it runs on the portable driver");
-    vec![portable]
+    uring().into_iter().chain([Program::Corestone(IoDriver::Portable)]).collect()
 }
 
 fn endpoint(member: &Member) -> String {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use crate::link::BYTES_PER_S;
 use crate::oracle::eventually;
 use crate::site::{DISK_SIZE, Site};
-use crate::{has_older_manual, members, show};
+use crate::{has_older_manual, members};
 
 /// Writes until a group refuses for lack of space, however slow the machine is. The signal must then not
 /// say to go on.
@@ -51,7 +51,8 @@ pub fn fill_disk(site: &mut Site) {
     let ([number, at, _], restarts) = (site.shuffled(), site.toss());
     let host = &site.hosts[number];
     if host.disk.is_none() {
-        return show("skipped: a full disk needs root");
+        // The failed mount has reported the skip.
+        return;
     }
     // The mount is refused if the member has allocated more in between.
     eventually("shrinking the disk", || {

@@ -16,12 +16,12 @@ mod site;
 use std::io::Write;
 use std::ops::Range;
 use std::panic::catch_unwind;
-use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Instant;
 
 use api::random::Random;
 use site::Site;
+use tests::process::{corestone_binary, released_binary};
 
 const SEEDS: Range<u64> = 0..3;
 /// A seed spends most of its time waiting.
@@ -46,9 +46,6 @@ fn the_procedures_of_the_manual_keep_every_keyspace() {
         first.parse().unwrap()..end.parse().unwrap()
     });
     assert!(!seeds.is_empty(), "CORESTONE_TEST_SEEDS does not include its end");
-    if released().is_none() {
-        show("skipped: the upgrade needs CORESTONE_TEST_RELEASED");
-    }
     let (seeds, failed) = (Mutex::new(seeds), Mutex::new(Vec::new()));
     let work = || {
         for seed in std::iter::from_fn(|| seeds.lock().unwrap().next()) {
@@ -75,7 +72,7 @@ fn drill(seed: u64) -> String {
         plan.push(left.swap_remove(random.below(left.len() as u64) as usize));
     }
     // The cluster version cannot go back, so an upgrade comes first.
-    let older = released().filter(|_| seed.is_multiple_of(2));
+    let older = if seed.is_multiple_of(2) { released_binary() } else { None };
     if older.is_some() {
         plan.insert(0, ("upgrade", members::upgrade));
     }
@@ -89,14 +86,9 @@ fn drill(seed: u64) -> String {
     format!("passed, with {} writes", site.oracle.writes_count())
 }
 
-/// A build of commit 66df66a6.
-fn released() -> Option<PathBuf> {
-    std::env::var_os("CORESTONE_TEST_RELEASED").map(PathBuf::from)
-}
-
-/// Whether that release is under test. The operator then follows its manual, and the drills must fail.
+/// Whether commit 66df66a6 is under test. The operator then follows its manual, and the drills must fail.
 fn has_older_manual() -> bool {
-    released().is_some_and(|path| path == ::tests::process::corestone_binary())
+    std::env::var_os("CORESTONE_TEST_RELEASED").is_some_and(|path| path == corestone_binary())
 }
 
 /// Prints a line that the test harness does not capture.

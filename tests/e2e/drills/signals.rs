@@ -1,6 +1,6 @@
 //! Tests what each signal says while one keyspace or one member is in trouble.
 
-use ::tests::process::Member;
+use ::tests::process::{Member, released_binary};
 use api::random::Random;
 
 use crate::faults::exhaust;
@@ -205,9 +205,7 @@ fn a_member_with_64_cores_reports_every_shard() {
 
 #[test]
 fn a_frozen_member_of_an_older_release_is_not_current() {
-    let Some(older) = crate::released() else {
-        return crate::show("skipped: an older member needs CORESTONE_TEST_RELEASED");
-    };
+    let Some(older) = released_binary() else { return };
     let mut site = Site::start(Random::new(1), Some(&older));
     site.hosts[0].member.terminate();
     site.hosts[0].member.set_binary(None);

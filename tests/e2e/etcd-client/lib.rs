@@ -3,3 +3,7 @@
 
 #[path = "../../process/mod.rs"]
 pub mod process;
+#[path = "../../skip.rs"]
+mod skip;
+
+use skip::skip;

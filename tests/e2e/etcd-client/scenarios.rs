@@ -15,10 +15,7 @@ where
     S: Future<Output = Result<(), Error>>,
 {
     let mut programs = vec![Program::Corestone(IoDriver::Auto)];
-    match etcd_binary() {
-        Some(path) => programs.push(Program::Etcd(path)),
-        None => println!("skipped: no etcd on the path, nor in CORESTONE_TEST_ETCD"),
-    }
+    programs.extend(etcd_binary().map(Program::Etcd));
     for program in programs {
         let member = Member::start(&program, &[]);
         let options = ConnectOptions::new().with_require_leader(true).with_timeout(TIMEOUT);

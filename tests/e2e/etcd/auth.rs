@@ -3,10 +3,10 @@
 
 use std::process::Command;
 
-use ::tests::process::{Cluster, IoDriver, Member, Program, etcd_binary};
+use ::tests::process::{Cluster, IoDriver, Member, Program, etcd_binary, etcdutl_binary};
 use tonic::{Code, Status};
 
-use crate::backup::{corestone_snapshot, etcdutl, restore_flags, save, stdout_of};
+use crate::backup::{corestone_snapshot, restore_flags, save, stdout_of};
 use crate::block_on;
 use crate::client::{Client, Metadata, Method};
 use crate::fields::text;
@@ -96,7 +96,7 @@ pub fn check_backup(program: &Program) {
     corestone_snapshot(&["restore"], &file, &restore_flags(&restored));
     restored.restart();
     check_restored(&restored);
-    let Some(tool) = etcdutl() else { return println!("skipped: no etcdutl beside etcd") };
+    let Some(tool) = etcdutl_binary() else { return };
     let etcd = Program::Etcd(etcd_binary().unwrap());
     let mut restored = Member::unstarted(&etcd, &[]);
     let flags = restore_flags(&restored);

@@ -4,7 +4,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::process::{Cluster, IoDriver, Member, Mount, Program, corestone_binary, etcd_binary};
+use ::tests::process::{
+    Cluster, IoDriver, Member, Mount, Program, corestone_binary, etcd_binary, etcdutl_binary,
+};
 use prost_reflect::DynamicMessage;
 use tonic::Code;
 
@@ -47,7 +49,7 @@ pub fn check(program: &Program) {
         });
         restored.terminate();
     }
-    let Some(tool) = etcdutl() else { return println!("skipped: no etcdutl beside etcd") };
+    let Some(tool) = etcdutl_binary() else { return };
     let status = |command: &mut Command| stdout_of(command.args(["snapshot", "status"]).arg(&file));
     assert_eq!(status(&mut Command::new(corestone_binary())), status(&mut Command::new(&tool)));
     let etcd = Program::Etcd(etcd_binary().unwrap());
@@ -286,9 +288,4 @@ pub fn stdout_of(command: &mut Command) -> String {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
-}
-
-pub fn etcdutl() -> Option<std::path::PathBuf> {
-    let tool = etcd_binary()?.with_file_name("etcdutl");
-    tool.is_file().then_some(tool)
 }

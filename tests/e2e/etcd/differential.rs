@@ -18,10 +18,7 @@ use crate::script::Runner;
 /// # Panics
 /// At the first response that differs. The message shows the preceding requests.
 pub fn check() {
-    let Some(etcd) = etcd_binary() else {
-        println!("skipped: no etcd on the path, nor in CORESTONE_TEST_ETCD");
-        return;
-    };
+    let Some(etcd) = etcd_binary() else { return };
     let seeds = match std::env::var("CORESTONE_TEST_SEEDS") {
         Ok(named) => {
             let (first, end) = named.split_once("..").expect("CORESTONE_TEST_SEEDS is a range");

@@ -12,33 +12,19 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use ::tests::process::{Cluster, LogCapture, Member, Program, find_on_path};
+use ::tests::process::{Cluster, LogCapture, Member, Program, etcdctl_binary};
 
 use crate::client::Client;
 use crate::fields::id;
 use crate::normalize::without_ports;
 use crate::script::{Script, Step, conclude, script_path};
 
-/// Finds an etcdctl of the given release, in `CORESTONE_TEST_ETCDCTL` or on `PATH`.
-pub fn etcdctl_binary(release: &str) -> Option<PathBuf> {
-    let named = std::env::var_os("CORESTONE_TEST_ETCDCTL").map(PathBuf::from);
-    let candidates = [named, find_on_path("etcdctl")];
-    let wanted = format!("etcdctl version: {release}.");
-    candidates.into_iter().flatten().find(|path| {
-        let output = Command::new(path).arg("version").env("ETCDCTL_API", "3").output();
-        output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains(&wanted))
-    })
-}
-
 /// Runs the release's script against a fresh member of `program`.
 ///
 /// # Panics
 /// If any output differs. The message lists all differences.
 pub fn check(release: &str, program: &Program) {
-    let Some(tool) = etcdctl_binary(release) else {
-        println!("skipped: no etcdctl {release} on the path, nor in CORESTONE_TEST_ETCDCTL");
-        return;
-    };
+    let Some(tool) = etcdctl_binary(release) else { return };
     let name = format!("etcdctl-{release}");
     let text = std::fs::read_to_string(script_path(&name)).unwrap();
     let mut script = Script::parse(&text);
@@ -53,10 +39,7 @@ pub fn check(release: &str, program: &Program) {
 /// # Panics
 /// If any output differs. The message lists all differences.
 pub fn check_each_of_three(release: &str, program: &Program) {
-    let Some(tool) = etcdctl_binary(release) else {
-        println!("skipped: no etcdctl {release} on the path, nor in CORESTONE_TEST_ETCDCTL");
-        return;
-    };
+    let Some(tool) = etcdctl_binary(release) else { return };
     let name = format!("etcdctl-{release}");
     let text = std::fs::read_to_string(script_path(&name)).unwrap();
     let mut script = Script::parse(&text);

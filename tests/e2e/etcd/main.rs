@@ -29,10 +29,9 @@ mod tls;
 mod websocket;
 
 use std::future::Future;
-use std::sync::OnceLock;
 use std::time::Duration;
 
-use ::tests::process::{IoDriver, Member, Program, etcd_binary};
+use ::tests::process::{IoDriver, Program, etcd as real_etcd, uring};
 
 /// Defines each listed test once per program, in the modules `portable`, `uring` and `real_etcd`.
 macro_rules! tests {
@@ -111,9 +110,9 @@ mod three_members {
     const PROGRAM: Program = Program::Corestone(IoDriver::Auto);
 
     macro_rules! scripts {
-        ($($name:ident without $skipped:expr;)+) => {
+        ($($name:ident without $cases:expr;)+) => {
             $(#[test] fn $name() {
-                script::check_each_of_three(stringify!($name), &PROGRAM, &$skipped);
+                script::check_each_of_three(stringify!($name), &PROGRAM, &$cases);
             })+
         };
     }
@@ -207,27 +206,6 @@ fn random_requests_get_the_same_responses_as_from_etcd() {
 
 fn portable() -> Program {
     Program::Corestone(IoDriver::Portable)
-}
-
-/// corestone with the io_uring driver, or `None` if `--io-driver=auto` does not select it here.
-fn uring() -> Option<Program> {
-    static IS_CHOSEN: OnceLock<bool> = OnceLock::new();
-    let is_chosen = IS_CHOSEN.get_or_init(|| {
-        let member = Member::start(&Program::Corestone(IoDriver::Auto), &[]);
-        member.log().contains(r#""io-driver":"uring""#)
-    });
-    if !is_chosen {
-        println!("skipped: io_uring cannot be used here");
-    }
-    is_chosen.then_some(Program::Corestone(IoDriver::Uring))
-}
-
-fn real_etcd() -> Option<Program> {
-    let found = etcd_binary().map(Program::Etcd);
-    if found.is_none() {
-        println!("skipped: no etcd on the path, nor in CORESTONE_TEST_ETCD");
-    }
-    found
 }
 
 /// Runs a future on a new single-threaded runtime.

@@ -9,11 +9,11 @@
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::process::{IoDriver, Member, Program};
+use ::tests::process::{IoDriver, Member, Program, etcdutl_binary};
 use tonic::Code;
 
 use crate::auth::{enable, login, rpc_as};
-use crate::backup::{corestone_snapshot, etcdutl, restore_flags, save, stdout_of};
+use crate::backup::{corestone_snapshot, restore_flags, save, stdout_of};
 use crate::client::{Client, Metadata, Method};
 use crate::fields::{list, number, text, value};
 use crate::{block_on, real_etcd, with_timeout};
@@ -22,7 +22,7 @@ const CORESTONE: Program = Program::Corestone(IoDriver::Auto);
 
 /// Calls `check` with a program that saves a backup and the programs that restore it.
 pub fn for_each_source(check: fn(&Program, &[Program])) {
-    let etcd = real_etcd().filter(|_| etcdutl().is_some());
+    let etcd = real_etcd().filter(|_| etcdutl_binary().is_some());
     check(&CORESTONE, &Vec::from_iter([CORESTONE].into_iter().chain(etcd.clone())));
     if let Some(etcd) = etcd {
         check(&etcd, &[CORESTONE]);
@@ -35,7 +35,7 @@ pub fn restore(program: &Program, file: &Path, flags: &[&str]) -> Member {
     match program {
         Program::Corestone(_) => corestone_snapshot(&["restore"], file, &restore_flags(&member)),
         Program::Etcd(_) => {
-            let mut tool = Command::new(etcdutl().unwrap());
+            let mut tool = Command::new(etcdutl_binary().unwrap());
             stdout_of(tool.args(["snapshot", "restore"]).args(restore_flags(&member)).arg(file));
         }
     }

@@ -8,13 +8,12 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Output, Stdio};
 
-use ::tests::process::{Member, Program, corestone_binary};
+use ::tests::process::{Member, Program, corestone_binary, etcdctl_binary};
 use rcgen::ExtendedKeyUsagePurpose;
 use serde_json::json;
 
 use crate::TIMEOUT;
 use crate::ca::CertificateAuthority;
-use crate::etcdctl::etcdctl_binary;
 
 /// The hosts of two keyspaces on different cores, of a sharded one, and of the default keyspace.
 const HOSTS: [&str; 4] = ["a.keyspace.test", "b.keyspace.test", "wide.keyspace.test", "a.test"];
@@ -22,9 +21,7 @@ const HOSTS: [&str; 4] = ["a.keyspace.test", "b.keyspace.test", "wide.keyspace.t
 const OTHER_HOSTS: [&str; 2] = ["default.keyspace.test", "a.keyspace.a.test"];
 
 pub fn check(program: &Program) {
-    let Some(tool) = etcdctl_binary("3.7") else {
-        return println!("skipped: no etcdctl 3.7 on the path, nor in CORESTONE_TEST_ETCDCTL");
-    };
+    let Some(tool) = etcdctl_binary("3.7") else { return };
     let ca = CertificateAuthority::new();
     let purposes = vec![ExtendedKeyUsagePurpose::ServerAuth];
     ca.sign_for_hosts("server", purposes, &["*.keyspace.test", "*.keyspace.a.test", "a.test"]);

@@ -5,7 +5,7 @@
 use std::net::TcpListener;
 use std::process::Command;
 
-use ::tests::process::{Cluster, Member, Program};
+use ::tests::process::{Cluster, Member, Program, etcdctl_binary};
 use bytes::Bytes;
 use rcgen::ExtendedKeyUsagePurpose;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -17,7 +17,6 @@ use tokio_rustls::client::TlsStream;
 
 use crate::ca::CertificateAuthority;
 use crate::client::Client;
-use crate::etcdctl::etcdctl_binary;
 use crate::fields::{list, text};
 use crate::load::created;
 use crate::{TIMEOUT, block_on, with_timeout};
@@ -97,9 +96,7 @@ async fn server_certificate(port: u16, connector: &TlsConnector) -> CertificateD
 }
 
 fn check_etcdctl(ca: &CertificateAuthority, port: u16) {
-    let Some(tool) = etcdctl_binary("3.7") else {
-        return println!("skipped: no etcdctl 3.7 on the path, nor in CORESTONE_TEST_ETCDCTL");
-    };
+    let Some(tool) = etcdctl_binary("3.7") else { return };
     let mut command = Command::new(tool);
     command.arg(format!("--endpoints=https://127.0.0.1:{port}"));
     for (flag, name) in [("cacert", "ca.pem"), ("cert", "client.pem"), ("key", "client.key")] {
@@ -223,9 +220,7 @@ pub fn check_self_signed(program: &Program) {
     cluster.member(0).restart();
     assert_eq!(std::fs::read(fixtures.join("client/cert.pem")).unwrap(), made);
     let url = tls(cluster.client_url(0));
-    let Some(tool) = etcdctl_binary("3.7") else {
-        return println!("skipped: no etcdctl 3.7 on the path, nor in CORESTONE_TEST_ETCDCTL");
-    };
+    let Some(tool) = etcdctl_binary("3.7") else { return };
     for (flag, is_accepted) in [("--insecure-skip-tls-verify", true), ("--debug=false", false)] {
         let mut command = Command::new(&tool);
         command.args(["--command-timeout=2s", &format!("--endpoints={url}"), flag]);

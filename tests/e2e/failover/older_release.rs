@@ -1,8 +1,7 @@
 //! The client with a member of the last release, which has neither conditions nor history IDs to give.
 
-use std::path::PathBuf;
-
 use corestone_client::Options;
+use tests::process::released_binary;
 
 use crate::history::copy_directory;
 use crate::support::{
@@ -13,9 +12,7 @@ use crate::tool::Tool;
 
 #[test]
 fn watches_and_locks_outlast_a_restart_and_an_upgrade() {
-    let Some(released) = std::env::var_os("CORESTONE_TEST_RELEASED").map(PathBuf::from) else {
-        return println!("skipped: CORESTONE_TEST_RELEASED does not name the last release's build");
-    };
+    let Some(released) = released_binary() else { return };
     run(async {
         for is_sharded in [false, true] {
             let mut member = unstarted(&[]);

@@ -6,16 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-use ::tests::process::Member;
+use ::tests::process::{Member, faketime_library};
 
 use crate::now_us;
 
-pub static LIBRARY: LazyLock<Option<String>> = LazyLock::new(|| {
-    let debian = format!("lib/{}-linux-gnu", std::env::consts::ARCH);
-    let paths =
-        [&debian, "lib64", "lib"].map(|it| format!("/usr/{it}/faketime/libfaketimeMT.so.1"));
-    paths.into_iter().find(|path| Path::new(path).is_file())
-});
+pub static LIBRARY: LazyLock<Option<String>> = LazyLock::new(faketime_library);
 
 const FILE_NAME: &str = "clock";
 

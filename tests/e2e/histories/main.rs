@@ -87,13 +87,7 @@ fn run_seed(seed: u64) -> Report {
     let plan = Plan::new(seed, &mut random);
     let losses = if plan.is_lossless { "without" } else { "with" };
     let kind = format!("{:?} {losses} losses", plan.source);
-    let tools = match SourceTools::find(plan.source) {
-        Ok(tools) => tools,
-        Err(reason) => {
-            skip(&format!("seed {seed}, because {reason}"));
-            return Report::default();
-        }
-    };
+    let Some(tools) = SourceTools::find(plan.source) else { return Report::default() };
     oracle.count(format!("seeds: {kind}"));
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run::run(&plan, tools, random, &oracle)))
         && !oracle.has_failed()
@@ -126,8 +120,4 @@ fn now_us() -> i64 {
 /// Prints a line that the test harness does not capture.
 fn show(line: &str) {
     std::io::stderr().write_all(format!("{line}\n").as_bytes()).unwrap();
-}
-
-fn skip(reason: &str) {
-    show(&format!("skipped: {reason}"));
 }

@@ -3,7 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use ::tests::process::{IoDriver, Member, Program, corestone_binary, etcd_binary, find_on_path};
+use ::tests::process::{
+    IoDriver, Member, Program, corestone_binary, etcd_3_4_binary, etcd_binary, etcdctl_binary,
+    etcdutl_binary,
+};
 use rustix::process::{Pid, WaitOptions, waitpid};
 
 use crate::plan::SourceKind;
@@ -18,23 +21,18 @@ pub enum SourceTools {
 }
 
 impl SourceTools {
-    /// The error says what is missing.
-    pub fn find(kind: SourceKind) -> Result<SourceTools, &'static str> {
-        let etcd = etcd_binary().ok_or("CORESTONE_TEST_ETCD is not set");
-        let etcdutl = etcd.clone().and_then(|etcd| {
-            let path = Some(etcd.with_file_name("etcdutl")).filter(|it| it.is_file());
-            path.ok_or("CORESTONE_TEST_ETCD has no etcdutl beside it")
-        });
-        Ok(match kind {
+    /// `None` if a program is missing.
+    pub fn find(kind: SourceKind) -> Option<SourceTools> {
+        Some(match kind {
             SourceKind::Corestone => SourceTools::Corestone,
-            SourceKind::Etcd37 => SourceTools::Etcd37 { etcd: etcd?, etcdutl: etcdutl? },
+            SourceKind::Etcd37 => {
+                SourceTools::Etcd37 { etcd: etcd_binary()?, etcdutl: etcdutl_binary()? }
+            }
             SourceKind::Etcd34 => {
-                let etcd = std::env::var_os("CORESTONE_TEST_ETCD_3_4");
-                let etcd = PathBuf::from(etcd.ok_or("CORESTONE_TEST_ETCD_3_4 is not set")?);
+                let etcd = etcd_3_4_binary()?;
                 let beside = Some(etcd.with_file_name("etcdctl")).filter(|it| it.is_file());
-                let etcdctl = beside.or_else(|| find_on_path("etcdctl"));
-                let etcdctl = etcdctl.ok_or("etcdctl 3.4 is missing")?;
-                SourceTools::Etcd34 { etcd, etcdctl, etcdutl: etcdutl? }
+                let etcdctl = beside.or_else(|| etcdctl_binary("3.4"))?;
+                SourceTools::Etcd34 { etcd, etcdctl, etcdutl: etcdutl_binary()? }
             }
         })
     }

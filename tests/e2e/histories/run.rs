@@ -176,9 +176,8 @@ impl Run<'_> {
             }
             Fault::KillStandby => self.standby.crash(),
             Fault::KillBackup => self.backup.restart(),
-            Fault::ClockJump if clock::LIBRARY.is_none() => {
-                return self.oracle.count("skipped: a clock jump, because libfaketime is missing");
-            }
+            // The search for the library has reported the skip.
+            Fault::ClockJump if clock::LIBRARY.is_none() => return,
             Fault::ClockJump => {
                 for clock in &mut self.member_clocks {
                     clock.set(pick(&mut self.random, &CLOCK_OFFSETS_S));
@@ -188,7 +187,8 @@ impl Run<'_> {
             }
             Fault::FullArchive => match self.backup.fill_disk() {
                 Some(filler) => self.fillers.push(filler),
-                None => return self.oracle.count("skipped: a full archive, which needs root"),
+                // The failed mount has reported the skip.
+                None => return,
             },
             Fault::LostFiles => self.backup.lose_files(),
             Fault::LostHistory(loss) => {

@@ -6,6 +6,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
 use ::tests::process::{Member, Program};
+use ::tests::skip;
 use api::wire::{ClientHello, ClientSession, Message, Request, WatchCreateRequest};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -73,7 +74,7 @@ pub fn thousands(program: &Program) {
     let _alone = ALONE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let count = CONNECTIONS.min(files_allowed().saturating_sub(FILES_RESERVED));
     if count < CONNECTIONS {
-        println!("only {count} connections: the limit of open files allows no more");
+        skip("the limit of open files is too low");
     }
     let mut member = Member::start(program, &[]);
     let mut witness = Witness::start(&member);

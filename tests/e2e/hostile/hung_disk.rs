@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
-use ::tests::process::{Member, Mount, Program};
+use ::tests::process::{Member, Mount, Program, installed};
 use corestone_client::{Client, Error, RangeRequest};
 use tempfile::TempDir;
 
@@ -67,10 +67,7 @@ struct Setup {
 
 impl Setup {
     fn new(program: &Program) -> Option<Setup> {
-        if ::tests::process::find_on_path("fsfreeze").is_none() {
-            println!("skipped: fsfreeze is missing");
-            return None;
-        }
+        installed("fsfreeze")?;
         let (base, mut member) = (tempfile::tempdir().unwrap(), cold_store::unstarted(program));
         let (outer, data) = (base.path().join("outer"), member.data_directory());
         [&outer, &data].iter().for_each(|path| std::fs::create_dir(path).unwrap());

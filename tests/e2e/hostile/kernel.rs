@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use ::tests::process::{IoDriver, Member, Program};
+use ::tests::skip;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::witness::Witness;
@@ -51,7 +52,7 @@ fn cores_that_are_refused_io_uring_use_the_portable_driver() {
     member.set_command_hook(|command| lock_at_most(command, 512 << 10));
     member.restart();
     if !member.log().contains("io_uring is unavailable for this core; using the portable driver") {
-        println!("the locked-memory limit did not restrict io_uring here");
+        skip("the locked-memory limit does not restrict io_uring");
     }
     let mut witness = Witness::start(&member);
     member.kill();

@@ -28,10 +28,9 @@ mod witness;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::sync::OnceLock;
 use std::time::Duration;
 
-use ::tests::process::{IoDriver, Member, Program};
+use ::tests::process::{IoDriver, Member, Program, uring};
 
 /// Defines each listed test once per I/O driver, in the modules `portable` and `uring`.
 macro_rules! tests {
@@ -84,19 +83,6 @@ tests! {
 
 fn portable() -> Program {
     Program::Corestone(IoDriver::Portable)
-}
-
-/// corestone with the io_uring driver, or `None` if `--io-driver=auto` does not select it here.
-fn uring() -> Option<Program> {
-    static IS_CHOSEN: OnceLock<bool> = OnceLock::new();
-    let is_chosen = IS_CHOSEN.get_or_init(|| {
-        let member = Member::start(&Program::Corestone(IoDriver::Auto), &[]);
-        member.log().contains(r#""io-driver":"uring""#)
-    });
-    if !is_chosen {
-        println!("skipped: io_uring cannot be used here");
-    }
-    is_chosen.then_some(Program::Corestone(IoDriver::Uring))
 }
 
 /// `host:port` of the binary protocol.

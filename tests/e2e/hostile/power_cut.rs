@@ -10,7 +10,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ::tests::process::{Member, Mount, Program};
+use ::tests::process::{Member, Mount, Program, installed};
+use ::tests::skip;
 
 use crate::TIMEOUT;
 use crate::witness::{block_on, connect};
@@ -117,17 +118,14 @@ impl Layered {
             let mount = Mount::make(&["-t", "overlay", "-o", &options, "overlay"], path)?;
             return Some(Layered { _mount: mount, server: None });
         }
-        let mut command = Command::new("fuse-overlayfs");
+        let mut command = Command::new(installed("fuse-overlayfs")?);
         command.args(["-f", "-o", &options]).arg(path).stderr(Stdio::null());
-        let Ok(server) = command.spawn() else {
-            println!("skipped: no fuse-overlayfs");
-            return None;
-        };
+        let server = command.spawn().unwrap();
         let mut layered = Layered { _mount: Mount::adopt(path), server: Some(server) };
         let began = Instant::now();
         while rustix::fs::statfs(path).unwrap().f_type != libc::FUSE_SUPER_MAGIC {
             if layered.server.as_mut().unwrap().try_wait().unwrap().is_some() {
-                println!("skipped: fuse-overlayfs cannot mount here");
+                skip("fuse-overlayfs cannot be mounted");
                 return None;
             }
             assert!(began.elapsed() < TIMEOUT, "fuse-overlayfs did not mount");

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::{TryRecvError, channel};
 
 use ::tests::process::{IoDriver, Member, Program, corestone_binary};
+use ::tests::skip;
 use rustix::process::{Pid, Resource, Rlimit, geteuid, getpriority_process, setrlimit};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
@@ -100,7 +101,7 @@ pub fn within_a_limit(program: &Program) {
 
 fn limited_member(program: &Program) -> Option<Member> {
     if !geteuid().is_root() {
-        println!("skipped: a user without other processes needs root");
+        skip("the user is not root");
         return None;
     }
     let mut member = cold_member(program);
@@ -143,7 +144,7 @@ fn limit_tasks(command: &mut Command) {
 /// Runs `test` in a network namespace, which hides the claims that other tests' members have on CPUs.
 fn with_unclaimed_cpus(test: fn()) {
     if sched_getaffinity(None).unwrap().count() == 1 {
-        return println!("skipped: only one CPU");
+        return skip("there is only one CPU");
     }
     let in_namespace = std::thread::spawn(move || {
         // SAFETY: only the network namespace is unshared, and only for this thread.
@@ -153,7 +154,7 @@ fn with_unclaimed_cpus(test: fn()) {
                 .status()
                 .is_ok_and(|status| status.success())
         {
-            return println!("skipped: no network namespace");
+            return skip("namespaces are unavailable");
         }
         test();
     });

@@ -7,6 +7,7 @@
 use std::process::{Command, Stdio};
 
 use tests::process::CommandHook;
+use tests::skip;
 
 use crate::block_on;
 use crate::capped::{Capped, GROWTH_BYTES_MAX, TOO_LARGE, assert_fails, free_large_buffers, list};
@@ -42,7 +43,7 @@ fn wrap(command: &mut Command, variables: [(&str, &str); 3]) {
 
 fn check(variables: [(&str, &str); 3], prepare: CommandHook) {
     if !in_namespace(variables).arg("true").output().is_ok_and(|output| output.status.success()) {
-        return println!("skipped: no mount namespace, or no {} is mounted", variables[0].1);
+        return skip(&format!("{} is unavailable in a mount namespace", variables[0].1));
     }
     block_on(async {
         let mut capped = Capped::start_only_with(&["--pin=false"], prepare).await;

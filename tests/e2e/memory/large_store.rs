@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use corestone_client::{Client, RangeRequest, Txn, WatchRequest};
 use net::etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use rustix::fs::{Advice, fadvise};
-use tests::process::{IoDriver, Member, Program, find_on_path};
+use tests::process::{IoDriver, Member, Program, installed};
+use tests::skip;
 
 use crate::capped::{connect, key, list};
 use crate::grpc::Grpc;
@@ -171,11 +172,11 @@ fn serves_a_store_larger_than_its_resident_pages(driver: IoDriver) {
         let flags = [&*resident, "--cores=1", "--pin=false"];
         let mut store = Store::start(Member::unstarted(&Program::Corestone(driver), &flags)).await;
         if driver == IoDriver::Auto && !store.member.log().contains(r#""io-driver":"uring""#) {
-            return println!("skipped: io_uring cannot be used here");
+            return skip("io_uring is unavailable");
         }
         let file = store.member.data_directory().join("default.pages");
         if rustix::fs::statfs(&file).unwrap().f_type == libc::TMPFS_MAGIC {
-            return println!("skipped: the temporary directory is in memory");
+            return skip("the temporary directory is in memory");
         }
         store.write(0..KEYS).await;
         store.wait_for_checkpoint().await;
@@ -210,9 +211,7 @@ fn serves_a_store_larger_than_its_resident_pages(driver: IoDriver) {
         store.check_list().await;
         assert_eq!(store.current_metric(STALLS).await, stalls);
 
-        let Some(fincore) = find_on_path("fincore") else {
-            return println!("skipped: fincore is not installed");
-        };
+        let Some(fincore) = installed("fincore") else { return };
         // The meta pages and the freelist are cached too.
         let fits = || cached_bytes(&fincore, &file) <= RESIDENT_BYTES + RESIDENT_BYTES / 4;
         wait_until("the file's cached pages fit", fits).await;

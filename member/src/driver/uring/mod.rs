@@ -16,6 +16,9 @@
 pub mod probe;
 pub mod read_ring;
 pub mod ring;
+#[cfg(test)]
+#[path = "../../../../tests/skip.rs"]
+mod skip;
 
 use std::io;
 

@@ -151,6 +151,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::driver::uring::skip::skip;
 
     #[test]
     fn a_probe_leaves_nothing_behind() {
@@ -166,7 +167,7 @@ mod tests {
     #[test]
     fn the_probe_does_not_sleep_through_a_completion() {
         let Ok(mut writer) = RingWalWriter::new() else {
-            return println!("skipped: io_uring is unavailable");
+            return skip("io_uring is unavailable");
         };
         let in_memory = tempfile::tempfile_in("/dev/shm");
         let file = in_memory.or_else(|_| tempfile::tempfile()).unwrap();

@@ -323,13 +323,14 @@ mod tests {
     use rustix::event::{PollFd, PollFlags, poll};
 
     use super::*;
+    use crate::driver::uring::skip::skip;
 
     /// Submits more writes than fit the ring, and checks their order and contents.
     #[test]
     fn writes_complete_in_order_in_both_sync_modes() {
         for sync_mode in [SyncMode::Dsync, SyncMode::Fdatasync] {
             let Ok(mut writer) = RingWalWriter::new() else {
-                return println!("skipped: io_uring is unavailable");
+                return skip("io_uring is unavailable");
             };
             let (segment, file) = (SegmentId(1), tempfile::tempfile().unwrap());
             writer
@@ -368,7 +369,7 @@ mod tests {
     fn a_write_or_sync_that_the_kernel_cancels_is_repeated() {
         for written in [-libc::ECANCELED, BLOCK_SIZE_BYTES as i32] {
             let Ok(mut writer) = RingWalWriter::new() else {
-                return println!("skipped: io_uring is unavailable");
+                return skip("io_uring is unavailable");
             };
             let open = Arc::new(OpenSegment::new(tempfile::tempfile().unwrap(), None));
             let (segment, buffer) = (SegmentId(1), WalBuffer::zeroed(BLOCK_SIZE_BYTES));
@@ -390,7 +391,7 @@ mod tests {
     #[test]
     fn the_thread_that_takes_over_a_failed_write_wakes_the_writer() {
         let Ok(mut writer) = RingWalWriter::new() else {
-            return println!("skipped: io_uring is unavailable");
+            return skip("io_uring is unavailable");
         };
         let (segment, read_only) = (SegmentId(1), std::fs::File::open("/dev/null").unwrap());
         writer.attach(segment, OpenSegment::new(read_only, None));

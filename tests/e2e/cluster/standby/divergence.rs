@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::process::{Cluster, Program, corestone_binary};
+use ::tests::process::{Cluster, Program, corestone_binary, etcd_3_4_binary};
 use prost_reflect::DynamicMessage;
 
 use super::{
@@ -128,11 +128,9 @@ fn a_source_that_was_restored_without_a_loss_is_followed_and_replaced() {
 
 #[test]
 fn a_deletion_at_the_compact_revision_of_an_old_etcd_is_not_missed() {
-    let Some(etcd) = std::env::var_os("CORESTONE_TEST_ETCD_3_4") else {
-        return println!("skipped: no etcd 3.4; set CORESTONE_TEST_ETCD_3_4");
-    };
+    let Some(etcd) = etcd_3_4_binary() else { return };
     let _guard = run_exclusively();
-    let source = start_source(&Program::Etcd(etcd.into()), 1);
+    let source = start_source(&Program::Etcd(etcd), 1);
     let (mut standby, url) = (start_standby(&source, 1, &[]), source.client_url(0));
     put(&url, "old", "v");
     assert!(get(&standby.client_url(0), "old").is_some());

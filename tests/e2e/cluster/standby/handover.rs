@@ -135,9 +135,7 @@ fn a_standby_with_the_sources_cluster_id_has_a_higher_term() {
 
 #[test]
 fn a_standby_follows_beyond_the_sources_quota_but_is_not_promoted_there() {
-    let Some(etcd) = ::tests::process::etcd_binary() else {
-        return println!("skipped: etcd as the source; set CORESTONE_TEST_ETCD");
-    };
+    let Some(etcd) = ::tests::process::etcd_binary() else { return };
     let (_guard, quota) = (run_exclusively(), "--quota-backend-bytes=6000000");
     let source =
         Cluster::start(&Program::Etcd(etcd), 1, &[&QUICK_ELECTIONS[..], &[quota]].concat());

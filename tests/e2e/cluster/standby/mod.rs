@@ -12,7 +12,7 @@ mod writes;
 use std::process::Command;
 use std::time::Instant;
 
-use ::tests::process::{Cluster, Member, Program, corestone_binary, etcd_binary};
+use ::tests::process::{Cluster, Member, Program, corestone_binary, etcd};
 use prost_reflect::DynamicMessage;
 use serde_json::Value;
 
@@ -28,10 +28,7 @@ const READ_ONLY: &str = "read-only standby";
 fn for_each_source(test: impl Fn(&Program)) {
     let _guard = run_exclusively();
     test(&corestone());
-    match etcd_binary() {
-        Some(path) => test(&Program::Etcd(path)),
-        None => println!("skipped: etcd as the source; set CORESTONE_TEST_ETCD"),
-    }
+    etcd().iter().for_each(test);
 }
 
 fn start_source(program: &Program, size: usize) -> Cluster {

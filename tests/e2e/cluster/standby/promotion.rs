@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use ::tests::process::{Member, Program, etcd_binary};
+use ::tests::process::{Member, etcd, etcdutl_binary};
 
 use super::writes::Writes;
 use super::{
@@ -123,11 +123,8 @@ fn a_forced_promotion_makes_clients_list_again() {
 #[test]
 fn a_promoted_standby_can_return_to_etcd() {
     let _guard = run_exclusively();
-    let Some(etcd) = etcd_binary().filter(|it| it.with_file_name("etcdutl").is_file()) else {
-        return println!("skipped: no etcd with etcdutl beside it; set CORESTONE_TEST_ETCD");
-    };
-    let mut restore = Command::new(etcd.with_file_name("etcdutl"));
-    let program = Program::Etcd(etcd);
+    let (Some(program), Some(etcdutl)) = (etcd(), etcdutl_binary()) else { return };
+    let mut restore = Command::new(etcdutl);
     let source = start_source(&program, 1);
     grant(&source.client_url(0), 7, 900);
     put_hundreds(&source.client_url(0), "k", 2, "lease: 7");

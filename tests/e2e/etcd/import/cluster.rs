@@ -3,13 +3,13 @@
 use std::process::Command;
 use std::time::Duration;
 
-use ::tests::process::{Cluster, Member, Program};
+use ::tests::process::{Cluster, Member, Program, etcdutl_binary};
 
 use super::{
     CORESTONE, FLAGS, Session, TIMEOUT, assert_refused, call, has_key, put, releases, state_of,
     switch_to_corestone,
 };
-use crate::backup::{etcdutl, restore_flags, save, stdout_of};
+use crate::backup::{restore_flags, save, stdout_of};
 use crate::client::{Client, Metadata};
 use crate::fields::id;
 use crate::{block_on, real_etcd};
@@ -173,7 +173,7 @@ fn the_only_survivor_is_imported_with_force() {
 
 #[test]
 fn restored_members_need_the_same_backup() {
-    let Some(tool) = etcdutl() else { return println!("skipped: etcdutl is not installed") };
+    let Some(tool) = etcdutl_binary() else { return };
     let source = Member::start(&CORESTONE, FLAGS);
     let backups = ["old", "new"].map(|key| {
         put(&source, key);

@@ -13,7 +13,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ::tests::process::{IoDriver, Member, Program, StartError};
+use ::tests::process::{
+    IoDriver, Member, Program, StartError, etcd_3_4_binary, older_etcd_binaries,
+};
 use prost_reflect::DynamicMessage;
 
 use crate::auth::login;
@@ -27,10 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The installed releases of etcd.
 fn releases() -> Vec<Program> {
-    let older = std::env::var_os("CORESTONE_TEST_OLDER_ETCD").unwrap_or_default();
-    let oldest = std::env::var_os("CORESTONE_TEST_ETCD_3_4").map(PathBuf::from);
-    let older =
-        std::env::split_paths(&older).chain(oldest).filter(|path| !path.as_os_str().is_empty());
+    let older = older_etcd_binaries().into_iter().chain(etcd_3_4_binary());
     real_etcd().into_iter().chain(older.map(Program::Etcd)).collect()
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use ::tests::process::{Member, Program, StartError};
+use ::tests::process::{Member, Program, StartError, etcdutl_binary};
 use api::random::Random;
 
 use super::{
@@ -13,7 +13,7 @@ use super::{
     state_of, switch_to_corestone,
 };
 use crate::auth::{enable, login};
-use crate::backup::{etcdutl, restore_flags, save, stdout_of};
+use crate::backup::{restore_flags, save, stdout_of};
 use crate::client::Metadata;
 use crate::fields::{id, list};
 use crate::{block_on, real_etcd};
@@ -198,7 +198,7 @@ fn a_running_etcd_is_refused_and_so_is_data_that_changed_after_the_import() {
 
 #[test]
 fn a_restored_directory_is_imported_without_the_flag_but_never_ignored() {
-    let Some(tool) = etcdutl() else { return println!("skipped: etcdutl is not installed") };
+    let Some(tool) = etcdutl_binary() else { return };
     let mut member = Member::start(&CORESTONE, FLAGS);
     let data = member.data_directory();
     let (backup, restored) = (data.with_file_name("backup.db"), data.with_file_name("restored"));

@@ -2,11 +2,10 @@
 
 use std::io::Write;
 use std::net::TcpStream;
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use corestone_client::{Client, KeyspaceOptions, Options};
-use tests::process::{Cluster, IoDriver, Member, Program};
+use tests::process::{Cluster, IoDriver, Member, Program, released_binary};
 
 use super::site::{KEYS, Site, connect, count_keys, ctl, files_of, put_all, run, wait_until};
 use crate::TIMEOUT;
@@ -126,9 +125,7 @@ fn more_cores_do_not_lower_the_largest_list_of_a_fixed_keyspace() {
 /// That release gives each WAL 68 MiB at once and more under load, and ends when the volume is full.
 #[test]
 fn a_member_starts_on_a_volume_that_the_released_build_has_filled() {
-    let Some(released) = std::env::var_os("CORESTONE_TEST_RELEASED").map(PathBuf::from) else {
-        return println!("skipped: CORESTONE_TEST_RELEASED does not name the last release's build");
-    };
+    let Some(released) = released_binary() else { return };
     for (cores, next_cores, keys) in [(16, 16, 0), (16, 1, 0), (8, 8, KEYS)] {
         let Some(mut site) = Site::new(cores, 700) else { return };
         let member = &mut site.member;

@@ -5,9 +5,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
-use tests::process::{Member, Program, corestone_binary, etcd_binary};
+use tests::process::{
+    Member, Program, corestone_binary, etcd_binary, etcdctl_binary, older_etcd_binaries,
+};
+use tests::skip;
 
-use super::{CORESTONE, etcdctl, post, unstarted};
+use super::{CORESTONE, post, unstarted};
 
 fn run(command: &mut Command) {
     let output = command.output().unwrap();
@@ -16,17 +19,13 @@ fn run(command: &mut Command) {
 
 /// Each program that can restore a backup here, with the tool that does it.
 fn restorers() -> Vec<(Program, PathBuf)> {
-    let older = std::env::var_os("CORESTONE_TEST_OLDER_ETCD");
-    if older.is_none() {
-        println!("skipped the older releases: CORESTONE_TEST_OLDER_ETCD is not set");
-    }
     let mut found = vec![(CORESTONE, corestone_binary().to_owned())];
-    for etcd in older.iter().flat_map(std::env::split_paths).chain(etcd_binary()) {
+    for etcd in older_etcd_binaries().into_iter().chain(etcd_binary()) {
         // Before 3.5, etcdctl restored backups.
         let tools = ["etcdutl", "etcdctl"].map(|tool| etcd.with_file_name(tool));
         match tools.into_iter().find(|tool| tool.exists()) {
             Some(tool) => found.push((Program::Etcd(etcd), tool)),
-            None => println!("skipped {}: no etcdutl lies beside it", etcd.display()),
+            None => skip("etcdutl is not installed"),
         }
     }
     found
@@ -72,7 +71,7 @@ fn contents(member: &Member) -> Value {
 
 #[test]
 fn a_backup_is_restored_by_every_etcd_release() {
-    let Some(etcdctl) = etcdctl() else { return };
+    let Some(etcdctl) = etcdctl_binary("3.7") else { return };
     let mut source = unstarted(&CORESTONE, &[]);
     source.restart();
     for (path, body) in [

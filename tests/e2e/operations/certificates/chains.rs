@@ -6,14 +6,14 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use rustls::version::{TLS12, TLS13};
-use tests::process::{Member, Program, corestone_binary};
+use tests::process::{Member, Program, corestone_binary, etcdctl_binary};
 
 use super::cases::{Cases, Verdict};
 use super::handshake::{admits, request, serve};
 use super::openssl::{Openssl, Recipe};
 use super::{
-    CORESTONE, TIMEOUT, etcdctl, https, logged, post, programs, unstarted, use_client_tls,
-    use_files, use_peer_tls,
+    CORESTONE, TIMEOUT, https, logged, post, programs, unstarted, use_client_tls, use_files,
+    use_peer_tls,
 };
 
 #[test]
@@ -25,7 +25,7 @@ fn certificates_are_accepted_and_refused_as_by_etcd() {
         present_as_client(&cases, &program, &mut differences);
     }
     present_as_server(&cases, None, &mut differences);
-    if let Some(etcdctl) = etcdctl() {
+    if let Some(etcdctl) = etcdctl_binary("3.7") {
         present_as_server(&cases, Some(&etcdctl), &mut differences);
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));

@@ -12,31 +12,18 @@ mod reload;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
-use tests::process::{IoDriver, Member, Program, etcd_binary, find_on_path};
+use tests::process::{IoDriver, Member, Program, etcd};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CORESTONE: Program = Program::Corestone(IoDriver::Portable);
 
 /// corestone, and etcd if it is installed.
 fn programs() -> Vec<Program> {
-    let etcd = etcd_binary().map(Program::Etcd);
-    if etcd.is_none() {
-        println!("skipped the comparison: no etcd on the path, nor in CORESTONE_TEST_ETCD");
-    }
-    [CORESTONE].into_iter().chain(etcd).collect()
-}
-
-fn etcdctl() -> Option<PathBuf> {
-    let named = std::env::var_os("CORESTONE_TEST_ETCDCTL").map(PathBuf::from);
-    let found = named.or_else(|| find_on_path("etcdctl"));
-    if found.is_none() {
-        println!("skipped: no etcdctl on the path, nor in CORESTONE_TEST_ETCDCTL");
-    }
-    found
+    [CORESTONE].into_iter().chain(etcd()).collect()
 }
 
 fn https(url: &str) -> String {

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use tempfile::TempDir;
-use tests::process::find_on_path;
+use tests::process::installed;
+use tests::skip;
 
 /// A temporary directory in which `openssl` runs.
 pub struct Openssl(TempDir);
@@ -61,12 +62,9 @@ impl Recipe {
 }
 
 impl Openssl {
-    /// `None`, after a note, if `openssl` is not installed.
+    /// `None` if `openssl` is not installed.
     pub fn find() -> Option<Openssl> {
-        if find_on_path("openssl").is_none() {
-            println!("skipped: no openssl on the path");
-            return None;
-        }
+        installed("openssl")?;
         Some(Openssl(TempDir::new().unwrap()))
     }
 
@@ -115,7 +113,7 @@ impl Openssl {
         if extensions.is_empty()
             && !self.run(&format!("x509 -in {name}.pem -noout -text")).contains("Version: 1 ")
         {
-            println!("skipped version 1 for {name}: this openssl writes version 3 only");
+            skip("openssl cannot write version 1 certificates");
         }
     }
 }

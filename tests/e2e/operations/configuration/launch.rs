@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ::tests::process::{IoDriver, LogCapture, Member, Program, etcd_binary};
+use ::tests::process::{IoDriver, LogCapture, Member, Program, etcd_binary, older_etcd_binaries};
 use serde_json::Value;
 
 /// The messages of the log lines that list the settings.
@@ -25,18 +25,12 @@ pub struct Etcd {
 
 /// Returns the usual etcd, and those in the colon-separated `CORESTONE_TEST_OLDER_ETCD`.
 pub fn etcd_releases() -> Vec<Etcd> {
-    let older = std::env::var_os("CORESTONE_TEST_OLDER_ETCD").unwrap_or_default();
-    let older = std::env::split_paths(&older).filter(|path| !path.as_os_str().is_empty());
     let describe = |path: PathBuf| {
         let version = Command::new(&path).arg("--version").output().unwrap().stdout;
         let minor = String::from_utf8_lossy(&version).split('.').nth(1).unwrap().parse().unwrap();
         Etcd { path, minor }
     };
-    let releases: Vec<_> = etcd_binary().into_iter().chain(older).map(describe).collect();
-    if releases.is_empty() {
-        println!("skipped: etcd is not installed");
-    }
-    releases
+    etcd_binary().into_iter().chain(older_etcd_binaries()).map(describe).collect()
 }
 
 /// Loopback URLs with free ports.

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::process::{Child, Command};
 use std::sync::mpsc;
 
-use ::tests::process::{corestone_binary, find_on_path};
+use ::tests::process::{corestone_binary, installed};
 
 use super::tool::{TIMEOUT, Tool, member, spawn};
 
@@ -17,12 +17,9 @@ struct Terminal {
 }
 
 impl Terminal {
-    /// Prints that the test is skipped if there is no `script`.
+    /// `None` if there is no `script`.
     fn start(line: &str) -> Option<Terminal> {
-        let Some(script) = find_on_path("script") else {
-            println!("skipped: no script on the path");
-            return None;
-        };
+        let script = installed("script")?;
         // Background jobs of a shell inherit an ignored SIGINT, which a terminal's commands do not.
         let mut command = Command::new("env");
         command.arg("--default-signal=INT").arg(script);

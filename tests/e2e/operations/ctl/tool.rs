@@ -1,11 +1,10 @@
 //! Runs `corestone ctl` or etcdctl as a child process, and compares the two.
 
 use std::io::Write;
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use ::tests::process::{IoDriver, LogCapture, Member, Program, corestone_binary, find_on_path};
+use ::tests::process::{IoDriver, LogCapture, Member, Program, corestone_binary, etcdctl_binary};
 use regex::Regex;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -47,17 +46,10 @@ impl Tool {
         Tool { words: vec![program, "ctl".to_owned()] }.aimed_at(endpoints)
     }
 
-    /// etcdctl 3.7 at the member's client port. Prints that the test is skipped if there is none.
+    /// etcdctl 3.7 at the member's client port, if it is installed.
     pub fn etcdctl(member: &Member) -> Option<Tool> {
-        let named = std::env::var_os("CORESTONE_TEST_ETCDCTL").map(PathBuf::from);
-        let found = named.into_iter().chain(find_on_path("etcdctl")).find_map(|path| {
-            let version = Command::new(&path).arg("version").output().ok()?.stdout;
-            version.starts_with(b"etcdctl version: 3.7.").then(|| path.display().to_string())
-        });
-        if found.is_none() {
-            println!("skipped: no etcdctl 3.7 on the path, nor in CORESTONE_TEST_ETCDCTL");
-        }
-        Some(Tool { words: vec![found?] }.aimed_at(&member.client_url()))
+        let program = etcdctl_binary("3.7")?.display().to_string();
+        Some(Tool { words: vec![program] }.aimed_at(&member.client_url()))
     }
 
     fn aimed_at(self, endpoints: &str) -> Tool {

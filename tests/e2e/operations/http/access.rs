@@ -1,7 +1,7 @@
 //! Tests `--cors` and `--host-whitelist`. The same expectations are checked against etcd, if it is
 //! installed.
 
-use ::tests::process::{Member, Program, etcd_binary};
+use ::tests::process::{Member, Program, etcd};
 use net::etcd::proto::etcdserverpb::StatusRequest;
 
 use super::clients::{
@@ -20,10 +20,7 @@ const UPGRADE: [&str; 4] = [
 
 fn with_both_programs(test: fn(&Program)) {
     test(&CORESTONE);
-    match etcd_binary() {
-        Some(path) => test(&Program::Etcd(path)),
-        None => println!("skipped the comparison with etcd, which is not installed"),
-    }
+    etcd().iter().for_each(test);
 }
 
 #[test]

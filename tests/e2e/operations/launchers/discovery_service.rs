@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
 use ::tests::process::{LogCapture, Member, Program, corestone_binary};
+use ::tests::skip;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{
@@ -169,7 +170,7 @@ fn a_signal_ends_a_container_that_waits_for_the_service() {
         command
     };
     if !unshare().arg("true").status().is_ok_and(|status| status.success()) {
-        return println!("skipped: no namespaces");
+        return skip("namespaces are unavailable");
     }
     let folder = tempfile::tempdir().unwrap();
     let mut command = unshare();

@@ -8,7 +8,7 @@ mod private_dns;
 
 use std::time::Duration;
 
-use ::tests::process::{IoDriver, Member, Program, StartError, etcd_binary};
+use ::tests::process::{IoDriver, Member, Program, StartError, etcd};
 use prost::Message;
 use prost_reflect::DynamicMessage;
 use tonic::Status;
@@ -17,15 +17,6 @@ use crate::client::Client;
 
 const CORESTONE: Program = Program::Corestone(IoDriver::Portable);
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// etcd, if it is installed.
-fn etcd() -> Option<Program> {
-    let etcd = etcd_binary().map(Program::Etcd);
-    if etcd.is_none() {
-        println!("skipped: no etcd on the path, nor in CORESTONE_TEST_ETCD");
-    }
-    etcd
-}
 
 /// A member that has not been started.
 fn named(program: &Program, name: &str) -> Member {

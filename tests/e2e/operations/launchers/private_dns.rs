@@ -8,10 +8,11 @@
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use ::tests::process::corestone_binary;
+use ::tests::skip;
 
 const INSIDE_VARIABLE: &str = "CORESTONE_TEST_IN_PRIVATE_DNS";
 const TYPE_A: u16 = 1;
@@ -77,14 +78,15 @@ pub fn with_private_dns(test: impl FnOnce(&Zone)) {
         command
     };
     if !unshare().args(["ip", "link", "set", "lo", "up"]).status().is_ok_and(|it| it.success()) {
-        return println!("skipped: no namespaces");
+        return skip("namespaces are unavailable");
     }
     let mut command = unshare();
     command.arg(std::env::current_exe().unwrap());
     command.args(["--exact", std::thread::current().name().unwrap(), "--nocapture"]);
     command.env(INSIDE_VARIABLE, "1").env("CORESTONE_TEST_BINARY", corestone_binary());
-    let output = command.output().unwrap();
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    // Skips are reported on standard error.
+    let output = command.stderr(Stdio::inherit()).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
     print!("{text}");
     assert!(output.status.success() && text.contains("1 passed"));
 }

@@ -40,9 +40,7 @@ fn a_peer_url_that_leads_to_a_client_port_is_logged() {
 
 #[test]
 fn a_peer_that_is_etcd_is_logged() {
-    let Some(binary) = etcd_binary() else {
-        return println!("skipped: etcd is not installed");
-    };
+    let Some(binary) = etcd_binary() else { return };
     let etcd = Member::start(&Program::Etcd(binary), &[]);
     let member = Member::start(&PROGRAM, &[]);
     ctl(&member, &["member", "add", "etcd", "--learner", "--peer-urls", &etcd.peer_url()]);

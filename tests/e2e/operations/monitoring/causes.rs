@@ -3,7 +3,8 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
-use ::tests::process::{Cluster, Member, find_on_path};
+use ::tests::process::{Cluster, Member, installed};
+use ::tests::skip;
 
 use super::scrape::Scrape;
 use super::{CORESTONE, rpc, try_rpc};
@@ -35,9 +36,7 @@ fn the_pacing_of_a_checkpoint_is_not_commit_time() {
 
 #[test]
 fn a_slow_sync_of_the_page_file_is_commit_time() {
-    let Some(strace) = find_on_path("strace") else {
-        return println!("skipped: strace is not installed");
-    };
+    let Some(strace) = installed("strace") else { return };
     let member = start_on_tmpfs();
     let url = member.client_url();
     let threads = std::fs::read_dir(format!("/proc/{}/task", member.process_id())).unwrap();
@@ -58,7 +57,8 @@ fn a_slow_sync_of_the_page_file_is_commit_time() {
         let scrape = Scrape::wait_for(&url, &format!("{COMMIT}_sum"), 0.6);
         assert!(0.0 < scrape.above(COMMIT, "0.256"));
     } else {
-        println!("skipped: {first}");
+        println!("{first}");
+        skip("strace cannot attach");
     }
     // The tracer ends with the member.
     drop(member);

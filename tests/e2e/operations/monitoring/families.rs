@@ -20,7 +20,7 @@ fn scrape_used_cluster(program: &Program) -> Scrape {
 
 #[test]
 fn every_metric_of_etcd_has_the_same_shape_or_is_listed_as_absent() {
-    let Some(etcd) = etcd_binary() else { return println!("skipped: etcd is not installed") };
+    let Some(etcd) = etcd_binary() else { return };
     let theirs = scrape_used_cluster(&Program::Etcd(etcd)).families();
     let ours = scrape_used_cluster(&CORESTONE).families();
     let page = read("docs/metrics.md");

@@ -8,11 +8,11 @@ mod scrape;
 mod values;
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use ::tests::process::{IoDriver, Program, find_on_path};
+use ::tests::process::{IoDriver, Program, configured_or_installed};
 use prost_reflect::DynamicMessage;
 use tonic::Status;
 
@@ -47,11 +47,7 @@ fn read(path: &str) -> String {
 /// Runs Prometheus's `promtool` in the repository, with `input` on its standard input. Returns `None`
 /// if it is not installed.
 fn promtool(arguments: &[&str], input: &str) -> Option<Output> {
-    let configured = std::env::var_os("CORESTONE_TEST_PROMTOOL").map(PathBuf::from);
-    let Some(path) = configured.or_else(|| find_on_path("promtool")) else {
-        println!("skipped: promtool is not installed; set CORESTONE_TEST_PROMTOOL");
-        return None;
-    };
+    let path = configured_or_installed("CORESTONE_TEST_PROMTOOL", &["promtool"])?;
     let mut command = Command::new(path);
     command.args(arguments).current_dir(repository());
     let mut child = command

@@ -11,7 +11,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use ::tests::process::{IoDriver, Member, Program, etcd_binary};
+use ::tests::process::{IoDriver, Member, Program, etcd};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rustls::{ClientConnection, StreamOwned};
 use serde_json::Value;
@@ -23,11 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// corestone, and etcd if it is installed.
 fn programs() -> Vec<Program> {
-    let etcd = etcd_binary().map(Program::Etcd);
-    if etcd.is_none() {
-        println!("skipped: the comparison with etcd, which is not installed");
-    }
-    [CORESTONE].into_iter().chain(etcd).collect()
+    [CORESTONE].into_iter().chain(etcd()).collect()
 }
 
 /// A member that has not been started.

@@ -1,7 +1,9 @@
 //! Runs a test in network and mount namespaces of its own. Loopback is the only interface there,
 //! every port is free, and names come from a hosts file that the test writes.
 
-use std::process::Command;
+use std::process::{Command, Stdio};
+
+use tests::skip;
 
 /// The namespaces of a test.
 pub struct Namespace(());
@@ -21,7 +23,7 @@ impl Namespace {
             command
         };
         if !unshared().arg("true").output().is_ok_and(|output| output.status.success()) {
-            println!("skipped: `unshare` and `ip` cannot set up a network and mount namespace");
+            skip("namespaces are unavailable");
             return None;
         }
         let thread = std::thread::current();
@@ -30,11 +32,13 @@ impl Namespace {
             .args(["--exact", thread.name().unwrap(), "--nocapture"])
             .env(INSIDE, "1")
             .env("CORESTONE_TEST_BINARY", ::tests::process::corestone_binary())
+            // Skips are reported there.
+            .stderr(Stdio::inherit())
             .output()
             .unwrap();
         let stdout = String::from_utf8_lossy(&output.stdout);
         print!("{stdout}");
-        assert!(stdout.contains("ok. 1 passed"), "{}", String::from_utf8_lossy(&output.stderr));
+        assert!(stdout.contains("ok. 1 passed"), "the test failed in its namespaces; see above");
         None
     }
 
@@ -44,11 +48,11 @@ impl Namespace {
         std::fs::write("hosts", format!("127.0.0.1 localhost\n{lines}\n")).unwrap();
     }
 
-    /// Whether loopback has an IPv6 address. Prints that the test is skipped if not.
+    /// Whether loopback has an IPv6 address. Reports a skip if not.
     pub fn has_ipv6(&self) -> bool {
         let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
         if !has_ipv6 {
-            println!("skipped: the kernel has no IPv6");
+            skip("IPv6 is unavailable");
         }
         has_ipv6
     }
