@@ -30,4 +30,6 @@ mod standby;
 pub mod start;
 pub mod tls;
 
+#[doc(hidden)]
+pub use etcd_import::fuzz::fuzz_import;
 pub use member::{Ended, run};

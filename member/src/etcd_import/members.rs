@@ -19,6 +19,7 @@ use std::path::Path;
 use net::url::Url;
 use prost::Message;
 use serde::Deserialize;
+use shard::config::InitialMember;
 
 use super::ImportError;
 use super::original::Original;
@@ -130,6 +131,16 @@ impl Membership {
 
     pub fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.values().filter(|member| !member.is_learner)
+    }
+
+    /// The voters, with which the new store begins.
+    pub fn initial_members(&self) -> Vec<InitialMember> {
+        let initial = |member: &Member| InitialMember {
+            id: member.id,
+            name: member.name.clone(),
+            peer_urls: member.peer_urls().to_vec(),
+        };
+        self.voters().map(initial).collect()
     }
 
     fn in_database(database: &BackupFile) -> Result<Membership, ImportError> {

@@ -17,6 +17,7 @@
 mod agreement;
 mod error;
 mod exchange;
+pub(crate) mod fuzz;
 mod members;
 mod original;
 mod receipt;
@@ -30,7 +31,6 @@ use members::{Member, Membership};
 use original::{Location, Original};
 use receipt::Receipt;
 use serde_json::json;
-use shard::config::InitialMember;
 
 use crate::base::error::{DirectoryError, StartError, system};
 use crate::base::log::Logger;
@@ -192,12 +192,7 @@ impl Import<'_> {
 
     fn build(&self, identity: &Identity) -> Result<Report, ImportError> {
         let Import { settings, original, membership, .. } = self;
-        let initial = |member: &Member| InitialMember {
-            id: member.id,
-            name: member.name.clone(),
-            peer_urls: member.peer_urls().to_vec(),
-        };
-        let voters: Vec<_> = membership.voters().map(initial).collect();
+        let voters = membership.initial_members();
         let mut fingerprint = 0;
         let fill = |new: &mut NewStore| {
             let restored = store::fill(new, original, membership, settings)?;

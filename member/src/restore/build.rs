@@ -9,7 +9,7 @@
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use api::{ClusterVersion, Command};
+use api::Command;
 use engine::wal::position::{GroupId, LogId, RunNumber};
 use engine::wal::record::{EntryId, HardState};
 use engine::wal::writer::{Start, Writer};
@@ -73,9 +73,7 @@ pub(crate) fn build_as(
     let (directory, wal_path) = destination.begin_member(identity)?;
     let config = shard_config(settings, &directory, origin, cores)?;
     let mut store = NewStore::create(&directory.page_file(DEFAULT_KEYSPACE))?;
-    store.apply(&shard::bootstrap::genesis(&config))?;
-    store.apply(&Command::ClusterUpgrade(ClusterVersion::NEWEST))?;
-    store.apply(&shard::bootstrap::members(members))?;
+    store.bootstrap(&shard::bootstrap::genesis(&config), members)?;
     let restored = fill(&mut store)?;
     let _spinner = progress::spinner("Syncing");
     // Overwrite both meta pages: falling back to an older checkpoint would need log entries that do

@@ -3,12 +3,13 @@
 
 use std::path::Path;
 
-use api::{Command, ProposalId, Response};
+use api::{ClusterVersion, Command, ProposalId, Response};
 use engine::command;
 use engine::engine::{Applied, Engine};
 use engine::mvcc::budget::WorkBudget;
 use net::etcd::backup::Checksum;
 use shard::DEFAULT_GROUP;
+use shard::config::InitialMember;
 
 use super::SnapshotError;
 use super::destination::system;
@@ -35,6 +36,17 @@ impl NewStore {
             page_file::open(path, None).map_err(system("create the page file"))?;
         map.allow_read_ahead();
         Ok(NewStore { engine: Engine::create(map, DEFAULT_GROUP), worker })
+    }
+
+    /// Applies the first entries of a cluster that has these voters.
+    pub(crate) fn bootstrap(
+        &mut self,
+        genesis: &Command<'_>,
+        members: &[InitialMember],
+    ) -> Result<(), SnapshotError> {
+        self.apply(genesis)?;
+        self.apply(&Command::ClusterUpgrade(ClusterVersion::NEWEST))?;
+        self.apply(&shard::bootstrap::members(members)).map(drop)
     }
 
     /// Applies a command as the next log entry.

@@ -12,6 +12,8 @@
 mod authorities;
 mod aws_lc;
 mod chain;
+#[doc(hidden)]
+pub mod fuzz;
 mod hostname;
 mod key_pair;
 mod peer_address;

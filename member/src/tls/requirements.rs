@@ -55,11 +55,11 @@ impl RequirementFlags {
 
 /// The revoked serial numbers. As in etcd, they count whichever CA issued them.
 #[derive(Debug)]
-struct Revocations(BTreeSet<Vec<u8>>);
+pub(super) struct Revocations(pub BTreeSet<Vec<u8>>);
 
 impl Revocations {
     /// Parses one list in DER format, or all the lists of a PEM file.
-    fn parse(file: &[u8]) -> Result<Revocations, &'static str> {
+    pub fn parse(file: &[u8]) -> Result<Revocations, &'static str> {
         let serials = revoked_serials(file).or_else(|| {
             let lists = pem::sections(file).ok()?.into_iter().filter(|it| it.label == "X509 CRL");
             let lists: Vec<_> = lists.map(|it| revoked_serials(&it.der)).collect::<Option<_>>()?;

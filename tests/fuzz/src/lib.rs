@@ -1,67 +1,46 @@
-//! The input format that the fuzz targets share with the `seeds` program, which writes their
-//! starting corpus.
-//!
-//! An input is a sequence of control bytes and fields. A field is a little-endian `u16` length
-//! followed by that many bytes. Reading never fails: a short input yields zeros and short fields.
+//! Fuzz targets for corestone's parsers, with their seeds. `replay` runs them as ordinary tests, and
+//! the `libfuzzer` program runs them under libFuzzer.
 
-/// The unread part of a fuzzer's input.
-pub struct Input<'a>(pub &'a [u8]);
+mod database;
+mod etcd;
+mod golden;
+mod input;
+#[cfg(test)]
+mod replay;
+mod targets;
+mod x509;
 
-impl<'a> Input<'a> {
-    /// Returns whether the whole input has been read.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
+use targets::TARGETS;
 
-    /// Reads one control byte.
-    pub fn byte(&mut self) -> u8 {
-        self.0.split_off_first().copied().unwrap_or(0)
-    }
-
-    /// Reads one length-prefixed field.
-    pub fn field(&mut self) -> &'a [u8] {
-        let size = usize::from(u16::from_le_bytes([self.byte(), self.byte()]));
-        let (field, rest) = self.0.split_at(size.min(self.0.len()));
-        self.0 = rest;
-        field
-    }
+/// A parser and the checks of its results.
+pub struct Target {
+    /// The name of its module.
+    pub name: &'static str,
+    /// Returns whether the parser accepted the input, and panics at a finding.
+    pub run: fn(&[u8]) -> bool,
+    seeds: fn() -> Vec<Vec<u8>>,
 }
 
-/// Encodes `bytes` as a field that [`Input::field`] reads.
-pub fn field(bytes: &[u8]) -> Vec<u8> {
-    let size = u16::try_from(bytes.len()).expect("a field is shorter than 64 KiB");
-    [&size.to_le_bytes(), bytes].concat()
-}
+impl Target {
+    /// Returns the target with this name, which must exist.
+    pub fn named(name: &str) -> &'static Target {
+        TARGETS.iter().find(|it| it.name == name).unwrap_or_else(|| panic!("no target {name}"))
+    }
 
-/// Splits `bytes` into chunks of varying size, as a socket would. Pattern 0 yields one chunk.
-pub fn chunks(mut bytes: &[u8], pattern: u8) -> impl Iterator<Item = &[u8]> {
-    let mut step = 0;
-    std::iter::from_fn(move || {
-        step += 7;
-        let size = if pattern == 0 { bytes.len() } else { 1 + step % usize::from(pattern) };
-        bytes.split_off(..size.min(bytes.len())).filter(|chunk| !chunk.is_empty())
-    })
-}
-
-/// Corrupts `file`. Each three bytes of `edits` are a little-endian offset and an XOR mask.
-pub fn corrupt(file: &mut [u8], edits: &[u8]) {
-    for &[low, high, mask] in edits.as_chunks().0 {
-        if let Some(byte) = file.get_mut(usize::from(u16::from_le_bytes([low, high]))) {
-            *byte ^= mask;
-        }
+    /// Returns the seeds. Panics unless each is accepted, because the mutations of a seed that a
+    /// change of format has made invalid would test little.
+    pub fn checked_seeds(&self) -> Vec<Vec<u8>> {
+        let seeds = (self.seeds)();
+        assert!(!seeds.is_empty(), "{} has no seeds", self.name);
+        let refused: Vec<_> = (0..seeds.len()).filter(|at| !(self.run)(&seeds[*at])).collect();
+        assert!(refused.is_empty(), "{} refuses its seeds {refused:?}", self.name);
+        seeds
     }
 }
 
-/// Fills in both checksums of a frame of the binary or the peer protocol.
-///
-/// Both have a 32-byte header that starts with its own checksum and then the body's.
-pub fn seal_frame(frame: &mut [u8]) {
-    use xxhash_rust::xxh3::xxh3_64;
-    let body = xxh3_64(&frame[32..]);
-    frame[8..16].copy_from_slice(&body.to_le_bytes());
-    let header = xxh3_64(&frame[8..32]);
-    frame[..8].copy_from_slice(&header.to_le_bytes());
+/// A directory for the files of one run. It is in memory if possible, where a sync takes no time.
+fn scratch() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm")
+        .or_else(|_| tempfile::tempdir())
+        .expect("a temporary directory")
 }
-
-/// The id of the member that the `peer_protocol` target plays, as in the golden files.
-pub const LOCAL_MEMBER: u64 = 0x70;

@@ -12,6 +12,8 @@
 
 mod choice;
 mod error;
+#[doc(hidden)]
+pub mod fuzz;
 mod group;
 mod moment;
 mod periods;

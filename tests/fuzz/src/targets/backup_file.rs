@@ -8,28 +8,31 @@
 //! - The reader visits a bucket's keys in ascending order, even in a corrupt file.
 //! - A decoded revision key or lease is unchanged by encoding and decoding it again.
 
-#![no_main]
-
 use std::ops::ControlFlow;
 
-use corestone_fuzz::Input;
 use net::etcd::backup::record::{self, RevisionKey};
 use net::etcd::backup::{Reader, Source, users};
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+use crate::database;
+use crate::input::{Input, field};
+
+pub fn run(data: &[u8]) -> bool {
     let mut input = Input(data);
     let file = if input.byte() == 0 { input.0.to_vec() } else { build_file(input) };
-    let Ok(reader) = Reader::open(File(file)) else { return };
+    let Ok(reader) = Reader::open(File(file)) else { return false };
     let _ = reader.size_bytes();
+    let mut has_keys = false;
     for bucket in reader.buckets().unwrap_or_default().iter().take(16) {
         let mut previous: Option<Vec<u8>> = None;
         let _ = reader.for_each(bucket, |key, value| {
             assert!(previous.replace(key.to_vec()).is_none_or(|previous| *previous < *key));
+            has_keys |= bucket == record::KEYS;
             decode_record(key, value);
             ControlFlow::Continue(())
         });
     }
-});
+    has_keys
+}
 
 fn build_file(mut input: Input<'_>) -> Vec<u8> {
     let mut file = input.field().to_vec();
@@ -68,4 +71,27 @@ impl Source for File {
         out.copy_from_slice(rest.get(..out.len()).ok_or(())?);
         Ok(())
     }
+}
+
+pub fn seeds() -> Vec<Vec<u8>> {
+    let (key, value) = record::encode_lease(7, 60);
+    let mut records = database::record(record::LEASES, &key, &value);
+    // The last value overflows its page, which also makes the bucket's root a branch.
+    for (main, padding) in [(1, 0), (2, 0), (3, 5000)] {
+        let mut value = b"\x0a\x01k\x10\x02".to_vec();
+        value.resize(value.len() + padding, 0);
+        records.extend(database::record(
+            record::KEYS,
+            &RevisionKey { main, sub: 0 }.encode(),
+            &value,
+        ));
+    }
+    let file = database::build(&records);
+    let mut pages = vec![1];
+    for (number, page) in file.chunks(4096).enumerate() {
+        // The second meta page stays empty, so that the reader uses the first.
+        let used = page.iter().rposition(|byte| *byte != 0).filter(|_| number != 1);
+        pages.extend(field(&page[..used.map_or(0, |last| last + 1)]));
+    }
+    vec![pages, [vec![0], file].concat()]
 }

@@ -9,23 +9,25 @@
 //! - Each side decodes the same messages however the bytes are split.
 //! - A decoded request is unchanged by encoding and decoding it again.
 
-#![no_main]
-
 use api::status::TOO_MANY_OPS;
 use api::wire::{
-    Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, Flow, KeyspaceReply,
-    KeyspaceRequest, Message, Outbox, Request, ServerIdentity, ServerLimits, WireApplication,
-    WireSession,
+    Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, FeedOutcome, Flow,
+    KeyspaceReply, KeyspaceRequest, Message, Outbox, Request, ServerIdentity, ServerLimits,
+    WireApplication, WireSession,
 };
-use corestone_fuzz::{Input, chunks, seal_frame};
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+use crate::golden;
+use crate::input::{Input, chunks, field, seal_frame};
+
+pub fn run(data: &[u8]) -> bool {
     let mut input = Input(data);
     let pattern = input.byte();
     let bytes = frames(input);
-    assert_eq!(serve(&bytes, 0, true), serve(&bytes, pattern, false));
-    assert_eq!(receive(&bytes, 0), receive(&bytes, pattern));
-});
+    let ((served, is_open), received) = (serve(&bytes, 0, true), receive(&bytes, 0));
+    assert_eq!(served, serve(&bytes, pattern, false).0);
+    assert_eq!(received, receive(&bytes, pattern));
+    is_open || received.1
+}
 
 fn frames(mut input: Input<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -46,19 +48,22 @@ fn frames(mut input: Input<'_>) -> Vec<u8> {
     bytes
 }
 
-/// Feeds `bytes` to a server and returns a description of each request.
-fn serve(bytes: &[u8], pattern: u8, checks_round_trip: bool) -> Vec<String> {
+/// Feeds `bytes` to a server and returns a description of each request, and whether the
+/// connection is still open.
+fn serve(bytes: &[u8], pattern: u8, checks_round_trip: bool) -> (Vec<String>, bool) {
     let limits = ServerLimits { watches_max: 2, ..ServerLimits::default() };
     let mut session = WireSession::new(ServerIdentity::default(), limits);
     let mut recorder = Recorder { requests: Vec::new(), checks_round_trip };
+    let mut is_open = false;
     for chunk in chunks(bytes, pattern) {
-        let _ = session.feed(chunk, &mut recorder);
+        is_open = session.feed(chunk, &mut recorder) != FeedOutcome::Closed;
     }
-    recorder.requests
+    (recorder.requests, is_open)
 }
 
-/// Feeds `bytes` to a client with 64 open requests and returns a description of each message.
-fn receive(bytes: &[u8], pattern: u8) -> Vec<String> {
+/// Feeds `bytes` to a client with 64 open requests and returns a description of each message,
+/// and whether all were valid.
+fn receive(bytes: &[u8], pattern: u8) -> (Vec<String>, bool) {
     let mut client = ClientSession::new(&ClientHello::default());
     for _ in 0..64 {
         client.ping();
@@ -73,7 +78,7 @@ fn receive(bytes: &[u8], pattern: u8) -> Vec<String> {
     };
     let outcome = chunks(bytes, pattern).try_for_each(|chunk| client.feed(chunk, &mut record));
     messages.push(format!("{outcome:?}"));
-    messages
+    (messages, outcome.is_ok())
 }
 
 /// An application that records requests, keeps watches open and fails everything else.
@@ -88,7 +93,7 @@ impl Recorder {
         if self.checks_round_trip && request.opcode().opens_request() {
             let mut client = ClientSession::new(&ClientHello::default());
             if client.request(request).is_ok() {
-                assert_eq!(serve(client.output(), 0, false), [description.as_str()]);
+                assert_eq!(serve(client.output(), 0, false).0, [description.as_str()]);
             }
         }
         self.requests.push(description);
@@ -119,4 +124,24 @@ impl WireApplication for Recorder {
     fn on_watch_credit(&mut self, _: &mut Outbox, watch_id: u64, credit_bytes: i64) {
         self.requests.push(format!("watch {watch_id} has {credit_bytes} bytes of credit"));
     }
+}
+
+pub fn seeds() -> Vec<Vec<u8>> {
+    let frame =
+        |bytes: &[u8]| [vec![bytes[20], bytes[21], bytes[24]], field(&bytes[32..])].concat();
+    let mut seeds = Vec::new();
+    for text in golden::texts("api/testdata") {
+        // Each frame follows the hello of its direction, both alone and in the whole exchange.
+        let (mut hello, mut exchange) = (Vec::new(), Vec::new());
+        for (name, bytes) in golden::lines(&text) {
+            if name.starts_with("Hello") {
+                hello = [vec![5], frame(&bytes)].concat();
+                exchange.clone_from(&hello);
+            } else {
+                exchange.extend(frame(&bytes));
+                seeds.extend([[hello.clone(), frame(&bytes)].concat(), exchange.clone()]);
+            }
+        }
+    }
+    seeds
 }

@@ -7,18 +7,19 @@
 //! - The same requests and messages are parsed however the bytes are split.
 //! - No body or message exceeds the configured limit.
 
-#![no_main]
-
-use corestone_fuzz::{Input, chunks};
 use net::http1::{BodyLimit, Http1, REQUEST_MS_MAX, sniff};
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+use crate::input::{Input, chunks};
+
+pub fn run(data: &[u8]) -> bool {
     let mut input = Input(data);
     let (pattern, mode) = (input.byte(), input.byte());
     let _ = sniff(input.0);
     let bytes = [if mode & 1 == 1 { UPGRADE } else { b"" }, input.0].concat();
-    assert_eq!(serve(&bytes, 0, mode), serve(&bytes, pattern, mode));
-});
+    let parsed = serve(&bytes, 0, mode);
+    assert_eq!(parsed, serve(&bytes, pattern, mode));
+    usize::from(mode & 1) < parsed.len()
+}
 
 /// Echoes every request and WebSocket message, and returns a description of each.
 fn serve(bytes: &[u8], pattern: u8, mode: u8) -> Vec<String> {
@@ -64,3 +65,18 @@ const BODY_LIMIT: usize = 1000;
 const UPGRADE: &[u8] = b"GET /v3/watch HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\n\
     Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
     Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
+
+pub fn seeds() -> Vec<Vec<u8>> {
+    let seeds: [&[u8]; 5] = [
+        b"\x05\0GET http://h/health?a=b HTTP/1.0\r\nConnection: keep-alive\r\n\r\n",
+        b"\x05\0POST /v3/kv/put HTTP/1.1\r\nHost: h\r\nAuthorization: t\r\nGrpc-Timeout: 1S\r\n\
+          Expect: 100-continue\r\nContent-Length: 2\r\n\r\n{}HEAD / HTTP/1.1\r\nHost: h\r\n\r\n",
+        b"\x05\x02POST / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n\
+          2;x\r\n{}\r\n0\r\nTrailer: t\r\n\r\n",
+        b"\x05\0GET / HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: Bearer, t\r\n\
+          Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n",
+        b"\x05\x01\x01\x81mask{\x89\x80mask\x80\xfe\0\x01mask}\x88\x80mask",
+    ];
+    seeds.map(Vec::from).into()
+}

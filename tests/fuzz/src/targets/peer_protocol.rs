@@ -12,12 +12,15 @@
 //! - Decoding gives the same result however the stream is split.
 //! - A decoded message is unchanged by encoding and decoding it again.
 
-#![no_main]
-
-use corestone_fuzz::{Input, LOCAL_MEMBER, chunks, seal_frame};
 use net::peer::{self, Event, Hello, PeerConnection, Purpose};
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+use crate::golden;
+use crate::input::{Input, chunks, field, seal_frame};
+
+/// The id of the member that the target plays, as in the golden files.
+const LOCAL_MEMBER: u64 = 0x70;
+
+pub fn run(data: &[u8]) -> bool {
     let mut input = Input(data);
     let (pattern, is_dialer) = (input.byte(), input.byte() & 1 == 0);
     let frames = frames(input);
@@ -27,7 +30,8 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     if let [Event::Hello(remote), messages @ ..] = &events[..] {
         check_round_trip(remote.from_member, messages);
     }
-});
+    matches!(events.last(), Some(Event::Message { .. } | Event::Refused(_)))
+}
 
 fn frames(mut input: Input<'_>) -> Vec<Vec<u8>> {
     let mut frames = vec![peer::MAGIC.to_vec()];
@@ -95,4 +99,24 @@ fn hello(from_member: u64) -> Hello {
         cluster_version_max: 1,
         witnessed: Default::default(),
     }
+}
+
+pub fn seeds() -> Vec<Vec<u8>> {
+    let mut seeds = Vec::new();
+    for text in golden::texts("net/testdata") {
+        let mut hello = Vec::new();
+        for (name, mut bytes) in golden::lines(&text) {
+            match name {
+                "hello" => {
+                    // Swap the two member ids: the golden messages travel the other way.
+                    bytes[64..80].rotate_left(8);
+                    hello = [vec![5, 1, 1, 0], field(&bytes[40..])].concat();
+                }
+                "refusal" => seeds.push([vec![5, 0, 2, 0], field(&bytes[40..])].concat()),
+                "frame" => seeds.push([hello.clone(), vec![255, 0], field(&bytes)].concat()),
+                _ => seeds.push([hello.clone(), vec![3, 1], field(&bytes)].concat()),
+            }
+        }
+    }
+    seeds
 }

@@ -6,11 +6,12 @@
 //! If both a decoder and the prost crate accept the input, prost re-encodes the message. Decoding
 //! those new bytes must give the same request as decoding the input.
 
-#![no_main]
-
 use net::etcd::proto::etcdserverpb as pb;
 use net::etcd::{check, decode};
 use prost::Message;
+
+use super::gateway_json::REQUESTS;
+use crate::golden::protobuf_of;
 
 /// Decodes `$data` with `$decode`, compares the result with prost's `$type`, and returns it.
 macro_rules! compare {
@@ -24,27 +25,30 @@ macro_rules! compare {
     }};
 }
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    if let Some(range) = compare!(data, pb::RangeRequest, decode::decode_range) {
-        let _ = check::check_range_stream(&range);
-    }
-    if let Some(put) = compare!(data, pb::PutRequest, decode::decode_put) {
-        let _ = check::check_put(&put);
-    }
-    if let Some(delete) = compare!(data, pb::DeleteRangeRequest, decode::decode_delete_range) {
-        let _ = check::check_delete(&delete);
-    }
-    if let Some(txn) = compare!(data, pb::TxnRequest, decode_txn) {
-        let _ = check::check_txn(&txn, check::TXN_OPS_MAX);
-    }
-    compare!(data, pb::CompactionRequest, decode::decode_compaction);
-    compare!(data, pb::WatchRequest, decode::decode_watch);
-    compare!(data, pb::LeaseGrantRequest, decode::decode_lease_grant);
-    compare!(data, pb::LeaseRevokeRequest, decode::decode_lease_revoke);
-    compare!(data, pb::LeaseKeepAliveRequest, decode::decode_lease_keep_alive);
-    compare!(data, pb::LeaseTimeToLiveRequest, decode::decode_lease_time_to_live);
-});
+pub fn run(data: &[u8]) -> bool {
+    let accepted = [
+        compare!(data, pb::RangeRequest, decode::decode_range)
+            .is_some_and(|range| check::check_range_stream(&range).is_ok()),
+        compare!(data, pb::PutRequest, decode::decode_put)
+            .is_some_and(|put| check::check_put(&put).is_ok()),
+        compare!(data, pb::DeleteRangeRequest, decode::decode_delete_range)
+            .is_some_and(|delete| check::check_delete(&delete).is_ok()),
+        compare!(data, pb::TxnRequest, decode_txn)
+            .is_some_and(|txn| check::check_txn(&txn, check::TXN_OPS_MAX).is_ok()),
+        compare!(data, pb::CompactionRequest, decode::decode_compaction).is_some(),
+        compare!(data, pb::WatchRequest, decode::decode_watch).is_some(),
+        compare!(data, pb::LeaseGrantRequest, decode::decode_lease_grant).is_some(),
+        compare!(data, pb::LeaseRevokeRequest, decode::decode_lease_revoke).is_some(),
+        compare!(data, pb::LeaseKeepAliveRequest, decode::decode_lease_keep_alive).is_some(),
+        compare!(data, pb::LeaseTimeToLiveRequest, decode::decode_lease_time_to_live).is_some(),
+    ];
+    accepted.contains(&true)
+}
 
 fn decode_txn(data: &[u8]) -> Result<api::TxnRequest<'_>, api::status::Status> {
     decode::decode_txn(data, check::TXN_OPS_MAX)
+}
+
+pub fn seeds() -> Vec<Vec<u8>> {
+    REQUESTS.map(|(method, text)| protobuf_of(method, text)).into()
 }

@@ -18,9 +18,6 @@
 //! - Every index between a group's checkpoint and the end of its log is either recovered or
 //!   reported missing.
 
-#![no_main]
-
-use corestone_fuzz::{Input, corrupt};
 use engine::wal::limits::BLOCK_SIZE_BYTES;
 use engine::wal::position::{SegmentId, WalPosition};
 use engine::wal::recovery::{recover, recover_history};
@@ -28,7 +25,10 @@ use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::SegmentFile;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+use crate::golden::hex;
+use crate::input::{Input, corrupt, field};
+
+pub fn run(data: &[u8]) -> bool {
     let mut input = Input(data);
     let segments = if input.byte() == 0 {
         let mut raw = input.0.to_vec();
@@ -38,7 +38,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         build_log(input)
     };
     let _ = recover_history(&segments);
-    let Ok(recovered) = recover(&segments) else { return };
+    let Ok(recovered) = recover(&segments) else { return false };
     for group in recovered.groups.values() {
         let mut ranges = group.missing.clone();
         assert!(group.entries.iter().is_sorted_by(|a, b| a.index < b.index));
@@ -51,7 +51,8 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         }
         assert!(group.last().index <= covered, "{group:?}");
     }
-});
+    !recovered.groups.is_empty()
+}
 
 /// Builds up to 16 frames. In a control byte, bits 0 and 1 are the frame's flags (bit 0 starts a
 /// segment), bit 2 says that earlier frames were not synced, and bit 3 drops the previous frame
@@ -131,3 +132,26 @@ impl SegmentSource for Segments {
 const LOG_ID: u64 = 7;
 const HEADER_SIZE: usize = 96;
 const DIRECTORY_LINE_SIZE: usize = 112;
+
+pub fn seeds() -> Vec<Vec<u8>> {
+    let mut segment = vec![0; 16 << 10];
+    for line in include_str!("../../../../engine/testdata/wal-1.hex").lines() {
+        let (offset, row) = line.split_once(": ").expect("an offset and a row");
+        let offset = usize::from_str_radix(offset, 16).expect("a hexadecimal offset");
+        segment[offset..offset + 16].copy_from_slice(&hex(&row.replace(' ', "")));
+    }
+    let mut seeds = vec![[&[0], &segment[..]].concat()];
+    // No corruption; a corrupt payload; both copies of the header corrupt.
+    for edits in [&[][..], &[0, 2, 1], &[0, 0, 1, 0xff, 0x0f, 1]] {
+        let mut seed = vec![1];
+        for (number, frame) in segment.chunks(4096).cycle().take(6).enumerate() {
+            let size = |at: usize| usize::from(u16::from_le_bytes([frame[at], frame[at + 1]]));
+            seed.extend([frame[14], 1]);
+            seed.extend(field(&frame[96..][..size(92) * 112]));
+            seed.extend(field(&frame[size(84)..][..size(88)]));
+            seed.extend(field(if number == 2 { edits } else { &[] }));
+        }
+        seeds.push(seed);
+    }
+    seeds
+}

@@ -29,6 +29,7 @@ use directory::Directory;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use member::files::data_directory::make_directory;
 use object_store::local::LocalFileSystem;
+use object_store::memory::InMemory;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 pub(super) use scratch::Scratch;
 use serde_json::{Value, json};
@@ -39,7 +40,7 @@ use super::group::{GROUPS_DIRECTORY, Group, sequence_in};
 use super::segment::FORMAT;
 
 /// The file that identifies an archive.
-const MARKER_PATH: &str = "corestone-archive.json";
+pub(super) const MARKER_PATH: &str = "corestone-archive.json";
 const MARKER_SIZE_BYTES_MAX: u64 = 4096;
 /// How much of a large file one request carries.
 const PART_SIZE_BYTES: u64 = 8 << 20;
@@ -52,7 +53,7 @@ const PARTS_IN_FLIGHT_MAX: usize = 4;
 pub(super) struct Store {
     objects: Arc<dyn ObjectStore>,
     location: String,
-    /// Set unless the archive is in S3. It writes the files, which `objects` reads and removes.
+    /// Set if the archive is a directory. It writes the files, which `objects` reads and removes.
     directory: Option<Arc<Directory>>,
 }
 
@@ -89,6 +90,11 @@ impl Store {
                 .map_err(|error| ArchiveError::Failed(error.to_string()))?;
         }
         Store::open(location)
+    }
+
+    /// An empty store for a fuzz target.
+    pub(super) fn in_memory() -> Store {
+        Store { objects: Arc::new(InMemory::new()), location: String::new(), directory: None }
     }
 
     pub(super) fn location(&self) -> &str {
