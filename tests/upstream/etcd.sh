@@ -1,55 +1,106 @@
 #!/usr/bin/env bash
-# Runs etcd's own test suites against corestone: tests/upstream/etcd.sh SOURCES SUITE [PATTERN]
+# Runs etcd's own test suites against corestone: tests/upstream/etcd.sh common|e2e|robustness [PATTERN]
 #
-# SOURCES is a clone of etcd with the tag v3.7.1; it is not modified. SUITE is common, e2e or robustness.
-# PATTERN is a Go test name pattern. Each test runs separately, for at most ROUND_SECONDS (default 150), and
-# prints one result line. Tests listed in exceptions.txt are skipped. Exits with 1 if any other test fails.
-# Requires Go and bash. When run as root, each test gets its own PID and network namespaces.
+# PATTERN selects tests and subtests, as with `go test -run`. Those in exceptions.txt are left out. Each test
+# runs in its own network and PID namespaces, for at most ROUND_SECONDS (default 600), and prints its result.
+# Exits with 1 if a test fails or none runs. The logs remain after a failure, or if WORK names their folder.
+# CORESTONE_TEST_BINARY and CORESTONE_TEST_ETCDCTL, with its etcdutl beside it, are built unless they are set.
+# Requires Go, ip, and root or user namespaces.
 set -euo pipefail
 
-[ $# -ge 2 ] || { sed -n '2,7s/^# \{0,1\}//p' "$0"; exit 2; }
-sources=$(realpath "$1") suite=$2 pattern=${3:-.}
+[[ ${1:-} =~ ^(common|e2e|robustness)$ ]] || { sed -n '2,8s/^# \{0,1\}//p' "$0"; exit 2; }
+suite=$1 pattern=${2:-.}
 here=$(dirname "$(realpath "$0")")
-work=${WORK:-$(mktemp -d)}
-mkdir -p "$work/bin" "$work/logs" "$work/tmp"
+work=$(realpath -m "${WORK:-$(mktemp -d)}")
+# shellcheck source=tests/skip.sh
+source "$here/../skip.sh"
 
-cargo build --manifest-path "$here/../../Cargo.toml" --workspace --bin corestone
-cp "${CARGO_TARGET_DIR:-$here/../../target}/debug/corestone" "$work/bin/corestone"
-flags=""
-# The robustness checker reads the complete log after the run.
-[ "$suite" != robustness ] || flags="--log-retention=all"
-cat > "$work/bin/etcd" <<WRAPPER
+# The tests use fixed ports, and one that times out leaves its members running.
+isolated() {
+    local user=()
+    [ "$(id -u)" = 0 ] || user=(--map-root-user)
+    unshare "${user[@]}" --net --pid --fork --mount-proc --kill-child \
+        sh -c 'ip link set lo up && exec "$@"' - "$@"
+}
+
+install_server() {
+    local binary=${CORESTONE_TEST_BINARY:-} flags=
+    if [ -z "$binary" ]; then
+        cargo build --manifest-path "$here/../../Cargo.toml" --workspace --bin corestone
+        binary=${CARGO_TARGET_DIR:-$here/../../target}/debug/corestone
+    fi
+    cp "$binary" "$work/bin/corestone"
+    # The robustness checker reads the complete log after the run.
+    [ "$suite" != robustness ] || flags=--log-retention=all
+    cat >"$work/bin/etcd" <<WRAPPER
 #!/bin/sh
 case "\$1" in --version | --help) exec "$work/bin/corestone" "\$@" ;; esac
 exec "$work/bin/corestone" "\$@" $flags
 WRAPPER
-chmod +x "$work/bin/etcd"
+    chmod +x "$work/bin/etcd"
+}
 
-git -C "$sources" archive v3.7.1 | tar x -C "$work" --one-top-level=etcd
-(cd "$work/etcd/etcdctl" && go build -o "$work/bin/etcdctl" .)
-(cd "$work/etcd/etcdutl" && go build -o "$work/bin/etcdutl" .)
-cd "$work/etcd/tests"
-if [ "$suite" = robustness ]; then
+install_tools() {
+    if [ -n "${CORESTONE_TEST_ETCDCTL:-}" ]; then
+        cp "$CORESTONE_TEST_ETCDCTL" "$work/bin/etcdctl"
+        cp "$(dirname "$CORESTONE_TEST_ETCDCTL")/etcdutl" "$work/bin/"
+    else
+        go -C "$here/etcd_module" build -o "$work/bin/" go.etcd.io/etcd/{etcdctl,etcdutl}/v3
+    fi
+}
+
+# Builds the suite from a copy of its module, because Go's module cache is read-only.
+build_suite() (
+    local tests=go.etcd.io/etcd/tests/v3 root=go.etcd.io/etcd/v3
+    cd "$work/etcd"
+    cp "$here"/etcd_module/go.{mod,sum} .
+    go mod download "$tests" "$root"
+    cp -rT --no-preserve=mode "$(go list -m -f '{{.Dir}}' "$tests")" tests
+    # TestEtcdExampleConfig reads this file.
+    cp --no-preserve=mode "$(go list -m -f '{{.Dir}}' "$root")/etcd.conf.yml.sample" .
     # corestone has no gofail failpoints, and its log is read with `corestone inspect`.
-    sed -i 's/WithGoFailEnabled(true)/WithGoFailEnabled(false)/' robustness/scenarios/scenarios.go
-    sed -i 's/^func ReadWAL(/func readEtcdWAL(/' robustness/report/wal.go
-    cp "$here/read_log.go" robustness/report/
-fi
-go test -tags e2e -c -o "$work/$suite.test" "./$suite"
+    sed -i 's/WithGoFailEnabled(true)/WithGoFailEnabled(false)/' tests/robustness/scenarios/scenarios.go
+    sed -i 's/^func ReadWAL(/func readEtcdWAL(/' tests/robustness/report/wal.go
+    cp "$here/read_log.go" tests/robustness/report/
+    go mod edit -replace "$tests=./tests"
+    go test -c -tags e2e -vet=off -ldflags=-w -o "$work/$suite.test" "$tests/$suite"
+)
+
+mkdir -p "$work"/{bin,etcd,logs,tmp}
+install_server
+install_tools
+build_suite
 
 export CORESTONE="$work/bin/corestone" TMPDIR="$work/tmp" RESULTS_DIR="$work/results"
-alone=()
-[ "$(id -u)" != 0 ] || alone=(unshare --net --pid --fork --mount-proc --kill-child)
-status=0
-cd "$suite"
-for name in $("$work/$suite.test" -test.list "$pattern" | grep ^Test); do
-    grep -qE "^$name( |$)" "$here/exceptions.txt" && continue
-    "${alone[@]}" sh -c 'ip link set lo up 2>/dev/null; exec "$@"' - \
-        timeout "${ROUND_SECONDS:-150}" "$work/$suite.test" -test.run "^$name\$" -test.v \
-        -bin-dir "$work/bin" > "$work/logs/$name" 2>&1 || true
+cd "$work/etcd/tests/$suite"
+top_level=${pattern%%/*}
+names=$(isolated "$work/$suite.test" -test.list "$top_level")
+passed=0 failed=0
+for name in $names; do
+    if grep -qE "^$name( |$)" "$here/exceptions.txt"; then
+        echo "--- EXCEPTION: $name"
+        continue
+    fi
+    log=$work/logs/$name
     # Ignore the exit status: a test that runs alone also fails etcd's check for leaked goroutines.
-    ended=$(grep -oE "^--- (PASS|SKIP): $name " "$work/logs/$name" || echo "--- FAIL: $name, see $work/logs/$name")
-    echo "$ended"
-    [[ $ended != *FAIL* ]] || status=1
+    isolated timeout "${ROUND_SECONDS:-600}" "$work/$suite.test" -test.v -bin-dir "$work/bin" \
+        -test.run "^$name\$${pattern#"$top_level"}" >"$log" 2>&1 || true
+    if grep -q '^testing: warning: no tests to run' "$log"; then
+        continue
+    elif grep "^--- PASS: $name " "$log"; then
+        passed=$((passed + 1))
+    elif ! grep -q "^--- SKIP: $name " "$log"; then
+        failed=$((failed + 1))
+        echo "--- FAIL: $name, see $log, which ends with:"
+        tail -n 30 "$log"
+    fi
+    # Most of these need gofail failpoints or an older etcd in the same cluster.
+    if grep '^ *--- SKIP: ' "$log"; then
+        skip "etcd's suites skip some of their own tests"
+    fi
 done
-exit $status
+
+echo "$suite: $passed passed, $failed failed"
+[ "$failed" = 0 ] || exit 1
+[ -n "${WORK:-}" ] || rm -rf "$work"
+[ "$passed" != 0 ] || { echo "no test ran" >&2; exit 1; }
