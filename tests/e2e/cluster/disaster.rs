@@ -9,7 +9,7 @@ use ::tests::process::Cluster;
 use crate::fields::number;
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, leader, member_id, retry_rpc, without};
-use crate::{TIMEOUT, run_exclusively, three_members};
+use crate::{TIMEOUT, run_in_pairs, three_members};
 
 const ALL: [usize; 3] = [0, 1, 2];
 
@@ -42,7 +42,7 @@ fn roll_back(cluster: &mut Cluster, number: usize, saved: &Path) {
 
 #[test]
 fn a_member_rolled_back_under_load_catches_up() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let mut cluster = three_members();
     let urls: Vec<String> = ALL.iter().map(|number| cluster.client_url(*number)).collect();
     let load = Load::start(&urls, Vec::new());
@@ -65,7 +65,7 @@ fn a_member_rolled_back_under_load_catches_up() {
 
 #[test]
 fn a_cluster_with_every_directory_rolled_back_recovers() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let mut cluster = three_members();
     let saved = ALL.map(|member| {
         retry_rpc(&cluster.client_url(member), "KV.Put", &format!(r#"key: "k{member}""#));
@@ -86,7 +86,7 @@ fn a_cluster_with_every_directory_rolled_back_recovers() {
 
 #[test]
 fn a_wiped_member_exits_and_logs_the_remedy_at_every_start() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let mut cluster = three_members();
     let id = member_id(&cluster.client_url(2));
     let all: Vec<String> =
@@ -105,7 +105,7 @@ fn a_wiped_member_exits_and_logs_the_remedy_at_every_start() {
 
 #[test]
 fn a_removed_member_can_be_forced_and_restarted() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let mut cluster = three_members();
     let removed = leader(&cluster, &ALL);
     let url = cluster.client_url(removed);

@@ -9,7 +9,7 @@ use ::tests::process::{Cluster, Member, corestone_binary, previous_binary};
 use crate::fields::{list, number, text};
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, metric, retry_rpc, rpc, wait_for_metric};
-use crate::{TIMEOUT, corestone, run_exclusively};
+use crate::{TIMEOUT, corestone, run_exclusively, run_in_pairs};
 
 const NEWEST: u64 = api::ClusterVersion::NEWEST as u64;
 const FORMAT_VERSIONS: std::ops::RangeInclusive<u64> = 1..=NEWEST;
@@ -84,7 +84,7 @@ pub fn ctl(member: &Member, words: &[&str]) -> Result<String, String> {
 
 #[test]
 fn a_data_directory_of_every_format_opens_and_upgrades() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     for format in FORMAT_VERSIONS {
         let (mut member, place) = unpacked(format);
         std::fs::rename(place.join("data"), member.data_directory()).unwrap();
@@ -139,7 +139,7 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
 
 #[test]
 fn the_data_directory_of_a_standby_opens_and_is_promoted() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     for format in 4..=NEWEST {
         let (mut member, place) = unpacked(format);
         std::fs::rename(place.join("standby"), member.data_directory()).unwrap();
@@ -155,7 +155,7 @@ fn the_data_directory_of_a_standby_opens_and_is_promoted() {
 
 #[test]
 fn the_data_directory_of_a_standby_goes_on_following_through_upgrades() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     for format in 4..=NEWEST {
         let ((mut source, place), mut standby) =
             (unpacked(format), Member::unstarted(&corestone(), &[]));
@@ -178,7 +178,7 @@ fn the_data_directory_of_a_standby_goes_on_following_through_upgrades() {
 
 #[test]
 fn a_backup_of_every_format_restores() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     for format in FORMAT_VERSIONS {
         let (mut member, place) = unpacked(format);
         let mut restore = Command::new(corestone_binary());

@@ -11,7 +11,7 @@ use crate::client::{Client, Method};
 use crate::fields::text;
 use crate::formats::ctl;
 use crate::query::{RETRY_INTERVAL, retry_rpc};
-use crate::{TIMEOUT, block_on, corestone, run_exclusively, with_timeout};
+use crate::{TIMEOUT, block_on, corestone, run_in_pairs, with_timeout};
 
 /// Sends a request to a keyspace, anonymously if the token is empty.
 fn call(
@@ -64,7 +64,7 @@ fn as_root(member: &Member, words: &[&str]) {
 
 #[test]
 fn the_first_response_of_a_new_keyspace_already_asks_for_a_user() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let cluster = protected_cluster(3, &[]);
     let first_response = |member| {
         let begin = Instant::now();
@@ -88,7 +88,7 @@ fn the_first_response_of_a_new_keyspace_already_asks_for_a_user() {
 }
 
 fn check_tokens(flags: &[&str]) {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let cluster = protected_cluster(1, flags);
     let member = &cluster.members()[0];
     let keyspaces = ["default", "one", "two"];

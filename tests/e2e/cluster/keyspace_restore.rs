@@ -10,7 +10,7 @@ use corestone_client::Client;
 use serde_json::Value;
 
 use crate::query::RETRY_INTERVAL;
-use crate::{TIMEOUT, block_on, corestone, run_exclusively, three_members};
+use crate::{TIMEOUT, block_on, corestone, run_exclusively, run_in_pairs, three_members};
 
 const RESTORING: &str = "the keyspace is being restored";
 const LEASE: i64 = 0x77;
@@ -143,7 +143,7 @@ fn a_restore_serves_nothing_until_it_is_complete_and_outlasts_kills() {
 
 #[test]
 fn a_sharded_keyspace_is_saved_restored_and_salvaged() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let mut cluster = Cluster::start(&corestone(), 1, &[]);
     let shell = Shell::new(&cluster);
     shell.fill(60, 10);
@@ -176,7 +176,7 @@ fn a_sharded_keyspace_is_saved_restored_and_salvaged() {
 
 #[test]
 fn a_keyspace_that_is_restored_with_authentication_on_is_never_open() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let cluster = Cluster::start(&corestone(), 1, &["--bcrypt-cost=4"]);
     let shell = Shell::new(&cluster);
     shell.run("put k secret");

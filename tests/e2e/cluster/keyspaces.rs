@@ -8,7 +8,7 @@ use ::tests::process::Cluster;
 use crate::fields::{list, number, text};
 use crate::load::{Load, verify_at};
 use crate::query::{RETRY_INTERVAL, member_id, metric, retry_rpc};
-use crate::{TIMEOUT, corestone, run_exclusively};
+use crate::{TIMEOUT, corestone, run_exclusively, run_in_pairs};
 
 const NAME: &str = "events";
 const WRITES: usize = 60;
@@ -33,7 +33,7 @@ fn value_of(url: &str) -> Option<String> {
 
 #[test]
 fn keyspaces_are_independent_on_every_member() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let mut cluster = cluster_of(3);
     let keyspace = urls(&cluster, &[0, 1, 2]);
     for round in 1..=5 {
@@ -62,7 +62,7 @@ fn keyspaces_are_independent_on_every_member() {
 /// The cluster starts as one member, which gains the second keyspace at a restart.
 #[test]
 fn a_keyspace_follows_the_members_under_load() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let mut cluster = Cluster::start(&corestone(), 1, &[]);
     cluster.member(0).terminate();
     cluster.member(0).add_keyspace(NAME);

@@ -4,7 +4,7 @@
 
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, leader, without};
-use crate::{run_exclusively, three_members};
+use crate::{run_in_pairs, three_members};
 
 const ALL: [usize; 3] = [0, 1, 2];
 /// How many acknowledged writes, over all writers, to wait for between two kills.
@@ -12,7 +12,7 @@ const WRITES: usize = 150;
 
 #[test]
 fn kill_9_of_leader_follower_and_all_in_a_row_loses_nothing() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let mut cluster = three_members();
     let urls: Vec<String> = ALL.iter().map(|&member| cluster.client_url(member)).collect();
     let load = Load::start(&urls, Vec::new());

@@ -6,7 +6,7 @@ use tonic::Code;
 
 use crate::fields::id;
 use crate::query::{RETRY_INTERVAL, retry_rpc, rpc, wait_for_metric};
-use crate::{TIMEOUT, corestone, run_exclusively};
+use crate::{TIMEOUT, corestone, run_in_pairs};
 
 const TOO_MANY: &str = "etcdserver: too many learner members in cluster";
 const NOT_READY: &str =
@@ -35,7 +35,7 @@ fn refusal(url: &str, call: &str, text: &str) -> String {
 
 #[test]
 fn max_learners_limits_the_number_of_learners() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     for (flags, allowed) in [(&[][..], 1), (&["--max-learners=2"], 2)] {
         let cluster = Cluster::start(&corestone(), 1, flags);
         for n in 0..allowed {
@@ -49,7 +49,7 @@ fn max_learners_limits_the_number_of_learners() {
 
 #[test]
 fn promotions_are_refused_until_the_learner_has_caught_up_and_are_counted() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let mut cluster = Cluster::start(&corestone(), 1, &[]);
     let url = cluster.client_url(0);
     retry_rpc(&url, "KV.Put", r#"key: "a" value: "1""#);

@@ -1,8 +1,7 @@
 //! End-to-end tests of clusters on loopback. Members are killed, paused, partitioned, added and
 //! removed while clients write through each of them.
 //!
-//! The tests run one at a time (see [`run_exclusively`]), because some measure how long writes
-//! stall.
+//! Each test begins with [`run_exclusively`] or [`run_in_pairs`].
 
 #![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
@@ -39,22 +38,17 @@ mod pins;
 mod query;
 #[path = "../crash/random.rs"]
 mod random;
+mod schedule;
 mod sharded;
 mod snapshot;
 mod standby;
 mod tenants;
 
 use std::future::Future;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ::tests::process::{Cluster, IoDriver, Program};
-
-/// Serialises the tests, so that one test's processes do not distort another's timing.
-fn run_exclusively() -> MutexGuard<'static, ()> {
-    static LOCK: Mutex<()> = Mutex::new(());
-    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
-}
+use schedule::{run_exclusively, run_in_pairs};
 
 fn corestone() -> Program {
     Program::Corestone(IoDriver::Auto)

@@ -8,13 +8,13 @@ use ::tests::process::{Cluster, Member};
 use crate::fields::{id, list, number};
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, leader, member_id, retry_rpc, rpc};
-use crate::{corestone, run_exclusively, three_members};
+use crate::{corestone, run_in_pairs, three_members};
 
 /// Clients write through the first member while four others are added and removed. The current
 /// leader is removed whenever it is not the first member.
 #[test]
 fn a_cluster_grows_to_five_and_shrinks_back_under_load() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let mut cluster = Cluster::start(&corestone(), 1, &[]);
     // The second member is added within the first second, before any idle checkpoint.
     let urls = vec![cluster.client_url(0); WRITERS];
@@ -47,7 +47,7 @@ fn a_cluster_grows_to_five_and_shrinks_back_under_load() {
 /// old ID, and can only rejoin as a new member.
 #[test]
 fn a_member_that_lost_its_disk_comes_back_as_a_new_one() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let mut cluster = three_members();
     let urls: Vec<String> = (0..3).map(|member| cluster.client_url(member)).collect();
     let load = Load::start(&urls[..2], Vec::new());
@@ -75,7 +75,7 @@ fn a_member_that_lost_its_disk_comes_back_as_a_new_one() {
 /// Two of three members are lost. The survivor forces a new cluster with its data and adds members.
 #[test]
 fn members_can_be_added_after_force_new_cluster() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let mut cluster = three_members();
     retry_rpc(&cluster.client_url(0), "KV.Put", r#"key: "kept" value: "1""#);
     assert_same_hash(&cluster, &[0, 1, 2]);

@@ -9,7 +9,7 @@ use ::tests::process::Cluster;
 use prost_reflect::DynamicMessage;
 use tonic::Status;
 
-use crate::client::Client;
+use crate::client::{Client, Method};
 use crate::fields::{id, number, value};
 use crate::{TIMEOUT, block_on, with_timeout};
 
@@ -26,11 +26,17 @@ pub fn rpc(url: &str, name: &str, text: &str) -> Result<DynamicMessage, Status> 
 /// # Panics
 /// If it does not succeed within [`TIMEOUT`].
 pub fn retry_rpc(url: &str, name: &str, text: &str) -> DynamicMessage {
-    let begin = Instant::now();
+    retry_call(url, name, &Method::named(name).request(text))
+}
+
+/// Like [`retry_rpc`], but takes a message.
+pub fn retry_call(url: &str, name: &str, request: &DynamicMessage) -> DynamicMessage {
+    let (begin, method) = (Instant::now(), Method::named(name));
     loop {
-        match rpc(url, name, text) {
+        let call = async { Client::lazy(url).call(&method, request.clone(), &Vec::new()).await };
+        match block_on(with_timeout(call)) {
             Ok(response) => return response,
-            Err(error) => assert!(begin.elapsed() < TIMEOUT, "{name} {text}: {error:?}"),
+            Err(error) => assert!(begin.elapsed() < TIMEOUT, "{name} {request}: {error:?}"),
         }
         std::thread::sleep(RETRY_INTERVAL);
     }

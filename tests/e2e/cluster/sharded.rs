@@ -10,7 +10,7 @@ use corestone_client::{
     ShardedClient, ShardedWatch, SortOrder, Txn, WatchRequest,
 };
 
-use crate::{TIMEOUT, block_on, corestone, run_exclusively, with_timeout};
+use crate::{TIMEOUT, block_on, corestone, run_exclusively, run_in_pairs, with_timeout};
 
 const SHARDS: u16 = 4;
 
@@ -155,7 +155,7 @@ fn a_sharded_keyspace_matches_a_model_through_a_killed_leader() {
 /// With two shards, both leases are in exactly one shard, so counting cannot distinguish them.
 #[test]
 fn a_lease_of_one_shard_is_alive_and_one_that_a_shard_has_lost_is_not() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let cluster = Cluster::start(&corestone(), 1, &[]);
     let options = Options { request_timeout: TIMEOUT, ..Options::new(endpoints(&cluster)) };
     block_on(async {
@@ -196,7 +196,7 @@ async fn until_direct(shard: &Client) -> u64 {
 
 #[test]
 fn ctl_administers_every_shard() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let cluster = Cluster::start(&corestone(), 1, &["--bcrypt-cost=4"]);
     let run = |line: &str| -> Output {
         let mut command = Command::new(corestone_binary());

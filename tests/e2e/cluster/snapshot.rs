@@ -3,8 +3,14 @@
 
 use std::time::Duration;
 
+use net::etcd::proto::etcdserverpb::request_op::Request;
+use net::etcd::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+
+use crate::client::Method;
 use crate::load::{Load, verify};
-use crate::query::{assert_same_hash, leader, member_id, retry_rpc, wait_for_metric, without};
+use crate::query::{
+    assert_same_hash, leader, member_id, retry_call, retry_rpc, wait_for_metric, without,
+};
 use crate::{run_exclusively, three_members};
 
 const ALL: [usize; 3] = [0, 1, 2];
@@ -21,10 +27,15 @@ fn outgrow_the_log(url: &str, round: usize) {
     for write in 0..LARGE_WRITES {
         let put = |key: usize| {
             let value = format!("{round}-{write}-{key}-{filling}");
-            format!(r#"success {{ request_put {{ key: "big/{write}/{key}" value: "{value}" }} }}"#)
+            let key = format!("big/{write}/{key}").into();
+            let put = PutRequest { key, value: value.into(), ..PutRequest::default() };
+            RequestOp { request: Some(Request::RequestPut(put)) }
         };
-        let text: String = (0..KEYS_PER_WRITE).map(put).collect();
-        retry_rpc(url, "KV.Txn", &text);
+        // Parsing this much text would be slow in an unoptimised build.
+        let success = (0..KEYS_PER_WRITE).map(put).collect();
+        let mut txn = Method::named("KV.Txn").request("");
+        txn.transcode_from(&TxnRequest { success, ..TxnRequest::default() }).unwrap();
+        retry_call(url, "KV.Txn", &txn);
     }
 }
 

@@ -28,7 +28,7 @@ pub fn check(release: &str, program: &Program) {
     let name = format!("etcdctl-{release}");
     let text = std::fs::read_to_string(script_path(&name)).unwrap();
     let mut script = Script::parse(&text);
-    let member = Member::start(program, &[]);
+    let member = Member::start(program, &["--bcrypt-cost=4"]);
     let differences = run_script(&mut script, &mut Shell::new(tool, &member), program);
     conclude(&name, program, &script, &differences);
 }
@@ -46,7 +46,7 @@ pub fn check_each_of_three(release: &str, program: &Program) {
     script.remove_cases(&["the member"]);
     let mut differences = Vec::new();
     for number in 0..3 {
-        let cluster = Cluster::start(program, 3, &[]);
+        let cluster = Cluster::start(program, 3, &["--bcrypt-cost=4"]);
         let mut shell = Shell::new(tool.clone(), &cluster.members()[number]);
         let found = run_script(&mut script, &mut shell, program);
         differences

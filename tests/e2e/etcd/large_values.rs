@@ -2,6 +2,7 @@
 //! protocol, watches, backups, replication, repair and snapshots.
 
 use std::process::Command;
+use std::sync::LazyLock;
 
 use ::tests::process::wal_frames::flip;
 use ::tests::process::{Cluster, IoDriver, Member, Program, corestone_binary};
@@ -22,8 +23,12 @@ const SIZE_BYTES: usize = (10 << 20) - 1_000;
 
 /// A value whose pages all differ, and that starts with a searchable marker.
 fn large(seed: u32) -> Vec<u8> {
+    static NUMBERS: LazyLock<Vec<u8>> =
+        LazyLock::new(|| (0..).take(SIZE_BYTES / 4).flat_map(u32::to_le_bytes).collect());
     let mut bytes = format!("large value {seed:04}").into_bytes();
-    bytes.extend((seed..).take(SIZE_BYTES / 4).flat_map(u32::to_le_bytes));
+    let (before, after) = NUMBERS.split_at(4 * seed as usize);
+    bytes.extend_from_slice(after);
+    bytes.extend_from_slice(before);
     bytes.truncate(SIZE_BYTES);
     bytes
 }

@@ -81,7 +81,7 @@ fn fill(member: &Member, count: usize, value_bytes: usize) {
 
 fn value_of(slot: usize, size_bytes: usize) -> Vec<u8> {
     let mark = format!("value-of-{slot:06}-");
-    mark.bytes().cycle().take(size_bytes).collect()
+    mark.repeat(size_bytes.div_ceil(mark.len())).as_bytes()[..size_bytes].to_vec()
 }
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -14,7 +14,7 @@ use super::{
 use crate::fields::{id, list, text};
 use crate::query::{leader, member_id, metric, retry_rpc, rpc};
 use crate::random::{duration_below, for_this_run, fork};
-use crate::{TIMEOUT, corestone, run_exclusively};
+use crate::{TIMEOUT, corestone, run_exclusively, run_in_pairs};
 
 const ALL: [usize; 3] = [0, 1, 2];
 const LOADING: &str = "still loading";
@@ -49,6 +49,7 @@ impl Fault {
 
 #[test]
 fn a_standby_equals_its_source_through_crashes_and_compactions() {
+    let _guard = run_exclusively();
     for_each_source(|program| {
         let mut random = for_this_run("standby");
         let mut source = start_source(program, 3);
@@ -112,6 +113,7 @@ fn kill_and_raise_quota(standby: &mut Cluster) {
 
 #[test]
 fn nothing_is_served_before_the_first_snapshot_is_complete() {
+    let _guard = run_in_pairs();
     for_each_source(|program| {
         let source = start_source(program, 1);
         let url = source.client_url(0);
@@ -148,6 +150,7 @@ fn nothing_is_served_before_the_first_snapshot_is_complete() {
 
 #[test]
 fn a_standby_that_the_source_has_compacted_past_loads_a_new_snapshot() {
+    let _guard = run_in_pairs();
     for_each_source(|program| {
         let mut random = for_this_run("standby");
         let source = start_source(program, 1);
@@ -196,6 +199,7 @@ fn a_standby_that_the_source_has_compacted_past_loads_a_new_snapshot() {
 /// etcd sends 1,000 revisions at a time to a watch that is behind, so the standby opens further ones.
 #[test]
 fn a_standby_that_has_caught_up_leaves_one_watch_on_its_source() {
+    let _guard = run_in_pairs();
     for_each_source(|program| {
         let source = start_source(program, 1);
         let (mut standby, url) = (start_standby(&source, 1, &[]), source.client_url(0));
@@ -219,7 +223,7 @@ fn a_standby_that_has_caught_up_leaves_one_watch_on_its_source() {
 
 #[test]
 fn another_cluster_is_not_followed() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let (source, other) = (start_source(&corestone(), 1), start_source(&corestone(), 1));
     put(&source.client_url(0), "k", "source");
     (0..3).for_each(|_| assert!(1 < put(&other.client_url(0), "k", "other")));
@@ -241,7 +245,7 @@ fn another_cluster_is_not_followed() {
 
 #[test]
 fn an_existing_cluster_ignores_the_flag() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let source = start_source(&corestone(), 1);
     put(&source.client_url(0), "k", "source");
     let mut member = Member::start(&corestone(), &[]);

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::fields::list;
 use crate::query::{retry_rpc, rpc};
-use crate::run_exclusively;
+use crate::{run_exclusively, run_in_pairs};
 
 const BUMP: [&str; 2] = ["--bump-revision=1000000", "--mark-compacted"];
 
@@ -58,6 +58,7 @@ fn assert_stopped(standby: &Cluster, kept: &(i64, Vec<DynamicMessage>)) {
 
 #[test]
 fn a_restored_source_that_has_passed_the_standby_stops_it() {
+    let _guard = run_in_pairs();
     for_each_source(|program| {
         for (flags, is_compacted) in [(&[][..], false), (&[], true), (&BUMP, false)] {
             let (mut source, directory) = (start_source(program, 1), tempfile::tempdir().unwrap());
@@ -89,6 +90,7 @@ fn a_restored_source_that_has_passed_the_standby_stops_it() {
 
 #[test]
 fn every_member_remembers_a_source_that_was_behind() {
+    let _guard = run_exclusively();
     for_each_source(|program| {
         let mut source = start_source(program, 1);
         let (mut standby, url) = (start_standby(&source, 3, &[]), source.client_url(0));
@@ -110,6 +112,7 @@ fn every_member_remembers_a_source_that_was_behind() {
 
 #[test]
 fn a_source_that_was_restored_without_a_loss_is_followed_and_replaced() {
+    let _guard = run_in_pairs();
     for_each_source(|program| {
         let (mut source, directory) = (start_source(program, 1), tempfile::tempdir().unwrap());
         let (standby, url) = (start_standby(&source, 1, &[]), source.client_url(0));
@@ -129,7 +132,7 @@ fn a_source_that_was_restored_without_a_loss_is_followed_and_replaced() {
 #[test]
 fn a_deletion_at_the_compact_revision_of_an_old_etcd_is_not_missed() {
     let Some(etcd) = etcd_3_4_binary() else { return };
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let source = start_source(&Program::Etcd(etcd), 1);
     let (mut standby, url) = (start_standby(&source, 1, &[]), source.client_url(0));
     put(&url, "old", "v");

@@ -21,6 +21,7 @@ fn wait_for_release(url: &str, lease: i64) {
 
 #[test]
 fn a_lock_is_held_for_as_long_as_the_source_renews_it() {
+    let _guard = run_exclusively();
     for_each_source(|program| {
         let source = start_source(program, 1);
         let (mut standby, source_url) = (start_standby(&source, 3, &[]), source.client_url(0));
@@ -95,6 +96,7 @@ fn a_source_that_becomes_the_standby_keeps_no_lease_alive() {
 
 #[test]
 fn a_key_arrives_with_the_current_ttl_of_its_lease() {
+    let _guard = run_exclusively();
     for_each_source(|program| {
         let source = start_source(program, 1);
         let (standby, source_url) = (start_standby(&source, 1, &[]), source.client_url(0));
@@ -117,6 +119,7 @@ fn a_key_arrives_with_the_current_ttl_of_its_lease() {
 
 #[test]
 fn a_standby_with_the_sources_cluster_id_has_a_higher_term() {
+    let _guard = run_exclusively();
     for_each_source(|program| {
         let mut source = start_source(program, 1);
         (0..3).for_each(|_| crash(&mut source, &[0]));

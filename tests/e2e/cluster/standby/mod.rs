@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use crate::fields::{list, number, text};
 use crate::query::{RETRY_INTERVAL, http_get, retry_rpc, rpc};
-use crate::{TIMEOUT, corestone, run_exclusively};
+use crate::{TIMEOUT, corestone};
 
 const QUICK_ELECTIONS: [&str; 2] = ["--heartbeat-interval=30", "--election-timeout=300"];
 const ALL_KEYS: &str = r#"key: "\0" range_end: "\0""#;
@@ -26,7 +26,6 @@ const READ_ONLY: &str = "read-only standby";
 
 /// Runs `test` with corestone as the source, and then with etcd.
 fn for_each_source(test: impl Fn(&Program)) {
-    let _guard = run_exclusively();
     test(&corestone());
     etcd().iter().for_each(test);
 }

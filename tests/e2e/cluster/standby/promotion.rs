@@ -19,6 +19,7 @@ const PUT: &str = r#"key: "probe""#;
 
 #[test]
 fn a_source_that_takes_writes_must_be_fenced() {
+    let _guard = run_exclusively();
     for_each_source(|program| {
         let mut source = start_source(program, 1);
         let source_url = source.client_url(0);
@@ -82,6 +83,7 @@ fn a_promotion_ends_with_its_client() {
 
 #[test]
 fn a_lease_that_runs_out_behind_the_fence_is_handed_over() {
+    let _guard = run_exclusively();
     for_each_source(|program| {
         let source = start_source(program, 1);
         let (standby, source_url) = (start_standby(&source, 1, &[]), source.client_url(0));
@@ -102,6 +104,7 @@ fn a_lease_that_runs_out_behind_the_fence_is_handed_over() {
 
 #[test]
 fn a_forced_promotion_makes_clients_list_again() {
+    let _guard = run_exclusively();
     for_each_source(|program| {
         let mut source = start_source(program, 1);
         let standby = start_standby(&source, 1, &[]);

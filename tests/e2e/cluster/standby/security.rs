@@ -5,13 +5,13 @@ use rcgen::ExtendedKeyUsagePurpose::ClientAuth;
 
 use super::{
     QUICK_ELECTIONS, assert_refused, ctl, eventually, follow_flag, for_each_source, put,
-    run_exclusively, start_source, wait_for_refusal,
+    start_source, wait_for_refusal,
 };
 use crate::ca::CertificateAuthority;
 use crate::client::{Client, Method};
 use crate::fields::text;
 use crate::query::retry_rpc;
-use crate::{block_on, corestone};
+use crate::{block_on, corestone, run_in_pairs};
 
 fn call_as_root(url: &str, name: &str, request: &str) {
     let login = retry_rpc(url, "Auth.Authenticate", r#"name: "root" password: "secret""#);
@@ -22,7 +22,7 @@ fn call_as_root(url: &str, name: &str, request: &str) {
 
 #[test]
 fn an_https_url_for_a_source_without_tls_is_explained() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let source = start_source(&corestone(), 1);
     let follow = follow_flag(&source).replace("http", "https");
     let standby = Cluster::start(&corestone(), 1, &[&follow]);
@@ -31,6 +31,7 @@ fn an_https_url_for_a_source_without_tls_is_explained() {
 
 #[test]
 fn users_and_roles_are_those_of_the_source_at_the_promotion() {
+    let _guard = run_in_pairs();
     for_each_source(|program| {
         let ca = CertificateAuthority::new();
         ca.sign_for_peers("server");

@@ -15,12 +15,13 @@ use crate::client::{Client, Metadata, Method};
 use crate::fields::{is_set, list, number, text};
 use crate::query::{leader, metric, retry_rpc, rpc};
 use crate::random::for_this_run;
-use crate::{block_on, with_timeout};
+use crate::{block_on, run_exclusively, with_timeout};
 
 const LAST_KEY: &str = "last";
 
 #[test]
 fn reads_see_the_sources_last_write_and_writes_are_refused() {
+    let _guard = run_exclusively();
     for_each_source(|program| {
         let mut source = start_source(program, 1);
         let standby = start_standby(&source, 1, &["--cores=2"]);
@@ -103,6 +104,7 @@ fn watch(url: &str, first: i64, created: &mpsc::Sender<()>) -> Vec<DynamicMessag
 
 #[test]
 fn a_watch_sees_every_event_once_and_continues_through_the_promotion() {
+    let _guard = run_exclusively();
     for_each_source(|program| {
         let source = start_source(program, 1);
         let standby = start_standby(&source, 3, &[]);
@@ -139,6 +141,7 @@ fn a_watch_sees_every_event_once_and_continues_through_the_promotion() {
 
 #[test]
 fn leases_expire_only_after_the_promotion() {
+    let _guard = run_exclusively();
     for_each_source(|program| {
         let mut source = start_source(program, 1);
         let standby = start_standby(&source, 1, &[]);

@@ -10,7 +10,7 @@ use super::{
     OPERATOR, log_in, password, path, post, protect, refused, run, start, wait_for_status,
 };
 use crate::formats::unpacked;
-use crate::{corestone, run_exclusively};
+use crate::{corestone, run_in_pairs};
 
 const KEY: &str = r#"{"key":"aw=="}"#;
 
@@ -24,7 +24,7 @@ fn hashes(member: &Member, name: &str) -> BTreeSet<Vec<u8>> {
 
 #[test]
 fn an_inherited_password_opens_the_keyspace_and_is_in_none_of_its_backups() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let member = &mut start(&[]);
     protect(member);
     run(member, &format!("{OPERATOR} keyspace create team"));
@@ -62,7 +62,7 @@ fn an_inherited_password_opens_the_keyspace_and_is_in_none_of_its_backups() {
 
 #[test]
 fn a_keyspace_from_version_6_is_found_and_cleaned() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let (mut member, place) = unpacked(6);
     std::fs::rename(place.join("data"), member.data_directory()).unwrap();
     let member = &mut member;
@@ -90,7 +90,7 @@ fn a_keyspace_from_version_6_is_found_and_cleaned() {
 
 #[test]
 fn the_operator_backs_up_and_resets_keyspaces_in_which_it_has_no_account() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let folder = tempfile::tempdir().unwrap();
     let audit = folder.path().join("audit");
     let member = &mut start(&[&format!("--audit-log={}", audit.display())]);
@@ -152,7 +152,7 @@ fn the_operator_backs_up_and_resets_keyspaces_in_which_it_has_no_account() {
 
 #[test]
 fn a_signed_token_outlasts_a_kill_and_opens_no_other_keyspace_even_after_a_rebuild() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let folder = tempfile::tempdir().unwrap();
     let secret = folder.path().join("secret");
     std::fs::write(&secret, "0123456789abcdef0123456789abcdef").unwrap();

@@ -6,7 +6,7 @@ use super::{log_in, password, post, refused, run, start, wait_for_status};
 use crate::client::{Client, Method};
 use crate::fields::text;
 use crate::query::http_get;
-use crate::{block_on, corestone, run_exclusively, with_timeout};
+use crate::{block_on, corestone, run_exclusively, run_in_pairs, with_timeout};
 
 const TOO_MANY: &str = "etcdserver: too many requests";
 
@@ -19,7 +19,7 @@ fn assert_counted(member: &Member, keyspace: &str, (limit, mode): (&str, &str)) 
 
 #[test]
 fn every_member_enforces_the_limits_of_each_shard_after_a_kill() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let mut cluster = Cluster::start(&corestone(), 3, &[]);
     run(cluster.member(0), "keyspace create team --shards=2 --max-keys=1 --max-leases=1");
     for words in ["team put {a}1 v", "team/0 lease grant 600", "team/1 lease grant 600"] {
@@ -42,7 +42,7 @@ fn every_member_enforces_the_limits_of_each_shard_after_a_kill() {
 
 #[test]
 fn a_keyspace_of_any_kind_warns_enforces_and_becomes_read_only() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let member = &mut start(&[]);
     run(member, "keyspace create team");
     for name in ["default", "events", "team"] {
@@ -100,7 +100,7 @@ fn a_keyspace_of_any_kind_warns_enforces_and_becomes_read_only() {
 
 #[test]
 fn a_user_has_the_keys_that_it_may_write_and_the_leases_that_it_was_granted() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let member = &start(&[]);
     let own = password(member, "own");
     run(member, &format!("keyspace create team {own} --for-user=ann --max-keys=2 --max-leases=1"));
@@ -175,7 +175,7 @@ fn watches_and_connections_count_until_they_end_and_no_lock_is_left_behind() {
 
 #[test]
 fn a_client_that_stops_waiting_for_a_lock_leaves_its_queue_in_a_read_only_keyspace() {
-    let _guard = run_exclusively();
+    let _guard = run_in_pairs();
     let member = &start(&[]);
     block_on(async {
         let client = Client::connect(&member.client_url()).await;
