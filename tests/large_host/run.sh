@@ -46,9 +46,10 @@ boot() {
             -numa "cpu,node-id=$node,socket-id=$node")
     done
     touch "$phase.log"
-    # The emulated CPUs share a few real ones, so the kernel must not judge its timers.
-    qemu-system-x86_64 -nodefaults -nic none -display none -no-reboot -machine q35 -accel tcg -cpu Westmere \
-        -smp sockets=2,cores=4,threads=2 -m 2G "${nodes[@]}" \
+    # With a thread per CPU, QEMU 7.2 can crash a kernel that patches its own code. The emulated CPUs
+    # therefore share one thread, and the kernel must not judge its timers.
+    qemu-system-x86_64 -nodefaults -nic none -display none -no-reboot -machine q35 -accel tcg,thread=single \
+        -cpu Westmere -smp sockets=2,cores=4,threads=2 -m 2G "${nodes[@]}" \
         -drive id=data,file=drive,format=raw,if=none \
         -device nvme,serial=data,drive=data,logical_block_size=4096,physical_block_size=4096 \
         -serial file:kernel.log -serial "file:$phase.log" -kernel "$kernel" -initrd initramfs \
