@@ -11,7 +11,5 @@ pub mod progress;
 pub mod safe_text;
 pub mod secrets;
 
-pub(crate) use safe_text as quoted;
-
 /// The etcd version whose API is served.
 pub const ETCD_VERSION: &str = "3.7.1";

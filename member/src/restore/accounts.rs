@@ -21,7 +21,7 @@ use super::SnapshotError;
 use super::contents::REVISION_MAX;
 use super::file::BackupFile;
 use super::new_store::NewStore;
-use crate::base::quoted::Quoted;
+use crate::base::safe_text::Quoted;
 
 /// The authentication state of a backup.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -243,7 +243,7 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Returns the error for accounts that exceed the size limit.
+    /// Returns the error for a user or role that is too large.
     pub fn refuse_size(&self) -> SnapshotError {
         self.refuse("its name, password hash or one of its permissions is too long")
     }

@@ -12,7 +12,7 @@ use super::SnapshotError;
 use super::accounts::Accounts;
 use super::file::BackupFile;
 use crate::base::progress;
-use crate::base::quoted::Quoted;
+use crate::base::safe_text::Quoted;
 
 /// The values that `etcdutl snapshot status` prints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use net::etcd::backup::record::{self, RevisionKey};
 use super::SnapshotError;
 use super::contents::REVISION_MAX;
 use super::file::BackupFile;
-use crate::base::quoted::Quoted;
+use crate::base::safe_text::Quoted;
 
 /// Visits every version of `backup`, oldest first, with whether it is a deletion.
 pub fn for_each(
