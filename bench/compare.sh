@@ -7,6 +7,6 @@ set -euo pipefail
 repository=$(realpath "$(dirname "$0")/..")
 target=$(realpath -m "${CARGO_TARGET_DIR:-$repository/target}")
 
-cargo build --locked --release --manifest-path "$repository/Cargo.toml" --target-dir "$target" \
+cargo build --locked --profile dist --manifest-path "$repository/Cargo.toml" --target-dir "$target" \
     --package corestone --bin corestone --package corestone-bench --bin corestone-bench
-exec "$target/release/corestone-bench" compare "$@"
+exec "$target/dist/corestone-bench" compare "$@"

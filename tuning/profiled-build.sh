@@ -20,30 +20,30 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 profiled=$target/profiled
 
 build() {
-    RUSTFLAGS="$*" cargo build --release -p corestone --target "$host" --target-dir "$profiled"
+    RUSTFLAGS="$*" cargo build --profile dist -p corestone --target "$host" --target-dir "$profiled"
 }
 
 # The benchmarks kill their members, so the counters must be in a mapped file. That mode does not
 # support value profiling.
 build -Cprofile-generate -Cllvm-args=-runtime-counter-relocation -Cllvm-args=-disable-vp
-mv "$profiled/$host/release/corestone" "$profiled/counting"
-cargo build --release -p corestone-bench --bin load --bin three
+mv "$profiled/$host/dist/corestone" "$profiled/counting"
+cargo build --profile dist -p corestone-bench --bin load --bin three
 
 rm -rf "$profiled/counts"
 mkdir "$profiled/counts"
 export LLVM_PROFILE_FILE=$profiled/counts/%c%p.profraw
 for protocol in binary grpc; do
     for clients in 1 64 256; do
-        "$target/release/load" --no-floor --program "$profiled/counting" \
+        "$target/dist/load" --no-floor --program "$profiled/counting" \
             --protocol "$protocol" --clients "$clients" --seconds 4
     done
 done
-"$target/release/load" --no-floor --program "$profiled/counting" --operation get --clients 64 --seconds 2
-"$target/release/three" --program "$profiled/counting" --rounds 1 --seconds 3 --clients 1,64
+"$target/dist/load" --no-floor --program "$profiled/counting" --operation get --clients 64 --seconds 2
+"$target/dist/three" --program "$profiled/counting" --rounds 1 --seconds 3 --clients 1,64
 unset LLVM_PROFILE_FILE
 
 "$profdata" merge --output "$profiled/counts.profdata" "$profiled"/counts/*.profraw
 rm -f "$profiled/.rustc_info.json"
 build "-Cprofile-use=$profiled/counts.profdata" -Cllvm-args=-disable-vp
-mv "$profiled/$host/release/corestone" "$profiled/corestone"
+mv "$profiled/$host/dist/corestone" "$profiled/corestone"
 echo "built $profiled/corestone"

@@ -5,12 +5,12 @@
 #   tuning/release.sh [--profile NAME] [--binary-only] [DIRECTORY]
 #
 # The files go to DIRECTORY, by default target/dist. --profile selects a cargo profile other than
-# release. --binary-only writes just the server. Needs Rust, a C compiler and a static glibc 2.34 or
+# dist. --binary-only writes just the server. Needs Rust, a C compiler and a static glibc 2.34 or
 # later. Without dpkg-deb, the Debian package is left out.
 set -euo pipefail
 umask 022
 
-profile=release binary_only=false out=
+profile=dist binary_only=false out=
 while [ $# -gt 0 ]; do
     case $1 in
         --profile) profile=${2:?--profile needs a name} && shift ;;
