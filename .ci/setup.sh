@@ -3,14 +3,65 @@
 # repository's root, and remove $tools when they end.
 set -euo pipefail
 
-# A clean clone gains nothing from incremental compilation, and a panic names its line without debug
-# information.
-export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_TEST_DEBUG=0
+source tests/skip.sh
+
+# The suites that `cargo test --workspace` leaves out. See the manifests in tests and bench.
+# shellcheck disable=SC2034
+long_suites=(cluster etcd crash hostile memory operations histories drills coordination failover benchmark)
+# The commit of the first release, for the test of a rolling upgrade.
+previous=c674c2f
+
+# A clean clone gains nothing from incremental compilation, a panic names its line without debug
+# information, and one codegen unit takes the least CPU time.
+export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 tools=$(mktemp -d)
+mkdir "$tools/bin"
+PATH="$PATH:$tools/bin"
+export CORESTONE_TEST_SKIPS="$tools/skips"
+: >"$CORESTONE_TEST_SKIPS"
 
 step() {
     echo "== ${SECONDS} s: $1"
+}
+
+fail() {
+    echo "$1" >&2
+    exit 1
+}
+
+run_stages() {
+    local stage
+    for stage; do
+        has "stage_$stage" || fail "there is no stage $stage; the end of $0 lists them"
+        step "$stage"
+        "stage_$stage"
+    done
+}
+
+# Calls a function, unless an earlier stage has done so.
+declare -A called
+once() {
+    [ -z "${called[$1]:-}" ] || return 0
+    called[$1]=true
+    "$1"
+    step "$1 is done"
+}
+
+# Prints a list's lines, without the comments.
+entries_of() {
+    sed '/^#/d; /^$/d' "$1"
+}
+
+# Prints what was skipped, and fails if the list $1 lacks any of the reasons.
+check_skips() {
+    local unexpected
+    step "what was skipped"
+    sort -u "$CORESTONE_TEST_SKIPS"
+    unexpected=$(comm -23 <(cut -f 1 "$CORESTONE_TEST_SKIPS" | sort -u) <(entries_of "$1" | sort))
+    [ -z "$unexpected" ] ||
+        fail "checks were skipped for these reasons; provide what is missing, or add them to $1:"$'\n'"$unexpected"
+    step "done"
 }
 
 has() {
@@ -31,8 +82,11 @@ unpack_debian() {
     (cd "$tools" && apt-get download -qq "$1" && dpkg-deb -x "$1"_*.deb "$1")
 }
 
-install_libfaketime() {
-    compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || install_debian libfaketime
+# Installs the package $1 from conda-forge, and puts its program on the path. That is $2, or else $1.
+install_conda() {
+    local program=${2:-$1}
+    has micromamba && micromamba create -q -y -p "$tools/conda/$program" -c conda-forge "$1" &&
+        ln -s "$tools/conda/$program/bin/$program" "$tools/bin"
 }
 
 # Debian 12 has etcd and etcdctl 3.4.
@@ -43,23 +97,17 @@ install_etcd_3_4() {
         export CORESTONE_TEST_ETCD_3_4="$etcd"
 }
 
-# Builds etcd, etcdctl and etcdutl from Go modules, for the tests that compare with them.
+# Builds etcd, etcdctl and etcdutl of the version $1 from Go modules, into $tools/etcd-VERSION.
 build_etcd() {
-    local version=v3.7.1
-    mkdir -p "$tools/src" "$tools/bin"
+    mkdir "$tools/etcd-$1"
     (
-        cd "$tools/src"
-        go mod init etcd-tools >/dev/null 2>&1
-        go get "go.etcd.io/etcd/server/v3@$version" "go.etcd.io/etcd/etcdctl/v3@$version" \
-            "go.etcd.io/etcd/etcdutl/v3@$version" >/dev/null 2>&1
-        go build -o "$tools/bin/etcd" go.etcd.io/etcd/server/v3
-        go build -o "$tools/bin/etcdctl" go.etcd.io/etcd/etcdctl/v3
-        go build -o "$tools/bin/etcdutl" go.etcd.io/etcd/etcdutl/v3
+        cd "$tools/etcd-$1"
+        go mod init etcd-tools 2>/dev/null
+        go get go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@"$1" 2>get.log || fail "$(tail get.log)"
+        go build -o etcd go.etcd.io/etcd/server/v3
+        go build -o etcdctl go.etcd.io/etcd/etcdctl/v3
+        go build -o etcdutl go.etcd.io/etcd/etcdutl/v3
     )
-}
-
-use_built_etcd() {
-    export CORESTONE_TEST_ETCD="$tools/bin/etcd" CORESTONE_TEST_ETCDCTL="$tools/bin/etcdctl"
 }
 
 # Builds a commit's server as $tools/corestone-COMMIT. It is built in the same target directory, and only
@@ -79,4 +127,42 @@ build_tests() {
     cargo test --workspace --no-run --quiet
     cp "$target/debug/corestone" "$tools/corestone"
     export CORESTONE_TEST_BINARY="$tools/corestone"
+}
+
+# Installs and builds what the suites use. A test that lacks a tool records a skip.
+prepare_suites() {
+    once build_tests
+    install_etcd_3_4 || skip "etcd 3.4 is not installed"
+    compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || install_debian libfaketime
+    has ip || install_debian iproute2
+    has curl || install_debian curl
+    has openssl || install_debian openssl
+    has script || install_debian bsdutils
+    has strace || install_debian strace
+    has chromium || install_debian --no-install-recommends chromium
+    has npm || install_debian --no-install-recommends nodejs npm
+    # File systems for the tests of power cuts and full disks.
+    has fuse-overlayfs || install_debian fuse-overlayfs
+    has mkfs.xfs || install_debian xfsprogs
+    has mkfs.btrfs || install_debian btrfs-progs
+    if ! has promtool && unpack_debian prometheus; then
+        export CORESTONE_TEST_PROMTOOL="$tools/prometheus/usr/bin/promtool"
+    fi
+    if has go; then
+        build_etcd v3.7.1
+        export CORESTONE_TEST_ETCD="$tools/etcd-v3.7.1/etcd" CORESTONE_TEST_ETCDCTL="$tools/etcd-v3.7.1/etcdctl"
+    fi
+    if git cat-file -e "$previous^{commit}" 2>/dev/null; then
+        build_commit "$previous"
+        export CORESTONE_TEST_PREVIOUS="$tools/corestone-$previous"
+    fi
+}
+
+# Runs a command beside an S3 server, if one can be installed. Its flags differ between versions.
+with_s3() {
+    if [ -e "$tools/bin/weed" ] || install_conda seaweedfs=4.18 weed; then
+        tests/e2e/archive/with-s3.sh "$tools/bin/weed" "$@"
+    else
+        "$@"
+    fi
 }

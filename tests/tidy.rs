@@ -4,6 +4,7 @@
 #[path = "tidy/imports.rs"]
 mod imports;
 
+use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
@@ -50,6 +51,7 @@ const PUBLIC_NAMES: &str =
 const RECORDED: &[&str] = &[
     "LICENSE",
     "Cargo.lock",
+    "go.sum",
     "/testdata/",
     "net/src/peer/golden_test.rs",
     "tests/fixtures/format-",
@@ -282,7 +284,31 @@ fn ci_runs_every_long_suite() {
     let long_suite = regex(r#"\[\[test\]\]\nname = "(\w+)"\npath = .*\ntest = false"#);
     let long: Vec<_> = long_suite.captures_iter(&manifests).map(|it| it[1].to_owned()).collect();
     let line = format!("long_suites=({})", long.join(" "));
-    assert!(text_of(".ci/run").expect("the script exists").contains(&line), "expected {line}");
+    assert!(text_of(".ci/setup.sh").expect("the script exists").contains(&line), "expected {line}");
+}
+
+/// `dist` inherits from `dev`, and with it the lower levels that `dev` gives to some packages.
+#[test]
+fn the_dist_profile_optimises_every_package_fully() {
+    let manifest = text_of("Cargo.toml").expect("the manifest exists");
+    let levels = |profile: &str| {
+        let heading = format!("[profile.{profile}.package]");
+        let lines = manifest.lines().skip_while(move |line| *line != heading).skip(1);
+        lines.map_while(|line| line.split_once(".opt-level = "))
+    };
+    let levels: BTreeMap<_, _> = levels("dev").chain(levels("dist")).collect();
+    assert!(!levels.is_empty() && levels.values().all(|level| *level == "3"), "{levels:?}");
+}
+
+#[test]
+fn skips_are_recorded() {
+    let printed = regex(r#"["'`](\\n)?skipped:"#);
+    check_lines(|file, line| {
+        let is_test = file.path.contains("tests/") || file.path.starts_with(".ci/");
+        let is_exempt = file.path.starts_with("tests/skip.") || file.path.ends_with(".md");
+        let is_unrecorded = is_test && !is_exempt && printed.is_match(line);
+        Vec::from_iter(is_unrecorded.then(|| "call `skip`, so that CI sees this".to_owned()))
+    });
 }
 
 #[test]

@@ -1,0 +1,17 @@
+name: Nightly
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+permissions:
+  contents: read
+jobs:
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [suites, seeds, oracles, simulator, mutants, fuzz, upstream, large_host, packages, install]
+    uses: ./.github/workflows/script.yml
+    with:
+      command: .ci/nightly ${{ matrix.stage }}
+      minutes: 360
