@@ -5,7 +5,7 @@
 //! - Entries are applied in order, each once.
 //! - A long entry is applied piece by piece, over several passes of the event loop. Its response
 //!   and its watch events are sent in the pass that applies the last piece.
-//! - An entry that needs a page which is not in memory waits for it (`apply_wait.rs`), while reads go
+//! - An entry that needs a page which is not in memory waits for it (`apply_queue.rs`), while reads go
 //!   on.
 
 use api::{Reject, Response, ResponseOp, TxnResponse};
@@ -56,11 +56,11 @@ impl<M: PageMap> Replica<M> {
         if !cx.store.is_open() {
             return;
         }
-        if cx.committed.is_empty() && cx.engine.is_idle() {
-            return cx.disk.observe_apply(false, cx.now_us);
+        if cx.apply.is_empty() && cx.engine.is_idle() {
+            return cx.disk.observe_apply(false, cx.step.now_us());
         }
-        if self.overlap.postpones_apply(cx.committed.len(), wal.is_write_due()) {
-            cx.needs_step = true;
+        if self.overlap.postpones_apply(cx.apply.len(), wal.is_write_due()) {
+            cx.step.run_again();
             return;
         }
         self.apply_entries(metrics, fx);
@@ -68,20 +68,20 @@ impl<M: PageMap> Replica<M> {
 
     #[inline(never)]
     fn apply_entries(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
-        let mut budget = WorkBudget::new(self.cx.work_units_left);
+        let mut budget = WorkBudget::new(self.cx.step.work_units_left());
         let mut prefetched = 0;
         let cx = &mut self.cx;
-        if cx.apply_wait.is_blocked(cx.engine.applied_index(), cx.now_us) {
-            cx.needs_step |= cx.apply_wait.look_ahead(&cx.engine, &cx.committed);
+        if cx.apply.is_blocked(cx.engine.applied_index(), cx.step.now_us()) {
+            cx.step.run_again_if(cx.apply.look_ahead(&cx.engine));
             return;
         }
-        while self.cx.engine.is_applying() || !self.cx.committed.is_empty() {
+        while self.cx.engine.is_applying() || !self.cx.apply.is_empty() {
             if !self.cx.store.is_open() {
                 return;
             }
             // In a short step, the events of the entries so far count too.
-            if budget.units_left() <= self.cx.step.served_units {
-                self.cx.needs_step = true;
+            if budget.units_left() <= self.cx.step.served_units() {
+                self.cx.step.run_again();
                 break;
             }
             if self.cx.engine.is_applying() {
@@ -94,31 +94,30 @@ impl<M: PageMap> Replica<M> {
             if !self.checkpoints.end_full_interval(cx, self.receiver.holds_pages(), metrics) {
                 break;
             }
-            let operation = command::operation(&cx.committed.front().expect("checked above").data);
+            let operation = command::operation(&cx.apply.front().expect("checked above").data);
             if operation == Some(Operation::Compaction) && self.reads.has_open_txn() {
                 // The transaction is still reading versions that the compaction would remove.
                 break;
             }
             if prefetched == 0 {
-                prefetched = cx.engine.prefetch(cx.committed.iter().map(|entry| &entry.data[..]));
+                prefetched = cx.engine.prefetch(cx.apply.commands());
             }
             prefetched -= 1;
-            cx.counters.applying = operation.map(|operation| (operation, cx.now_us));
-            let entry = cx.committed.pop_front().expect("checked above");
+            let entry = cx.apply.begin_next(operation, cx.step.now_us()).expect("checked above");
             if self.apply_entry(&entry, &mut budget, metrics, fx) == Attempt::WaitsForPage {
                 if !self.cx.engine.is_applying() {
-                    self.cx.committed.push_front(entry);
+                    self.cx.apply.put_back(entry);
                 }
                 break;
             }
         }
         let cx = &mut self.cx;
-        if cx.apply_wait.is_waiting() && cx.store.is_open() {
-            cx.needs_step |= cx.apply_wait.look_ahead(&cx.engine, &cx.committed);
+        if cx.apply.is_waiting() && cx.store.is_open() {
+            cx.step.run_again_if(cx.apply.look_ahead(&cx.engine));
         }
-        cx.work_units_left = budget.units_left();
+        cx.step.on_applied(&budget);
         cx.engine.checksum_ahead(cx.step.part_of(SEAL_PAGES_PER_STEP_MAX) as usize);
-        if cx.store.is_open() && !cx.engine.is_applying() && cx.committed.is_empty() {
+        if cx.store.is_open() && !cx.engine.is_applying() && cx.apply.is_empty() {
             // A full interval ends even if no entry follows.
             self.checkpoints.end_full_interval(cx, self.receiver.holds_pages(), metrics);
         }
@@ -164,7 +163,7 @@ impl<M: PageMap> Replica<M> {
         let last_applied = engine.applied_index();
         let mut applied = match entry {
             Some(entry) => {
-                self.schedule.on_entry(&entry.data, self.cx.now_us);
+                self.schedule.on_entry(&entry.data, self.cx.step.now_us());
                 let events = self.watches.begin_entry();
                 engine.try_apply(entry.index.0, entry.term.0, &entry.data, budget, events)
             }
@@ -177,9 +176,9 @@ impl<M: PageMap> Replica<M> {
             applied = self.apply_unchecked(entry, budget);
         }
         let cx = &mut self.cx;
-        if cx.apply_wait.is_waiting() {
-            cx.apply_wait.on_progress();
-            cx.disk.observe_apply(false, cx.now_us);
+        if cx.apply.is_waiting() {
+            cx.apply.on_progress();
+            cx.disk.observe_apply(false, cx.step.now_us());
         }
         if let Ok(Applied::Done(EntryOutcome { members_changed: true, .. })) = &applied
             && let Err(corruption) = verify_records(&cx.engine)
@@ -228,11 +227,11 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn wait_for(&mut self, error: &PageError) -> bool {
         let cx = &mut self.cx;
-        let since_us = cx.apply_wait.on_miss(cx.engine.applied_index(), error, cx.now_us);
+        let since_us = cx.apply.on_miss(cx.engine.applied_index(), error, cx.step.now_us());
         // Only a long wait for one page says that the disk is stuck.
-        cx.disk.observe_apply(false, cx.now_us);
+        cx.disk.observe_apply(false, cx.step.now_us());
         cx.disk.observe_apply(true, since_us);
-        let is_overdue = error.is_corruption() && since_us + REPAIR_WAIT_US <= cx.now_us;
+        let is_overdue = error.is_corruption() && since_us + REPAIR_WAIT_US <= cx.step.now_us();
         !is_overdue && cx.await_page(error, Need::Read)
     }
 
@@ -254,8 +253,8 @@ impl<M: PageMap> Replica<M> {
     fn on_applied(&mut self, index: u64) {
         let cx = &mut self.cx;
         cx.raft.applied(Index(index));
-        if cx.stage == Stage::Starting {
-            cx.needs_step = true;
+        if cx.stage() == Stage::Starting {
+            cx.step.run_again();
         }
         if index.is_multiple_of(LOG_TRIM_STRIDE) {
             cx.durable.trim_log(&mut cx.raft, index, &cx.config, &cx.tenant);
@@ -273,7 +272,7 @@ impl<M: PageMap> Replica<M> {
             self.cx.members.are_keyspaces_behind = true;
             // A client may turn to another member at once, so the commit notice is not held back.
             self.cx.raft.broadcast_commit();
-            self.cx.needs_step = true;
+            self.cx.step.run_again();
         }
         if let Some(imported) = outcome.imported {
             self.on_imported(imported, fx);
@@ -293,13 +292,13 @@ impl<M: PageMap> Replica<M> {
             Some(LeaseChange::Granted(lease)) => {
                 metrics.add(Scalar::LeasesGranted, 1);
                 metrics.observe(Histogram::LeaseTtl, lease.ttl_s.max(0) as u64);
-                self.leases.clock.start(lease.id, lease.ttl_s, cx.now_us);
+                self.leases.clock.start(lease.id, lease.ttl_s, cx.step.now_us());
             }
             Some(LeaseChange::Revoked(id)) => {
                 metrics.add(Scalar::LeasesRevoked, 1);
                 self.limiter.on_lease_ended(id);
                 self.leases.clock.forget(id);
-                cx.needs_step |= self.reads.release_renewals();
+                cx.step.run_again_if(self.reads.release_renewals());
             }
             None => {}
         }
@@ -322,7 +321,7 @@ impl<M: PageMap> Replica<M> {
         let revision = self.cx.engine.revision();
         self.auth.on_rules_changed(&mut self.cx, &Response::Done { revision });
         self.restart_leases();
-        if self.cx.stage != Stage::Starting {
+        if self.cx.stage() != Stage::Starting {
             let keys = self.cx.engine.keys_count();
             let fields = vec![("revision", json!(revision)), ("keys", json!(keys))];
             fx.info("the keyspace is restored from its backup, and serves clients", fields);
@@ -336,11 +335,11 @@ impl<M: PageMap> Replica<M> {
         self.watches.skip_ahead(&self.cx);
         // The other members serve reads and watches too, so the commit notice is not held back.
         self.cx.raft.broadcast_commit();
-        self.cx.needs_step = true;
+        self.cx.step.run_again();
         for change in &followed.leases {
             match *change {
                 LeaseChange::Granted(it) => {
-                    self.leases.clock.start(it.id, it.ttl_s, self.cx.now_us)
+                    self.leases.clock.start(it.id, it.ttl_s, self.cx.step.now_us())
                 }
                 LeaseChange::Revoked(id) => self.leases.clock.forget(id),
             }
@@ -348,7 +347,7 @@ impl<M: PageMap> Replica<M> {
         if followed.is_promotion {
             self.restart_leases();
         }
-        if followed.is_promotion && self.cx.stage != Stage::Starting {
+        if followed.is_promotion && self.cx.stage() != Stage::Starting {
             let fields = vec![("revision", json!(self.cx.engine.revision()))];
             fx.info(
                 "the standby is promoted and takes writes; move the clients, then stop the source",
@@ -418,7 +417,7 @@ impl<M: PageMap> Replica<M> {
                 if let Response::Alarm { .. } | Response::Rejected { .. } = response {
                     self.writes.quota.fail_refused(cx);
                 }
-                cx.needs_step = true;
+                cx.step.run_again();
             }
             Waiter::LeaseTick => {}
         }
@@ -450,7 +449,7 @@ impl<M: PageMap> Replica<M> {
     #[inline]
     fn record_entry(&mut self, outcome: &EntryOutcome, metrics: &mut Metrics, fx: &mut Effects) {
         let cx = &mut self.cx;
-        let Some((operation, started_us)) = cx.counters.applying else { return };
+        let Some((operation, started_us)) = cx.apply.current() else { return };
         if operation == Operation::CompactStep {
             return self.compaction.on_step_applied(cx, metrics, fx);
         }
@@ -468,7 +467,7 @@ impl<M: PageMap> Replica<M> {
             Response::Rejected { reject, .. } => is_success = *reject == Reject::Compacted,
             _ => {}
         }
-        metrics.observe_work(Series::apply(operation, is_success), cx.now_us - started_us);
+        metrics.observe_work(Series::apply(operation, is_success), cx.step.now_us() - started_us);
     }
 }
 

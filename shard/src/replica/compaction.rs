@@ -101,7 +101,7 @@ impl Compaction {
             && !cx.engine.is_standby()
             && cx.engine.compact_revision() < revision
         {
-            self.proposed = Some((revision, cx.now_us));
+            self.proposed = Some((revision, cx.step.now_us()));
             log_automatic(cx, revision, None, fx);
             proposals.propose_compaction(cx, revision);
         }
@@ -116,17 +116,17 @@ impl Compaction {
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
-        cx.needs_step = true;
+        cx.step.run_again();
         let revision = cx.engine.compact_revision();
         let mut fields = vec![
             ("compact-revision", json!(revision)),
             ("current-revision", json!(cx.engine.revision())),
         ];
-        if cx.stage != Stage::Starting && self.log_limiter.admit(cx.now_us, &mut fields) {
+        if cx.stage() != Stage::Starting && self.log_limiter.admit(cx.step.now_us(), &mut fields) {
             fx.info("compacted the history; old versions are removed in the background", fields);
         }
         if let Some((_, proposed_us)) = self.proposed.take_if(|(own, _)| *own == revision) {
-            log_automatic(cx, revision, Some(cx.now_us - proposed_us), fx);
+            log_automatic(cx, revision, Some(cx.step.now_us() - proposed_us), fx);
         }
         self.track_removal(cx, metrics, fx);
     }
@@ -155,27 +155,27 @@ impl Compaction {
     ) {
         let (revision, removed) = (cx.engine.compact_revision(), cx.engine.take_removed_events());
         // A starting member applies the compactions of its earlier run again.
-        if cx.stage == Stage::Starting {
+        if cx.stage() == Stage::Starting {
             return;
         }
         metrics.add(Scalar::CompactedEvents, removed);
-        let begun = Removal { revision, started_us: cx.now_us, removed_events: 0 };
+        let begun = Removal { revision, started_us: cx.step.now_us(), removed_events: 0 };
         let mut removal = self.removal.take().filter(|it| it.revision == revision).unwrap_or(begun);
         removal.removed_events += removed;
         if cx.engine.compact_pending().is_some() {
             self.removal = Some(removal);
             return;
         }
-        let took_us = cx.now_us - removal.started_us;
+        let took_us = cx.step.now_us() - removal.started_us;
         metrics.observe_work(Histogram::Compaction.into(), took_us);
-        metrics.set(Scalar::LastCompaction, cx.now_us);
+        metrics.set(Scalar::LastCompaction, cx.step.now_us());
         let mut fields = vec![
             ("compact-revision", json!(revision)),
             ("took", duration(took_us)),
             ("number-of-keys-compacted", json!(removal.removed_events)),
             ("current-db-size-in-use-bytes", json!(cx.engine.in_use_size_bytes())),
         ];
-        if self.log_limiter.admit(cx.now_us, &mut fields) {
+        if self.log_limiter.admit(cx.step.now_us(), &mut fields) {
             fx.info("finished scheduled compaction", fields);
         }
     }
@@ -191,13 +191,13 @@ impl Compaction {
         pinned: Option<i64>,
         fx: &mut Effects,
     ) {
-        if proposals.is_task_pending() || cx.now_us < self.next_removal_us {
+        if proposals.is_task_pending() || cx.step.now_us() < self.next_removal_us {
             return;
         }
         // A small compaction takes two steps, and its client should not wait between them.
         let is_second = (mark.main, mark.sub) == (cx.engine.compact_revision(), 0);
         let may_wait = !is_second && !proposals.has_appended();
-        if may_wait && cx.now_us < self.lone_removal_us {
+        if may_wait && cx.step.now_us() < self.lone_removal_us {
             return fx.wake_at(self.lone_removal_us);
         }
         let step = Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub };
@@ -211,15 +211,15 @@ impl Compaction {
         };
         if let Err(error) = checked {
             if cx.await_page(&error, Need::Read) {
-                self.next_removal_us = cx.now_us + REMOVAL_RETRY_US;
+                self.next_removal_us = cx.step.now_us() + REMOVAL_RETRY_US;
                 return self.parked.park(error.page.0, ());
             }
-            self.next_removal_us = cx.now_us + REMOVAL_CORRUPT_US;
+            self.next_removal_us = cx.step.now_us() + REMOVAL_CORRUPT_US;
             let message = "compaction is paused by a corrupt page; see docs/corruption.md";
             return fx.warn(message, vec![("error", json!(error.to_string()))]);
         }
         self.check = PageCheck::default();
-        self.lone_removal_us = cx.now_us + REMOVAL_INTERVAL_US;
+        self.lone_removal_us = cx.step.now_us() + REMOVAL_INTERVAL_US;
         proposals.propose_task(cx, &step);
     }
 
@@ -258,17 +258,17 @@ impl Compaction {
     fn automatic_revision<M: PageMap>(&mut self, cx: &Context<M>) -> Option<i64> {
         match cx.config.storage.auto_compaction {
             AutoCompaction::Off => None,
-            _ if cx.now_us < self.next_auto_us => None,
+            _ if cx.step.now_us() < self.next_auto_us => None,
             AutoCompaction::Revision { retention } => {
-                self.next_auto_us = cx.now_us + REVISION_COMPACTION_US;
+                self.next_auto_us = cx.step.now_us() + REVISION_COMPACTION_US;
                 Some(cx.engine.revision() - retention)
             }
             AutoCompaction::Periodic { retention_us } => {
                 let (at_us, revision) = *self.samples.front()?;
-                if cx.now_us < at_us + retention_us {
+                if cx.step.now_us() < at_us + retention_us {
                     return None;
                 }
-                self.next_auto_us = cx.now_us + retention_us.min(PERIODIC_COMPACTION_US_MAX);
+                self.next_auto_us = cx.step.now_us() + retention_us.min(PERIODIC_COMPACTION_US_MAX);
                 Some(revision)
             }
         }
@@ -279,13 +279,13 @@ impl Compaction {
         let AutoCompaction::Periodic { retention_us } = cx.config.storage.auto_compaction else {
             return;
         };
-        if cx.now_us < self.next_sample_us {
+        if cx.step.now_us() < self.next_sample_us {
             return;
         }
         self.next_sample_us =
-            cx.now_us + (retention_us / 10).clamp(1_000_000, SAMPLE_INTERVAL_US_MAX);
-        self.samples.push_back((cx.now_us, cx.engine.revision()));
-        let is_old = |(at_us, _): &(u64, i64)| at_us + retention_us <= cx.now_us;
+            cx.step.now_us() + (retention_us / 10).clamp(1_000_000, SAMPLE_INTERVAL_US_MAX);
+        self.samples.push_back((cx.step.now_us(), cx.engine.revision()));
+        let is_old = |(at_us, _): &(u64, i64)| at_us + retention_us <= cx.step.now_us();
         while self.samples.get(1).is_some_and(is_old) {
             self.samples.pop_front();
         }
@@ -318,7 +318,7 @@ impl Compaction {
         if self.held_mark != mark {
             (self.held_mark, self.held_deadline_us) = (mark, cx.request_deadline_us());
         }
-        if mark.is_some() && cx.now_us < self.held_deadline_us {
+        if mark.is_some() && cx.step.now_us() < self.held_deadline_us {
             return;
         }
         for (origin, response) in std::mem::take(&mut self.held) {

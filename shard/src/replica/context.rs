@@ -3,39 +3,31 @@
 //! components must respect, such as whether the store may be read.
 //!
 //! Each component owns its queues and timers, and borrows the context for the length of one call.
+//! A function that uses at most three of the parts takes those instead.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
+use std::ops::Deref;
 
-use api::policy::Policy;
 use api::{Charge, ResponseSize};
 use engine::auth::Auth;
 use engine::engine::Engine;
 use engine::page::map::PageMap;
-use raft::{Entry, RaftNode, ReplicaId, Role};
+use raft::{RaftNode, ReplicaId, Role};
 
-use super::apply_wait::ApplyWait;
+use super::apply_queue::ApplyQueue;
 use super::checkpoint::durable::Durable;
 use super::counters::PendingCounters;
 use super::disk_health::DiskMonitor;
 use super::membership::members::Members;
 use super::memory::Memory;
-use super::repair::alarm::CorruptPages;
-use super::repair::log::LogRepair;
-use super::repair::pages::PageRepair;
-use super::repair::scrub::PageScrub;
+use super::repair::Repair;
+use super::step::Step;
 use super::store_state::StoreState;
-use super::turn::StepLength;
 use crate::call::{Message, Origin, Outcome, Unavailable};
 use crate::config::Config;
-use crate::input::CoreId;
 use crate::limits::REQUEST_TIMEOUT_BASE_US;
 use crate::memory::Pool;
-use crate::shared_budget::Tenant;
+use crate::shared_budget::{SharedBudget, Tenant};
 use crate::summary::Summary;
-
-/// The responses, events and notices that a replica produced in a step, each with its core.
-pub(crate) type Outbox = Vec<(CoreId, Message)>;
 
 /// Whether the replica serves clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,48 +39,101 @@ pub(crate) enum Stage {
     Stopping,
 }
 
+/// A replica's configuration, whose fields are read-only. Unlike a getter on [`Context`], it can be
+/// borrowed while another part changes.
+pub(crate) struct ReplicaConfig(Config);
+
+impl ReplicaConfig {
+    /// Takes the keyspace's quota and retention from `new`. Nothing else changes at run time.
+    pub fn adopt_settings(&mut self, new: Config) {
+        (self.0.storage, self.0.hosted) = (new.storage, new.hosted);
+    }
+}
+
+impl Deref for ReplicaConfig {
+    type Target = Config;
+
+    #[inline]
+    fn deref(&self) -> &Config {
+        &self.0
+    }
+}
+
 pub(crate) struct Context<M> {
-    pub config: Config,
-    pub now_us: u64,
-    pub stage: Stage,
+    pub config: ReplicaConfig,
+    pub step: Step,
     pub raft: RaftNode,
     pub engine: Engine<M>,
-    /// Entries that are committed and not yet applied.
-    pub committed: VecDeque<Entry>,
-    pub apply_wait: ApplyWait,
+    pub apply: ApplyQueue,
     pub members: Members,
     /// In the default keyspace: the state of all groups of this member.
     pub summary: Summary,
     pub durable: Durable,
     pub store: StoreState,
-    /// Set while entries that the WAL lost are fetched from other members.
-    pub log_repair: Option<Box<LogRepair>>,
-    pub page_repair: PageRepair,
-    pub corrupt_pages: CorruptPages,
-    pub scrub: PageScrub,
+    pub repair: Repair,
     pub disk: DiskMonitor,
-    /// The users and roles as last applied, while the store is back at an earlier checkpoint.
-    pub kept_rules: Option<Box<Auth>>,
-    /// What the operator has set for this keyspace.
-    pub policy: Option<Arc<Policy>>,
-    /// The last term in which this member, as leader, loaded the lease deadlines.
-    pub lease_term: u64,
-    pub is_wal_full: bool,
-    pub step: StepLength,
-    /// The engine work that the current step may still do.
-    pub work_units_left: u32,
-    /// Work is left, so another step follows at once.
-    pub needs_step: bool,
-    pub outbox: Outbox,
     pub counters: PendingCounters,
-    /// When the gauges are next updated.
-    pub next_gauges_us: u64,
     /// The replica's part in the member's memory budget and scrub rate.
     pub tenant: Tenant,
     pub memory: Memory,
+    stage: Stage,
+    /// The last term in which this member, as leader, loaded the lease deadlines.
+    lease_term: u64,
 }
 
 impl<M: PageMap> Context<M> {
+    /// The context of a replica that is starting.
+    pub fn new(
+        config: Config,
+        raft: RaftNode,
+        (engine, store): (Engine<M>, StoreState),
+        durable: Durable,
+        members: Members,
+        repair: Repair,
+        now_us: u64,
+    ) -> Context<M> {
+        Context {
+            summary: Summary::new(&config),
+            tenant: Tenant::new(SharedBudget::new(config.keyspaces.len()), &config),
+            config: ReplicaConfig(config),
+            step: Step::new(now_us),
+            raft,
+            engine,
+            apply: ApplyQueue::default(),
+            members,
+            durable,
+            store,
+            repair,
+            disk: DiskMonitor::default(),
+            counters: PendingCounters::default(),
+            memory: Memory::default(),
+            stage: Stage::Starting,
+            lease_term: 0,
+        }
+    }
+
+    pub fn stage(&self) -> Stage {
+        self.stage
+    }
+
+    pub fn begin_serving(&mut self) {
+        self.stage = Stage::Serving;
+    }
+
+    pub fn begin_stopping(&mut self) {
+        self.stage = Stage::Stopping;
+    }
+
+    /// This member expires no lease until the deadlines are loaded.
+    pub fn on_lease_load_begun(&mut self) {
+        self.lease_term = 0;
+    }
+
+    /// The deadlines were loaded by the leader of `term`, or by a follower if that is 0.
+    pub fn on_leases_loaded(&mut self, term: u64) {
+        self.lease_term = term;
+    }
+
     pub fn term(&self) -> u64 {
         self.raft.soft_state().term.0
     }
@@ -133,7 +178,7 @@ impl<M: PageMap> Context<M> {
     /// Whether the log is being repaired or the store is not open yet. To the other members, such a
     /// replica is down: it neither votes nor acknowledges entries.
     pub fn is_out_of_raft(&self) -> bool {
-        self.log_repair.is_some() || self.store.opening().is_some()
+        self.repair.is_repairing_log() || self.store.opening().is_some()
     }
 
     /// Whether there may be another member to repair from.
@@ -148,12 +193,7 @@ impl<M: PageMap> Context<M> {
 
     /// The newest users and roles that were applied here.
     pub fn rules(&self) -> &Auth {
-        self.kept_rules.as_deref().unwrap_or(self.engine.auth())
-    }
-
-    /// Keeps the users and roles in force while the store goes back to a checkpoint.
-    pub fn keep_rules(&mut self) {
-        self.kept_rules = Some(Box::new(self.engine.auth().clone()));
+        self.repair.kept_rules().unwrap_or(self.engine.auth())
     }
 
     /// How long a request may wait: five seconds and two election timeouts, as in etcd.
@@ -163,13 +203,13 @@ impl<M: PageMap> Context<M> {
 
     /// The deadline of a request that arrives now.
     pub fn request_deadline_us(&self) -> u64 {
-        self.now_us + self.request_timeout_us()
+        self.step.now_us() + self.request_timeout_us()
     }
 
     #[inline]
     pub fn respond(&mut self, origin: Origin, outcome: Outcome) {
         let message = Message::response(origin, self.term(), outcome);
-        self.outbox.push((origin.core, message));
+        self.step.send(origin.core, message);
     }
 
     /// Sends the response to a read of what the replica keeps in memory, if it fits the budget.
@@ -189,7 +229,7 @@ impl<M: PageMap> Context<M> {
         if let Message::Response(response) = &mut message {
             response.charge = charge;
         }
-        self.outbox.push((origin.core, message));
+        self.step.send(origin.core, message);
     }
 
     pub fn fail(&mut self, origin: Origin, why: Unavailable) {

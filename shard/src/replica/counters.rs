@@ -12,7 +12,6 @@
 use std::collections::BTreeMap;
 
 use api::{Reject, Response, ResponseOp, TxnResponse};
-use engine::command::Operation;
 use raft::{RaftNode, ReplicaId};
 
 use crate::call::{MemberChangeKind, Unavailable};
@@ -37,8 +36,6 @@ pub(crate) struct PendingCounters {
     heartbeats: BTreeMap<u64, u64>,
     /// The last known leader.
     leader: Option<ReplicaId>,
-    /// The operation of the log entry that is being applied, and when its first step began.
-    pub applying: Option<(Operation, u64)>,
     /// What the source thread of a standby has measured last.
     pub standby_lag_us: u64,
     /// Until when that thread's report counts, that linearizable reads succeed.

@@ -55,7 +55,7 @@ impl<M: PageMap> Replica<M> {
     fn on_other_call(&mut self, origin: Origin, call: Call) {
         let (claim, call) = call.split_claim();
         // The peers of a removed member may still need its vote, but its data is out of date.
-        if self.membership.removal.has_stopped_serving(self.cx.now_us) {
+        if self.membership.removal.has_stopped_serving(self.cx.step.now_us()) {
             if call.has_response() {
                 return self.reads.fail(&mut self.cx, origin, &call, Unavailable::Stopped);
             }
@@ -69,9 +69,7 @@ impl<M: PageMap> Replica<M> {
 
     /// Starts password and token jobs, and resumes the calls that waited for a token.
     pub(super) fn run_auth(&mut self, fx: &mut Effects) {
-        if self.cx.kept_rules.is_some() && self.cx.store.is_open() {
-            self.cx.kept_rules = None;
-        }
+        self.cx.repair.release_rules(&self.cx.store);
         if !self.auth.is_idle() {
             self.resume_held_calls(fx);
         }
@@ -115,14 +113,14 @@ impl<M: PageMap> Replica<M> {
             return;
         }
         if properties.need == Need::Response {
-            self.consensus.thrifty.on_read(self.cx.now_us);
+            self.consensus.thrifty.on_read(self.cx.step.now_us());
         }
         if let Some(consistency) = properties.read {
             if self.cx.engine.is_standby() && standby::needs_source(&call) {
                 return standby::divert_read(&mut self.cx, origin, call, identity);
             }
             if let Call::Backup = call {
-                self.event_log.backups.on_requested(origin, &identity, self.cx.now_us);
+                self.event_log.backups.on_requested(origin, &identity, self.cx.step.now_us());
             }
             let (cx, proposals) = (&mut self.cx, &mut self.writes.proposals);
             return self.reads.submit(cx, proposals, origin, (call, identity), consistency);
@@ -158,7 +156,7 @@ impl<M: PageMap> Replica<M> {
             }
             Call::Defragment => {
                 self.checkpoints.space.release_all();
-                cx.needs_step = true;
+                cx.step.run_again();
                 cx.respond(origin, Outcome::Done);
             }
             Call::Downgrade(Ok(())) => cx.respond(origin, Outcome::NoDowngrade),
@@ -282,15 +280,15 @@ impl<M: PageMap> Replica<M> {
     pub fn on_default_changed(&mut self, is_removed: bool, cluster_version: ClusterVersion) {
         assert!(self.cx.config.follows_default());
         self.membership.versions.on_default_version(cluster_version);
-        self.membership.mirror.on_default_changed(is_removed, self.cx.now_us);
-        self.cx.needs_step = true;
+        self.membership.mirror.on_default_changed(is_removed, self.cx.step.now_us());
+        self.cx.step.run_again();
     }
 
     /// The quota or the retention of this hosted group's keyspace has changed.
     pub fn on_settings(&mut self, config: Config) {
-        (self.cx.config.storage, self.cx.config.hosted) = (config.storage, config.hosted);
+        self.cx.config.adopt_settings(config);
         self.compaction.on_retention_changed();
-        self.cx.next_gauges_us = 0;
+        self.cx.step.refresh_gauges();
     }
 
     /// The default keyspace turned authentication on or off.
@@ -353,7 +351,7 @@ impl<M: PageMap> Replica<M> {
                 self.membership.versions.on_opened(member, cluster_version_max);
                 rollback.on_opened(member);
                 self.pins.on_connected();
-                cx.members.on_connected(member, cx.now_us);
+                cx.members.on_connected(member, cx.step.now_us());
                 self.comparison.on_connected(cx.config.member_id, member, peers);
             }
             PeerEvent::Closed { member } => {
@@ -374,7 +372,7 @@ impl<M: PageMap> Replica<M> {
                 if self.receiver.is_own(member, connection) {
                     self.receiver.on_closed(cx, peers, fx);
                 } else {
-                    self.sender.on_closed(member, connection, cx.now_us);
+                    self.sender.on_closed(member, connection, cx.step.now_us());
                 }
             }
         }
@@ -424,7 +422,7 @@ impl<M: PageMap> Replica<M> {
             PeerMessage::Summary { sequence, summary } => {
                 self.on_peer_summary(member, sequence, &summary)
             }
-            PeerMessage::Pin(notice) => self.pins.on_notice(member, notice, cx.now_us),
+            PeerMessage::Pin(notice) => self.pins.on_notice(member, notice, cx.step.now_us()),
             PeerMessage::RecoveryRequest => {
                 let report = Box::new(cx.raft.recovery_report(ReplicaId(member)));
                 // The member repeats its request if the report is lost.
@@ -472,7 +470,7 @@ impl<M: PageMap> Replica<M> {
                 self.receiver.on_pages(cx, connection, sequence, &pages, peers, fx);
             }
             PeerMessage::Pages { sequence, pages } => {
-                cx.page_repair.on_response(member, sequence, &pages);
+                cx.repair.on_pages_received(member, sequence, &pages);
             }
             PeerMessage::EntriesRequest { sequence, first, last } => {
                 self.consensus.entry_server.respond(cx, connection, sequence, [first, last], peers);

@@ -9,8 +9,6 @@ use super::context::Context;
 use super::write::quota::quota_bytes;
 use crate::metrics::{Metrics, Scalar};
 
-const INTERVAL_US: u64 = 20_000;
-
 #[inline(never)]
 pub(super) fn publish<M: PageMap>(
     cx: &mut Context<M>,
@@ -19,7 +17,7 @@ pub(super) fn publish<M: PageMap>(
     is_recovering: bool,
     metrics: &mut Metrics,
 ) {
-    cx.next_gauges_us = cx.now_us + INTERVAL_US;
+    cx.step.on_gauges_published();
     metrics.add(Scalar::PutBytes, cx.engine.take_put_bytes());
     metrics.set_alarms(&cx.alarms());
     metrics.set(Scalar::Defragmenting, checkpoints.space.is_defragmenting().into());

@@ -51,7 +51,7 @@ pub(super) fn serve<M: PageMap>(
     policy: Option<PolicyStatus>,
 ) {
     let response = match call {
-        InsightCall::Top(_) if !limiter.admits(cx.now_us) => {
+        InsightCall::Top(_) if !limiter.admits(cx.step.now_us()) => {
             return cx.fail(origin, Unavailable::TooManyRequests);
         }
         InsightCall::Top(query) => {
@@ -82,7 +82,7 @@ fn top<M: PageMap>(
     TopResponse {
         slow_watchers: watches.slowest(query.rows_max, &is_listed),
         is_restricted,
-        ..top::summarise(query, group, &|user, key| may_see(user, (key, b"")), cx.now_us)
+        ..top::summarise(query, group, &|user, key| may_see(user, (key, b"")), cx.step.now_us())
     }
 }
 

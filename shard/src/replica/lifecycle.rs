@@ -19,7 +19,6 @@ use serde_json::json;
 use super::Replica;
 use super::checkpoint::Checkpoints;
 use super::checkpoint::durable::Durable;
-use super::repair::alarm::CorruptPages;
 use super::repair::opening::{self, reopen};
 use super::repair::outage::{self, Cause};
 use super::repair::replay::{self, Replayed};
@@ -55,12 +54,14 @@ impl<M: PageMap> Replica<M> {
             (Input::MetaSynced { interval }, _) => {
                 self.checkpoints.on_meta_synced(cx, *interval, wal, metrics);
             }
-            (Input::StagingSynced { number }, _) => self.receiver.on_synced(*number, cx.now_us),
+            (Input::StagingSynced { number }, _) => {
+                self.receiver.on_synced(*number, cx.step.now_us())
+            }
             (Input::StagingOutOfSpace { number }, _) => self.receiver.on_out_of_space(*number),
             (Input::PagesInstalled, StoreState::Installing(install, _)) => install.on_copied(fx),
             (Input::PagesInstalled, _) => {
-                let repaired = cx.page_repair.on_written(cx.engine.store().pager(), metrics, fx);
-                cx.needs_step = true;
+                let repaired = cx.repair.on_pages_written(cx.engine.store().pager(), metrics, fx);
+                cx.step.run_again();
                 self.resume_waiting_for(repaired);
             }
             _ => unreachable!("the shard passes on page completions only"),
@@ -74,7 +75,7 @@ impl<M: PageMap> Replica<M> {
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
-        if self.cx.page_repair.has_work() {
+        if self.cx.repair.has_page_work() {
             self.repair_pages(peers, metrics, fx);
         }
         if !self.cx.store.is_open() {
@@ -189,7 +190,7 @@ impl<M: PageMap> Replica<M> {
         if !self.receiver.is_idle() {
             self.receive_snapshot(wal, peers, fx);
         }
-        self.cx.needs_step |= self.receiver.free_some();
+        self.cx.step.run_again_if(self.receiver.free_some());
     }
 
     #[cold]
@@ -263,7 +264,7 @@ impl<M: PageMap> Replica<M> {
             // Copying again does not restore a page that was kept rather than received.
             Err(OpenError::Corruption(page)) if !install.may_copy_again() => Some(page),
             Err(error) => {
-                cx.needs_step |= install.copy_again(&error, fx);
+                cx.step.run_again_if(install.copy_again(&error, fx));
                 return cx.store.begin_install(install);
             }
         };
@@ -280,7 +281,7 @@ impl<M: PageMap> Replica<M> {
         }
         let cx = &mut self.cx;
         cx.disk.report(&mut cx.raft, corruption.is_some());
-        cx.needs_step = true;
+        cx.step.run_again();
         if let Some(corruption) = corruption {
             let message =
                 "the installed snapshot has a corrupt page; repairing it from other members";
@@ -302,14 +303,12 @@ impl<M: PageMap> Replica<M> {
         self.receiver.on_staging_discarded();
         self.comparison.on_store_replaced(cx.config.member_id);
         self.checkpoints = Checkpoints::default();
-        cx.counters.on_receive_installed(cx.now_us);
-        cx.scrub.verify_again();
-        cx.corrupt_pages = CorruptPages::default();
+        cx.counters.on_receive_installed(cx.step.now_us());
         cx.store = match std::mem::take(&mut cx.store) {
             StoreState::Outage(_, replay) => StoreState::Replaying(replay),
             state => state,
         };
-        let obsolete = cx.page_repair.clear();
+        let obsolete = cx.repair.on_store_replaced();
         self.resume_waiting_for(obsolete);
     }
 
@@ -360,7 +359,7 @@ impl<M: PageMap> Replica<M> {
             Durable::new(last, last.index, Some(manifest.meta_page), snapshot.configuration);
         if is_open {
             cx.store = StoreState::Open;
-            cx.disk.observe_apply(false, cx.now_us);
+            cx.disk.observe_apply(false, cx.step.now_us());
             self.on_store_replaced();
         } else {
             replay::open_after_repair(cx, last.index);

@@ -132,7 +132,7 @@ impl<M: PageMap> Context<M> {
 
     /// Charges the users, roles, alarms and leases as they are now.
     pub fn charge_records(&mut self, leases_bytes: usize) {
-        let kept_bytes = self.kept_rules.as_ref().map_or(0, |rules| rules.size_bytes());
+        let kept_bytes = self.repair.kept_rules().map_or(0, |rules| rules.size_bytes());
         let alarms_bytes = size_of_val(self.engine.alarms());
         let size_bytes = self.engine.auth().size_bytes() + kept_bytes + alarms_bytes + leases_bytes;
         self.memory.records.resize(size_bytes);

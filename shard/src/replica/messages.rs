@@ -78,7 +78,7 @@ pub(super) fn send_all<M: PageMap>(
         }
         if let (&Body::Heartbeat { round, .. }, Some(peers)) = (&message.body, peers.own()) {
             peers.on_heartbeat_sent(to.0, round);
-            cx.counters.on_heartbeat(to.0, cx.now_us, cx.config.raft.heartbeat_interval_us);
+            cx.counters.on_heartbeat(to.0, cx.step.now_us(), cx.config.raft.heartbeat_interval_us);
         }
         match peers.send(to.0, &PeerMessage::Raft(message)) {
             Ok(()) | Err(SendError::NotOpen) => {}

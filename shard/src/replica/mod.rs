@@ -23,7 +23,7 @@
 //! - Every decision is a function of the inputs and of the time that the caller passes in.
 
 mod apply;
-mod apply_wait;
+mod apply_queue;
 mod auth;
 mod checkpoint;
 mod compaction;
@@ -38,6 +38,7 @@ mod insight;
 mod lease;
 mod lifecycle;
 mod limiter;
+mod look_ahead;
 mod membership;
 mod memory;
 mod messages;
@@ -49,6 +50,7 @@ mod repair;
 mod snapshot;
 mod standby;
 mod start;
+mod step;
 mod store_state;
 mod turn;
 mod wal_release;
@@ -63,7 +65,7 @@ use checkpoint::Checkpoints;
 use checkpoint::comparison::Comparison;
 use checkpoint::schedule::Schedule;
 use compaction::Compaction;
-use context::{Context, Outbox, Stage};
+use context::{Context, Stage};
 use disk_health::PageWork;
 use engine::page::fetches::Fetch;
 use engine::page::map::{PageMap, PageNumber};
@@ -92,6 +94,8 @@ pub use start::error::StartError;
 pub use start::wal::RecoveredWal;
 pub(crate) use start::wal::WalFiles;
 pub(crate) use start::{CheckpointChoice, RecoveredGroup, choose_checkpoint};
+use step::Outbox;
+pub(crate) use step::STEP_WORK_UNITS;
 use store_state::StoreState;
 use watch::Watches;
 use write::Writes;
@@ -109,8 +113,6 @@ use crate::peers::GroupPeers;
 use crate::shared_budget::{SharedBudget, Tenant};
 use crate::wal::GroupWal;
 
-/// Units of engine work in a step. A unit is about one tree descent, and a step about a millisecond.
-pub(crate) const STEP_WORK_UNITS: u32 = 1_000;
 /// Raft is notified if the process was suspended for more than this many ticks.
 const PAUSE_TICKS: u64 = 10;
 
@@ -257,7 +259,7 @@ impl<M: PageMap> Replica<M> {
                 self.receiver.on_read(number, bytes.take());
             }
             Input::PageRead { id: ReadId { reader: PageReader::Scrub, number }, ref bytes } => {
-                self.cx.scrub.on_read(number, bytes.as_deref(), metrics);
+                self.cx.repair.on_scrub_read(number, bytes.as_deref(), metrics);
             }
             Input::PagesFaulted { count } => {
                 metrics.add(Scalar::PageFaults, count);
@@ -272,15 +274,15 @@ impl<M: PageMap> Replica<M> {
         self.reads.resume(pages.clone());
         self.leases.resume(pages.clone());
         self.watches.resume(pages.clone());
-        self.cx.apply_wait.resume(pages.clone());
+        self.cx.apply.resume(pages.clone());
         self.compaction.resume(pages.clone());
         self.writes.resume(pages);
     }
 
     /// Begins a step. Peer messages and calls are dispatched between this and [`Replica::step`].
     pub fn begin_step(&mut self, now_us: u64) {
-        assert!(self.cx.now_us <= now_us);
-        self.cx.now_us = now_us;
+        assert!(self.cx.step.now_us() <= now_us);
+        self.cx.step.set_time(now_us);
         self.writes.proposals.begin_step();
         self.overlap.begin_step();
     }
@@ -288,7 +290,7 @@ impl<M: PageMap> Replica<M> {
     /// A hosted replica is about to get an input. Its step may have begun at an earlier time.
     #[inline]
     pub fn before_input(&mut self, now_us: u64) {
-        self.cx.now_us = now_us;
+        self.cx.step.set_time(now_us);
         if let Some(hosting) = &mut self.hosting {
             hosting.on_input(now_us);
         }
@@ -297,7 +299,7 @@ impl<M: PageMap> Replica<M> {
     /// Advances the time of a step that began earlier.
     #[inline]
     pub fn set_time(&mut self, now_us: u64) {
-        self.cx.now_us = now_us;
+        self.cx.step.set_time(now_us);
     }
 
     /// Does a step's work, within its budget.
@@ -311,9 +313,7 @@ impl<M: PageMap> Replica<M> {
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
-        self.cx.is_wal_full = wal.refuses_proposals();
-        self.cx.work_units_left = self.cx.step.part_of(STEP_WORK_UNITS);
-        self.cx.needs_step = false;
+        self.cx.step.begin_work(wal.refuses_proposals());
         self.run_oversight(peers, fx);
         self.submit_requests(wal, peers, fx);
         self.tick(wal, peers, fx);
@@ -350,7 +350,7 @@ impl<M: PageMap> Replica<M> {
     ) {
         let cx = &mut self.cx;
         self.reads.drop_abandoned();
-        self.consensus.rollback.run(cx.now_us, &mut cx.raft, wal, peers, fx);
+        self.consensus.rollback.run(cx.step.now_us(), &mut cx.raft, wal, peers, fx);
         peers.store_watermarks(wal);
         repair::log::run(cx, &mut self.receiver, wal, peers, fx);
         if self.writes.proposals.is_forwarding() {
@@ -360,19 +360,19 @@ impl<M: PageMap> Replica<M> {
             self.settle_lost_proposals();
         }
         let cx = &mut self.cx;
-        let is_unwatched = cx.stage == Stage::Serving && self.watches.is_empty();
-        self.consensus.thrifty.update_preference(cx.now_us, is_unwatched, &cx.raft, peers);
+        let is_unwatched = cx.stage() == Stage::Serving && self.watches.is_empty();
+        self.consensus.thrifty.update_preference(cx.step.now_us(), is_unwatched, &cx.raft, peers);
         self.reads.start_round(cx, &mut self.writes.proposals);
     }
 
     fn tick(&mut self, wal: &GroupWal<'_>, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
-        if self.consensus.next_tick_us <= self.cx.now_us {
+        if self.consensus.next_tick_us <= self.cx.step.now_us() {
             if let Some(peers) = peers.own() {
                 self.review_peers(peers, fx);
             }
             self.on_tick(wal, peers, fx);
         }
-        let (proposals, now_us) = (&mut self.writes.proposals, self.cx.now_us);
+        let (proposals, now_us) = (&mut self.writes.proposals, self.cx.step.now_us());
         if proposals.next_deadline_us().is_some_and(|deadline_us| deadline_us <= now_us) {
             proposals.fail_overdue(&mut self.cx, now_us);
             self.settle_lost_proposals();
@@ -383,7 +383,7 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn review_peers(&self, peers: &mut crate::peers::Peers, fx: &mut Effects) {
         let cx = &self.cx;
-        if cx.stage == Stage::Stopping || self.membership.removal.is_removed() {
+        if cx.stage() == Stage::Stopping || self.membership.removal.is_removed() {
             return;
         }
         // Less than an election timeout, after which a follower no longer expects heartbeats.
@@ -399,21 +399,21 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn on_tick(&mut self, wal: &GroupWal<'_>, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
         let (cx, consensus) = (&mut self.cx, &mut self.consensus);
-        if consensus.next_tick_us + PAUSE_TICKS * consensus.tick_us < cx.now_us {
+        if consensus.next_tick_us + PAUSE_TICKS * consensus.tick_us < cx.step.now_us() {
             cx.raft.clock_jumped();
         }
-        if !cx.disk.is_first_after_pause(consensus.next_tick_us, cx.now_us) {
+        if !cx.disk.is_first_after_pause(consensus.next_tick_us, cx.step.now_us()) {
             let pages = PageWork {
                 oldest_fetch_us: cx.engine.store().pager().oldest_fetch_us(),
                 has_checkpoint: self.checkpoints.is_under_way(),
             };
-            cx.disk.measure(&cx.config, &cx.raft, wal, pages, cx.now_us, fx);
+            cx.disk.measure(&cx.config, &cx.raft, wal, pages, cx.step.now_us(), fx);
             cx.disk.report(&mut cx.raft, !cx.store.is_open());
         }
-        consensus.next_tick_us = cx.now_us + consensus.tick_us;
+        consensus.next_tick_us = cx.step.now_us() + consensus.tick_us;
         let is_running = self.hosting.as_mut().is_none_or(|hosting| {
             // The groups of a core tick together, so that their messages share frames.
-            consensus.next_tick_us -= cx.now_us % consensus.tick_us;
+            consensus.next_tick_us -= cx.step.now_us() % consensus.tick_us;
             hosting.on_tick(cx, self.writes.is_idle(), peers)
         });
         if is_running && !cx.is_out_of_raft() {
@@ -421,7 +421,7 @@ impl<M: PageMap> Replica<M> {
             cx.raft.tick();
             cx.disk.log_transfer(&mut cx.raft, wal, fx);
         }
-        match cx.stage {
+        match cx.stage() {
             Stage::Serving if cx.is_leader() => {
                 self.checkpoints.request_for_lagging(cx, &mut self.writes.proposals, fx);
             }
@@ -437,7 +437,7 @@ impl<M: PageMap> Replica<M> {
         self.writes.run_preflight(&mut self.cx);
         self.settle_lost_proposals();
         let (cx, proposals) = (&mut self.cx, &mut self.writes.proposals);
-        if cx.stage == Stage::Starting {
+        if cx.stage() == Stage::Starting {
             self.bring_up(fx);
         } else {
             self.writes.quota.raise_alarm_if_due(cx, proposals);
@@ -456,21 +456,22 @@ impl<M: PageMap> Replica<M> {
     fn bring_up(&mut self, fx: &mut Effects) {
         let is_recovering = self.consensus.rollback.is_recovering();
         let (proposals, versions) = (&mut self.writes.proposals, &self.membership.versions);
-        match bootstrap::advance(&mut self.cx, proposals, versions, is_recovering) {
+        let policy = self.limiter.policy();
+        match bootstrap::advance(&mut self.cx, proposals, versions, policy, is_recovering) {
             Progress::Removed => return self.membership.removal.on_removed(&mut self.cx, fx),
             Progress::Published if !self.comparison.delays_start(&self.cx) => {}
             Progress::Published | Progress::Waiting => return,
         }
         self.restart_leases();
-        self.cx.stage = Stage::Serving;
+        self.cx.begin_serving();
         // The first clients ask whether this replica serves.
-        self.cx.next_gauges_us = 0;
+        self.cx.step.refresh_gauges();
         // The default keyspace may serve before its first catalog is published.
         if let Some(catalog) = self.catalog(0).filter(|_| !self.cx.config.follows_default()) {
             self.adopt_policy_of(&catalog);
         }
         self.writes.quota.on_serving();
-        self.schedule.on_serving(&self.cx.config, self.cx.now_us);
+        self.schedule.on_serving(&self.cx.config, self.cx.step.now_us());
         self.event_log.on_serving(&self.cx, fx);
         fx.push(Effect::Serve);
     }
@@ -498,8 +499,12 @@ impl<M: PageMap> Replica<M> {
             }
         }
         let (cx, thrifty) = (&mut self.cx, &mut self.consensus.thrifty);
-        cx.needs_step |=
-            thrifty.release_overdue(cx.now_us, wal.sync_median_us(), &mut cx.raft, metrics);
+        cx.step.run_again_if(thrifty.release_overdue(
+            cx.step.now_us(),
+            wal.sync_median_us(),
+            &mut cx.raft,
+            metrics,
+        ));
     }
 
     #[inline]
@@ -527,9 +532,7 @@ impl<M: PageMap> Replica<M> {
         } else {
             wal.set_commit(ready.commit.0);
         }
-        for entry in ready.committed.drain(..) {
-            self.cx.committed.push_back(entry);
-        }
+        self.cx.apply.append(&mut ready.committed);
         for state in ready.read_states.drain(..) {
             let confirmed = self.reads.confirm(state.context, state.index.0);
             self.leases.renew_confirmed(&self.cx, confirmed);
@@ -543,7 +546,7 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn on_role_change(&mut self, soft: raft::SoftState, fx: &mut Effects) {
         let cx = &mut self.cx;
-        cx.needs_step |= self.reads.release_renewals();
+        cx.step.run_again_if(self.reads.release_renewals());
         // A member without a member list learns from its leader that the group exists elsewhere.
         cx.members.are_keyspaces_behind |= cx.members.list().is_empty() && soft.leader.is_some();
         self.event_log.on_role_change(cx, soft, fx);
@@ -558,7 +561,8 @@ impl<M: PageMap> Replica<M> {
         }
         let (cx, proposals) = (&mut self.cx, &mut self.writes.proposals);
         if cx.members.is_forcing {
-            force::advance(cx, proposals, &self.membership.versions, &self.checkpoints, fx);
+            let (versions, policy) = (&self.membership.versions, self.limiter.policy());
+            force::advance(cx, proposals, versions, policy, &self.checkpoints, fx);
         }
         self.membership.moves.run(cx);
         self.membership.mirror.run(cx);
@@ -598,7 +602,7 @@ impl<M: PageMap> Replica<M> {
         fx: &mut Effects,
     ) {
         if self.checkpoints.is_busy() {
-            let is_idle = self.schedule.is_idle(self.cx.now_us);
+            let is_idle = self.schedule.is_idle(self.cx.step.now_us());
             self.checkpoints.run(&mut self.cx, is_idle, self.receiver.holds_pages(), wal, fx);
         }
         if self.comparison.is_due(&self.cx) {
@@ -617,10 +621,10 @@ impl<M: PageMap> Replica<M> {
         fx: &mut Effects,
     ) {
         let cx = &mut self.cx;
-        cx.corrupt_pages.report(metrics, fx);
+        cx.repair.report(metrics, fx);
         self.event_log.report(cx, fx);
-        cx.counters.flush(&cx.raft, cx.now_us, metrics);
-        if cx.next_gauges_us <= cx.now_us {
+        cx.counters.flush(&cx.raft, cx.step.now_us(), metrics);
+        if cx.step.are_gauges_due() {
             if self.hosting.as_ref().is_some_and(|hosting| hosting.release_idle_memory(cx)) {
                 self.consensus.ready = None;
             }
@@ -635,9 +639,9 @@ impl<M: PageMap> Replica<M> {
                     + self.reads.backup_size_bytes(),
                 logged_calls: self.writes.proposals.logged_bytes() as u64,
             };
-            self.auth.expire_tokens(cx.now_us);
+            self.auth.expire_tokens(cx.step.now_us());
             cx.charge_records(self.leases.clock.size_bytes() + self.limiter.size_bytes() as usize);
-            cx.memory.report(cx.now_us, fx);
+            cx.memory.report(cx.step.now_us(), fx);
             self.budget.update(cx, components, metrics);
             self.paging.review(cx, metrics);
             metrics.set(Scalar::OpenReads, self.reads.open_count() as u64);
@@ -654,10 +658,11 @@ impl<M: PageMap> Replica<M> {
         if let Some(hosting) = &self.hosting {
             let has_deadlines = (cx.is_leader() && !self.leases.clock.is_empty())
                 || !self.reads.has_nothing_to_execute();
-            wake_us = wake_us.max(hosting.rest_until_us(cx.now_us, has_deadlines).unwrap_or(0));
+            wake_us =
+                wake_us.max(hosting.rest_until_us(cx.step.now_us(), has_deadlines).unwrap_or(0));
         }
         let mut or_at = |at_us: Option<u64>| wake_us = wake_us.min(at_us.unwrap_or(u64::MAX));
-        or_at(self.writes.proposals.next_forwarding_us(cx.now_us));
+        or_at(self.writes.proposals.next_forwarding_us(cx.step.now_us()));
         or_at(self.writes.proposals.next_deadline_us());
         or_at(self.membership.moves.next_wake_us());
         or_at(self.membership.mirror.next_wake_us(cx));
@@ -677,11 +682,10 @@ impl<M: PageMap> Replica<M> {
     pub fn needs_step_again(&self) -> bool {
         let cx = &self.cx;
         let has_raft_work = || cx.raft.has_ready() || self.consensus.messages.has_released();
-        cx.needs_step
+        cx.step.has_work_left()
             || (!cx.is_out_of_raft() && has_raft_work())
             || (cx.store.is_open()
                 && self.reads.has_arrived(cx.leader().is_some(), cx.engine.applied_index()))
-            || !cx.outbox.is_empty()
     }
 
     /// Whether this step left committed entries to the next, so that a WAL write starts first.
@@ -696,7 +700,7 @@ impl<M: PageMap> Replica<M> {
 
     /// Begins a clean shutdown: pending proposals finish, and a leader transfers its leadership.
     pub fn on_shutdown(&mut self) {
-        self.cx.stage = Stage::Stopping;
+        self.cx.begin_stopping();
         if let Some(hosting) = &mut self.hosting {
             hosting.quiescence.wake();
         }
@@ -815,7 +819,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     pub fn outbox(&mut self) -> &mut Outbox {
-        &mut self.cx.outbox
+        self.cx.step.outbox_mut()
     }
 
     /// The users and roles, for the simulator.

@@ -148,7 +148,7 @@ impl Pins {
     fn review<M: PageMap>(&mut self, cx: &mut Context<M>, peers: &mut GroupPeers<'_>) {
         self.own.retain(|own| 0 < own.holder.strong_count());
         self.notices
-            .retain(|_, (it, until_us)| *it != PinNotice::Released && cx.now_us < *until_us);
+            .retain(|_, (it, until_us)| *it != PinNotice::Released && cx.step.now_us() < *until_us);
         let is_short = quota::is_space_short(cx);
         let own = self.oldest_own(cx, is_short);
         let notices = || self.notices.values().map(|(notice, _)| *notice);
@@ -159,16 +159,16 @@ impl Pins {
         let wanted = others.chain(own).min();
         let is_any_short = is_short || notices().any(|notice| notice == PinNotice::NeedsSpace);
         let oldest = wanted.filter(|_| !is_any_short);
-        cx.needs_step |= oldest != std::mem::replace(&mut self.oldest, oldest);
+        cx.step.run_again_if(oldest != std::mem::replace(&mut self.oldest, oldest));
 
         let notice = match own {
             _ if is_short && wanted.is_some() => PinNotice::NeedsSpace,
             Some(revision) => PinNotice::Revision(revision),
             None => PinNotice::Released,
         };
-        let is_due = self.next_us <= cx.now_us;
+        let is_due = self.next_us <= cx.step.now_us();
         if is_due {
-            self.next_us = cx.now_us + REPEAT_US;
+            self.next_us = cx.step.now_us() + REPEAT_US;
         }
         if notice != self.announced || (is_due && notice != PinNotice::Released) {
             self.announced = notice;
@@ -183,7 +183,7 @@ impl Pins {
     fn oldest_own<M: PageMap>(&mut self, cx: &Context<M>, is_short: bool) -> Option<i64> {
         let intact = self.own.iter_mut().filter(|own| !cx.engine.is_removed(own.revision));
         let within_bounds = intact.filter_map(|own| {
-            let excess = own.excess(cx.now_us, cx.engine.in_use_size_bytes());
+            let excess = own.excess(cx.step.now_us(), cx.engine.in_use_size_bytes());
             own.loss = excess.or(is_short.then_some(PinLoss::NoSpace)).unwrap_or(own.loss);
             excess.is_none().then_some(own.revision)
         });

@@ -67,7 +67,7 @@ pub(super) fn health<M: PageMap>(cx: &Context<M>) -> Option<StandbyHealth> {
         StandbyHealth::Diverged
     } else if standby.is_loading() {
         StandbyHealth::Loading
-    } else if cx.counters.standby_current_until_us <= cx.now_us {
+    } else if cx.counters.standby_current_until_us <= cx.step.now_us() {
         StandbyHealth::Unconfirmed
     } else {
         StandbyHealth::Current
@@ -76,7 +76,7 @@ pub(super) fn health<M: PageMap>(cx: &Context<M>) -> Option<StandbyHealth> {
 
 fn pass_on<M: PageMap>(cx: &mut Context<M>, origin: Origin, message: Message) {
     match cx.config.raft.has_source {
-        true => cx.outbox.push((SOURCE_THREAD, message)),
+        true => cx.step.send(SOURCE_THREAD, message),
         false => cx.fail(origin, Unavailable::NoSource),
     }
 }
@@ -117,7 +117,7 @@ pub(super) fn serve<M: PageMap>(
         StandbyCall::Status(_) | StandbyCall::Promote(_) => {
             return pass_on(cx, origin, Message::Call(origin, Call::Standby(Box::new(call))));
         }
-        _ if cx.stage != Stage::Serving || !cx.store.is_open() => None,
+        _ if cx.stage() != Stage::Serving || !cx.store.is_open() => None,
         StandbyCall::History => Some(history(cx)),
         StandbyCall::State => Some(state(cx)),
         StandbyCall::ReportLag(lag_us) => {
@@ -125,7 +125,7 @@ pub(super) fn serve<M: PageMap>(
             Some(state(cx))
         }
         StandbyCall::ReportCurrent(is_current) => {
-            let until_us = if is_current { cx.now_us + CURRENT_FOR_US } else { 0 };
+            let until_us = if is_current { cx.step.now_us() + CURRENT_FOR_US } else { 0 };
             cx.counters.standby_current_until_us = until_us;
             Some(state(cx))
         }
@@ -134,7 +134,7 @@ pub(super) fn serve<M: PageMap>(
             Some(state(cx))
         }
         StandbyCall::LeasesAmong(ids) => {
-            let ttl = |id| Some((id, leases.clock.remaining_s(id, cx.now_us)?.1));
+            let ttl = |id| Some((id, leases.clock.remaining_s(id, cx.step.now_us())?.1));
             let ttls = ids.into_iter().filter_map(ttl);
             (!leases.is_loading()).then(|| StandbyResponse::Leases(ttls.collect()))
         }

@@ -136,7 +136,7 @@ impl Authenticator {
 
     /// Takes the held calls whose tokens are known by now, or whose deadlines have passed.
     pub fn take_due<M: PageMap>(&mut self, cx: &Context<M>) -> Vec<Due> {
-        self.held.take_due(cx.engine.applied_index(), &self.signed, cx.now_us)
+        self.held.take_due(cx.engine.applied_index(), &self.signed, cx.step.now_us())
     }
 
     pub fn resume<M: PageMap>(
@@ -168,17 +168,17 @@ impl Authenticator {
             Claim::Member => Identity::Member,
             Claim::Certified(user) => Identity::User(Arc::clone(user), rules.revision()),
             Claim::Token(token) if is_ticket(token, &call) => {
-                match self.tickets.admit(token, &call, cx.now_us) {
+                match self.tickets.admit(token, &call, cx.step.now_us()) {
                     Ok(identity) => identity,
                     Err(reject) => return Admission::Refused(call, reject),
                 }
             }
             Claim::Token(_) if needed == Credentials::Ignored => Identity::Anonymous,
             Claim::Token(token) if cx.config.clients.has_signed_tokens => {
-                match self.signed.find(token, cx.now_us) {
+                match self.signed.find(token, cx.step.now_us()) {
                     Signed::User(name, revision) => Identity::User(name, revision),
                     Signed::Verifying => {
-                        cx.needs_step = true;
+                        cx.step.run_again();
                         return self.hold(cx, Awaited::Verification, origin, claim, call);
                     }
                     Signed::Invalid => return Admission::Refused(call, Reject::InvalidAuthToken),
@@ -186,7 +186,8 @@ impl Authenticator {
                 }
             }
             Claim::Token(token) => {
-                match self.tokens.find(token, cx.now_us, cx.config.clients.auth_token_ttl_us) {
+                match self.tokens.find(token, cx.step.now_us(), cx.config.clients.auth_token_ttl_us)
+                {
                     Known::User(name) => Identity::User(name, rules.revision()),
                     Known::Not { index } if may_be_applied_soon(cx, index) => {
                         return self.hold(cx, Awaited::Entry(index), origin, claim, call);
@@ -266,14 +267,19 @@ impl Authenticator {
     pub fn on_rules_changed<M: PageMap>(&mut self, cx: &mut Context<M>, response: &Response) {
         // Followers must not go on serving by the old rules, so the commit notice is not held back.
         cx.raft.broadcast_commit();
-        cx.needs_step = true;
+        cx.step.run_again();
         let auth = cx.engine.auth();
         let Response::Authenticated { name, token, .. } = response else {
             return self.tokens.retain_valid(auth);
         };
         let user = auth.users().get(name).expect("the user was just given a token");
-        let expires_us = cx.now_us + cx.config.clients.auth_token_ttl_us;
-        self.tokens.insert(token.clone(), (name, &user.password_hash), cx.now_us, expires_us);
+        let expires_us = cx.step.now_us() + cx.config.clients.auth_token_ttl_us;
+        self.tokens.insert(
+            token.clone(),
+            (name, &user.password_hash),
+            cx.step.now_us(),
+            expires_us,
+        );
     }
 
     /// Drops all simple tokens, because a snapshot may have skipped entries that invalidated some.

@@ -36,7 +36,7 @@ impl OpenKeyspace {
     #[inline]
     pub fn check<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
         let is_alone = cx.config.keyspaces.len() < 2 && cx.config.hosted.is_none();
-        if is_alone || cx.stage != Stage::Serving {
+        if is_alone || cx.stage() != Stage::Serving {
             return;
         }
         // After a start, the last changes are applied only once a leader has committed them again.
@@ -51,7 +51,7 @@ impl OpenKeyspace {
         } else if std::mem::replace(&mut self.is_default_protected, is_enabled) != is_enabled {
             let owners = (0..).map(CoreId).take(cx.config.keyspaces.len());
             for core in owners.filter(|core| *core != DEFAULT_OWNER) {
-                cx.outbox.push((core, Message::DefaultAuth { is_enabled }));
+                cx.step.send(core, Message::DefaultAuth { is_enabled });
             }
         }
     }

@@ -173,7 +173,7 @@ impl Passwords {
             | AuthCall::Login { .. } => unreachable!("{call:?} is a read"),
         };
         self.begin(cx, PasswordJob::Hash { password }, Waiting { origin, name, purpose });
-        cx.needs_step = true;
+        cx.step.run_again();
     }
 
     /// Compares the password that a user gave with its hash.
@@ -210,7 +210,7 @@ impl Passwords {
             PasswordJob::Compare { password, password_hash },
             Waiting { origin, name, purpose },
         );
-        cx.needs_step = true;
+        cx.step.run_again();
         Ok(())
     }
 

@@ -248,7 +248,7 @@ impl SignedTokens {
             Waiting::Signature { origin, name, revision: cx.engine.revision() },
             charge,
         );
-        cx.needs_step = true;
+        cx.step.run_again();
     }
 
     /// Takes the result of a job.
@@ -266,10 +266,15 @@ impl SignedTokens {
             (Waiting::Verification(token), TokenOutcome::Valid { issuer: Some(named), .. })
                 if named != issuer(cx) =>
             {
-                self.on_verified(token, TokenOutcome::Invalid, None, cx.now_us);
+                self.on_verified(token, TokenOutcome::Invalid, None, cx.step.now_us());
             }
             (Waiting::Verification(token), outcome) => {
-                self.on_verified(token, outcome, HostedId::from_group(cx.config.group), cx.now_us);
+                self.on_verified(
+                    token,
+                    outcome,
+                    HostedId::from_group(cx.config.group),
+                    cx.step.now_us(),
+                );
             }
             (waiting, outcome) => {
                 unreachable!("the job for {waiting:?} cannot end with {outcome:?}")

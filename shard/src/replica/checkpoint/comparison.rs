@@ -197,7 +197,9 @@ impl Comparison {
         proposals: &mut Proposals,
         fx: &mut Effects,
     ) {
-        if let Some(dispute) = self.dispute.take_if(|dispute| dispute.deadline_us <= cx.now_us) {
+        if let Some(dispute) =
+            self.dispute.take_if(|dispute| dispute.deadline_us <= cx.step.now_us())
+        {
             self.on_no_majority(cx, dispute, fx);
         }
         while let Some(member_id) = self.differing.last().copied() {
@@ -224,7 +226,7 @@ impl Comparison {
             let is_own = self.checksum_at(cx.config.member_id, sum.last).is_some();
             let dispute =
                 self.dispute.get_or_insert(Dispute { index, deadline_us: u64::MAX, is_own: false });
-            dispute.deadline_us = dispute.deadline_us.min(cx.now_us + wait_us);
+            dispute.deadline_us = dispute.deadline_us.min(cx.step.now_us() + wait_us);
             dispute.is_own |= is_own;
         }
     }
@@ -257,7 +259,7 @@ impl Comparison {
                       whose data is wrong; then run `corestone ctl alarm disarm`";
         log_difference(dispute.index, &[0], remedy, fx);
         if cx.config.storage.has_initial_corrupt_check
-            && cx.stage == Stage::Starting
+            && cx.stage() == Stage::Starting
             && dispute.is_own
         {
             let reason = format!("this member's store differs from its peers', and {remedy}");
@@ -271,7 +273,7 @@ impl Comparison {
         let is_in_doubt =
             self.outvoted_by.is_some() || self.dispute.is_some_and(|dispute| dispute.is_own);
         let is_awaited = |id: u64| cx.members.contains(id) && !self.sums.contains_key(&id);
-        let is_early = cx.now_us < self.started_us + FIRST_COMPARISON_US_MAX;
+        let is_early = cx.step.now_us() < self.started_us + FIRST_COMPARISON_US_MAX;
         cx.config.storage.has_initial_corrupt_check
             && cx.durable.newest().is_some()
             && (is_in_doubt || (is_early && cx.members.connected().any(is_awaited)))

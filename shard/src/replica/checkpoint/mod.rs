@@ -119,7 +119,7 @@ impl Checkpoints {
         metrics: &mut Metrics,
     ) -> bool {
         if !cx.engine.interval_is_full() {
-            cx.disk.observe_apply(false, cx.now_us);
+            cx.disk.observe_apply(false, cx.step.now_us());
             return true;
         }
         !is_receiving && self.end_interval(cx, metrics)
@@ -127,28 +127,28 @@ impl Checkpoints {
 
     #[inline(never)]
     fn end_interval<M: PageMap>(&mut self, cx: &mut Context<M>, metrics: &mut Metrics) -> bool {
-        let has_entries = !cx.committed.is_empty();
-        if cx.page_repair.holds_pages() {
-            cx.disk.observe_apply(has_entries, cx.now_us);
+        let has_entries = !cx.apply.is_empty();
+        if cx.repair.holds_pages() {
+            cx.disk.observe_apply(has_entries, cx.step.now_us());
             return false;
         }
         if self.flight.is_some() || !cx.engine.may_end_interval() {
             metrics.add(Scalar::ApplyWaits, u64::from(has_entries));
-            cx.disk.observe_apply(has_entries, cx.now_us);
+            cx.disk.observe_apply(has_entries, cx.step.now_us());
             return false;
         }
-        cx.disk.observe_apply(false, cx.now_us);
+        cx.disk.observe_apply(false, cx.step.now_us());
         if !cx.engine.checksum_some(cx.step.part_of(SEAL_PAGES_PER_STEP_MAX).into()) {
             // The checksums take several steps. Ticks and reads continue in between.
-            cx.needs_step = true;
+            cx.step.run_again();
             return false;
         }
         let plan = cx.engine.end_interval();
         assert!(plan.applied_index == cx.engine.applied_index());
-        let lasted_ms = cx.now_us.saturating_sub(self.ended_us) / 1_000;
+        let lasted_ms = cx.step.now_us().saturating_sub(self.ended_us) / 1_000;
         let size_bytes: usize = plan.writes.iter().map(|write| write.bytes.len()).sum();
         self.changed_pages_per_ms = (size_bytes / PAGE_SIZE_BYTES) as u64 / lasted_ms.max(1);
-        self.ended_us = cx.now_us;
+        self.ended_us = cx.step.now_us();
         self.flight = Some(Box::new(Flight {
             plan,
             writes_done: 0,
@@ -156,9 +156,9 @@ impl Checkpoints {
             stage: FlightStage::WritingPages,
             applied_term: cx.engine.applied_term(),
             configuration: cx.raft.configuration().clone(),
-            started_us: cx.now_us,
-            piece_us: cx.now_us,
-            paced_us: cx.now_us,
+            started_us: cx.step.now_us(),
+            piece_us: cx.step.now_us(),
+            paced_us: cx.step.now_us(),
         }));
         true
     }
@@ -186,11 +186,17 @@ impl Checkpoints {
                 let used_permille = if is_due { 1_000 } else { schedule::used_permille(cx) };
                 let pace =
                     if self.is_awaited || is_idle { PAGES_PER_MS_AWAITED } else { PAGES_PER_MS };
-                if flight.write_pages(cx.now_us, pace, used_permille, &mut self.space.holes, fx) {
+                if flight.write_pages(
+                    cx.step.now_us(),
+                    pace,
+                    used_permille,
+                    &mut self.space.holes,
+                    fx,
+                ) {
                     flight.stage = FlightStage::SyncingPages;
                     fx.push(Effect::PageSync { interval: flight.plan.interval });
                 } else {
-                    fx.wake_at(cx.now_us + PIECE_DISTANCE_US);
+                    fx.wake_at(cx.step.now_us() + PIECE_DISTANCE_US);
                 }
             }
             FlightStage::WaitingForWal if wal.is_synced_to(flight.plan.applied_index) => {
@@ -225,17 +231,17 @@ impl Checkpoints {
         let newest = EntryId { index: flight.plan.applied_index, term: flight.applied_term };
         cx.engine.checkpoint_durable(interval);
         // The written pages are resident now. The budget must not count them twice in this step.
-        cx.next_gauges_us = cx.now_us;
+        cx.step.refresh_gauges();
         let older =
             cx.durable.advance(newest, flight.configuration.clone(), flight.plan.meta.clone());
         wal.on_checkpoint(older);
         self.wal_size_bytes = wal.size_bytes();
         metrics.add(Scalar::Checkpoints, 1);
-        metrics.observe(Histogram::Checkpoint, cx.now_us - flight.started_us);
+        metrics.observe(Histogram::Checkpoint, cx.step.now_us() - flight.started_us);
         self.space.on_checkpoint(&cx.engine, newest.index == older.index + 1);
         let last = raft::EntryId { index: Index(newest.index), term: Term(newest.term) };
         cx.raft.checkpointed(Snapshot { last, configuration: flight.configuration });
         cx.durable.trim_log(&mut cx.raft, cx.engine.applied_index(), &cx.config, &cx.tenant);
-        cx.needs_step = true;
+        cx.step.run_again();
     }
 }

@@ -116,8 +116,8 @@ impl Schedule {
         }
         let has_alarm = has_any_alarm(&cx.engine);
         let may_free_space = self.idle_checkpoints < IDLE_CHECKPOINTS
-            && (self.is_idle(cx.now_us)
-                || (has_alarm && self.checkpoint_us + IDLE_US <= cx.now_us));
+            && (self.is_idle(cx.step.now_us())
+                || (has_alarm && self.checkpoint_us + IDLE_US <= cx.step.now_us()));
         let is_full = has_alarm || wal.is_space_short();
         let segments_max =
             if is_full { SEGMENTS_PER_INTERVAL_MAX_FULL } else { SEGMENTS_PER_INTERVAL_MAX };
@@ -151,10 +151,10 @@ fn has_entries_to_drop<M: PageMap>(cx: &Context<M>, share_max: u64) -> bool {
 
 /// Whether this is a follower that has applied what it knows to be committed.
 fn is_following<M: PageMap>(cx: &Context<M>) -> bool {
-    cx.stage == Stage::Serving
+    cx.stage() == Stage::Serving
         && !cx.is_leader()
         && cx.leader().is_some()
-        && cx.committed.is_empty()
+        && cx.apply.is_empty()
         && !cx.is_out_of_raft()
 }
 

@@ -122,7 +122,7 @@ impl FreeSpace {
         let Some(mut from) = self.next_page.filter(|_| cx.engine.store().may_end_interval()) else {
             return;
         };
-        if cx.now_us < self.paused_until_us {
+        if cx.step.now_us() < self.paused_until_us {
             return fx.wake_at(self.paused_until_us);
         }
         self.next_page = None;
@@ -142,16 +142,16 @@ impl FreeSpace {
             }
             from = PageNumber(first.0 + pages);
             if short_runs == SHORT_RUNS_PER_STEP_MAX {
-                self.paused_until_us = cx.now_us + SHORT_RUNS_PAUSE_US;
+                self.paused_until_us = cx.step.now_us() + SHORT_RUNS_PAUSE_US;
                 break;
             }
         }
         self.next_page = Some(from);
-        cx.needs_step = true;
+        cx.step.run_again();
     }
 
     fn begin_defragmentation<M: PageMap>(&mut self, cx: &Context<M>, fx: &mut Effects) {
-        let (started_us, size_before_bytes) = (cx.now_us, self.db_size_bytes(&cx.engine));
+        let (started_us, size_before_bytes) = (cx.step.now_us(), self.db_size_bytes(&cx.engine));
         let is_logged = self.log_limiter.take(started_us).is_some();
         self.defragmentation =
             Defragmentation::Running { started_us, size_before_bytes, is_logged };
@@ -169,7 +169,7 @@ impl FreeSpace {
         else {
             return;
         };
-        let (took_us, size_bytes) = (cx.now_us - started_us, self.db_size_bytes(&cx.engine));
+        let (took_us, size_bytes) = (cx.step.now_us() - started_us, self.db_size_bytes(&cx.engine));
         cx.counters.observe_us(Histogram::Defragment, took_us);
         if !is_logged {
             return;

@@ -16,7 +16,7 @@ use crate::effect::Effects;
 use crate::log_fields::{duration, text};
 use crate::log_limiter::LogLimiter;
 use crate::replica::auth::access::Identity;
-use crate::replica::context::Outbox;
+use crate::replica::step::Step;
 
 const FAILED: &str = "abandoned a database snapshot before the client had all of it";
 
@@ -88,16 +88,17 @@ impl Backups {
         self.downloads.range_mut(streams).for_each(|(_, download)| download.is_canceled = true);
     }
 
-    /// Logs the events of a step whose responses are in `outbox`.
+    /// Logs the events of a step that has produced its responses.
     #[cold]
     #[inline(never)]
-    pub(super) fn report(&mut self, outbox: &Outbox, now_us: u64, fx: &mut Effects) {
+    pub(super) fn report(&mut self, step: &Step, fx: &mut Effects) {
+        let now_us = step.now_us();
         for download in self.downloads.values().filter(|download| download.is_canceled) {
             let error = "the request was canceled, or its connection was closed".to_owned();
             download.end(Some(error), now_us).log(&mut self.limiter, now_us, fx);
         }
         self.downloads.retain(|_, download| !download.is_canceled);
-        for (_, message) in outbox {
+        for message in step.messages() {
             let Message::Response(response) = message else { continue };
             let Some(download) = self.downloads.get_mut(&response.origin) else { continue };
             let error = match &response.outcome {

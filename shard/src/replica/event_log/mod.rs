@@ -204,7 +204,7 @@ impl EventLog {
                 line.fields.push(("replayed", json!(true)));
                 fx.debug(line.message, line.fields);
             } else {
-                line.log(&mut self.changes, cx.now_us, fx);
+                line.log(&mut self.changes, cx.step.now_us(), fx);
             }
         }
     }
@@ -223,7 +223,7 @@ impl EventLog {
         }
         for mut line in lines {
             line.fields.push(("snapshot-index", json!(cx.engine.applied_index())));
-            line.log(&mut self.changes, cx.now_us, fx);
+            line.log(&mut self.changes, cx.step.now_us(), fx);
         }
     }
 
@@ -236,7 +236,7 @@ impl EventLog {
     #[inline]
     pub fn report<M: PageMap>(&mut self, cx: &Context<M>, fx: &mut Effects) {
         if !self.backups.is_empty() {
-            self.backups.report(&cx.outbox, cx.now_us, fx);
+            self.backups.report(&cx.step, fx);
         }
     }
 }

@@ -30,7 +30,7 @@ impl Balance {
         let preferred = preferred_of(cx);
         // Without a pre-vote, a campaign would depose a leader that has not reached this member yet.
         let is_harmless = cx.config.raft.is_pre_vote || cx.term() == 0;
-        let is_waiting = cx.stage == Stage::Starting && cx.leader().is_none();
+        let is_waiting = cx.stage() == Stage::Starting && cx.leader().is_none();
         let is_follower = cx.raft.soft_state().role != raft::Role::Candidate;
         if preferred == Some(member) {
             self.postpone(cx);
@@ -46,7 +46,8 @@ impl Balance {
     }
 
     fn postpone<M>(&mut self, cx: &Context<M>) {
-        self.due_us = Some(cx.now_us + SETTLING_TIMEOUTS * cx.config.raft.election_timeout_us);
+        self.due_us =
+            Some(cx.step.now_us() + SETTLING_TIMEOUTS * cx.config.raft.election_timeout_us);
     }
 
     /// Begins a transfer if one is due, and returns whether it has.
@@ -60,7 +61,7 @@ impl Balance {
             self.postpone(cx);
         }
         let (Some(preferred), Some(due_us)) = (preferred, self.due_us) else { return false };
-        if cx.now_us < due_us || cx.leader().is_none() {
+        if cx.step.now_us() < due_us || cx.leader().is_none() {
             return false;
         }
         self.due_us = None;

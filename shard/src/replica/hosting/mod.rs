@@ -71,7 +71,7 @@ impl Hosting {
     /// whether it has.
     pub fn release_idle_memory<M: PageMap>(&self, cx: &mut Context<M>) -> bool {
         let is_idle = self.quiescence.is_quiescent()
-            && self.input_us + RELEASE_AFTER_US <= cx.now_us
+            && self.input_us + RELEASE_AFTER_US <= cx.step.now_us()
             && cx.store.is_open()
             && !cx.is_out_of_raft()
             && !cx.engine.is_applying();
@@ -80,8 +80,8 @@ impl Hosting {
             cx.durable.trim_log_to_tail(&mut cx.raft, tail, &cx.config, &cx.tenant);
             cx.raft.shrink_log();
             cx.engine.store_mut().release_spare_memory();
-            cx.committed.shrink_to_fit();
-            cx.outbox.shrink_to_fit();
+            cx.apply.release_spare_memory();
+            cx.step.release_spare_memory();
         }
         is_idle
     }

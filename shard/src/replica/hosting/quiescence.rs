@@ -167,7 +167,7 @@ impl Quiescence {
 /// Whether the replica has nothing that needs Raft's clock.
 fn is_idle<M: PageMap>(cx: &Context<M>, are_writes_idle: bool) -> bool {
     are_writes_idle
-        && cx.stage != Stage::Stopping
+        && cx.stage() != Stage::Stopping
         && cx.store.is_open()
         && !cx.is_out_of_raft()
         && !cx.raft.has_pending_reads()

@@ -79,7 +79,7 @@ impl Leases {
     /// for the leases once that is done. Fails as [`Leases::continue_load`] does.
     pub fn restart<M: PageMap>(&mut self, cx: &mut Context<M>) -> Result<(), PageError> {
         let term = if cx.is_leader() && cx.has_applied_own_term() { cx.term() } else { 0 };
-        cx.lease_term = 0;
+        cx.on_lease_load_begun();
         self.clock.begin_load();
         self.load = Some(Box::new(Load { scan: LeaseScan::default(), term, waiting: None }));
         self.continue_load(cx)
@@ -90,7 +90,7 @@ impl Leases {
     #[inline(never)]
     pub fn continue_load<M: PageMap>(&mut self, cx: &mut Context<M>) -> Result<(), PageError> {
         let load = self.load.as_mut().expect("the caller checked");
-        if load.waiting.is_some_and(|(_, retry_us)| cx.now_us < retry_us) {
+        if load.waiting.is_some_and(|(_, retry_us)| cx.step.now_us() < retry_us) {
             return Ok(());
         }
         load.waiting = None;
@@ -100,17 +100,17 @@ impl Leases {
         };
         let step = || cx.engine.lease_ages_step(&mut load.scan, LOADED_PER_STEP, &mut sink);
         match cx.engine.store().pager().without_blocking(step) {
-            Ok(false) => cx.needs_step = true,
+            Ok(false) => cx.step.run_again(),
             Ok(true) => {
-                cx.lease_term = load.term;
+                cx.on_leases_loaded(load.term);
                 self.load = None;
-                self.clock.finish_load(cx.now_us);
+                self.clock.finish_load(cx.step.now_us());
                 // The scan for expired leases also releases the calls that waited for the load.
                 self.next_scan_us = 0;
-                cx.needs_step = true;
+                cx.step.run_again();
             }
             Err(error) if cx.await_page(&error, Need::Read) || cx.has_peers() => {
-                load.waiting = Some((error, cx.now_us + LOAD_RETRY_US));
+                load.waiting = Some((error, cx.step.now_us() + LOAD_RETRY_US));
             }
             Err(corruption) => return Err(corruption),
         }
@@ -147,7 +147,7 @@ impl Leases {
                     .without_blocking(|| authorize(cx, &read.identity, &read.call))
                     .map_or_else(|error| !error.is_corruption(), |allowed| allowed.is_ok())
             {
-                self.clock.renew(id, cx.now_us);
+                self.clock.renew(id, cx.step.now_us());
             }
         }
     }
@@ -159,7 +159,7 @@ impl Leases {
         id: i64,
         metrics: &mut Metrics,
     ) -> Outcome {
-        let ttl_s = self.clock.renew(id, cx.now_us);
+        let ttl_s = self.clock.renew(id, cx.step.now_us());
         metrics.add(Scalar::LeasesRenewed, u64::from(ttl_s.is_some()));
         Outcome::LeaseKeepAlive { revision: cx.engine.revision(), id, ttl_s: ttl_s.unwrap_or(0) }
     }
@@ -171,7 +171,7 @@ impl Leases {
         lists_keys: bool,
     ) -> Result<LeaseTimeToLive, PageError> {
         let revision = cx.engine.revision();
-        let remaining_s = match self.clock.remaining_s(id, cx.now_us) {
+        let remaining_s = match self.clock.remaining_s(id, cx.step.now_us()) {
             // A load has begun since the call was admitted. No lease has more than its TTL left.
             None if self.is_loading() => cx.engine.lease(id)?.map(|it| (it.ttl_s, it.ttl_s)),
             // Only the source knows the deadlines, and a promotion gives each lease its full TTL.
@@ -199,7 +199,7 @@ impl Leases {
     ) {
         self.run_log(cx, &mut writes.proposals, reads, metrics);
         let has_capacity = || self.clock.revoking_count() <= EXPIRIES_IN_FLIGHT_MAX / 2;
-        let is_due = self.next_scan_us <= cx.now_us || (self.has_backlog && has_capacity());
+        let is_due = self.next_scan_us <= cx.step.now_us() || (self.has_backlog && has_capacity());
         if is_due && cx.is_settled_leader() {
             self.revoke_expired(cx, writes, reads);
         }
@@ -212,9 +212,9 @@ impl Leases {
         writes: &mut Writes,
         reads: &mut ReadQueue,
     ) {
-        self.next_scan_us = cx.now_us + EXPIRY_SCAN_US;
+        self.next_scan_us = cx.step.now_us() + EXPIRY_SCAN_US;
         self.has_backlog = false;
-        cx.needs_step |= reads.release_renewals();
+        cx.step.run_again_if(reads.release_renewals());
         if cx.engine.alarms().iter().any(|(_, alarm)| *alarm == AlarmType::Corrupt) {
             // The alarm forbids all changes. The leases expire when it is disarmed.
             return;
@@ -224,7 +224,7 @@ impl Leases {
             return;
         }
         let count_max = EXPIRIES_IN_FLIGHT_MAX.saturating_sub(self.clock.revoking_count());
-        for lease in self.clock.take_expired(cx.now_us, count_max) {
+        for lease in self.clock.take_expired(cx.step.now_us(), count_max) {
             let revoke = Command::LeaseRevoke { id: lease, cause: RevokeCause::Expired };
             let waiter = Waiter::Expiry { lease };
             if writes.propose(cx, encoded(&revoke), waiter, Charge::default()).is_err() {

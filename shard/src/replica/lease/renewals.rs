@@ -75,7 +75,7 @@ impl Leases {
             return cx.fail(origin, Unavailable::TooManyRequests);
         }
         // The lease must not expire while its entry is being replicated.
-        let is_known = self.clock.renew(id, cx.now_us).is_some();
+        let is_known = self.clock.renew(id, cx.step.now_us()).is_some();
         self.log.renewals.push_back(Renewal { origin, id, is_known, deadline_us, charge });
     }
 
@@ -117,7 +117,7 @@ impl Leases {
         }
         while self.log.proposed_count == 0
             && let Some(first) = self.log.renewals.front()
-            && (!first.is_known || first.deadline_us <= cx.now_us)
+            && (!first.is_known || first.deadline_us <= cx.step.now_us())
         {
             let first = self.log.renewals.pop_front().expect("checked above");
             match first.is_known {
@@ -126,7 +126,7 @@ impl Leases {
             }
         }
         let log = &mut self.log;
-        if 0 < log.proposed_count || log.renewals.is_empty() || cx.is_wal_full {
+        if 0 < log.proposed_count || log.renewals.is_empty() || cx.step.is_wal_full() {
             return;
         }
         log.batch += 1;
@@ -173,7 +173,7 @@ impl Leases {
         let Renewal { origin, id, is_known, .. } = renewal;
         let outcome = if !is_known {
             Outcome::LeaseKeepAlive { revision: cx.engine.revision(), id, ttl_s: 0 }
-        } else if !cx.keeps_leases() || self.clock.is_ending(id, cx.now_us) {
+        } else if !cx.keeps_leases() || self.clock.is_ending(id, cx.step.now_us()) {
             return retry(cx, reads, renewal);
         } else {
             self.renew(cx, id, metrics)
@@ -185,15 +185,16 @@ impl Leases {
         let term = cx.term();
         let Some((_, since_us)) = self.log.ticked.filter(|(ticked_in, _)| *ticked_in == term)
         else {
-            self.log.ticked = Some((term, cx.now_us));
+            self.log.ticked = Some((term, cx.step.now_us()));
             return;
         };
-        if cx.now_us < since_us + TICK_INTERVAL_US || cx.is_wal_full {
+        if cx.step.now_us() < since_us + TICK_INTERVAL_US || cx.step.is_wal_full() {
             return;
         }
-        let elapsed_ms = ((cx.now_us - since_us) / 1_000).min(LEASE_TICK_MS_MAX.into()) as u32;
+        let elapsed_ms =
+            ((cx.step.now_us() - since_us) / 1_000).min(LEASE_TICK_MS_MAX.into()) as u32;
         if proposals.propose_own(cx, &Command::LeaseTick { elapsed_ms }, Waiter::LeaseTick) {
-            self.log.ticked = Some((term, cx.now_us));
+            self.log.ticked = Some((term, cx.step.now_us()));
         }
     }
 }
@@ -201,11 +202,11 @@ impl Leases {
 /// Sends a keep-alive through a new read-index round, and so to the current leader.
 fn retry<M: PageMap>(cx: &mut Context<M>, reads: &mut ReadQueue, renewal: Renewal) {
     let Renewal { origin, id, deadline_us, charge, .. } = renewal;
-    if deadline_us <= cx.now_us {
+    if deadline_us <= cx.step.now_us() {
         return cx.fail(origin, Unavailable::TimedOut);
     }
     // Its caller was authorized when it first arrived.
     let (call, identity) = (Call::LeaseKeepAlive { id }, Identity::Member);
     reads.arrive(Read { origin, call, identity, deadline_us, charge });
-    cx.needs_step = true;
+    cx.step.run_again();
 }

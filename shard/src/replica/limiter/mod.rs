@@ -15,6 +15,8 @@ mod ledger;
 mod rate;
 mod status;
 
+use std::sync::Arc;
+
 use api::policy::{Limit, PerLimit, Policy};
 use api::{AuthChange, Command, Reject};
 use demand::Demand;
@@ -43,6 +45,8 @@ const EXCEEDED: &str = "served a call beyond a limit of the keyspace, because it
 
 #[derive(Debug, Default)]
 pub(super) struct Limiter {
+    /// What the operator has set for this keyspace.
+    policy: Option<Arc<Policy>>,
     pub is_active: bool,
     ledger: Ledger,
     /// Present once there has been a policy to enforce.
@@ -73,6 +77,10 @@ enum Verdict {
 }
 
 impl Limiter {
+    pub fn policy(&self) -> Option<&Policy> {
+        self.policy.as_deref()
+    }
+
     pub fn size_bytes(&self) -> u64 {
         self.ledger.size_bytes() as u64
     }
@@ -84,25 +92,25 @@ impl Limiter {
 
 impl<M: PageMap> Replica<M> {
     pub fn policy(&self) -> Option<&Policy> {
-        self.cx.policy.as_deref()
+        self.limiter.policy()
     }
 
     /// Whether `catalog` has a policy for this keyspace that is not in force here.
     pub fn lacks_policy_of(&self, catalog: &Catalog) -> bool {
-        catalog.policies.get(self.cx.config.keyspace_name()) != self.cx.policy.as_ref()
+        catalog.policies.get(self.cx.config.keyspace_name()) != self.limiter.policy.as_ref()
     }
 
     /// Puts in force the policy that `catalog` has for this keyspace.
     pub fn adopt_policy_of(&mut self, catalog: &Catalog) {
         let (cx, limiter) = (&mut self.cx, &mut self.limiter);
-        cx.policy = catalog.policies.get(cx.config.keyspace_name()).cloned();
-        limiter.is_active = cx.policy.as_ref().is_some_and(|policy| policy.restricts());
+        limiter.policy = catalog.policies.get(cx.config.keyspace_name()).cloned();
+        limiter.is_active = limiter.policy.as_ref().is_some_and(|policy| policy.restricts());
         limiter.ledger.forget_watches();
         if !limiter.is_active {
             limiter.ledger = Ledger::default();
         } else if limiter.refusals.is_none() {
             let refusals = limiter.refusals.insert(Refusals::default()).clone();
-            cx.outbox.push((DEFAULT_OWNER, Message::Refusals(cx.config.group, refusals)));
+            cx.step.send(DEFAULT_OWNER, Message::Refusals(cx.config.group, refusals));
         }
     }
 
@@ -124,7 +132,7 @@ impl<M: PageMap> Replica<M> {
         let (cx, rules) = (&self.cx, self.cx.rules());
         // Only the restore is served during an import.
         let is_exempt = *identity == Identity::Member || cx.engine.is_importing();
-        let Some(policy) = cx.policy.as_deref().filter(|_| !is_exempt) else {
+        let Some(policy) = self.limiter.policy().filter(|_| !is_exempt) else {
             return Verdict::Serve;
         };
         let demand = demand::of(call, || is_root(cx, identity));
@@ -214,7 +222,7 @@ impl<M: PageMap> Replica<M> {
             match (limit, scope.limits[limit as usize]) {
                 _ if is_full || !applies(ledger, scope, limit) => {}
                 (Limit::Reads | Limit::Writes | Limit::Logins, max) => {
-                    ledger.open(scope.id).rates[limit as usize].count(max, cx.now_us);
+                    ledger.open(scope.id).rates[limit as usize].count(max, cx.step.now_us());
                 }
                 (_, None) => {}
                 (Limit::Watches, Some(_)) => {
@@ -227,7 +235,7 @@ impl<M: PageMap> Replica<M> {
                 }
                 (Limit::Connections, Some(_)) => {
                     ledger.add_connection(origin, scope.id);
-                    cx.outbox.push((origin.core, Message::Counted(origin)));
+                    cx.step.send(origin.core, Message::Counted(origin));
                 }
             }
         }
@@ -239,8 +247,9 @@ impl<M: PageMap> Replica<M> {
         match limit {
             Limit::Reads | Limit::Writes | Limit::Logins => {
                 let account = self.limiter.ledger.find(scope.id);
-                account
-                    .is_some_and(|it| is_over(it.rates[limit as usize].owed(max, self.cx.now_us)))
+                account.is_some_and(|it| {
+                    is_over(it.rates[limit as usize].owed(max, self.cx.step.now_us()))
+                })
             }
             Limit::Watches => {
                 let known = &mut self.limiter.ledger.open(scope.id).watches_max;
@@ -260,7 +269,7 @@ impl<M: PageMap> Replica<M> {
         let held = account.map_or(0, |account| account.held[limit as usize]);
         match limit {
             Limit::Reads | Limit::Writes | Limit::Logins => {
-                account.map_or(0, |it| it.rates[limit as usize].per_second(self.cx.now_us))
+                account.map_or(0, |it| it.rates[limit as usize].per_second(self.cx.step.now_us()))
             }
             Limit::Keys => held + keys::held_by(&self.cx, user),
             Limit::Leases if user.is_none() => held + self.leases.clock.count() as u64,
@@ -272,7 +281,7 @@ impl<M: PageMap> Replica<M> {
     /// `user` is set if the limit is that user's.
     #[cold]
     fn report_excess(&mut self, cause: Cause, user: Option<&str>, is_served: bool) {
-        let (limiter, now_us) = (&mut self.limiter, self.cx.now_us);
+        let (limiter, now_us) = (&mut self.limiter, self.cx.step.now_us());
         limiter.refusals.iter().for_each(|refusals| refusals.add(cause, is_served));
         if limiter.next_line_us[cause.number()] <= now_us {
             limiter.next_line_us[cause.number()] = now_us + LOG_INTERVAL_US;
@@ -286,11 +295,13 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     pub(super) fn run_limiter(&mut self, fx: &mut Effects) {
         let (cx, limiter, leases) = (&self.cx, &mut self.limiter, &self.leases);
-        cx.outbox.iter().for_each(|(_, message)| limiter.ledger.on_message(message));
+        cx.step.messages().for_each(|message| limiter.ledger.on_message(message));
         limiter.lines.drain(..).for_each(|(message, fields)| fx.warn(message, fields));
-        if limiter.next_sweep_us <= cx.now_us && !leases.is_loading() {
-            limiter.next_sweep_us = cx.now_us + SWEEP_INTERVAL_US;
-            limiter.ledger.sweep(cx.now_us, |id| leases.clock.remaining_s(id, cx.now_us).is_none());
+        if limiter.next_sweep_us <= cx.step.now_us() && !leases.is_loading() {
+            limiter.next_sweep_us = cx.step.now_us() + SWEEP_INTERVAL_US;
+            limiter.ledger.sweep(cx.step.now_us(), |id| {
+                leases.clock.remaining_s(id, cx.step.now_us()).is_none()
+            });
         }
     }
 }

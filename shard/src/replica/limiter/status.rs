@@ -17,7 +17,7 @@ const UNNAMED_USERS_MAX: usize = 64;
 impl<M: PageMap> Replica<M> {
     /// The users that the policy names, and the first of those that it covers otherwise.
     pub(in crate::replica) fn limited_users(&self) -> BTreeSet<&str> {
-        let named = self.cx.policy.iter().flat_map(|policy| policy.users.keys());
+        let named = self.limiter.policy.iter().flat_map(|policy| policy.users.keys());
         named
             .chain(self.cx.rules().users().keys().take(UNNAMED_USERS_MAX))
             .map(String::as_str)
@@ -29,7 +29,7 @@ impl<M: PageMap> Replica<M> {
         &self,
         users: impl IntoIterator<Item = &'u str>,
     ) -> PolicyStatus {
-        let (cx, policy) = (&self.cx, self.cx.policy.clone().unwrap_or_default());
+        let (cx, policy) = (&self.cx, self.limiter.policy.clone().unwrap_or_default());
         let mut limits = vec![LimitUse {
             limit: "quota-backend-bytes".to_owned(),
             max: quota_bytes(&cx.config).unwrap_or(0),

@@ -10,7 +10,7 @@
 //!   authentication on before it lists its members, so it never serves a client without it.
 //! - A standby becomes one before it lists its members, so it never takes a write.
 
-use api::policy::Root;
+use api::policy::{Policy, Root};
 use api::{AuthChange, ClusterVersion, Command, Member};
 use engine::auth::{Auth, ROOT};
 use engine::command::standby::Step;
@@ -38,6 +38,7 @@ pub(crate) fn advance<M: PageMap>(
     cx: &mut Context<M>,
     proposals: &mut Proposals,
     versions: &Versions,
+    policy: Option<&Policy>,
     is_recovering: bool,
 ) -> Progress {
     if cx.members.is_forcing {
@@ -46,16 +47,13 @@ pub(crate) fn advance<M: PageMap>(
     if cx.members.was_removed(cx.config.member_id) {
         return Progress::Removed;
     }
-    if is_recovering
-        || cx.leader().is_none()
-        || proposals.is_task_pending()
-        || !cx.committed.is_empty()
+    if is_recovering || cx.leader().is_none() || proposals.is_task_pending() || !cx.apply.is_empty()
     {
         return Progress::Waiting;
     }
     if cx.engine.genesis().is_none() || cx.members.list().is_empty() {
         if cx.is_leader() && cx.has_applied_own_term() {
-            propose_first_entry(cx, proposals, versions);
+            propose_first_entry(cx, proposals, versions, policy);
         }
         return Progress::Waiting;
     }
@@ -69,7 +67,7 @@ pub(crate) fn advance<M: PageMap>(
     {
         return Progress::Published;
     }
-    let config = config.clone();
+    let config = cx.config.clone();
     let publish = Command::MemberPublish {
         member_id: config.member_id,
         name: &config.name,
@@ -85,6 +83,7 @@ pub(super) fn propose_first_entry<M: PageMap>(
     cx: &mut Context<M>,
     proposals: &mut Proposals,
     versions: &Versions,
+    policy: Option<&Policy>,
 ) {
     let config = cx.config.clone();
     if cx.engine.genesis().is_none() {
@@ -94,7 +93,7 @@ pub(super) fn propose_first_entry<M: PageMap>(
     if cx.engine.cluster_version() < version {
         return proposals.propose_task(cx, &Command::ClusterUpgrade(version));
     }
-    let own = cx.policy.as_ref().and_then(|policy| policy.first_root.clone());
+    let own = policy.and_then(|policy| policy.first_root.clone());
     let inherited =
         |hash: &str| Root { password_hash: hash.to_owned(), common_name: String::new() };
     let root = own.or_else(|| hash_to_store(cx).map(inherited));

@@ -145,7 +145,7 @@ fn is_quorum_started_without(members: &Members, id: u64) -> bool {
 }
 
 fn is_reachable<M: PageMap>(cx: &Context<M>, id: u64) -> bool {
-    let is_stable = |since_us: u64| since_us + CONNECTED_US_MIN <= cx.now_us;
+    let is_stable = |since_us: u64| since_us + CONNECTED_US_MIN <= cx.step.now_us();
     id == cx.config.member_id || cx.members.connected_since_us(id).is_some_and(is_stable)
 }
 

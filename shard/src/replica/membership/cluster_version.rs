@@ -98,7 +98,7 @@ impl Versions {
         if self.seen < version {
             self.seen = version;
             cx.members.are_keyspaces_behind = true;
-            if cx.stage != Stage::Starting {
+            if cx.stage() != Stage::Starting {
                 let message =
                     "the cluster version was raised; older releases can no longer be members";
                 fx.info(message, vec![("version", json!(version.number()))]);

@@ -16,6 +16,7 @@
 //!
 //! Source: docs/disaster-recovery.md.
 
+use api::policy::Policy;
 use api::{BootstrapMember, ClusterVersion, Command};
 use engine::command;
 use engine::page::map::PageMap;
@@ -81,6 +82,7 @@ pub(crate) fn advance<M: PageMap>(
     cx: &mut Context<M>,
     proposals: &mut Proposals,
     versions: &Versions,
+    policy: Option<&Policy>,
     checkpoints: &Checkpoints,
     fx: &mut Effects,
 ) {
@@ -94,7 +96,7 @@ pub(crate) fn advance<M: PageMap>(
                           none of its data; force another member, or restore a backup";
             return fx.push(Effect::Fail { reason: reason.to_string() });
         }
-        return bootstrap::propose_first_entry(cx, proposals, versions);
+        return bootstrap::propose_first_entry(cx, proposals, versions, policy);
     }
     let config = cx.config.clone();
     let member_id = config.member_id;
@@ -119,7 +121,7 @@ pub(crate) fn advance<M: PageMap>(
         return;
     } else {
         cx.members.is_forcing = false;
-        cx.needs_step = true;
+        cx.step.run_again();
         let message = "forced a new cluster with this member alone; restart it without \
                        --force-new-cluster, then add the other members";
         return fx.warn(message, vec![("member-id", hex_id(member_id))]);

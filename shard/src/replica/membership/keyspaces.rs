@@ -178,7 +178,8 @@ impl CatalogWaiters {
 
     /// Sends the responses that are overdue, or that the catalog of index `published` covers.
     pub fn release<M: PageMap>(&mut self, cx: &mut Context<M>, published: Option<u64>) {
-        let is_due = |held: &&Held| Some(held.index) <= published || held.deadline_us <= cx.now_us;
+        let is_due =
+            |held: &&Held| Some(held.index) <= published || held.deadline_us <= cx.step.now_us();
         let due_count = self.0.iter().take_while(is_due).count();
         for held in self.0.drain(..due_count) {
             cx.respond(held.origin, Outcome::Keyspace(held.response));

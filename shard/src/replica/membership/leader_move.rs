@@ -66,7 +66,7 @@ impl LeaderMoves {
         for pending in std::mem::take(&mut self.moves) {
             if cx.leader() == Some(pending.target) {
                 cx.respond(pending.origin, Outcome::Done);
-            } else if pending.deadline_us <= cx.now_us {
+            } else if pending.deadline_us <= cx.step.now_us() {
                 cx.fail(pending.origin, Unavailable::TransferTimedOut);
             } else {
                 self.moves.push(pending);

@@ -86,7 +86,7 @@ impl Mirror {
 
     #[inline]
     pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>) {
-        if self.next_wake_us(cx).is_some_and(|next_us| next_us <= cx.now_us) {
+        if self.next_wake_us(cx).is_some_and(|next_us| next_us <= cx.step.now_us()) {
             self.request_list(cx);
         }
     }
@@ -94,7 +94,7 @@ impl Mirror {
     #[cold]
     #[inline(never)]
     fn request_list<M: PageMap>(&mut self, cx: &mut Context<M>) {
-        self.next_us = cx.now_us + INTERVAL_US;
+        self.next_us = cx.step.now_us() + INTERVAL_US;
         if self.is_dismissed() {
             // This member no longer sees the default keyspace, but its successor does.
             if let Some(successor) = cx.best_successor() {
@@ -106,7 +106,7 @@ impl Mirror {
         self.busy_in_term = Some(cx.term());
         let origin = Origin::of_replica(&cx.config, cx.term());
         let call = Call::Claimed(Claim::Member, Box::new(Call::MemberList { serializable: false }));
-        cx.outbox.push((DEFAULT_OWNER, Message::Call(origin, call)));
+        cx.step.send(DEFAULT_OWNER, Message::Call(origin, call));
     }
 
     /// The default keyspace responded to the read.
@@ -126,14 +126,14 @@ impl Mirror {
             return;
         }
         self.busy_in_term = None;
-        cx.needs_step = true;
+        cx.step.run_again();
         match outcome {
             // The default keyspace has not applied its initial members yet.
             Outcome::MemberList(members) if members.is_empty() => {}
             Outcome::MemberList(members) if cx.is_settled_leader() => {
                 self.follow(cx, writes, checkpoints, members, peers);
             }
-            _ => self.next_us = cx.now_us + WAIT_US,
+            _ => self.next_us = cx.step.now_us() + WAIT_US,
         }
     }
 
@@ -176,16 +176,16 @@ impl Mirror {
                     self.on_change_ended(cx, false);
                 }
             }
-            None => self.next_us = cx.now_us + WAIT_US,
+            None => self.next_us = cx.step.now_us() + WAIT_US,
         }
     }
 
     /// The proposed change was applied, refused or lost. After a failure the next attempt waits.
     pub fn on_change_ended<M: PageMap>(&mut self, cx: &mut Context<M>, is_applied: bool) {
         self.busy_in_term = None;
-        cx.needs_step = true;
+        cx.step.run_again();
         if !is_applied {
-            self.next_us = cx.now_us + WAIT_US;
+            self.next_us = cx.step.now_us() + WAIT_US;
         }
     }
 
@@ -200,10 +200,10 @@ impl Mirror {
         }
         // By then, any addition that was in flight has ended.
         let until_us = since_us + 2 * cx.request_timeout_us();
-        if cx.now_us < until_us {
+        if cx.step.now_us() < until_us {
             fx.wake_at(until_us);
         }
-        until_us <= cx.now_us
+        until_us <= cx.step.now_us()
     }
 }
 

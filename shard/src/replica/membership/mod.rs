@@ -141,7 +141,7 @@ impl Membership {
     #[inline]
     pub fn has_left<M: PageMap>(&self, cx: &Context<M>, fx: &mut Effects) -> bool {
         match self.removal.is_removed() {
-            true => self.removal.is_complete(cx.now_us, fx),
+            true => self.removal.is_complete(cx.step.now_us(), fx),
             false => self.mirror.was_never_added(cx, fx),
         }
     }

@@ -71,9 +71,9 @@ impl Removal {
         if self.since_us.is_some() {
             return;
         }
-        self.since_us = Some(cx.now_us);
+        self.since_us = Some(cx.step.now_us());
         cx.members.are_keyspaces_behind = true;
-        if cx.stage != Stage::Stopping {
+        if cx.stage() != Stage::Stopping {
             let fields = vec![("member-id", hex_id(cx.config.member_id))];
             fx.warn("the member has been permanently removed from the cluster", fields);
         }

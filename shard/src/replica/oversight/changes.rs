@@ -110,7 +110,7 @@ impl<M: PageMap> Replica<M> {
                 let (kind, members) =
                     (MemberChangeKind::Promoted { id }, cx.members.list().to_vec());
                 cx.respond(origin, Outcome::MembersChanged { kind, members });
-            } else if deadline_us <= cx.now_us {
+            } else if deadline_us <= cx.step.now_us() {
                 cx.fail(origin, Unavailable::TimedOut);
             } else {
                 return true;

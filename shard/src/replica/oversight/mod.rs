@@ -69,7 +69,8 @@ fn respond_with_summary<M: PageMap>(cx: &mut Context<M>, origin: Origin, summary
 
 impl<M: PageMap> Replica<M> {
     fn wake_oversight(&mut self) {
-        (self.oversight.next_us, self.cx.needs_step) = (0, true);
+        self.oversight.next_us = 0;
+        self.cx.step.run_again();
     }
 
     /// A catalog has been published.
@@ -86,7 +87,7 @@ impl<M: PageMap> Replica<M> {
 
     /// The state of another group of this member has changed.
     pub fn on_group_state(&mut self, state: GroupSummary) {
-        self.cx.summary.on_state(state, self.cx.now_us);
+        self.cx.summary.on_state(state, self.cx.step.now_us());
         self.wake_oversight();
     }
 
@@ -156,7 +157,8 @@ impl<M: PageMap> Replica<M> {
         let number = DEFAULT_GROUP + oversight.passed_count;
         oversight.passed.insert(number, (origin, cx.request_deadline_us()));
         let call = Call::Keyspace(call);
-        cx.outbox.push(call_to(Origin::of_replica(&cx.config, 0), address, number, call));
+        let (core, message) = call_to(Origin::of_replica(&cx.config, 0), address, number, call);
+        cx.step.send(core, message);
         self.wake_oversight();
     }
 
@@ -178,13 +180,13 @@ impl<M: PageMap> Replica<M> {
         }
         let has_succeeded = matches!(outcome,
             Outcome::Health(report) if report.read_failure.is_none() && report.disk_stall.is_none());
-        self.cx.summary.on_read(origin.stream, has_succeeded, self.cx.now_us);
+        self.cx.summary.on_read(origin.stream, has_succeeded, self.cx.step.now_us());
         self.wake_oversight();
     }
 
     #[inline]
     pub(super) fn run_oversight(&mut self, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
-        if self.oversight.next_us <= self.cx.now_us {
+        if self.oversight.next_us <= self.cx.step.now_us() {
             self.oversee(peers, fx);
         }
     }
@@ -204,18 +206,20 @@ impl<M: PageMap> Replica<M> {
         self.release_promotions();
         let (cx, Oversight { surveys, promotions, passed, next_us, .. }) =
             (&mut self.cx, &mut self.oversight);
-        while let Some(oldest) = passed.first_entry().filter(|it| it.get().1 <= cx.now_us) {
+        while let Some(oldest) = passed.first_entry().filter(|it| it.get().1 <= cx.step.now_us()) {
             cx.fail(oldest.remove().0, Unavailable::TimedOut);
         }
         let deadlines = promotions.values().chain(passed.values()).map(|(_, at_us)| *at_us);
         *next_us = deadlines.chain(surveys.next_deadline_us()).min().unwrap_or(u64::MAX);
-        if cx.stage != Stage::Stopping {
+        if cx.stage() != Stage::Stopping {
+            let now_us = cx.step.now_us();
             let own = Origin::of_replica(&cx.config, 0);
             let read = |group, address| {
                 let call = Call::Health { serializable: false, skip_read_on: None };
-                cx.outbox.push(call_to(own, address, group, call));
+                let (core, message) = call_to(own, address, group, call);
+                cx.step.send(core, message);
             };
-            *next_us = cx.summary.start_reads(surveys.round(), cx.now_us, read).min(*next_us);
+            *next_us = cx.summary.start_reads(surveys.round(), now_us, read).min(*next_us);
         }
     }
 }

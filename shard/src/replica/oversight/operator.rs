@@ -59,7 +59,9 @@ impl<M: PageMap> Replica<M> {
                 policy: Some(self.policy_status(self.limited_users())),
             })),
             GroupAction::Access(ticket) => {
-                self.auth.tickets.add(ticket, cx.now_us + cx.config.clients.auth_token_ttl_us);
+                self.auth
+                    .tickets
+                    .add(ticket, cx.step.now_us() + cx.config.clients.auth_token_ttl_us);
                 let is_fixed = cx.config.follows_default() && cx.config.hosted.is_none();
                 let fixed_urls = if is_fixed { cx.config.client_urls.clone() } else { Vec::new() };
                 KeyspaceResponse::Access(Box::new(AccessResponse { shards, fixed_urls }))

@@ -26,10 +26,10 @@ impl<M: PageMap> Replica<M> {
         self.oversight.reported = state.clone();
         let cx = &mut self.cx;
         if !cx.config.follows_default() {
-            cx.summary.on_state(state, cx.now_us);
+            cx.summary.on_state(state, cx.step.now_us());
             self.oversight.next_us = 0;
-        } else if cx.stage != Stage::Stopping {
-            cx.outbox.insert(0, (DEFAULT_OWNER, Message::GroupState(Box::new(state))));
+        } else if cx.stage() != Stage::Stopping {
+            cx.step.send_first(DEFAULT_OWNER, Message::GroupState(Box::new(state)));
         }
     }
 
@@ -54,7 +54,7 @@ impl<M: PageMap> Replica<M> {
             State::Failed
         } else if cx.leader().is_none() && !is_repairing {
             State::NoQuorum
-        } else if cx.stage != Stage::Serving
+        } else if cx.stage() != Stage::Serving
             || !cx.store.is_open()
             || cx.is_out_of_raft()
             || self.receiver.holds_pages()

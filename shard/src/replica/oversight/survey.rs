@@ -61,7 +61,7 @@ impl Surveys {
             }
             Requester::Peer(..) if 2 * SURVEYS_MAX <= self.0.len() => {}
             requester => {
-                let (round, began_us) = (cx.summary.begin_round(), cx.now_us);
+                let (round, began_us) = (cx.summary.begin_round(), cx.step.now_us());
                 self.0.push(Survey {
                     requester,
                     round,
@@ -153,7 +153,7 @@ impl Survey {
                 });
             }
         }
-        let age_us = cx.now_us - self.began_us;
+        let age_us = cx.step.now_us() - self.began_us;
         if self.own.is_none() && (READS_WAIT_US <= age_us || cx.summary.is_complete(self.round)) {
             self.own = Some(cx.summary.groups_in(self.round).collect());
         }

@@ -92,8 +92,9 @@ impl Budget {
             None => options.resident_bytes_min,
         });
         self.excess_since_us =
-            (left_bytes < resident_bytes).then(|| self.excess_since_us.unwrap_or(cx.now_us));
-        let is_brief = self.excess_since_us.is_none_or(|since| cx.now_us < since + EXCESS_US_MAX);
+            (left_bytes < resident_bytes).then(|| self.excess_since_us.unwrap_or(cx.step.now_us()));
+        let is_brief =
+            self.excess_since_us.is_none_or(|since| cx.step.now_us() < since + EXCESS_US_MAX);
         let is_tolerant = store.pager().is_complete() && is_brief;
         // The excesses of all hosted groups together must be as small as that of one keyspace.
         let own_bytes =
@@ -149,7 +150,7 @@ impl Budget {
         let freed_bytes = match cx.tenant.set_heap(heap_bytes) {
             Some(_) if cx.config.follows_default() => 0,
             Some(uncounted_bytes) => uncounted_bytes,
-            None => self.heap_peak_bytes(heap_bytes, cx.now_us) - heap_bytes,
+            None => self.heap_peak_bytes(heap_bytes, cx.step.now_us()) - heap_bytes,
         };
         heap_bytes
             + publish(&[

@@ -67,17 +67,18 @@ impl Paging {
     /// Starts fetches and evicts pages. Call this after all other work of a step.
     #[inline]
     pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
-        if self.next_wake_us().is_some_and(|at_us| at_us <= cx.now_us) {
+        if self.next_wake_us().is_some_and(|at_us| at_us <= cx.step.now_us()) {
             self.continue_survey(cx);
         }
         let pager = cx.engine.store_mut().pager_mut();
         if pager.has_queued_fetches() {
-            while let Some((Fetch { first, count }, priority)) = pager.start_fetch(cx.now_us) {
+            while let Some((Fetch { first, count }, priority)) = pager.start_fetch(cx.step.now_us())
+            {
                 let is_background = priority == Priority::Background;
                 fx.push(Effect::PageFetch { first: first.0, count, is_background });
             }
         }
-        cx.needs_step |= pager.evict();
+        cx.step.run_again_if(pager.evict());
     }
 
     #[inline]
@@ -100,7 +101,7 @@ impl Paging {
                 self.survey_pause_us
             }
         };
-        self.next_survey_us = cx.now_us + wait_us;
+        self.next_survey_us = cx.step.now_us() + wait_us;
     }
 
     /// Begins a survey if one is due, and publishes the metrics.
@@ -108,13 +109,13 @@ impl Paging {
     pub fn review<M: PageMap>(&mut self, cx: &mut Context<M>, metrics: &mut Metrics) {
         let (is_open, store) = (cx.store.is_open(), cx.engine.store_mut());
         let is_useful = self.survey_pause_us == 0 || Survey::fits(store);
-        let is_due = self.survey.is_none() && self.next_survey_us <= cx.now_us;
+        let is_due = self.survey.is_none() && self.next_survey_us <= cx.step.now_us();
         if is_open && is_due && is_useful && !store.pager().is_complete() {
             self.survey = Some(Survey::new(store));
         }
         let pager = store.pager_mut();
-        if self.forget_failures_us <= cx.now_us {
-            self.forget_failures_us = cx.now_us + FAILURE_US;
+        if self.forget_failures_us <= cx.step.now_us() {
+            self.forget_failures_us = cx.step.now_us() + FAILURE_US;
             pager.forget_failures();
         }
         let counters = pager.take_counters();

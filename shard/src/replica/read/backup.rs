@@ -45,11 +45,11 @@ impl Backup {
         let share_bytes = (cx.config.storage.memory_budget_bytes / WINDOW_SHARE) >> others;
         let window_bytes = share_bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
         let export = Export::with_window(&cx.engine, window_bytes as usize)?;
-        let pin = pins.add(cx.engine.revision(), cx.engine.in_use_size_bytes(), cx.now_us);
+        let pin = pins.add(cx.engine.revision(), cx.engine.in_use_size_bytes(), cx.step.now_us());
         Ok(Backup {
             export,
             charge: Charge::default(),
-            started_us: cx.now_us,
+            started_us: cx.step.now_us(),
             pin,
             has_output: false,
         })

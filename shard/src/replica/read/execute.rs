@@ -102,8 +102,8 @@ impl<M: PageMap> Executor<'_, M> {
     pub fn run(&mut self, metrics: &mut Metrics) {
         let on_miss =
             self.cx.engine.store().pager().replace_on_miss(OnMiss::Fetch(Priority::Request));
-        let step = self.cx.step;
-        let mut units = self.cx.work_units_left + step.part_of(READ_WORK_UNITS);
+        let step = &self.cx.step;
+        let mut units = step.work_units_left() + step.part_of(READ_WORK_UNITS);
         let mut allowance = Allowance {
             work: WorkBudget::new(units),
             held_bytes: self.queue.gathered_size_bytes(),
@@ -129,14 +129,14 @@ impl<M: PageMap> Executor<'_, M> {
             }
         }
         if !self.queue.running.is_empty() {
-            if step.is_short && allowance.work.is_spent() {
+            if self.cx.step.is_short() && allowance.work.is_spent() {
                 // A few new reads fill a short step, and must not starve the long ones.
                 allowance.work = WorkBudget::new(TURN_WORK_UNITS);
                 units += TURN_WORK_UNITS;
             }
             self.take_turns(&mut allowance, metrics);
         }
-        self.cx.step.served_units += units - allowance.work.units_left();
+        self.cx.step.on_served(units - allowance.work.units_left());
         self.cx.engine.store().pager().replace_on_miss(on_miss);
     }
 
@@ -156,7 +156,7 @@ impl<M: PageMap> Executor<'_, M> {
             let Some(running) = self.queue.running.pop_front() else { break };
             self.run_slice(running, allowance, turn, metrics);
         }
-        self.cx.needs_step |= !self.queue.running.is_empty();
+        self.cx.step.run_again_if(!self.queue.running.is_empty());
     }
 
     fn resume_parked(&mut self, allowance: &mut Allowance, metrics: &mut Metrics) {
@@ -165,7 +165,7 @@ impl<M: PageMap> Executor<'_, M> {
         {
             self.run_slice(running, allowance, Turn::First, metrics);
         }
-        for running in self.queue.take_overdue_parked(self.cx.now_us) {
+        for running in self.queue.take_overdue_parked(self.cx.step.now_us()) {
             self.fail(&running, Unavailable::TooManyRequests, metrics);
         }
     }
@@ -191,7 +191,7 @@ impl<M: PageMap> Executor<'_, M> {
                 self.queue.running.push_back(running);
             }
         }
-        self.cx.needs_step |= self.queue.waiting.has_resumed();
+        self.cx.step.run_again_if(self.queue.waiting.has_resumed());
     }
 
     /// Begins a read whose round is applied. A lease's time is known only to the leader, and only
@@ -212,7 +212,7 @@ impl<M: PageMap> Executor<'_, M> {
                     self.queue.count -= 1;
                     let forwarded = ForwardedRequest { origin, request, deadline_us, charge };
                     self.proposals.forward_request(self.cx, forwarded);
-                    self.cx.needs_step = true;
+                    self.cx.step.run_again();
                 }
                 Ok(false) => {}
                 Err(error) => self.defer(read, wait, &error, metrics),
@@ -238,7 +238,8 @@ impl<M: PageMap> Executor<'_, M> {
         metrics: &mut Metrics,
     ) {
         let work = Work::Deferred { call: Box::new(call) };
-        let running = Running::new((origin, identity, charge), work, self.cx.now_us, deadline_us);
+        let running =
+            Running::new((origin, identity, charge), work, self.cx.step.now_us(), deadline_us);
         self.await_page(Running { wait, ..running }, error, metrics);
     }
 
@@ -376,7 +377,8 @@ impl<M: PageMap> Executor<'_, M> {
             | Call::Abandon
             | Call::AbandonAll => unreachable!("{call:?} is not a read"),
         };
-        let running = Running::new((origin, identity, charge), work, self.cx.now_us, deadline_us);
+        let running =
+            Running::new((origin, identity, charge), work, self.cx.step.now_us(), deadline_us);
         match running.work {
             // This list is made in one slice, which waits until a step has budget left.
             Work::LeaseLeases => self.queue.running.push_back(running),
@@ -385,7 +387,7 @@ impl<M: PageMap> Executor<'_, M> {
     }
 
     fn renew(&mut self, id: i64, read: Read, metrics: &mut Metrics) {
-        if self.leases.clock.is_ending(id, self.cx.now_us) {
+        if self.leases.clock.is_ending(id, self.cx.step.now_us()) {
             // The lease's keys still exist, so it is too early to report it as gone.
             self.queue.renewals.push(read);
         } else if lease::is_time_replicated(self.cx) {
@@ -560,12 +562,12 @@ impl<M: PageMap> Executor<'_, M> {
             },
             Work::Deferred { .. } => unreachable!("a deferred read begins again when it resumes"),
             Work::Backup { backup } => {
-                self.pins.on_advanced(&backup.pin, self.cx.now_us);
+                self.pins.on_advanced(&backup.pin, self.cx.step.now_us());
                 match backup.step(engine, budget, &self.queue.backup_windows)? {
                     Ok(Some(piece)) => Outcome::Backup(Ok(piece)),
                     Ok(None) => return Ok(Slice::More),
                     // The removal was already in the log when the backup began.
-                    Err(_) if !backup.has_output && self.cx.now_us < *deadline_us => {
+                    Err(_) if !backup.has_output && self.cx.step.now_us() < *deadline_us => {
                         return Ok(Slice::Outdated);
                     }
                     Err(_) => Outcome::Backup(Err(self.pins.loss_of(&backup.pin))),
@@ -609,7 +611,7 @@ impl<M: PageMap> Executor<'_, M> {
             }
             _ => return,
         };
-        metrics.observe_work(series, self.cx.now_us - started_us);
+        metrics.observe_work(series, self.cx.step.now_us() - started_us);
     }
 
     fn fail(&mut self, running: &Running, why: Unavailable, metrics: &mut Metrics) {
@@ -621,7 +623,7 @@ impl<M: PageMap> Executor<'_, M> {
     fn finish(&mut self, origin: Origin, outcome: Outcome) {
         self.queue.count -= 1;
         // A compaction may have waited for this read.
-        self.cx.needs_step |= !self.cx.committed.is_empty();
+        self.cx.step.run_again_if(!self.cx.apply.is_empty());
         self.cx.respond_with_listing(origin, outcome);
     }
 }

@@ -52,7 +52,7 @@ pub(super) fn health<M: PageMap>(cx: &Context<M>, read_failure: Option<Unavailab
     let (has_leader, is_learner) = (cx.leader().is_some(), cx.members.is_learner());
     let (disk_stall, standby) = (cx.disk.stall(), standby::health(cx));
     let first_catch_ups = (0 < cx.summary.others_count())
-        .then(|| cx.summary.first_catch_ups(&cx.config, is_learner, cx.now_us));
+        .then(|| cx.summary.first_catch_ups(&cx.config, is_learner, cx.step.now_us()));
     Outcome::Health(HealthReport {
         alarms,
         has_leader,
@@ -70,7 +70,7 @@ pub(super) fn health_after_read<M: PageMap>(cx: &mut Context<M>, serializable: b
     if !serializable {
         cx.summary.on_default_current(cx.engine.applied_index());
         // The group's state is reported with the gauges, and a survey needs the one that was read.
-        cx.next_gauges_us = 0;
+        cx.step.refresh_gauges();
     }
     health(cx, None)
 }

@@ -138,11 +138,11 @@ impl ReadQueue {
                 let running = Running::new(
                     (origin, Identity::Member, cx.memory.budget(Pool::Calls).charge(0)),
                     Work::OpenTxn { txn },
-                    cx.now_us,
-                    cx.now_us,
+                    cx.step.now_us(),
+                    cx.step.now_us(),
                 );
                 self.running.push_back(Running { charge, ..running });
-                cx.needs_step = true;
+                cx.step.run_again();
             }
             (Err(_), _) => cx.fail(origin, Unavailable::for_lost_response(&applied.response)),
         }
@@ -159,7 +159,7 @@ impl ReadQueue {
         assert!(0 < self.count);
         self.count -= 1;
         // A compaction may have waited for this read.
-        cx.needs_step |= !cx.committed.is_empty();
+        cx.step.run_again_if(!cx.apply.is_empty());
         cx.respond_charged(origin, outcome, charge);
     }
 
@@ -182,7 +182,7 @@ impl ReadQueue {
     pub fn on_tick<M: PageMap>(&mut self, cx: &mut Context<M>) {
         self.memory.free_spare_block();
         self.fail_overdue(cx);
-        if cx.disk.has_just_stalled(cx.now_us) {
+        if cx.disk.has_just_stalled(cx.step.now_us()) {
             // These health checks would otherwise learn of the stall only when they time out.
             for read in self.take_if(|read| matches!(read.call, Call::Health { .. })) {
                 cx.respond(read.origin, maintenance::health(cx, None));
@@ -192,14 +192,14 @@ impl ReadQueue {
 
     /// Times out the reads that have waited too long for a leader, a round, an entry or a page.
     fn fail_overdue<M: PageMap>(&mut self, cx: &mut Context<M>) {
-        for running in self.waiting.take_overdue(cx.now_us) {
+        for running in self.waiting.take_overdue(cx.step.now_us()) {
             let outcome = Outcome::Failed(Unavailable::TimedOut);
             self.finish(cx, running.origin, outcome, Charge::default());
         }
         if self.count == self.running.len() + self.waiting.len() {
             return;
         }
-        let overdue = self.take_overdue(cx.now_us);
+        let overdue = self.take_overdue(cx.step.now_us());
         if !overdue.is_empty() {
             cx.counters.count(Scalar::SlowReadIndexes);
         }

@@ -115,21 +115,21 @@ impl<M: PageMap> Context<M> {
     /// A page is corrupt and no other member has it. Returns true the first time.
     pub(super) fn on_page_lost(&mut self, page: u64) -> bool {
         // While the scrub is verifying, commands are preflighted before they enter the log.
-        self.scrub.on_page_lost();
-        self.next_gauges_us = 0;
-        self.corrupt_pages.add(page)
+        self.repair.scrub.on_page_lost();
+        self.step.refresh_gauges();
+        self.repair.corrupt_pages.add(page)
     }
 
     /// A member without peers found a corrupt page.
     pub fn on_page_lost_alone(&mut self, corruption: &PageError) {
         if self.on_page_lost(corruption.page.0) {
-            self.corrupt_pages.unreported.push(*corruption);
+            self.repair.corrupt_pages.unreported.push(*corruption);
         }
     }
 
     /// Whether this member's own CORRUPT alarm is up.
     pub fn is_store_corrupt(&self) -> bool {
-        self.corrupt_pages.any() || self.store.outage().is_some()
+        self.repair.corrupt_pages.any() || self.store.outage().is_some()
     }
 
     /// The replicated alarms, and this member's own CORRUPT alarm.

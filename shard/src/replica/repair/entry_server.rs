@@ -52,11 +52,11 @@ impl EntryServer {
         peers: &mut GroupPeers<'_>,
     ) {
         // While the store is opening, the log has not been loaded.
-        if cx.store.opening().is_some() || !self.has_budget(cx.now_us) {
+        if cx.store.opening().is_some() || !self.has_budget(cx.step.now_us()) {
             return;
         }
         let mut entries = Vec::new();
-        let is_known = match &cx.log_repair {
+        let is_known = match &cx.repair.log {
             Some(repair) => repair.read(first.0, &mut entries).is_some(),
             None => match cx.raft.entries(first, RESPONSE_SIZE_BYTES, &mut entries) {
                 Ok(()) if entries.len() == 1 => {

@@ -375,17 +375,17 @@ impl LogRepair {
     ) {
         let (_, last) = self.range();
         for member in cx.members.connected() {
-            let Some(sequence) = self.next_request(member, cx.now_us) else { continue };
+            let Some(sequence) = self.next_request(member, cx.step.now_us()) else { continue };
             let first = Index(self.next_of(&self.peer_logs[&member]));
             let request = PeerMessage::EntriesRequest { sequence, first, last: Index(last) };
             if peers.send(member, &request).is_ok() {
                 let log = self.peer_logs.get_mut(&member).expect("it was just added");
-                log.request = Some((sequence, cx.now_us));
+                log.request = Some((sequence, cx.step.now_us()));
             }
         }
-        fx.wake_at(cx.now_us + RETRY_US);
-        if self.next_warning_us <= cx.now_us {
-            self.next_warning_us = cx.now_us + WARNING_INTERVAL_US;
+        fx.wake_at(cx.step.now_us() + RETRY_US);
+        if self.next_warning_us <= cx.step.now_us() {
+            self.next_warning_us = cx.step.now_us() + WARNING_INTERVAL_US;
             let (first, last) = self.holes[0];
             let fields = vec![("first-index", json!(first)), ("last-index", json!(last))];
             fx.warn(
@@ -409,7 +409,7 @@ impl Phase {
 /// Takes a member's response to a request for entries.
 #[cold]
 pub(crate) fn on_entries<M>(cx: &mut Context<M>, member: u64, sequence: u64, entries: Vec<Entry>) {
-    if let Some(repair) = cx.log_repair.as_mut().filter(|repair| repair.is_fetching()) {
+    if let Some(repair) = cx.repair.log.as_mut().filter(|repair| repair.is_fetching()) {
         repair.on_entries(member, sequence, entries);
     }
 }
@@ -423,7 +423,7 @@ pub(crate) fn run<M: PageMap>(
     peers: &mut GroupPeers<'_>,
     fx: &mut Effects,
 ) {
-    if cx.log_repair.is_some() && !cx.store.is_installing() {
+    if cx.repair.log.is_some() && !cx.store.is_installing() {
         advance(cx, receiver, wal, peers, fx);
     }
 }
@@ -437,29 +437,29 @@ fn advance<M: PageMap>(
     peers: &mut GroupPeers<'_>,
     fx: &mut Effects,
 ) {
-    let mut repair = cx.log_repair.take().expect("the caller checked");
+    let mut repair = cx.repair.log.take().expect("the caller checked");
     if repair.is_fetching() {
         repair.send_requests(cx, peers, fx);
     }
-    if repair.is_stuck(cx.now_us) {
+    if repair.is_stuck(cx.step.now_us()) {
         repair.reopen_requests();
         receiver.request_store(cx);
     }
     let have_all_responded = repair.have_all_voters_responded();
     match &mut repair.phase {
         Phase::Fill => match repair.fill() {
-            Some(queue) => repair.begin_write(queue, false, wal, cx.now_us),
+            Some(queue) => repair.begin_write(queue, false, wal, cx.step.now_us()),
             None if have_all_responded && !repair.have_members_changed() => {
-                repair.restart(Phase::Replace, cx.now_us);
+                repair.restart(Phase::Replace, cx.step.now_us());
             }
             None => {}
         },
         Phase::Replace if have_all_responded => match repair.best() {
-            Some(queue) => repair.begin_write(queue, true, wal, cx.now_us),
+            Some(queue) => repair.begin_write(queue, true, wal, cx.step.now_us()),
             None => {
                 // The membership has changed. A snapshot names the members, or a new member has the entries.
                 receiver.request_store(cx);
-                repair.restart(Phase::Fill, cx.now_us);
+                repair.restart(Phase::Fill, cx.step.now_us());
             }
         },
         Phase::Replace => {}
@@ -478,13 +478,13 @@ fn advance<M: PageMap>(
             let Phase::Sync { raft } = repair.phase else { unreachable!("matched above") };
             assert!(raft.id() == cx.raft.id());
             cx.raft = *raft;
-            cx.needs_step = true;
+            cx.step.run_again();
             return fx.info("repaired the WAL", vec![("commit-index", json!(cx.raft.commit().0))]);
         }
         Phase::Sync { .. } => {}
     }
-    cx.needs_step |= matches!(repair.phase, Phase::Write { .. }) && !wal.is_full();
-    cx.log_repair = Some(repair);
+    cx.step.run_again_if(matches!(repair.phase, Phase::Write { .. }) && !wal.is_full());
+    cx.repair.log = Some(repair);
 }
 
 #[cfg(test)]

@@ -134,14 +134,14 @@ pub(crate) fn run<M: PageMap>(
     let Some(opening) = cx.store.opening_mut() else { return false };
     opening.log_once(fx);
     if let Missing::Store(_) = opening.needed {
-        if opening.next_request_us <= cx.now_us {
-            opening.next_request_us = cx.now_us + REQUEST_INTERVAL_US;
+        if opening.next_request_us <= cx.step.now_us() {
+            opening.next_request_us = cx.step.now_us() + REQUEST_INTERVAL_US;
             receiver.request_store(cx);
         }
-        fx.wake_at(cx.now_us + REQUEST_INTERVAL_US);
+        fx.wake_at(cx.step.now_us() + REQUEST_INTERVAL_US);
         return false;
     }
-    if is_installing || cx.page_repair.is_needed() {
+    if is_installing || cx.repair.pages.is_needed() {
         return false;
     }
     try_open(cx, fx).unwrap_or_else(|error| {
@@ -172,7 +172,7 @@ fn try_open<M: PageMap>(cx: &mut Context<M>, fx: &mut Effects) -> Result<bool, S
         Err(error) => return Err(StartError::Pages(error)),
     }
     start::continue_from(cx, meta, opening.group, opening.incarnation)?;
-    cx.needs_step = true;
+    cx.step.run_again();
     fx.info("opened the store", vec![("index", json!(cx.engine.applied_index()))]);
     Ok(true)
 }

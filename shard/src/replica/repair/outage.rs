@@ -97,7 +97,7 @@ pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, cause: Cause) -> Unavailabl
     let why = outage.refusal();
     let mut replay = match std::mem::take(&mut cx.store) {
         StoreState::Open => {
-            cx.keep_rules();
+            cx.repair.keep_rules(cx.engine.auth());
             Replay::new(cx.engine.applied_index(), cx.engine.revision(), cx.engine.is_applying())
         }
         StoreState::Replaying(replay) | StoreState::Outage(_, replay) => replay,
@@ -108,8 +108,8 @@ pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, cause: Cause) -> Unavailabl
     replay.expect_new_store();
     cx.store = StoreState::Outage(outage, replay);
     cx.disk.report(&mut cx.raft, true);
-    cx.next_gauges_us = 0;
-    cx.needs_step = true;
+    cx.step.refresh_gauges();
+    cx.step.run_again();
     why
 }
 
@@ -126,13 +126,13 @@ pub(crate) fn run<M: PageMap>(
         outage.report(cx.engine.applied_index(), metrics, fx);
     }
     if outage.is_halted() {
-        if cx.stage == Stage::Starting {
+        if cx.stage() == Stage::Starting {
             // Clients must be able to connect to see the alarm.
-            cx.stage = Stage::Serving;
+            cx.begin_serving();
             fx.push(Effect::Serve);
         }
-    } else if outage.next_attempt_us <= cx.now_us {
-        outage.next_attempt_us = cx.now_us + RETRY_US;
+    } else if outage.next_attempt_us <= cx.step.now_us() {
+        outage.next_attempt_us = cx.step.now_us() + RETRY_US;
         let sources: Vec<u64> =
             cx.members.connected().filter(|member| outage.trusts(*member)).collect();
         if cx.is_leader() {

@@ -20,15 +20,15 @@ impl<M: PageMap> Context<M> {
             return false;
         }
         // A member without peers may be rewriting the page from a copy that it had in memory.
-        if !self.has_peers() && !self.page_repair.has(error.page.0) {
+        if !self.has_peers() && !self.repair.pages.has(error.page.0) {
             self.on_page_lost_alone(error);
             return false;
         }
-        let is_repairing = self.page_repair.add(error, need, self.now_us);
-        self.needs_step |= is_repairing;
+        let is_repairing = self.repair.pages.add(error, need, self.step.now_us());
+        self.step.run_again_if(is_repairing);
         // A repair that was given up has been logged.
-        if !is_repairing && self.page_repair.refusal(error.page.0).is_none() {
-            self.corrupt_pages.on_repair_refused(error, self.now_us);
+        if !is_repairing && self.repair.pages.refusal(error.page.0).is_none() {
+            self.repair.corrupt_pages.on_repair_refused(error, self.step.now_us());
         }
         is_repairing
     }
@@ -40,7 +40,7 @@ impl<M: PageMap> Context<M> {
             return Unavailable::TimedOut;
         }
         let is_repairing = self.store.is_open() && self.await_page(error, Need::Read);
-        match self.page_repair.refusal(error.page.0) {
+        match self.repair.pages.refusal(error.page.0) {
             Some(why) => why,
             None if is_repairing || self.has_peers() => Unavailable::TimedOut,
             None => Unavailable::Corrupt,

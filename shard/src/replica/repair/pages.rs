@@ -419,15 +419,15 @@ pub(crate) fn give_up_overdue<M: PageMap>(
     metrics: &mut Metrics,
     fx: &mut Effects,
 ) -> Option<Overdue> {
-    let repair = &mut cx.page_repair;
+    let repair = &mut cx.repair.pages;
     metrics.add(Scalar::PagesCorrupt, std::mem::take(&mut repair.found_count));
     if repair.corrupt.is_empty() || cx.store.is_installing() {
         return None;
     }
-    repair.pass_over_pause(cx.now_us);
+    repair.pass_over_pause(cx.step.now_us());
     let members = cx.raft.configuration().members().map(|id| id.0);
     let others: Vec<u64> = members.filter(|id| *id != cx.config.member_id).collect();
-    let overdue = repair.take_overdue(&others, cx.now_us, fx);
+    let overdue = repair.take_overdue(&others, cx.step.now_us(), fx);
     for (page, why) in &overdue.given_up {
         if *why == Unavailable::Corrupt {
             cx.on_page_lost(*page);
@@ -443,9 +443,9 @@ pub(crate) fn fetch_and_write<M: PageMap>(
     peers: &mut GroupPeers<'_>,
     fx: &mut Effects,
 ) {
-    let (repair, members) = (&mut cx.page_repair, cx.members.connected().collect::<Vec<_>>());
-    repair.send_requests(&members, cx.now_us, peers);
-    fx.wake_at(cx.now_us + RETRY_US);
+    let (repair, members) = (&mut cx.repair.pages, cx.members.connected().collect::<Vec<_>>());
+    repair.send_requests(&members, cx.step.now_us(), peers);
+    fx.wake_at(cx.step.now_us() + RETRY_US);
     if repair.is_writing() || receiver.holds_pages() {
         return;
     }

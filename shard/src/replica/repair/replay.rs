@@ -24,7 +24,6 @@ use super::opening::reopen;
 use super::pages::Need;
 use crate::effect::Effects;
 use crate::replica::STEP_WORK_UNITS;
-use crate::replica::apply_wait::ApplyWait;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::context::Context;
 use crate::replica::membership::members::verify_records;
@@ -127,7 +126,7 @@ fn current(store: &mut StoreState) -> &mut Replay {
 pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, target: u64, corruption: &PageError) -> bool {
     let next = cx.durable.last().index + 1;
     assert!(cx.store.is_open() && next <= target + 1);
-    cx.keep_rules();
+    cx.repair.keep_rules(cx.engine.auth());
     cx.store = StoreState::Replaying(Replay::new(target, cx.engine.revision(), true));
     let has_entries = cx.durable.newest().is_some() && cx.durable.log_dropped_to() < next;
     has_entries && cx.await_page(corruption, Need::Apply)
@@ -156,7 +155,7 @@ pub(crate) fn continue_from_snapshot<M: PageMap>(
     }
     // It is ahead of where the store was, and perhaps of the entries that Raft has handed over.
     (replay.target, replay.has_failed_entry, replay.is_store_new) = (index, false, true);
-    cx.committed.retain(|entry| index < entry.index.0);
+    cx.apply.discard_through(index);
     cx.members.is_configuration_new |= *cx.raft.configuration() != snapshot.configuration;
     cx.raft.snapshot_adopted(snapshot);
     if is_open { finish(cx, fx) } else { Replayed::NotYet }
@@ -170,9 +169,9 @@ pub(crate) fn run<M: PageMap>(
 ) -> Result<Replayed, PageError> {
     if let StoreState::Replaying(_) | StoreState::Outage(..) = cx.store {
         // A leader gives up its leadership if this takes long.
-        cx.disk.observe_apply(true, cx.now_us);
+        cx.disk.observe_apply(true, cx.step.now_us());
     }
-    if !matches!(cx.store, StoreState::Replaying(_)) || cx.page_repair.is_needed() {
+    if !matches!(cx.store, StoreState::Replaying(_)) || cx.repair.pages.is_needed() {
         return Ok(Replayed::NotYet);
     }
     advance(cx, checkpoints, fx).or_else(|error| {
@@ -198,7 +197,7 @@ fn advance<M: PageMap>(
     let mut budget = WorkBudget::new(STEP_WORK_UNITS);
     while engine.applied_index() < replay.target || engine.is_applying() {
         if budget.is_spent() {
-            cx.needs_step = true;
+            cx.step.run_again();
             return Ok(Replayed::NotYet);
         }
         let mut applied = replay.apply_slice(engine, &cx.raft, &mut budget, true);
@@ -210,7 +209,7 @@ fn advance<M: PageMap>(
             Ok(()) => {}
             Err(ApplyError::Waiting(_)) => {
                 // A step follows the end of every fetch.
-                cx.needs_step |= cx.apply_wait.look_ahead(engine, &replay.entries);
+                cx.step.run_again_if(cx.apply.look_ahead_in(engine, &replay.entries));
                 return Ok(Replayed::NotYet);
             }
             Err(ApplyError::Corruption(corruption)) => return Err(corruption),
@@ -236,13 +235,13 @@ fn reopen_checkpoint<M: PageMap>(
     let meta = cx.durable.newest_meta().expect("a replay begins only with a checkpoint");
     match reopen(&mut cx.engine, &meta) {
         // Pages are in use again that this process may never have verified.
-        Ok(()) => cx.scrub.verify_again(),
+        Ok(()) => cx.repair.scrub.verify_again(),
         Err(OpenError::Corruption(error)) => return Err(error),
         Err(error @ OpenError::State) => {
             panic!("this member's own checkpoint cannot be opened: {error}")
         }
     }
-    cx.apply_wait = ApplyWait::default();
+    cx.apply.forget_waits();
     checkpoints.space.on_truncated(meta.page_count);
     let replay = current(&mut cx.store);
     replay.is_reopened = true;
@@ -261,14 +260,14 @@ fn finish<M: PageMap>(cx: &mut Context<M>, fx: &mut Effects) -> Replayed {
     assert!(is_same || replay.is_store_new, "the same entries give the same revision");
     if replay.has_failed_entry {
         let failed = replay.target + 1;
-        assert!(cx.committed.front().is_none_or(|next| failed < next.index.0));
+        assert!(cx.apply.front().is_none_or(|next| failed < next.index.0));
         let mut entries = Vec::new();
         let read = cx.raft.entries(Index(failed), 0, &mut entries);
         assert!(read.is_ok(), "an entry that is not applied is in memory");
-        cx.committed.push_front(entries.swap_remove(0));
+        cx.apply.put_back(entries.swap_remove(0));
     }
-    cx.disk.observe_apply(false, cx.now_us);
-    cx.needs_step = true;
+    cx.disk.observe_apply(false, cx.step.now_us());
+    cx.step.run_again();
     fx.info("the store is in service again", vec![("index", json!(replay.target))]);
     if replay.is_store_new { Replayed::NewStore } else { Replayed::SameStore }
 }

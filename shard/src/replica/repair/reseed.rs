@@ -109,7 +109,7 @@ impl RecoveredGroup {
 }
 
 fn view_at<M>(cx: &Context<M>, index: Index) -> LogView {
-    match (cx.store.opening(), &cx.log_repair) {
+    match (cx.store.opening(), &cx.repair.log) {
         (Some(opening), _) => opening.view(index),
         (None, Some(repair)) => repair.view(index),
         (None, None) => unreachable!("the start lacks pages or entries"),
@@ -160,7 +160,7 @@ pub(crate) fn finish<M: PageMap>(
 ) -> Option<usize> {
     let last = EntryId { index: Index(manifest.last.index), term: Term(manifest.last.term) };
     let own_log = view_at(cx, last.index).under(last);
-    let (group, incarnation) = match (std::mem::take(&mut cx.store), cx.log_repair.take()) {
+    let (group, incarnation) = match (std::mem::take(&mut cx.store), cx.repair.log.take()) {
         (StoreState::Opening(opening), None) => opening.into_group(),
         (_, Some(repair)) => repair.into_group(),
         (_, None) => unreachable!("the start lacks pages or entries"),

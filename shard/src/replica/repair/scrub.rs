@@ -159,15 +159,16 @@ fn next_continuous_us(config: &Config, started_us: u64) -> u64 {
 }
 
 #[inline]
-pub(crate) fn next_wake_us<M>(cx: &Context<M>) -> Option<u64> {
-    let may_run = cx.stage == Stage::Serving && cx.store.is_open() && cx.scrub.reads.is_empty();
-    may_run.then_some(cx.scrub.next_us)
+pub(crate) fn next_wake_us<M: PageMap>(cx: &Context<M>) -> Option<u64> {
+    let may_run =
+        cx.stage() == Stage::Serving && cx.store.is_open() && cx.repair.scrub.reads.is_empty();
+    may_run.then_some(cx.repair.scrub.next_us)
 }
 
 /// Reads the next batch of pages, if that is due.
 #[inline]
 pub(crate) fn run<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effects) {
-    if cx.scrub.next_us <= cx.now_us && next_wake_us(cx).is_some() {
+    if cx.repair.scrub.next_us <= cx.step.now_us() && next_wake_us(cx).is_some() {
         advance(cx, metrics, fx);
     }
 }
@@ -175,16 +176,16 @@ pub(crate) fn run<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &m
 #[cold]
 #[inline(never)]
 fn advance<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effects) {
-    let new_pass = || Box::new(Pass { started_us: cx.now_us, ..Pass::default() });
-    let mut pass = cx.scrub.pass.take().unwrap_or_else(new_pass);
-    let repair_writes = cx.page_repair.writes_count();
+    let new_pass = || Box::new(Pass { started_us: cx.step.now_us(), ..Pass::default() });
+    let mut pass = cx.repair.scrub.pass.take().unwrap_or_else(new_pass);
+    let repair_writes = cx.repair.pages.writes_count();
     if std::mem::replace(&mut pass.repair_writes, repair_writes) != repair_writes {
         pass.progress.on_repaired();
     }
     let checkpoint = cx.durable.newest_meta();
     let wait_us = match cx.engine.scrub_step(&mut pass.progress, checkpoint.as_ref(), BATCH_PAGES) {
         ScrubStep::Read(reads) => {
-            let (scrub, mut pages) = (&mut cx.scrub, 0);
+            let (scrub, mut pages) = (&mut cx.repair.scrub, 0);
             for read in reads {
                 let id = ReadId { reader: PageReader::Scrub, number: scrub.next_read };
                 scrub.next_read += 1;
@@ -195,7 +196,8 @@ fn advance<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effe
             pass.pages_read += pages;
             // A step over modified pages reads nothing, but takes time too.
             let duration_us = scrub.duration_us(&cx.config, pages.max(1));
-            cx.tenant.book_scrub(scrub.is_verifying, cx.now_us, duration_us) - cx.now_us
+            cx.tenant.book_scrub(scrub.is_verifying, cx.step.now_us(), duration_us)
+                - cx.step.now_us()
         }
         // The interval ends first, because a repair would hold it up.
         ScrubStep::Corrupt(_) if cx.engine.interval_is_full() => RETRY_US,
@@ -206,7 +208,7 @@ fn advance<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effe
                     Remedy::Wait => wait_us = RETRY_US,
                     Remedy::Skip => {
                         pass.progress.skip(corruption.page);
-                        (pass.has_skipped, cx.scrub.is_verifying) = (true, true);
+                        (pass.has_skipped, cx.repair.scrub.is_verifying) = (true, true);
                     }
                 }
             }
@@ -214,7 +216,7 @@ fn advance<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effe
         }
         ScrubStep::Done => return end_pass(cx, &pass, metrics, fx),
     };
-    (cx.scrub.pass, cx.scrub.next_us) = (Some(pass), cx.now_us + wait_us);
+    (cx.repair.scrub.pass, cx.repair.scrub.next_us) = (Some(pass), cx.step.now_us() + wait_us);
 }
 
 /// Has a page rewritten from memory if it is intact there, and otherwise from a peer.
@@ -224,17 +226,19 @@ fn repair<M: PageMap>(
     corruption: &PageError,
     fx: &mut Effects,
 ) -> Remedy {
-    let (page, now_us) = (corruption.page.0, cx.now_us);
-    if cx.page_repair.has(page) {
+    let (page, now_us) = (corruption.page.0, cx.step.now_us());
+    if cx.repair.pages.has(page) {
         return Remedy::Wait;
     }
-    if cx.scrub.repair_again_us <= now_us {
-        cx.scrub.unrepaired.clear();
+    if cx.repair.scrub.repair_again_us <= now_us {
+        cx.repair.scrub.unrepaired.clear();
     }
-    if cx.scrub.unrepaired.contains(&page) || REMEMBERED_MAX <= cx.scrub.unrepaired.len() {
+    if cx.repair.scrub.unrepaired.contains(&page)
+        || REMEMBERED_MAX <= cx.repair.scrub.unrepaired.len()
+    {
         return Remedy::Skip;
     }
-    if cx.page_repair.is_full() {
+    if cx.repair.pages.is_full() {
         return Remedy::Wait;
     }
     if REMEMBERED_MAX <= pass.repairs.len() {
@@ -247,21 +251,21 @@ fn repair<M: PageMap>(
                            written to it; replace the disk";
             fx.error(message, vec![("error", json!(corruption.to_string()))]);
         }
-        return cx.scrub.give_up(page, now_us);
+        return cx.repair.scrub.give_up(page, now_us);
     }
     *repairs += 1;
     let run = Fetch { first: corruption.page, count: corruption.count };
     let in_memory = cx.engine.store().pager().resident(run, corruption.expected);
-    if in_memory.is_some_and(|bytes| cx.page_repair.add_from_memory(corruption, bytes, now_us)) {
-        cx.needs_step = true;
+    if in_memory.is_some_and(|bytes| cx.repair.pages.add_from_memory(corruption, bytes, now_us)) {
+        cx.step.run_again();
         Remedy::Wait
     } else if cx.await_page(corruption, Need::Read) {
         Remedy::Wait
     } else {
-        let scrub = &mut cx.scrub;
+        let scrub = &mut cx.repair.scrub;
         let is_first = scrub.unrepaired.is_empty();
         let remedy = scrub.give_up(page, now_us);
-        if cx.page_repair.refusal(page) == Some(Unavailable::TimedOut) {
+        if cx.repair.pages.refusal(page) == Some(Unavailable::TimedOut) {
             scrub.repair_again_us = scrub.repair_again_us.min(now_us + scrub.no_response_again_us);
             scrub.no_response_again_us =
                 (scrub.no_response_again_us << u32::from(is_first)).min(REPAIR_AGAIN_US);
@@ -272,11 +276,11 @@ fn repair<M: PageMap>(
 
 /// Reports a pass that has reached its end, and schedules the next.
 fn end_pass<M: PageMap>(cx: &mut Context<M>, pass: &Pass, metrics: &mut Metrics, fx: &mut Effects) {
-    let scrub = &mut cx.scrub;
-    let is_repeated = cx.corrupt_pages.on_scrub_done(pass.has_skipped);
+    let scrub = &mut cx.repair.scrub;
+    let is_repeated = cx.repair.corrupt_pages.on_scrub_done(pass.has_skipped);
     if pass.has_skipped {
         let pause_us = PAUSE_FACTOR * scrub.duration_us(&cx.config, pass.pages_read);
-        scrub.next_us = cx.now_us + pause_us.clamp(PAUSE_US_MIN, PAUSE_US_MAX);
+        scrub.next_us = cx.step.now_us() + pause_us.clamp(PAUSE_US_MIN, PAUSE_US_MAX);
         return;
     }
     if is_repeated {
@@ -286,7 +290,7 @@ fn end_pass<M: PageMap>(cx: &mut Context<M>, pass: &Pass, metrics: &mut Metrics,
     scrub.no_response_again_us = NO_RESPONSE_AGAIN_US;
     scrub.next_us = next_continuous_us(&cx.config, pass.started_us);
     metrics.add(Scalar::ScrubPasses, 1);
-    metrics.set(Scalar::LastScrub, cx.now_us);
+    metrics.set(Scalar::LastScrub, cx.step.now_us());
     let (message, fields) =
         ("the scrub verified all pages", vec![("pages", json!(pass.progress.pages()))]);
     match std::mem::take(&mut scrub.is_verifying) && cx.config.hosted.is_none() {

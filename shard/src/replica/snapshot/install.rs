@@ -126,7 +126,7 @@ impl Install {
 }
 
 fn begin<M: PageMap>(cx: &mut Context<M>, target: Installed, stage: Stage) {
-    assert!(!cx.page_repair.is_writing(), "no snapshot is fetched while a repair is written");
+    assert!(!cx.repair.is_writing_pages(), "no snapshot is fetched while a repair is written");
     cx.store.begin_install(Box::new(Install { target, stage, copies: 0 }));
 }
 
@@ -141,7 +141,7 @@ pub(crate) fn begin_replacing_log<M: PageMap>(
     assert!(snapshot.last.index.0 == manifest.last.index);
     let record = manifest.install();
     // The snapshot contains what was committed and not applied.
-    cx.committed.clear();
+    cx.apply.discard_all();
     begin(
         cx,
         Installed { manifest, snapshot: snapshot.clone(), keeps_log: false },
@@ -174,5 +174,5 @@ pub(crate) fn begin_at_start<M: PageMap>(
     snapshot: Snapshot,
 ) {
     begin(cx, Installed { manifest, snapshot, keeps_log: false }, Stage::RecordingAtStart);
-    cx.needs_step = true;
+    cx.step.run_again();
 }

@@ -217,7 +217,7 @@ impl Receiver {
             return None;
         };
         if attempt.waits_for_itself() {
-            attempt.progress_us = cx.now_us;
+            attempt.progress_us = cx.step.now_us();
         }
         let Attempt { last, replaces_store, .. } = **attempt;
         let is_obsolete = match replaces_store {
@@ -225,7 +225,7 @@ impl Receiver {
             false => last.index != 0 && last.index <= cx.raft.commit().0,
         };
         match attempt.phase {
-            _ if attempt.progress_us + SILENCE_US <= cx.now_us => {
+            _ if attempt.progress_us + SILENCE_US <= cx.step.now_us() => {
                 self.fail(cx, "the sender stopped responding", peers, fx);
             }
             _ if is_obsolete => self.drop_attempt(cx, peers, fx),
@@ -247,7 +247,10 @@ impl Receiver {
         let Some((named, index)) = self.offer.or(store_source) else { return };
         let replaces_store = self.offer.is_none();
         // The page file's contents are known only when no write to it is in progress.
-        if checkpoints.await_flight() || cx.page_repair.is_writing() || cx.now_us < self.next_us {
+        if checkpoints.await_flight()
+            || cx.repair.is_writing_pages()
+            || cx.step.now_us() < self.next_us
+        {
             return;
         }
         (self.offer, self.store_source) = (None, None);
@@ -258,19 +261,19 @@ impl Receiver {
         }
         checkpoints.space.stop();
         self.sink.forget_local();
-        cx.counters.on_receive_begun(from, cx.now_us);
+        cx.counters.on_receive_begun(from, cx.step.now_us());
         self.attempt = Some(Box::new(Attempt {
             from,
             connection: None,
             phase: Phase::Connecting,
             replaces_store,
-            progress_us: cx.now_us,
+            progress_us: cx.step.now_us(),
             barrier: Some(self.staging.sync(fx)),
             last: EntryId::default(),
             configuration: Configuration::default(),
             requests: Vec::new(),
             pages_received: 0,
-            started_us: cx.now_us,
+            started_us: cx.step.now_us(),
         }));
         fx.info("fetching a snapshot from another member", vec![("from", hex_id(from))]);
     }
@@ -307,7 +310,7 @@ impl Receiver {
             return peers.close(connection, fx);
         };
         attempt.connection = Some(connection);
-        attempt.progress_us = cx.now_us;
+        attempt.progress_us = cx.step.now_us();
         if peers.send_on(connection, &PeerMessage::MetaRequest).is_err() {
             self.fail(cx, CONNECTION_FULL, peers, fx);
         }
@@ -374,7 +377,7 @@ impl Receiver {
         if meta.interval <= own_interval || !cx.store.accepts_snapshot(last.index.0) {
             return self.fail(cx, "the sender's checkpoint is no newer", peers, fx);
         }
-        attempt.progress_us = cx.now_us;
+        attempt.progress_us = cx.step.now_us();
         attempt.last = EntryId { index: last.index.0, term: last.term.0 };
         attempt.configuration = configuration;
         attempt.requests.clear();
@@ -400,7 +403,7 @@ impl Receiver {
             return;
         };
         attempt.requests.swap_remove(slot);
-        attempt.progress_us = cx.now_us;
+        attempt.progress_us = cx.step.now_us();
         let (mut accepted, mut verdict) = (Vec::new(), Ok(()));
         for (first, bytes) in pages.iter().filter_map(|run| Some((run.first, run.bytes.as_ref()?)))
         {
@@ -463,7 +466,7 @@ impl Receiver {
         fx: &mut Effects,
     ) {
         self.is_out_of_space = false;
-        self.next_us = cx.now_us + OUT_OF_SPACE_US;
+        self.next_us = cx.step.now_us() + OUT_OF_SPACE_US;
         let message =
             "the disk has no space for a snapshot; free some, or this member cannot catch up";
         fx.warn(message, vec![("next-attempt-in-ms", json!(OUT_OF_SPACE_US / 1_000))]);
@@ -504,7 +507,7 @@ impl Receiver {
             }
             attempt.requests.push((sequence, runs.iter().map(|run| run.count).sum()));
         }
-        cx.needs_step |= self.sink.can_walk();
+        cx.step.run_again_if(self.sink.can_walk());
         if self.sink.is_complete() {
             self.finish_staging(cx, peers, fx);
         }
@@ -526,7 +529,7 @@ impl Receiver {
         }
         self.lookups.run(PageReader::Receiver, store, &[], fx);
         while let Some(((), runs)) = self.lookups.take_complete() {
-            cx.needs_step = true;
+            cx.step.run_again();
             for (run, bytes) in runs {
                 self.sink.on_lookup(run, bytes.as_deref())?;
             }
@@ -555,7 +558,7 @@ impl Receiver {
         let fields = vec![
             ("pages", json!(attempt.pages_received)),
             ("index", json!(attempt.last.index)),
-            ("took-ms", json!((cx.now_us - attempt.started_us) / 1_000)),
+            ("took-ms", json!((cx.step.now_us() - attempt.started_us) / 1_000)),
         ];
         fx.info("fetched a snapshot", fields);
         if let Some(connection) = attempt.connection.take() {
@@ -572,7 +575,7 @@ impl Receiver {
             return;
         };
         let attempt = self.attempt.as_mut().expect("a snapshot is staged");
-        attempt.progress_us = cx.now_us;
+        attempt.progress_us = cx.step.now_us();
         let body = Body::Snapshot { snapshot: attempt.snapshot() };
         // A member must not lead with a store that is being replaced.
         cx.disk.report(&mut cx.raft, true);
@@ -687,6 +690,5 @@ impl Receiver {
 
 /// Whether the local store, or the start, lacks something that another member's store would supply.
 fn is_store_needed<M: PageMap>(cx: &Context<M>) -> bool {
-    let is_log_incomplete = cx.log_repair.as_ref().is_some_and(|repair| repair.is_fetching());
-    cx.store.replay().is_some() || cx.store.opening().is_some() || is_log_incomplete
+    cx.store.replay().is_some() || cx.store.opening().is_some() || cx.repair.is_fetching_entries()
 }

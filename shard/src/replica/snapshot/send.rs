@@ -110,7 +110,7 @@ impl Sender {
         let to = message.to;
         match peers.send(to.0, &PeerMessage::Raft(message)) {
             Ok(()) => {
-                self.awaited.insert(to.0, cx.now_us + SILENCE_US);
+                self.awaited.insert(to.0, cx.step.now_us() + SILENCE_US);
             }
             Err(_) => cx.raft.report_snapshot(to, SnapshotOutcome::Failed),
         }
@@ -127,7 +127,7 @@ impl Sender {
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
-        self.on_activity(member, cx.now_us);
+        self.on_activity(member, cx.step.now_us());
         let is_diverged = cx.store.outage().is_some_and(|outage| outage.is_diverged());
         let Some((last, configuration, meta)) = cx.durable.newest().filter(|_| !is_diverged) else {
             return peers.close(connection, fx);
@@ -154,7 +154,7 @@ impl Sender {
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
-        self.on_activity(member, cx.now_us);
+        self.on_activity(member, cx.step.now_us());
         let is_full = REQUESTS_MAX <= self.requests.len() + self.reader.len();
         if is_full && !peers.is_snapshot_link(request.connection) {
             // Raft uses this connection too. A member that repairs a page will repeat its request.
@@ -163,7 +163,7 @@ impl Sender {
         if is_full || REQUEST_PAGES_MAX < request.page_count() {
             return peers.close(request.connection, fx);
         }
-        cx.counters.on_pages_requested(member, cx.durable.last().index, cx.now_us);
+        cx.counters.on_pages_requested(member, cx.durable.last().index, cx.step.now_us());
         self.requests.push_back((member, request));
     }
 
@@ -194,7 +194,7 @@ impl Sender {
         fx: &mut Effects,
     ) {
         if self.is_idle() {
-            self.paced_us = cx.now_us;
+            self.paced_us = cx.step.now_us();
         } else {
             self.serve(cx, checkpoints, schedule, peers, fx);
         }
@@ -210,7 +210,7 @@ impl Sender {
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
-        let now_us = cx.now_us;
+        let now_us = cx.step.now_us();
         self.awaited.retain(|member, until_us| {
             if *until_us <= now_us {
                 cx.raft.report_snapshot(ReplicaId(*member), SnapshotOutcome::Failed);
@@ -246,7 +246,7 @@ impl Sender {
         checkpoints: &Checkpoints,
         pages_per_ms: u64,
     ) {
-        let elapsed_ms = cx.now_us.saturating_sub(self.paced_us) / 1_000;
+        let elapsed_ms = cx.step.now_us().saturating_sub(self.paced_us) / 1_000;
         if elapsed_ms == 0 || !self.reader.has_capacity() {
             return;
         }
@@ -268,6 +268,6 @@ impl Sender {
         }
         // A request is served in full, and the excess is made up by a longer pause.
         let pages_owed = pages_begun.saturating_sub(pages_allowed);
-        self.paced_us = cx.now_us + pages_owed * 1_000 / pages_per_ms;
+        self.paced_us = cx.step.now_us() + pages_owed * 1_000 / pages_per_ms;
     }
 }

@@ -15,8 +15,6 @@ mod checkpoint;
 pub(super) mod error;
 pub(super) mod wal;
 
-use std::collections::VecDeque;
-
 pub(crate) use checkpoint::{CheckpointChoice, choose_checkpoint};
 use engine::engine::{Engine, OpenError};
 use engine::page::map::PageMap;
@@ -27,20 +25,15 @@ use error::StartError;
 use raft::{CampaignError, Entry, EntryId, HardState, Index, RaftNode, ReplicaId, Restored, Term};
 
 use super::checkpoint::durable::Durable;
-use super::context::{Context, Stage};
-use super::counters::PendingCounters;
-use super::disk_health::DiskMonitor;
+use super::context::Context;
 use super::membership::force::{force, lacks_data};
 use super::membership::members::{Members, configuration_of};
-use super::repair::alarm::CorruptPages;
+use super::repair::Repair;
 use super::repair::log::LogRepair;
 use super::repair::opening::{Missing, Opening, open_store};
-use super::repair::pages::PageRepair;
 use super::repair::scrub::PageScrub;
 use super::store_state::StoreState;
 use crate::config::{Config, MemberOrigin};
-use crate::shared_budget::{SharedBudget, Tenant};
-use crate::summary::Summary;
 use crate::wal::{GroupWal, kind_from_number};
 
 /// The longest Raft tick.
@@ -265,36 +258,9 @@ pub(super) fn open<M: PageMap>(
         }
     };
     let scrub = PageScrub::new(&config, meta.is_none(), now_us);
-    Ok(Context {
-        summary: Summary::new(&config),
-        memory: Default::default(),
-        tenant: Tenant::new(SharedBudget::new(config.keyspaces.len()), &config),
-        config,
-        now_us,
-        stage: Stage::Starting,
-        raft: recovered.raft,
-        engine,
-        committed: VecDeque::new(),
-        apply_wait: Default::default(),
-        members,
-        durable: recovered.durable,
-        store,
-        log_repair: recovered.log_repair,
-        page_repair: PageRepair::default(),
-        corrupt_pages: CorruptPages::at_start(rebuilt),
-        scrub,
-        disk: DiskMonitor::default(),
-        kept_rules: None,
-        policy: None,
-        lease_term: 0,
-        is_wal_full: false,
-        step: Default::default(),
-        work_units_left: 0,
-        needs_step: false,
-        outbox: Vec::new(),
-        counters: PendingCounters::default(),
-        next_gauges_us: 0,
-    })
+    let RecoveredRaft { raft, log_repair, durable } = recovered;
+    let repair = Repair::new(log_repair, scrub, rebuilt);
+    Ok(Context::new(config, raft, (engine, store), durable, members, repair, now_us))
 }
 
 /// Restores Raft for a start that waited for its peers, now that the store is open.
@@ -306,8 +272,8 @@ pub(super) fn continue_from<M: PageMap>(
 ) -> Result<(), StartError> {
     let recovered =
         RecoveredRaft::new(&cx.config, &cx.engine, Some(meta), group, incarnation, true)?;
-    (cx.raft, cx.log_repair, cx.durable) =
-        (recovered.raft, recovered.log_repair, recovered.durable);
+    (cx.raft, cx.durable) = (recovered.raft, recovered.durable);
+    cx.repair.on_log_recovered(recovered.log_repair);
     Ok(())
 }
 

@@ -18,8 +18,7 @@ use super::streams::Streams;
 use crate::call::{Message, WatchBatch, WatchDelivery};
 use crate::input::{ConnectionId, CoreId};
 use crate::limits::{SHARED_EVENTS_BYTES_MIN, UNSENT_BYTES_MAX};
-use crate::replica::context::Outbox;
-use crate::replica::turn::StepLength;
+use crate::replica::step::Step;
 
 /// What an event takes of the credit besides its bytes.
 const EVENT_OVERHEAD_BYTES: usize = 64;
@@ -135,18 +134,18 @@ impl<'m> Batches<'m> {
     }
 
     /// Counts the encoding of the deliveries toward a short step.
-    pub fn count_work(&self, step: &mut StepLength) {
-        if step.is_short {
+    pub fn count_work(&self, step: &mut Step) {
+        if step.is_short() {
             for (_, CoreBatch { batch, cost_bytes, .. }) in &self.by_core {
                 let units = batch.deliveries.len() / DELIVERIES_PER_UNIT
                     + cost_bytes / ENCODED_PER_UNIT_BYTES;
-                step.served_units += units as u32;
+                step.on_served(units as u32);
             }
         }
     }
 
     /// Sends the batches, which share the list. It stays in `events` if no batch needs it.
-    pub fn send(mut self, events: &mut EventList, outbox: &mut Outbox) {
+    pub fn send(mut self, events: &mut EventList, step: &mut Step) {
         self.by_core.retain(|(_, core)| !core.batch.deliveries.is_empty());
         if self.by_core.is_empty() {
             return;
@@ -159,7 +158,7 @@ impl<'m> Batches<'m> {
             if UNCHARGED_RESPONSE_BYTES_MAX < size_bytes {
                 batch.charge = self.memory.charge(size_bytes);
             }
-            outbox.push((core, Message::Events(Box::new(batch))));
+            step.send(core, Message::Events(Box::new(batch)));
         }
     }
 }

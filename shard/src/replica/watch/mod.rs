@@ -255,7 +255,7 @@ impl Watches {
     ) {
         let (raft_term, revision) = (cx.term(), self.registry.revision());
         let notice = WatchNotice { origin, watch_id, raft_term, revision, kind };
-        self.send_notice(notice, &mut cx.outbox);
+        self.send_notice(notice, &mut cx.step);
     }
 
     /// Ends every watch as if it were compacted, which makes its client read the current state
@@ -344,7 +344,7 @@ impl Watches {
         registry
             .publish(revision, events, &mut |delivery| batches.deliver(streams, &delivery, events));
         batches.count_work(&mut cx.step);
-        batches.send(events, &mut cx.outbox);
+        batches.send(events, &mut cx.step);
     }
 
     /// Serves unsynced watches from history, and sends progress notices.
@@ -371,25 +371,25 @@ impl Watches {
 
     #[inline(never)]
     fn serve<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
-        let (units, before_units) = (cx.step.part_of(CATCH_UP_WORK_UNITS), cx.step.served_units);
+        let (units, before_units) = (cx.step.part_of(CATCH_UP_WORK_UNITS), cx.step.served_units());
         let mut budget = WorkBudget::new(units);
         if !self.waiting.is_empty() {
-            self.waiting.resume_overdue(cx.now_us);
+            self.waiting.resume_overdue(cx.step.now_us());
         }
         while self.scan(cx, &mut budget, fx) {
-            if budget.units_left() <= cx.step.served_units - before_units {
-                cx.needs_step = true;
+            if budget.units_left() <= cx.step.served_units() - before_units {
+                cx.step.run_again();
                 break;
             }
         }
-        cx.step.served_units += units - budget.units_left();
+        cx.step.on_served(units - budget.units_left());
         let held_bytes = if self.catch_up.is_active() { self.catch_up.size_bytes() } else { 0 };
         self.memory.resize(&mut self.scan_charge, held_bytes + self.waiting.size_bytes());
         for owner in std::mem::take(&mut self.awaiting_progress) {
             self.request_progress(cx, self.streams[owner].origin, true);
         }
-        if self.next_progress_us <= cx.now_us {
-            self.next_progress_us = cx.now_us + self.progress_interval_us;
+        if self.next_progress_us <= cx.step.now_us() {
+            self.next_progress_us = cx.step.now_us() + self.progress_interval_us;
             let mut due = Vec::new();
             self.registry.tick_progress(&mut |_, owner, tag, _| due.push((owner, tag)));
             due.retain(|(owner, _)| self.streams[*owner].unfinished.is_none());
@@ -450,10 +450,10 @@ impl Watches {
             credit
         });
         batches.count_work(&mut cx.step);
-        batches.send(&mut catch_up.take_events(), &mut cx.outbox);
+        batches.send(&mut catch_up.take_events(), &mut cx.step);
         match last_taken {
             Some((owner, watch_id)) if has_more => self.reserve_stream(owner, watch_id, revision),
-            Some((owner, _)) => self.release_stream(owner, &mut cx.outbox),
+            Some((owner, _)) => self.release_stream(owner, &mut cx.step),
             None => {}
         }
     }
@@ -465,7 +465,7 @@ impl Watches {
             return false;
         }
         let mut compacted = Vec::new();
-        let mut places = 0..if cx.step.is_short { SHORT_SCAN_WATCHES_MAX } else { usize::MAX };
+        let mut places = 0..if cx.step.is_short() { SHORT_SCAN_WATCHES_MAX } else { usize::MAX };
         let has_begun = catch_up.begin(
             registry,
             &mut |owner, watch_id| streams[owner].takes_events(watch_id) && places.next().is_some(),
@@ -473,16 +473,16 @@ impl Watches {
         );
         self.cancel_compacted(cx, compacted, false);
         // The watches that were examined have no credit, but later ones may.
-        cx.needs_step |= !has_begun && self.catch_up.may_find(&self.registry);
+        cx.step.run_again_if(!has_begun && self.catch_up.may_find(&self.registry));
         has_begun
     }
 
     /// Parks the active scan until its page is fetched or repaired. Its watches stay unsynced.
     fn await_page<M: PageMap>(&mut self, cx: &mut Context<M>, error: &PageError, fx: &mut Effects) {
         let is_lost = !cx.await_page(error, Need::Read);
-        self.waiting.park(&mut self.catch_up, error.page.0, is_lost, cx.now_us);
-        if is_lost && self.next_warning_us <= cx.now_us {
-            self.next_warning_us = cx.now_us + LOST_RETRY_US;
+        self.waiting.park(&mut self.catch_up, error.page.0, is_lost, cx.step.now_us());
+        if is_lost && self.next_warning_us <= cx.step.now_us() {
+            self.next_warning_us = cx.step.now_us() + LOST_RETRY_US;
             let message = "watches cannot catch up past a corrupt page; see docs/corruption.md";
             fx.warn(message, vec![("error", json!(error.to_string()))]);
         }

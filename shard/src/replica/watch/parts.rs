@@ -14,7 +14,7 @@ use engine::watch::watcher::WatchOwner;
 use super::Watches;
 use super::streams::Unfinished;
 use crate::call::{Message, WatchNotice, WatchNoticeKind};
-use crate::replica::context::Outbox;
+use crate::replica::step::Step;
 
 /// The most notices that wait on a stream. One more cancels the watch that they wait for.
 const WAITING_NOTICES_MAX: usize = 4_096;
@@ -27,28 +27,28 @@ impl Watches {
     }
 
     /// The stream's unfinished response, if it had one, has ended.
-    pub(super) fn release_stream(&mut self, owner: WatchOwner, outbox: &mut Outbox) {
+    pub(super) fn release_stream(&mut self, owner: WatchOwner, step: &mut Step) {
         if let Some(unfinished) = self.streams[owner].unfinished.take() {
-            unfinished.notices.into_iter().for_each(|notice| send(notice, outbox));
+            unfinished.notices.into_iter().for_each(|notice| send(notice, step));
             self.streams[owner].update_charge();
             self.catch_up.on_credit();
         }
     }
 
     /// Sends a notice, or lets it wait for its stream's unfinished response.
-    pub(super) fn send_notice(&mut self, notice: WatchNotice, outbox: &mut Outbox) {
-        let Some(owner) = self.streams.find(notice.origin) else { return send(notice, outbox) };
+    pub(super) fn send_notice(&mut self, notice: WatchNotice, step: &mut Step) {
+        let Some(owner) = self.streams.find(notice.origin) else { return send(notice, step) };
         let stream = &mut self.streams[owner];
         // A notice follows each creation and each end of a watch.
         stream.update_charge();
         self.registry_charge.resize(self.registry.size_bytes());
-        let Some(unfinished) = &mut stream.unfinished else { return send(notice, outbox) };
+        let Some(unfinished) = &mut stream.unfinished else { return send(notice, step) };
         let Unfinished { watch_id, revision, .. } = **unfinished;
         let is_end =
             matches!(notice.kind, WatchNoticeKind::Canceled | WatchNoticeKind::Compacted { .. });
         if is_end && notice.watch_id == watch_id {
-            send(notice, outbox);
-            return self.release_stream(owner, outbox);
+            send(notice, step);
+            return self.release_stream(owner, step);
         }
         let kind =
             WatchNoticeKind::Compacted { compact_revision: revision + 1, is_too_large: true };
@@ -59,12 +59,12 @@ impl Watches {
             && stream.watches.get(&watch_id).is_some_and(|watcher| self.registry.remove(*watcher))
         {
             stream.on_compacted(watch_id);
-            send(cancellation, outbox);
-            self.release_stream(owner, outbox);
+            send(cancellation, step);
+            self.release_stream(owner, step);
         }
     }
 }
 
-fn send(notice: WatchNotice, outbox: &mut Outbox) {
-    outbox.push((notice.origin.core, Message::Watch(notice)));
+fn send(notice: WatchNotice, step: &mut Step) {
+    step.send(notice.origin.core, Message::Watch(notice));
 }

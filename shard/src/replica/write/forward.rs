@@ -123,13 +123,13 @@ impl Forwarding {
     fn fail_overdue_requests<M: PageMap>(&mut self, cx: &mut Context<M>) {
         let why = if cx.leader().is_some() { Unavailable::TimedOut } else { Unavailable::NoLeader };
         while let Some(first) = self.unsent_requests.front()
-            && first.deadline_us <= cx.now_us
+            && first.deadline_us <= cx.step.now_us()
         {
             cx.fail(first.origin, why);
             self.unsent_requests.pop_front();
         }
         while let Some(first) = self.sent_requests.first_entry()
-            && first.get().deadline_us <= cx.now_us
+            && first.get().deadline_us <= cx.step.now_us()
         {
             cx.fail(first.remove().origin, why);
         }
@@ -215,7 +215,7 @@ impl Proposals {
             forwarding.disconnect();
             forwarding.sent_to = Some(leader);
         }
-        if !peers.is_open(leader) || cx.now_us < forwarding.retry_at_us {
+        if !peers.is_open(leader) || cx.step.now_us() < forwarding.retry_at_us {
             return;
         }
         while let Some(held) = forwarding.held.pop_front() {
@@ -281,7 +281,7 @@ impl Proposals {
             if self.pending.is_waiting(counter) {
                 self.pending.set_term(counter, 0);
                 self.forwarding.hold(counter, command);
-                cx.needs_step = true;
+                cx.step.run_again();
             }
         }
         for waiter in self.pending.take_lost(term.0) {
@@ -327,7 +327,7 @@ impl Proposals {
             NotAppended::NotLeader { .. }
             | NotAppended::TransferRunning
             | NotAppended::Stopping => {
-                forwarding.retry_at_us = cx.now_us + RETRY_US;
+                forwarding.retry_at_us = cx.step.now_us() + RETRY_US;
                 self.pending.set_term(held.counter, 0);
                 return forwarding.hold(held.counter, held.command);
             }
@@ -346,12 +346,12 @@ impl Proposals {
     ) {
         let PeerProposal { member, connection, sequence, term } = proposal;
         let soft = cx.raft.soft_state();
-        let reason = if cx.stage == Stage::Stopping {
+        let reason = if cx.stage() == Stage::Stopping {
             NotAppended::Stopping
         } else if term.is_some_and(|term| term != soft.term) {
             // The sender may have concluded that it was lost, and sent it again.
             NotAppended::NotLeader { leader: soft.leader }
-        } else if cx.is_wal_full || command::decode(&command).is_err() {
+        } else if cx.step.is_wal_full() || command::decode(&command).is_err() {
             // A command that this release cannot decode must not enter the log.
             NotAppended::Full
         } else {
@@ -389,7 +389,7 @@ impl Proposals {
                 Proposer::Peer(proposal) => self.on_peer_proposal(cx, proposal, command, peers),
             }
         }
-        cx.needs_step = true;
+        cx.step.run_again();
     }
 
     /// Passes the leader's response to the client, or queues the request again.
@@ -424,7 +424,7 @@ impl Proposals {
                 LeaderRequestError::NotLeader
                 | LeaderRequestError::NoLeader
                 | LeaderRequestError::LeaderChanged => {
-                    forwarding.retry_at_us = cx.now_us + RETRY_US;
+                    forwarding.retry_at_us = cx.step.now_us() + RETRY_US;
                     return forwarding.unsent_requests.push_back(forwarded);
                 }
                 LeaderRequestError::TimedOut => Unavailable::TimedOut,

@@ -44,7 +44,7 @@ const FETCH_WAITS_MAX: u32 = 16;
 /// Whether a command is checked before it is proposed.
 #[inline]
 pub(crate) fn is_needed<M: PageMap>(cx: &Context<M>) -> bool {
-    cx.scrub.is_verifying() || !cx.engine.store().pager().is_complete()
+    cx.repair.is_verifying() || !cx.engine.store().pager().is_complete()
 }
 
 /// The progress of reading one command's pages.
@@ -67,8 +67,8 @@ impl PageCheck {
         budget: &mut WorkBudget,
     ) -> Result<bool, PageError> {
         let (engine, store) = (&cx.engine, cx.engine.store());
-        let is_thorough = cx.scrub.is_verifying()
-            && (store.pager().is_complete() || Survey::fits(store) || cx.corrupt_pages.any());
+        let is_thorough = cx.repair.is_verifying()
+            && (store.pager().is_complete() || Survey::fits(store) || cx.repair.has_lost_pages());
         store.pager().without_blocking(|| {
             if is_thorough {
                 return engine.preflight_step(command, &mut self.progress, budget);
@@ -139,7 +139,7 @@ impl Preflights {
         let origin = match waiter {
             Waiter::Call { origin, .. } => Some(origin),
             // The expiry of a lease is not delayed merely to fetch pages.
-            _ if !cx.scrub.is_verifying() => {
+            _ if !cx.repair.is_verifying() => {
                 return proposals.propose_within_capacity(cx, command, waiter, charge);
             }
             _ => None,
@@ -160,7 +160,7 @@ impl Preflights {
             Ok(is_done) => is_done,
             Err(error) if has_capacity || !error.is_corruption() => {
                 // Beyond the bound, a command waits for its pages in the log instead.
-                !has_capacity && !cx.corrupt_pages.any()
+                !has_capacity && !cx.repair.has_lost_pages()
             }
             Err(corruption) => return Err(cx.refusal_of(&corruption)),
         };
@@ -201,7 +201,7 @@ impl Preflights {
             }
             (Ok(false), _) => {
                 self.running.push_back(check);
-                cx.needs_step = true;
+                cx.step.run_again();
             }
             (Err(error), _) if cx.await_page(&error, Need::Read) => {
                 self.next_deadline_us = self.next_deadline_us.min(check.deadline_us);
@@ -226,7 +226,7 @@ impl Preflights {
     /// Gives the checks that can continue one more slice.
     #[inline(never)]
     pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>, proposals: &mut Proposals) {
-        let now_us = cx.now_us;
+        let now_us = cx.step.now_us();
         if self.next_deadline_us <= now_us {
             self.running.extend(self.parked.take_if(|check| check.deadline_us <= now_us));
             let deadlines = self.parked.iter().map(|check| check.deadline_us);
@@ -261,7 +261,7 @@ impl Preflights {
                 proposals.on_lost(cx, waiter, why);
             }
         }
-        cx.needs_step |= !self.running.is_empty();
+        cx.step.run_again_if(!self.running.is_empty());
     }
 
     /// Resumes the checks that wait for one of `pages`.

@@ -78,7 +78,7 @@ impl Proposals {
     #[inline]
     pub fn has_capacity<M>(&self, cx: &Context<M>, entry: &[u8]) -> bool {
         (self.pending.has_capacity() || revokes_access(command::operation(entry)))
-            && !cx.is_wal_full
+            && !cx.step.is_wal_full()
     }
 
     /// Proposes an encoded command. Only a client's command is refused for lack of capacity,
@@ -135,7 +135,7 @@ impl Proposals {
         }
         self.forwarding.hold(id.counter, command);
         self.pending.insert(waiter, charge, cx.request_deadline_us(), 0);
-        cx.needs_step = true;
+        cx.step.run_again();
         Ok(())
     }
 

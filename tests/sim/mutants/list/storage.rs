@@ -115,7 +115,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "                    flight.stage = FlightStage::SyncingPages;
                     if IS {
                         flight.stage = FlightStage::WaitingForWal;
-                        fx.wake_at(cx.now_us + 1_000);
+                        fx.wake_at(cx.step.now_us() + 1_000);
                     } else {
                         fx.push(Effect::PageSync { interval: flight.plan.interval });
                     }",
@@ -183,14 +183,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
             edit(
                 CHECKPOINT,
                 "        if !cx.engine.interval_is_full() {",
-                "        let is_stopping = IS && cx.stage == super::context::Stage::Stopping;
+                "        let is_stopping = IS && cx.stage() == super::context::Stage::Stopping;
         if !cx.engine.interval_is_full() && !is_stopping {",
             ),
             edit(
                 "shard/src/replica/apply.rs",
-                "        if cx.committed.is_empty() && cx.engine.is_idle() {",
-                "        let is_stopping = IS && cx.stage == Stage::Stopping;
-        if cx.committed.is_empty() && cx.engine.is_idle() && !is_stopping {",
+                "        if cx.apply.is_empty() && cx.engine.is_idle() {",
+                "        let is_stopping = IS && cx.stage() == Stage::Stopping;
+        if cx.apply.is_empty() && cx.engine.is_idle() && !is_stopping {",
             ),
         ],
     },

@@ -1,9 +1,8 @@
-//! Tracks a committed log entry that waits for a page, and fetches the pages of the entries behind it
-//! meanwhile. A follower, or a member that replays its log after a start, thus has many fetches in
-//! flight although it applies one entry at a time.
+//! Fetches the pages of the log entries behind one that waits for a page. A follower, or a member
+//! that replays its log after a start, thus has many fetches in flight although it applies one entry
+//! at a time.
 //!
 //! Invariants:
-//! - A waiting entry is tried again when its page arrives, and otherwise only at a fixed interval.
 //! - Looking ahead affects only how soon an entry is applied.
 //! - The entries that are looked at, and the attempts for each, are bounded.
 //!
@@ -15,15 +14,13 @@ use std::ops::Range;
 use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::fetches::{FETCHES_IN_FLIGHT_MAX, Priority};
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageMap;
 use engine::page::pager::OnMiss;
 use raft::Entry;
 
 use super::STEP_WORK_UNITS;
 use super::paging::parked::Parked;
 
-/// A waiting entry is tried again this often, since its fetch may have been dropped.
-const RETRY_US: u64 = 50_000;
 /// The most entries beyond the applied one that are looked at.
 const AHEAD_ENTRIES_MAX: u64 = 1_024;
 /// The resident pages that are allowed for each, so that they are not evicted before their turn.
@@ -34,21 +31,11 @@ const AHEAD_PARKED_MAX: usize = 2 * FETCHES_IN_FLIGHT_MAX;
 const AHEAD_WAITS_MAX: u8 = 8;
 
 #[derive(Debug, Default)]
-pub(crate) struct ApplyWait {
-    /// Set from an entry's miss until applying advances.
-    wait: Option<Wait>,
+pub(crate) struct LookAhead {
     /// The first entry that has not been looked at.
     next_index: u64,
     parked: Parked<Ahead>,
     resumed: VecDeque<Ahead>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Wait {
-    index: u64,
-    page: u64,
-    since_us: u64,
-    retry_us: u64,
 }
 
 /// A later entry whose pages are being fetched.
@@ -58,51 +45,21 @@ struct Ahead {
     waits: u8,
 }
 
-impl ApplyWait {
-    #[inline]
-    pub fn is_waiting(&self) -> bool {
-        self.wait.is_some()
-    }
-
-    /// Whether the entry after `applied_index` waits, and trying it again now would be in vain.
-    pub fn is_blocked(&self, applied_index: u64, now_us: u64) -> bool {
-        self.wait.is_some_and(|wait| wait.index == applied_index + 1 && now_us < wait.retry_us)
-    }
-
-    /// Records that the entry after `applied_index` needs a page. Returns since when it has.
-    pub fn on_miss(&mut self, applied_index: u64, error: &PageError, now_us: u64) -> u64 {
-        let (index, page) = (applied_index + 1, error.page.0);
-        let known = self.wait.filter(|wait| (wait.index, wait.page) == (index, page));
-        let since_us = known.map_or(now_us, |wait| wait.since_us);
-        self.wait = Some(Wait { index, page, since_us, retry_us: now_us + RETRY_US });
-        if known.is_some() {
-            self.parked.take_if(|ahead| ahead.index < index);
-        }
-        since_us
-    }
-
-    /// Applying has advanced.
-    #[inline]
-    pub fn on_progress(&mut self) {
-        self.wait = None;
+impl LookAhead {
+    /// Forgets the waiting entries before `index`.
+    pub fn forget_before(&mut self, index: u64) {
+        self.parked.take_if(|ahead| ahead.index < index);
     }
 
     /// Resumes the entries that wait for one of `pages`.
     pub fn resume(&mut self, pages: Range<u64>) {
-        if let Some(wait) = self.wait.as_mut().filter(|wait| pages.contains(&wait.page)) {
-            wait.retry_us = 0;
-        }
         self.resumed.extend(self.parked.take_for(pages));
     }
 
     /// Requests the pages of `entries`, which are consecutive and not applied yet. Returns true if
     /// work is left for another step.
     #[inline(never)]
-    pub fn look_ahead<M: PageMap>(
-        &mut self,
-        engine: &Engine<M>,
-        entries: &VecDeque<Entry>,
-    ) -> bool {
+    pub fn run<M: PageMap>(&mut self, engine: &Engine<M>, entries: &VecDeque<Entry>) -> bool {
         let Some(first) = entries.front().map(|entry| entry.index.0) else {
             self.resumed.clear();
             return false;
