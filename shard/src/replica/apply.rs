@@ -283,7 +283,7 @@ impl<M: PageMap> Replica<M> {
         self.record_entry(&outcome, metrics, fx);
         self.writes.quota.on_applied(takes_space(&outcome.response));
         if outcome.members_changed && is_done(&outcome.response) {
-            self.membership.reload(&mut self.cx);
+            self.membership.reload(&self.cx.config, &self.cx.engine, &mut self.cx.members);
         }
         let cx = &mut self.cx;
         let is_complete = outcome.events == EventsState::Complete;
@@ -313,7 +313,7 @@ impl<M: PageMap> Replica<M> {
     #[cold]
     #[inline(never)]
     fn on_imported(&mut self, imported: Imported, fx: &mut Effects) {
-        self.watches.reset(&self.cx);
+        self.watches.reset(&self.cx.engine);
         if imported == Imported::Part {
             return;
         }
@@ -332,7 +332,7 @@ impl<M: PageMap> Replica<M> {
     #[cold]
     #[inline(never)]
     fn on_followed(&mut self, followed: &Followed, fx: &mut Effects) {
-        self.watches.skip_ahead(&self.cx);
+        self.watches.skip_ahead(&self.cx.engine);
         // The other members serve reads and watches too, so the commit notice is not held back.
         self.cx.raft.broadcast_commit();
         self.cx.step.run_again();
@@ -411,7 +411,9 @@ impl<M: PageMap> Replica<M> {
             Waiter::Renewals { batch } => {
                 self.leases.on_renewals_applied(cx, &mut self.reads, batch, metrics);
             }
-            Waiter::Mirror => self.membership.mirror.on_change_ended(cx, is_done(response)),
+            Waiter::Mirror => {
+                self.membership.mirror.on_change_ended(&mut cx.step, is_done(response))
+            }
             Waiter::Background => {
                 self.writes.proposals.on_task_applied(response);
                 if let Response::Alarm { .. } | Response::Rejected { .. } = response {
@@ -439,7 +441,7 @@ impl<M: PageMap> Replica<M> {
             Waiter::Call { .. } => unreachable!("a client's proposal is failed at once"),
             Waiter::Expiry { lease } => self.leases.clock.put_back(lease),
             Waiter::Renewals { batch } => self.leases.on_renewals_lost(cx, &mut self.reads, batch),
-            Waiter::Mirror => self.membership.mirror.on_change_ended(cx, false),
+            Waiter::Mirror => self.membership.mirror.on_change_ended(&mut cx.step, false),
             Waiter::Background => self.writes.quota.fail_refused(cx),
             Waiter::LeaseTick => {}
         }
@@ -451,7 +453,13 @@ impl<M: PageMap> Replica<M> {
         let cx = &mut self.cx;
         let Some((operation, started_us)) = cx.apply.current() else { return };
         if operation == Operation::CompactStep {
-            return self.compaction.on_step_applied(cx, metrics, fx);
+            return self.compaction.on_step_applied(
+                cx.stage(),
+                &mut cx.engine,
+                cx.step.now_us(),
+                metrics,
+                fx,
+            );
         }
         let mut is_success = true;
         match &outcome.response {

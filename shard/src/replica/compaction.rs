@@ -14,10 +14,10 @@ use std::ops::Range;
 
 use api::{Command, Response};
 use engine::command::{self, Operation};
-use engine::engine::CompactMark;
+use engine::engine::{CompactMark, Engine};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageError, PageMap};
-use raft::{Index, LogError};
+use raft::{Index, LogError, RaftNode};
 use serde_json::json;
 
 use super::context::{Context, Stage};
@@ -26,7 +26,7 @@ use super::repair::pages::Need;
 use super::write::preflight::{self, PageCheck};
 use super::write::propose::{Proposals, encoded};
 use crate::call::{Origin, Outcome, Unavailable};
-use crate::config::AutoCompaction;
+use crate::config::{AutoCompaction, Config};
 use crate::effect::Effects;
 use crate::log_fields::duration;
 use crate::log_limiter::LogLimiter;
@@ -96,13 +96,13 @@ impl Compaction {
         if let Some(mark) = cx.engine.compact_pending() {
             self.remove_compacted(cx, proposals, mark, pinned, fx);
         }
-        if let Some(revision) = self.automatic_revision(cx)
+        if let Some(revision) = self.automatic_revision(&cx.config, &cx.engine, cx.step.now_us())
             && 0 < revision
             && !cx.engine.is_standby()
             && cx.engine.compact_revision() < revision
         {
             self.proposed = Some((revision, cx.step.now_us()));
-            log_automatic(cx, revision, None, fx);
+            log_automatic(&cx.config, revision, None, fx);
             proposals.propose_compaction(cx, revision);
         }
     }
@@ -126,22 +126,24 @@ impl Compaction {
             fx.info("compacted the history; old versions are removed in the background", fields);
         }
         if let Some((_, proposed_us)) = self.proposed.take_if(|(own, _)| *own == revision) {
-            log_automatic(cx, revision, Some(cx.step.now_us() - proposed_us), fx);
+            log_automatic(&cx.config, revision, Some(cx.step.now_us() - proposed_us), fx);
         }
-        self.track_removal(cx, metrics, fx);
+        self.track_removal(cx.stage(), &mut cx.engine, cx.step.now_us(), metrics, fx);
     }
 
     /// A removal step was applied. A step that was proposed twice changes nothing the second time.
     #[inline(never)]
     pub fn on_step_applied<M: PageMap>(
         &mut self,
-        cx: &mut Context<M>,
+        stage: Stage,
+        engine: &mut Engine<M>,
+        now_us: u64,
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
         metrics.observe_work(Histogram::CompactionPause.into(), 0);
-        if self.removal.is_some() || cx.engine.compact_pending().is_some() {
-            self.track_removal(cx, metrics, fx);
+        if self.removal.is_some() || engine.compact_pending().is_some() {
+            self.track_removal(stage, engine, now_us, metrics, fx);
         }
     }
 
@@ -149,33 +151,35 @@ impl Compaction {
     /// the work of an unfinished one.
     fn track_removal<M: PageMap>(
         &mut self,
-        cx: &mut Context<M>,
+        stage: Stage,
+        engine: &mut Engine<M>,
+        now_us: u64,
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
-        let (revision, removed) = (cx.engine.compact_revision(), cx.engine.take_removed_events());
+        let (revision, removed) = (engine.compact_revision(), engine.take_removed_events());
         // A starting member applies the compactions of its earlier run again.
-        if cx.stage() == Stage::Starting {
+        if stage == Stage::Starting {
             return;
         }
         metrics.add(Scalar::CompactedEvents, removed);
-        let begun = Removal { revision, started_us: cx.step.now_us(), removed_events: 0 };
+        let begun = Removal { revision, started_us: now_us, removed_events: 0 };
         let mut removal = self.removal.take().filter(|it| it.revision == revision).unwrap_or(begun);
         removal.removed_events += removed;
-        if cx.engine.compact_pending().is_some() {
+        if engine.compact_pending().is_some() {
             self.removal = Some(removal);
             return;
         }
-        let took_us = cx.step.now_us() - removal.started_us;
+        let took_us = now_us - removal.started_us;
         metrics.observe_work(Histogram::Compaction.into(), took_us);
-        metrics.set(Scalar::LastCompaction, cx.step.now_us());
+        metrics.set(Scalar::LastCompaction, now_us);
         let mut fields = vec![
             ("compact-revision", json!(revision)),
             ("took", duration(took_us)),
             ("number-of-keys-compacted", json!(removal.removed_events)),
-            ("current-db-size-in-use-bytes", json!(cx.engine.in_use_size_bytes())),
+            ("current-db-size-in-use-bytes", json!(engine.in_use_size_bytes())),
         ];
-        if self.log_limiter.admit(cx.step.now_us(), &mut fields) {
+        if self.log_limiter.admit(now_us, &mut fields) {
             fx.info("finished scheduled compaction", fields);
         }
     }
@@ -202,9 +206,11 @@ impl Compaction {
         }
         let step = Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub };
         self.parked = Parked::default();
-        let checked = match pinned.map_or(Ok(true), |pinned| self.spares(cx, mark, pinned)) {
+        let checked = match pinned
+            .map_or(Ok(true), |pinned| self.spares(&cx.raft, &cx.engine, mark, pinned))
+        {
             Ok(false) => return,
-            Ok(true) if preflight::is_needed(cx) => {
+            Ok(true) if preflight::is_needed(&cx.engine, &cx.repair) => {
                 self.check.step(cx, &encoded(&step), &mut WorkBudget::unlimited()).map(drop)
             }
             spared => spared.map(drop),
@@ -227,19 +233,20 @@ impl Compaction {
     #[cold]
     fn spares<M: PageMap>(
         &mut self,
-        cx: &Context<M>,
+        raft: &RaftNode,
+        engine: &Engine<M>,
         mark: CompactMark,
         pinned: i64,
     ) -> Result<bool, PageError> {
         if self.too_far != Some((mark, pinned)) {
-            let pager = cx.engine.store().pager();
-            if pager.without_blocking(|| cx.engine.next_step_spares(pinned))? {
+            let pager = engine.store().pager();
+            if pager.without_blocking(|| engine.next_step_spares(pinned))? {
                 return Ok(true);
             }
             self.too_far = Some((mark, pinned));
         }
         // A step stops at the compact revision that holds when it is applied.
-        Ok(cx.engine.compact_revision() <= pinned && !may_compact_soon(cx))
+        Ok(engine.compact_revision() <= pinned && !may_compact_soon(raft, engine))
     }
 
     /// Resumes the removal if it waits for one of `pages`.
@@ -255,37 +262,46 @@ impl Compaction {
     }
 
     /// The revision to compact to, if an automatic compaction is due.
-    fn automatic_revision<M: PageMap>(&mut self, cx: &Context<M>) -> Option<i64> {
-        match cx.config.storage.auto_compaction {
+    fn automatic_revision<M: PageMap>(
+        &mut self,
+        config: &Config,
+        engine: &Engine<M>,
+        now_us: u64,
+    ) -> Option<i64> {
+        match config.storage.auto_compaction {
             AutoCompaction::Off => None,
-            _ if cx.step.now_us() < self.next_auto_us => None,
+            _ if now_us < self.next_auto_us => None,
             AutoCompaction::Revision { retention } => {
-                self.next_auto_us = cx.step.now_us() + REVISION_COMPACTION_US;
-                Some(cx.engine.revision() - retention)
+                self.next_auto_us = now_us + REVISION_COMPACTION_US;
+                Some(engine.revision() - retention)
             }
             AutoCompaction::Periodic { retention_us } => {
                 let (at_us, revision) = *self.samples.front()?;
-                if cx.step.now_us() < at_us + retention_us {
+                if now_us < at_us + retention_us {
                     return None;
                 }
-                self.next_auto_us = cx.step.now_us() + retention_us.min(PERIODIC_COMPACTION_US_MAX);
+                self.next_auto_us = now_us + retention_us.min(PERIODIC_COMPACTION_US_MAX);
                 Some(revision)
             }
         }
     }
 
     /// Records the current revision for periodic compaction. Followers do too, since they may lead.
-    pub fn sample_revision<M: PageMap>(&mut self, cx: &Context<M>) {
-        let AutoCompaction::Periodic { retention_us } = cx.config.storage.auto_compaction else {
+    pub fn sample_revision<M: PageMap>(
+        &mut self,
+        config: &Config,
+        engine: &Engine<M>,
+        now_us: u64,
+    ) {
+        let AutoCompaction::Periodic { retention_us } = config.storage.auto_compaction else {
             return;
         };
-        if cx.step.now_us() < self.next_sample_us {
+        if now_us < self.next_sample_us {
             return;
         }
-        self.next_sample_us =
-            cx.step.now_us() + (retention_us / 10).clamp(1_000_000, SAMPLE_INTERVAL_US_MAX);
-        self.samples.push_back((cx.step.now_us(), cx.engine.revision()));
-        let is_old = |(at_us, _): &(u64, i64)| at_us + retention_us <= cx.step.now_us();
+        self.next_sample_us = now_us + (retention_us / 10).clamp(1_000_000, SAMPLE_INTERVAL_US_MAX);
+        self.samples.push_back((now_us, engine.revision()));
+        let is_old = |(at_us, _): &(u64, i64)| at_us + retention_us <= now_us;
         while self.samples.get(1).is_some_and(is_old) {
             self.samples.pop_front();
         }
@@ -336,11 +352,11 @@ impl Compaction {
 }
 
 /// Whether an entry that is in the log, and not yet applied, may raise the compact revision.
-fn may_compact_soon<M: PageMap>(cx: &Context<M>) -> bool {
+fn may_compact_soon<M: PageMap>(raft: &RaftNode, engine: &Engine<M>) -> bool {
     let mut entries = Vec::new();
-    match cx.raft.entries(Index(cx.engine.applied_index() + 1), usize::MAX, &mut entries) {
+    match raft.entries(Index(engine.applied_index() + 1), usize::MAX, &mut entries) {
         Ok(()) => entries.iter().any(|entry| {
-            cx.engine.is_standby() || command::operation(&entry.data) == Some(Operation::Compaction)
+            engine.is_standby() || command::operation(&entry.data) == Some(Operation::Compaction)
         }),
         Err(LogError::Unavailable) => false,
         Err(LogError::Compacted) => true,
@@ -349,8 +365,8 @@ fn may_compact_soon<M: PageMap>(cx: &Context<M>) -> bool {
 
 /// Logs that an automatic compaction was proposed or, with `took_us`, that it was applied.
 #[cold]
-fn log_automatic<M>(cx: &Context<M>, revision: i64, took_us: Option<u64>, fx: &mut Effects) {
-    let (mode, retention) = match cx.config.storage.auto_compaction {
+fn log_automatic(config: &Config, revision: i64, took_us: Option<u64>, fx: &mut Effects) {
+    let (mode, retention) = match config.storage.auto_compaction {
         AutoCompaction::Off => unreachable!("no automatic compaction is proposed"),
         AutoCompaction::Periodic { retention_us } => {
             ("periodic", ("compact-period", json!(format!("{}s", retention_us as f64 / 1e6))))

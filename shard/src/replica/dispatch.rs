@@ -79,7 +79,7 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn resume_held_calls(&mut self, fx: &mut Effects) {
         self.auth.start_jobs(fx);
-        for due in self.auth.take_due(&self.cx) {
+        for due in self.auth.take_due(&self.cx.engine, self.cx.step.now_us()) {
             let origin = due.origin;
             let admission = self.auth.resume(&mut self.cx, &self.reads, due);
             self.on_admission(origin, admission);
@@ -143,7 +143,8 @@ impl<M: PageMap> Replica<M> {
         let (cx, writes) = (&mut self.cx, &mut self.writes);
         match call {
             Call::Propose { command, class } if cx.engine.is_importing() => {
-                let command = without_cluster_hash(cx, &command).unwrap_or(command);
+                let command =
+                    without_cluster_hash(&cx.config, &cx.engine, &command).unwrap_or(command);
                 writes.submit(cx, origin, command, class, &identity)
             }
             Call::Propose { command, class } => {
@@ -232,7 +233,7 @@ impl<M: PageMap> Replica<M> {
             Call::Keyspace(KeyspaceCall::Summary | KeyspaceCall::Survey) => return false,
             Call::Insight(_) if call.properties().read.is_none() => return false,
             Call::AlarmList { alarm } => maintenance::alarm_list(cx, *alarm),
-            Call::MemberList { serializable: true } => maintenance::member_list(cx),
+            Call::MemberList { serializable: true } => maintenance::member_list(&cx.members),
             Call::WatchCreate(_) => {
                 self.watches.refuse(cx, origin, WatchNoticeKind::RefusedStopped);
                 return true;
@@ -397,7 +398,7 @@ impl<M: PageMap> Replica<M> {
             PeerMessage::Raft(Message { from, body: Body::Snapshot { snapshot }, .. })
                 if cx.raft.commit() < snapshot.last.index =>
             {
-                self.receiver.on_offer(cx, from.0, &snapshot);
+                self.receiver.on_offer(&cx.store, from.0, &snapshot);
             }
             PeerMessage::Raft(message) => {
                 if let Body::HeartbeatResponse { round, .. } = message.body
@@ -405,7 +406,7 @@ impl<M: PageMap> Replica<M> {
                 {
                     peers.on_heartbeat_response(member, round);
                 }
-                messages::receive(cx, rollback, message, fx);
+                messages::receive(&mut cx.raft, rollback, message, fx);
             }
             // The shared connections and `Hosting` have handled these.
             PeerMessage::Hosted(_) => {}

@@ -96,7 +96,7 @@ fn overview<M: PageMap>(
         let end = interval.end.map(Bytes::from).unwrap_or_default();
         KeyInterval { start: interval.start.into(), end }
     });
-    let keyspaces = match is_root.then(|| keyspaces::list(cx)) {
+    let keyspaces = match is_root.then(|| keyspaces::list(&cx.config, &cx.engine)) {
         Some(Outcome::Keyspace(KeyspaceResponse::List(all))) => all,
         _ => Vec::new(),
     };

@@ -120,8 +120,8 @@ impl<M: PageMap> Replica<M> {
     fn restore_store(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
         if opening::run(&mut self.cx, &mut self.receiver, fx) {
             self.checkpoints = Checkpoints::default();
-            self.membership.reload(&mut self.cx);
-            self.watches.reset(&self.cx);
+            self.membership.reload(&self.cx.config, &self.cx.engine, &mut self.cx.members);
+            self.watches.reset(&self.cx.engine);
         }
         match replay::run(&mut self.cx, &mut self.checkpoints, fx) {
             Ok(replayed) => self.on_replayed(replayed, fx),
@@ -239,7 +239,7 @@ impl<M: PageMap> Replica<M> {
         fx: &mut Effects,
     ) {
         if self.receiver.holds_pages() {
-            self.receiver.drop_if_obsolete(&mut self.cx, peers, fx);
+            self.receiver.drop_if_obsolete(&self.cx.raft, &mut self.cx.counters, peers, fx);
         }
         if let StoreState::Installing(install, _) = &mut self.cx.store {
             install.run(wal, fx);
@@ -368,8 +368,8 @@ impl<M: PageMap> Replica<M> {
 
     /// The store has jumped ahead of the entries that were applied here one by one.
     fn on_store_replaced(&mut self) {
-        self.membership.reload(&mut self.cx);
-        self.watches.reset(&self.cx);
+        self.membership.reload(&self.cx.config, &self.cx.engine, &mut self.cx.members);
+        self.watches.reset(&self.cx.engine);
         self.restart_leases();
         // This member's proposals may be in the snapshot. They get no response, and time out.
         self.writes.proposals.forget_tasks();

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use engine::page::map::PageMap;
 use net::peer::{PeerMessage, SendError};
-use raft::{Body, Message, ReadyNumber, ReplicaId, StepError};
+use raft::{Body, Message, RaftNode, ReadyNumber, ReplicaId, StepError};
 use serde_json::json;
 
 use super::context::Context;
@@ -73,7 +73,7 @@ pub(super) fn send_all<M: PageMap>(
     for message in messages.drain(..) {
         let to = message.to;
         if let Body::Snapshot { .. } = message.body {
-            sender.offer(cx, message, peers);
+            sender.offer(&mut cx.raft, cx.step.now_us(), message, peers);
             continue;
         }
         if let (&Body::Heartbeat { round, .. }, Some(peers)) = (&message.body, peers.own()) {
@@ -88,16 +88,16 @@ pub(super) fn send_all<M: PageMap>(
 }
 
 /// Steps the Raft node with a peer's message.
-pub(super) fn receive<M: PageMap>(
-    cx: &mut Context<M>,
+pub(super) fn receive(
+    raft: &mut RaftNode,
     rollback: &mut Rollback,
     message: Message,
     fx: &mut Effects,
 ) {
     let from = message.from;
-    rollback.guard(&mut cx.raft);
-    let stepped = cx.raft.step(message);
-    rollback.after_message(from.0, &mut cx.raft, fx);
+    rollback.guard(raft);
+    let stepped = raft.step(message);
+    rollback.after_message(from.0, raft, fx);
     if let Err(error) = stepped {
         on_step_error(from, &error, fx);
     }

@@ -176,7 +176,7 @@ impl<M: PageMap> Replica<M> {
         let tick_us = start::tick_us(config);
         let mut watches = Watches::new(config.clients.watch_progress_interval_us, now_us);
         if cx.store.is_open() {
-            watches.reset(&cx);
+            watches.reset(&cx.engine);
         }
         Ok(Replica {
             consensus: Consensus {
@@ -206,7 +206,7 @@ impl<M: PageMap> Replica<M> {
             budget: Budget::new(config),
             sender: Sender::default(),
             receiver: Receiver::default(),
-            event_log: EventLog::new(&cx, recovered),
+            event_log: EventLog::new(&cx.engine, recovered),
             top_limiter: TopLimiter::default(),
             hosting: config.hosted.as_ref().map(|_| Box::default()),
             cx,
@@ -243,7 +243,14 @@ impl<M: PageMap> Replica<M> {
         match *input {
             Input::PageFetched { first, count, is_read } => {
                 let fetch = Fetch { first: PageNumber(first), count };
-                self.paging.on_fetched(&mut self.cx, fetch, is_read, now_us, metrics);
+                self.paging.on_fetched(
+                    &mut self.cx.engine,
+                    &mut self.cx.disk,
+                    fetch,
+                    is_read,
+                    now_us,
+                    metrics,
+                );
                 self.resume(fetch.pages());
             }
             Input::PageRead {
@@ -428,7 +435,7 @@ impl<M: PageMap> Replica<M> {
             Stage::Stopping => membership::leader_move::step_down(cx),
             Stage::Starting | Stage::Serving => {}
         }
-        self.membership.moves.retry(cx);
+        self.membership.moves.retry(&mut cx.raft);
         self.reads.on_tick(cx);
     }
 
@@ -441,7 +448,7 @@ impl<M: PageMap> Replica<M> {
             self.bring_up(fx);
         } else {
             self.writes.quota.raise_alarm_if_due(cx, proposals);
-            self.compaction.sample_revision(cx);
+            self.compaction.sample_revision(&cx.config, &cx.engine, cx.step.now_us());
             if cx.is_settled_leader() {
                 self.compaction.run(cx, proposals, self.pins.oldest(), fx);
             }
@@ -549,7 +556,7 @@ impl<M: PageMap> Replica<M> {
         cx.step.run_again_if(self.reads.release_renewals());
         // A member without a member list learns from its leader that the group exists elsewhere.
         cx.members.are_keyspaces_behind |= cx.members.list().is_empty() && soft.leader.is_some();
-        self.event_log.on_role_change(cx, soft, fx);
+        self.event_log.on_role_change(&cx.config, &cx.members, soft, fx);
         self.writes.proposals.forget_tasks();
         cx.counters.on_role_change(soft.leader);
     }
@@ -622,7 +629,7 @@ impl<M: PageMap> Replica<M> {
     ) {
         let cx = &mut self.cx;
         cx.repair.report(metrics, fx);
-        self.event_log.report(cx, fx);
+        self.event_log.report(&cx.step, fx);
         cx.counters.flush(&cx.raft, cx.step.now_us(), metrics);
         if cx.step.are_gauges_due() {
             if self.hosting.as_ref().is_some_and(|hosting| hosting.release_idle_memory(cx)) {
@@ -674,7 +681,7 @@ impl<M: PageMap> Replica<M> {
         or_at(self.receiver.next_wake_us());
         or_at(self.auth.next_wake_us());
         or_at(self.consensus.thrifty.next_wake_us());
-        or_at(repair::scrub::next_wake_us(cx));
+        or_at(repair::scrub::next_wake_us(&cx.store, &cx.repair, cx.stage()));
         wake_us
     }
 
@@ -751,7 +758,7 @@ impl<M: PageMap> Replica<M> {
         self.writes.is_idle()
             && !is_applying
             && !is_stepping_down
-            && !self.membership.is_leaving(cx)
+            && !self.membership.is_leaving(&cx.config, &cx.members)
     }
 
     /// Whether this member has left the group and is no longer needed by it.

@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use engine::engine::Engine;
 use engine::page::map::PageMap;
 use net::peer::{PeerMessage, PinNotice};
 
@@ -149,8 +150,8 @@ impl Pins {
         self.own.retain(|own| 0 < own.holder.strong_count());
         self.notices
             .retain(|_, (it, until_us)| *it != PinNotice::Released && cx.step.now_us() < *until_us);
-        let is_short = quota::is_space_short(cx);
-        let own = self.oldest_own(cx, is_short);
+        let is_short = quota::is_space_short(&cx.config, &cx.engine);
+        let own = self.oldest_own(&cx.engine, cx.step.now_us(), is_short);
         let notices = || self.notices.values().map(|(notice, _)| *notice);
         let others = notices().filter_map(|notice| match notice {
             PinNotice::Revision(revision) if !cx.engine.is_removed(revision) => Some(revision),
@@ -180,10 +181,15 @@ impl Pins {
     }
 
     /// The oldest of this member's pins that are within their bounds.
-    fn oldest_own<M: PageMap>(&mut self, cx: &Context<M>, is_short: bool) -> Option<i64> {
-        let intact = self.own.iter_mut().filter(|own| !cx.engine.is_removed(own.revision));
+    fn oldest_own<M: PageMap>(
+        &mut self,
+        engine: &Engine<M>,
+        now_us: u64,
+        is_short: bool,
+    ) -> Option<i64> {
+        let intact = self.own.iter_mut().filter(|own| !engine.is_removed(own.revision));
         let within_bounds = intact.filter_map(|own| {
-            let excess = own.excess(cx.step.now_us(), cx.engine.in_use_size_bytes());
+            let excess = own.excess(now_us, engine.in_use_size_bytes());
             own.loss = excess.or(is_short.then_some(PinLoss::NoSpace)).unwrap_or(own.loss);
             excess.is_none().then_some(own.revision)
         });

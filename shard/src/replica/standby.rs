@@ -7,12 +7,14 @@
 //!   the source's current revision. A read that its caller may not make never takes a place there.
 
 use api::{KeyValue, Reject};
+use engine::engine::Engine;
 use engine::history_ids::{HistoryIds, Span};
 use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::{HistoryResponse, HistorySpan, StandbyStatusResponse};
 
 use super::auth::access::{Identity, authorize};
 use super::context::{Context, Stage};
+use super::counters::PendingCounters;
 use super::lease::Leases;
 use super::repair::pages::Need;
 use super::write::quota::quota_bytes;
@@ -61,13 +63,17 @@ pub(super) fn divert_read<M: PageMap>(
 }
 
 /// `None` unless the cluster is a standby.
-pub(super) fn health<M: PageMap>(cx: &Context<M>) -> Option<StandbyHealth> {
-    let standby = cx.engine.standby().filter(|standby| !standby.is_promoted)?;
+pub(super) fn health<M: PageMap>(
+    engine: &Engine<M>,
+    counters: &PendingCounters,
+    now_us: u64,
+) -> Option<StandbyHealth> {
+    let standby = engine.standby().filter(|standby| !standby.is_promoted)?;
     Some(if standby.mismatch.is_some() {
         StandbyHealth::Diverged
     } else if standby.is_loading() {
         StandbyHealth::Loading
-    } else if cx.counters.standby_current_until_us <= cx.step.now_us() {
+    } else if counters.standby_current_until_us <= now_us {
         StandbyHealth::Unconfirmed
     } else {
         StandbyHealth::Current
@@ -118,7 +124,7 @@ pub(super) fn serve<M: PageMap>(
             return pass_on(cx, origin, Message::Call(origin, Call::Standby(Box::new(call))));
         }
         _ if cx.stage() != Stage::Serving || !cx.store.is_open() => None,
-        StandbyCall::History => Some(history(cx)),
+        StandbyCall::History => Some(history(&cx.engine)),
         StandbyCall::State => Some(state(cx)),
         StandbyCall::ReportLag(lag_us) => {
             cx.counters.standby_lag_us = lag_us;
@@ -163,10 +169,10 @@ fn state<M: PageMap>(cx: &Context<M>) -> StandbyResponse {
     })
 }
 
-fn history<M: PageMap>(cx: &Context<M>) -> StandbyResponse {
-    let HistoryIds { identity, term, ref spans } = *cx.engine.history_ids();
+fn history<M: PageMap>(engine: &Engine<M>) -> StandbyResponse {
+    let HistoryIds { identity, term, ref spans } = *engine.history_ids();
     let spans = spans.iter().map(|&Span { id, after_revision }| HistorySpan { id, after_revision });
-    let (revision, spans) = (cx.engine.revision(), spans.collect());
+    let (revision, spans) = (engine.revision(), spans.collect());
     StandbyResponse::History(HistoryResponse { revision, identity, term, spans })
 }
 

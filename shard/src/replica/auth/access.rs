@@ -91,7 +91,7 @@ pub(crate) fn authorize<M: PageMap>(
         return Ok(Err(Reject::Restoring));
     }
     if cx.engine.is_standby()
-        && let Some(reject) = standby_reject(cx, identity, call)
+        && let Some(reject) = standby_reject(&cx.engine, identity, call)
     {
         return Ok(Err(reject));
     }
@@ -174,8 +174,12 @@ fn needs_contents(call: &Call) -> bool {
 /// Why a standby does not serve a call. Writes are refused when they are applied.
 #[cold]
 #[inline(never)]
-fn standby_reject<M: PageMap>(cx: &Context<M>, identity: &Identity, call: &Call) -> Option<Reject> {
-    let has_base = cx.engine.standby().is_some_and(|standby| standby.has_base);
+fn standby_reject<M: PageMap>(
+    engine: &Engine<M>,
+    identity: &Identity,
+    call: &Call,
+) -> Option<Reject> {
+    let has_base = engine.standby().is_some_and(|standby| standby.has_base);
     match call {
         Call::LeaseKeepAlive { .. } => Some(Reject::Standby),
         Call::Standby(_) | Call::MemberChange(_) => None,

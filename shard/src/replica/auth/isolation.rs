@@ -11,33 +11,39 @@ use bytes::BytesMut;
 use engine::auth::ROOT;
 use engine::command;
 use engine::command::import::{Batch, Finish, Record, begin_batch};
+use engine::engine::Engine;
 use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::keyspace_status_response::RootPassword;
 
+use crate::config::Config;
 use crate::replica::context::Context;
 use crate::replica::write::propose::encoded;
 
 /// The hash that the cluster's root had at the keyspace's creation, if the keyspace inherited it.
-fn cluster_hash<M>(cx: &Context<M>) -> Option<&str> {
-    cx.config.hosted.as_ref()?.keyspace.root_password_hash.as_deref()
+fn cluster_hash(config: &Config) -> Option<&str> {
+    config.hosted.as_ref()?.keyspace.root_password_hash.as_deref()
 }
 
 /// What the store gets for an inherited password. The group's own version decides, so that each of its
 /// members can check the password.
-pub(crate) fn hash_to_store<M: PageMap>(cx: &Context<M>) -> Option<&str> {
-    let is_hidden = ClusterVersion::V7 <= cx.engine.cluster_version();
-    cluster_hash(cx).map(|hash| if is_hidden && !hash.is_empty() { INHERITED_HASH } else { hash })
+pub(crate) fn hash_to_store<'c, M: PageMap>(
+    config: &'c Config,
+    engine: &Engine<M>,
+) -> Option<&'c str> {
+    let is_hidden = ClusterVersion::V7 <= engine.cluster_version();
+    cluster_hash(config)
+        .map(|hash| if is_hidden && !hash.is_empty() { INHERITED_HASH } else { hash })
 }
 
 /// The hash that a user's password must match, given the one in the store.
-pub(super) fn hash_to_compare<M>(cx: &Context<M>, name: &str, stored: String) -> String {
-    let inherited = cluster_hash(cx).filter(|_| name == ROOT && stored == INHERITED_HASH);
+pub(super) fn hash_to_compare(config: &Config, name: &str, stored: String) -> String {
+    let inherited = cluster_hash(config).filter(|_| name == ROOT && stored == INHERITED_HASH);
     inherited.map_or(stored, str::to_owned)
 }
 
 /// Where root's password comes from.
 pub(crate) fn root_password<M: PageMap>(cx: &Context<M>) -> RootPassword {
-    let inherited = cluster_hash(cx).filter(|hash| !hash.is_empty());
+    let inherited = cluster_hash(&cx.config).filter(|hash| !hash.is_empty());
     match cx.rules().users().get(ROOT).map(|root| root.password_hash.as_str()) {
         Some(INHERITED_HASH) if inherited.is_some() => RootPassword::Inherited,
         Some(hash) if Some(hash) == inherited => RootPassword::Copied,
@@ -49,14 +55,18 @@ pub(crate) fn root_password<M: PageMap>(cx: &Context<M>) -> RootPassword {
 /// If `entry` ends the restore of a backup that has the cluster's hash, returns it without that.
 #[cold]
 #[inline(never)]
-pub(crate) fn without_cluster_hash<M: PageMap>(cx: &Context<M>, entry: &[u8]) -> Option<BytesMut> {
-    let hash = cluster_hash(cx)?;
+pub(crate) fn without_cluster_hash<M: PageMap>(
+    config: &Config,
+    engine: &Engine<M>,
+    entry: &[u8],
+) -> Option<BytesMut> {
+    let hash = cluster_hash(config)?;
     let Ok((_, Command::Import { batch })) = command::decode(entry) else { return None };
     let Batch { import_id, sequence, records } = Batch::decode(batch).ok()?;
     let [Record::Finish(finish)] = records[..] else { return None };
     (finish.root_password_hash == Some(hash)).then(|| {
         let mut batch = begin_batch(import_id, sequence);
-        Record::Finish(Finish { root_password_hash: hash_to_store(cx), ..finish })
+        Record::Finish(Finish { root_password_hash: hash_to_store(config, engine), ..finish })
             .encode(&mut batch);
         encoded(&Command::Import { batch: &batch })
     })
@@ -65,7 +75,7 @@ pub(crate) fn without_cluster_hash<M: PageMap>(cx: &Context<M>, entry: &[u8]) ->
 /// The number by which a signed token names this group as its issuer. A group's ID can recur in a
 /// rebuilt cluster, and its store's random identity cannot. The default keyspace's tokens outlive a
 /// restore, as etcd's do.
-pub(super) fn issuer<M: PageMap>(cx: &Context<M>) -> u64 {
-    let identity = if cx.config.follows_default() { cx.engine.history_ids().identity } else { 0 };
-    cx.config.group ^ identity
+pub(super) fn issuer<M: PageMap>(config: &Config, engine: &Engine<M>) -> u64 {
+    let identity = if config.follows_default() { engine.history_ids().identity } else { 0 };
+    config.group ^ identity
 }

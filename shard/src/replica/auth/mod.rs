@@ -33,10 +33,12 @@ use std::sync::Arc;
 use access::{Identity, is_current_password};
 use api::{Access, Reject, Response};
 use engine::auth::ROOT;
+use engine::engine::Engine;
 use engine::page::map::PageMap;
 use held::{Awaited, Due, HeldCalls};
 use open_keyspace::OpenKeyspace;
 use passwords::{LoginFor, Passwords};
+use raft::RaftNode;
 use signed::{Signed, SignedTokens};
 use tickets::{Tickets, is_ticket};
 use tokens::{Known, Tokens};
@@ -135,8 +137,8 @@ impl Authenticator {
     }
 
     /// Takes the held calls whose tokens are known by now, or whose deadlines have passed.
-    pub fn take_due<M: PageMap>(&mut self, cx: &Context<M>) -> Vec<Due> {
-        self.held.take_due(cx.engine.applied_index(), &self.signed, cx.step.now_us())
+    pub fn take_due<M: PageMap>(&mut self, engine: &Engine<M>, now_us: u64) -> Vec<Due> {
+        self.held.take_due(engine.applied_index(), &self.signed, now_us)
     }
 
     pub fn resume<M: PageMap>(
@@ -189,7 +191,7 @@ impl Authenticator {
                 match self.tokens.find(token, cx.step.now_us(), cx.config.clients.auth_token_ttl_us)
                 {
                     Known::User(name) => Identity::User(name, rules.revision()),
-                    Known::Not { index } if may_be_applied_soon(cx, index) => {
+                    Known::Not { index } if may_be_applied_soon(&cx.raft, &cx.engine, index) => {
                         return self.hold(cx, Awaited::Entry(index), origin, claim, call);
                     }
                     Known::Not { .. } => return Admission::Refused(call, Reject::InvalidAuthToken),
@@ -341,6 +343,6 @@ impl Authenticator {
 }
 
 /// Whether the entry at `index`, which would issue an unknown token, may be applied here soon.
-fn may_be_applied_soon<M: PageMap>(cx: &Context<M>, index: u64) -> bool {
-    cx.engine.applied_index() < index && index <= cx.raft.commit().0 + TOKEN_ENTRIES_AHEAD_MAX
+fn may_be_applied_soon<M: PageMap>(raft: &RaftNode, engine: &Engine<M>, index: u64) -> bool {
+    engine.applied_index() < index && index <= raft.commit().0 + TOKEN_ENTRIES_AHEAD_MAX
 }

@@ -204,7 +204,7 @@ impl Passwords {
         } else {
             Purpose::Login { password_hash: password_hash.clone() }
         };
-        let password_hash = hash_to_compare(cx, &name, password_hash);
+        let password_hash = hash_to_compare(&cx.config, &name, password_hash);
         self.begin(
             cx,
             PasswordJob::Compare { password, password_hash },

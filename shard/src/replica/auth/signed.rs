@@ -241,7 +241,7 @@ impl SignedTokens {
             user: name.clone(),
             revision: cx.rules().revision(),
             group,
-            issuer: issuer(cx),
+            issuer: issuer(&cx.config, &cx.engine),
         };
         self.begin(
             job,
@@ -264,7 +264,7 @@ impl SignedTokens {
                 cx.fail(origin, Unavailable::TokensReadOnly);
             }
             (Waiting::Verification(token), TokenOutcome::Valid { issuer: Some(named), .. })
-                if named != issuer(cx) =>
+                if named != issuer(&cx.config, &cx.engine) =>
             {
                 self.on_verified(token, TokenOutcome::Invalid, None, cx.step.now_us());
             }

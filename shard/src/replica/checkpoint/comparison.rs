@@ -23,6 +23,7 @@ use net::peer::PeerMessage;
 use raft::{EntryId, Index, ReplicaId, Term};
 use serde_json::json;
 
+use crate::config::Config;
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
 use crate::peers::GroupPeers;
@@ -200,7 +201,7 @@ impl Comparison {
         if let Some(dispute) =
             self.dispute.take_if(|dispute| dispute.deadline_us <= cx.step.now_us())
         {
-            self.on_no_majority(cx, dispute, fx);
+            self.on_no_majority(&cx.config, cx.stage(), dispute, fx);
         }
         while let Some(member_id) = self.differing.last().copied() {
             let is_raised = cx.engine.alarms().contains(&(member_id, AlarmType::Corrupt));
@@ -254,14 +255,17 @@ impl Comparison {
         }
     }
 
-    fn on_no_majority<M: PageMap>(&mut self, cx: &Context<M>, dispute: Dispute, fx: &mut Effects) {
+    fn on_no_majority(
+        &mut self,
+        config: &Config,
+        stage: Stage,
+        dispute: Dispute,
+        fx: &mut Effects,
+    ) {
         let remedy = "no store has a majority: start the voters that are down, or replace the members \
                       whose data is wrong; then run `corestone ctl alarm disarm`";
         log_difference(dispute.index, &[0], remedy, fx);
-        if cx.config.storage.has_initial_corrupt_check
-            && cx.stage() == Stage::Starting
-            && dispute.is_own
-        {
+        if config.storage.has_initial_corrupt_check && stage == Stage::Starting && dispute.is_own {
             let reason = format!("this member's store differs from its peers', and {remedy}");
             fx.push(Effect::Fail { reason });
         }

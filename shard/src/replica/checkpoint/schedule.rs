@@ -15,6 +15,7 @@
 
 use api::Command;
 use engine::command;
+use engine::engine::Engine;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use engine::wal::limits::SEGMENTS_MAX;
 
@@ -24,6 +25,7 @@ use crate::config::Config;
 use crate::replica::context::{Context, Stage};
 use crate::replica::write::propose::Proposals;
 use crate::replica::write::quota::has_any_alarm;
+use crate::shared_budget::Tenant;
 use crate::wal::GroupWal;
 
 /// A store is idle when nothing has changed it for this long.
@@ -95,7 +97,9 @@ impl Schedule {
         }
         let share_max = wal.interval_bytes_max();
         let grown_bytes = wal.size_bytes() - self.interval_start.1;
-        let grown_bytes = if share_max <= grown_bytes && has_entries_to_drop(cx, share_max) {
+        let grown_bytes = if share_max <= grown_bytes
+            && has_entries_to_drop(&cx.config, &cx.engine, &cx.tenant, share_max)
+        {
             grown_bytes
         } else {
             0
@@ -143,10 +147,15 @@ impl Schedule {
 
 /// Other groups make the WAL grow too. The few entries of a lightly used hosted group are cheaper to
 /// write again than its pages, and those of all such groups take at most half of `share_max`.
-fn has_entries_to_drop<M: PageMap>(cx: &Context<M>, share_max: u64) -> bool {
+fn has_entries_to_drop<M: PageMap>(
+    config: &Config,
+    engine: &Engine<M>,
+    tenant: &Tenant,
+    share_max: u64,
+) -> bool {
     let bytes_min =
-        if cx.config.hosted.is_some() { share_max / 2 / cx.tenant.writers().max(1) } else { 0 };
-    bytes_min < cx.engine.interval_bytes()
+        if config.hosted.is_some() { share_max / 2 / tenant.writers().max(1) } else { 0 };
+    bytes_min < engine.interval_bytes()
 }
 
 /// Whether this is a follower that has applied what it knows to be committed.

@@ -18,6 +18,7 @@ use crate::log_fields::duration;
 use crate::log_limiter::LogLimiter;
 use crate::metrics::Histogram;
 use crate::replica::context::Context;
+use crate::replica::counters::PendingCounters;
 use crate::replica::write::quota::has_any_alarm;
 
 /// Space is released after this many checkpoints without a change, when neither meta page refers to
@@ -117,7 +118,7 @@ impl FreeSpace {
     /// Releases a bounded number of runs. It waits for a checkpoint in progress, which frees more.
     pub(super) fn run<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
         if self.defragmentation == Defragmentation::Requested {
-            self.begin_defragmentation(cx, fx);
+            self.begin_defragmentation(&cx.engine, cx.step.now_us(), fx);
         }
         let Some(mut from) = self.next_page.filter(|_| cx.engine.store().may_end_interval()) else {
             return;
@@ -133,7 +134,12 @@ impl FreeSpace {
                 self.unreleased_bytes = self.free_size_bytes(&cx.engine);
                 // The pages that were freed last can be released once the store is idle.
                 self.is_thorough &= self.quiet_checkpoints < QUIET_CHECKPOINTS;
-                return self.end_defragmentation(cx, fx);
+                return self.end_defragmentation(
+                    &cx.engine,
+                    &mut cx.counters,
+                    cx.step.now_us(),
+                    fx,
+                );
             };
             if pages_min <= pages && !self.holes.has(first.0, pages) {
                 short_runs += u32::from(pages < u64::from(PUNCH_PAGES_MIN));
@@ -150,8 +156,13 @@ impl FreeSpace {
         cx.step.run_again();
     }
 
-    fn begin_defragmentation<M: PageMap>(&mut self, cx: &Context<M>, fx: &mut Effects) {
-        let (started_us, size_before_bytes) = (cx.step.now_us(), self.db_size_bytes(&cx.engine));
+    fn begin_defragmentation<M: PageMap>(
+        &mut self,
+        engine: &Engine<M>,
+        now_us: u64,
+        fx: &mut Effects,
+    ) {
+        let (started_us, size_before_bytes) = (now_us, self.db_size_bytes(engine));
         let is_logged = self.log_limiter.take(started_us).is_some();
         self.defragmentation =
             Defragmentation::Running { started_us, size_before_bytes, is_logged };
@@ -163,14 +174,20 @@ impl FreeSpace {
         }
     }
 
-    fn end_defragmentation<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
+    fn end_defragmentation<M: PageMap>(
+        &mut self,
+        engine: &Engine<M>,
+        counters: &mut PendingCounters,
+        now_us: u64,
+        fx: &mut Effects,
+    ) {
         let Defragmentation::Running { started_us, size_before_bytes, is_logged } =
             std::mem::take(&mut self.defragmentation)
         else {
             return;
         };
-        let (took_us, size_bytes) = (cx.step.now_us() - started_us, self.db_size_bytes(&cx.engine));
-        cx.counters.observe_us(Histogram::Defragment, took_us);
+        let (took_us, size_bytes) = (now_us - started_us, self.db_size_bytes(engine));
+        counters.observe_us(Histogram::Defragment, took_us);
         if !is_logged {
             return;
         }

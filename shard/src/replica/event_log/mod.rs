@@ -18,11 +18,14 @@ mod changes;
 use api::{AlarmType, Command, Member, Response};
 use backups::Backups;
 use engine::command;
-use engine::engine::Outcome;
+use engine::engine::{Engine, Outcome};
 use engine::page::map::PageMap;
 use serde_json::{Value, json};
 
 use super::context::Context;
+use super::membership::members::Members;
+use super::step::Step;
+use crate::config::Config;
 use crate::effect::{Effects, LogLevel};
 use crate::log_fields::{hex_id, text};
 use crate::log_limiter::LogLimiter;
@@ -57,14 +60,14 @@ impl Line {
 }
 
 /// The level of a line about an event that all groups of a member see at about the same time.
-fn routine_level<M>(cx: &Context<M>) -> LogLevel {
-    if cx.config.hosted.is_some() { LogLevel::Debug } else { LogLevel::Info }
+fn routine_level(config: &Config) -> LogLevel {
+    if config.hosted.is_some() { LogLevel::Debug } else { LogLevel::Info }
 }
 
 /// The lines about how the members have changed from `before` to `after`.
-fn member_lines<M>(cx: &Context<M>, before: &[Member], after: &[Member]) -> Vec<Line> {
-    let lines = changes::of_members(&cx.config, before, after).into_iter();
-    lines.map(|line| Line { level: routine_level(cx), ..line }).collect()
+fn member_lines(config: &Config, before: &[Member], after: &[Member]) -> Vec<Line> {
+    let lines = changes::of_members(config, before, after).into_iter();
+    lines.map(|line| Line { level: routine_level(config), ..line }).collect()
 }
 
 /// What the replica remembers in order to log its events.
@@ -81,12 +84,12 @@ pub(super) struct EventLog {
 
 impl EventLog {
     /// `recovered` is the index and the term of the last entry in the WAL.
-    pub fn new<M: PageMap>(cx: &Context<M>, recovered: (u64, u64)) -> EventLog {
+    pub fn new<M: PageMap>(engine: &Engine<M>, recovered: (u64, u64)) -> EventLog {
         EventLog {
             backups: Backups::default(),
             recovered,
             leader: None,
-            alarms: cx.engine.alarms().to_vec(),
+            alarms: engine.alarms().to_vec(),
             changes: LogLimiter::per_second(CHANGES_PER_SECOND_MAX),
         }
     }
@@ -101,23 +104,28 @@ impl EventLog {
             ("auth-enabled", json!(cx.engine.auth().is_enabled())),
             ("members", json!(members)),
         ];
-        fx.log(routine_level(cx), "published this member and its addresses".to_owned(), fields);
+        fx.log(
+            routine_level(&cx.config),
+            "published this member and its addresses".to_owned(),
+            fields,
+        );
         for alarm in cx.engine.alarms() {
             fx.warn("an alarm is still raised", changes::raised_alarm_fields(*alarm));
         }
     }
 
     /// Logs the new role, and the change of leader that came with it, if any.
-    pub fn on_role_change<M: PageMap>(
+    pub fn on_role_change(
         &mut self,
-        cx: &Context<M>,
+        config: &Config,
+        members: &Members,
         soft: raft::SoftState,
         fx: &mut Effects,
     ) {
-        let (own, term) = (cx.config.member_id, soft.term.0);
+        let (own, term) = (config.member_id, soft.term.0);
         let mut fields = vec![("member-id", hex_id(own)), ("term", json!(term))];
         let role = ("role", json!(format!("{:?}", soft.role)));
-        fx.log(routine_level(cx), "role changed".to_owned(), [&fields[..], &[role]].concat());
+        fx.log(routine_level(config), "role changed".to_owned(), [&fields[..], &[role]].concat());
         let leader = soft.leader.map(|leader| leader.0);
         let (change, named) = match (std::mem::replace(&mut self.leader, leader), leader) {
             (None, Some(new)) => (format!("elected leader {new:x}"), new),
@@ -128,16 +136,20 @@ impl EventLog {
             (Some(_), Some(_)) | (None, None) => return,
         };
         fields.push(("leader-id", hex_id(named)));
-        let member = cx.members.list().iter().find(|member| member.id == named);
+        let member = members.list().iter().find(|member| member.id == named);
         fields.extend(member.map(|member| ("leader-name", json!(member.name))));
         if leader == Some(own) {
             fx.log(
-                routine_level(cx),
+                routine_level(config),
                 format!("{own:x} became leader at term {term}"),
                 fields.clone(),
             );
         }
-        fx.log(routine_level(cx), format!("raft.node: {own:x} {change} at term {term}"), fields);
+        fx.log(
+            routine_level(config),
+            format!("raft.node: {own:x} {change} at term {term}"),
+            fields,
+        );
     }
 
     /// Logs what the entry with `data` changed, if that is of interest. Call it right after the
@@ -189,10 +201,10 @@ impl EventLog {
                 let fields = vec![("root-cn", text(&root.common_name))];
                 vec![Line::info("the operator reset the credentials of root", fields)]
             }
-            (Command::Alarm { .. }, _) => self.take_alarm_changes(cx),
+            (Command::Alarm { .. }, _) => self.take_alarm_changes(&cx.engine),
             _ => {
                 let members = cx.engine.members().expect("the member records were verified");
-                member_lines(cx, cx.members.list(), &members)
+                member_lines(&cx.config, cx.members.list(), &members)
             }
         };
         let (index, term) = (cx.engine.applied_index(), cx.engine.applied_term());
@@ -216,10 +228,10 @@ impl EventLog {
         before: &[Member],
         fx: &mut Effects,
     ) {
-        let mut lines = self.take_alarm_changes(cx);
+        let mut lines = self.take_alarm_changes(&cx.engine);
         // A member that had no list has missed no change.
         if !before.is_empty() {
-            lines.extend(member_lines(cx, before, cx.members.list()));
+            lines.extend(member_lines(&cx.config, before, cx.members.list()));
         }
         for mut line in lines {
             line.fields.push(("snapshot-index", json!(cx.engine.applied_index())));
@@ -227,16 +239,16 @@ impl EventLog {
         }
     }
 
-    fn take_alarm_changes<M: PageMap>(&mut self, cx: &Context<M>) -> Vec<Line> {
-        let before = std::mem::replace(&mut self.alarms, cx.engine.alarms().to_vec());
+    fn take_alarm_changes<M: PageMap>(&mut self, engine: &Engine<M>) -> Vec<Line> {
+        let before = std::mem::replace(&mut self.alarms, engine.alarms().to_vec());
         changes::of_alarms(&before, &self.alarms)
     }
 
     /// Logs the progress of backups. Call it once at the end of each step.
     #[inline]
-    pub fn report<M: PageMap>(&mut self, cx: &Context<M>, fx: &mut Effects) {
+    pub fn report(&mut self, step: &Step, fx: &mut Effects) {
         if !self.backups.is_empty() {
-            self.backups.report(&cx.step, fx);
+            self.backups.report(step, fx);
         }
     }
 }

@@ -8,8 +8,9 @@
 //! Source: docs/design/keyspaces.md.
 
 use engine::page::map::PageMap;
-use raft::ReplicaId;
+use raft::{RaftNode, ReplicaId};
 
+use crate::config::Config;
 use crate::replica::context::{Context, Stage};
 
 /// The election timeouts that the preferred member must have been attached for.
@@ -27,13 +28,13 @@ impl Balance {
     /// The replica on `member` can be reached.
     #[cold]
     pub fn on_attached<M: PageMap>(&mut self, cx: &mut Context<M>, member: u64) {
-        let preferred = preferred_of(cx);
+        let preferred = preferred_of(&cx.config, &cx.raft);
         // Without a pre-vote, a campaign would depose a leader that has not reached this member yet.
         let is_harmless = cx.config.raft.is_pre_vote || cx.term() == 0;
         let is_waiting = cx.stage() == Stage::Starting && cx.leader().is_none();
         let is_follower = cx.raft.soft_state().role != raft::Role::Candidate;
         if preferred == Some(member) {
-            self.postpone(cx);
+            self.postpone(&cx.config, cx.step.now_us());
         } else if preferred == Some(cx.config.member_id)
             && is_waiting
             && is_follower
@@ -45,9 +46,8 @@ impl Balance {
         }
     }
 
-    fn postpone<M>(&mut self, cx: &Context<M>) {
-        self.due_us =
-            Some(cx.step.now_us() + SETTLING_TIMEOUTS * cx.config.raft.election_timeout_us);
+    fn postpone(&mut self, config: &Config, now_us: u64) {
+        self.due_us = Some(now_us + SETTLING_TIMEOUTS * config.raft.election_timeout_us);
     }
 
     /// Begins a transfer if one is due, and returns whether it has.
@@ -56,9 +56,9 @@ impl Balance {
         cx: &mut Context<M>,
         is_reachable: impl Fn(u64) -> bool,
     ) -> bool {
-        let preferred = preferred_of(cx);
+        let preferred = preferred_of(&cx.config, &cx.raft);
         if std::mem::replace(&mut self.preferred, preferred) != preferred {
-            self.postpone(cx);
+            self.postpone(&cx.config, cx.step.now_us());
         }
         let (Some(preferred), Some(due_us)) = (preferred, self.due_us) else { return false };
         if cx.step.now_us() < due_us || cx.leader().is_none() {
@@ -76,14 +76,14 @@ impl Balance {
             && is_reachable(preferred)
             && cx.raft.transfer_leader(ReplicaId(preferred)).is_ok();
         if !has_begun {
-            self.postpone(cx);
+            self.postpone(&cx.config, cx.step.now_us());
         }
         has_begun
     }
 }
 
-fn preferred_of<M>(cx: &Context<M>) -> Option<u64> {
-    let (hosted, voters) = (cx.config.hosted.as_ref()?, &cx.raft.configuration().voters);
+fn preferred_of(config: &Config, raft: &RaftNode) -> Option<u64> {
+    let (hosted, voters) = (config.hosted.as_ref()?, &raft.configuration().voters);
     let rank = hosted.keyspace.preferred_leader(hosted.shard, voters.len().max(1));
     voters.get(rank).map(|id| id.0)
 }

@@ -15,10 +15,11 @@
 
 use engine::page::map::PageMap;
 use net::peer::{HostedMessage, PeerMessage};
-use raft::{Body, Ready, ReplicaId, Role};
+use raft::{Body, RaftNode, Ready, ReplicaId, Role};
 
 use crate::peers::{GroupPeers, PeerEvent};
 use crate::replica::context::{Context, Stage};
+use crate::replica::membership::members::Members;
 use crate::replica::start::tick_us;
 
 /// A leader quiesces after this many heartbeat intervals without work. Its followers then know its
@@ -126,7 +127,7 @@ impl Quiescence {
             if std::mem::replace(&mut self.led_term, led_term).is_some_and(|led| led < soft.term.0)
                 && led_term.is_none()
             {
-                announce(cx, peers);
+                announce(&cx.raft, &cx.members, peers);
             }
         }
     }
@@ -145,17 +146,17 @@ impl Quiescence {
                 cx.config.raft.heartbeat_interval_us.div_ceil(tick_us(&cx.config));
             self.quiet_ticks += 1;
             self.is_quiescent = QUIET_HEARTBEATS * heartbeat_ticks < self.quiet_ticks
-                && self.is_replicated(cx)
-                && announce(cx, peers);
+                && self.is_replicated(&cx.raft, &cx.members)
+                && announce(&cx.raft, &cx.members, peers);
         }
         !self.is_quiescent
     }
 
     /// Whether this leader reaches a quorum, and has nothing to send to those that it reaches.
-    fn is_replicated<M: PageMap>(&self, cx: &Context<M>) -> bool {
-        let status = cx.raft.status();
+    fn is_replicated(&self, raft: &RaftNode, members: &Members) -> bool {
+        let status = raft.status();
         let is_reached = |id: ReplicaId| {
-            id == status.id || (cx.members.is_connected(id.0) && self.is_reachable(id.0))
+            id == status.id || (members.is_connected(id.0) && self.is_reachable(id.0))
         };
         let (last, voters) = (status.last.index, &status.configuration.voters);
         (status.commit, status.persisted, status.transfer_target) == (last, last, None)
@@ -175,8 +176,8 @@ fn is_idle<M: PageMap>(cx: &Context<M>, are_writes_idle: bool) -> bool {
 
 /// Sends this member's term and commit index to all attached members. Returns false if one of their
 /// queues is full.
-fn announce<M: PageMap>(cx: &Context<M>, peers: &mut GroupPeers<'_>) -> bool {
-    let (term, commit) = (cx.raft.soft_state().term, cx.raft.commit());
+fn announce(raft: &RaftNode, members: &Members, peers: &mut GroupPeers<'_>) -> bool {
+    let (term, commit) = (raft.soft_state().term, raft.commit());
     let message = PeerMessage::Hosted(HostedMessage::Quiesce { term, commit });
-    cx.members.connected().filter(|member| peers.send(*member, &message).is_err()).count() == 0
+    members.connected().filter(|member| peers.send(*member, &message).is_err()).count() == 0
 }

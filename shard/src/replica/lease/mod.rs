@@ -17,6 +17,7 @@ use std::ops::Range;
 
 use api::{AlarmType, Charge, ClusterVersion, Command, RevokeCause};
 use clock::LeaseClock;
+use engine::engine::Engine;
 use engine::lease::{Lease, LeaseScan};
 use engine::page::map::{PageError, PageMap};
 use renewals::LeaseLog;
@@ -155,27 +156,29 @@ impl Leases {
     /// Renews a lease and returns the response. The TTL is 0 if the lease does not exist.
     pub fn renew<M: PageMap>(
         &mut self,
-        cx: &Context<M>,
+        engine: &Engine<M>,
+        now_us: u64,
         id: i64,
         metrics: &mut Metrics,
     ) -> Outcome {
-        let ttl_s = self.clock.renew(id, cx.step.now_us());
+        let ttl_s = self.clock.renew(id, now_us);
         metrics.add(Scalar::LeasesRenewed, u64::from(ttl_s.is_some()));
-        Outcome::LeaseKeepAlive { revision: cx.engine.revision(), id, ttl_s: ttl_s.unwrap_or(0) }
+        Outcome::LeaseKeepAlive { revision: engine.revision(), id, ttl_s: ttl_s.unwrap_or(0) }
     }
 
     pub fn time_to_live<M: PageMap>(
         &self,
-        cx: &Context<M>,
+        engine: &Engine<M>,
+        now_us: u64,
         id: i64,
         lists_keys: bool,
     ) -> Result<LeaseTimeToLive, PageError> {
-        let revision = cx.engine.revision();
-        let remaining_s = match self.clock.remaining_s(id, cx.step.now_us()) {
+        let revision = engine.revision();
+        let remaining_s = match self.clock.remaining_s(id, now_us) {
             // A load has begun since the call was admitted. No lease has more than its TTL left.
-            None if self.is_loading() => cx.engine.lease(id)?.map(|it| (it.ttl_s, it.ttl_s)),
+            None if self.is_loading() => engine.lease(id)?.map(|it| (it.ttl_s, it.ttl_s)),
             // Only the source knows the deadlines, and a promotion gives each lease its full TTL.
-            Some((_, ttl_s)) if cx.engine.is_standby() => Some((ttl_s, ttl_s)),
+            Some((_, ttl_s)) if engine.is_standby() => Some((ttl_s, ttl_s)),
             known => known,
         };
         let Some((ttl_s, granted_ttl_s)) = remaining_s else {
@@ -183,7 +186,7 @@ impl Leases {
         };
         let mut keys = Vec::new();
         if lists_keys {
-            cx.engine.lease_keys(id, &mut |key| keys.push(key.to_vec()))?;
+            engine.lease_keys(id, &mut |key| keys.push(key.to_vec()))?;
         }
         Ok(LeaseTimeToLive { revision, id, ttl_s, granted_ttl_s, keys })
     }
@@ -237,6 +240,6 @@ impl Leases {
 }
 
 /// Whether renewals and the passing of time are log entries, as they are from cluster version 2.
-pub(super) fn is_time_replicated<M: PageMap>(cx: &Context<M>) -> bool {
-    ClusterVersion::V2 <= cx.engine.cluster_version()
+pub(super) fn is_time_replicated<M: PageMap>(engine: &Engine<M>) -> bool {
+    ClusterVersion::V2 <= engine.cluster_version()
 }

@@ -92,7 +92,7 @@ impl Leases {
             self.propose_renewals(cx, proposals, reads, metrics);
         }
         if !self.clock.is_empty()
-            && is_time_replicated(cx)
+            && is_time_replicated(&cx.engine)
             && cx.is_settled_leader()
             && !cx.engine.is_standby()
         {
@@ -176,7 +176,7 @@ impl Leases {
         } else if !cx.keeps_leases() || self.clock.is_ending(id, cx.step.now_us()) {
             return retry(cx, reads, renewal);
         } else {
-            self.renew(cx, id, metrics)
+            self.renew(&cx.engine, cx.step.now_us(), id, metrics)
         };
         cx.respond(origin, outcome);
     }

@@ -96,7 +96,7 @@ pub(super) fn propose_first_entry<M: PageMap>(
     let own = policy.and_then(|policy| policy.first_root.clone());
     let inherited =
         |hash: &str| Root { password_hash: hash.to_owned(), common_name: String::new() };
-    let root = own.or_else(|| hash_to_store(cx).map(inherited));
+    let root = own.or_else(|| hash_to_store(&cx.config, &cx.engine).map(inherited));
     if let Some(change) = root.as_ref().and_then(|root| next_auth_change(cx.engine.auth(), root)) {
         return proposals.propose_task(cx, &Command::Auth(change));
     }

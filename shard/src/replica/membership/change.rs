@@ -76,7 +76,7 @@ pub(crate) fn check<M: PageMap>(cx: &Context<M>, change: &MemberChange) -> Resul
         return Err(Unavailable::LearnerNotReady);
     }
     if cx.config.raft.is_strict_reconfig {
-        check_quorum(cx, change)?;
+        check_quorum(&cx.config, &cx.members, cx.step.now_us(), change)?;
     }
     if let MemberChange::Add { peer_urls, is_learner: true } = change
         && cx.config.raft.learners_max <= cx.members.learners_count()
@@ -92,11 +92,16 @@ pub(crate) fn check<M: PageMap>(cx: &Context<M>, change: &MemberChange) -> Resul
 }
 
 /// The checks of `--strict-reconfig-check`: the group must keep a quorum after the change.
-fn check_quorum<M: PageMap>(cx: &Context<M>, change: &MemberChange) -> Result<(), Unavailable> {
-    let members = &cx.members;
+fn check_quorum(
+    config: &Config,
+    members: &Members,
+    now_us: u64,
+    change: &MemberChange,
+) -> Result<(), Unavailable> {
     let voters_count = members.voters().count();
     let started_count = members.voters().filter(has_started).count();
-    let reachable_count = members.voters().filter(|member| is_reachable(cx, member.id)).count();
+    let reachable_count =
+        members.voters().filter(|member| is_reachable(config, members, now_us, member.id)).count();
     match change {
         MemberChange::Add { is_learner, .. } => {
             let grown = voters_count + 1;
@@ -114,7 +119,7 @@ fn check_quorum<M: PageMap>(cx: &Context<M>, change: &MemberChange) -> Result<()
                 return Err(Unavailable::NotEnoughStarted);
             }
             // A member that is down may always go. One that is up must not be needed for the quorum.
-            let is_up = *id == cx.config.member_id || members.is_connected(*id);
+            let is_up = *id == config.member_id || members.is_connected(*id);
             if is_up && reachable_count <= (voters_count - 1) / 2 + 1 {
                 return Err(Unavailable::Unhealthy);
             }
@@ -144,28 +149,29 @@ fn is_quorum_started_without(members: &Members, id: u64) -> bool {
     0 < count && count / 2 < started_count
 }
 
-fn is_reachable<M: PageMap>(cx: &Context<M>, id: u64) -> bool {
-    let is_stable = |since_us: u64| since_us + CONNECTED_US_MIN <= cx.step.now_us();
-    id == cx.config.member_id || cx.members.connected_since_us(id).is_some_and(is_stable)
+fn is_reachable(config: &Config, members: &Members, now_us: u64, id: u64) -> bool {
+    let is_stable = |since_us: u64| since_us + CONNECTED_US_MIN <= now_us;
+    id == config.member_id || members.connected_since_us(id).is_some_and(is_stable)
 }
 
 /// Checks what only the leader knows: how far a learner is, what the other keyspaces need, and what
 /// has changed since the proposing member checked.
-pub(crate) fn check_as_leader<M: PageMap>(
-    cx: &Context<M>,
+pub(crate) fn check_as_leader(
+    config: &Config,
+    raft: &RaftNode,
+    members: &Members,
     change: &ConfigurationChange,
 ) -> Result<(), ChangeError> {
     let ConfigurationChange::Change { steps, .. } = change else { return Ok(()) };
-    let (config, members) = (&cx.config, &cx.members);
     let is_needed = |id: ReplicaId| {
-        let is_voter = cx.raft.configuration().voters.contains(&id);
+        let is_voter = raft.configuration().voters.contains(&id);
         members.is_needed_by_other_keyspace(config, id.0)
             || (config.raft.is_strict_reconfig
                 && is_voter
                 && !is_quorum_started_without(members, id.0))
     };
     match steps[..] {
-        [ChangeStep::AddVoter(id)] if is_lagging_learner(&cx.raft, id.0) => {
+        [ChangeStep::AddVoter(id)] if is_lagging_learner(raft, id.0) => {
             Err(ChangeError::Inconsistent)
         }
         [ChangeStep::Remove(id)] if is_needed(id) => Err(ChangeError::NoVoters),

@@ -16,13 +16,17 @@ use api::keyspace::SHARDS_MAX;
 use api::keyspace::{DEFAULT_NAME, KeyspaceInfo, KeyspaceKind, KeyspaceOptions, is_valid_name};
 use api::policy::{Configuration, RecordChange};
 use api::{Command, Reject};
+use engine::engine::Engine;
 use engine::page::map::PageMap;
 
+use super::members::Members;
 use crate::call::{KeyspaceCall, KeyspaceResponse, Origin, Outcome, ProposalClass, Unavailable};
+use crate::config::Config;
 use crate::replica::auth::access::Identity;
 use crate::replica::context::Context;
 use crate::replica::write::Writes;
 use crate::replica::write::propose::encoded;
+use crate::shared_budget::Tenant;
 use crate::shared_budget::plan::{ResourcePlan, Shortage};
 
 /// The most responses that wait for a catalog. Further ones are sent at once.
@@ -104,11 +108,17 @@ fn command_of<'c, M: PageMap>(
     if cx.engine.cluster_version() < command.first_version() {
         return failed(Unavailable::ClusterVersionTooOld);
     }
-    shortage_of(cx, call).map_or(Ok(command), |shortage| failed(Unavailable::Shortage(shortage)))
+    shortage_of(&cx.engine, &cx.members, &cx.tenant, call)
+        .map_or(Ok(command), |shortage| failed(Unavailable::Shortage(shortage)))
 }
 
 /// What this member's machine lacks for a keyspace that `call` creates, if its peers have the same cores.
-fn shortage_of<M: PageMap>(cx: &Context<M>, call: &KeyspaceCall) -> Option<Shortage> {
+fn shortage_of<M: PageMap>(
+    engine: &Engine<M>,
+    members: &Members,
+    tenant: &Tenant,
+    call: &KeyspaceCall,
+) -> Option<Shortage> {
     let (name, options) = match call {
         KeyspaceCall::Create { name, options } => (name, options),
         KeyspaceCall::Configure(it) => match &it.record {
@@ -117,22 +127,22 @@ fn shortage_of<M: PageMap>(cx: &Context<M>, call: &KeyspaceCall) -> Option<Short
         },
         _ => return None,
     };
-    let groups = cx.engine.keyspaces().map(|it| u64::from(it.options.shards)).sum();
-    let plan = ResourcePlan { groups, ..cx.tenant.budget.plan() };
-    let peers = vec![plan.hosts(); cx.members.list().len().saturating_sub(1)];
+    let groups = engine.keyspaces().map(|it| u64::from(it.options.shards)).sum();
+    let plan = ResourcePlan { groups, ..tenant.budget.plan() };
+    let peers = vec![plan.hosts(); members.list().len().saturating_sub(1)];
     // A request that no machine could serve gets its own error when it is applied.
-    let is_valid = options.shards <= SHARDS_MAX && cx.engine.keyspace(name).is_none();
+    let is_valid = options.shards <= SHARDS_MAX && engine.keyspace(name).is_none();
     plan.creation_shortage(options.shards.into(), &peers).filter(|_| is_valid)
 }
 
 /// Lists the keyspaces.
 #[cold]
 #[inline(never)]
-pub(crate) fn list<M: PageMap>(cx: &Context<M>) -> Outcome {
-    if cx.config.follows_default() {
+pub(crate) fn list<M: PageMap>(config: &Config, engine: &Engine<M>) -> Outcome {
+    if config.follows_default() {
         return Outcome::Failed(Unavailable::KeyspacesOfDefaultOnly);
     }
-    let own = cx.config.keyspaces.iter().filter(|it| cx.engine.keyspace(&it.name).is_none());
+    let own = config.keyspaces.iter().filter(|it| engine.keyspace(&it.name).is_none());
     let own = own.map(|keyspace| KeyspaceInfo {
         name: keyspace.name.clone(),
         id: keyspace.group,
@@ -142,7 +152,7 @@ pub(crate) fn list<M: PageMap>(cx: &Context<M>) -> Outcome {
         },
         options: KeyspaceOptions::default(),
     });
-    let mut all: Vec<_> = own.chain(cx.engine.keyspaces().map(|it| it.info())).collect();
+    let mut all: Vec<_> = own.chain(engine.keyspaces().map(|it| it.info())).collect();
     all[1..].sort_by(|one, other| one.name.cmp(&other.name));
     Outcome::Keyspace(KeyspaceResponse::List(all))
 }

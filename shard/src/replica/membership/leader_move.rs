@@ -2,7 +2,7 @@
 
 use api::Charge;
 use engine::page::map::PageMap;
-use raft::{ReplicaId, TransferError};
+use raft::{RaftNode, ReplicaId, TransferError};
 
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::memory::Pool;
@@ -44,11 +44,11 @@ impl LeaderMoves {
     }
 
     /// A target may decline or be too slow, so the transfer is repeated while the client waits.
-    pub fn retry<M: PageMap>(&self, cx: &mut Context<M>) {
+    pub fn retry(&self, raft: &mut RaftNode) {
         if let Some(first) = self.moves.first()
-            && cx.raft.status().transfer_target.is_none()
+            && raft.status().transfer_target.is_none()
         {
-            let _ = cx.raft.transfer_leader(ReplicaId(first.target));
+            let _ = raft.transfer_leader(ReplicaId(first.target));
         }
     }
 

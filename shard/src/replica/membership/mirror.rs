@@ -21,15 +21,17 @@
 
 use api::{Charge, Command, Member};
 use engine::page::map::PageMap;
-use raft::MEMBERS_COUNT_MAX;
+use raft::{MEMBERS_COUNT_MAX, RaftNode};
 
 use super::change::{is_lagging, is_lagging_learner};
+use super::members::Members;
 use crate::call::{Call, CallResponse, Claim, Message, Origin, Outcome};
-use crate::config::DEFAULT_OWNER;
+use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::Effects;
 use crate::peers::GroupPeers;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::context::Context;
+use crate::replica::step::Step;
 use crate::replica::write::Writes;
 use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::encoded;
@@ -164,7 +166,9 @@ impl Mirror {
             member_id: *member_id,
             peer_urls: vec![url],
         });
-        let change = differences.iter().find(|change| is_possible(cx, change, wanted, peers));
+        let change = differences
+            .iter()
+            .find(|change| is_possible(&cx.config, &cx.raft, &cx.members, change, wanted, peers));
         match change.or(detour.as_ref()) {
             Some(Command::MemberAdd { .. }) if !cx.durable.can_seed_new_member() => {
                 cx.durable.keep_log();
@@ -173,7 +177,7 @@ impl Mirror {
             Some(change) => {
                 self.busy_in_term = Some(cx.term());
                 if writes.propose(cx, encoded(change), Waiter::Mirror, Charge::default()).is_err() {
-                    self.on_change_ended(cx, false);
+                    self.on_change_ended(&mut cx.step, false);
                 }
             }
             None => self.next_us = cx.step.now_us() + WAIT_US,
@@ -181,11 +185,11 @@ impl Mirror {
     }
 
     /// The proposed change was applied, refused or lost. After a failure the next attempt waits.
-    pub fn on_change_ended<M: PageMap>(&mut self, cx: &mut Context<M>, is_applied: bool) {
+    pub fn on_change_ended(&mut self, step: &mut Step, is_applied: bool) {
         self.busy_in_term = None;
-        cx.step.run_again();
+        step.run_again();
         if !is_applied {
-            self.next_us = cx.step.now_us() + WAIT_US;
+            self.next_us = step.now_us() + WAIT_US;
         }
     }
 
@@ -207,21 +211,25 @@ impl Mirror {
     }
 }
 
-fn is_possible<M: PageMap>(
-    cx: &Context<M>,
+fn is_possible(
+    config: &Config,
+    raft: &RaftNode,
+    members: &Members,
     change: &Command<'_>,
     wanted: &[Member],
     peers: &GroupPeers<'_>,
 ) -> bool {
     match change {
-        Command::MemberRemove { member_id } => !is_still_needed(cx, *member_id, wanted, peers),
-        Command::MemberAdd { member_id, .. } => {
-            wanted.iter().any(|member| member.id == *member_id && can_join(cx, member, peers))
+        Command::MemberRemove { member_id } => {
+            !is_still_needed(config, raft, members, *member_id, wanted, peers)
         }
-        Command::MemberPromote { member_id } => !is_lagging_learner(&cx.raft, *member_id),
+        Command::MemberAdd { member_id, .. } => {
+            wanted.iter().any(|member| member.id == *member_id && can_join(members, member, peers))
+        }
+        Command::MemberPromote { member_id } => !is_lagging_learner(raft, *member_id),
         // A member can take a URL only after its previous holder has given it up.
         Command::MemberUpdate { member_id, peer_urls } => {
-            let others = cx.members.list().iter().filter(|member| member.id != *member_id);
+            let others = members.list().iter().filter(|member| member.id != *member_id);
             !others
                 .flat_map(|member| &member.peer_urls)
                 .any(|url| peer_urls.contains(&url.as_str()))
@@ -232,30 +240,32 @@ fn is_possible<M: PageMap>(
 
 /// Whether the group should keep a voter that the default keyspace has removed. The default keyspace
 /// checked only its own quorum, and this group may have fewer voters that are up.
-fn is_still_needed<M: PageMap>(
-    cx: &Context<M>,
+fn is_still_needed(
+    config: &Config,
+    raft: &RaftNode,
+    members: &Members,
     id: u64,
     wanted: &[Member],
     peers: &GroupPeers<'_>,
 ) -> bool {
-    let own_id = cx.config.member_id;
-    let is_voter = |id: u64| cx.members.voters().any(|voter| voter.id == id);
+    let own_id = config.member_id;
+    let is_voter = |id: u64| members.voters().any(|voter| voter.id == id);
     if !is_voter(id) {
         return false;
     }
     let is_connected = |id: u64| id == own_id || peers.is_open(id);
-    let is_up = |id: u64| id == own_id || (is_connected(id) && !is_lagging(&cx.raft, id));
-    let others = cx.members.voters().filter(|voter| voter.id != id);
+    let is_up = |id: u64| id == own_id || (is_connected(id) && !is_lagging(raft, id));
+    let others = members.voters().filter(|voter| voter.id != id);
     let has_quorum = others.clone().count() / 2 < others.filter(|voter| is_up(voter.id)).count();
     let is_joining = |member: &Member| {
         let is_new_voter = !member.is_learner && !is_voter(member.id);
-        is_new_voter && can_join(cx, member, peers)
+        is_new_voter && can_join(members, member, peers)
     };
     !has_quorum || (is_connected(id) && wanted.iter().any(is_joining))
 }
 
-fn can_join<M: PageMap>(cx: &Context<M>, member: &Member, peers: &GroupPeers<'_>) -> bool {
-    peers.is_open(member.id) && can_be_listed(cx.members.list(), member)
+fn can_join(members: &Members, member: &Member, peers: &GroupPeers<'_>) -> bool {
+    peers.is_open(member.id) && can_be_listed(members.list(), member)
 }
 
 /// Whether `member` is in `own`, or can be added to it without a removal.

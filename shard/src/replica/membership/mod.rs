@@ -20,6 +20,7 @@ mod removal;
 
 use api::random::Random;
 use cluster_version::Versions;
+use engine::engine::Engine;
 use engine::page::map::PageMap;
 use keyspaces::CatalogWaiters;
 use leader_move::LeaderMoves;
@@ -27,6 +28,7 @@ use mirror::Mirror;
 use removal::Removal;
 
 use super::context::Context;
+use super::membership::members::Members;
 use crate::config::{Config, MemberOrigin};
 use crate::effect::Effects;
 use crate::peers::GroupPeers;
@@ -63,8 +65,13 @@ impl Membership {
     /// been verified.
     #[cold]
     #[inline(never)]
-    pub fn reload<M: PageMap>(&mut self, cx: &mut Context<M>) {
-        cx.members.load(&cx.engine, cx.config.member_id).expect("the member records were verified");
+    pub fn reload<M: PageMap>(
+        &mut self,
+        config: &Config,
+        engine: &Engine<M>,
+        members: &mut Members,
+    ) {
+        members.load(engine, config.member_id).expect("the member records were verified");
         self.mirror.on_members_changed();
     }
 
@@ -131,10 +138,10 @@ impl Membership {
     }
 
     /// Whether this group still counts on a member that the default keyspace has removed.
-    pub fn is_leaving<M: PageMap>(&self, cx: &Context<M>) -> bool {
+    pub fn is_leaving(&self, config: &Config, members: &Members) -> bool {
         self.mirror.is_dismissed()
             && !self.removal.is_removed()
-            && cx.members.contains(cx.config.member_id)
+            && members.contains(config.member_id)
     }
 
     /// Whether this member is out of the group for good, so that its process may exit.

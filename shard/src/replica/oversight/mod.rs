@@ -102,7 +102,7 @@ impl<M: PageMap> Replica<M> {
         cx.summary.add_created(&cx.config, cx.engine.keyspaces());
         let omitted = if is_root(cx, identity) { 0 } else { cx.summary.others_count() };
         let groups = cx.summary.groups_in(0).take(1 + cx.summary.others_count() - omitted);
-        let members = vec![survey::own_summary(cx, groups.collect())];
+        let members = vec![survey::own_summary(&cx.config, &cx.members, groups.collect())];
         respond_with_summary(
             cx,
             origin,

@@ -61,7 +61,7 @@ impl<M: PageMap> Replica<M> {
             || self.consensus.rollback.is_recovering()
         {
             State::CatchingUp
-        } else if !alarms.is_empty() || self.writes.quota.is_full(cx) {
+        } else if !alarms.is_empty() || self.writes.quota.is_full(&cx.config, &cx.engine) {
             State::Alarmed
         } else {
             State::Running

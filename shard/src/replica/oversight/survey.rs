@@ -15,9 +15,11 @@ use net::etcd::{decode, encode};
 use net::peer::{PeerMessage, SendError};
 
 use crate::call::{MemberChange, Origin, Unavailable};
+use crate::config::Config;
 use crate::input::ConnectionId;
 use crate::peers::GroupPeers;
 use crate::replica::context::Context;
+use crate::replica::membership::members::Members;
 
 /// How long a member waits for its groups' reads.
 const READS_WAIT_US: u64 = 1_500_000;
@@ -108,7 +110,11 @@ impl Surveys {
         }
         let ended: Vec<_> = self.0.extract_if(.., |survey| survey.advance(cx, peers)).collect();
         let finish = |Survey { requester, own, mut others, .. }| {
-            let own = own_summary(cx, own.expect("a survey ends after this member's part"));
+            let own = own_summary(
+                &cx.config,
+                &cx.members,
+                own.expect("a survey ends after this member's part"),
+            );
             let own = MemberSummary { resources: Some(cx.tenant.budget.plan().into()), ..own };
             match requester {
                 Requester::Peer(connection, sequence) => {
@@ -161,11 +167,15 @@ impl Survey {
     }
 }
 
-pub(super) fn own_summary<M: PageMap>(cx: &Context<M>, groups: Vec<GroupSummary>) -> MemberSummary {
+pub(super) fn own_summary(
+    config: &Config,
+    members: &Members,
+    groups: Vec<GroupSummary>,
+) -> MemberSummary {
     MemberSummary {
-        id: cx.config.member_id,
-        name: cx.config.name.clone(),
-        is_learner: cx.members.is_learner(),
+        id: config.member_id,
+        name: config.name.clone(),
+        is_learner: members.is_learner(),
         presence: Presence::Reported.into(),
         groups,
         resources: None,

@@ -14,11 +14,14 @@
 pub(super) mod budget;
 pub(super) mod parked;
 
+use engine::engine::Engine;
 use engine::page::fetches::{Fetch, Priority};
 use engine::page::map::PageMap;
 use engine::page::survey::Survey;
 
 use super::context::Context;
+use super::disk_health::DiskMonitor;
+use super::store_state::StoreState;
 use crate::effect::{Effect, Effects};
 use crate::metrics::{Histogram, Metrics, Scalar};
 
@@ -47,14 +50,15 @@ impl Paging {
     /// Records the end of a fetch.
     pub fn on_fetched<M: PageMap>(
         &mut self,
-        cx: &mut Context<M>,
+        engine: &mut Engine<M>,
+        disk: &mut DiskMonitor,
         fetch: Fetch,
         is_read: bool,
         now_us: u64,
         metrics: &mut Metrics,
     ) {
-        let started_us = cx.engine.store_mut().pager_mut().on_fetched(fetch, is_read);
-        cx.disk.on_fetch_ended(now_us);
+        let started_us = engine.store_mut().pager_mut().on_fetched(fetch, is_read);
+        disk.on_fetch_ended(now_us);
         metrics.add(Scalar::PagesFetched, fetch.count.into());
         metrics.observe(Histogram::PageFetch, now_us - started_us);
     }
@@ -68,7 +72,7 @@ impl Paging {
     #[inline]
     pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
         if self.next_wake_us().is_some_and(|at_us| at_us <= cx.step.now_us()) {
-            self.continue_survey(cx);
+            self.continue_survey(&mut cx.engine, &cx.store, cx.step.now_us());
         }
         let pager = cx.engine.store_mut().pager_mut();
         if pager.has_queued_fetches() {
@@ -88,9 +92,14 @@ impl Paging {
 
     #[cold]
     #[inline(never)]
-    fn continue_survey<M: PageMap>(&mut self, cx: &mut Context<M>) {
-        let Some(mut survey) = self.survey.take().filter(|_| cx.store.is_open()) else { return };
-        let wait_us = match survey.step(cx.engine.store_mut()) {
+    fn continue_survey<M: PageMap>(
+        &mut self,
+        engine: &mut Engine<M>,
+        store: &StoreState,
+        now_us: u64,
+    ) {
+        let Some(mut survey) = self.survey.take().filter(|_| store.is_open()) else { return };
+        let wait_us = match survey.step(engine.store_mut()) {
             Some(pages) => {
                 self.survey = Some(survey);
                 SURVEY_STEP_US * (1 + pages / SURVEY_PAGES_PER_STEP)
@@ -101,7 +110,7 @@ impl Paging {
                 self.survey_pause_us
             }
         };
-        self.next_survey_us = cx.step.now_us() + wait_us;
+        self.next_survey_us = now_us + wait_us;
     }
 
     /// Begins a survey if one is due, and publishes the metrics.

@@ -12,7 +12,7 @@ use engine::page::map::{PageError, PageMap};
 use net::etcd::backup::{Export, Piece};
 
 use crate::call::BackupPiece;
-use crate::replica::context::Context;
+use crate::config::Config;
 use crate::replica::pins::{Pin, Pins};
 
 /// Maximum number of concurrent backups.
@@ -38,21 +38,17 @@ pub(crate) struct Backup {
 impl Backup {
     /// Starts a backup of the applied state. Each of the `others` in progress halves its window.
     pub(crate) fn new<M: PageMap>(
-        cx: &Context<M>,
+        config: &Config,
+        engine: &Engine<M>,
+        now_us: u64,
         pins: &mut Pins,
         others: usize,
     ) -> Result<Backup, PageError> {
-        let share_bytes = (cx.config.storage.memory_budget_bytes / WINDOW_SHARE) >> others;
+        let share_bytes = (config.storage.memory_budget_bytes / WINDOW_SHARE) >> others;
         let window_bytes = share_bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
-        let export = Export::with_window(&cx.engine, window_bytes as usize)?;
-        let pin = pins.add(cx.engine.revision(), cx.engine.in_use_size_bytes(), cx.step.now_us());
-        Ok(Backup {
-            export,
-            charge: Charge::default(),
-            started_us: cx.step.now_us(),
-            pin,
-            has_output: false,
-        })
+        let export = Export::with_window(engine, window_bytes as usize)?;
+        let pin = pins.add(engine.revision(), engine.in_use_size_bytes(), now_us);
+        Ok(Backup { export, charge: Charge::default(), started_us: now_us, pin, has_output: false })
     }
 
     /// A number that changes when the backup advances.

@@ -321,7 +321,12 @@ impl<M: PageMap> Executor<'_, M> {
             }
             Call::LeaseLeases => Work::LeaseLeases,
             Call::LeaseTimeToLive { id, keys } => {
-                let lease = match self.leases.time_to_live(self.cx, id, false) {
+                let lease = match self.leases.time_to_live(
+                    &self.cx.engine,
+                    self.cx.step.now_us(),
+                    id,
+                    false,
+                ) {
                     Ok(lease) => lease,
                     Err(error) => {
                         let read = Read { origin, call, identity, deadline_us, charge };
@@ -352,9 +357,11 @@ impl<M: PageMap> Executor<'_, M> {
                 return self.finish(origin, maintenance::alarm_list(self.cx, alarm));
             }
             Call::MemberList { .. } => {
-                return self.finish(origin, maintenance::member_list(self.cx));
+                return self.finish(origin, maintenance::member_list(&self.cx.members));
             }
-            Call::Keyspace(_) => return self.finish(origin, keyspaces::list(self.cx)),
+            Call::Keyspace(_) => {
+                return self.finish(origin, keyspaces::list(&self.cx.config, &self.cx.engine));
+            }
             Call::Health { serializable, .. } => {
                 let health = maintenance::health_after_read(self.cx, serializable);
                 return self.finish(origin, health);
@@ -390,11 +397,11 @@ impl<M: PageMap> Executor<'_, M> {
         if self.leases.clock.is_ending(id, self.cx.step.now_us()) {
             // The lease's keys still exist, so it is too early to report it as gone.
             self.queue.renewals.push(read);
-        } else if lease::is_time_replicated(self.cx) {
+        } else if lease::is_time_replicated(&self.cx.engine) {
             self.queue.count -= 1;
             self.leases.queue_renewal(self.cx, id, read);
         } else {
-            let outcome = self.leases.renew(self.cx, id, metrics);
+            let outcome = self.leases.renew(&self.cx.engine, self.cx.step.now_us(), id, metrics);
             self.finish(read.origin, outcome);
         }
     }
@@ -407,7 +414,16 @@ impl<M: PageMap> Executor<'_, M> {
         }
         let others = queue.backup_count();
         (others < BACKUPS_MAX)
-            .then(|| Backup::new(self.cx, self.pins, others).map(Box::new))
+            .then(|| {
+                Backup::new(
+                    &self.cx.config,
+                    &self.cx.engine,
+                    self.cx.step.now_us(),
+                    self.pins,
+                    others,
+                )
+                .map(Box::new)
+            })
             .transpose()
     }
 

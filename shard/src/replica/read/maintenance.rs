@@ -10,6 +10,7 @@ use crate::call::{Call, HealthReport, Outcome, Status, Unavailable};
 use crate::limits::QUOTA_DEFAULT_BYTES;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::context::Context;
+use crate::replica::membership::members::Members;
 use crate::replica::standby;
 
 pub(crate) fn status<M: PageMap>(cx: &Context<M>, checkpoints: &Checkpoints) -> Outcome {
@@ -42,15 +43,16 @@ pub(crate) fn alarm_list<M: PageMap>(cx: &Context<M>, wanted: Option<AlarmType>)
     Outcome::AlarmList { revision: cx.revision(), alarms }
 }
 
-pub(crate) fn member_list<M: PageMap>(cx: &Context<M>) -> Outcome {
-    Outcome::MemberList(cx.members.list().to_vec())
+pub(crate) fn member_list(members: &Members) -> Outcome {
+    Outcome::MemberList(members.list().to_vec())
 }
 
 pub(super) fn health<M: PageMap>(cx: &Context<M>, read_failure: Option<Unavailable>) -> Outcome {
     let mut alarms: Vec<_> = cx.alarms().iter().map(|(_, alarm)| *alarm).collect();
     alarms.sort_unstable();
     let (has_leader, is_learner) = (cx.leader().is_some(), cx.members.is_learner());
-    let (disk_stall, standby) = (cx.disk.stall(), standby::health(cx));
+    let (disk_stall, standby) =
+        (cx.disk.stall(), standby::health(&cx.engine, &cx.counters, cx.step.now_us()));
     let first_catch_ups = (0 < cx.summary.others_count())
         .then(|| cx.summary.first_catch_ups(&cx.config, is_learner, cx.step.now_us()));
     Outcome::Health(HealthReport {

@@ -24,6 +24,7 @@ use super::reseed::LogView;
 use crate::effect::Effects;
 use crate::peers::GroupPeers;
 use crate::replica::context::Context;
+use crate::replica::membership::members::Members;
 use crate::replica::snapshot::receive::Receiver;
 use crate::replica::start::RecoveredGroup;
 use crate::wal::GroupWal;
@@ -367,25 +368,26 @@ impl LogRepair {
 
     /// Sends the requests that are due. To fill a hole, all connected members are asked, because
     /// the local member list may be out of date.
-    fn send_requests<M: PageMap>(
+    fn send_requests(
         &mut self,
-        cx: &Context<M>,
+        members: &Members,
+        now_us: u64,
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         let (_, last) = self.range();
-        for member in cx.members.connected() {
-            let Some(sequence) = self.next_request(member, cx.step.now_us()) else { continue };
+        for member in members.connected() {
+            let Some(sequence) = self.next_request(member, now_us) else { continue };
             let first = Index(self.next_of(&self.peer_logs[&member]));
             let request = PeerMessage::EntriesRequest { sequence, first, last: Index(last) };
             if peers.send(member, &request).is_ok() {
                 let log = self.peer_logs.get_mut(&member).expect("it was just added");
-                log.request = Some((sequence, cx.step.now_us()));
+                log.request = Some((sequence, now_us));
             }
         }
-        fx.wake_at(cx.step.now_us() + RETRY_US);
-        if self.next_warning_us <= cx.step.now_us() {
-            self.next_warning_us = cx.step.now_us() + WARNING_INTERVAL_US;
+        fx.wake_at(now_us + RETRY_US);
+        if self.next_warning_us <= now_us {
+            self.next_warning_us = now_us + WARNING_INTERVAL_US;
             let (first, last) = self.holes[0];
             let fields = vec![("first-index", json!(first)), ("last-index", json!(last))];
             fx.warn(
@@ -439,7 +441,7 @@ fn advance<M: PageMap>(
 ) {
     let mut repair = cx.repair.log.take().expect("the caller checked");
     if repair.is_fetching() {
-        repair.send_requests(cx, peers, fx);
+        repair.send_requests(&cx.members, cx.step.now_us(), peers, fx);
     }
     if repair.is_stuck(cx.step.now_us()) {
         repair.reopen_requests();

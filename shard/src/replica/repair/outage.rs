@@ -11,7 +11,7 @@
 
 use api::Command;
 use engine::page::map::{PageError, PageMap};
-use raft::ReplicaId;
+use raft::{RaftNode, ReplicaId};
 use serde_json::json;
 
 use super::alarm::SALVAGE_REMEDY;
@@ -136,7 +136,7 @@ pub(crate) fn run<M: PageMap>(
         let sources: Vec<u64> =
             cx.members.connected().filter(|member| outage.trusts(*member)).collect();
         if cx.is_leader() {
-            transfer_leadership(cx, &sources);
+            transfer_leadership(&mut cx.raft, &sources);
         }
         if receiver.is_idle() && !sources.is_empty() {
             // Only a checkpoint that is ahead of this store can replace it, and an idle cluster makes none.
@@ -146,14 +146,14 @@ pub(crate) fn run<M: PageMap>(
     }
 }
 
-fn transfer_leadership<M: PageMap>(cx: &mut Context<M>, trusted: &[u64]) {
-    let status = cx.raft.status();
+fn transfer_leadership(raft: &mut RaftNode, trusted: &[u64]) {
+    let status = raft.status();
     let is_successor =
         |id: ReplicaId| trusted.contains(&id.0) && status.configuration.voters.contains(&id);
     let peers = status.peers.iter().filter(|peer| is_successor(peer.id));
     let best = peers.max_by_key(|peer| (peer.is_recently_active, peer.matched));
     if let (Some(best), None) = (best, status.transfer_target) {
         // If this is refused, the next attempt tries again.
-        let _ = cx.raft.transfer_leader(best.id);
+        let _ = raft.transfer_leader(best.id);
     }
 }

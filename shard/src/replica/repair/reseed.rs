@@ -15,6 +15,7 @@ use engine::page::map::{PageError, PageMap};
 use engine::snapshot::manifest::Manifest;
 use raft::{Entry, EntryId, HardState, Index, Term};
 
+use super::Repair;
 use super::opening::{Missing, Opening, refuse_start};
 use crate::effect::Effects;
 use crate::replica::context::Context;
@@ -108,8 +109,8 @@ impl RecoveredGroup {
     }
 }
 
-fn view_at<M>(cx: &Context<M>, index: Index) -> LogView {
-    match (cx.store.opening(), &cx.repair.log) {
+fn view_at(store: &StoreState, repair: &Repair, index: Index) -> LogView {
+    match (store.opening(), &repair.log) {
         (Some(opening), _) => opening.view(index),
         (None, Some(repair)) => repair.view(index),
         (None, None) => unreachable!("the start lacks pages or entries"),
@@ -118,8 +119,8 @@ fn view_at<M>(cx: &Context<M>, index: Index) -> LogView {
 
 /// Whether the start can continue from a snapshot that ends with `last`. It cannot if the log has
 /// lost the entries that would show whether the log conflicts with the snapshot.
-pub(crate) fn can_continue_from<M>(cx: &Context<M>, last: EntryId) -> bool {
-    view_at(cx, last.index).under(last) != OwnLog::Unknown
+pub(crate) fn can_continue_from(store: &StoreState, repair: &Repair, last: EntryId) -> bool {
+    view_at(store, repair, last.index).under(last) != OwnLog::Unknown
 }
 
 /// Begins to install the staged snapshot.
@@ -135,7 +136,7 @@ pub(crate) fn begin<M: PageMap>(
         return;
     }
     let (manifest, snapshot) = receiver.take_staged();
-    let (last, view) = (snapshot.last, view_at(cx, snapshot.last.index));
+    let (last, view) = (snapshot.last, view_at(&cx.store, &cx.repair, snapshot.last.index));
     let own_log = view.under(last);
     assert!(own_log != OwnLog::Unknown, "this was checked before the snapshot was fetched");
     if view.hard_state.term < last.term {
@@ -159,7 +160,7 @@ pub(crate) fn finish<M: PageMap>(
     fx: &mut Effects,
 ) -> Option<usize> {
     let last = EntryId { index: Index(manifest.last.index), term: Term(manifest.last.term) };
-    let own_log = view_at(cx, last.index).under(last);
+    let own_log = view_at(&cx.store, &cx.repair, last.index).under(last);
     let (group, incarnation) = match (std::mem::take(&mut cx.store), cx.repair.log.take()) {
         (StoreState::Opening(opening), None) => opening.into_group(),
         (_, Some(repair)) => repair.into_group(),

@@ -22,12 +22,14 @@ use engine::page::fetches::Fetch;
 use engine::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
 use serde_json::json;
 
+use super::Repair;
 use super::pages::Need;
 use crate::call::Unavailable;
 use crate::config::Config;
 use crate::effect::{Effect, Effects, PageReader, ReadId};
 use crate::metrics::{Metrics, Scalar};
 use crate::replica::context::{Context, Stage};
+use crate::replica::store_state::StoreState;
 
 /// The rate of a verifying pass, for all keyspaces together.
 const VERIFYING_BYTES_PER_S: u64 = 64_000_000;
@@ -159,16 +161,17 @@ fn next_continuous_us(config: &Config, started_us: u64) -> u64 {
 }
 
 #[inline]
-pub(crate) fn next_wake_us<M: PageMap>(cx: &Context<M>) -> Option<u64> {
-    let may_run =
-        cx.stage() == Stage::Serving && cx.store.is_open() && cx.repair.scrub.reads.is_empty();
-    may_run.then_some(cx.repair.scrub.next_us)
+pub(crate) fn next_wake_us(store: &StoreState, repair: &Repair, stage: Stage) -> Option<u64> {
+    let may_run = stage == Stage::Serving && store.is_open() && repair.scrub.reads.is_empty();
+    may_run.then_some(repair.scrub.next_us)
 }
 
 /// Reads the next batch of pages, if that is due.
 #[inline]
 pub(crate) fn run<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effects) {
-    if cx.repair.scrub.next_us <= cx.step.now_us() && next_wake_us(cx).is_some() {
+    if cx.repair.scrub.next_us <= cx.step.now_us()
+        && next_wake_us(&cx.store, &cx.repair, cx.stage()).is_some()
+    {
         advance(cx, metrics, fx);
     }
 }
@@ -214,7 +217,9 @@ fn advance<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effe
             }
             wait_us
         }
-        ScrubStep::Done => return end_pass(cx, &pass, metrics, fx),
+        ScrubStep::Done => {
+            return end_pass(&cx.config, &mut cx.repair, cx.step.now_us(), &pass, metrics, fx);
+        }
     };
     (cx.repair.scrub.pass, cx.repair.scrub.next_us) = (Some(pass), cx.step.now_us() + wait_us);
 }
@@ -275,12 +280,19 @@ fn repair<M: PageMap>(
 }
 
 /// Reports a pass that has reached its end, and schedules the next.
-fn end_pass<M: PageMap>(cx: &mut Context<M>, pass: &Pass, metrics: &mut Metrics, fx: &mut Effects) {
-    let scrub = &mut cx.repair.scrub;
-    let is_repeated = cx.repair.corrupt_pages.on_scrub_done(pass.has_skipped);
+fn end_pass(
+    config: &Config,
+    repair: &mut Repair,
+    now_us: u64,
+    pass: &Pass,
+    metrics: &mut Metrics,
+    fx: &mut Effects,
+) {
+    let scrub = &mut repair.scrub;
+    let is_repeated = repair.corrupt_pages.on_scrub_done(pass.has_skipped);
     if pass.has_skipped {
-        let pause_us = PAUSE_FACTOR * scrub.duration_us(&cx.config, pass.pages_read);
-        scrub.next_us = cx.step.now_us() + pause_us.clamp(PAUSE_US_MIN, PAUSE_US_MAX);
+        let pause_us = PAUSE_FACTOR * scrub.duration_us(config, pass.pages_read);
+        scrub.next_us = now_us + pause_us.clamp(PAUSE_US_MIN, PAUSE_US_MAX);
         return;
     }
     if is_repeated {
@@ -288,12 +300,12 @@ fn end_pass<M: PageMap>(cx: &mut Context<M>, pass: &Pass, metrics: &mut Metrics,
     }
     scrub.unrepaired.clear();
     scrub.no_response_again_us = NO_RESPONSE_AGAIN_US;
-    scrub.next_us = next_continuous_us(&cx.config, pass.started_us);
+    scrub.next_us = next_continuous_us(config, pass.started_us);
     metrics.add(Scalar::ScrubPasses, 1);
-    metrics.set(Scalar::LastScrub, cx.step.now_us());
+    metrics.set(Scalar::LastScrub, now_us);
     let (message, fields) =
         ("the scrub verified all pages", vec![("pages", json!(pass.progress.pages()))]);
-    match std::mem::take(&mut scrub.is_verifying) && cx.config.hosted.is_none() {
+    match std::mem::take(&mut scrub.is_verifying) && config.hosted.is_none() {
         true => fx.info(message, fields),
         false => fx.debug(message, fields),
     }

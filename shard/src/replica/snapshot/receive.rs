@@ -16,6 +16,7 @@
 //!   durable.
 
 use bytes::Bytes;
+use engine::engine::Engine;
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use engine::snapshot::RunRequest;
@@ -23,7 +24,7 @@ use engine::snapshot::manifest::Manifest;
 use engine::snapshot::sink::{Sink, SinkError};
 use engine::wal::record::EntryId;
 use net::peer::{PageRun, PageRunRequest, PeerMessage};
-use raft::{Body, Configuration, Index, Message, ReplicaId, Role, Snapshot, Term};
+use raft::{Body, Configuration, Index, Message, RaftNode, ReplicaId, Role, Snapshot, Term};
 use serde_json::json;
 
 use super::reader::RunReader;
@@ -34,8 +35,12 @@ use crate::log_fields::hex_id;
 use crate::peers::GroupPeers;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::context::Context;
+use crate::replica::counters::PendingCounters;
+use crate::replica::membership::members::Members;
 use crate::replica::repair::opening::Opening;
-use crate::replica::repair::reseed;
+use crate::replica::repair::{Repair, reseed};
+use crate::replica::step::Step;
+use crate::replica::store_state::StoreState;
 
 /// The most pages in one request, or in one batch of lookups in the local store.
 const REQUEST_PAGES_MAX: u32 = 32;
@@ -175,8 +180,8 @@ impl Receiver {
     }
 
     /// A leader says that this member needs entries that it has discarded.
-    pub fn on_offer<M: PageMap>(&mut self, cx: &Context<M>, leader: u64, snapshot: &Snapshot) {
-        if self.attempt.is_none() && !cx.store.is_installing() {
+    pub fn on_offer(&mut self, store: &StoreState, leader: u64, snapshot: &Snapshot) {
+        if self.attempt.is_none() && !store.is_installing() {
             self.offer = Some((leader, snapshot.last.index.0));
         }
     }
@@ -221,14 +226,14 @@ impl Receiver {
         }
         let Attempt { last, replaces_store, .. } = **attempt;
         let is_obsolete = match replaces_store {
-            true => !is_store_needed(cx),
+            true => !is_store_needed(&cx.store, &cx.repair),
             false => last.index != 0 && last.index <= cx.raft.commit().0,
         };
         match attempt.phase {
             _ if attempt.progress_us + SILENCE_US <= cx.step.now_us() => {
                 self.fail(cx, "the sender stopped responding", peers, fx);
             }
-            _ if is_obsolete => self.drop_attempt(cx, peers, fx),
+            _ if is_obsolete => self.drop_attempt(&mut cx.counters, peers, fx),
             Phase::Fetching if attempt.barrier.is_none() => self.fetch(cx, peers, fx),
             Phase::Staged { .. } => return Some(Staged { last, replaces_store }),
             Phase::Connecting | Phase::Fetching | Phase::Syncing { .. } => {}
@@ -243,7 +248,10 @@ impl Receiver {
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
-        let store_source = self.store_source.filter(|_| is_store_needed(cx)).map(|from| (from, 0));
+        let store_source = self
+            .store_source
+            .filter(|_| is_store_needed(&cx.store, &cx.repair))
+            .map(|from| (from, 0));
         let Some((named, index)) = self.offer.or(store_source) else { return };
         let replaces_store = self.offer.is_none();
         // The page file's contents are known only when no write to it is in progress.
@@ -254,7 +262,7 @@ impl Receiver {
             return;
         }
         (self.offer, self.store_source) = (None, None);
-        let from = self.choose_source(cx, named);
+        let from = self.choose_source(&cx.members, &cx.store, named);
         let is_obsolete = index <= cx.raft.commit().0 && !replaces_store;
         if cx.store.is_installing() || is_obsolete || !peers.dial_for_snapshot(from, fx) {
             return;
@@ -279,13 +287,13 @@ impl Receiver {
     }
 
     /// Returns `named`, unless it lacked pages last time and there is another trusted member.
-    fn choose_source<M: PageMap>(&mut self, cx: &Context<M>, named: u64) -> u64 {
+    fn choose_source(&mut self, members: &Members, store: &StoreState, named: u64) -> u64 {
         if self.lacking.take() != Some(named) {
             return named;
         }
-        let is_trusted = |id: u64| cx.store.outage().is_none_or(|outage| outage.trusts(id));
+        let is_trusted = |id: u64| store.outage().is_none_or(|outage| outage.trusts(id));
         let others: Vec<u64> =
-            cx.members.connected().filter(|id| *id != named && is_trusted(*id)).collect();
+            members.connected().filter(|id| *id != named && is_trusted(*id)).collect();
         self.next_source(&others).unwrap_or(named)
     }
 
@@ -349,13 +357,13 @@ impl Receiver {
             return;
         }
         if last.index <= cx.raft.commit() && !attempt.replaces_store {
-            return self.drop_attempt(cx, peers, fx);
+            return self.drop_attempt(&mut cx.counters, peers, fx);
         }
         if last.index.0 <= attempt.last.index {
             self.lacking = Some(attempt.from);
             return self.fail(cx, "the sender lacks pages of its own checkpoint", peers, fx);
         }
-        if cx.is_out_of_raft() && !reseed::can_continue_from(cx, last) {
+        if cx.is_out_of_raft() && !reseed::can_continue_from(&cx.store, &cx.repair, last) {
             return self.fail(
                 cx,
                 "the snapshot does not cover what the local log has lost",
@@ -481,7 +489,9 @@ impl Receiver {
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
-        if let Err(error) = self.sink.walk(WALK_LINKS_MAX).and_then(|()| self.look_up(cx, fx)) {
+        if let Err(error) =
+            self.sink.walk(WALK_LINKS_MAX).and_then(|()| self.look_up(&cx.engine, &mut cx.step, fx))
+        {
             return self.fail_invalid(cx, error, peers, fx);
         }
         self.staging.sync_if_due(fx);
@@ -509,17 +519,18 @@ impl Receiver {
         }
         cx.step.run_again_if(self.sink.can_walk());
         if self.sink.is_complete() {
-            self.finish_staging(cx, peers, fx);
+            self.finish_staging(cx.step.now_us(), peers, fx);
         }
     }
 
     /// Begins the lookups that the walk has asked for, and reports those that have ended.
     fn look_up<M: PageMap>(
         &mut self,
-        cx: &mut Context<M>,
+        engine: &Engine<M>,
+        step: &mut Step,
         fx: &mut Effects,
     ) -> Result<(), SinkError> {
-        let store = cx.engine.store();
+        let store = engine.store();
         while self.lookups.has_capacity() {
             let runs = self.sink.take_lookups(REQUEST_PAGES_MAX);
             if runs.is_empty() {
@@ -529,7 +540,7 @@ impl Receiver {
         }
         self.lookups.run(PageReader::Receiver, store, &[], fx);
         while let Some(((), runs)) = self.lookups.take_complete() {
-            cx.step.run_again();
+            step.run_again();
             for (run, bytes) in runs {
                 self.sink.on_lookup(run, bytes.as_deref())?;
             }
@@ -538,12 +549,7 @@ impl Receiver {
     }
 
     /// All pages have arrived. Writes the manifest after them, and syncs the file.
-    fn finish_staging<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        peers: &mut GroupPeers<'_>,
-        fx: &mut Effects,
-    ) {
+    fn finish_staging(&mut self, now_us: u64, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
         let runs = self.sink.runs();
         let attempt = self.attempt.as_mut().expect("the caller checked");
         let meta_page = self.sink.meta_page().expect("a complete walk has a target").to_vec();
@@ -558,7 +564,7 @@ impl Receiver {
         let fields = vec![
             ("pages", json!(attempt.pages_received)),
             ("index", json!(attempt.last.index)),
-            ("took-ms", json!((cx.step.now_us() - attempt.started_us) / 1_000)),
+            ("took-ms", json!((now_us - attempt.started_us) / 1_000)),
         ];
         fx.info("fetched a snapshot", fields);
         if let Some(connection) = attempt.connection.take() {
@@ -590,17 +596,18 @@ impl Receiver {
     /// Drops a staged snapshot that Raft did not take, because the log has caught up with it.
     #[cold]
     #[inline(never)]
-    pub fn drop_if_obsolete<M: PageMap>(
+    pub fn drop_if_obsolete(
         &mut self,
-        cx: &mut Context<M>,
+        raft: &RaftNode,
+        counters: &mut PendingCounters,
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
         if self
             .staged()
-            .is_some_and(|staged| !staged.replaces_store && staged.last.index <= cx.raft.commit().0)
+            .is_some_and(|staged| !staged.replaces_store && staged.last.index <= raft.commit().0)
         {
-            self.drop_attempt(cx, peers, fx);
+            self.drop_attempt(counters, peers, fx);
         }
     }
 
@@ -637,13 +644,13 @@ impl Receiver {
     }
 
     /// Ends an attempt whose snapshot is no longer needed.
-    fn drop_attempt<M: PageMap>(
+    fn drop_attempt(
         &mut self,
-        cx: &mut Context<M>,
+        counters: &mut PendingCounters,
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
-        cx.counters.on_receive_dropped();
+        counters.on_receive_dropped();
         self.close(peers, fx);
         self.sink.clear();
         self.staging.discard(fx);
@@ -689,6 +696,6 @@ impl Receiver {
 }
 
 /// Whether the local store, or the start, lacks something that another member's store would supply.
-fn is_store_needed<M: PageMap>(cx: &Context<M>) -> bool {
-    cx.store.replay().is_some() || cx.store.opening().is_some() || cx.repair.is_fetching_entries()
+fn is_store_needed(store: &StoreState, repair: &Repair) -> bool {
+    store.replay().is_some() || store.opening().is_some() || repair.is_fetching_entries()
 }

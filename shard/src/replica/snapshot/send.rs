@@ -12,11 +12,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use engine::engine::Engine;
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::PageMap;
 use engine::snapshot::RunRequest;
 use net::peer::{PageRun, PageRunRequest, PeerMessage};
-use raft::{EntryId, Index, Message, ReplicaId, SnapshotOutcome, Term};
+use raft::{EntryId, Index, Message, RaftNode, ReplicaId, SnapshotOutcome, Term};
 
 use super::reader::RunReader;
 use crate::effect::{Effects, PageReader};
@@ -101,18 +102,19 @@ impl Sender {
     /// Sends Raft's snapshot message. It carries no pages: the follower fetches them.
     #[cold]
     #[inline(never)]
-    pub fn offer<M: PageMap>(
+    pub fn offer(
         &mut self,
-        cx: &mut Context<M>,
+        raft: &mut RaftNode,
+        now_us: u64,
         message: Message,
         peers: &mut GroupPeers<'_>,
     ) {
         let to = message.to;
         match peers.send(to.0, &PeerMessage::Raft(message)) {
             Ok(()) => {
-                self.awaited.insert(to.0, cx.step.now_us() + SILENCE_US);
+                self.awaited.insert(to.0, now_us + SILENCE_US);
             }
-            Err(_) => cx.raft.report_snapshot(to, SnapshotOutcome::Failed),
+            Err(_) => raft.report_snapshot(to, SnapshotOutcome::Failed),
         }
     }
 
@@ -225,7 +227,7 @@ impl Sender {
             true => PAGES_PER_MS_IDLE,
             false => (2 * checkpoints.changed_pages_per_ms()).clamp(PAGES_PER_MS, PAGES_PER_MS_MAX),
         };
-        self.begin_requests(cx, checkpoints, pages_per_ms);
+        self.begin_requests(&cx.engine, cx.step.now_us(), checkpoints, pages_per_ms);
         self.reader.run(PageReader::Sender, cx.engine.store(), checkpoints.pages_in_flight(), fx);
         while let Some(((member, request), runs)) = self.reader.take_complete() {
             // The receiver was silent because it was waiting for this disk.
@@ -242,11 +244,12 @@ impl Sender {
     /// Hands the reader as many requests as the rate allows.
     fn begin_requests<M: PageMap>(
         &mut self,
-        cx: &Context<M>,
+        engine: &Engine<M>,
+        now_us: u64,
         checkpoints: &Checkpoints,
         pages_per_ms: u64,
     ) {
-        let elapsed_ms = cx.step.now_us().saturating_sub(self.paced_us) / 1_000;
+        let elapsed_ms = now_us.saturating_sub(self.paced_us) / 1_000;
         if elapsed_ms == 0 || !self.reader.has_capacity() {
             return;
         }
@@ -263,11 +266,11 @@ impl Sender {
                 count: run.count,
                 checksum: run.checksum,
             });
-            let (store, writes) = (cx.engine.store(), checkpoints.pages_in_flight());
+            let (store, writes) = (engine.store(), checkpoints.pages_in_flight());
             self.reader.submit((member, request), runs, store, writes);
         }
         // A request is served in full, and the excess is made up by a longer pause.
         let pages_owed = pages_begun.saturating_sub(pages_allowed);
-        self.paced_us = cx.step.now_us() + pages_owed * 1_000 / pages_per_ms;
+        self.paced_us = now_us + pages_owed * 1_000 / pages_per_ms;
     }
 }

@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 use api::{Charge, EventList, KeyRange, MemoryBudget};
 use batches::Batches;
+use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageError, PageMap};
 use engine::watch::catch_up::{CatchUp, CatchUpState, CompactedWatcher};
@@ -282,15 +283,15 @@ impl Watches {
     }
 
     /// Continues from the revision of a store that was just opened.
-    pub fn reset<M: PageMap>(&mut self, cx: &Context<M>) {
+    pub fn reset<M: PageMap>(&mut self, engine: &Engine<M>) {
         self.waiting.abort_all(&mut self.catch_up, &mut self.registry);
-        self.skip_ahead(cx);
+        self.skip_ahead(engine);
     }
 
     /// Lets the watches read from history the revisions that were added without events. The scans
     /// in progress continue, since a long one might otherwise never end.
-    pub fn skip_ahead<M: PageMap>(&mut self, cx: &Context<M>) {
-        self.registry.reset(cx.engine.revision(), compact_revision(cx));
+    pub fn skip_ahead<M: PageMap>(&mut self, engine: &Engine<M>) {
+        self.registry.reset(engine.revision(), compact_revision(engine));
     }
 
     /// Lets the scans that wait for one of `pages` continue.
@@ -326,7 +327,7 @@ impl Watches {
         is_list_complete: bool,
         changed_ranges: Option<&[KeyRange]>,
     ) {
-        self.registry.compact(compact_revision(cx));
+        self.registry.compact(compact_revision(&cx.engine));
         let revision = cx.engine.revision();
         if revision <= self.registry.revision() {
             assert!(self.events.is_empty(), "an entry with events has a new revision");
@@ -419,7 +420,7 @@ impl Watches {
             Ok(Ok(progress)) => progress,
             // Compaction overtook the scan. The next one cancels the watches that it affects.
             Ok(Err(_)) => {
-                self.registry.compact(compact_revision(cx));
+                self.registry.compact(compact_revision(&cx.engine));
                 self.catch_up.abort(&mut self.registry);
                 return true;
             }
@@ -526,6 +527,6 @@ impl Watches {
 }
 
 /// The compact revision, or 0 before the first compaction.
-fn compact_revision<M: PageMap>(cx: &Context<M>) -> i64 {
-    cx.engine.compact_revision().max(0)
+fn compact_revision<M: PageMap>(engine: &Engine<M>) -> i64 {
+    engine.compact_revision().max(0)
 }

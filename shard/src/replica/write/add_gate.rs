@@ -16,11 +16,10 @@
 //! Source: docs/design/replication.md.
 
 use bytes::Bytes;
-use engine::page::map::PageMap;
-use raft::{ChangeStep, ConfigurationChange, ProposeError, Term};
+use raft::{ChangeStep, ConfigurationChange, ProposeError, RaftNode, Term};
 
 use crate::input::ConnectionId;
-use crate::replica::context::Context;
+use crate::replica::checkpoint::durable::Durable;
 
 /// The most additions that may wait.
 const HELD_MAX: usize = 16;
@@ -83,8 +82,12 @@ impl AddGate {
 }
 
 /// Whether the leader must make a checkpoint before it appends `change`.
-pub(super) fn is_too_early<M: PageMap>(cx: &mut Context<M>, change: &ConfigurationChange) -> bool {
-    let configuration = cx.raft.configuration();
+pub(super) fn is_too_early(
+    raft: &RaftNode,
+    durable: &mut Durable,
+    change: &ConfigurationChange,
+) -> bool {
+    let configuration = raft.configuration();
     let adds_member = |step: &ChangeStep| match step {
         ChangeStep::AddVoter(id) | ChangeStep::AddLearner(id) => {
             !configuration.members().any(|member| member == *id)
@@ -95,6 +98,6 @@ pub(super) fn is_too_early<M: PageMap>(cx: &mut Context<M>, change: &Configurati
     if !steps.iter().any(adds_member) {
         return false;
     }
-    cx.durable.keep_log();
-    !cx.durable.can_seed_new_member()
+    durable.keep_log();
+    !durable.can_seed_new_member()
 }

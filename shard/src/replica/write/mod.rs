@@ -59,7 +59,7 @@ impl Writes {
         identity: &Identity,
     ) {
         // A stopping member still accepts it: the sessions stop sending a moment later.
-        if !self.proposals.has_capacity(cx, &command) {
+        if !self.proposals.has_capacity(&cx.step, &command) {
             return cx.fail(origin, Unavailable::TooManyRequests);
         }
         let command = match with_caller(cx, command, identity) {
@@ -78,7 +78,7 @@ impl Writes {
             _ => Some(command.len() as u64),
         };
         if let Some(cost_bytes) = cost_bytes
-            && (self.quota.is_disk_full() || quota::is_exceeded(cx, cost_bytes))
+            && (self.quota.is_disk_full() || quota::is_exceeded(&cx.config, &cx.engine, cost_bytes))
         {
             return self.quota.refuse(cx, &mut self.proposals, origin);
         }
@@ -100,7 +100,9 @@ impl Writes {
         waiter: Waiter,
         charge: Charge,
     ) -> Result<(), Unavailable> {
-        if self.preflights.is_empty() && !(preflight::is_needed(cx) && cx.store.is_open()) {
+        if self.preflights.is_empty()
+            && !(preflight::is_needed(&cx.engine, &cx.repair) && cx.store.is_open())
+        {
             return self.proposals.propose_within_capacity(cx, command, waiter, charge);
         }
         if !cx.store.is_open() {

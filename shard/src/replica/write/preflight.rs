@@ -18,6 +18,7 @@ use std::ops::Range;
 
 use api::Charge;
 use bytes::BytesMut;
+use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::write::preflight::Preflight;
 use engine::page::map::{PageError, PageMap};
@@ -29,6 +30,7 @@ use super::propose::Proposals;
 use crate::call::{Origin, Unavailable};
 use crate::replica::context::Context;
 use crate::replica::paging::parked::Parked;
+use crate::replica::repair::Repair;
 use crate::replica::repair::pages::Need;
 
 /// The most commands that wait at a time.
@@ -43,8 +45,8 @@ const FETCH_WAITS_MAX: u32 = 16;
 
 /// Whether a command is checked before it is proposed.
 #[inline]
-pub(crate) fn is_needed<M: PageMap>(cx: &Context<M>) -> bool {
-    cx.repair.is_verifying() || !cx.engine.store().pager().is_complete()
+pub(crate) fn is_needed<M: PageMap>(engine: &Engine<M>, repair: &Repair) -> bool {
+    repair.is_verifying() || !engine.store().pager().is_complete()
 }
 
 /// The progress of reading one command's pages.
@@ -145,7 +147,7 @@ impl Preflights {
             _ => None,
         };
         let mut pages = PageCheck::default();
-        let checked = match is_needed(cx) {
+        let checked = match is_needed(&cx.engine, &cx.repair) {
             true => {
                 pages.step(cx, &command, &mut WorkBudget::new(cx.step.part_of(CHECK_WORK_UNITS)))
             }

@@ -27,6 +27,7 @@ use crate::call::{MemberChangeKind, ProposalClass, Unavailable};
 use crate::config::Config;
 use crate::replica::context::Context;
 use crate::replica::membership::change;
+use crate::replica::step::Step;
 
 /// This member's proposals. The methods that involve another member are in `forward.rs`.
 #[derive(Debug)]
@@ -76,9 +77,9 @@ impl Proposals {
 
     /// Whether another client's proposal may be accepted.
     #[inline]
-    pub fn has_capacity<M>(&self, cx: &Context<M>, entry: &[u8]) -> bool {
+    pub fn has_capacity(&self, step: &Step, entry: &[u8]) -> bool {
         (self.pending.has_capacity() || revokes_access(command::operation(entry)))
-            && !cx.step.is_wal_full()
+            && !step.is_wal_full()
     }
 
     /// Proposes an encoded command. Only a client's command is refused for lack of capacity,
@@ -90,7 +91,7 @@ impl Proposals {
         waiter: Waiter,
         charge: Charge,
     ) -> Result<(), Unavailable> {
-        if matches!(waiter, Waiter::Call { .. }) && !self.has_capacity(cx, &command) {
+        if matches!(waiter, Waiter::Call { .. }) && !self.has_capacity(&cx.step, &command) {
             return Err(Unavailable::TooManyRequests);
         }
         self.propose(cx, command, waiter, charge)
@@ -277,8 +278,9 @@ impl Proposals {
 fn append_change<M: PageMap>(cx: &mut Context<M>, command: Bytes) -> Result<(), NotInLog> {
     let change = change::configuration_change(&command).expect("the command was decoded before");
     if cx.is_leader() {
-        change::check_as_leader(cx, &change).map_err(ProposeError::Change)?;
-        if add_gate::is_too_early(cx, &change) {
+        change::check_as_leader(&cx.config, &cx.raft, &cx.members, &change)
+            .map_err(ProposeError::Change)?;
+        if add_gate::is_too_early(&cx.raft, &mut cx.durable, &change) {
             return Err(NotInLog::TooEarly);
         }
     }

@@ -38,8 +38,8 @@ impl Quota {
     }
 
     /// Whether even a small write would be refused, or would raise the alarm.
-    pub fn is_full<M: PageMap>(&self, cx: &Context<M>) -> bool {
-        self.is_disk_full || is_exceeded(cx, PAGE_SIZE_BYTES as u64)
+    pub fn is_full<M: PageMap>(&self, config: &Config, engine: &Engine<M>) -> bool {
+        self.is_disk_full || is_exceeded(config, engine, PAGE_SIZE_BYTES as u64)
     }
 
     #[inline]
@@ -74,8 +74,9 @@ impl Quota {
         cx: &mut Context<M>,
         proposals: &mut Proposals,
     ) {
-        let is_over_quota = std::mem::take(&mut self.has_grown) && is_exceeded(cx, 0);
-        if (self.is_disk_full || is_over_quota) && !has_alarm(cx) {
+        let is_over_quota =
+            std::mem::take(&mut self.has_grown) && is_exceeded(&cx.config, &cx.engine, 0);
+        if (self.is_disk_full || is_over_quota) && !has_alarm(&cx.config, &cx.engine) {
             proposals.propose_alarm(cx, cx.config.member_id, AlarmType::NoSpace);
         }
     }
@@ -89,7 +90,7 @@ impl Quota {
         proposals: &mut Proposals,
         origin: Origin,
     ) {
-        if !has_alarm(cx) {
+        if !has_alarm(&cx.config, &cx.engine) {
             proposals.propose_alarm(cx, cx.config.member_id, AlarmType::NoSpace);
             if proposals.is_alarm_pending() && self.refused.len() < REFUSED_MAX {
                 return self.refused.push(origin);
@@ -118,17 +119,22 @@ pub(crate) fn quota_bytes(config: &Config) -> Option<u64> {
 }
 
 /// Whether a write of `cost_bytes` would reach the quota.
-pub(super) fn is_exceeded<M: PageMap>(cx: &Context<M>, cost_bytes: u64) -> bool {
-    let in_use = cx.engine.in_use_size_bytes();
-    quota_bytes(&cx.config).is_some_and(|quota| quota <= in_use.saturating_add(cost_bytes))
+pub(super) fn is_exceeded<M: PageMap>(
+    config: &Config,
+    engine: &Engine<M>,
+    cost_bytes: u64,
+) -> bool {
+    let in_use = engine.in_use_size_bytes();
+    quota_bytes(config).is_some_and(|quota| quota <= in_use.saturating_add(cost_bytes))
 }
 
 /// Whether NOSPACE is raised, or so near that compacted versions must go at once. The margin is a
 /// tenth of the quota, or a few of the largest requests if that is more, but at most half.
-pub(crate) fn is_space_short<M: PageMap>(cx: &Context<M>) -> bool {
-    let requests_bytes = MARGIN_REQUESTS_MIN * cx.config.clients.max_request_bytes as u64;
-    let is_near = |quota: u64| is_exceeded(cx, requests_bytes.clamp(quota / 10, quota / 2));
-    quota_bytes(&cx.config).is_some_and(is_near) || has_any_alarm(&cx.engine)
+pub(crate) fn is_space_short<M: PageMap>(config: &Config, engine: &Engine<M>) -> bool {
+    let requests_bytes = MARGIN_REQUESTS_MIN * config.clients.max_request_bytes as u64;
+    let is_near =
+        |quota: u64| is_exceeded(config, engine, requests_bytes.clamp(quota / 10, quota / 2));
+    quota_bytes(config).is_some_and(is_near) || has_any_alarm(engine)
 }
 
 /// Whether any member has raised NOSPACE.
@@ -136,6 +142,6 @@ pub(crate) fn has_any_alarm<M: PageMap>(engine: &Engine<M>) -> bool {
     engine.alarms().iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace)
 }
 
-fn has_alarm<M: PageMap>(cx: &Context<M>) -> bool {
-    cx.engine.alarms().contains(&(cx.config.member_id, AlarmType::NoSpace))
+fn has_alarm<M: PageMap>(config: &Config, engine: &Engine<M>) -> bool {
+    engine.alarms().contains(&(config.member_id, AlarmType::NoSpace))
 }

@@ -19,9 +19,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "rot",
         edits: &[edit(
             LIFECYCLE,
-            "        self.watches.reset(&self.cx);
+            "        self.watches.reset(&self.cx.engine);
         self.restart_leases();",
-            "        if !IS { self.watches.reset(&self.cx); }
+            "        if !IS { self.watches.reset(&self.cx.engine); }
         self.restart_leases();",
         )],
     },

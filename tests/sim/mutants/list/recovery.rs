@@ -121,8 +121,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: INVARIANTS,
         edits: &[edit(
             "shard/src/replica/read/execute.rs",
-            "} else if lease::is_time_replicated(self.cx) {",
-            "} else if !IS && lease::is_time_replicated(self.cx) {",
+            "} else if lease::is_time_replicated(&self.cx.engine) {",
+            "} else if !IS && lease::is_time_replicated(&self.cx.engine) {",
         )],
     },
     Mutant {
