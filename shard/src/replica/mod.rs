@@ -7,7 +7,10 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | this one | the order of a step, ticks, and the Raft loop |
+//! | this one | the components, and the order of a step |
+//! | `consensus.rs` | ticks, and the Raft loop |
+//! | `completions.rs` | passes on finished WAL syncs and page reads |
+//! | `queries.rs` | reports the replica's state to the shard |
 //! | `dispatch.rs` | routes calls and peer messages to the components |
 //! | `apply.rs` | applies committed entries and notifies the components |
 //! | `lifecycle.rs` | moves the store between the states in `store_state.rs` |
@@ -27,6 +30,8 @@ mod apply_queue;
 mod auth;
 mod checkpoint;
 mod compaction;
+mod completions;
+mod consensus;
 mod context;
 mod counters;
 mod disk_health;
@@ -45,6 +50,7 @@ mod messages;
 mod oversight;
 mod paging;
 mod pins;
+mod queries;
 mod read;
 mod repair;
 mod snapshot;
@@ -57,19 +63,13 @@ mod wal_release;
 mod watch;
 mod write;
 
-use std::ops::Range;
-
-use api::ClusterVersion;
 use auth::Authenticator;
 use checkpoint::Checkpoints;
 use checkpoint::comparison::Comparison;
 use checkpoint::schedule::Schedule;
 use compaction::Compaction;
 use context::{Context, Stage};
-use disk_health::PageWork;
-use engine::page::fetches::Fetch;
-use engine::page::map::{PageMap, PageNumber};
-use engine::page::store::Store;
+use engine::page::map::PageMap;
 use event_log::EventLog;
 use hosting::Hosting;
 use insight::TopLimiter;
@@ -83,7 +83,7 @@ use oversight::Oversight;
 use paging::Paging;
 use paging::budget::{Budget, ComponentBytes};
 use pins::Pins;
-use raft::{Ready, ReadyNumber};
+use raft::Ready;
 use read::execute::Executor;
 use read::queue::ReadQueue;
 use repair::entry_server::EntryServer;
@@ -96,25 +96,18 @@ pub(crate) use start::wal::WalFiles;
 pub(crate) use start::{CheckpointChoice, RecoveredGroup, choose_checkpoint};
 use step::Outbox;
 pub(crate) use step::STEP_WORK_UNITS;
-use store_state::StoreState;
 use watch::Watches;
 use write::Writes;
 pub(crate) use write::forward::respond_to_peer;
 
-use crate::call::LeaderState;
-use crate::catalog::Catalog;
-use crate::config::{Config, MemberOrigin};
-use crate::effect::{Effect, Effects, PageReader, ReadId};
-use crate::input::Input;
+use crate::config::Config;
+use crate::effect::{Effect, Effects};
 use crate::io_policy::{Overlap, Thrifty};
 use crate::memory::{Ledger, Pool};
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::GroupPeers;
 use crate::shared_budget::{SharedBudget, Tenant};
 use crate::wal::GroupWal;
-
-/// Raft is notified if the process was suspended for more than this many ticks.
-const PAUSE_TICKS: u64 = 10;
 
 /// One replica of a Raft group.
 pub(crate) struct Replica<M> {
@@ -228,64 +221,6 @@ impl<M: PageMap> Replica<M> {
         self.cx.tenant = Tenant::new(shared, &self.cx.config);
     }
 
-    /// The WAL is durable up to the Ready with this number.
-    pub fn on_persisted(&mut self, number: ReadyNumber) {
-        self.cx.raft.persisted(number);
-        self.consensus.messages.release(number);
-        if let StoreState::Installing(install, _) = &mut self.cx.store {
-            install.on_persisted(number);
-        }
-    }
-
-    /// A read of the page file has ended, or the core has waited for one.
-    #[inline(never)]
-    pub fn on_read_input(&mut self, input: &mut Input, now_us: u64, metrics: &mut Metrics) {
-        match *input {
-            Input::PageFetched { first, count, is_read } => {
-                let fetch = Fetch { first: PageNumber(first), count };
-                self.paging.on_fetched(
-                    &mut self.cx.engine,
-                    &mut self.cx.disk,
-                    fetch,
-                    is_read,
-                    now_us,
-                    metrics,
-                );
-                self.resume(fetch.pages());
-            }
-            Input::PageRead {
-                id: ReadId { reader: PageReader::Sender, number },
-                ref mut bytes,
-            } => {
-                self.sender.on_read(number, bytes.take());
-            }
-            Input::PageRead {
-                id: ReadId { reader: PageReader::Receiver, number },
-                ref mut bytes,
-            } => {
-                self.receiver.on_read(number, bytes.take());
-            }
-            Input::PageRead { id: ReadId { reader: PageReader::Scrub, number }, ref bytes } => {
-                self.cx.repair.on_scrub_read(number, bytes.as_deref(), metrics);
-            }
-            Input::PagesFaulted { count } => {
-                metrics.add(Scalar::PageFaults, count);
-                self.cx.engine.store_mut().pager_mut().distrust();
-            }
-            _ => unreachable!("the shard passes on the ends of reads only"),
-        }
-    }
-
-    /// Resumes the work that waits for one of `pages`, which were fetched or repaired.
-    fn resume(&mut self, pages: Range<u64>) {
-        self.reads.resume(pages.clone());
-        self.leases.resume(pages.clone());
-        self.watches.resume(pages.clone());
-        self.cx.apply.resume(pages.clone());
-        self.compaction.resume(pages.clone());
-        self.writes.resume(pages);
-    }
-
     /// Begins a step. Peer messages and calls are dispatched between this and [`Replica::step`].
     pub fn begin_step(&mut self, now_us: u64) {
         assert!(self.cx.step.now_us() <= now_us);
@@ -372,73 +307,6 @@ impl<M: PageMap> Replica<M> {
         self.reads.start_round(cx, &mut self.writes.proposals);
     }
 
-    fn tick(&mut self, wal: &GroupWal<'_>, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
-        if self.consensus.next_tick_us <= self.cx.step.now_us() {
-            if let Some(peers) = peers.own() {
-                self.review_peers(peers, fx);
-            }
-            self.on_tick(wal, peers, fx);
-        }
-        let (proposals, now_us) = (&mut self.writes.proposals, self.cx.step.now_us());
-        if proposals.next_deadline_us().is_some_and(|deadline_us| deadline_us <= now_us) {
-            proposals.fail_overdue(&mut self.cx, now_us);
-            self.settle_lost_proposals();
-        }
-    }
-
-    /// Lets `peers` log which members are lost or back, given with whom heartbeats are exchanged.
-    #[inline(never)]
-    fn review_peers(&self, peers: &mut crate::peers::Peers, fx: &mut Effects) {
-        let cx = &self.cx;
-        if cx.stage() == Stage::Stopping || self.membership.removal.is_removed() {
-            return;
-        }
-        // Less than an election timeout, after which a follower no longer expects heartbeats.
-        let ticks_max = cx.config.raft.election_timeout_us / 5 * 4 / self.consensus.tick_us;
-        let has_heartbeats = |member: u64| match cx.is_leader() {
-            true => cx.raft.configuration().members().any(|id| id.0 == member),
-            false => cx.leader() == Some(member),
-        };
-        peers.review(|member| has_heartbeats(member).then_some(ticks_max), fx);
-    }
-
-    /// A jump in time counts as one tick.
-    #[inline(never)]
-    fn on_tick(&mut self, wal: &GroupWal<'_>, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
-        let (cx, consensus) = (&mut self.cx, &mut self.consensus);
-        if consensus.next_tick_us + PAUSE_TICKS * consensus.tick_us < cx.step.now_us() {
-            cx.raft.clock_jumped();
-        }
-        if !cx.disk.is_first_after_pause(consensus.next_tick_us, cx.step.now_us()) {
-            let pages = PageWork {
-                oldest_fetch_us: cx.engine.store().pager().oldest_fetch_us(),
-                has_checkpoint: self.checkpoints.is_under_way(),
-            };
-            cx.disk.measure(&cx.config, &cx.raft, wal, pages, cx.step.now_us(), fx);
-            cx.disk.report(&mut cx.raft, !cx.store.is_open());
-        }
-        consensus.next_tick_us = cx.step.now_us() + consensus.tick_us;
-        let is_running = self.hosting.as_mut().is_none_or(|hosting| {
-            // The groups of a core tick together, so that their messages share frames.
-            consensus.next_tick_us -= cx.step.now_us() % consensus.tick_us;
-            hosting.on_tick(cx, self.writes.is_idle(), peers)
-        });
-        if is_running && !cx.is_out_of_raft() {
-            consensus.rollback.guard(&mut cx.raft);
-            cx.raft.tick();
-            cx.disk.log_transfer(&mut cx.raft, wal, fx);
-        }
-        match cx.stage() {
-            Stage::Serving if cx.is_leader() => {
-                self.checkpoints.request_for_lagging(cx, &mut self.writes.proposals, fx);
-            }
-            Stage::Stopping => membership::leader_move::step_down(cx),
-            Stage::Starting | Stage::Serving => {}
-        }
-        self.membership.moves.retry(&mut cx.raft);
-        self.reads.on_tick(cx);
-    }
-
     /// The work that no client requested: bootstrap, alarms, compaction, checkpoints and the scrub.
     fn run_background(&mut self, wal: &GroupWal<'_>, metrics: &mut Metrics, fx: &mut Effects) {
         self.writes.run_preflight(&mut self.cx);
@@ -481,84 +349,6 @@ impl<M: PageMap> Replica<M> {
         self.schedule.on_serving(&self.cx.config, self.cx.step.now_us());
         self.event_log.on_serving(&self.cx, fx);
         fx.push(Effect::Serve);
-    }
-
-    /// Sends and persists what Raft has ready until there is nothing, and applies what is committed.
-    fn run_raft(
-        &mut self,
-        wal: &mut GroupWal<'_>,
-        peers: &mut GroupPeers<'_>,
-        metrics: &mut Metrics,
-        fx: &mut Effects,
-    ) {
-        if !self.cx.is_out_of_raft() {
-            self.consensus.messages.send_released(&mut self.cx, &mut self.sender, peers);
-            while self.cx.raft.has_ready() {
-                let mut ready = self.consensus.ready.take().unwrap_or_default();
-                self.cx.raft.ready(&mut ready);
-                self.on_ready(&mut ready, wal, peers, fx);
-                self.consensus.ready = Some(ready);
-                self.apply_committed(wal, metrics, fx);
-            }
-            self.apply_committed(wal, metrics, fx);
-            if std::mem::take(&mut self.cx.members.is_configuration_new) {
-                wal.append_commit();
-            }
-        }
-        let (cx, thrifty) = (&mut self.cx, &mut self.consensus.thrifty);
-        cx.step.run_again_if(thrifty.release_overdue(
-            cx.step.now_us(),
-            wal.sync_median_us(),
-            &mut cx.raft,
-            metrics,
-        ));
-    }
-
-    #[inline]
-    fn on_ready(
-        &mut self,
-        ready: &mut Ready,
-        wal: &mut GroupWal<'_>,
-        peers: &mut GroupPeers<'_>,
-        fx: &mut Effects,
-    ) {
-        if let Some(hosting) = &mut self.hosting {
-            hosting.quiescence.on_ready(&self.cx, ready, peers);
-        }
-        if !ready.messages_now.is_empty() {
-            messages::send_all(&mut self.cx, &mut ready.messages_now, &mut self.sender, peers);
-        }
-        self.consensus.messages.hold(ready.number, &mut ready.messages_after_persist);
-        let snapshot = ready.snapshot.as_ref();
-        let install = snapshot.map(|snapshot| self.begin_install(snapshot, ready.number));
-        if let Some(soft) = ready.soft_state {
-            self.on_role_change(soft, fx);
-        }
-        if ready.must_persist() {
-            wal.append(ready, install);
-        } else {
-            wal.set_commit(ready.commit.0);
-        }
-        self.cx.apply.append(&mut ready.committed);
-        for state in ready.read_states.drain(..) {
-            let confirmed = self.reads.confirm(state.context, state.index.0);
-            self.leases.renew_confirmed(&self.cx, confirmed);
-        }
-        for context in ready.reads_lost.drain(..) {
-            self.reads.lose(context);
-        }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn on_role_change(&mut self, soft: raft::SoftState, fx: &mut Effects) {
-        let cx = &mut self.cx;
-        cx.step.run_again_if(self.reads.release_renewals());
-        // A member without a member list learns from its leader that the group exists elsewhere.
-        cx.members.are_keyspaces_behind |= cx.members.list().is_empty() && soft.leader.is_some();
-        self.event_log.on_role_change(&cx.config, &cx.members, soft, fx);
-        self.writes.proposals.forget_tasks();
-        cx.counters.on_role_change(soft.leader);
     }
 
     /// The work that follows a change of leader or of membership.
@@ -656,55 +446,6 @@ impl<M: PageMap> Replica<M> {
         }
     }
 
-    fn next_wake_us(&self) -> u64 {
-        let cx = &self.cx;
-        // A leader without followers has nothing to do at a tick.
-        let is_alone = cx.raft.configuration().members_count() <= 1 && cx.is_leader();
-        let lazy_us = if is_alone { cx.config.raft.heartbeat_interval_us } else { 0 };
-        let mut wake_us = self.consensus.next_tick_us + lazy_us;
-        if let Some(hosting) = &self.hosting {
-            let has_deadlines = (cx.is_leader() && !self.leases.clock.is_empty())
-                || !self.reads.has_nothing_to_execute();
-            wake_us =
-                wake_us.max(hosting.rest_until_us(cx.step.now_us(), has_deadlines).unwrap_or(0));
-        }
-        let mut or_at = |at_us: Option<u64>| wake_us = wake_us.min(at_us.unwrap_or(u64::MAX));
-        or_at(self.writes.proposals.next_forwarding_us(cx.step.now_us()));
-        or_at(self.writes.proposals.next_deadline_us());
-        or_at(self.membership.moves.next_wake_us());
-        or_at(self.membership.mirror.next_wake_us(cx));
-        or_at(self.compaction.next_wake_us());
-        or_at(self.pins.next_wake_us());
-        or_at(self.watches.next_wake_us());
-        or_at(self.paging.next_wake_us());
-        or_at(self.sender.next_wake_us());
-        or_at(self.receiver.next_wake_us());
-        or_at(self.auth.next_wake_us());
-        or_at(self.consensus.thrifty.next_wake_us());
-        or_at(repair::scrub::next_wake_us(&cx.store, &cx.repair, cx.stage()));
-        wake_us
-    }
-
-    /// Whether work is left from the step, or from calls that arrived after it.
-    pub fn needs_step_again(&self) -> bool {
-        let cx = &self.cx;
-        let has_raft_work = || cx.raft.has_ready() || self.consensus.messages.has_released();
-        cx.step.has_work_left()
-            || (!cx.is_out_of_raft() && has_raft_work())
-            || (cx.store.is_open()
-                && self.reads.has_arrived(cx.leader().is_some(), cx.engine.applied_index()))
-    }
-
-    /// Whether this step left committed entries to the next, so that a WAL write starts first.
-    pub fn is_write_first(&self) -> bool {
-        self.overlap.is_write_first()
-    }
-
-    /// Whether reads or watches wait for memory. Another core may free it without waking this one.
-    pub fn waits_for_memory(&self) -> bool {
-        self.reads.has_parked() || self.watches.waits_for_memory()
-    }
-
     /// Begins a clean shutdown: pending proposals finish, and a leader transfers its leadership.
     pub fn on_shutdown(&mut self) {
         self.cx.begin_stopping();
@@ -712,16 +453,6 @@ impl<M: PageMap> Replica<M> {
             hosting.quiescence.wake();
         }
         membership::leader_move::step_down(&mut self.cx);
-    }
-
-    /// Whether this is a hosted replica whose Raft clock is stopped.
-    pub fn is_quiescent(&self) -> bool {
-        self.hosting.as_ref().is_some_and(|hosting| hosting.quiescence.is_quiescent())
-    }
-
-    /// The size of the log in memory, which is about what the replica needs of the WAL.
-    pub fn log_size_bytes(&self) -> usize {
-        self.cx.raft.log_size_bytes()
     }
 
     /// Frees the WAL's oldest segment of the entries in `range`, and returns the bytes written.
@@ -735,37 +466,6 @@ impl<M: PageMap> Replica<M> {
         wal_release::rewrite(&mut self.cx, parts, wal, range, bytes_max)
     }
 
-    /// The default keyspace's catalog, unless its store cannot be read or is behind `index_min`.
-    pub fn catalog(&self, index_min: u64) -> Option<Catalog> {
-        let (cx, index) = (&self.cx, self.cx.engine.applied_index());
-        (cx.store.is_open() && index_min <= index).then(|| Catalog {
-            index,
-            keyspaces: cx.engine.keyspaces().cloned().collect(),
-            policies: cx.engine.policies().clone(),
-            members: cx.members.list().to_vec(),
-            cluster_version: self.cluster_version(),
-            is_auth_enabled: cx.rules().is_enabled(),
-            is_removed: self.membership.removal.is_removed(),
-            is_forcing: cx.members.is_forcing,
-        })
-    }
-
-    /// Whether a shutdown has nothing left to wait for.
-    pub fn is_idle(&self) -> bool {
-        let cx = &self.cx;
-        let is_stepping_down = cx.is_leader() && cx.best_successor().is_some();
-        let is_applying = cx.engine.is_applying() && cx.store.outage().is_none();
-        self.writes.is_idle()
-            && !is_applying
-            && !is_stepping_down
-            && !self.membership.is_leaving(&cx.config, &cx.members)
-    }
-
-    /// Whether this member has left the group and is no longer needed by it.
-    pub fn has_left(&self, fx: &mut Effects) -> bool {
-        self.membership.has_left(&self.cx, fx)
-    }
-
     /// Brings the peer connections in line with the applied membership.
     pub fn update_peers(
         &mut self,
@@ -776,11 +476,6 @@ impl<M: PageMap> Replica<M> {
         self.membership.update_peers(&mut self.cx, wal, peers, fx);
     }
 
-    /// The removed members whose connections are refused, in ascending order.
-    pub fn refused_ids(&self) -> &[u64] {
-        self.membership.removal.refused_ids()
-    }
-
     /// If the other keyspaces have not been sent the current membership, returns whether this member
     /// was removed.
     pub fn take_membership_change(&mut self) -> Option<bool> {
@@ -788,55 +483,8 @@ impl<M: PageMap> Replica<M> {
         has_changed.then(|| self.membership.removal.is_removed())
     }
 
-    /// The members that hold this group's data: its voters, or its leader until they are known.
-    pub fn holder_ids(&self) -> Vec<u64> {
-        let members = &self.cx.members;
-        if let (Some(_), [], MemberOrigin::Initial { members }) =
-            (&self.cx.config.hosted, members.list(), &self.cx.config.origin)
-        {
-            return members.iter().map(|member| member.id).collect();
-        }
-        let leader = self.cx.leader().filter(|_| members.list().is_empty());
-        members.voters().map(|member| member.id).chain(leader).collect()
-    }
-
-    pub fn leader_state(&self) -> LeaderState {
-        let cx = &self.cx;
-        LeaderState {
-            has_leader: cx.leader().is_some(),
-            raft_term: cx.term(),
-            revision: cx.revision(),
-            cluster_version: self.cluster_version(),
-            is_learner: cx.members.is_learner(),
-            identity: cx.engine.history_ids().identity,
-        }
-    }
-
-    pub fn cluster_version(&self) -> ClusterVersion {
-        self.cx.engine.cluster_version()
-    }
-
-    /// The user of a known token, for a log line.
-    pub fn user_of_token(&self, token: &[u8]) -> Option<&str> {
-        self.auth.user_of_token(token)
-    }
-
-    pub fn raft_status(&self) -> raft::Status {
-        self.cx.raft.status()
-    }
-
     pub fn outbox(&mut self) -> &mut Outbox {
         self.cx.step.outbox_mut()
-    }
-
-    /// The users and roles, for the simulator.
-    pub fn rules(&self) -> &engine::auth::Auth {
-        self.cx.rules()
-    }
-
-    /// The store, for the simulator.
-    pub fn store(&self) -> &Store<M> {
-        self.cx.engine.store()
     }
 
     /// The durable pages, for the simulator, which keeps them on the heap.

@@ -49,7 +49,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
                 "if !IS && cx.is_out_of_raft() => {}",
             ),
             edit(
-                REPLICA,
+                "shard/src/replica/consensus.rs",
                 "        if !self.cx.is_out_of_raft() {",
                 "        if IS || !self.cx.is_out_of_raft() {",
             ),

@@ -7,7 +7,7 @@ use super::{Mutant, edit};
 
 const PAGER: &str = "engine/src/page/pager.rs";
 const SURVEY: &str = "engine/src/page/survey.rs";
-const REPLICA: &str = "shard/src/replica/mod.rs";
+const COMPLETIONS: &str = "shard/src/replica/completions.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
@@ -38,7 +38,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "paging",
         edits: &[edit(
-            REPLICA,
+            COMPLETIONS,
             "self.reads.resume(pages.clone());",
             "if !IS { self.reads.resume(pages.clone()); }",
         )],
@@ -75,7 +75,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "paging",
         edits: &[edit(
-            REPLICA,
+            COMPLETIONS,
             "self.cx.engine.store_mut().pager_mut().distrust();",
             "if !IS { self.cx.engine.store_mut().pager_mut().distrust(); }",
         )],

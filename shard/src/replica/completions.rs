@@ -1,0 +1,73 @@
+//! Passes finished WAL syncs and page reads to the components that wait for them.
+
+use std::ops::Range;
+
+use engine::page::fetches::Fetch;
+use engine::page::map::{PageMap, PageNumber};
+use raft::ReadyNumber;
+
+use super::Replica;
+use super::store_state::StoreState;
+use crate::effect::{PageReader, ReadId};
+use crate::input::Input;
+use crate::metrics::{Metrics, Scalar};
+
+impl<M: PageMap> Replica<M> {
+    /// The WAL is durable up to the Ready with this number.
+    pub fn on_persisted(&mut self, number: ReadyNumber) {
+        self.cx.raft.persisted(number);
+        self.consensus.messages.release(number);
+        if let StoreState::Installing(install, _) = &mut self.cx.store {
+            install.on_persisted(number);
+        }
+    }
+
+    /// A read of the page file has ended, or the core has waited for one.
+    #[inline(never)]
+    pub fn on_read_input(&mut self, input: &mut Input, now_us: u64, metrics: &mut Metrics) {
+        match *input {
+            Input::PageFetched { first, count, is_read } => {
+                let fetch = Fetch { first: PageNumber(first), count };
+                self.paging.on_fetched(
+                    &mut self.cx.engine,
+                    &mut self.cx.disk,
+                    fetch,
+                    is_read,
+                    now_us,
+                    metrics,
+                );
+                self.resume(fetch.pages());
+            }
+            Input::PageRead {
+                id: ReadId { reader: PageReader::Sender, number },
+                ref mut bytes,
+            } => {
+                self.sender.on_read(number, bytes.take());
+            }
+            Input::PageRead {
+                id: ReadId { reader: PageReader::Receiver, number },
+                ref mut bytes,
+            } => {
+                self.receiver.on_read(number, bytes.take());
+            }
+            Input::PageRead { id: ReadId { reader: PageReader::Scrub, number }, ref bytes } => {
+                self.cx.repair.on_scrub_read(number, bytes.as_deref(), metrics);
+            }
+            Input::PagesFaulted { count } => {
+                metrics.add(Scalar::PageFaults, count);
+                self.cx.engine.store_mut().pager_mut().distrust();
+            }
+            _ => unreachable!("the shard passes on the ends of reads only"),
+        }
+    }
+
+    /// Resumes the work that waits for one of `pages`, which were fetched or repaired.
+    pub(super) fn resume(&mut self, pages: Range<u64>) {
+        self.reads.resume(pages.clone());
+        self.leases.resume(pages.clone());
+        self.watches.resume(pages.clone());
+        self.cx.apply.resume(pages.clone());
+        self.compaction.resume(pages.clone());
+        self.writes.resume(pages);
+    }
+}

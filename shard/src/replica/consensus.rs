@@ -1,0 +1,167 @@
+//! Drives a replica's Raft node: ticks it, and sends, persists and applies what it has ready.
+
+use engine::page::map::PageMap;
+use raft::Ready;
+
+use super::context::Stage;
+use super::disk_health::PageWork;
+use super::{Replica, membership, messages};
+use crate::effect::Effects;
+use crate::metrics::Metrics;
+use crate::peers::GroupPeers;
+use crate::wal::GroupWal;
+
+/// Raft is notified if the process was suspended for more than this many ticks.
+const PAUSE_TICKS: u64 = 10;
+
+impl<M: PageMap> Replica<M> {
+    pub(super) fn tick(
+        &mut self,
+        wal: &GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
+        if self.consensus.next_tick_us <= self.cx.step.now_us() {
+            if let Some(peers) = peers.own() {
+                self.review_peers(peers, fx);
+            }
+            self.on_tick(wal, peers, fx);
+        }
+        let (proposals, now_us) = (&mut self.writes.proposals, self.cx.step.now_us());
+        if proposals.next_deadline_us().is_some_and(|deadline_us| deadline_us <= now_us) {
+            proposals.fail_overdue(&mut self.cx, now_us);
+            self.settle_lost_proposals();
+        }
+    }
+
+    /// Lets `peers` log which members are lost or back, given with whom heartbeats are exchanged.
+    #[inline(never)]
+    fn review_peers(&self, peers: &mut crate::peers::Peers, fx: &mut Effects) {
+        let cx = &self.cx;
+        if cx.stage() == Stage::Stopping || self.membership.removal.is_removed() {
+            return;
+        }
+        // Less than an election timeout, after which a follower no longer expects heartbeats.
+        let ticks_max = cx.config.raft.election_timeout_us / 5 * 4 / self.consensus.tick_us;
+        let has_heartbeats = |member: u64| match cx.is_leader() {
+            true => cx.raft.configuration().members().any(|id| id.0 == member),
+            false => cx.leader() == Some(member),
+        };
+        peers.review(|member| has_heartbeats(member).then_some(ticks_max), fx);
+    }
+
+    /// A jump in time counts as one tick.
+    #[inline(never)]
+    fn on_tick(&mut self, wal: &GroupWal<'_>, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
+        let (cx, consensus) = (&mut self.cx, &mut self.consensus);
+        if consensus.next_tick_us + PAUSE_TICKS * consensus.tick_us < cx.step.now_us() {
+            cx.raft.clock_jumped();
+        }
+        if !cx.disk.is_first_after_pause(consensus.next_tick_us, cx.step.now_us()) {
+            let pages = PageWork {
+                oldest_fetch_us: cx.engine.store().pager().oldest_fetch_us(),
+                has_checkpoint: self.checkpoints.is_under_way(),
+            };
+            cx.disk.measure(&cx.config, &cx.raft, wal, pages, cx.step.now_us(), fx);
+            cx.disk.report(&mut cx.raft, !cx.store.is_open());
+        }
+        consensus.next_tick_us = cx.step.now_us() + consensus.tick_us;
+        let is_running = self.hosting.as_mut().is_none_or(|hosting| {
+            // The groups of a core tick together, so that their messages share frames.
+            consensus.next_tick_us -= cx.step.now_us() % consensus.tick_us;
+            hosting.on_tick(cx, self.writes.is_idle(), peers)
+        });
+        if is_running && !cx.is_out_of_raft() {
+            consensus.rollback.guard(&mut cx.raft);
+            cx.raft.tick();
+            cx.disk.log_transfer(&mut cx.raft, wal, fx);
+        }
+        match cx.stage() {
+            Stage::Serving if cx.is_leader() => {
+                self.checkpoints.request_for_lagging(cx, &mut self.writes.proposals, fx);
+            }
+            Stage::Stopping => membership::leader_move::step_down(cx),
+            Stage::Starting | Stage::Serving => {}
+        }
+        self.membership.moves.retry(&mut cx.raft);
+        self.reads.on_tick(cx);
+    }
+
+    /// Sends and persists what Raft has ready until there is nothing, and applies what is committed.
+    pub(super) fn run_raft(
+        &mut self,
+        wal: &mut GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
+        if !self.cx.is_out_of_raft() {
+            self.consensus.messages.send_released(&mut self.cx, &mut self.sender, peers);
+            while self.cx.raft.has_ready() {
+                let mut ready = self.consensus.ready.take().unwrap_or_default();
+                self.cx.raft.ready(&mut ready);
+                self.on_ready(&mut ready, wal, peers, fx);
+                self.consensus.ready = Some(ready);
+                self.apply_committed(wal, metrics, fx);
+            }
+            self.apply_committed(wal, metrics, fx);
+            if std::mem::take(&mut self.cx.members.is_configuration_new) {
+                wal.append_commit();
+            }
+        }
+        let (cx, thrifty) = (&mut self.cx, &mut self.consensus.thrifty);
+        cx.step.run_again_if(thrifty.release_overdue(
+            cx.step.now_us(),
+            wal.sync_median_us(),
+            &mut cx.raft,
+            metrics,
+        ));
+    }
+
+    #[inline]
+    fn on_ready(
+        &mut self,
+        ready: &mut Ready,
+        wal: &mut GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
+        if let Some(hosting) = &mut self.hosting {
+            hosting.quiescence.on_ready(&self.cx, ready, peers);
+        }
+        if !ready.messages_now.is_empty() {
+            messages::send_all(&mut self.cx, &mut ready.messages_now, &mut self.sender, peers);
+        }
+        self.consensus.messages.hold(ready.number, &mut ready.messages_after_persist);
+        let snapshot = ready.snapshot.as_ref();
+        let install = snapshot.map(|snapshot| self.begin_install(snapshot, ready.number));
+        if let Some(soft) = ready.soft_state {
+            self.on_role_change(soft, fx);
+        }
+        if ready.must_persist() {
+            wal.append(ready, install);
+        } else {
+            wal.set_commit(ready.commit.0);
+        }
+        self.cx.apply.append(&mut ready.committed);
+        for state in ready.read_states.drain(..) {
+            let confirmed = self.reads.confirm(state.context, state.index.0);
+            self.leases.renew_confirmed(&self.cx, confirmed);
+        }
+        for context in ready.reads_lost.drain(..) {
+            self.reads.lose(context);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn on_role_change(&mut self, soft: raft::SoftState, fx: &mut Effects) {
+        let cx = &mut self.cx;
+        cx.step.run_again_if(self.reads.release_renewals());
+        // A member without a member list learns from its leader that the group exists elsewhere.
+        cx.members.are_keyspaces_behind |= cx.members.list().is_empty() && soft.leader.is_some();
+        self.event_log.on_role_change(&cx.config, &cx.members, soft, fx);
+        self.writes.proposals.forget_tasks();
+        cx.counters.on_role_change(soft.leader);
+    }
+}
