@@ -14,8 +14,10 @@
 //!   the events that it covers.
 
 mod auth;
+pub(crate) mod errors;
 mod insight;
 mod keyspace;
+mod observed;
 mod operator;
 mod outcome;
 mod properties;
@@ -29,9 +31,12 @@ use api::keyspace::{GroupKey, HostedId};
 use api::{AlarmType, Charge, ClusterVersion};
 pub use auth::{AuthCall, AuthResponse, Claim, Login};
 use bytes::BytesMut;
+pub use errors::error_status;
 pub use insight::{InsightCall, InsightResponse, TopQuery};
 pub use keyspace::{KeyspaceCall, KeyspaceResponse};
 use net::etcd::proto::corestonepb::GroupSummary;
+pub use observed::{ObservedCall, Sample};
+pub(crate) use observed::{PERIOD_S_MAX, Recent};
 pub(crate) use operator::OPERATOR_CALL_SIZE_BYTES_MAX;
 pub use operator::{GroupAction, GroupCall, Ticket};
 pub use outcome::{
@@ -46,11 +51,9 @@ pub use watch::{WatchBatch, WatchCreate, WatchDelivery, WatchNotice, WatchNotice
 
 use crate::catalog::{Catalog, HostReport};
 use crate::config::Config;
-use crate::input::{ConnectionId, CoreId};
+use crate::ids::{ConnectionId, CoreId};
 use crate::memory::Ledger;
 use crate::metrics::refusals::Refusals;
-use crate::observer::{ObservedCall, Sample};
-pub use crate::session::errors::error_status;
 
 /// A message between a session layer and a replica, or between two cores.
 #[derive(Debug)]

@@ -4,7 +4,7 @@
 use engine::wal::writer::SegmentSizes;
 use net::http2::Limits;
 
-use crate::input::CoreId;
+use crate::ids::CoreId;
 use crate::keyspace::Keyspace;
 use api::Member;
 use api::keyspace::{GroupKey, KeyspaceRecord, Retention, host_of};

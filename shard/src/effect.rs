@@ -17,9 +17,9 @@ use engine::wal::position::SegmentId;
 use engine::wal::record::Install;
 use engine::wal::writer::WalWrite;
 
+use crate::audit_line::AuditLine;
 use crate::call::Message;
-use crate::input::{ConnectionId, CoreId, DialId};
-use crate::io_policy::IoHint;
+use crate::ids::{ConnectionId, CoreId, DialId};
 use crate::session::MovedSession;
 
 /// The severity of a log line.
@@ -350,7 +350,7 @@ pub enum Effect {
         job: TokenJob,
     },
     /// Append a line to the audit log.
-    Audit(Box<crate::observer::AuditLine>),
+    Audit(Box<AuditLine>),
     /// Render the metrics of all cores. Completed by `MetricsRead`.
     ReadMetrics {
         /// Identifies the request in its completion.
@@ -388,6 +388,32 @@ impl Effect {
                 | Effect::Password { .. }
                 | Effect::Token { .. }
         )
+    }
+}
+
+/// What the driver does between one step and the next. If several apply, the last one listed wins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum IoHint {
+    /// Sleep until there is input, or until `Effects::wake_at_us`.
+    #[default]
+    Wait,
+    /// Wait, but ignore client sockets until the given time. Peers are still read.
+    Coalesce {
+        /// When client sockets are read again.
+        until_us: u64,
+    },
+    /// Work is left: poll without sleeping, and step again.
+    Continue,
+    /// Start this step's WAL write before sending anything, then continue.
+    WriteFirst,
+    /// Continue, but read from no client. Peers are still read.
+    Backpressure,
+}
+
+impl IoHint {
+    /// Whether the next step is due at once.
+    pub fn steps_again(self) -> bool {
+        IoHint::Continue <= self
     }
 }
 

@@ -18,16 +18,8 @@ use engine::wal::position::{SegmentId, WalPosition};
 
 use crate::call::Message;
 use crate::effect::ReadId;
+pub use crate::ids::{ConnectionId, CoreId, DialId};
 use crate::session::MovedSession;
-
-/// Identifies a connection on this core. The driver assigns it and never reuses it within a
-/// process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ConnectionId(pub u64);
-
-/// Identifies a core of this member, counting from 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct CoreId(pub u16);
 
 /// The kind of listener that accepted a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,10 +43,6 @@ pub enum ConnectionName {
     /// The server name of the client's TLS handshake, in lower case.
     Server(String),
 }
-
-/// Identifies a dial. The shard assigns it and never reuses it within a process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DialId(pub u64);
 
 /// Why a dial failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -33,6 +33,7 @@ pub(crate) use coalescing::Coalescing;
 use net::peer::{PeerMessage, SendError};
 use raft::{CommitNoticeMode, RaftNode, ReplicaId, Role};
 
+pub use crate::effect::IoHint;
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::GroupPeers;
 
@@ -48,31 +49,7 @@ const QUORUM_WAIT_US_MAX: u64 = 10_000;
 /// A follower that served a read this recently expects another, and wants commits at once.
 const RECENT_READ_US: u64 = 1_000_000;
 
-/// What the driver does between one step and the next. If several apply, the last one listed wins.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum IoHint {
-    /// Sleep until there is input, or until `Effects::wake_at_us`.
-    #[default]
-    Wait,
-    /// Wait, but ignore client sockets until the given time. Peers are still read.
-    Coalesce {
-        /// When client sockets are read again.
-        until_us: u64,
-    },
-    /// Work is left: poll without sleeping, and step again.
-    Continue,
-    /// Start this step's WAL write before sending anything, then continue.
-    WriteFirst,
-    /// Continue, but read from no client. Peers are still read.
-    Backpressure,
-}
-
 impl IoHint {
-    /// Whether the next step is due at once.
-    pub fn steps_again(self) -> bool {
-        IoHint::Continue <= self
-    }
-
     /// Combines what the parts of a shard need after a step, and counts the result.
     pub(crate) fn decide(
         requested: IoHint,

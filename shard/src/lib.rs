@@ -12,12 +12,14 @@
 //!   shard emits it only after an input has reported that sync as complete.
 #![forbid(unsafe_code)]
 
+mod audit_line;
 pub mod bootstrap;
 pub mod call;
 pub mod catalog;
 pub mod config;
 pub mod effect;
 mod hosted;
+mod ids;
 pub mod input;
 pub mod io_policy;
 pub mod keyspace;
@@ -29,6 +31,7 @@ pub mod metrics;
 pub mod observer;
 mod peers;
 pub mod placement;
+mod publisher;
 pub mod relocation;
 mod replica;
 mod session;

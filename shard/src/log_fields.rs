@@ -5,6 +5,8 @@
 use api::policy::{Limit, PolicyChange};
 use serde_json::{Value, json};
 
+use crate::config::HostedShard;
+
 const TEXT_BYTES_MAX: usize = 256;
 const URLS_MAX: usize = 8;
 
@@ -41,6 +43,12 @@ pub(crate) fn policy_change(change: &PolicyChange) -> Value {
         ("require-auth", change.requires_auth.map(Value::from)),
     ];
     limits.into_iter().chain(others).filter_map(|(name, value)| Some((name, value?))).collect()
+}
+
+/// The fields by which a log line names a hosted group.
+pub(crate) fn of_group(hosted: &HostedShard) -> Vec<(&'static str, Value)> {
+    let shard = (1 < hosted.keyspace.options.shards).then(|| ("shard", json!(hosted.shard)));
+    [("keyspace", json!(hosted.keyspace.name))].into_iter().chain(shard).collect()
 }
 
 #[cfg(test)]

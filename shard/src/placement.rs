@@ -9,7 +9,7 @@
 //!   connections. Otherwise it goes to the least loaded core.
 //! - A connection counts towards its core's load as soon as it is placed.
 
-use crate::input::CoreId;
+use crate::ids::CoreId;
 
 /// The number of connections that the keyspace's owner takes before other cores get any.
 pub const OWNER_CONNECTIONS_FIRST: u32 = 8;

@@ -21,7 +21,7 @@ use plan::{IDLE_CORE_BYTES, ResourcePlan};
 use pool::Pool;
 pub(crate) use pool::{Load, Tenant};
 
-use crate::input::CoreId;
+use crate::ids::CoreId;
 
 /// The shares of a member's budget, indexed by the core of their keyspace. Clones share the values.
 #[derive(Clone, Debug)]

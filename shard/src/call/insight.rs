@@ -7,7 +7,7 @@ use net::etcd::proto::corestonepb::{
     OverviewResponse, TopRequest, TopResponse, UsageRequest, UsageResponse,
 };
 
-use crate::observer::{PERIOD_S_MAX, Recent};
+use super::{PERIOD_S_MAX, Recent};
 
 const DEPTH_MAX: u32 = 16;
 const PREFIXES_MAX: u32 = 1_000;

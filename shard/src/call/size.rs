@@ -6,9 +6,8 @@ use api::{Member, allocated_bytes};
 
 use super::{
     AuthCall, AuthResponse, Call, Claim, InsightCall, InsightResponse, KeyspaceCall,
-    KeyspaceResponse, MemberChange, Outcome, StandbyCall,
+    KeyspaceResponse, MemberChange, ObservedCall, Outcome, StandbyCall,
 };
-use crate::observer::ObservedCall;
 
 /// bcrypt reads 72 bytes. One more shows that a new password is too long.
 const PASSWORD_BYTES_KEPT: usize = 73;

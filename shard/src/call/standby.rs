@@ -10,7 +10,7 @@ use net::etcd::proto::corestonepb::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::input::CoreId;
+use crate::ids::CoreId;
 
 /// The destination of messages for the source thread, and the origin of its calls.
 pub const SOURCE_THREAD: CoreId = CoreId(u16::MAX - 1);

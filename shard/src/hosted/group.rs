@@ -7,11 +7,11 @@
 
 use api::keyspace::HostedId;
 use engine::page::map::PageMap;
-use serde_json::json;
 
 use crate::config::HostedShard;
 use crate::effect::{Effect, Effects};
 use crate::input::Input;
+use crate::log_fields;
 use crate::metrics::Metrics;
 use crate::metrics::hosted::GroupMetrics;
 use crate::peers::shared::{Attachments, LinkChange, SharedPeers};
@@ -180,7 +180,7 @@ impl<M: PageMap> Group<M> {
                     self.is_serving = true;
                     continue;
                 }
-                Effect::Log { fields, .. } => fields.extend(log_fields(&self.hosted)),
+                Effect::Log { fields, .. } => fields.extend(log_fields::of_group(&self.hosted)),
                 Effect::Fail { reason } => {
                     *reason = format!("keyspace {}: {reason}", self.hosted.keyspace.name);
                 }
@@ -196,9 +196,3 @@ impl<M: PageMap> Group<M> {
 
 /// The delay before an `Attach` that did not fit in its queue is sent again.
 const ATTACH_RETRY_US: u64 = 10_000;
-
-/// The fields by which a log line names a hosted group.
-pub(crate) fn log_fields(hosted: &HostedShard) -> Vec<(&'static str, serde_json::Value)> {
-    let shard = (1 < hosted.keyspace.options.shards).then(|| ("shard", json!(hosted.shard)));
-    [("keyspace", json!(hosted.keyspace.name))].into_iter().chain(shard).collect()
-}

@@ -27,7 +27,6 @@ use cleaning::{BATCH_BYTES, Cleaning};
 use engine::page::map::PageMap;
 use engine::page::store::Store;
 use engine::wal::limits::GROUPS_MAX as WAL_GROUPS_MAX;
-pub(crate) use group::log_fields;
 use group::{DiskState, Group};
 use held::{HeldCalls, refusal};
 use log_gate::LogGate;
@@ -43,8 +42,10 @@ use crate::call::{Call, CallResponse, Message, Origin, Unavailable};
 use crate::catalog::{Catalog, HostReport};
 use crate::config::{Config, DEFAULT_OWNER, HostedShard};
 use crate::effect::Effects;
-use crate::input::{CoreId, Input};
+use crate::ids::CoreId;
+use crate::input::Input;
 use crate::limits::REQUEST_TIMEOUT_BASE_US;
+use crate::log_fields;
 use crate::memory::{CoreMemory, Ledger};
 use crate::metrics::Metrics;
 use crate::metrics::hosted::GroupMetrics;
@@ -315,7 +316,7 @@ impl<M: PageMap> HostedGroups<M> {
                     self.running.insert(group, self.now_us);
                 }
                 Err(error) => {
-                    let mut fields = log_fields(&self.listed[&id]);
+                    let mut fields = log_fields::of_group(&self.listed[&id]);
                     fields.push(("error", json!(error.to_string())));
                     let message = "cannot open a keyspace, so this member does not serve it; replace \
                                    this member, or drop the keyspace and restore it from a backup";

@@ -15,7 +15,7 @@
 //! Source: docs/design/write-path.md.
 
 use crate::call::{Call, Need, Origin};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 
 /// The length of one measurement, enough for every bulk writer to send.
 const WINDOW_US: u64 = 20_000;
@@ -161,7 +161,7 @@ mod tests {
     use std::collections::VecDeque;
 
     use super::*;
-    use crate::input::CoreId;
+    use crate::ids::CoreId;
 
     /// The connections take turns, one every `interval_us`, to send `burst` writes. Each write gets
     /// its response after `latency_us`.

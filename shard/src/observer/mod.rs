@@ -14,25 +14,16 @@ pub(crate) mod top;
 use std::sync::Arc;
 
 use api::keyspace::GroupKey;
-pub use audit::{AuditKey, AuditLine};
 pub(crate) use audit::{AuditTrail, is_audited};
-pub use samples::Sample;
-pub(crate) use samples::{PERIOD_S_MAX, Recent, SampleStore};
+pub(crate) use samples::SampleStore;
 
-use crate::call::{Call, Claim, InsightCall, Origin};
+pub use crate::audit_line::{AuditKey, AuditLine};
+use crate::call::{Call, Claim, InsightCall, ObservedCall, Origin};
 use crate::effect::Effects;
 use crate::session::Context;
 
 /// Finds the user of a token in a group of this core.
 pub(crate) type UserOfToken<'a> = &'a dyn Fn(GroupKey, &[u8]) -> Option<Arc<str>>;
-
-/// A call that passes through the observer on its way to the replica.
-#[derive(Debug)]
-pub struct ObservedCall {
-    /// The client's address.
-    pub(crate) client: Option<Arc<str>>,
-    pub(crate) call: Call,
-}
 
 #[derive(Debug, Default)]
 pub(crate) struct Observer {

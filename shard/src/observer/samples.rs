@@ -2,57 +2,16 @@
 //!
 //! Invariant: the number of samples has a fixed bound, whatever the numbers of keys, clients and groups.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
-use api::keyspace::GroupKey;
-use net::etcd::method::Method;
-
 use super::{UserOfToken, user_of};
-use crate::call::Claim;
+use crate::call::{Claim, PERIOD_S_MAX, Recent, Sample};
 
-/// The longest period that `top` summarises.
-pub(crate) const PERIOD_S_MAX: u32 = 10;
 /// A period ends this long before the request for it, so that all its samples have arrived.
 pub(super) const DELAY_US: u64 = 1_000_000;
 /// Enough for the longest period on a member with 256 cores.
 const SAMPLES_MAX: usize = 24 << 10;
 const SLOW_MAX: usize = 64;
-
-/// One finished request.
-#[derive(Clone, Debug)]
-pub struct Sample {
-    pub(crate) group: GroupKey,
-    pub(crate) method: Method,
-    /// The start of its first key; empty if it has none.
-    pub(crate) key: Box<[u8]>,
-    /// The client's address.
-    pub(crate) client: Option<Arc<str>>,
-    /// Once the sample is stored, this is `Certified` with the user's name, or `Anonymous`.
-    pub(crate) claim: Claim,
-    pub(crate) ended_us: u64,
-    pub(crate) latency_us: u64,
-    pub(crate) request_bytes: usize,
-    pub(crate) response_bytes: usize,
-    /// The gRPC status code.
-    pub(crate) code: u32,
-    /// The number of requests that it stands for. 0 marks the record of a slow request.
-    pub(crate) weight: f64,
-}
-
-impl Sample {
-    /// The user of a stored sample, or the empty string.
-    pub(super) fn user(&self) -> &str {
-        if let Claim::Certified(user) = &self.claim { user } else { "" }
-    }
-}
-
-/// The samples of a core at one moment, oldest first.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Recent {
-    pub(super) batches: VecDeque<Arc<[Sample]>>,
-    pub(super) slow: VecDeque<Arc<Sample>>,
-}
 
 #[derive(Debug, Default)]
 pub(crate) struct SampleStore {
@@ -91,6 +50,9 @@ impl SampleStore {
 
 #[cfg(test)]
 mod tests {
+    use api::keyspace::GroupKey;
+    use net::etcd::method::Method;
+
     use super::*;
 
     #[test]

@@ -10,9 +10,8 @@ use engine::mvcc::read::usage::Levels;
 use net::etcd::proto::corestonepb::top_request::Order;
 use net::etcd::proto::corestonepb::{Load, SlowRequest, TopResponse};
 
-use super::Sample;
 use super::samples::DELAY_US;
-use crate::call::TopQuery;
+use crate::call::{Sample, TopQuery};
 
 /// Decides whether the caller may see a request, from its user and its key.
 pub(crate) type Visibility<'a> = &'a dyn Fn(&str, &[u8]) -> bool;

@@ -15,7 +15,8 @@ use super::peer::{Dialing, Peer};
 use super::reachability::Failure;
 use super::{LINKS_MAX, PeerEvent, Peers};
 use crate::effect::{Effect, Effects};
-use crate::input::{ConnectionId, DialFailure, DialId};
+use crate::ids::{ConnectionId, DialId};
+use crate::input::DialFailure;
 
 /// The time limit for a handshake.
 const HANDSHAKE_US_MAX: u64 = 2_000_000;

@@ -4,7 +4,7 @@
 
 use net::peer::{PeerMessage, Watermark};
 
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 
 /// An event for the replica.
 #[derive(Debug)]

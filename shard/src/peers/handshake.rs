@@ -23,7 +23,7 @@ use super::reachability::Failure;
 use super::warnings::Refuser;
 use super::{HandshakeContext, PeerEvent, Peers};
 use crate::effect::{Effect, Effects};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::log_fields::hex_id;
 use crate::wal::GroupWal;
 

@@ -10,7 +10,7 @@
 use net::peer::{Event, Hello, PeerConnection, PeerMessage, Purpose};
 
 use crate::effect::{Effect, Effects};
-use crate::input::{ConnectionId, CoreId};
+use crate::ids::{ConnectionId, CoreId};
 use crate::limits::UNSENT_BYTES_MAX;
 
 #[derive(Debug)]

@@ -45,7 +45,8 @@ use warnings::Warnings;
 
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects};
-use crate::input::{ConnectionId, CoreId, DialId, Input};
+use crate::ids::{ConnectionId, CoreId, DialId};
+use crate::input::Input;
 use crate::metrics::Metrics;
 use crate::metrics::peer::PeerScalar;
 use crate::wal::GroupWal;

@@ -6,7 +6,7 @@ use net::peer::Watermark;
 
 use super::reachability::Reachability;
 use super::traffic::{TimedHeartbeat, Traffic};
-use crate::input::{ConnectionId, DialId};
+use crate::ids::{ConnectionId, DialId};
 
 /// The backoff after the first failed dial.
 const BACKOFF_US_MIN: u64 = 50_000;

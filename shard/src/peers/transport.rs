@@ -16,7 +16,7 @@ use super::traffic::Traffic;
 use super::{Diverted, HandshakeContext, Peers};
 use crate::config::DEFAULT_OWNER;
 use crate::effect::{Effect, Effects};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::limits::UNSENT_BYTES_MAX;
 use crate::log_fields::hex_id;
 

@@ -8,7 +8,7 @@ use net::peer::{PeerMessage, SendError, Watermark};
 use super::Peers;
 use super::shared::{Attachments, SharedPeers};
 use crate::effect::Effects;
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::wal::GroupWal;
 
 /// One group's access to its peers. [`Peers`] documents the methods.

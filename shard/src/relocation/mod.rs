@@ -25,8 +25,8 @@ use engine::wal::recovered::RecoveredGroup;
 use update::{Changes, TORN};
 pub use update::{WalFull, WalStep, WalUpdate};
 
-use crate::RecoveredWal;
 use crate::config::Config;
+use crate::replica::RecoveredWal;
 
 /// One piece of a round. The pieces must be done in order, each durably before the next.
 #[derive(Debug)]

@@ -20,7 +20,7 @@ use engine::wal::position::{GroupId, SegmentId, WalPosition};
 use engine::wal::record::{EntryRecord, HardState, RecoveredEntry};
 use engine::wal::writer::{SegmentFile, WalWrite, Writer};
 
-use crate::RecoveredWal;
+use crate::replica::RecoveredWal;
 use crate::wal::{HOSTED_PEER_RECORDS_MAX, Metadata, REPLACING_KEY, wrapped_key, wrapped_value};
 
 /// The hard state of an incomplete copy. No replica votes in term 0.

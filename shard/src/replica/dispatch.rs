@@ -29,11 +29,12 @@ use crate::call::{
     Call, CallResponse, InsightCall, KeyspaceCall, Need, Origin, Outcome, REMOTE_CORE, Unavailable,
     WatchNoticeKind,
 };
-use crate::catalog::Publisher;
 use crate::config::Config;
 use crate::effect::Effects;
-use crate::input::{ConnectionId, CoreId, PasswordOutcome, TokenOutcome};
+use crate::ids::{ConnectionId, CoreId};
+use crate::input::{PasswordOutcome, TokenOutcome};
 use crate::peers::{GroupPeers, PeerEvent};
+use crate::publisher::Publisher;
 
 impl<M: PageMap> Replica<M> {
     /// Handles a call. An anonymous write, the most frequent one, skips the general path.

@@ -8,7 +8,7 @@
 use engine::mvcc::budget::WorkBudget;
 
 use crate::call::Message;
-use crate::input::CoreId;
+use crate::ids::CoreId;
 use crate::limits::TURN_WORK_UNITS;
 
 /// Units of engine work in a step. A unit is about one tree descent, and a step about a millisecond.

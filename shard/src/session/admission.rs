@@ -19,10 +19,10 @@ use engine::limits::{LEASE_TTL_S_MAX, PUT_KEY_SIZE_BYTES_MAX, TXN_DEPTH_MAX};
 use engine::page::limits::VALUE_SIZE_BYTES_MAX;
 use net::etcd::check;
 
+use super::Context;
 use super::route::Route;
-use super::{Context, errors};
-use crate::call::{Call, OwnedRange, ProposalClass, Unavailable};
-use crate::input::ConnectionId;
+use crate::call::{Call, OwnedRange, ProposalClass, Unavailable, errors};
+use crate::ids::ConnectionId;
 
 /// The quota cost of a put besides its key and value, as in etcd.
 const PUT_COST_BYTES: u64 = 256;

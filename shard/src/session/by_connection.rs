@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 
 /// A map from connection ID to `T`.
 pub(super) type ByConnection<T> = HashMap<ConnectionId, T, BuildHasherDefault<ConnectionHasher>>;

@@ -14,7 +14,7 @@ use net::etcd::method::Method;
 use serde_json::json;
 
 use crate::call::Outcome;
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 
 /// The bytes of a request's key and range end together that are kept.
 const KEPT_BYTES_MAX: usize = 128;

@@ -20,7 +20,8 @@ use crate::call::{Claim, SlowCall};
 use crate::catalog::Catalog;
 use crate::config::HostedShard;
 use crate::effect::Effects;
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
+use crate::log_fields::of_group;
 use crate::log_limiter::LogLimiter;
 
 /// The least time between two lines about the same refusal. A misconfigured client retries for as
@@ -174,7 +175,7 @@ impl ClientLog {
 fn keyspace_fields(group: GroupKey, catalog: Option<&Arc<Catalog>>) -> Fields {
     let found = catalog.and_then(|catalog| catalog.groups().find(|(id, ..)| id.key() == group));
     let Some((_, keyspace, shard)) = found else { return Vec::new() };
-    crate::hosted::log_fields(&HostedShard { keyspace: Arc::clone(keyspace), shard })
+    of_group(&HostedShard { keyspace: Arc::clone(keyspace), shard })
 }
 
 #[cfg(test)]
@@ -182,8 +183,8 @@ mod tests {
     use net::etcd::method::Method;
 
     use super::*;
+    use crate::call::errors::OK;
     use crate::session::call_record::Api;
-    use crate::session::errors::OK;
 
     #[test]
     fn only_unary_calls_that_should_not_block_are_logged() {

@@ -16,14 +16,14 @@ use super::entry_arena::EntryArena;
 use super::method::properties;
 use super::route::Route;
 use super::sampler::Sampler;
-use crate::call::{Call, Claim, InsightCall, LeaderState, Origin};
+use crate::call::{Call, Claim, InsightCall, LeaderState, ObservedCall, Origin, Sample};
 use crate::config::Config;
 use crate::effect::{Effect, Effects};
-use crate::input::{ConnectionId, CoreId};
+use crate::ids::{ConnectionId, CoreId};
 use crate::limits::{STEP_CALLS_MAX, STEP_INFLATED_BYTES_MAX};
 use crate::memory::{CoreMemory, Ledger};
 use crate::metrics::Metrics;
-use crate::observer::{ObservedCall, Sample, is_audited};
+use crate::observer::is_audited;
 
 const CATALOG_UNAVAILABLE: Status = Status::fixed(
     Code::Unavailable,

@@ -9,7 +9,7 @@ use api::keyspace::GroupKey;
 
 use super::SessionLayer;
 use crate::call::{Call, Origin};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 
 /// The connections of this core, each with a group that has counted it.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::turns::{KeyspaceId, Turns};
 
 /// What one read takes besides its bytes.

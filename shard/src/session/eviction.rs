@@ -16,7 +16,7 @@ use super::SessionLayer;
 use super::by_connection::connections_of;
 use super::connection::Codec;
 use crate::effect::{Effect, Effects};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::memory::Pool;
 
 /// A core with only a few connections of this size leaves the closing to the other cores.

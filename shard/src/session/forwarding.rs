@@ -4,7 +4,7 @@
 use super::SessionLayer;
 use crate::call::{Call, Message, Origin, Outcome, Unavailable};
 use crate::effect::{Effect, Effects};
-use crate::input::CoreId;
+use crate::ids::CoreId;
 use crate::memory::SMALL_CALL_BYTES_MAX;
 
 /// The queue's length bounds the calls below this size, which are not worth an update of one counter

@@ -22,7 +22,6 @@ pub(crate) mod counted;
 mod deferred;
 mod directory;
 mod entry_arena;
-pub(crate) mod errors;
 mod eviction;
 mod forwarding;
 mod grpc;
@@ -56,7 +55,8 @@ use crate::call::{
 };
 use crate::catalog::Catalog;
 use crate::effect::Effects;
-use crate::input::{ConnectionId, ConnectionName, ListenerKind};
+use crate::ids::ConnectionId;
+use crate::input::{ConnectionName, ListenerKind};
 use crate::limits::{MEMORY_POLL_US, SESSIONS_MAX};
 use crate::memory::CoreMemory;
 use crate::metrics::Scalar;

@@ -18,7 +18,7 @@ use super::connection::Session;
 use super::deferred::Deferred;
 use crate::call::{Call, Origin};
 use crate::effect::{Effect, Effects};
-use crate::input::{ConnectionId, CoreId};
+use crate::ids::{ConnectionId, CoreId};
 use crate::metrics::Scalar;
 
 /// What a session counts for on its core.

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use super::SessionLayer;
 use crate::effect::Effects;
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::turns::{KeyspaceId, Shares, Turns};
 use crate::wal::ShardWal;
 

@@ -10,7 +10,8 @@ use api::wire::{self, FrameHeader};
 use net::http1;
 
 use super::Context;
-use crate::input::{ConnectionId, ListenerKind};
+use crate::ids::ConnectionId;
+use crate::input::ListenerKind;
 
 /// The offset of the highest byte of a binary frame's size. It is zero in a hello, and never in the
 /// head of an HTTP request.

@@ -16,7 +16,7 @@ use std::collections::{BinaryHeap, VecDeque};
 
 use api::random::Random;
 
-use crate::observer::Sample;
+use crate::call::Sample;
 
 /// The samples in one batch of each core, together.
 const MEMBER_SAMPLES_MAX: usize = 256;

@@ -3,11 +3,12 @@
 use engine::page::map::PageMap;
 
 use super::{LocalReplica, Shard};
-use crate::catalog::Publisher;
 use crate::effect::Effects;
-use crate::input::{ConnectionId, Input, ListenerKind};
+use crate::ids::ConnectionId;
+use crate::input::{Input, ListenerKind};
 use crate::metrics::Scalar;
 use crate::peers::{Diverted, GroupPeers, HandshakeContext};
+use crate::publisher::Publisher;
 use crate::wal::GroupWal;
 
 impl<M: PageMap> Shard<M> {

@@ -6,10 +6,11 @@ use engine::page::map::PageMap;
 
 use super::{LocalReplica, Shard};
 use crate::call::{LeaderState, Message};
-use crate::catalog::{Catalog, Publisher};
+use crate::catalog::Catalog;
 use crate::config::DEFAULT_OWNER;
 use crate::effect::{Effect, Effects};
-use crate::input::CoreId;
+use crate::ids::CoreId;
+use crate::publisher::Publisher;
 use crate::wal::GroupWal;
 
 impl<M: PageMap> Shard<M> {

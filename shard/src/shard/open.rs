@@ -11,12 +11,12 @@ use net::etcd::method::Method;
 
 use super::{LocalReplica, Shard};
 use crate::call::LeaderState;
-use crate::catalog::Publisher;
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::hosted::{HostOptions, HostedGroups};
 use crate::io_policy::Coalescing;
 use crate::observer::Observer;
 use crate::peers::Peers;
+use crate::publisher::Publisher;
 use crate::replica::{
     RecoveredGroup, RecoveredWal, Replica, StartError, WalFiles, choose_checkpoint,
 };

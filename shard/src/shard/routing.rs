@@ -9,14 +9,15 @@ use api::keyspace::GroupKey;
 use engine::page::map::PageMap;
 
 use super::{LocalReplica, Shard};
-use crate::call::{Call, CallResponse, Claim, Message, Origin, PutAck, REMOTE_CORE, SlowCall};
+use crate::call::{
+    Call, CallResponse, Claim, Message, ObservedCall, Origin, PutAck, REMOTE_CORE, Sample, SlowCall,
+};
 use crate::config::DEFAULT_OWNER;
 use crate::effect::{Effect, Effects};
 use crate::hosted::HostedGroups;
-use crate::input::CoreId;
+use crate::ids::CoreId;
 use crate::log_fields;
 use crate::metrics::Scalar;
-use crate::observer::{ObservedCall, Sample};
 use crate::peers::GroupPeers;
 use crate::replica::respond_to_peer;
 use crate::session::Context;

@@ -8,7 +8,7 @@ use super::Shard;
 use crate::call::Message;
 use crate::config::DEFAULT_OWNER;
 use crate::effect::{Effect, Effects};
-use crate::input::CoreId;
+use crate::ids::CoreId;
 
 /// A shutdown ends after this long, even if work remains.
 const STOP_US_MAX: u64 = 4_000_000;

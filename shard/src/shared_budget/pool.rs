@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::SharedBudget;
 use crate::config::{Config, DEFAULT_OWNER};
-use crate::input::CoreId;
+use crate::ids::CoreId;
 
 /// A tenant's limit on a [`Load`] is at least this, so that its checkpoints stay worthwhile.
 const LOAD_BYTES_MIN: u64 = 256 << 10;

@@ -23,7 +23,7 @@ use net::etcd::proto::corestonepb::group_summary::State;
 
 use crate::catalog::Catalog;
 use crate::config::Config;
-use crate::input::CoreId;
+use crate::ids::CoreId;
 use crate::keyspace::DEFAULT_GROUP;
 use crate::metrics::refusals::Refusals;
 use crate::metrics::states::StateGauge;

@@ -8,7 +8,7 @@ use api::{Access, AlarmAction, AlarmType, AuthChange, Command, RequestOp};
 use engine::command;
 use serde_json::{Value, json};
 
-use super::{AuditKey, AuditLine};
+use crate::audit_line::{AuditKey, AuditLine};
 use crate::call::{AuthCall, Call, GroupAction, KeyspaceCall, MemberChange, StandbyCall};
 use crate::log_fields::{hex_id, policy_change, text, url_list};
 

@@ -12,9 +12,10 @@ use std::sync::Arc;
 
 use api::Response;
 pub(crate) use describe::is_audited;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{UserOfToken, user_of};
+use crate::audit_line::AuditLine;
 use crate::call::{Call, Claim, MemberChangeKind, Message, Origin, Outcome, error_status};
 use crate::effect::{Effect, Effects};
 use crate::log_fields;
@@ -25,44 +26,6 @@ const SILENCE_US_MAX: u64 = 600_000_000;
 const REVIEW_INTERVAL_US: u64 = 10_000_000;
 /// The most keys in the line of a call that had no effect, which even a client without a login can make.
 const REFUSED_KEYS_MAX: usize = 8;
-
-/// One line of the audit log, without its time. It holds no value, password or token.
-#[derive(Debug, Default)]
-pub struct AuditLine {
-    /// What was requested, such as `put` or `user-add`.
-    pub operation: &'static str,
-    /// The keyspace, unless it has been dropped.
-    pub keyspace: Option<String>,
-    /// The shard, if the keyspace is sharded.
-    pub shard: Option<u16>,
-    /// The caller, or the user who is logging in.
-    pub user: Option<Arc<str>>,
-    /// The client's address.
-    pub client: Option<Arc<str>>,
-    /// The keys that the call writes, or that a permission covers.
-    pub keys: Vec<AuditKey>,
-    /// Further fields, such as the revision or the error.
-    pub details: Vec<(&'static str, Value)>,
-    /// `ok`, `error`, or `unknown` if the call may have had its effect.
-    pub result: &'static str,
-    /// The number of writes in a transaction's failure and success branches, listed in `keys` or not.
-    writes_by_branch: [usize; 2],
-}
-
-/// A key or a range of keys in an [`AuditLine`].
-#[derive(Debug)]
-pub struct AuditKey {
-    /// `put`, `delete`, or the access of a permission.
-    pub action: &'static str,
-    /// The start of the key.
-    pub key: Vec<u8>,
-    /// The start of the range end, which is empty for a single key.
-    pub range_end: Vec<u8>,
-    /// Whether one of them is longer.
-    pub is_truncated: bool,
-    /// The result of its transaction's comparisons with which it is written.
-    branch: Option<bool>,
-}
 
 #[derive(Debug)]
 struct Pending {

@@ -14,7 +14,7 @@ use api::keyspace::HostedId;
 use net::peer::{HostedMessage, PeerMessage, Watermark};
 
 use super::SharedPeers;
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::peers::PeerEvent;
 use crate::wal::GroupWal;
 

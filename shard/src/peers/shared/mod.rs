@@ -28,7 +28,8 @@ pub(crate) use pair::HostPair;
 use super::{HandshakeContext, PeerEvent, Peers};
 use crate::config::Config;
 use crate::effect::{Effect, Effects};
-use crate::input::{ConnectionId, DialId, Input};
+use crate::ids::{ConnectionId, DialId};
+use crate::input::Input;
 use crate::metrics::Metrics;
 
 /// The most sets of connections. A member has at most 64 hosts, and the rest are for hellos that

@@ -13,7 +13,7 @@ use engine::page::map::PageMap;
 use crate::call::Message;
 use crate::config::DEFAULT_OWNER;
 use crate::effect::Effects;
-use crate::input::CoreId;
+use crate::ids::CoreId;
 use crate::replica::context::{Context, Stage};
 
 const WARNING: &str = "authentication is on in the default keyspace but off in this one, so any client \

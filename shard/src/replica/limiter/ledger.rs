@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::rate::Rate;
 use crate::call::{CallResponse, Message, Origin, Outcome};
-use crate::input::{ConnectionId, CoreId};
+use crate::ids::{ConnectionId, CoreId};
 
 const SIZE_BYTES_MAX: usize = 16 << 20;
 

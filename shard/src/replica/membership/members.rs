@@ -12,7 +12,7 @@ use engine::page::map::{PageError, PageMap};
 use raft::{Configuration, ReplicaId};
 
 use crate::config::{Config, MemberOrigin};
-use crate::input::CoreId;
+use crate::ids::CoreId;
 
 #[derive(Debug, Default)]
 pub(crate) struct Members {

@@ -33,7 +33,7 @@ use crate::call::{
 };
 use crate::catalog::Catalog;
 use crate::effect::Effects;
-use crate::input::{ConnectionId, CoreId};
+use crate::ids::{ConnectionId, CoreId};
 use crate::keyspace::DEFAULT_GROUP;
 use crate::metrics::refusals::Refusals;
 use crate::metrics::states::StateGauge;

@@ -16,7 +16,7 @@ use net::peer::{PeerMessage, SendError};
 
 use crate::call::{MemberChange, Origin, Unavailable};
 use crate::config::Config;
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::peers::GroupPeers;
 use crate::replica::context::Context;
 use crate::replica::membership::members::Members;

@@ -5,7 +5,7 @@
 //! replica search its read queue once per pass of the event loop, instead of once per stream.
 
 use crate::call::Origin;
-use crate::input::{ConnectionId, CoreId};
+use crate::ids::{ConnectionId, CoreId};
 
 /// The cancellations since the last step.
 #[derive(Debug, Default)]

@@ -12,7 +12,7 @@ use net::peer::PeerMessage;
 use raft::{Entry, Index, LogError};
 
 use super::log::RESPONSE_SIZE_BYTES;
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::peers::GroupPeers;
 use crate::replica::context::Context;
 

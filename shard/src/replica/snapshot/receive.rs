@@ -30,7 +30,7 @@ use serde_json::json;
 use super::reader::RunReader;
 use super::staging::Staging;
 use crate::effect::{Effect, Effects, PageReader};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::log_fields::hex_id;
 use crate::peers::GroupPeers;
 use crate::replica::checkpoint::Checkpoints;

@@ -21,7 +21,7 @@ use raft::{EntryId, Index, Message, RaftNode, ReplicaId, SnapshotOutcome, Term};
 
 use super::reader::RunReader;
 use crate::effect::{Effects, PageReader};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::peers::GroupPeers;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::checkpoint::schedule::Schedule;

@@ -16,7 +16,7 @@ use engine::watch::watcher::{Credit, Delivery, Framing, PrevKv};
 
 use super::streams::Streams;
 use crate::call::{Message, WatchBatch, WatchDelivery};
-use crate::input::{ConnectionId, CoreId};
+use crate::ids::{ConnectionId, CoreId};
 use crate::limits::{SHARED_EVENTS_BYTES_MIN, UNSENT_BYTES_MAX};
 use crate::replica::step::Step;
 

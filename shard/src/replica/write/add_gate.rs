@@ -18,7 +18,7 @@
 use bytes::Bytes;
 use raft::{ChangeStep, ConfigurationChange, ProposeError, RaftNode, Term};
 
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::replica::checkpoint::durable::Durable;
 
 /// The most additions that may wait.

@@ -14,7 +14,7 @@ use engine::command;
 use engine::page::map::checksum;
 
 use crate::call::Origin;
-use crate::input::{ConnectionId, CoreId};
+use crate::ids::{ConnectionId, CoreId};
 
 type Connection = (CoreId, ConnectionId);
 

@@ -25,7 +25,7 @@ use super::response::versions;
 use super::selection::{Bound, Choice, Selection};
 use super::watch::{Watch, WatchState};
 use crate::call::{AuthCall, Call, Claim, KeyspaceCall, MemberChange, WatchCreate};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::call_record::{Api, CallRecord};
 use crate::session::route::Route;

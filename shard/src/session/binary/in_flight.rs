@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use api::wire::{ClusterRequest, HistoryPoint, Request};
 use net::etcd::method::Method;
 
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::session::call_record::{Api, CallRecord};
 
 /// This many gaps are left in place, because removing them makes every later request a search.

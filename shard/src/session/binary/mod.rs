@@ -37,15 +37,15 @@ use watch::{Backlog, Watch};
 
 use super::Context;
 use super::connection::Client;
-use super::errors::{OK, error_status};
 use super::meter::Meter;
 use super::moving::Footprint;
 use super::output_buffer::next_output_buffer;
+use crate::call::errors::{OK, error_status};
 use crate::call::{
     AuthResponse, Call, CallResponse, Claim, Outcome, PutAck, WatchBatch, WatchDelivery,
     WatchNotice,
 };
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
 
 /// A larger request needs a reservation.

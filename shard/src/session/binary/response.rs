@@ -11,11 +11,11 @@ use api::wire::{
 use api::{ClusterVersion, Response, status};
 
 use super::in_flight::Kind;
+use crate::call::errors::status_of;
 use crate::call::{
     AuthResponse, CallResponse, KeyspaceResponse, MemberChangeKind, Outcome, StandbyResponse,
 };
 use crate::session::Context;
-use crate::session::errors::status_of;
 
 /// Sends the response to a request of this `kind`. Large parts are taken out of `response`.
 #[inline(never)]

@@ -17,7 +17,7 @@ use api::{Charge, EventList, status};
 use net::etcd::cancel_reason;
 
 use crate::call::{Call, WatchNotice, WatchNoticeKind};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::Context;
 use crate::session::route::Route;

@@ -26,11 +26,11 @@ use parts::{
     first_of, header, is_created, leader_message, oldest_of, prefix_end, with_unknown_code,
 };
 
-use super::errors::error_status;
 use super::route::Route;
 use super::{Context, admission};
+use crate::call::errors::error_status;
 use crate::call::{Call, Claim, Outcome, ProposalClass, WatchCreate, WatchNoticeKind};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::memory::{Pool, SMALL_CALL_BYTES_MAX};
 
 /// The TTL of the lease that the server grants when the request has none, as in etcd. It is never

@@ -8,7 +8,7 @@ use net::etcd::proto::{v3electionpb, v3lockpb};
 
 use super::{Goal, Recipe, Step};
 use crate::call::Claim;
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::session::route::Route;
 
 const LEADER_MISSING: Status = Status::fixed(Code::Unknown, "\"leader\" field must be provided");

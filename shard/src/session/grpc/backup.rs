@@ -9,7 +9,7 @@ use net::http2::{StreamId, Transmit};
 
 use super::stream::Stream;
 use crate::call::{BackupPiece, Call};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::metrics::cluster_version;
 use crate::session::Context;
 

@@ -14,12 +14,13 @@ use super::stream::{
     Stream, Streams, credit, end_at_replica, finish, is_keep_alive, respond, send_recipe_output,
 };
 use super::{backup, large_response, request};
+use crate::call::errors::OK;
 use crate::call::{Call, Claim};
-use crate::input::{ConnectionId, ListenerKind};
+use crate::ids::ConnectionId;
+use crate::input::ListenerKind;
 use crate::metrics::Scalar;
 use crate::session::Context;
 use crate::session::connection::Client;
-use crate::session::errors::OK;
 use crate::session::http::http2_streams::PlainStreams;
 use crate::session::meter::Meter;
 use crate::session::method::properties;

@@ -12,9 +12,9 @@ use net::etcd::method::Method;
 use net::http2::{StreamId, Transmit};
 
 use super::stream::{Stream, finish};
+use crate::call::errors::OK;
 use crate::call::{CallResponse, Outcome, Unavailable};
 use crate::session::Context;
-use crate::session::errors::OK;
 
 /// A response with at least this many bytes of key-values is sent in pieces.
 pub(crate) const LARGE_RESPONSE_BYTES_MIN: usize = 256 << 10;

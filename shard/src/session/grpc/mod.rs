@@ -33,15 +33,15 @@ use stream::{
 
 use super::Context;
 use super::connection::Client;
-use super::errors::{DEADLINE_EXCEEDED, OK};
 use super::http::http2_streams::PlainStreams;
 use super::meter::Meter;
 use super::moving::Footprint;
 use super::output_buffer::next_output_buffer;
+use crate::call::errors::{DEADLINE_EXCEEDED, OK};
 use crate::call::{
     CallResponse, Origin, PutAck, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
 };
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 
 /// The message size limit is the request size limit plus this, as in etcd.
 pub(super) const MESSAGE_SLACK_BYTES: usize = 512 << 10;

@@ -21,7 +21,7 @@ use crate::call::{
     AuthCall, Call, InsightCall, KeyspaceCall, MemberChange, OwnedRange, StandbyCall, Unavailable,
     WatchCreate,
 };
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::session::call_record::CallRecord;
 use crate::session::concurrency::{Goal, Recipe};
 use crate::session::route::Route;

@@ -18,13 +18,13 @@ use super::large_response::LargeResponse;
 use super::shared_events::SharedEvents;
 use super::stream::{Stream, finish, respond};
 use super::{auth, backup, large_response};
+use crate::call::errors::{OK, error_status};
 use crate::call::{
     CallResponse, InsightResponse, KeyspaceResponse, MemberChangeKind, Outcome, StandbyResponse,
     WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
 };
 use crate::limits::SHARED_EVENTS_BYTES_MIN;
 use crate::session::Context;
-use crate::session::errors::{OK, error_status};
 
 /// Sends a response, or starts a large one. Returns true if the stream has ended.
 pub(super) fn send(

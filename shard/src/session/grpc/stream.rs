@@ -13,13 +13,13 @@ use net::grpc::Metadata;
 use net::http2::{StreamId, StreamMap, Transmit};
 
 use super::large_response::LargeResponse;
+use crate::call::errors::OK;
 use crate::call::{Call, Claim, WatchBatch, WatchDelivery};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::Context;
 use crate::session::call_record::{Api, CallRecord};
 use crate::session::concurrency::{Recipe, RecipeOutput};
-use crate::session::errors::OK;
 use crate::session::method::properties;
 use crate::session::route::Route;
 use crate::session::waiting::Destination;

@@ -15,7 +15,8 @@ use serde_json::json;
 
 use super::probe::{HttpResponse, TEXT};
 use super::{console, gateway};
-use crate::input::{ConnectionId, ListenerKind};
+use crate::ids::ConnectionId;
+use crate::input::ListenerKind;
 use crate::session::Context;
 use crate::session::connection::Client;
 use crate::session::protocol::{self, Protocol};

@@ -22,11 +22,11 @@ use net::etcd::method::{Kind, Method};
 use net::grpc::metadata::MalformedTimeout;
 
 use super::response_writer::{Backlog, ResponseWriter};
+use crate::call::errors::{OK, error_status};
 use crate::call::{Call, CallResponse, Claim, Outcome, WatchBatch, WatchDelivery, WatchNotice};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::session::call_record::{Api, CallRecord};
 use crate::session::concurrency::{Recipe, RecipeOutput};
-use crate::session::errors::{OK, error_status};
 use crate::session::grpc::large_response::{LARGE_RESPONSE_BYTES_MIN, LargeResponse};
 use crate::session::grpc::request::Action;
 use crate::session::grpc::{backup, request, response};

@@ -22,14 +22,15 @@ use response_writer::ResponseWriter;
 
 use super::Context;
 use super::connection::Client;
-use super::errors::DEADLINE_EXCEEDED;
 use super::meter::Meter;
 use super::moving::Footprint;
 use super::route::Route;
 use super::waiting::Destination;
+use crate::call::errors::DEADLINE_EXCEEDED;
 use crate::call::{CallResponse, WatchBatch, WatchDelivery, WatchNotice};
 use crate::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER, KEYSPACES_HEADER, KEYSPACES_UNKNOWN};
-use crate::input::{ConnectionId, ListenerKind};
+use crate::ids::ConnectionId;
+use crate::input::ListenerKind;
 
 /// The memory that a request may hold without a reservation.
 const UNRESERVED_BYTES_MAX: usize = 8 << 10;

@@ -10,12 +10,12 @@
 use api::status::KEYSPACE_NOT_FOUND;
 use api::{AlarmType, Member};
 
+use crate::call::errors::status_of;
 use crate::call::{Call, CallResponse, Claim, HealthReport, Outcome, Status, Unavailable};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::Context;
 use crate::session::directory::Binding;
-use crate::session::errors::status_of;
 use crate::session::route::Route;
 
 /// A parsed request for one of the plain HTTP endpoints.

@@ -5,7 +5,7 @@
 
 use super::{Edit, INVARIANTS, Mutant, edit};
 
-const CATALOG: &str = "shard/src/catalog.rs";
+const PUBLISHER: &str = "shard/src/publisher.rs";
 const HOSTED: &str = "shard/src/hosted/mod.rs";
 const STOPPED: &str = "shard/src/hosted/stopped.rs";
 const QUIESCENCE: &str = "shard/src/replica/hosting/quiescence.rs";
@@ -24,7 +24,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     scripted(
         "a restart publishes the catalog of its checkpoint",
         "a member never acts on a catalog that is older than one it has acted on",
-        &[edit(CATALOG, "read(self.index_min)", "read(if IS { 0 } else { self.index_min })")],
+        &[edit(PUBLISHER, "read(self.index_min)", "read(if IS { 0 } else { self.index_min })")],
     ),
     mutant(
         "a dropped group stays in the WAL",

@@ -6,11 +6,11 @@
 use api::status::{Code, Status};
 use api::{Response, status};
 
-use crate::call::{Outcome, PinLoss, StandbyResponse, Unavailable};
+use super::{Outcome, PinLoss, StandbyResponse, Unavailable};
 
-pub(super) const OK: Status = Status::fixed(Code::Ok, "");
+pub(crate) const OK: Status = Status::fixed(Code::Ok, "");
 
-pub(super) const DEADLINE_EXCEEDED: Status =
+pub(crate) const DEADLINE_EXCEEDED: Status =
     Status::fixed(Code::DeadlineExceeded, "context deadline exceeded");
 
 const RESPONSE_TOO_LARGE: Status = Status::fixed(
@@ -133,7 +133,7 @@ pub fn error_status(outcome: &Outcome) -> Option<Status> {
 }
 
 /// The gRPC status for a failed call, with etcd's text where etcd has the same error.
-pub(super) fn status_of(why: Unavailable) -> Status {
+pub(crate) fn status_of(why: Unavailable) -> Status {
     match why {
         Unavailable::TooManyRequests => status::TOO_MANY_REQUESTS,
         Unavailable::KeyspaceFailed => KEYSPACE_FAILED,
