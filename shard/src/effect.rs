@@ -9,6 +9,7 @@
 //!   shard emits it only after the driver has reported that write as complete.
 //! - The driver submits effects in order.
 
+use std::any::Any;
 use std::panic::Location;
 
 use api::keyspace::HostedId;
@@ -20,7 +21,6 @@ use engine::wal::writer::WalWrite;
 use crate::audit_line::AuditLine;
 use crate::call::Message;
 use crate::ids::{ConnectionId, CoreId, DialId};
-use crate::session::MovedSession;
 
 /// The severity of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,6 +127,20 @@ impl std::fmt::Debug for TokenJob {
             TokenJob::Sign { .. } => "Sign",
             TokenJob::Verify { .. } => "Read",
         })
+    }
+}
+
+/// The state of a client's connection between two cores.
+pub struct MovedSession {
+    pub(crate) from: CoreId,
+    /// Only the session layer knows the type.
+    pub(crate) state: Box<dyn Any + Send>,
+}
+
+impl std::fmt::Debug for MovedSession {
+    /// Omits the requests, which may hold values and credentials.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MovedSession").field("from", &self.from).finish_non_exhaustive()
     }
 }
 

@@ -17,9 +17,8 @@ use engine::wal::buffer::WalBuffer;
 use engine::wal::position::{SegmentId, WalPosition};
 
 use crate::call::Message;
-use crate::effect::ReadId;
+use crate::effect::{MovedSession, ReadId};
 pub use crate::ids::{ConnectionId, CoreId, DialId};
-use crate::session::MovedSession;
 
 /// The kind of listener that accepted a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -41,8 +41,8 @@ pub mod summary;
 pub mod turns;
 mod wal;
 
+pub use effect::MovedSession;
 pub use hosted::{HostOptions, HostedReplica};
 pub use keyspace::DEFAULT_GROUP;
 pub use replica::{RecoveredWal, StartError};
-pub use session::MovedSession;
 pub use shard::{Shard, method_labels, pending_install};

@@ -20,8 +20,9 @@ pub(crate) use samples::SampleStore;
 pub use crate::audit_line::{AuditKey, AuditLine};
 use crate::call::{Call, Claim, InsightCall, ObservedCall, Origin};
 use crate::effect::Effects;
-use crate::session::Context;
 
+/// Finds a group's keyspace, unless it has been dropped, and its shard, if it is sharded.
+pub(crate) type NameOfGroup<'a> = &'a dyn Fn(GroupKey) -> (Option<String>, Option<u16>);
 /// Finds the user of a token in a group of this core.
 pub(crate) type UserOfToken<'a> = &'a dyn Fn(GroupKey, &[u8]) -> Option<Arc<str>>;
 
@@ -39,7 +40,8 @@ impl Observer {
         &mut self,
         origin: Origin,
         ObservedCall { client, mut call }: ObservedCall,
-        (context, users): (&Context, UserOfToken<'_>),
+        (names, users): (NameOfGroup<'_>, UserOfToken<'_>),
+        now_us: u64,
         fx: &mut Effects,
     ) -> Call {
         let (claim, inner) = match &mut call {
@@ -51,7 +53,7 @@ impl Observer {
         {
             query.recent = self.samples.recent();
         } else {
-            self.audit.on_call(origin, (client, claim, inner), (context, users), fx);
+            self.audit.on_call(origin, (client, claim, inner), (names, users), now_us, fx);
         }
         call
     }

@@ -46,7 +46,6 @@ use connection::{Codec, Session, Touched};
 pub(crate) use context::Context;
 use deferred::Deferred;
 use grpc::shared_events::SharedEvents;
-pub use moving::MovedSession;
 use pacing::Pacing;
 
 use crate::call::{
@@ -54,7 +53,7 @@ use crate::call::{
     WatchNoticeKind,
 };
 use crate::catalog::Catalog;
-use crate::effect::Effects;
+use crate::effect::{Effects, MovedSession};
 use crate::ids::ConnectionId;
 use crate::input::{ConnectionName, ListenerKind};
 use crate::limits::{MEMORY_POLL_US, SESSIONS_MAX};

@@ -17,8 +17,8 @@ use super::by_connection::ByConnection;
 use super::connection::Session;
 use super::deferred::Deferred;
 use crate::call::{Call, Origin};
-use crate::effect::{Effect, Effects};
-use crate::ids::{ConnectionId, CoreId};
+use crate::effect::{Effect, Effects, MovedSession};
+use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
 
 /// What a session counts for on its core.
@@ -28,22 +28,14 @@ pub(super) struct Footprint {
     pub watch_streams: u64,
 }
 
-/// The state of a client's connection between two cores.
-pub struct MovedSession {
+/// What a [`MovedSession`] holds.
+struct InTransit {
     session: Session,
-    from: CoreId,
     footprint: Footprint,
     /// The client's address, for log lines.
     remote: Option<Arc<str>>,
     calls: Vec<(Origin, Call)>,
     unread: Vec<Vec<u8>>,
-}
-
-impl std::fmt::Debug for MovedSession {
-    /// Omits the requests, which may hold values and credentials.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("MovedSession").field("from", &self.from).finish_non_exhaustive()
-    }
 }
 
 /// Settles those of the `unsettled` sessions that have queued a call, and sends away the sessions that
@@ -77,7 +69,7 @@ pub(super) fn depart(
         context.metrics.subtract(Scalar::Connections, 1);
         let (remote, calls, unread) =
             (context.log.on_closed(connection), Vec::new(), deferred.remove(connection));
-        let moved = MovedSession { session, from, footprint, remote, calls, unread };
+        let moved = InTransit { session, footprint, remote, calls, unread };
         leaving.insert(connection, (to, Box::new(moved)));
     }
     if leaving.is_empty() {
@@ -89,7 +81,8 @@ pub(super) fn depart(
             None => context.calls.push((origin, call)),
         }
     }
-    for (connection, (to, session)) in leaving {
+    for (connection, (to, state)) in leaving {
+        let session = Box::new(MovedSession { from, state });
         fx.push(Effect::MoveSession { connection, to, session });
     }
 }
@@ -103,7 +96,9 @@ impl MovedSession {
         is_core_full: bool,
         context: &mut Context,
     ) -> (Session, Vec<Vec<u8>>) {
-        let MovedSession { mut session, from, footprint, remote, calls, unread } = self;
+        let MovedSession { from, state } = self;
+        let InTransit { mut session, footprint, remote, calls, unread } =
+            *state.downcast().expect("only `depart` moves sessions");
         let core = context.core();
         context.metrics.add(Scalar::Connections, 1);
         context.metrics.add(Scalar::MovedConnections, u64::from(from != core));

@@ -132,7 +132,8 @@ impl<M: PageMap> Shard<M> {
         let call = match is_local {
             true => {
                 let users = &token_users(&self.local, &self.hosted);
-                self.observer.on_call(origin, *observed, (context, users), fx)
+                let names = &|group| context.directory.name_of(group);
+                self.observer.on_call(origin, *observed, (names, users), context.now_us, fx)
             }
             false => Call::Observed(observed),
         };

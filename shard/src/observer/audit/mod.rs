@@ -14,12 +14,11 @@ use api::Response;
 pub(crate) use describe::is_audited;
 use serde_json::json;
 
-use super::{UserOfToken, user_of};
+use super::{NameOfGroup, UserOfToken, user_of};
 use crate::audit_line::AuditLine;
 use crate::call::{Call, Claim, MemberChangeKind, Message, Origin, Outcome, error_status};
 use crate::effect::{Effect, Effects};
 use crate::log_fields;
-use crate::session::Context;
 
 /// A call that has been silent for this long gets its line. A dropped keyspace responds to nothing.
 const SILENCE_US_MAX: u64 = 600_000_000;
@@ -55,7 +54,8 @@ impl AuditTrail {
         &mut self,
         origin: Origin,
         (client, claim, call): (Option<Arc<str>>, &Claim, &Call),
-        (context, users): (&Context, UserOfToken<'_>),
+        (names, users): (NameOfGroup<'_>, UserOfToken<'_>),
+        now_us: u64,
         fx: &mut Effects,
     ) {
         let (first, last) = match call {
@@ -71,13 +71,13 @@ impl AuditTrail {
                 pending.fail("error", "the client canceled the request", fx);
             }
         } else if let (Call::Backup, Some((_, download))) = (call, earlier.next()) {
-            download.silent_since_us = context.now_us;
+            download.silent_since_us = now_us;
             download.find_user(origin, users);
         } else if let Some(mut line) = describe::line_of(call) {
             line.client = client;
-            (line.keyspace, line.shard) = context.directory.name_of(origin.group);
+            (line.keyspace, line.shard) = names(origin.group);
             let (claim, is_read) = (claim.clone(), call.properties().read.is_some());
-            let mut pending = Pending { line, claim, is_read, silent_since_us: context.now_us };
+            let mut pending = Pending { line, claim, is_read, silent_since_us: now_us };
             pending.find_user(origin, users);
             self.calls += 1;
             self.pending.insert((origin, self.calls), pending);
