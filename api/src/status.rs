@@ -193,13 +193,6 @@ pub fn from_reject(reject: Reject) -> Status {
     }
 }
 
-/// The status for a message that exceeds the transport's size limit. The text is grpc-go's.
-pub fn message_too_large(size_bytes: usize, size_max_bytes: usize) -> Status {
-    let message =
-        format!("grpc: received message larger than max ({size_bytes} vs. {size_max_bytes})");
-    Status::new(Code::ResourceExhausted, message)
-}
-
 macro_rules! statuses {
     ($list:ident: $($name:ident = $code:ident, $message:literal;)*) => {
         $(
@@ -401,15 +394,5 @@ mod tests {
         ] {
             assert!(status.message.contains(&format!(" {limit} ")), "{status}");
         }
-    }
-
-    #[test]
-    fn an_oversized_message_gets_the_text_of_grpc_go() {
-        let too_large = message_too_large(2_097_153, 2_097_152);
-        assert_eq!(too_large.code, Code::ResourceExhausted);
-        assert_eq!(
-            too_large.message,
-            "grpc: received message larger than max (2097153 vs. 2097152)"
-        );
     }
 }

@@ -52,12 +52,6 @@ pub const COMPACT_STEP_PAGES_MAX: usize = 32;
 /// log's meaning.
 pub const REPLACED_PER_STEP_MAX: u32 = 512;
 
-/// Work units of one slice of a long entry's apply; a unit is about one descent of a tree.
-pub const APPLY_WORK_UNITS_MAX: u32 = 512;
-
-/// Work units of one slice of a long read.
-pub const READ_WORK_UNITS_MAX: u32 = 2048;
-
 /// Largest packed size of one entry's events that is returned to the caller. Watchers read the
 /// events of a larger entry from history.
 pub const ENTRY_EVENTS_SIZE_BYTES_MAX: usize = 4 << 20;

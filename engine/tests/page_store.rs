@@ -210,7 +210,7 @@ fn changes_go_on_while_a_plan_is_being_written() {
         let plan = store.end_interval(&mut trees, interval, &[]);
         let planned: Vec<Vec<u8>> = plan.writes.iter().map(|write| write.bytes.to_vec()).collect();
         assert!(!store.may_end_interval());
-        assert_eq!(store.punchable_run(PageNumber(0)), None);
+        assert_eq!(store.release_free_run(PageNumber(0)), None);
         change(&mut store, &mut trees[0], &mut model, &mut random);
         assert!(read_all(&store, trees[0]) == model);
         let unchanged =
@@ -246,11 +246,11 @@ fn counters_and_free_runs_are_accurate() {
     store.free_run(&run);
     assert_eq!(store.counters().pages_pending, 40);
     finish(&mut store, &mut trees, 2);
-    assert_eq!(store.punchable_run(PageNumber(0)), None, "the older meta page reaches it");
+    assert_eq!(punchable_run(&store, PageNumber(0)), None, "the older meta page reaches it");
     finish(&mut store, &mut trees, 3);
-    let (first, pages) = store.punchable_run(PageNumber(0)).unwrap();
+    let (first, pages) = punchable_run(&store, PageNumber(0)).unwrap();
     assert!(run.first() <= first && PUNCH_PAGES_MIN as u64 <= pages && pages <= 40);
-    assert_eq!(store.punchable_run(PageNumber(first.0 + pages)), None);
+    assert_eq!(punchable_run(&store, PageNumber(first.0 + pages)), None);
     // Pages allocated and freed in the same interval are free at once.
     let free = store.counters().pages_free;
     let again = store.write_run(&[8; 20 * PAGE_SIZE_BYTES]);
@@ -258,4 +258,12 @@ fn counters_and_free_runs_are_accurate() {
     store.free_run(&again);
     let touched = store.counters().pages_dirty;
     assert_eq!(store.counters().pages_free + touched, free);
+}
+
+/// The next free run that is worth a hole in the file.
+fn punchable_run(store: &Store<HeapPages>, from: PageNumber) -> Option<(PageNumber, u64)> {
+    let next =
+        |(first, pages): &(PageNumber, u64)| store.release_free_run(PageNumber(first.0 + pages));
+    std::iter::successors(store.release_free_run(from), next)
+        .find(|(_, pages)| u64::from(PUNCH_PAGES_MIN) <= *pages)
 }

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - A connection goes to the owner while the owner has fewer than `OWNER_CONNECTIONS_FIRST`
-//!   connections. Otherwise it goes to the least loaded core.
+//!   connections. Otherwise it goes to the core with the fewest.
 //! - A connection counts towards its core's load as soon as it is placed.
 
 use crate::ids::CoreId;
@@ -17,14 +17,7 @@ pub const OWNER_CONNECTIONS_FIRST: u32 = 8;
 /// The load of each core, as the acceptor knows it.
 #[derive(Clone, Debug)]
 pub struct Placement {
-    cores: Vec<CoreLoad>,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct CoreLoad {
-    connections: u32,
-    /// The share of the last second that the core was busy, in permille.
-    busy_permille: u32,
+    connections: Vec<u32>,
 }
 
 impl Placement {
@@ -32,36 +25,26 @@ impl Placement {
     /// are numbered from 0, and core 0 is the owner.
     pub fn new(cores: u16) -> Placement {
         assert!(1 <= cores);
-        Placement { cores: vec![CoreLoad::default(); usize::from(cores)] }
+        Placement { connections: vec![0; usize::from(cores)] }
     }
 
     /// Chooses a core for a new connection and counts it there.
     pub fn place(&mut self) -> CoreId {
-        let chosen = if self.cores[0].connections < OWNER_CONNECTIONS_FIRST {
+        let chosen = if self.connections[0] < OWNER_CONNECTIONS_FIRST {
             0
         } else {
-            let load = |slot: &usize| {
-                let core = &self.cores[*slot];
-                // Compare busy shares in steps of 10 %, so that noise does not override the counts.
-                (core.busy_permille / 100, core.connections, *slot)
-            };
-            (0..self.cores.len()).min_by_key(load).expect("there is at least one core")
+            let load = |slot: &usize| self.connections[*slot];
+            (0..self.connections.len()).min_by_key(load).expect("there is at least one core")
         };
-        self.cores[chosen].connections += 1;
+        self.connections[chosen] += 1;
         CoreId(u16::try_from(chosen).expect("the number of cores fits in a u16"))
     }
 
     /// Records that a connection on `core` has closed.
     pub fn release(&mut self, core: CoreId) {
-        let load = &mut self.cores[usize::from(core.0)];
-        assert!(1 <= load.connections);
-        load.connections -= 1;
-    }
-
-    /// Records the share of the last second that `core` was busy.
-    pub fn observe_busy(&mut self, core: CoreId, permille: u32) {
-        assert!(permille <= 1000);
-        self.cores[usize::from(core.0)].busy_permille = permille;
+        let load = &mut self.connections[usize::from(core.0)];
+        assert!(1 <= *load);
+        *load -= 1;
     }
 }
 
@@ -79,16 +62,6 @@ mod tests {
         assert_eq!(placement.place(), CoreId(2));
         assert_eq!(placement.place(), CoreId(1));
         placement.release(CoreId(0));
-        assert_eq!(placement.place(), CoreId(0));
-    }
-
-    #[test]
-    fn a_busy_core_gets_no_more() {
-        let mut placement = Placement::new(2);
-        for _ in 0..OWNER_CONNECTIONS_FIRST {
-            placement.place();
-        }
-        placement.observe_busy(CoreId(1), 900);
         assert_eq!(placement.place(), CoreId(0));
     }
 }

@@ -21,7 +21,7 @@ use super::finish;
 use super::finish::ChecksumProgress;
 use super::freelist::Freelist;
 use super::layout::{PAGE_HEADER_BYTES, PageKind, RunRef, start_page};
-use super::limits::{PUNCH_PAGES_MIN, RUN_SIZE_BYTES_MAX};
+use super::limits::RUN_SIZE_BYTES_MAX;
 use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum};
 use super::meta::{Meta, Tree};
 use super::pager::Pager;
@@ -523,7 +523,8 @@ impl<M: PageMap> Store<M> {
     }
 
     /// Finds the next free run at or after `from` that neither meta page refers to, and releases
-    /// its memory. For runs that are worth a hole in the file, see [`Store::punchable_run`].
+    /// its memory. Returns `None` at the end, or while a checkpoint is being written. Punch any hole
+    /// before writing the next plan, because the pages may be allocated at any time.
     pub fn release_free_run(&self, from: PageNumber) -> Option<(PageNumber, u64)> {
         if !self.may_end_interval() {
             return None;
@@ -531,16 +532,6 @@ impl<M: PageMap> Store<M> {
         let (first, pages) = self.freelist.free_run(from, 1)?;
         self.pager.release(first, pages);
         Some((first, pages))
-    }
-
-    /// The next free run of at least `PUNCH_PAGES_MIN` pages at or after `from` that neither meta
-    /// page refers to. Returns `None` at the end, or while a checkpoint is being written. Punch the
-    /// hole before writing any of the next plan, because the pages may be allocated at any time.
-    pub fn punchable_run(&self, from: PageNumber) -> Option<(PageNumber, u64)> {
-        if !self.may_end_interval() {
-            return None;
-        }
-        self.freelist.free_run(from, PUNCH_PAGES_MIN as u64)
     }
 }
 

@@ -51,18 +51,9 @@ impl<'s, M: PageMap> Cursor<'s, M> {
 
     /// Goes to the first entry; false if there is none.
     pub fn seek_first(&mut self) -> Result<bool, PageError> {
-        self.seek_edge(Direction::Left)
-    }
-
-    /// Goes to the last entry; false if there is none.
-    pub fn seek_last(&mut self) -> Result<bool, PageError> {
-        self.seek_edge(Direction::Right)
-    }
-
-    fn seek_edge(&mut self, direction: Direction) -> Result<bool, PageError> {
         self.on_entry = false;
         if 0 < self.height() {
-            self.go_down(0, self.tree.root, self.tree.checksum, direction)?;
+            self.go_down(0, self.tree.root, self.tree.checksum, Direction::Left)?;
             self.on_entry = true;
         }
         Ok(self.on_entry)

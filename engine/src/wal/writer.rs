@@ -297,11 +297,6 @@ impl Writer {
         self.push(&Record::Metadata(key, value));
     }
 
-    /// The value of a metadata record as of the last finished frame.
-    pub fn metadata_value(&self, key: u64) -> Option<&[u8]> {
-        self.metadata.get(&key).map(Vec::as_slice)
-    }
-
     /// All metadata records as of the last finished frame, by key.
     pub fn metadata(&self) -> impl Iterator<Item = (u64, &[u8])> {
         self.metadata.iter().map(|(key, value)| (*key, value.as_slice()))
