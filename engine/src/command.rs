@@ -20,6 +20,7 @@ pub(crate) mod keyspace;
 mod kind;
 mod operation;
 pub(crate) mod policy;
+pub(crate) mod properties;
 mod reader;
 pub mod standby;
 

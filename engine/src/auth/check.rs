@@ -6,12 +6,10 @@
 //!
 //! Source: etcd's `server/etcdserver/apply/auth.go` and `server/auth/store.go`.
 
-use api::{
-    Access, AuthChange, Caller, Command, DeleteRangeRequest, PutRequest, Reject, RequestOp,
-    RevokeCause, TxnRequest,
-};
+use api::{Access, Caller, Command, DeleteRangeRequest, PutRequest, Reject, RequestOp, TxnRequest};
 
 use super::{Auth, Interval, ROOT, User};
+use crate::command::properties::{Keys, Permission, properties};
 
 /// Given a lease ID and a key, returns the first key at or after it that is attached to the lease.
 pub(crate) type NextKey<'k, E> = dyn FnMut(i64, &[u8]) -> Result<Option<Vec<u8>>, E> + 'k;
@@ -147,13 +145,13 @@ impl Auth {
             return Ok(Ok(()));
         }
         let mut under_lease = |lease| self.check_lease(caller, Access::Write, lease, next_key);
-        Ok(match command {
-            Command::Put(put) => match self.check_put(caller, put) {
+        Ok(match properties(command).permission {
+            Permission::On(Keys::Put(put)) => match self.check_put(caller, put) {
                 Ok(()) if put.lease != 0 => under_lease(put.lease)?,
                 outcome => outcome,
             },
-            Command::DeleteRange(delete) => self.check_delete(caller, delete),
-            Command::Txn(txn) => match self.check_txn(caller, txn) {
+            Permission::On(Keys::Delete(delete)) => self.check_delete(caller, delete),
+            Permission::On(Keys::Txn(txn)) => match self.check_txn(caller, txn) {
                 Ok(()) => {
                     for lease in leases_of(txn) {
                         if let Err(reject) = under_lease(lease)? {
@@ -164,36 +162,10 @@ impl Auth {
                 }
                 refused => refused,
             },
-            Command::Import { .. } => self.check_root(caller),
-            Command::LeaseGrant { .. } => self.check_authenticated(caller),
-            Command::LeaseRevoke { id, cause: RevokeCause::Client } => under_lease(*id)?,
-            Command::Auth(AuthChange::Authenticate { .. }) => Ok(()),
-            Command::Compact { .. }
-            | Command::Alarm { .. }
-            | Command::Auth(_)
-            | Command::KeyspaceCreate { .. }
-            | Command::KeyspaceUpdate { .. }
-            | Command::KeyspaceConfigure(_)
-            | Command::KeyspaceDrop { .. } => self.check_root(caller),
-            // The rest are internal commands, or are checked before they are proposed.
-            Command::LeaseRevoke { cause: RevokeCause::Expired, .. }
-            | Command::Genesis { .. }
-            | Command::ImportBegin
-            | Command::RootReset(_)
-            | Command::Standby { .. }
-            | Command::CompactStep { .. }
-            | Command::MembersBootstrap { .. }
-            | Command::MemberPublish { .. }
-            | Command::MemberAdd { .. }
-            | Command::MemberRemove { .. }
-            | Command::MemberPromote { .. }
-            | Command::MemberUpdate { .. }
-            | Command::MembersReset(_)
-            | Command::ClusterUpgrade(_)
-            | Command::LeaseTick { .. }
-            | Command::LeaseRenew { .. }
-            | Command::Checkpoint
-            | Command::AsUser { .. } => Ok(()),
+            Permission::On(Keys::OfLease(id)) => under_lease(id)?,
+            Permission::Root => self.check_root(caller),
+            Permission::Login => self.check_authenticated(caller),
+            Permission::Unchecked => Ok(()),
         })
     }
 
@@ -260,6 +232,8 @@ fn leases_of(txn: &TxnRequest<'_>) -> Vec<i64> {
 
 #[cfg(test)]
 mod tests {
+    use api::AuthChange;
+
     use super::*;
 
     fn auth(permissions: &[(&str, &str, Access)]) -> Auth {

@@ -16,9 +16,9 @@ use api::{
 };
 
 use super::changed_ranges::changed_ranges;
-use super::import::changes_contents;
 use super::{Applied, ApplyError, Engine, EventsState, Genesis, Outcome};
 use crate::command;
+use crate::command::properties::{Alarms, properties};
 use crate::lease::{self, Lease, LeaseChange};
 use crate::limits::{
     FULL_EVENT_VALUE_INLINE_BYTES_MAX, LEASE_TICK_MS_MAX, LEASE_TTL_S_MAX, VALUE_INLINE_BYTES_MAX,
@@ -342,7 +342,7 @@ impl<M: PageMap> Engine<M> {
             outcome.response = self.done();
             return Ok(None);
         }
-        if (self.is_importing() || self.is_standby()) && changes_contents(command) {
+        if (self.is_importing() || self.is_standby()) && properties(command).changes_contents {
             let reject = if self.is_standby() { Reject::Standby } else { Reject::Restoring };
             outcome.response = self.rejected(reject);
             return Ok(None);
@@ -504,36 +504,11 @@ impl<M: PageMap> Engine<M> {
         if self.alarms.is_empty() {
             return None;
         }
-        let takes_space = match command {
-            Command::Import { .. } => true,
-            Command::Standby { step } => command::standby::takes_space(step),
-            Command::Put(_) | Command::LeaseGrant { .. } | Command::KeyspaceCreate { .. } => true,
-            Command::Txn(txn) => has_put(txn),
-            Command::KeyspaceConfigure(configuration) => configuration.creates(),
-            Command::DeleteRange(_)
-            | Command::Compact { .. }
-            | Command::LeaseRevoke { .. }
-            | Command::KeyspaceUpdate { .. }
-            | Command::KeyspaceDrop { .. } => false,
-            // No alarm forbids these.
-            Command::Genesis { .. }
-            | Command::ImportBegin
-            | Command::CompactStep { .. }
-            | Command::Alarm { .. }
-            | Command::MembersBootstrap { .. }
-            | Command::MemberPublish { .. }
-            | Command::MemberAdd { .. }
-            | Command::MemberRemove { .. }
-            | Command::MemberPromote { .. }
-            | Command::MemberUpdate { .. }
-            | Command::MembersReset(_)
-            | Command::ClusterUpgrade(_)
-            | Command::LeaseTick { .. }
-            | Command::LeaseRenew { .. }
-            | Command::Checkpoint
-            | Command::Auth(_)
-            | Command::RootReset(_)
-            | Command::AsUser { .. } => return None,
+        let takes_space = match properties(command).alarms {
+            Alarms::Neither => return None,
+            Alarms::Corrupt => false,
+            Alarms::Both => true,
+            Alarms::BothIfPut(txn) => has_put(txn),
         };
         if is_up(AlarmType::Corrupt) {
             return Some(Reject::Corrupt);

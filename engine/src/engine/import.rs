@@ -12,7 +12,7 @@
 //!
 //! Source: `docs/format/command.md`.
 
-use api::{AuthChange, Command, Reject};
+use api::{AuthChange, Reject};
 
 use super::{Engine, Imported};
 use crate::auth::{Auth, Edit, ROOT};
@@ -223,25 +223,6 @@ impl<M: PageMap> Engine<M> {
         system.insert(store, PROGRESS_KEY, &progress.encode(), EntryFlags::default())?;
         self.import = Some(progress);
         Ok(())
-    }
-}
-
-/// Whether a command changes the contents of the store, which an import and a standby forbid.
-pub(super) fn changes_contents(command: &Command<'_>) -> bool {
-    match command {
-        Command::Auth(change) => !matches!(change, AuthChange::Authenticate { .. }),
-        Command::Put(_)
-        | Command::DeleteRange(_)
-        | Command::Txn(_)
-        | Command::Compact { .. }
-        | Command::LeaseGrant { .. }
-        | Command::LeaseRevoke { .. }
-        | Command::KeyspaceCreate { .. }
-        | Command::KeyspaceConfigure(_)
-        | Command::RootReset(_)
-        | Command::LeaseTick { .. }
-        | Command::LeaseRenew { .. } => true,
-        _ => false,
     }
 }
 
