@@ -272,7 +272,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "swarm",
         edits: &[edit(
-            "engine/src/engine/apply.rs",
+            "engine/src/engine/apply/slices.rs",
             "read_or_wait(|| self.check_op(op))? {",
             "read_or_wait(|| self.check_op(op))?.filter(|_| !IS || *slot == 0) {",
         )],

@@ -1,0 +1,136 @@
+//! Advances a long command through its stages, one slice at a time.
+//!
+//! Invariant: the command's revision is published only with its last slice.
+
+use api::{Command, Reject, RequestOp, Response, ResponseOp, TxnResponse};
+
+use super::Stage;
+use crate::engine::changed_ranges::changed_ranges;
+use crate::engine::{Engine, EventsState, Outcome};
+use crate::lease::LeaseChange;
+use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::read::open_txn::OpenTxn;
+use crate::mvcc::read::range::check_in_txn;
+use crate::mvcc::write::check::WriteError;
+use crate::mvcc::write::run::{EventFeed, OpExecutor};
+use crate::mvcc::write::txn::{assemble, flatten};
+use crate::page::map::{PageError, PageMap};
+
+impl<M: PageMap> Engine<M> {
+    /// Applies one slice of a long entry. Returns true when the entry is done and published.
+    pub(super) fn advance(
+        &mut self,
+        command: &Command<'_>,
+        stage: &mut Stage,
+        outcome: &mut Outcome,
+        feed: &mut EventFeed<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<bool, WriteError> {
+        let context = self.context(outcome.proposal);
+        if let Stage::Compact(step) = stage {
+            let mark = step.finish(&mut self.trees)?;
+            assert!(self.trees.compact_mark <= mark);
+            self.trees.compact_mark = mark;
+        } else if let Stage::Revoke { executor } = stage {
+            let Command::LeaseRevoke { id, .. } = command else {
+                panic!("a revoke is in progress");
+            };
+            if !executor.revoke(&mut self.trees, *id, context, feed, budget)? {
+                return Ok(false);
+            }
+            let revision = self.publish(executor, context);
+            outcome.lease_change = Some(LeaseChange::Revoked(*id));
+            outcome.response = Response::LeaseRevoke { revision };
+        } else if let Command::DeleteRange(delete) = command {
+            let Stage::Ops { executor, .. } = stage else {
+                panic!("a deletion runs without guards")
+            };
+            let op = RequestOp::DeleteRange(*delete);
+            if !executor.step(&mut self.trees, &[&op], context, feed, budget)? {
+                return Ok(false);
+            }
+            let Some(ResponseOp::DeleteRange(response)) = executor.responses.pop() else {
+                panic!("a deletion has a response");
+            };
+            let revision = self.publish(executor, context);
+            assert!(response.revision == revision);
+            outcome.response = Response::DeleteRange(response);
+            outcome.memory = executor.meter.finish();
+        } else {
+            if !self.advance_txn(command, stage, outcome, feed, budget)? {
+                return Ok(false);
+            }
+        }
+        if feed.too_many {
+            outcome.events = EventsState::TooMany;
+            outcome.changed_ranges = match stage {
+                Stage::Ops { path, .. } => changed_ranges(command, path),
+                // The keys of a lease are not confined to a range.
+                _ => None,
+            };
+        }
+        Ok(true)
+    }
+
+    fn advance_txn(
+        &mut self,
+        command: &Command<'_>,
+        stage: &mut Stage,
+        outcome: &mut Outcome,
+        feed: &mut EventFeed<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<bool, WriteError> {
+        let Command::Txn(txn) = command else { panic!("a transaction is in progress") };
+        if let Stage::Path(resolver) = stage {
+            let (trees, at) = (&self.trees, self.revision);
+            if !trees.scan_or_wait(budget, |budget| resolver.step(trees, txn, at, budget))? {
+                return Ok(false);
+            }
+            *stage = Stage::Check { path: std::mem::take(&mut resolver.path), slot: 0 };
+        }
+        if let Stage::Check { path, slot } = stage {
+            let ops = flatten(txn, path);
+            while let Some(op) = ops.get(*slot) {
+                if let Some(reject) = self.trees.read_or_wait(|| self.check_op(op))? {
+                    outcome.response = self.rejected(reject);
+                    return Ok(true);
+                }
+                *slot += 1;
+                budget.spend(1);
+                if budget.is_spent() && *slot < ops.len() {
+                    return Ok(false);
+                }
+            }
+            *stage = Stage::Ops { path: std::mem::take(path), executor: OpExecutor::default() };
+        }
+        let Stage::Ops { path, executor } = stage else { panic!("a checked transaction runs") };
+        let context = self.context(outcome.proposal);
+        if !executor.step(&mut self.trees, &flatten(txn, path), context, feed, budget)? {
+            return Ok(false);
+        }
+        let (responses, open) =
+            (std::mem::take(&mut executor.responses), std::mem::take(&mut executor.open));
+        let revision = self.publish(executor, context);
+        let mut response = assemble(txn, path, responses, revision);
+        if !open.is_empty() {
+            let succeeded = response.succeeded;
+            let partial = std::mem::take(&mut response);
+            outcome.open = Some(Box::new(OpenTxn::new(partial, open)));
+            response = TxnResponse { revision, succeeded, responses: Vec::new() };
+        }
+        outcome.response = Response::Txn(response);
+        outcome.memory = executor.meter.finish();
+        Ok(true)
+    }
+
+    fn check_op(&self, op: &RequestOp<'_>) -> Result<Option<Reject>, PageError> {
+        match op {
+            RequestOp::Put(put) => self.check_put(put),
+            RequestOp::Range(range) => {
+                let compacted = self.compact_revision();
+                Ok(check_in_txn(range.revision, self.revision, compacted).err())
+            }
+            RequestOp::DeleteRange(_) | RequestOp::Txn(_) => Ok(None),
+        }
+    }
+}
