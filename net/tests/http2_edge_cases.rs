@@ -4,6 +4,7 @@
 
 mod http2_support;
 
+use api::status::Code;
 use http2_support::*;
 use net::http2::frame::{flag, kind};
 use net::http2::hpack::encode;
@@ -434,8 +435,8 @@ fn responses_may_come_long_after_the_request() {
     for id in std::mem::take(&mut server.app.waiting).into_iter().rev() {
         let transmit = server.connection.transmit();
         transmit.send(id, |out| out.extend_from_slice(&id.0.to_be_bytes()));
-        transmit.finish(id, 0, "");
-        transmit.finish(id, 13, "once is enough");
+        transmit.finish(id, Code::Ok, "");
+        transmit.finish(id, Code::Internal, "once is enough");
         transmit.send(id, |out| out.extend_from_slice(b"late"));
     }
     server.take();

@@ -4,8 +4,8 @@
 
 mod http2_support;
 
+use api::status::Code;
 use http2_support::*;
-use net::grpc::status;
 use net::http2::frame::{kind, setting};
 use net::http2::{Limits, StreamId};
 
@@ -39,7 +39,7 @@ fn check(limits: &Limits, settings: &[(u16, u32)], steps: &[Step]) {
                 }
                 Respond(stream, size_bytes) => {
                     transmit.send(StreamId(*stream), |out| out.extend(blob(*size_bytes)));
-                    transmit.finish(StreamId(*stream), status::OK, "");
+                    transmit.finish(StreamId(*stream), Code::Ok, "");
                 }
                 Take => {
                     server.take();

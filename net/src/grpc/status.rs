@@ -1,4 +1,4 @@
-//! The gRPC status codes, and the percent-encoding of the `grpc-message` trailer.
+//! Some gRPC status codes as numbers, and the percent-encoding of the `grpc-message` trailer.
 //!
 //! Invariants:
 //! - An encoded message is printable ASCII without a bare `%`, so it is always a legal header
@@ -6,43 +6,29 @@
 //!
 //! Source: gRPC over HTTP/2, "Responses".
 
+use api::status::Code;
+
 /// An encoded `grpc-message` is truncated to this size.
 pub const STATUS_MESSAGE_SIZE_BYTES_MAX: usize = 4096;
 
 /// The call succeeded.
-pub const OK: u32 = 0;
+pub const OK: u32 = Code::Ok as u32;
 /// The caller cancelled the call.
-pub const CANCELLED: u32 = 1;
+pub const CANCELLED: u32 = Code::Canceled as u32;
 /// An error without a code of its own.
-pub const UNKNOWN: u32 = 2;
+pub const UNKNOWN: u32 = Code::Unknown as u32;
 /// The request is invalid in any state of the store.
-pub const INVALID_ARGUMENT: u32 = 3;
+pub const INVALID_ARGUMENT: u32 = Code::InvalidArgument as u32;
 /// The caller's deadline passed.
-pub const DEADLINE_EXCEEDED: u32 = 4;
-/// The requested entity does not exist.
-pub const NOT_FOUND: u32 = 5;
-/// The entity to be created already exists.
-pub const ALREADY_EXISTS: u32 = 6;
-/// The authenticated caller lacks permission.
-pub const PERMISSION_DENIED: u32 = 7;
+pub const DEADLINE_EXCEEDED: u32 = Code::DeadlineExceeded as u32;
 /// A quota or limit was reached.
-pub const RESOURCE_EXHAUSTED: u32 = 8;
-/// The store is not in the state that the request needs.
-pub const FAILED_PRECONDITION: u32 = 9;
-/// The call conflicted with another.
-pub const ABORTED: u32 = 10;
+pub const RESOURCE_EXHAUSTED: u32 = Code::ResourceExhausted as u32;
 /// An argument is outside the valid range.
-pub const OUT_OF_RANGE: u32 = 11;
-/// The method does not exist or is not supported.
-pub const UNIMPLEMENTED: u32 = 12;
+pub const OUT_OF_RANGE: u32 = Code::OutOfRange as u32;
 /// A protocol rule or an invariant was violated.
-pub const INTERNAL: u32 = 13;
+pub const INTERNAL: u32 = Code::Internal as u32;
 /// The call may succeed later or on another member.
-pub const UNAVAILABLE: u32 = 14;
-/// Data was lost.
-pub const DATA_LOSS: u32 = 15;
-/// The caller has no valid credentials.
-pub const UNAUTHENTICATED: u32 = 16;
+pub const UNAVAILABLE: u32 = Code::Unavailable as u32;
 
 /// Appends `message` percent-encoded, truncated to a size that every client accepts.
 pub fn encode_message(message: &str, out: &mut Vec<u8>) {

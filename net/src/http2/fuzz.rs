@@ -5,11 +5,13 @@
 //! Invariants:
 //! - No input causes a panic or leaks a memory reservation.
 
+use api::status::Code;
+
 use super::{
     Application, Connection, HttpRequest, InputBudget, InputPurpose, Limits, StreamId, Transmit,
     Work,
 };
-use crate::grpc::{Metadata, status};
+use crate::grpc::Metadata;
 
 /// Feeds `bytes` to a new connection in pieces. Each piece is preceded by a control byte that
 /// selects its length and the action that follows it. Returns the number of bytes that the server
@@ -52,7 +54,7 @@ pub fn fuzz_feed(bytes: &[u8]) -> usize {
                         transmit.send_unary(stream, encode);
                     } else {
                         transmit.send(stream, encode);
-                        transmit.finish(stream, status::OK, "");
+                        transmit.finish(stream, Code::Ok, "");
                     }
                 }
             }
@@ -96,7 +98,7 @@ impl Application for FuzzApplication {
 
     fn half_close(&mut self, transmit: &mut Transmit, stream: StreamId, method: u32) {
         if method % 2 == 1 {
-            transmit.finish(stream, status::OK, "");
+            transmit.finish(stream, Code::Ok, "");
         }
     }
 

@@ -10,15 +10,17 @@
 //!
 //! Source: RFC 9113, section 8; gRPC over HTTP/2, "Requests".
 
+use api::status::Code;
+
 use super::application::{Application, HttpRequest};
 use super::frame::{ConnectionError, ErrorCode};
 use super::hpack::{DecodeError, Decoder, Tag};
 use super::stream::{Encoding, Exchange};
+use crate::grpc::Metadata;
 use crate::grpc::metadata::{
     GATEWAY_TOKEN_FIELDS, KEYSPACE_FIELDS, KeyspaceField, MalformedTimeout, decode_client_version,
     decode_timeout, strip_bearer,
 };
-use crate::grpc::{Metadata, status};
 
 /// The HPACK tags of header fields. Tags above [`TAG_ROUTE`] are the paths of known methods.
 mod tag {
@@ -98,7 +100,7 @@ pub enum RequestKind {
     /// A malformed request. The stream is reset with PROTOCOL_ERROR.
     Malformed,
     /// A request that gets a trailers-only response with this HTTP status, gRPC status and text.
-    Refused(u16, u32, String),
+    Refused(u16, Code, String),
 }
 
 impl RequestHead {
@@ -304,27 +306,27 @@ impl RequestHead {
                 });
             }
             let text = format!("invalid gRPC request content-type {}", quote(&self.content_type));
-            return RequestKind::Refused(415, status::INVALID_ARGUMENT, text);
+            return RequestKind::Refused(415, Code::InvalidArgument, text);
         }
         if let Some(Err(fault)) = self.timeout {
             let text = format!("malformed grpc-timeout: {fault}");
-            return RequestKind::Refused(400, status::INTERNAL, text);
+            return RequestKind::Refused(400, Code::Internal, text);
         }
         if !self.is_post {
             let verb = quote(&self.verb);
             let text = format!("Received a HEADERS frame with :method {verb} which should be POST");
-            return RequestKind::Refused(405, status::INTERNAL, text);
+            return RequestKind::Refused(405, Code::Internal, text);
         }
         if self.method == 0 {
-            return RequestKind::Refused(200, status::UNIMPLEMENTED, self.unknown_method(app));
+            return RequestKind::Refused(200, Code::Unimplemented, self.unknown_method(app));
         }
         if !self.unknown_encoding.is_empty() {
             let encoding = quote(&self.unknown_encoding);
             let text = format!("grpc: Decompressor is not installed for grpc-encoding {encoding}");
-            return RequestKind::Refused(200, status::UNIMPLEMENTED, text);
+            return RequestKind::Refused(200, Code::Unimplemented, text);
         }
         match app.misdirected(&self.host, self.keyspace.get()) {
-            Some(text) => RequestKind::Refused(421, status::FAILED_PRECONDITION, text.to_owned()),
+            Some(text) => RequestKind::Refused(421, Code::FailedPrecondition, text.to_owned()),
             None => RequestKind::Call,
         }
     }

@@ -13,6 +13,8 @@
 
 use std::sync::Arc;
 
+use api::status::Code;
+
 use super::frame::{self, StreamId, flag, kind};
 use super::hpack::encode;
 use super::hpack::tables::{INDEX_CONTENT_LENGTH, INDEX_CONTENT_TYPE, INDEX_STATUS_200};
@@ -106,11 +108,11 @@ impl ResponseHeaders {
     pub fn write_trailers(
         &mut self,
         stream: StreamId,
-        status: u32,
+        status: Code,
         message: &str,
         out: &mut Vec<u8>,
     ) {
-        if status == status::OK && message.is_empty() {
+        if status == Code::Ok && message.is_empty() {
             if self.table == TableState::Status {
                 let block = INDEXED_TRAILERS;
                 return frame::write_short(kind::HEADERS, TRAILERS_FLAGS, stream, block, out);
@@ -133,7 +135,7 @@ impl ResponseHeaders {
         &mut self,
         stream: StreamId,
         http_status: u16,
-        status: u32,
+        status: Code,
         message: &str,
         out: &mut Vec<u8>,
     ) {
@@ -141,7 +143,7 @@ impl ResponseHeaders {
         self.push_http_status(http_status);
         encode::literal(INDEX_CONTENT_TYPE, CONTENT_TYPE_GRPC, &mut self.block);
         self.push_status(status, message);
-        if status == status::UNIMPLEMENTED {
+        if status == Code::Unimplemented {
             encode::literal_new(b"grpc-accept-encoding", b"gzip", &mut self.block);
         }
         frame::write(kind::HEADERS, TRAILERS_FLAGS, stream, &self.block, out);
@@ -190,8 +192,8 @@ impl ResponseHeaders {
         encode::literal(INDEX_STATUS_200, &self.text, &mut self.block);
     }
 
-    fn push_status(&mut self, status: u32, message: &str) {
-        self.push_decimal(u64::from(status));
+    fn push_status(&mut self, status: Code, message: &str) {
+        self.push_decimal(status as u64);
         encode::literal_new(b"grpc-status", &self.text, &mut self.block);
         if !message.is_empty() {
             self.text.clear();
@@ -248,7 +250,7 @@ mod tests {
         let mut out = Vec::new();
         for stream in [1, 3, 5] {
             headers.write_headers(StreamId(stream), &mut out);
-            headers.write_trailers(StreamId(stream), 0, "", &mut out);
+            headers.write_trailers(StreamId(stream), Code::Ok, "", &mut out);
         }
         let blocks = blocks(&mut Decoder::new(4096, 1), &out);
         let texts: Vec<&str> = blocks.iter().map(|(_, text)| text.as_str()).collect();
@@ -263,9 +265,9 @@ mod tests {
         let mut out = Vec::new();
         headers.write_headers(StreamId(1), &mut out);
         headers.forbid_table();
-        headers.write_trailers(StreamId(1), 0, "", &mut out);
+        headers.write_trailers(StreamId(1), Code::Ok, "", &mut out);
         headers.write_headers(StreamId(3), &mut out);
-        headers.write_trailers(StreamId(3), 5, "gone", &mut out);
+        headers.write_trailers(StreamId(3), Code::NotFound, "gone", &mut out);
         assert_eq!(out[9 + 19 + 9], 0x20, "a size update of 0 in the next block");
         let blocks = blocks(&mut Decoder::new(4096, 1), &out);
         let texts: Vec<&str> = blocks.iter().map(|(_, text)| text.as_str()).collect();
@@ -289,7 +291,7 @@ mod tests {
     fn trailers_only_carries_status_and_content_type() {
         let mut headers = ResponseHeaders::new();
         let mut out = Vec::new();
-        headers.write_trailers_only(StreamId(1), 415, 3, "no", &mut out);
+        headers.write_trailers_only(StreamId(1), 415, Code::InvalidArgument, "no", &mut out);
         let expected = ":status=415;content-type=application/grpc;grpc-status=3;grpc-message=no;";
         assert_eq!(blocks(&mut Decoder::new(4096, 1), &out)[0].1, expected);
     }

@@ -11,6 +11,7 @@
 
 use std::collections::VecDeque;
 
+use api::status::Code;
 use bytes::{Buf, Bytes};
 
 use super::flow_control::ReceiveWindow;
@@ -34,7 +35,7 @@ pub enum AppState {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Ending {
     /// Trailers with a gRPC status.
-    Status { status: u32, message: String },
+    Status { status: Code, message: String },
     /// An empty DATA frame.
     Data,
 }

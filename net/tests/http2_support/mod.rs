@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 
+use api::status::Code;
 use flate2::Compression;
 use flate2::bufread::GzEncoder;
 use net::grpc::{Metadata, status};
@@ -112,7 +113,7 @@ impl Echo {
         }
         if watch.half_closed {
             self.watches.remove(&stream);
-            transmit.finish(stream, status::OK, "");
+            transmit.finish(stream, Code::Ok, "");
         }
     }
 }
@@ -132,7 +133,7 @@ impl Echo {
             *sent = end;
         }
         self.pieces.remove(&stream);
-        transmit.finish(stream, status::OK, "");
+        transmit.finish(stream, Code::Ok, "");
     }
 }
 
@@ -202,13 +203,13 @@ impl Application for Echo {
                     return;
                 }
                 transmit.send(id, |out| out.extend_from_slice(&blob(size_bytes)));
-                transmit.finish(id, status::OK, "");
+                transmit.finish(id, Code::Ok, "");
             }
             WATCH => {
                 self.watches.get_mut(&id).unwrap().half_closed = true;
                 self.continue_watch(transmit, id);
             }
-            DIGEST => transmit.finish(id, status::OK, ""),
+            DIGEST => transmit.finish(id, Code::Ok, ""),
             _ => {}
         }
     }

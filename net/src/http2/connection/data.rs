@@ -14,10 +14,11 @@
 //! Source: RFC 9113, sections 5.2 and 6.1; gRPC over HTTP/2, "Length-Prefixed-Message". The error
 //! texts are grpc-go's.
 
+use api::status::Code;
+
 use super::{CONNECTION, Connection, Outcome, check_padding, protocol_error};
 use crate::grpc::compression::{self, INFLATED_RATIO_MAX, InflateError};
 use crate::grpc::framing::{PREFIX_SIZE_BYTES, Prefix, decode_prefix};
-use crate::grpc::status;
 use crate::http2::application::{Application, Work};
 use crate::http2::flow_control::InputPurpose;
 use crate::http2::frame::{self, ConnectionError, ErrorCode, FrameHeader, StreamId, flag};
@@ -318,13 +319,13 @@ impl Connection {
         };
         let (status, text) = match error {
             InflateError::TooLarge => (
-                status::RESOURCE_EXHAUSTED,
+                Code::ResourceExhausted,
                 format!(
                     "grpc: received message after decompression larger than max {size_bytes_max}"
                 ),
             ),
             InflateError::Malformed(fault) => (
-                status::INTERNAL,
+                Code::Internal,
                 format!("grpc: failed to decompress the received message: {fault}"),
             ),
         };
@@ -335,23 +336,23 @@ impl Connection {
     /// Returns the error for a message whose prefix is invalid. Kept out of line, so that the hot
     /// path has no formatting code.
     #[cold]
-    fn check_prefix(&self, slot: usize, prefix: Prefix) -> Option<(u32, String)> {
+    fn check_prefix(&self, slot: usize, prefix: Prefix) -> Option<(Code, String)> {
         let size_bytes_max = self.transmit.limits.message_size_bytes_max;
         let is_gzip = self.transmit.streams[slot].encoding == Encoding::Gzip;
         if 1 < prefix.flag {
             let text = format!("grpc: received unexpected payload format {}", prefix.flag);
-            return Some((status::INTERNAL, text));
+            return Some((Code::Internal, text));
         }
         if size_bytes_max < prefix.size_bytes {
             let text = format!(
                 "grpc: received message larger than max ({} vs. {size_bytes_max})",
                 prefix.size_bytes
             );
-            return Some((status::RESOURCE_EXHAUSTED, text));
+            return Some((Code::ResourceExhausted, text));
         }
         if prefix.flag == 1 && !is_gzip {
             let text = "grpc: compressed flag set with identity or empty encoding";
-            return Some((status::INTERNAL, text.to_owned()));
+            return Some((Code::Internal, text.to_owned()));
         }
         None
     }
@@ -396,7 +397,7 @@ impl Connection {
         } else if stream.held_back {
             // The held-back messages come first; `deliver_held_back` calls this function again.
         } else if !stream.message.is_empty() {
-            self.fail_call(slot, status::INTERNAL, "unexpected EOF", app);
+            self.fail_call(slot, Code::Internal, "unexpected EOF", app);
         } else {
             let (id, method) = (stream.id, stream.method);
             app.half_close(&mut self.transmit, id, method);
@@ -408,7 +409,7 @@ impl Connection {
     pub(super) fn fail_call(
         &mut self,
         slot: usize,
-        status: u32,
+        status: Code,
         text: &str,
         app: &mut impl Application,
     ) {

@@ -10,11 +10,12 @@
 //!
 //! Source: RFC 9113, sections 3.4, 4, 5 and 6.
 
+use api::status::Code;
+
 use super::{
     CONNECTION, Connection, DRAIN_PING, Drain, OpenBlock, Outcome, Stage, check_padding,
     protocol_error,
 };
-use crate::grpc::status;
 use crate::http2::application::Application;
 use crate::http2::flow_control::ReceiveWindow;
 use crate::http2::frame::{
@@ -248,7 +249,7 @@ impl Connection {
                 "received header list larger than max ({list_size_bytes} vs. \
                  {HEADER_LIST_SIZE_BYTES_MAX})"
             );
-            self.transmit.refuse(slot, 200, status::RESOURCE_EXHAUSTED, &text);
+            self.transmit.refuse(slot, 200, Code::ResourceExhausted, &text);
             return self.transmit.budget.spend(COST_HEADER_LIST);
         }
         match self.request.kind(app) {

@@ -9,8 +9,9 @@
 //! - Timers are only as precise as the interval between calls to `tick`.
 //! - Timers start at the first call to `tick`.
 
+use api::status::Code;
+
 use super::{CONNECTION, Connection, Drain, KEEP_ALIVE_PING, Outcome, Stage};
-use crate::grpc::status;
 use crate::http2::application::Application;
 use crate::http2::frame::{self, ConnectionError, ErrorCode, kind};
 use crate::http2::limits::{
@@ -221,7 +222,7 @@ impl Connection {
         let slot = self.transmit.streams.find(id).expect("a removed stream is in no queue");
         self.clock.on_progress();
         let text = "not enough memory to receive the rest of the message";
-        self.fail_call(slot, status::RESOURCE_EXHAUSTED, text, app);
+        self.fail_call(slot, Code::ResourceExhausted, text, app);
     }
 
     fn keep_alive(&mut self) {

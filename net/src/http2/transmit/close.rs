@@ -8,6 +8,8 @@
 //!
 //! Source: RFC 9113, sections 5.1 and 8.1.
 
+use api::status::Code;
+
 use super::Transmit;
 use crate::http2::frame::{self, ErrorCode, flag, kind};
 use crate::http2::stream::{AppState, Ending};
@@ -30,7 +32,7 @@ impl Transmit {
         }
     }
 
-    pub(super) fn write_status(&mut self, slot: usize, status: u32, message: &str) {
+    pub(super) fn write_status(&mut self, slot: usize, status: Code, message: &str) {
         let stream = self.streams[slot].id;
         let out = &mut self.output;
         if self.streams[slot].headers_sent {
@@ -47,7 +49,7 @@ impl Transmit {
         &mut self,
         slot: usize,
         http_status: u16,
-        status: u32,
+        status: Code,
         message: &str,
     ) {
         let stream = self.streams[slot].id;

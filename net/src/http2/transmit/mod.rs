@@ -17,6 +17,7 @@ mod unary;
 
 use std::collections::VecDeque;
 
+use api::status::Code;
 use bytes::Bytes;
 
 use super::flow_control::{FrameBudget, ReceiveWindow};
@@ -25,7 +26,6 @@ use super::limits::{DEFAULT_WINDOW_BYTES, FRAME_SIZE_BYTES_MAX, Limits};
 use super::response::{HttpFields, ResponseHeaders};
 use super::stream::{AppState, Ending, Exchange, Streams};
 use crate::grpc::framing::{PREFIX_SIZE_BYTES, message_prefix, patch_prefix};
-use crate::grpc::status;
 
 /// The sending half of a connection.
 pub struct Transmit {
@@ -155,7 +155,7 @@ impl Transmit {
     /// Ends a call with a gRPC status, which follows all messages sent before. Without any message,
     /// the response is trailers-only. Does nothing if the stream is already finished. For an
     /// aborted stream, this reports that its lingering work is done.
-    pub fn finish(&mut self, stream: StreamId, status: u32, message: &str) {
+    pub fn finish(&mut self, stream: StreamId, status: Code, message: &str) {
         let Some(slot) = self.streams.find(stream) else { return };
         if self.streams[slot].lingers {
             self.streams[slot].lingers = false;
@@ -282,7 +282,7 @@ impl Transmit {
     }
 
     /// Ends an open stream with a gRPC status. The caller has already set `lingers` if needed.
-    pub(super) fn finish_open(&mut self, slot: usize, status: u32, message: &str) {
+    pub(super) fn finish_open(&mut self, slot: usize, status: Code, message: &str) {
         assert!(self.streams[slot].app_state == AppState::Open);
         assert!(self.streams[slot].message_left_bytes == 0, "the last message is complete");
         self.streams[slot].app_state = AppState::Finished;
@@ -318,7 +318,7 @@ impl Transmit {
         let text =
             format!("trying to send message larger than max ({size_bytes} vs. {size_bytes_max})");
         self.drop_pending(slot);
-        self.finish(stream, status::RESOURCE_EXHAUSTED, &text);
+        self.finish(stream, Code::ResourceExhausted, &text);
     }
 }
 

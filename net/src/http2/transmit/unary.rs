@@ -5,9 +5,10 @@
 //! - The client receives the same bytes as from [`Transmit::send`] followed by
 //!   [`Transmit::finish`]. Those two are used whenever the fast path does not apply.
 
+use api::status::Code;
+
 use super::Transmit;
 use crate::grpc::framing::{PREFIX_SIZE_BYTES, message_prefix, patch_prefix};
-use crate::grpc::status;
 use crate::http2::frame::{self, FrameHeader, HEADER_SIZE_BYTES, StreamId, kind};
 use crate::http2::response::{HEADERS_FLAGS, INDEXED_HEADERS, INDEXED_TRAILERS, TRAILERS_FLAGS};
 use crate::http2::stream::AppState;
@@ -24,7 +25,7 @@ impl Transmit {
     pub fn send_unary(&mut self, stream: StreamId, encode: impl FnOnce(&mut Vec<u8>)) {
         let Some(slot) = self.open_slot(stream).filter(|slot| self.can_use_fast_path(*slot)) else {
             self.send(stream, encode);
-            return self.finish(stream, status::OK, "");
+            return self.finish(stream, Code::Ok, "");
         };
         let between = self.output.len() + HEADERS_SIZE_BYTES;
         self.output.extend_from_slice(&response_prefix(stream));
@@ -82,7 +83,7 @@ impl Transmit {
         patch_prefix(&mut self.output[begin..]);
         self.frame_message(slot, begin, true);
         self.on_sent(slot, size_bytes);
-        self.finish(stream, status::OK, "");
+        self.finish(stream, Code::Ok, "");
     }
 
     /// Closes the server's side of the stream. Usually the client has closed its side, and the

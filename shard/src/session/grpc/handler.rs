@@ -154,7 +154,7 @@ impl Application for Handler<'_> {
     ) {
         if let port @ (ListenerKind::Metrics | ListenerKind::Peer) = self.client.port {
             let status = protocol::refuse((self.connection, port), Protocol::Grpc, self.context);
-            return transmit.finish(id, status.code as u32, &status.message);
+            return transmit.finish(id, status.code, &status.message);
         }
         let method = Method::from_id(method).expect("route returned this method ID");
         self.context.metrics.grpc_started(method.id() as usize - 1);

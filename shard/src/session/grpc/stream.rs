@@ -124,7 +124,7 @@ pub(super) fn finish(
     context: &mut Context,
 ) {
     context.on_call_ended(&stream.record, &stream.claim, status);
-    transmit.finish(StreamId(id), status.code as u32, &status.message);
+    transmit.finish(StreamId(id), status.code, &status.message);
 }
 
 /// Sends a unary RPC's response message, ends the RPC and records its metrics.
