@@ -481,7 +481,7 @@ impl<M: PageMap> Replica<M> {
                 self.on_peer_summary(member, sequence, &[]);
             }
             PeerMessage::Entries { sequence, entries } => {
-                repair::log::on_entries(cx, member, sequence, entries);
+                repair::log::on_entries(&mut cx.repair, member, sequence, entries);
             }
             PeerMessage::Checkpoint { last, checksum } => {
                 self.comparison.on_checkpoint(cx, member, last, checksum, fx);

@@ -105,7 +105,8 @@ impl<M: PageMap> Replica<M> {
             self.writes.fail_waiting_for(&mut self.cx, page, why);
             self.settle_lost_proposals();
         }
-        pages::fetch_and_write(&mut self.cx, &mut self.receiver, peers, fx);
+        let (now_us, cx) = (self.cx.step.now_us(), &mut self.cx);
+        pages::fetch_and_write(&mut cx.repair, &cx.members, now_us, &mut self.receiver, peers, fx);
     }
 
     fn resume_waiting_for(&mut self, pages: Vec<u64>) {

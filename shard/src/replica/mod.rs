@@ -276,7 +276,7 @@ impl<M: PageMap> Replica<M> {
         }
         self.run_checkpoints(wal, peers, fx);
         self.report(wal, peers, metrics, fx);
-        self.paging.run(&mut self.cx, fx);
+        self.paging.run(&mut self.cx.engine, &self.cx.store, &mut self.cx.step, fx);
         if self.limiter.is_active {
             self.run_limiter(fx);
         }
@@ -440,7 +440,7 @@ impl<M: PageMap> Replica<M> {
             cx.charge_records(self.leases.clock.size_bytes() + self.limiter.size_bytes() as usize);
             cx.memory.report(cx.step.now_us(), fx);
             self.budget.update(cx, components, metrics);
-            self.paging.review(cx, metrics);
+            self.paging.review(&mut cx.engine, &cx.store, cx.step.now_us(), metrics);
             metrics.set(Scalar::OpenReads, self.reads.open_count() as u64);
             self.report_state();
         }

@@ -176,7 +176,7 @@ impl Checkpoints {
     ) {
         // A page that is free in this store may be in use in the one that replaces it.
         if cx.store.is_open() && !is_receiving {
-            self.space.run(cx, fx);
+            self.space.run(&cx.engine, &mut cx.counters, &mut cx.step, fx);
         }
         let Some(flight) = &mut self.flight else { return };
         match flight.stage {

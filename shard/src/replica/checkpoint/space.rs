@@ -17,8 +17,8 @@ use crate::effect::{Effect, Effects};
 use crate::log_fields::duration;
 use crate::log_limiter::LogLimiter;
 use crate::metrics::Histogram;
-use crate::replica::context::Context;
 use crate::replica::counters::PendingCounters;
+use crate::replica::step::Step;
 use crate::replica::write::quota::has_any_alarm;
 
 /// Space is released after this many checkpoints without a change, when neither meta page refers to
@@ -116,30 +116,31 @@ impl FreeSpace {
     }
 
     /// Releases a bounded number of runs. It waits for a checkpoint in progress, which frees more.
-    pub(super) fn run<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
+    pub(super) fn run<M: PageMap>(
+        &mut self,
+        engine: &Engine<M>,
+        counters: &mut PendingCounters,
+        step: &mut Step,
+        fx: &mut Effects,
+    ) {
         if self.defragmentation == Defragmentation::Requested {
-            self.begin_defragmentation(&cx.engine, cx.step.now_us(), fx);
+            self.begin_defragmentation(engine, step.now_us(), fx);
         }
-        let Some(mut from) = self.next_page.filter(|_| cx.engine.store().may_end_interval()) else {
+        let Some(mut from) = self.next_page.filter(|_| engine.store().may_end_interval()) else {
             return;
         };
-        if cx.step.now_us() < self.paused_until_us {
+        if step.now_us() < self.paused_until_us {
             return fx.wake_at(self.paused_until_us);
         }
         self.next_page = None;
         let mut short_runs = 0;
         let pages_min = if self.is_thorough { 1 } else { u64::from(PUNCH_PAGES_MIN) };
         for _ in 0..RUNS_PER_STEP_MAX {
-            let Some((first, pages)) = cx.engine.store().release_free_run(from) else {
-                self.unreleased_bytes = self.free_size_bytes(&cx.engine);
+            let Some((first, pages)) = engine.store().release_free_run(from) else {
+                self.unreleased_bytes = self.free_size_bytes(engine);
                 // The pages that were freed last can be released once the store is idle.
                 self.is_thorough &= self.quiet_checkpoints < QUIET_CHECKPOINTS;
-                return self.end_defragmentation(
-                    &cx.engine,
-                    &mut cx.counters,
-                    cx.step.now_us(),
-                    fx,
-                );
+                return self.end_defragmentation(engine, counters, step.now_us(), fx);
             };
             if pages_min <= pages && !self.holes.has(first.0, pages) {
                 short_runs += u32::from(pages < u64::from(PUNCH_PAGES_MIN));
@@ -148,12 +149,12 @@ impl FreeSpace {
             }
             from = PageNumber(first.0 + pages);
             if short_runs == SHORT_RUNS_PER_STEP_MAX {
-                self.paused_until_us = cx.step.now_us() + SHORT_RUNS_PAUSE_US;
+                self.paused_until_us = step.now_us() + SHORT_RUNS_PAUSE_US;
                 break;
             }
         }
         self.next_page = Some(from);
-        cx.step.run_again();
+        step.run_again();
     }
 
     fn begin_defragmentation<M: PageMap>(

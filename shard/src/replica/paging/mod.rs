@@ -19,8 +19,8 @@ use engine::page::fetches::{Fetch, Priority};
 use engine::page::map::PageMap;
 use engine::page::survey::Survey;
 
-use super::context::Context;
 use super::disk_health::DiskMonitor;
+use super::step::Step;
 use super::store_state::StoreState;
 use crate::effect::{Effect, Effects};
 use crate::metrics::{Histogram, Metrics, Scalar};
@@ -70,19 +70,24 @@ impl Paging {
 
     /// Starts fetches and evicts pages. Call this after all other work of a step.
     #[inline]
-    pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
-        if self.next_wake_us().is_some_and(|at_us| at_us <= cx.step.now_us()) {
-            self.continue_survey(&mut cx.engine, &cx.store, cx.step.now_us());
+    pub fn run<M: PageMap>(
+        &mut self,
+        engine: &mut Engine<M>,
+        store: &StoreState,
+        step: &mut Step,
+        fx: &mut Effects,
+    ) {
+        if self.next_wake_us().is_some_and(|at_us| at_us <= step.now_us()) {
+            self.continue_survey(engine, store, step.now_us());
         }
-        let pager = cx.engine.store_mut().pager_mut();
+        let pager = engine.store_mut().pager_mut();
         if pager.has_queued_fetches() {
-            while let Some((Fetch { first, count }, priority)) = pager.start_fetch(cx.step.now_us())
-            {
+            while let Some((Fetch { first, count }, priority)) = pager.start_fetch(step.now_us()) {
                 let is_background = priority == Priority::Background;
                 fx.push(Effect::PageFetch { first: first.0, count, is_background });
             }
         }
-        cx.step.run_again_if(pager.evict());
+        step.run_again_if(pager.evict());
     }
 
     #[inline]
@@ -115,16 +120,22 @@ impl Paging {
 
     /// Begins a survey if one is due, and publishes the metrics.
     #[inline(never)]
-    pub fn review<M: PageMap>(&mut self, cx: &mut Context<M>, metrics: &mut Metrics) {
-        let (is_open, store) = (cx.store.is_open(), cx.engine.store_mut());
+    pub fn review<M: PageMap>(
+        &mut self,
+        engine: &mut Engine<M>,
+        state: &StoreState,
+        now_us: u64,
+        metrics: &mut Metrics,
+    ) {
+        let (is_open, store) = (state.is_open(), engine.store_mut());
         let is_useful = self.survey_pause_us == 0 || Survey::fits(store);
-        let is_due = self.survey.is_none() && self.next_survey_us <= cx.step.now_us();
+        let is_due = self.survey.is_none() && self.next_survey_us <= now_us;
         if is_open && is_due && is_useful && !store.pager().is_complete() {
             self.survey = Some(Survey::new(store));
         }
         let pager = store.pager_mut();
-        if self.forget_failures_us <= cx.step.now_us() {
-            self.forget_failures_us = cx.step.now_us() + FAILURE_US;
+        if self.forget_failures_us <= now_us {
+            self.forget_failures_us = now_us + FAILURE_US;
             pager.forget_failures();
         }
         let counters = pager.take_counters();

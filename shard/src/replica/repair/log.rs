@@ -20,6 +20,7 @@ use net::peer::PeerMessage;
 use raft::{Entry, EntryId, EntryKind, Index, RaftNode, Restored};
 use serde_json::json;
 
+use super::Repair;
 use super::reseed::LogView;
 use crate::effect::Effects;
 use crate::peers::GroupPeers;
@@ -410,8 +411,8 @@ impl Phase {
 
 /// Takes a member's response to a request for entries.
 #[cold]
-pub(crate) fn on_entries<M>(cx: &mut Context<M>, member: u64, sequence: u64, entries: Vec<Entry>) {
-    if let Some(repair) = cx.repair.log.as_mut().filter(|repair| repair.is_fetching()) {
+pub(crate) fn on_entries(repair: &mut Repair, member: u64, sequence: u64, entries: Vec<Entry>) {
+    if let Some(repair) = repair.log.as_mut().filter(|repair| repair.is_fetching()) {
         repair.on_entries(member, sequence, entries);
     }
 }

@@ -27,12 +27,14 @@ use engine::page::pager::Pager;
 use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use serde_json::json;
 
+use super::Repair;
 use crate::call::Unavailable;
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::GroupPeers;
 use crate::replica::context::Context;
+use crate::replica::membership::members::Members;
 use crate::replica::snapshot::receive::Receiver;
 
 /// Maximum number of concurrent repairs. Reads of further corrupt pages fail.
@@ -437,15 +439,17 @@ pub(crate) fn give_up_overdue<M: PageMap>(
 }
 
 /// Requests the pages that are missing, and writes those that have arrived.
-pub(crate) fn fetch_and_write<M: PageMap>(
-    cx: &mut Context<M>,
+pub(crate) fn fetch_and_write(
+    repair: &mut Repair,
+    members: &Members,
+    now_us: u64,
     receiver: &mut Receiver,
     peers: &mut GroupPeers<'_>,
     fx: &mut Effects,
 ) {
-    let (repair, members) = (&mut cx.repair.pages, cx.members.connected().collect::<Vec<_>>());
-    repair.send_requests(&members, cx.step.now_us(), peers);
-    fx.wake_at(cx.step.now_us() + RETRY_US);
+    let (repair, members) = (&mut repair.pages, members.connected().collect::<Vec<_>>());
+    repair.send_requests(&members, now_us, peers);
+    fx.wake_at(now_us + RETRY_US);
     if repair.is_writing() || receiver.holds_pages() {
         return;
     }
