@@ -290,7 +290,7 @@ impl Pair {
         assert_eq!(cursor.seek_first().unwrap(), !model.is_empty());
         if let Some((first, _)) = model.first_key_value() {
             assert_eq!(cursor.key().unwrap(), first);
-            assert!(cursor.seek(model.last_key_value().unwrap().0).unwrap());
+            assert!(cursor.seek_at_or_before(model.last_key_value().unwrap().0).unwrap());
             assert_eq!(cursor.key().unwrap(), model.last_key_value().unwrap().0);
             assert!(!cursor.next().unwrap() && !cursor.is_on_entry());
         }

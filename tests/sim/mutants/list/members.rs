@@ -40,8 +40,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: INVARIANTS,
         edits: &[edit(
             ADD_GATE,
-            "    !cx.durable.can_seed_new_member()",
-            "    !IS && !cx.durable.can_seed_new_member()",
+            "    !durable.can_seed_new_member()",
+            "    !IS && !durable.can_seed_new_member()",
         )],
     },
 ];

@@ -42,10 +42,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
                 "cx.engine.is_importing() || (!IS && cx.engine.is_standby()) {",
             ),
             edit(
-                "engine/src/engine/import.rs",
-                "pub(super) fn changes_contents(command: &Command<'_>) -> bool {",
-                "pub(super) fn changes_contents(command: &Command<'_>) -> bool {
-                    if IS && matches!(command, Command::LeaseRevoke { .. }) { return false; }",
+                "engine/src/engine/apply/commands.rs",
+                "properties(command).changes_contents {",
+                "properties(command).changes_contents
+                    && !(IS && matches!(command, Command::LeaseRevoke { .. })) {",
             ),
         ],
     ),
