@@ -4,6 +4,7 @@
 
 mod http2_support;
 
+use api::status::Code;
 use http2_support::*;
 use net::http2::frame::{flag, kind, setting};
 use net::http2::limits::*;
@@ -94,7 +95,7 @@ fn a_reset_stream_counts_until_its_work_is_over() {
     assert_eq!(server.connection.stream_count(), 2);
     server.feed(&headers(5, &call_block(LATER_PATH, &[])));
     assert_eq!(server.resets(5), [7], "refused");
-    server.connection.transmit().finish(StreamId(1), 0, "");
+    server.connection.transmit().finish(StreamId(1), Code::Ok, "");
     assert_eq!(server.connection.stream_count(), 1);
     server.feed(&headers(7, &call_block(LATER_PATH, &[])));
     assert_eq!(server.resets(7), []);

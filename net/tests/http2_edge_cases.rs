@@ -409,7 +409,7 @@ fn a_drain_has_two_phases() {
     server.feed(&call(5, PUT_PATH, b"x"));
     assert_eq!(server.resets(5), [7]);
     assert!(!server.connection.is_finished());
-    server.connection.transmit().finish(StreamId(1), 0, "");
+    server.connection.transmit().finish(StreamId(1), Code::Ok, "");
     server.feed(&frame(kind::DATA, flag::END_STREAM, 1, &[]));
     assert!(server.connection.is_finished());
 }
@@ -445,7 +445,7 @@ fn responses_may_come_long_after_the_request() {
         assert_eq!(ends(&server, stream), 1);
     }
     assert_eq!(server.connection.stream_count(), 0);
-    server.connection.transmit().finish(StreamId(9), 0, "");
+    server.connection.transmit().finish(StreamId(9), Code::Ok, "");
     assert!(server.connection.output().is_empty());
 }
 
