@@ -1,6 +1,7 @@
 //! Tests each size, rate and time limit of the HTTP/2 server by sending it raw frames as an abusive
 //! client would.
 
+use api::status::Code;
 use net::http2::frame::{flag, kind, setting};
 use net::http2::limits::*;
 use net::http2::{InputBudget, Limits, StreamId, Work};
@@ -92,7 +93,7 @@ fn a_reset_stream_counts_until_its_work_is_over() {
     assert_eq!(server.connection.stream_count(), 2);
     server.feed(&headers(5, &call_block(LATER_PATH, &[])));
     assert_eq!(server.resets(5), [7], "refused");
-    server.connection.transmit().finish(StreamId(1), 0, "");
+    server.connection.transmit().finish(StreamId(1), Code::Ok, "");
     assert_eq!(server.connection.stream_count(), 1);
     server.feed(&headers(7, &call_block(LATER_PATH, &[])));
     assert_eq!(server.resets(7), []);

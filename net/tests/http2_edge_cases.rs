@@ -1,6 +1,7 @@
 //! Tests edge cases of HTTP/2 and gRPC with raw frames: early responses, interleaved streams,
 //! padding, window changes, malformed requests and graceful shutdown.
 
+use api::status::Code;
 use net::http2::frame::{flag, kind};
 use net::http2::hpack::encode;
 use net::http2::{Limits, StreamId};
@@ -406,7 +407,7 @@ fn a_drain_has_two_phases() {
     server.feed(&call(5, PUT_PATH, b"x"));
     assert_eq!(server.resets(5), [7]);
     assert!(!server.connection.is_finished());
-    server.connection.transmit().finish(StreamId(1), 0, "");
+    server.connection.transmit().finish(StreamId(1), Code::Ok, "");
     server.feed(&frame(kind::DATA, flag::END_STREAM, 1, &[]));
     assert!(server.connection.is_finished());
 }
@@ -432,8 +433,8 @@ fn responses_may_come_long_after_the_request() {
     for id in std::mem::take(&mut server.app.waiting).into_iter().rev() {
         let transmit = server.connection.transmit();
         transmit.send(id, |out| out.extend_from_slice(&id.0.to_be_bytes()));
-        transmit.finish(id, 0, "");
-        transmit.finish(id, 13, "once is enough");
+        transmit.finish(id, Code::Ok, "");
+        transmit.finish(id, Code::Internal, "once is enough");
         transmit.send(id, |out| out.extend_from_slice(b"late"));
     }
     server.take();
@@ -442,7 +443,7 @@ fn responses_may_come_long_after_the_request() {
         assert_eq!(ends(&server, stream), 1);
     }
     assert_eq!(server.connection.stream_count(), 0);
-    server.connection.transmit().finish(StreamId(9), 0, "");
+    server.connection.transmit().finish(StreamId(9), Code::Ok, "");
     assert!(server.connection.output().is_empty());
 }
 

@@ -1,7 +1,7 @@
 //! Tests that `Transmit::send_unary` produces the same frames as `send` followed by `finish`,
 //! including when windows, frame sizes or limits rule out its fast path.
 
-use net::grpc::status;
+use api::status::Code;
 use net::http2::frame::{kind, setting};
 use net::http2::{Limits, StreamId};
 
@@ -37,7 +37,7 @@ fn check(limits: &Limits, settings: &[(u16, u32)], steps: &[Step]) {
                 }
                 Respond(stream, size_bytes) => {
                     transmit.send(StreamId(*stream), |out| out.extend(blob(*size_bytes)));
-                    transmit.finish(StreamId(*stream), status::OK, "");
+                    transmit.finish(StreamId(*stream), Code::Ok, "");
                 }
                 Take => {
                     server.take();

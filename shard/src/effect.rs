@@ -9,6 +9,7 @@
 //!   shard emits it only after the driver has reported that write as complete.
 //! - The driver submits effects in order.
 
+use std::any::Any;
 use std::panic::Location;
 
 use api::keyspace::HostedId;
@@ -17,10 +18,9 @@ use engine::wal::position::SegmentId;
 use engine::wal::record::Install;
 use engine::wal::writer::WalWrite;
 
+use crate::audit_line::AuditLine;
 use crate::call::Message;
-use crate::input::{ConnectionId, CoreId, DialId};
-use crate::io_policy::IoHint;
-use crate::session::MovedSession;
+use crate::ids::{ConnectionId, CoreId, DialId};
 
 /// The severity of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,6 +127,20 @@ impl std::fmt::Debug for TokenJob {
             TokenJob::Sign { .. } => "Sign",
             TokenJob::Verify { .. } => "Read",
         })
+    }
+}
+
+/// The state of a client's connection between two cores.
+pub struct MovedSession {
+    pub(crate) from: CoreId,
+    /// Only the session layer knows the type.
+    pub(crate) state: Box<dyn Any + Send>,
+}
+
+impl std::fmt::Debug for MovedSession {
+    /// Omits the requests, which may hold values and credentials.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MovedSession").field("from", &self.from).finish_non_exhaustive()
     }
 }
 
@@ -350,7 +364,7 @@ pub enum Effect {
         job: TokenJob,
     },
     /// Append a line to the audit log.
-    Audit(Box<crate::observer::AuditLine>),
+    Audit(Box<AuditLine>),
     /// Render the metrics of all cores. Completed by `MetricsRead`.
     ReadMetrics {
         /// Identifies the request in its completion.
@@ -388,6 +402,32 @@ impl Effect {
                 | Effect::Password { .. }
                 | Effect::Token { .. }
         )
+    }
+}
+
+/// What the driver does between one step and the next. If several apply, the last one listed wins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum IoHint {
+    /// Sleep until there is input, or until `Effects::wake_at_us`.
+    #[default]
+    Wait,
+    /// Wait, but ignore client sockets until the given time. Peers are still read.
+    Coalesce {
+        /// When client sockets are read again.
+        until_us: u64,
+    },
+    /// Work is left: poll without sleeping, and step again.
+    Continue,
+    /// Start this step's WAL write before sending anything, then continue.
+    WriteFirst,
+    /// Continue, but read from no client. Peers are still read.
+    Backpressure,
+}
+
+impl IoHint {
+    /// Whether the next step is due at once.
+    pub fn steps_again(self) -> bool {
+        IoHint::Continue <= self
     }
 }
 

@@ -12,12 +12,14 @@
 //!   shard emits it only after an input has reported that sync as complete.
 #![forbid(unsafe_code)]
 
+mod audit_line;
 pub mod bootstrap;
 pub mod call;
 pub mod catalog;
 pub mod config;
 pub mod effect;
 mod hosted;
+mod ids;
 pub mod input;
 pub mod io_policy;
 pub mod keyspace;
@@ -29,6 +31,7 @@ pub mod metrics;
 pub mod observer;
 mod peers;
 pub mod placement;
+mod publisher;
 pub mod relocation;
 mod replica;
 mod session;
@@ -38,8 +41,8 @@ pub mod summary;
 pub mod turns;
 mod wal;
 
+pub use effect::MovedSession;
 pub use hosted::{HostOptions, HostedReplica};
 pub use keyspace::DEFAULT_GROUP;
 pub use replica::{RecoveredWal, StartError};
-pub use session::MovedSession;
 pub use shard::{Shard, method_labels, pending_install};

@@ -50,7 +50,7 @@ impl NewStore {
     }
 
     /// Applies a command as the next log entry.
-    pub(crate) fn apply(&mut self, command: &Command<'_>) -> Result<Response, SnapshotError> {
+    pub fn apply(&mut self, command: &Command<'_>) -> Result<Response, SnapshotError> {
         let mut entry = Vec::new();
         command::encode(command, ProposalId::default(), &mut entry);
         let index = self.engine.applied_index() + 1;
@@ -61,7 +61,7 @@ impl NewStore {
     }
 
     /// Compacts at `revision` and runs the compaction to completion.
-    pub(crate) fn compact(&mut self, revision: i64) -> Result<(), SnapshotError> {
+    pub fn compact(&mut self, revision: i64) -> Result<(), SnapshotError> {
         if revision <= 0 {
             return Ok(());
         }

@@ -1,7 +1,7 @@
 //! Renders the process's resource usage (CPU time, memory, file descriptors, traffic) as metrics,
 //! under the names that Prometheus client libraries use.
 //!
-//! This crate makes no system calls, so the `server` crate obtains the values from the operating
+//! This crate makes no system calls, so the `member` crate obtains the values from the operating
 //! system.
 
 use std::fmt::Write;

@@ -14,25 +14,17 @@ pub(crate) mod top;
 use std::sync::Arc;
 
 use api::keyspace::GroupKey;
-pub use audit::{AuditKey, AuditLine};
 pub(crate) use audit::{AuditTrail, is_audited};
-pub use samples::Sample;
-pub(crate) use samples::{PERIOD_S_MAX, Recent, SampleStore};
+pub(crate) use samples::SampleStore;
 
-use crate::call::{Call, Claim, InsightCall, Origin};
+pub use crate::audit_line::{AuditKey, AuditLine};
+use crate::call::{Call, Claim, InsightCall, ObservedCall, Origin};
 use crate::effect::Effects;
-use crate::session::Context;
 
+/// Finds a group's keyspace, unless it has been dropped, and its shard, if it is sharded.
+pub(crate) type NameOfGroup<'a> = &'a dyn Fn(GroupKey) -> (Option<String>, Option<u16>);
 /// Finds the user of a token in a group of this core.
 pub(crate) type UserOfToken<'a> = &'a dyn Fn(GroupKey, &[u8]) -> Option<Arc<str>>;
-
-/// A call that passes through the observer on its way to the replica.
-#[derive(Debug)]
-pub struct ObservedCall {
-    /// The client's address.
-    pub(crate) client: Option<Arc<str>>,
-    pub(crate) call: Call,
-}
 
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
@@ -48,7 +40,8 @@ impl Observer {
         &mut self,
         origin: Origin,
         ObservedCall { client, mut call }: ObservedCall,
-        (context, users): (&Context, UserOfToken<'_>),
+        (names, users): (NameOfGroup<'_>, UserOfToken<'_>),
+        now_us: u64,
         fx: &mut Effects,
     ) -> Call {
         let (claim, inner) = match &mut call {
@@ -60,7 +53,7 @@ impl Observer {
         {
             query.recent = self.samples.recent();
         } else {
-            self.audit.on_call(origin, (client, claim, inner), (context, users), fx);
+            self.audit.on_call(origin, (client, claim, inner), (names, users), now_us, fx);
         }
         call
     }

@@ -29,11 +29,12 @@ use crate::call::{
     Call, CallResponse, InsightCall, KeyspaceCall, Need, Origin, Outcome, REMOTE_CORE, Unavailable,
     WatchNoticeKind,
 };
-use crate::catalog::Publisher;
 use crate::config::Config;
 use crate::effect::Effects;
-use crate::input::{ConnectionId, CoreId, PasswordOutcome, TokenOutcome};
+use crate::ids::{ConnectionId, CoreId};
+use crate::input::{PasswordOutcome, TokenOutcome};
 use crate::peers::{GroupPeers, PeerEvent};
+use crate::publisher::Publisher;
 
 impl<M: PageMap> Replica<M> {
     /// Handles a call. An anonymous write, the most frequent one, skips the general path.
@@ -55,7 +56,7 @@ impl<M: PageMap> Replica<M> {
     fn on_other_call(&mut self, origin: Origin, call: Call) {
         let (claim, call) = call.split_claim();
         // The peers of a removed member may still need its vote, but its data is out of date.
-        if self.membership.removal.has_stopped_serving(self.cx.now_us) {
+        if self.membership.removal.has_stopped_serving(self.cx.step.now_us()) {
             if call.has_response() {
                 return self.reads.fail(&mut self.cx, origin, &call, Unavailable::Stopped);
             }
@@ -69,9 +70,7 @@ impl<M: PageMap> Replica<M> {
 
     /// Starts password and token jobs, and resumes the calls that waited for a token.
     pub(super) fn run_auth(&mut self, fx: &mut Effects) {
-        if self.cx.kept_rules.is_some() && self.cx.store.is_open() {
-            self.cx.kept_rules = None;
-        }
+        self.cx.repair.release_rules(&self.cx.store);
         if !self.auth.is_idle() {
             self.resume_held_calls(fx);
         }
@@ -81,7 +80,7 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn resume_held_calls(&mut self, fx: &mut Effects) {
         self.auth.start_jobs(fx);
-        for due in self.auth.take_due(&self.cx) {
+        for due in self.auth.take_due(&self.cx.engine, self.cx.step.now_us()) {
             let origin = due.origin;
             let admission = self.auth.resume(&mut self.cx, &self.reads, due);
             self.on_admission(origin, admission);
@@ -115,14 +114,14 @@ impl<M: PageMap> Replica<M> {
             return;
         }
         if properties.need == Need::Response {
-            self.consensus.thrifty.on_read(self.cx.now_us);
+            self.consensus.thrifty.on_read(self.cx.step.now_us());
         }
         if let Some(consistency) = properties.read {
             if self.cx.engine.is_standby() && standby::needs_source(&call) {
                 return standby::divert_read(&mut self.cx, origin, call, identity);
             }
             if let Call::Backup = call {
-                self.event_log.backups.on_requested(origin, &identity, self.cx.now_us);
+                self.event_log.backups.on_requested(origin, &identity, self.cx.step.now_us());
             }
             let (cx, proposals) = (&mut self.cx, &mut self.writes.proposals);
             return self.reads.submit(cx, proposals, origin, (call, identity), consistency);
@@ -145,7 +144,8 @@ impl<M: PageMap> Replica<M> {
         let (cx, writes) = (&mut self.cx, &mut self.writes);
         match call {
             Call::Propose { command, class } if cx.engine.is_importing() => {
-                let command = without_cluster_hash(cx, &command).unwrap_or(command);
+                let command =
+                    without_cluster_hash(&cx.config, &cx.engine, &command).unwrap_or(command);
                 writes.submit(cx, origin, command, class, &identity)
             }
             Call::Propose { command, class } => {
@@ -158,7 +158,7 @@ impl<M: PageMap> Replica<M> {
             }
             Call::Defragment => {
                 self.checkpoints.space.release_all();
-                cx.needs_step = true;
+                cx.step.run_again();
                 cx.respond(origin, Outcome::Done);
             }
             Call::Downgrade(Ok(())) => cx.respond(origin, Outcome::NoDowngrade),
@@ -234,7 +234,7 @@ impl<M: PageMap> Replica<M> {
             Call::Keyspace(KeyspaceCall::Summary | KeyspaceCall::Survey) => return false,
             Call::Insight(_) if call.properties().read.is_none() => return false,
             Call::AlarmList { alarm } => maintenance::alarm_list(cx, *alarm),
-            Call::MemberList { serializable: true } => maintenance::member_list(cx),
+            Call::MemberList { serializable: true } => maintenance::member_list(&cx.members),
             Call::WatchCreate(_) => {
                 self.watches.refuse(cx, origin, WatchNoticeKind::RefusedStopped);
                 return true;
@@ -282,15 +282,15 @@ impl<M: PageMap> Replica<M> {
     pub fn on_default_changed(&mut self, is_removed: bool, cluster_version: ClusterVersion) {
         assert!(self.cx.config.follows_default());
         self.membership.versions.on_default_version(cluster_version);
-        self.membership.mirror.on_default_changed(is_removed, self.cx.now_us);
-        self.cx.needs_step = true;
+        self.membership.mirror.on_default_changed(is_removed, self.cx.step.now_us());
+        self.cx.step.run_again();
     }
 
     /// The quota or the retention of this hosted group's keyspace has changed.
     pub fn on_settings(&mut self, config: Config) {
-        (self.cx.config.storage, self.cx.config.hosted) = (config.storage, config.hosted);
+        self.cx.config.adopt_settings(config);
         self.compaction.on_retention_changed();
-        self.cx.next_gauges_us = 0;
+        self.cx.step.refresh_gauges();
     }
 
     /// The default keyspace turned authentication on or off.
@@ -353,7 +353,7 @@ impl<M: PageMap> Replica<M> {
                 self.membership.versions.on_opened(member, cluster_version_max);
                 rollback.on_opened(member);
                 self.pins.on_connected();
-                cx.members.on_connected(member, cx.now_us);
+                cx.members.on_connected(member, cx.step.now_us());
                 self.comparison.on_connected(cx.config.member_id, member, peers);
             }
             PeerEvent::Closed { member } => {
@@ -374,7 +374,7 @@ impl<M: PageMap> Replica<M> {
                 if self.receiver.is_own(member, connection) {
                     self.receiver.on_closed(cx, peers, fx);
                 } else {
-                    self.sender.on_closed(member, connection, cx.now_us);
+                    self.sender.on_closed(member, connection, cx.step.now_us());
                 }
             }
         }
@@ -399,7 +399,7 @@ impl<M: PageMap> Replica<M> {
             PeerMessage::Raft(Message { from, body: Body::Snapshot { snapshot }, .. })
                 if cx.raft.commit() < snapshot.last.index =>
             {
-                self.receiver.on_offer(cx, from.0, &snapshot);
+                self.receiver.on_offer(&cx.store, from.0, &snapshot);
             }
             PeerMessage::Raft(message) => {
                 if let Body::HeartbeatResponse { round, .. } = message.body
@@ -407,7 +407,7 @@ impl<M: PageMap> Replica<M> {
                 {
                     peers.on_heartbeat_response(member, round);
                 }
-                messages::receive(cx, rollback, message, fx);
+                messages::receive(&mut cx.raft, rollback, message, fx);
             }
             // The shared connections and `Hosting` have handled these.
             PeerMessage::Hosted(_) => {}
@@ -424,7 +424,7 @@ impl<M: PageMap> Replica<M> {
             PeerMessage::Summary { sequence, summary } => {
                 self.on_peer_summary(member, sequence, &summary)
             }
-            PeerMessage::Pin(notice) => self.pins.on_notice(member, notice, cx.now_us),
+            PeerMessage::Pin(notice) => self.pins.on_notice(member, notice, cx.step.now_us()),
             PeerMessage::RecoveryRequest => {
                 let report = Box::new(cx.raft.recovery_report(ReplicaId(member)));
                 // The member repeats its request if the report is lost.
@@ -472,7 +472,7 @@ impl<M: PageMap> Replica<M> {
                 self.receiver.on_pages(cx, connection, sequence, &pages, peers, fx);
             }
             PeerMessage::Pages { sequence, pages } => {
-                cx.page_repair.on_response(member, sequence, &pages);
+                cx.repair.on_pages_received(member, sequence, &pages);
             }
             PeerMessage::EntriesRequest { sequence, first, last } => {
                 self.consensus.entry_server.respond(cx, connection, sequence, [first, last], peers);
@@ -481,7 +481,7 @@ impl<M: PageMap> Replica<M> {
                 self.on_peer_summary(member, sequence, &[]);
             }
             PeerMessage::Entries { sequence, entries } => {
-                repair::log::on_entries(cx, member, sequence, entries);
+                repair::log::on_entries(&mut cx.repair, member, sequence, entries);
             }
             PeerMessage::Checkpoint { last, checksum } => {
                 self.comparison.on_checkpoint(cx, member, last, checksum, fx);

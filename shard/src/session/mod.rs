@@ -22,7 +22,6 @@ pub(crate) mod counted;
 mod deferred;
 mod directory;
 mod entry_arena;
-pub(crate) mod errors;
 mod eviction;
 mod forwarding;
 mod grpc;
@@ -47,7 +46,6 @@ use connection::{Codec, Session, Touched};
 pub(crate) use context::Context;
 use deferred::Deferred;
 use grpc::shared_events::SharedEvents;
-pub use moving::MovedSession;
 use pacing::Pacing;
 
 use crate::call::{
@@ -55,8 +53,9 @@ use crate::call::{
     WatchNoticeKind,
 };
 use crate::catalog::Catalog;
-use crate::effect::Effects;
-use crate::input::{ConnectionId, ConnectionName, ListenerKind};
+use crate::effect::{Effects, MovedSession};
+use crate::ids::ConnectionId;
+use crate::input::{ConnectionName, ListenerKind};
 use crate::limits::{MEMORY_POLL_US, SESSIONS_MAX};
 use crate::memory::CoreMemory;
 use crate::metrics::Scalar;

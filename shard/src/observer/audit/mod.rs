@@ -12,57 +12,19 @@ use std::sync::Arc;
 
 use api::Response;
 pub(crate) use describe::is_audited;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{UserOfToken, user_of};
+use super::{NameOfGroup, UserOfToken, user_of};
+use crate::audit_line::AuditLine;
 use crate::call::{Call, Claim, MemberChangeKind, Message, Origin, Outcome, error_status};
 use crate::effect::{Effect, Effects};
 use crate::log_fields;
-use crate::session::Context;
 
 /// A call that has been silent for this long gets its line. A dropped keyspace responds to nothing.
 const SILENCE_US_MAX: u64 = 600_000_000;
 const REVIEW_INTERVAL_US: u64 = 10_000_000;
 /// The most keys in the line of a call that had no effect, which even a client without a login can make.
 const REFUSED_KEYS_MAX: usize = 8;
-
-/// One line of the audit log, without its time. It holds no value, password or token.
-#[derive(Debug, Default)]
-pub struct AuditLine {
-    /// What was requested, such as `put` or `user-add`.
-    pub operation: &'static str,
-    /// The keyspace, unless it has been dropped.
-    pub keyspace: Option<String>,
-    /// The shard, if the keyspace is sharded.
-    pub shard: Option<u16>,
-    /// The caller, or the user who is logging in.
-    pub user: Option<Arc<str>>,
-    /// The client's address.
-    pub client: Option<Arc<str>>,
-    /// The keys that the call writes, or that a permission covers.
-    pub keys: Vec<AuditKey>,
-    /// Further fields, such as the revision or the error.
-    pub details: Vec<(&'static str, Value)>,
-    /// `ok`, `error`, or `unknown` if the call may have had its effect.
-    pub result: &'static str,
-    /// The number of writes in a transaction's failure and success branches, listed in `keys` or not.
-    writes_by_branch: [usize; 2],
-}
-
-/// A key or a range of keys in an [`AuditLine`].
-#[derive(Debug)]
-pub struct AuditKey {
-    /// `put`, `delete`, or the access of a permission.
-    pub action: &'static str,
-    /// The start of the key.
-    pub key: Vec<u8>,
-    /// The start of the range end, which is empty for a single key.
-    pub range_end: Vec<u8>,
-    /// Whether one of them is longer.
-    pub is_truncated: bool,
-    /// The result of its transaction's comparisons with which it is written.
-    branch: Option<bool>,
-}
 
 #[derive(Debug)]
 struct Pending {
@@ -92,7 +54,8 @@ impl AuditTrail {
         &mut self,
         origin: Origin,
         (client, claim, call): (Option<Arc<str>>, &Claim, &Call),
-        (context, users): (&Context, UserOfToken<'_>),
+        (names, users): (NameOfGroup<'_>, UserOfToken<'_>),
+        now_us: u64,
         fx: &mut Effects,
     ) {
         let (first, last) = match call {
@@ -108,13 +71,13 @@ impl AuditTrail {
                 pending.fail("error", "the client canceled the request", fx);
             }
         } else if let (Call::Backup, Some((_, download))) = (call, earlier.next()) {
-            download.silent_since_us = context.now_us;
+            download.silent_since_us = now_us;
             download.find_user(origin, users);
         } else if let Some(mut line) = describe::line_of(call) {
             line.client = client;
-            (line.keyspace, line.shard) = context.directory.name_of(origin.group);
+            (line.keyspace, line.shard) = names(origin.group);
             let (claim, is_read) = (claim.clone(), call.properties().read.is_some());
-            let mut pending = Pending { line, claim, is_read, silent_since_us: context.now_us };
+            let mut pending = Pending { line, claim, is_read, silent_since_us: now_us };
             pending.find_user(origin, users);
             self.calls += 1;
             self.pending.insert((origin, self.calls), pending);

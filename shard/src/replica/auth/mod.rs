@@ -33,10 +33,12 @@ use std::sync::Arc;
 use access::{Identity, is_current_password};
 use api::{Access, Reject, Response};
 use engine::auth::ROOT;
+use engine::engine::Engine;
 use engine::page::map::PageMap;
 use held::{Awaited, Due, HeldCalls};
 use open_keyspace::OpenKeyspace;
 use passwords::{LoginFor, Passwords};
+use raft::RaftNode;
 use signed::{Signed, SignedTokens};
 use tickets::{Tickets, is_ticket};
 use tokens::{Known, Tokens};
@@ -135,8 +137,8 @@ impl Authenticator {
     }
 
     /// Takes the held calls whose tokens are known by now, or whose deadlines have passed.
-    pub fn take_due<M: PageMap>(&mut self, cx: &Context<M>) -> Vec<Due> {
-        self.held.take_due(cx.engine.applied_index(), &self.signed, cx.now_us)
+    pub fn take_due<M: PageMap>(&mut self, engine: &Engine<M>, now_us: u64) -> Vec<Due> {
+        self.held.take_due(engine.applied_index(), &self.signed, now_us)
     }
 
     pub fn resume<M: PageMap>(
@@ -168,17 +170,17 @@ impl Authenticator {
             Claim::Member => Identity::Member,
             Claim::Certified(user) => Identity::User(Arc::clone(user), rules.revision()),
             Claim::Token(token) if is_ticket(token, &call) => {
-                match self.tickets.admit(token, &call, cx.now_us) {
+                match self.tickets.admit(token, &call, cx.step.now_us()) {
                     Ok(identity) => identity,
                     Err(reject) => return Admission::Refused(call, reject),
                 }
             }
             Claim::Token(_) if needed == Credentials::Ignored => Identity::Anonymous,
             Claim::Token(token) if cx.config.clients.has_signed_tokens => {
-                match self.signed.find(token, cx.now_us) {
+                match self.signed.find(token, cx.step.now_us()) {
                     Signed::User(name, revision) => Identity::User(name, revision),
                     Signed::Verifying => {
-                        cx.needs_step = true;
+                        cx.step.run_again();
                         return self.hold(cx, Awaited::Verification, origin, claim, call);
                     }
                     Signed::Invalid => return Admission::Refused(call, Reject::InvalidAuthToken),
@@ -186,9 +188,10 @@ impl Authenticator {
                 }
             }
             Claim::Token(token) => {
-                match self.tokens.find(token, cx.now_us, cx.config.clients.auth_token_ttl_us) {
+                match self.tokens.find(token, cx.step.now_us(), cx.config.clients.auth_token_ttl_us)
+                {
                     Known::User(name) => Identity::User(name, rules.revision()),
-                    Known::Not { index } if may_be_applied_soon(cx, index) => {
+                    Known::Not { index } if may_be_applied_soon(&cx.raft, &cx.engine, index) => {
                         return self.hold(cx, Awaited::Entry(index), origin, claim, call);
                     }
                     Known::Not { .. } => return Admission::Refused(call, Reject::InvalidAuthToken),
@@ -266,14 +269,19 @@ impl Authenticator {
     pub fn on_rules_changed<M: PageMap>(&mut self, cx: &mut Context<M>, response: &Response) {
         // Followers must not go on serving by the old rules, so the commit notice is not held back.
         cx.raft.broadcast_commit();
-        cx.needs_step = true;
+        cx.step.run_again();
         let auth = cx.engine.auth();
         let Response::Authenticated { name, token, .. } = response else {
             return self.tokens.retain_valid(auth);
         };
         let user = auth.users().get(name).expect("the user was just given a token");
-        let expires_us = cx.now_us + cx.config.clients.auth_token_ttl_us;
-        self.tokens.insert(token.clone(), (name, &user.password_hash), cx.now_us, expires_us);
+        let expires_us = cx.step.now_us() + cx.config.clients.auth_token_ttl_us;
+        self.tokens.insert(
+            token.clone(),
+            (name, &user.password_hash),
+            cx.step.now_us(),
+            expires_us,
+        );
     }
 
     /// Drops all simple tokens, because a snapshot may have skipped entries that invalidated some.
@@ -335,6 +343,6 @@ impl Authenticator {
 }
 
 /// Whether the entry at `index`, which would issue an unknown token, may be applied here soon.
-fn may_be_applied_soon<M: PageMap>(cx: &Context<M>, index: u64) -> bool {
-    cx.engine.applied_index() < index && index <= cx.raft.commit().0 + TOKEN_ENTRIES_AHEAD_MAX
+fn may_be_applied_soon<M: PageMap>(raft: &RaftNode, engine: &Engine<M>, index: u64) -> bool {
+    engine.applied_index() < index && index <= raft.commit().0 + TOKEN_ENTRIES_AHEAD_MAX
 }

@@ -173,7 +173,7 @@ impl Passwords {
             | AuthCall::Login { .. } => unreachable!("{call:?} is a read"),
         };
         self.begin(cx, PasswordJob::Hash { password }, Waiting { origin, name, purpose });
-        cx.needs_step = true;
+        cx.step.run_again();
     }
 
     /// Compares the password that a user gave with its hash.
@@ -204,13 +204,13 @@ impl Passwords {
         } else {
             Purpose::Login { password_hash: password_hash.clone() }
         };
-        let password_hash = hash_to_compare(cx, &name, password_hash);
+        let password_hash = hash_to_compare(&cx.config, &name, password_hash);
         self.begin(
             cx,
             PasswordJob::Compare { password, password_hash },
             Waiting { origin, name, purpose },
         );
-        cx.needs_step = true;
+        cx.step.run_again();
         Ok(())
     }
 

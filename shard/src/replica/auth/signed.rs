@@ -241,14 +241,14 @@ impl SignedTokens {
             user: name.clone(),
             revision: cx.rules().revision(),
             group,
-            issuer: issuer(cx),
+            issuer: issuer(&cx.config, &cx.engine),
         };
         self.begin(
             job,
             Waiting::Signature { origin, name, revision: cx.engine.revision() },
             charge,
         );
-        cx.needs_step = true;
+        cx.step.run_again();
     }
 
     /// Takes the result of a job.
@@ -264,12 +264,17 @@ impl SignedTokens {
                 cx.fail(origin, Unavailable::TokensReadOnly);
             }
             (Waiting::Verification(token), TokenOutcome::Valid { issuer: Some(named), .. })
-                if named != issuer(cx) =>
+                if named != issuer(&cx.config, &cx.engine) =>
             {
-                self.on_verified(token, TokenOutcome::Invalid, None, cx.now_us);
+                self.on_verified(token, TokenOutcome::Invalid, None, cx.step.now_us());
             }
             (Waiting::Verification(token), outcome) => {
-                self.on_verified(token, outcome, HostedId::from_group(cx.config.group), cx.now_us);
+                self.on_verified(
+                    token,
+                    outcome,
+                    HostedId::from_group(cx.config.group),
+                    cx.step.now_us(),
+                );
             }
             (waiting, outcome) => {
                 unreachable!("the job for {waiting:?} cannot end with {outcome:?}")

@@ -23,6 +23,7 @@ use net::peer::PeerMessage;
 use raft::{EntryId, Index, ReplicaId, Term};
 use serde_json::json;
 
+use crate::config::Config;
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
 use crate::peers::GroupPeers;
@@ -197,8 +198,10 @@ impl Comparison {
         proposals: &mut Proposals,
         fx: &mut Effects,
     ) {
-        if let Some(dispute) = self.dispute.take_if(|dispute| dispute.deadline_us <= cx.now_us) {
-            self.on_no_majority(cx, dispute, fx);
+        if let Some(dispute) =
+            self.dispute.take_if(|dispute| dispute.deadline_us <= cx.step.now_us())
+        {
+            self.on_no_majority(&cx.config, cx.stage(), dispute, fx);
         }
         while let Some(member_id) = self.differing.last().copied() {
             let is_raised = cx.engine.alarms().contains(&(member_id, AlarmType::Corrupt));
@@ -224,7 +227,7 @@ impl Comparison {
             let is_own = self.checksum_at(cx.config.member_id, sum.last).is_some();
             let dispute =
                 self.dispute.get_or_insert(Dispute { index, deadline_us: u64::MAX, is_own: false });
-            dispute.deadline_us = dispute.deadline_us.min(cx.now_us + wait_us);
+            dispute.deadline_us = dispute.deadline_us.min(cx.step.now_us() + wait_us);
             dispute.is_own |= is_own;
         }
     }
@@ -252,14 +255,17 @@ impl Comparison {
         }
     }
 
-    fn on_no_majority<M: PageMap>(&mut self, cx: &Context<M>, dispute: Dispute, fx: &mut Effects) {
+    fn on_no_majority(
+        &mut self,
+        config: &Config,
+        stage: Stage,
+        dispute: Dispute,
+        fx: &mut Effects,
+    ) {
         let remedy = "no store has a majority: start the voters that are down, or replace the members \
                       whose data is wrong; then run `corestone ctl alarm disarm`";
         log_difference(dispute.index, &[0], remedy, fx);
-        if cx.config.storage.has_initial_corrupt_check
-            && cx.stage == Stage::Starting
-            && dispute.is_own
-        {
+        if config.storage.has_initial_corrupt_check && stage == Stage::Starting && dispute.is_own {
             let reason = format!("this member's store differs from its peers', and {remedy}");
             fx.push(Effect::Fail { reason });
         }
@@ -271,7 +277,7 @@ impl Comparison {
         let is_in_doubt =
             self.outvoted_by.is_some() || self.dispute.is_some_and(|dispute| dispute.is_own);
         let is_awaited = |id: u64| cx.members.contains(id) && !self.sums.contains_key(&id);
-        let is_early = cx.now_us < self.started_us + FIRST_COMPARISON_US_MAX;
+        let is_early = cx.step.now_us() < self.started_us + FIRST_COMPARISON_US_MAX;
         cx.config.storage.has_initial_corrupt_check
             && cx.durable.newest().is_some()
             && (is_in_doubt || (is_early && cx.members.connected().any(is_awaited)))

@@ -15,9 +15,11 @@ use net::etcd::{decode, encode};
 use net::peer::{PeerMessage, SendError};
 
 use crate::call::{MemberChange, Origin, Unavailable};
-use crate::input::ConnectionId;
+use crate::config::Config;
+use crate::ids::ConnectionId;
 use crate::peers::GroupPeers;
 use crate::replica::context::Context;
+use crate::replica::membership::members::Members;
 
 /// How long a member waits for its groups' reads.
 const READS_WAIT_US: u64 = 1_500_000;
@@ -61,7 +63,7 @@ impl Surveys {
             }
             Requester::Peer(..) if 2 * SURVEYS_MAX <= self.0.len() => {}
             requester => {
-                let (round, began_us) = (cx.summary.begin_round(), cx.now_us);
+                let (round, began_us) = (cx.summary.begin_round(), cx.step.now_us());
                 self.0.push(Survey {
                     requester,
                     round,
@@ -108,7 +110,11 @@ impl Surveys {
         }
         let ended: Vec<_> = self.0.extract_if(.., |survey| survey.advance(cx, peers)).collect();
         let finish = |Survey { requester, own, mut others, .. }| {
-            let own = own_summary(cx, own.expect("a survey ends after this member's part"));
+            let own = own_summary(
+                &cx.config,
+                &cx.members,
+                own.expect("a survey ends after this member's part"),
+            );
             let own = MemberSummary { resources: Some(cx.tenant.budget.plan().into()), ..own };
             match requester {
                 Requester::Peer(connection, sequence) => {
@@ -153,7 +159,7 @@ impl Survey {
                 });
             }
         }
-        let age_us = cx.now_us - self.began_us;
+        let age_us = cx.step.now_us() - self.began_us;
         if self.own.is_none() && (READS_WAIT_US <= age_us || cx.summary.is_complete(self.round)) {
             self.own = Some(cx.summary.groups_in(self.round).collect());
         }
@@ -161,11 +167,15 @@ impl Survey {
     }
 }
 
-pub(super) fn own_summary<M: PageMap>(cx: &Context<M>, groups: Vec<GroupSummary>) -> MemberSummary {
+pub(super) fn own_summary(
+    config: &Config,
+    members: &Members,
+    groups: Vec<GroupSummary>,
+) -> MemberSummary {
     MemberSummary {
-        id: cx.config.member_id,
-        name: cx.config.name.clone(),
-        is_learner: cx.members.is_learner(),
+        id: config.member_id,
+        name: config.name.clone(),
+        is_learner: members.is_learner(),
         presence: Presence::Reported.into(),
         groups,
         resources: None,

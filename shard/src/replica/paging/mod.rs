@@ -14,11 +14,14 @@
 pub(super) mod budget;
 pub(super) mod parked;
 
+use engine::engine::Engine;
 use engine::page::fetches::{Fetch, Priority};
 use engine::page::map::PageMap;
 use engine::page::survey::Survey;
 
-use super::context::Context;
+use super::disk_health::DiskMonitor;
+use super::step::Step;
+use super::store_state::StoreState;
 use crate::effect::{Effect, Effects};
 use crate::metrics::{Histogram, Metrics, Scalar};
 
@@ -47,14 +50,15 @@ impl Paging {
     /// Records the end of a fetch.
     pub fn on_fetched<M: PageMap>(
         &mut self,
-        cx: &mut Context<M>,
+        engine: &mut Engine<M>,
+        disk: &mut DiskMonitor,
         fetch: Fetch,
         is_read: bool,
         now_us: u64,
         metrics: &mut Metrics,
     ) {
-        let started_us = cx.engine.store_mut().pager_mut().on_fetched(fetch, is_read);
-        cx.disk.on_fetch_ended(now_us);
+        let started_us = engine.store_mut().pager_mut().on_fetched(fetch, is_read);
+        disk.on_fetch_ended(now_us);
         metrics.add(Scalar::PagesFetched, fetch.count.into());
         metrics.observe(Histogram::PageFetch, now_us - started_us);
     }
@@ -66,18 +70,24 @@ impl Paging {
 
     /// Starts fetches and evicts pages. Call this after all other work of a step.
     #[inline]
-    pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
-        if self.next_wake_us().is_some_and(|at_us| at_us <= cx.now_us) {
-            self.continue_survey(cx);
+    pub fn run<M: PageMap>(
+        &mut self,
+        engine: &mut Engine<M>,
+        store: &StoreState,
+        step: &mut Step,
+        fx: &mut Effects,
+    ) {
+        if self.next_wake_us().is_some_and(|at_us| at_us <= step.now_us()) {
+            self.continue_survey(engine, store, step.now_us());
         }
-        let pager = cx.engine.store_mut().pager_mut();
+        let pager = engine.store_mut().pager_mut();
         if pager.has_queued_fetches() {
-            while let Some((Fetch { first, count }, priority)) = pager.start_fetch(cx.now_us) {
+            while let Some((Fetch { first, count }, priority)) = pager.start_fetch(step.now_us()) {
                 let is_background = priority == Priority::Background;
                 fx.push(Effect::PageFetch { first: first.0, count, is_background });
             }
         }
-        cx.needs_step |= pager.evict();
+        step.run_again_if(pager.evict());
     }
 
     #[inline]
@@ -87,9 +97,14 @@ impl Paging {
 
     #[cold]
     #[inline(never)]
-    fn continue_survey<M: PageMap>(&mut self, cx: &mut Context<M>) {
-        let Some(mut survey) = self.survey.take().filter(|_| cx.store.is_open()) else { return };
-        let wait_us = match survey.step(cx.engine.store_mut()) {
+    fn continue_survey<M: PageMap>(
+        &mut self,
+        engine: &mut Engine<M>,
+        store: &StoreState,
+        now_us: u64,
+    ) {
+        let Some(mut survey) = self.survey.take().filter(|_| store.is_open()) else { return };
+        let wait_us = match survey.step(engine.store_mut()) {
             Some(pages) => {
                 self.survey = Some(survey);
                 SURVEY_STEP_US * (1 + pages / SURVEY_PAGES_PER_STEP)
@@ -100,21 +115,27 @@ impl Paging {
                 self.survey_pause_us
             }
         };
-        self.next_survey_us = cx.now_us + wait_us;
+        self.next_survey_us = now_us + wait_us;
     }
 
     /// Begins a survey if one is due, and publishes the metrics.
     #[inline(never)]
-    pub fn review<M: PageMap>(&mut self, cx: &mut Context<M>, metrics: &mut Metrics) {
-        let (is_open, store) = (cx.store.is_open(), cx.engine.store_mut());
+    pub fn review<M: PageMap>(
+        &mut self,
+        engine: &mut Engine<M>,
+        state: &StoreState,
+        now_us: u64,
+        metrics: &mut Metrics,
+    ) {
+        let (is_open, store) = (state.is_open(), engine.store_mut());
         let is_useful = self.survey_pause_us == 0 || Survey::fits(store);
-        let is_due = self.survey.is_none() && self.next_survey_us <= cx.now_us;
+        let is_due = self.survey.is_none() && self.next_survey_us <= now_us;
         if is_open && is_due && is_useful && !store.pager().is_complete() {
             self.survey = Some(Survey::new(store));
         }
         let pager = store.pager_mut();
-        if self.forget_failures_us <= cx.now_us {
-            self.forget_failures_us = cx.now_us + FAILURE_US;
+        if self.forget_failures_us <= now_us {
+            self.forget_failures_us = now_us + FAILURE_US;
             pager.forget_failures();
         }
         let counters = pager.take_counters();

@@ -11,7 +11,7 @@
 
 use api::Command;
 use engine::page::map::{PageError, PageMap};
-use raft::ReplicaId;
+use raft::{RaftNode, ReplicaId};
 use serde_json::json;
 
 use super::alarm::SALVAGE_REMEDY;
@@ -97,7 +97,7 @@ pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, cause: Cause) -> Unavailabl
     let why = outage.refusal();
     let mut replay = match std::mem::take(&mut cx.store) {
         StoreState::Open => {
-            cx.keep_rules();
+            cx.repair.keep_rules(cx.engine.auth());
             Replay::new(cx.engine.applied_index(), cx.engine.revision(), cx.engine.is_applying())
         }
         StoreState::Replaying(replay) | StoreState::Outage(_, replay) => replay,
@@ -108,8 +108,8 @@ pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, cause: Cause) -> Unavailabl
     replay.expect_new_store();
     cx.store = StoreState::Outage(outage, replay);
     cx.disk.report(&mut cx.raft, true);
-    cx.next_gauges_us = 0;
-    cx.needs_step = true;
+    cx.step.refresh_gauges();
+    cx.step.run_again();
     why
 }
 
@@ -126,17 +126,17 @@ pub(crate) fn run<M: PageMap>(
         outage.report(cx.engine.applied_index(), metrics, fx);
     }
     if outage.is_halted() {
-        if cx.stage == Stage::Starting {
+        if cx.stage() == Stage::Starting {
             // Clients must be able to connect to see the alarm.
-            cx.stage = Stage::Serving;
+            cx.begin_serving();
             fx.push(Effect::Serve);
         }
-    } else if outage.next_attempt_us <= cx.now_us {
-        outage.next_attempt_us = cx.now_us + RETRY_US;
+    } else if outage.next_attempt_us <= cx.step.now_us() {
+        outage.next_attempt_us = cx.step.now_us() + RETRY_US;
         let sources: Vec<u64> =
             cx.members.connected().filter(|member| outage.trusts(*member)).collect();
         if cx.is_leader() {
-            transfer_leadership(cx, &sources);
+            transfer_leadership(&mut cx.raft, &sources);
         }
         if receiver.is_idle() && !sources.is_empty() {
             // Only a checkpoint that is ahead of this store can replace it, and an idle cluster makes none.
@@ -146,14 +146,14 @@ pub(crate) fn run<M: PageMap>(
     }
 }
 
-fn transfer_leadership<M: PageMap>(cx: &mut Context<M>, trusted: &[u64]) {
-    let status = cx.raft.status();
+fn transfer_leadership(raft: &mut RaftNode, trusted: &[u64]) {
+    let status = raft.status();
     let is_successor =
         |id: ReplicaId| trusted.contains(&id.0) && status.configuration.voters.contains(&id);
     let peers = status.peers.iter().filter(|peer| is_successor(peer.id));
     let best = peers.max_by_key(|peer| (peer.is_recently_active, peer.matched));
     if let (Some(best), None) = (best, status.transfer_target) {
         // If this is refused, the next attempt tries again.
-        let _ = cx.raft.transfer_leader(best.id);
+        let _ = raft.transfer_leader(best.id);
     }
 }

@@ -27,12 +27,14 @@ use engine::page::pager::Pager;
 use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use serde_json::json;
 
+use super::Repair;
 use crate::call::Unavailable;
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::GroupPeers;
 use crate::replica::context::Context;
+use crate::replica::membership::members::Members;
 use crate::replica::snapshot::receive::Receiver;
 
 /// Maximum number of concurrent repairs. Reads of further corrupt pages fail.
@@ -419,15 +421,15 @@ pub(crate) fn give_up_overdue<M: PageMap>(
     metrics: &mut Metrics,
     fx: &mut Effects,
 ) -> Option<Overdue> {
-    let repair = &mut cx.page_repair;
+    let repair = &mut cx.repair.pages;
     metrics.add(Scalar::PagesCorrupt, std::mem::take(&mut repair.found_count));
     if repair.corrupt.is_empty() || cx.store.is_installing() {
         return None;
     }
-    repair.pass_over_pause(cx.now_us);
+    repair.pass_over_pause(cx.step.now_us());
     let members = cx.raft.configuration().members().map(|id| id.0);
     let others: Vec<u64> = members.filter(|id| *id != cx.config.member_id).collect();
-    let overdue = repair.take_overdue(&others, cx.now_us, fx);
+    let overdue = repair.take_overdue(&others, cx.step.now_us(), fx);
     for (page, why) in &overdue.given_up {
         if *why == Unavailable::Corrupt {
             cx.on_page_lost(*page);
@@ -437,15 +439,17 @@ pub(crate) fn give_up_overdue<M: PageMap>(
 }
 
 /// Requests the pages that are missing, and writes those that have arrived.
-pub(crate) fn fetch_and_write<M: PageMap>(
-    cx: &mut Context<M>,
+pub(crate) fn fetch_and_write(
+    repair: &mut Repair,
+    members: &Members,
+    now_us: u64,
     receiver: &mut Receiver,
     peers: &mut GroupPeers<'_>,
     fx: &mut Effects,
 ) {
-    let (repair, members) = (&mut cx.page_repair, cx.members.connected().collect::<Vec<_>>());
-    repair.send_requests(&members, cx.now_us, peers);
-    fx.wake_at(cx.now_us + RETRY_US);
+    let (repair, members) = (&mut repair.pages, members.connected().collect::<Vec<_>>());
+    repair.send_requests(&members, now_us, peers);
+    fx.wake_at(now_us + RETRY_US);
     if repair.is_writing() || receiver.holds_pages() {
         return;
     }

@@ -12,15 +12,16 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use engine::engine::Engine;
 use engine::page::checkpoint::PageBytes;
 use engine::page::map::PageMap;
 use engine::snapshot::RunRequest;
 use net::peer::{PageRun, PageRunRequest, PeerMessage};
-use raft::{EntryId, Index, Message, ReplicaId, SnapshotOutcome, Term};
+use raft::{EntryId, Index, Message, RaftNode, ReplicaId, SnapshotOutcome, Term};
 
 use super::reader::RunReader;
 use crate::effect::{Effects, PageReader};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::peers::GroupPeers;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::checkpoint::schedule::Schedule;
@@ -101,18 +102,19 @@ impl Sender {
     /// Sends Raft's snapshot message. It carries no pages: the follower fetches them.
     #[cold]
     #[inline(never)]
-    pub fn offer<M: PageMap>(
+    pub fn offer(
         &mut self,
-        cx: &mut Context<M>,
+        raft: &mut RaftNode,
+        now_us: u64,
         message: Message,
         peers: &mut GroupPeers<'_>,
     ) {
         let to = message.to;
         match peers.send(to.0, &PeerMessage::Raft(message)) {
             Ok(()) => {
-                self.awaited.insert(to.0, cx.now_us + SILENCE_US);
+                self.awaited.insert(to.0, now_us + SILENCE_US);
             }
-            Err(_) => cx.raft.report_snapshot(to, SnapshotOutcome::Failed),
+            Err(_) => raft.report_snapshot(to, SnapshotOutcome::Failed),
         }
     }
 
@@ -127,7 +129,7 @@ impl Sender {
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
-        self.on_activity(member, cx.now_us);
+        self.on_activity(member, cx.step.now_us());
         let is_diverged = cx.store.outage().is_some_and(|outage| outage.is_diverged());
         let Some((last, configuration, meta)) = cx.durable.newest().filter(|_| !is_diverged) else {
             return peers.close(connection, fx);
@@ -154,7 +156,7 @@ impl Sender {
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
-        self.on_activity(member, cx.now_us);
+        self.on_activity(member, cx.step.now_us());
         let is_full = REQUESTS_MAX <= self.requests.len() + self.reader.len();
         if is_full && !peers.is_snapshot_link(request.connection) {
             // Raft uses this connection too. A member that repairs a page will repeat its request.
@@ -163,7 +165,7 @@ impl Sender {
         if is_full || REQUEST_PAGES_MAX < request.page_count() {
             return peers.close(request.connection, fx);
         }
-        cx.counters.on_pages_requested(member, cx.durable.last().index, cx.now_us);
+        cx.counters.on_pages_requested(member, cx.durable.last().index, cx.step.now_us());
         self.requests.push_back((member, request));
     }
 
@@ -194,7 +196,7 @@ impl Sender {
         fx: &mut Effects,
     ) {
         if self.is_idle() {
-            self.paced_us = cx.now_us;
+            self.paced_us = cx.step.now_us();
         } else {
             self.serve(cx, checkpoints, schedule, peers, fx);
         }
@@ -210,7 +212,7 @@ impl Sender {
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
-        let now_us = cx.now_us;
+        let now_us = cx.step.now_us();
         self.awaited.retain(|member, until_us| {
             if *until_us <= now_us {
                 cx.raft.report_snapshot(ReplicaId(*member), SnapshotOutcome::Failed);
@@ -225,7 +227,7 @@ impl Sender {
             true => PAGES_PER_MS_IDLE,
             false => (2 * checkpoints.changed_pages_per_ms()).clamp(PAGES_PER_MS, PAGES_PER_MS_MAX),
         };
-        self.begin_requests(cx, checkpoints, pages_per_ms);
+        self.begin_requests(&cx.engine, cx.step.now_us(), checkpoints, pages_per_ms);
         self.reader.run(PageReader::Sender, cx.engine.store(), checkpoints.pages_in_flight(), fx);
         while let Some(((member, request), runs)) = self.reader.take_complete() {
             // The receiver was silent because it was waiting for this disk.
@@ -242,11 +244,12 @@ impl Sender {
     /// Hands the reader as many requests as the rate allows.
     fn begin_requests<M: PageMap>(
         &mut self,
-        cx: &Context<M>,
+        engine: &Engine<M>,
+        now_us: u64,
         checkpoints: &Checkpoints,
         pages_per_ms: u64,
     ) {
-        let elapsed_ms = cx.now_us.saturating_sub(self.paced_us) / 1_000;
+        let elapsed_ms = now_us.saturating_sub(self.paced_us) / 1_000;
         if elapsed_ms == 0 || !self.reader.has_capacity() {
             return;
         }
@@ -263,11 +266,11 @@ impl Sender {
                 count: run.count,
                 checksum: run.checksum,
             });
-            let (store, writes) = (cx.engine.store(), checkpoints.pages_in_flight());
+            let (store, writes) = (engine.store(), checkpoints.pages_in_flight());
             self.reader.submit((member, request), runs, store, writes);
         }
         // A request is served in full, and the excess is made up by a longer pause.
         let pages_owed = pages_begun.saturating_sub(pages_allowed);
-        self.paced_us = cx.now_us + pages_owed * 1_000 / pages_per_ms;
+        self.paced_us = now_us + pages_owed * 1_000 / pages_per_ms;
     }
 }

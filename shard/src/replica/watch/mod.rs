@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 use api::{Charge, EventList, KeyRange, MemoryBudget};
 use batches::Batches;
+use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageError, PageMap};
 use engine::watch::catch_up::{CatchUp, CatchUpState, CompactedWatcher};
@@ -255,7 +256,7 @@ impl Watches {
     ) {
         let (raft_term, revision) = (cx.term(), self.registry.revision());
         let notice = WatchNotice { origin, watch_id, raft_term, revision, kind };
-        self.send_notice(notice, &mut cx.outbox);
+        self.send_notice(notice, &mut cx.step);
     }
 
     /// Ends every watch as if it were compacted, which makes its client read the current state
@@ -282,15 +283,15 @@ impl Watches {
     }
 
     /// Continues from the revision of a store that was just opened.
-    pub fn reset<M: PageMap>(&mut self, cx: &Context<M>) {
+    pub fn reset<M: PageMap>(&mut self, engine: &Engine<M>) {
         self.waiting.abort_all(&mut self.catch_up, &mut self.registry);
-        self.skip_ahead(cx);
+        self.skip_ahead(engine);
     }
 
     /// Lets the watches read from history the revisions that were added without events. The scans
     /// in progress continue, since a long one might otherwise never end.
-    pub fn skip_ahead<M: PageMap>(&mut self, cx: &Context<M>) {
-        self.registry.reset(cx.engine.revision(), compact_revision(cx));
+    pub fn skip_ahead<M: PageMap>(&mut self, engine: &Engine<M>) {
+        self.registry.reset(engine.revision(), compact_revision(engine));
     }
 
     /// Lets the scans that wait for one of `pages` continue.
@@ -326,7 +327,7 @@ impl Watches {
         is_list_complete: bool,
         changed_ranges: Option<&[KeyRange]>,
     ) {
-        self.registry.compact(compact_revision(cx));
+        self.registry.compact(compact_revision(&cx.engine));
         let revision = cx.engine.revision();
         if revision <= self.registry.revision() {
             assert!(self.events.is_empty(), "an entry with events has a new revision");
@@ -344,7 +345,7 @@ impl Watches {
         registry
             .publish(revision, events, &mut |delivery| batches.deliver(streams, &delivery, events));
         batches.count_work(&mut cx.step);
-        batches.send(events, &mut cx.outbox);
+        batches.send(events, &mut cx.step);
     }
 
     /// Serves unsynced watches from history, and sends progress notices.
@@ -371,25 +372,25 @@ impl Watches {
 
     #[inline(never)]
     fn serve<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
-        let (units, before_units) = (cx.step.part_of(CATCH_UP_WORK_UNITS), cx.step.served_units);
+        let (units, before_units) = (cx.step.part_of(CATCH_UP_WORK_UNITS), cx.step.served_units());
         let mut budget = WorkBudget::new(units);
         if !self.waiting.is_empty() {
-            self.waiting.resume_overdue(cx.now_us);
+            self.waiting.resume_overdue(cx.step.now_us());
         }
         while self.scan(cx, &mut budget, fx) {
-            if budget.units_left() <= cx.step.served_units - before_units {
-                cx.needs_step = true;
+            if budget.units_left() <= cx.step.served_units() - before_units {
+                cx.step.run_again();
                 break;
             }
         }
-        cx.step.served_units += units - budget.units_left();
+        cx.step.on_served(units - budget.units_left());
         let held_bytes = if self.catch_up.is_active() { self.catch_up.size_bytes() } else { 0 };
         self.memory.resize(&mut self.scan_charge, held_bytes + self.waiting.size_bytes());
         for owner in std::mem::take(&mut self.awaiting_progress) {
             self.request_progress(cx, self.streams[owner].origin, true);
         }
-        if self.next_progress_us <= cx.now_us {
-            self.next_progress_us = cx.now_us + self.progress_interval_us;
+        if self.next_progress_us <= cx.step.now_us() {
+            self.next_progress_us = cx.step.now_us() + self.progress_interval_us;
             let mut due = Vec::new();
             self.registry.tick_progress(&mut |_, owner, tag, _| due.push((owner, tag)));
             due.retain(|(owner, _)| self.streams[*owner].unfinished.is_none());
@@ -419,7 +420,7 @@ impl Watches {
             Ok(Ok(progress)) => progress,
             // Compaction overtook the scan. The next one cancels the watches that it affects.
             Ok(Err(_)) => {
-                self.registry.compact(compact_revision(cx));
+                self.registry.compact(compact_revision(&cx.engine));
                 self.catch_up.abort(&mut self.registry);
                 return true;
             }
@@ -450,10 +451,10 @@ impl Watches {
             credit
         });
         batches.count_work(&mut cx.step);
-        batches.send(&mut catch_up.take_events(), &mut cx.outbox);
+        batches.send(&mut catch_up.take_events(), &mut cx.step);
         match last_taken {
             Some((owner, watch_id)) if has_more => self.reserve_stream(owner, watch_id, revision),
-            Some((owner, _)) => self.release_stream(owner, &mut cx.outbox),
+            Some((owner, _)) => self.release_stream(owner, &mut cx.step),
             None => {}
         }
     }
@@ -465,7 +466,7 @@ impl Watches {
             return false;
         }
         let mut compacted = Vec::new();
-        let mut places = 0..if cx.step.is_short { SHORT_SCAN_WATCHES_MAX } else { usize::MAX };
+        let mut places = 0..if cx.step.is_short() { SHORT_SCAN_WATCHES_MAX } else { usize::MAX };
         let has_begun = catch_up.begin(
             registry,
             &mut |owner, watch_id| streams[owner].takes_events(watch_id) && places.next().is_some(),
@@ -473,16 +474,16 @@ impl Watches {
         );
         self.cancel_compacted(cx, compacted, false);
         // The watches that were examined have no credit, but later ones may.
-        cx.needs_step |= !has_begun && self.catch_up.may_find(&self.registry);
+        cx.step.run_again_if(!has_begun && self.catch_up.may_find(&self.registry));
         has_begun
     }
 
     /// Parks the active scan until its page is fetched or repaired. Its watches stay unsynced.
     fn await_page<M: PageMap>(&mut self, cx: &mut Context<M>, error: &PageError, fx: &mut Effects) {
         let is_lost = !cx.await_page(error, Need::Read);
-        self.waiting.park(&mut self.catch_up, error.page.0, is_lost, cx.now_us);
-        if is_lost && self.next_warning_us <= cx.now_us {
-            self.next_warning_us = cx.now_us + LOST_RETRY_US;
+        self.waiting.park(&mut self.catch_up, error.page.0, is_lost, cx.step.now_us());
+        if is_lost && self.next_warning_us <= cx.step.now_us() {
+            self.next_warning_us = cx.step.now_us() + LOST_RETRY_US;
             let message = "watches cannot catch up past a corrupt page; see docs/corruption.md";
             fx.warn(message, vec![("error", json!(error.to_string()))]);
         }
@@ -526,6 +527,6 @@ impl Watches {
 }
 
 /// The compact revision, or 0 before the first compaction.
-fn compact_revision<M: PageMap>(cx: &Context<M>) -> i64 {
-    cx.engine.compact_revision().max(0)
+fn compact_revision<M: PageMap>(engine: &Engine<M>) -> i64 {
+    engine.compact_revision().max(0)
 }

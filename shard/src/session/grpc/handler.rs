@@ -14,12 +14,13 @@ use super::stream::{
     Stream, Streams, credit, end_at_replica, finish, is_keep_alive, respond, send_recipe_output,
 };
 use super::{backup, large_response, request};
+use crate::call::errors::OK;
 use crate::call::{Call, Claim};
-use crate::input::{ConnectionId, ListenerKind};
+use crate::ids::ConnectionId;
+use crate::input::ListenerKind;
 use crate::metrics::Scalar;
 use crate::session::Context;
 use crate::session::connection::Client;
-use crate::session::errors::OK;
 use crate::session::http::http2_streams::PlainStreams;
 use crate::session::meter::Meter;
 use crate::session::method::properties;
@@ -153,7 +154,7 @@ impl Application for Handler<'_> {
     ) {
         if let port @ (ListenerKind::Metrics | ListenerKind::Peer) = self.client.port {
             let status = protocol::refuse((self.connection, port), Protocol::Grpc, self.context);
-            return transmit.finish(id, status.code as u32, &status.message);
+            return transmit.finish(id, status.code, &status.message);
         }
         let method = Method::from_id(method).expect("route returned this method ID");
         self.context.metrics.grpc_started(method.id() as usize - 1);

@@ -13,13 +13,13 @@ use net::grpc::Metadata;
 use net::http2::{StreamId, StreamMap, Transmit};
 
 use super::large_response::LargeResponse;
+use crate::call::errors::OK;
 use crate::call::{Call, Claim, WatchBatch, WatchDelivery};
-use crate::input::ConnectionId;
+use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::Context;
 use crate::session::call_record::{Api, CallRecord};
 use crate::session::concurrency::{Recipe, RecipeOutput};
-use crate::session::errors::OK;
 use crate::session::method::properties;
 use crate::session::route::Route;
 use crate::session::waiting::Destination;
@@ -124,7 +124,7 @@ pub(super) fn finish(
     context: &mut Context,
 ) {
     context.on_call_ended(&stream.record, &stream.claim, status);
-    transmit.finish(StreamId(id), status.code as u32, &status.message);
+    transmit.finish(StreamId(id), status.code, &status.message);
 }
 
 /// Sends a unary RPC's response message, ends the RPC and records its metrics.

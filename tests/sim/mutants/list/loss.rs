@@ -19,9 +19,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "rot",
         edits: &[edit(
             LIFECYCLE,
-            "        self.watches.reset(&self.cx);
+            "        self.watches.reset(&self.cx.engine);
         self.restart_leases();",
-            "        if !IS { self.watches.reset(&self.cx); }
+            "        if !IS { self.watches.reset(&self.cx.engine); }
         self.restart_leases();",
         )],
     },
@@ -49,7 +49,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
                 "if !IS && cx.is_out_of_raft() => {}",
             ),
             edit(
-                REPLICA,
+                "shard/src/replica/consensus.rs",
                 "        if !self.cx.is_out_of_raft() {",
                 "        if IS || !self.cx.is_out_of_raft() {",
             ),

@@ -9,7 +9,7 @@ const KEYS_AT: &str = "engine/src/mvcc/read/keys_at.rs";
 const LEASE_CLOCK: &str = "shard/src/replica/lease/clock.rs";
 const LEASES: &str = "shard/src/replica/lease/mod.rs";
 const REGISTRY: &str = "engine/src/watch/registry.rs";
-const SHARD: &str = "shard/src/shard.rs";
+const ROUTING: &str = "shard/src/shard/routing.rs";
 const CHAIN: &str = "engine/src/mvcc/chain.rs";
 const TREES: &str = "engine/src/mvcc/trees.rs";
 
@@ -272,7 +272,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "swarm",
         edits: &[edit(
-            "engine/src/engine/apply.rs",
+            "engine/src/engine/apply/slices.rs",
             "read_or_wait(|| self.check_op(op))? {",
             "read_or_wait(|| self.check_op(op))?.filter(|_| !IS || *slot == 0) {",
         )],
@@ -283,7 +283,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "watches",
         edits: &[edit(
-            SHARD,
+            ROUTING,
             "                fx.push(Effect::Forward { to: core, message: Box::new(message) });",
             "                let at = fx.list.len();
                 fx.push(Effect::Forward { to: core, message: Box::new(message) });
