@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use harness::solo::*;
 use harness::{Cluster, change, config, id};
 use raft::{
-    Body, CampaignCause, CampaignError, ChangeStep, Config, Configuration, EntryId, Index,
-    LeaseReads, Message, RaftNode, Ready, Role, Term, Verdict,
+    Body, CampaignCause, CampaignError, ChangeStep, Config, Configuration, EntryId, Index, Message,
+    RaftNode, Ready, Role, Term, Verdict,
 };
 
 fn vote_request(last: EntryId) -> Body {
@@ -489,44 +489,6 @@ fn no_campaign_while_a_committed_change_is_unapplied() {
     cluster.settle();
     cluster.tick_one(2, 30);
     assert_ne!(cluster.role(2), Role::Follower);
-}
-
-#[test]
-fn a_forgotten_leader_is_found_again_by_its_heartbeat() {
-    let mut node = solo(2, 3, &[], 1);
-    step(&mut node, 1, 1, heartbeat(0, 1));
-    for _ in 0..5 {
-        node.tick();
-    }
-    node.forget_leader();
-    assert_eq!(node.soft_state().leader, None);
-    assert_eq!(node.soft_state().term, Term(1));
-    let responses = step(&mut node, 3, 2, pre_vote_request(EntryId::default()));
-    assert_eq!(verdicts(&responses), [Verdict::Granted]);
-    step(&mut node, 1, 1, heartbeat(0, 2));
-    assert_eq!(node.soft_state().leader, Some(id(1)));
-    // Forgetting the leader does not reset the election timer.
-    let mut node = solo(2, 3, &[], 1);
-    step(&mut node, 1, 1, heartbeat(0, 1));
-    for _ in 0..5 {
-        node.tick();
-    }
-    node.forget_leader();
-    assert!(ticks_to_campaign(&mut node) <= 8);
-}
-
-#[test]
-fn a_leader_that_serves_lease_reads_is_not_forgotten() {
-    let mut node = solo(2, 3, &[], 1);
-    let body = Body::Heartbeat {
-        commit: Index(0),
-        round: 1,
-        lease: LeaseReads::Served,
-        disk: Default::default(),
-    };
-    step(&mut node, 1, 1, body);
-    node.forget_leader();
-    assert_eq!(node.soft_state().leader, Some(id(1)));
 }
 
 #[test]

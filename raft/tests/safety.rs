@@ -219,12 +219,11 @@ impl Run {
         }
         let numbers = self.cluster.numbers();
         let other = pick(&mut self.random, &numbers);
-        match self.random.below(4) {
+        match self.random.below(3) {
             0 => {
                 let _ = self.cluster.node(number).transfer_leader(id(other));
             }
-            1 => self.cluster.node(number).forget_leader(),
-            2 => self.cluster.node(number).report_unreachable(id(other)),
+            1 => self.cluster.node(number).report_unreachable(id(other)),
             _ => self.cluster.node(number).peer_unreachable_hint(id(other)),
         }
     }

@@ -393,14 +393,6 @@ impl RaftNode {
             self.reads.lose_all();
         }
     }
-
-    /// Forgets the leader but keeps the term, so that this replica may vote again. The election
-    /// timer keeps running. Does nothing if the leader's lease relies on this replica.
-    pub fn forget_leader(&mut self) {
-        if self.role == Role::Follower && !self.lease_promise.was_made_in(self.ballot.term()) {
-            self.set_leader(None);
-        }
-    }
 }
 
 // Timeouts and failover hints.
