@@ -85,7 +85,8 @@ unpack_debian() {
 # Installs the package $1 from conda-forge, and puts its program on the path. That is $2, or else $1.
 install_conda() {
     local program=${2:-$1}
-    has micromamba && micromamba create -q -y -p "$tools/conda/$program" -c conda-forge "$1" &&
+    has micromamba || { echo "cannot install $1 without micromamba; install either" >&2 && return 1; }
+    micromamba create -q -y -p "$tools/conda/$program" -c conda-forge "$1" &&
         ln -s "$tools/conda/$program/bin/$program" "$tools/bin"
 }
 
@@ -160,8 +161,8 @@ prepare_suites() {
 
 # Runs a command beside an S3 server, if one can be installed. Its flags differ between versions.
 with_s3() {
-    if [ -e "$tools/bin/weed" ] || install_conda seaweedfs=4.18 weed; then
-        tests/e2e/archive/with-s3.sh "$tools/bin/weed" "$@"
+    if has weed || install_conda seaweedfs=4.18 weed; then
+        tests/e2e/archive/with-s3.sh weed "$@"
     else
         "$@"
     fi

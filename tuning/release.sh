@@ -95,7 +95,8 @@ build_deb() {
 build_program corestone
 mkdir -p "$out"
 if $binary_only; then
-    cp "$work/corestone" "$out/corestone"
+    # Unlike cp, this does not write through a hard link into cargo's files.
+    install "$work/corestone" "$out/corestone"
     exit
 fi
 build_program corestone-bench

@@ -7,10 +7,13 @@ permissions:
   contents: read
 jobs:
   test:
+    strategy:
+      matrix:
+        command: [.ci/run, .ci/nightly suites, .ci/nightly upstream, .ci/nightly packages install]
     uses: ./.github/workflows/script.yml
     with:
-      command: .ci/run && .ci/nightly packages
-      minutes: 180
+      command: ${{ matrix.command }}
+      minutes: 360
   package:
     needs: test
     runs-on: ubuntu-24.04
@@ -21,9 +24,12 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: tuning/release.sh "$RUNNER_TEMP/packages"
+      - name: Build with the toolchain that was tested
+        run: >-
+          docker run --rm --user "$(id -u)" --volume "$PWD:/source" --workdir /source
+          rust:1.95-bookworm tuning/release.sh target/packages
       - name: Check that the tag names the packaged version
-        run: ls "$RUNNER_TEMP/packages/corestone-${GITHUB_REF_NAME#v}"-linux-*.tar.gz
-      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." "$RUNNER_TEMP"/packages/*
+        run: ls "target/packages/corestone-${GITHUB_REF_NAME#v}"-linux-*.tar.gz
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." target/packages/*
         env:
           GH_TOKEN: ${{ github.token }}
