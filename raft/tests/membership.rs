@@ -106,6 +106,21 @@ fn entries_after_a_change_commit_by_the_new_quorum() {
 }
 
 #[test]
+fn a_learners_copy_commits_nothing() {
+    let mut node = solo(1, 3, &[], 0);
+    for learner in [4, 5] {
+        node.apply_configuration(&change([AddLearner(id(learner))])).unwrap();
+    }
+    make_leader(&mut node);
+    for learner in [4, 5] {
+        step(&mut node, learner, 1, accepted(1));
+    }
+    assert_eq!(node.commit(), Index(0), "three of five members, but one of three voters");
+    step(&mut node, 2, 1, accepted(1));
+    assert_eq!(node.commit(), Index(1));
+}
+
+#[test]
 fn simple_changes_apply_and_are_idempotent() {
     check(
         2,

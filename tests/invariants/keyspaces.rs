@@ -8,6 +8,7 @@
 use api::wire::{Answer, ClusterRequest, Request};
 use api::{Member, PutRequest, RangeRequest};
 use net::peer::{Hello, PeerConnection};
+use shard::call::Message;
 use shard::config::{Config, MemberOrigin};
 use shard::input::{CoreId, ListenerKind};
 use shard::keyspace::Keyspace;
@@ -594,6 +595,34 @@ fn a_leader_that_lags_in_the_default_keyspace_does_not_revert_the_members() {
     cluster.default.isolate(lagging, false);
     cluster.advance(SOON_US);
     assert!(is_moved(&members(&mut cluster.events, lagging)));
+}
+
+/// The notification of a change overtakes a response that has the list from before that change.
+#[test]
+fn a_member_list_that_changes_during_its_read_is_read_again() {
+    let mut cluster = TwoKeyspaces::serving(3);
+    let old = cluster.events.leader().unwrap();
+    let leader = cluster.events.follower();
+    let mut client = cluster.events.connect(old);
+    let transfer = ClusterRequest::MoveLeader { target_id: id_of(leader) };
+    cluster.events.call(old, &mut client, &transfer).expect("it is a voter");
+    cluster.events.run_until("the new leader reads the list", |events| {
+        events.member(leader).forwarded.iter().any(|(_, it)| matches!(**it, Message::Call(..)))
+    });
+    for (_, message) in std::mem::take(&mut cluster.events.member(leader).forwarded) {
+        cluster.default.member(leader).receive_from_core(EVENTS, message);
+    }
+    cluster.default.pump();
+    let held = std::mem::take(&mut cluster.default.member(leader).forwarded);
+    assert!(held.iter().any(|(_, it)| matches!(**it, Message::Response(_))));
+
+    let url = url_of(old);
+    let peer_urls = vec![&url, "http://added:2380"];
+    cluster.change(&ClusterRequest::MemberUpdate { id: id_of(old), peer_urls });
+    cluster.advance(200_000);
+    assert_ne!(members(&mut cluster.events, leader), members(&mut cluster.default, leader));
+    cluster.default.member(leader).forwarded.extend(held);
+    cluster.assert_equal_soon();
 }
 
 /// The keyspaces agree in the end despite random partitions, crashes and changes, also while a

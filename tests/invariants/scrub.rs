@@ -2,7 +2,7 @@
 //! one repaired before any request needs it.
 
 use api::wire::Request;
-use api::{PutRequest, RangeRequest};
+use api::{DeleteRangeRequest, PutRequest, RangeRequest};
 use engine::page::map::PAGE_SIZE_BYTES;
 use shard::config::Config;
 use shard::effect::PageReader;
@@ -66,6 +66,32 @@ fn get(group: &mut Group, slot: usize, number: usize) {
 fn finish_passes(group: &mut Group, slot: usize, count: u64) {
     let passes = group.member(slot).metric(Scalar::ScrubPasses) + count;
     group.run_until("the passes end", |it| passes <= it.member(slot).metric(Scalar::ScrubPasses));
+}
+
+/// Runs a single member's scrub up to its read of `page`, and holds back that read and later ones.
+fn hold_read_of(group: &mut Group, page: u64) {
+    group.member(0).reads.hold_direct_reads(true);
+    group.run_until("the scrub reads the page", |group| {
+        let reads = &mut group.member(0).reads;
+        let held = reads.held_direct_reads();
+        let is_read =
+            held.iter().any(|it| (it.first..it.first + u64::from(it.count)).contains(&page));
+        if !is_read {
+            reads.release_direct_reads();
+        }
+        is_read
+    });
+}
+
+/// Has the leader write two idle checkpoints, without changing a key.
+fn end_two_intervals(group: &mut Group) {
+    let leader = group.leader().unwrap();
+    let count = group.member(leader).metric(Scalar::Checkpoints) + 2;
+    let mut client = group.connect(leader);
+    let absent = DeleteRangeRequest { key: b"absent", range_end: b"", prev_kv: false };
+    group.call(leader, &mut client, &Request::DeleteRange(absent)).expect("it is applied");
+    group
+        .run_until("they are written", |it| count <= it.member(leader).metric(Scalar::Checkpoints));
 }
 
 /// Whether a warning contains `text` and names the page.
@@ -144,17 +170,7 @@ fn a_disk_that_does_not_keep_a_repair_raises_the_alarm() {
 fn a_page_that_is_reused_while_the_scrub_reads_it_is_not_corrupt() {
     let mut group = filled(1, scrub_often);
     let page = page_of(&mut group, 0, 100);
-    group.member(0).reads.hold_direct_reads(true);
-    group.run_until("the scrub reads the page", |group| {
-        let reads = &mut group.member(0).reads;
-        let held = reads.held_direct_reads();
-        let is_read =
-            held.iter().any(|it| (it.first..it.first + u64::from(it.count)).contains(&page));
-        if !is_read {
-            reads.release_direct_reads();
-        }
-        is_read
-    });
+    hold_read_of(&mut group, page);
     put_all(&mut group, |_| vec![1; 1_100]);
     let mut client = group.connect(0);
     let compact = Request::Compact { revision: 1 + 2 * KEYS as i64, physical: true };
@@ -165,6 +181,46 @@ fn a_page_that_is_reused_while_the_scrub_reads_it_is_not_corrupt() {
     group.member(0).reads.hold_direct_reads(false);
     finish_passes(&mut group, 0, 2);
     assert_eq!(group.member(0).warnings, Vec::<String>::new());
+}
+
+/// A page may be freed, overwritten and given its old content again while a read is in flight. The
+/// store then refers to it as before, but the read has seen other bytes.
+#[test]
+fn a_failed_read_is_repeated_if_its_page_may_have_been_reused() {
+    let mut group = filled(1, scrub_often);
+    let page = page_of(&mut group, 0, 100);
+    finish_passes(&mut group, 0, 1);
+    // The second change undoes the first, so only the held read sees it.
+    group.member(0).alter_page(page);
+    hold_read_of(&mut group, page);
+    group.member(0).alter_page(page);
+    end_two_intervals(&mut group);
+    assert!(group.member(0).reads.release_stale_direct_read(page));
+    group.member(0).reads.hold_direct_reads(false);
+    finish_passes(&mut group, 0, 1);
+    assert_eq!(group.member(0).warnings, Vec::<String>::new());
+}
+
+/// Checkpoints could give the page to other data, which the repair would then overwrite.
+#[test]
+fn no_checkpoint_begins_during_a_repair() {
+    let mut group = filled(3, scrub_often_with_few_resident);
+    let slot = group.follower();
+    let page = page_of(&mut group, slot, 10);
+    // The peers have to read the page from their disks, which do not respond.
+    for each in 0..3 {
+        group.member(each).drop_cache();
+        group.member(each).reads.hold_direct_reads(each != slot);
+    }
+    group.member(slot).decay_page(page);
+    group.run_until("the repair begins", |it| it.member(slot).metric(Scalar::PagesCorrupt) == 1);
+    let checkpoints = |group: &mut Group| group.member(slot).metric(Scalar::Checkpoints);
+    let before = checkpoints(&mut group);
+    end_two_intervals(&mut group);
+    assert_eq!(checkpoints(&mut group), before, "the interval stays open");
+    (0..3).for_each(|each| group.member(each).reads.hold_direct_reads(false));
+    group.run_until("it catches up", |group| before + 2 <= checkpoints(group));
+    assert!(has_warned(&mut group, slot, "from another member", page));
 }
 
 #[test]

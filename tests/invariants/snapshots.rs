@@ -63,6 +63,24 @@ fn a_lagging_member_receives_a_snapshot_and_then_the_entries_written_meanwhile()
     assert!(metas[0] == metas[1], "the same pages at the same checkpoints");
 }
 
+/// Without the record, a start would open the old store over pages of the new one.
+#[test]
+fn an_install_and_its_acknowledgement_wait_for_the_wal() {
+    let (mut group, [leader, follower], _) = with_one_behind();
+    let last = group.member(follower).raft_status().last.index;
+    let is_copied = |it: &mut Group| it.member(follower).disk_ops.contains(&DiskOp::PagesInstall);
+    let is_counted = |it: &mut Group| {
+        it.member(leader).raft_status().peers.iter().all(|peer| last < peer.matched)
+    };
+    group.member(follower).hold_disk(true);
+    group.run_until("Raft has the snapshot", |it| last < it.member(follower).raft_status().commit);
+    group.advance(200_000);
+    assert!(!is_copied(&mut group), "the pages wait for the record");
+    assert!(!is_counted(&mut group), "the acknowledgement waits for the record");
+    group.member(follower).hold_disk(false);
+    group.run_until("it is installed", |group| is_copied(group) && is_counted(group));
+}
+
 #[test]
 fn the_meta_page_from_before_an_install_is_never_chosen() {
     let mut group = Group::serving(3);

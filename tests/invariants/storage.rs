@@ -3,8 +3,10 @@
 
 use api::wire::{Answer, Request};
 use api::{DeleteRangeRequest, PutRequest, RangeRequest};
+use engine::wal::position::{GroupId, LogId, RunNumber, SegmentId};
+use engine::wal::record::{EntryId, EntryRecord};
 use engine::wal::source::SegmentSource;
-use engine::wal::writer::SegmentSizes;
+use engine::wal::writer::{SegmentSizes, Start, Writer};
 use shard::StartError;
 use shard::config::{AutoCompaction, Config, StorageOptions};
 use tests::sim::clients::binary::SimClient;
@@ -71,6 +73,28 @@ fn a_gap_between_checkpoint_and_wal_prevents_a_start() {
     let refused = SimMember::start(config(), storage, 9_000_000).err().expect("pages are missing");
     let is_named = matches!(refused, StartError::PagesLost | StartError::WalGap { .. });
     assert!(is_named, "{refused}");
+}
+
+/// A member releases segments only between two writes, so this test drives the writer itself.
+#[test]
+fn a_segment_is_kept_until_the_frame_that_frees_it_is_synced() {
+    let sync_all = |writer: &mut Writer| {
+        while let Some(write) = writer.finish_frame() {
+            writer.synced(write.end);
+        }
+    };
+    let (mut writer, group) = (Writer::new(Start::fresh(LogId(1), RunNumber(1))), GroupId(1));
+    writer.segment_ready(SegmentId(1));
+    writer.append_entry(EntryRecord { group, index: 1, term: 1, kind: 0, data: b"entry" });
+    sync_all(&mut writer);
+    writer.segment_ready(SegmentId(2));
+    writer.end_segment();
+    sync_all(&mut writer);
+    writer.append_checkpoint(group, EntryId { index: 1, term: 1 });
+    let write = writer.finish_frame().unwrap();
+    assert_eq!(writer.release(), None, "a power cut may still lose the checkpoint record");
+    writer.synced(write.end);
+    assert_eq!(writer.release().map(|file| file.id), Some(SegmentId(1)));
 }
 
 #[test]
