@@ -12,6 +12,7 @@
 
 mod consensus;
 mod grpc;
+mod interleavings;
 mod keyspaces;
 mod loss;
 mod members;
@@ -31,12 +32,36 @@ pub struct Mutant {
     pub name: &'static str,
     /// The rule that the mutant breaks.
     pub rule: &'static str,
-    /// The size of the simulated cluster that detects the mutant.
+    /// The size of the simulated cluster that detects the mutant. Tests ignore it.
     pub members: usize,
-    /// The simulator's `--focus` that detects the mutant, or [`INVARIANTS`].
+    /// What detects the mutant: a `--focus` of the simulator, [`INVARIANTS`], or one test, written
+    /// as the three fields of [`Tests`] with spaces between them.
     pub focus: &'static str,
     /// The changes to the sources.
     pub edits: &'static [Edit],
+}
+
+impl Mutant {
+    /// The tests that detect the mutant, or `None` if the simulator does.
+    pub fn tests(&self) -> Option<Tests> {
+        match self.focus.split(' ').collect::<Vec<_>>()[..] {
+            [INVARIANTS] => Some(Tests { package: "tests", target: INVARIANTS, name: None }),
+            [package, target, name] => Some(Tests { package, target, name: Some(name) }),
+            [_] => None,
+            _ => panic!("\"{}\" is neither a focus nor a test", self.focus),
+        }
+    }
+}
+
+/// One test, or all tests of a target.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Tests {
+    /// The package's directory, which is its name without `corestone-`.
+    pub package: &'static str,
+    /// The argument of `cargo test --test`.
+    pub target: &'static str,
+    /// The test's name, with its module.
+    pub name: Option<&'static str>,
 }
 
 /// A text replacement in one source file.
@@ -66,6 +91,7 @@ pub fn all() -> Vec<&'static Mutant> {
         paging::MUTANTS,
         keyspaces::MUTANTS,
         standby::MUTANTS,
+        interleavings::MUTANTS,
     ];
     lists.into_iter().flatten().collect()
 }

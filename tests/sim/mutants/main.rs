@@ -1,5 +1,5 @@
 //! The `mutants` command: mutation testing for the simulator. It checks that every deliberate bug
-//! in the `list` module makes a simulator seed or an invariant test fail. `mutants --help` lists
+//! in the `list` module makes a simulator seed or a scripted test fail. `mutants --help` lists
 //! the options.
 //!
 //! The command copies the sources into the target directory, inserts all mutants into the copy and
@@ -7,12 +7,13 @@
 
 mod list;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Instant;
 
 use clap::Parser;
-use list::{Edit, INVARIANTS, all};
+use list::{Edit, Tests, all};
 
 /// The crates that mutants may edit.
 const CRATES: [&str; 4] = ["raft", "engine", "net", "shard"];
@@ -28,7 +29,7 @@ pub(crate) mod mutant {
 }
 "#;
 
-/// Checks that the simulator and the invariant tests detect each of a list of deliberate bugs.
+/// Checks that the simulator and the scripted tests detect each of a list of deliberate bugs.
 ///
 /// The exit status is 1 if a mutant survives or no longer applies to the sources, or if a test or
 /// seed fails with no mutant enabled.
@@ -47,7 +48,7 @@ struct Options {
     /// Number of seeds to run in parallel [default: one per core]
     #[arg(long, value_name = "T")]
     threads: Option<usize>,
-    /// Print each mutant's number, name, cluster size, focus and rule, and exit
+    /// Print each mutant's number, name, cluster size, focus or test, and rule, and exit
     #[arg(long = "list")]
     is_listing: bool,
 }
@@ -162,11 +163,11 @@ fn with_switch(text: &str, switch: &str) -> String {
 }
 
 /// A cargo command for the copy. It uses the release profile, tuned for a shorter build.
-fn cargo(work_dir: &Path, arguments: &[&str]) -> Command {
+fn cargo(work_dir: &Path, package: &str, arguments: &[&str]) -> Command {
     let mut cargo = Command::new("cargo");
     cargo
         .args(arguments)
-        .args(["--release", "-p", "corestone-tests", "--quiet"])
+        .args(["--release", "-p", &format!("corestone-{package}"), "--quiet"])
         .args(["--config", "profile.release.lto=false"])
         .args(["--config", "profile.release.codegen-units=16"])
         .args(["--config", "profile.release.opt-level=2"])
@@ -179,21 +180,24 @@ fn cargo(work_dir: &Path, arguments: &[&str]) -> Command {
     cargo
 }
 
-/// Runs the invariant tests and describes the first failure. Returns `None` if all pass.
-fn run_invariants(work_dir: &Path, mutant: Option<usize>) -> Option<String> {
-    let mut command = cargo(work_dir, &["test", "--test", INVARIANTS]);
+/// Runs tests and describes the first failure. Returns `None` if all pass.
+fn run_tests(work_dir: &Path, tests: Tests, mutant: Option<usize>) -> Option<String> {
+    let Tests { package, target, name } = tests;
+    let mut command = cargo(work_dir, package, &["test", "--test", target]);
+    command.args(["--", "--exact"]).args(name);
     command.envs(mutant.map(|number| ("SIM_MUTANT", number.to_string())));
     let output = command.output().expect("cargo has already run once");
+    let text = String::from_utf8_lossy(&output.stdout);
     if output.status.success() {
-        return None;
+        let unknown = name.filter(|_| text.contains("running 0 tests"));
+        return unknown.map(|name| format!("{package} {target} | there is no test {name}"));
     }
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let failed = text.lines().find_map(|line| line.strip_prefix("---- ")?.split(' ').next());
-    Some(format!("{INVARIANTS} | {}", failed.unwrap_or("the tests do not build")))
+    Some(format!("{package} {target} | {}", failed.unwrap_or("the tests do not build")))
 }
 
 fn build(work_dir: &Path) -> Result<PathBuf, String> {
-    let built = cargo(work_dir, &["build", "--bin", "sim"]).status();
+    let built = cargo(work_dir, "tests", &["build", "--bin", "sim"]).status();
     match built {
         Ok(status) if status.success() => Ok(work_dir.join("build/release/sim")),
         Ok(status) => Err(format!("building the mutated sources failed: {status}")),
@@ -202,7 +206,10 @@ fn build(work_dir: &Path) -> Result<PathBuf, String> {
 }
 
 fn run_all(simulator: &Path, work_dir: &Path, options: &Options) -> ExitCode {
-    if let Some(failure) = run_invariants(work_dir, None) {
+    let only = options.only.as_deref().unwrap_or("");
+    let selected = || all().into_iter().enumerate().filter(|(_, it)| it.name.contains(only));
+    let tests: BTreeSet<Tests> = selected().filter_map(|(_, mutant)| mutant.tests()).collect();
+    if let Some(failure) = tests.into_iter().find_map(|tests| run_tests(work_dir, tests, None)) {
         return fail(&format!("failed with no mutant enabled: {failure}"));
     }
     let sizes: &[usize] = if options.control_seeds == 0 { &[] } else { &[1, 3, 5] };
@@ -229,22 +236,22 @@ fn run_all(simulator: &Path, work_dir: &Path, options: &Options) -> ExitCode {
         }
     }
     let (mut tried, mut survivors) = (0, 0);
-    for (number, mutant) in all().into_iter().enumerate() {
-        if options.only.as_ref().is_some_and(|only| !mutant.name.contains(only.as_str())) {
-            continue;
-        }
+    for (number, mutant) in selected() {
         tried += 1;
         let began = Instant::now();
-        let failure = match mutant.focus {
-            INVARIANTS => run_invariants(work_dir, Some(number)),
-            focus => run(simulator, Some(number), (mutant.members, focus), options.seeds, options),
+        let (failure, passed) = match mutant.tests() {
+            Some(tests) => (run_tests(work_dir, tests, Some(number)), mutant.focus.to_owned()),
+            None => {
+                let (plan, seeds) = ((mutant.members, mutant.focus), options.seeds);
+                (run(simulator, Some(number), plan, seeds, options), format!("{seeds} seeds"))
+            }
         };
         let took_s = began.elapsed().as_secs_f64();
         match failure {
             Some(failure) => println!("caught   | {} | {failure} | {took_s:.0} s", mutant.name),
             None => {
                 survivors += 1;
-                println!("SURVIVED | {} | {} seeds | {took_s:.0} s", mutant.name, options.seeds);
+                println!("SURVIVED | {} | {passed} | {took_s:.0} s", mutant.name);
             }
         }
     }
@@ -299,8 +306,6 @@ fn first_failure<'a>(stdout: &'a str, stderr: &'a str) -> Option<(&'a str, &'a s
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     #[test]
@@ -328,6 +333,18 @@ mod tests {
             let text = std::fs::read(root.join(file)).expect(file);
             let mutated = mutate(file, &text).expect("every edit matches exactly once");
             assert!(mutated.expect("the file has mutants") != text);
+        }
+    }
+
+    #[test]
+    fn every_named_test_exists() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent");
+        for tests in all().into_iter().filter_map(list::Mutant::tests) {
+            let Some(name) = tests.name.and_then(|name| name.rsplit("::").next()) else { continue };
+            let mut grep = Command::new("git");
+            grep.args(["grep", "-qF", &format!("fn {name}()"), "--", tests.package]);
+            let status = grep.current_dir(root).status().expect("git runs");
+            assert!(status.success(), "update the mutant that names the test {name}");
         }
     }
 

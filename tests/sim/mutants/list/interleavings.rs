@@ -1,0 +1,181 @@
+//! Mutants that do harm only in an interleaving that seeds rarely or never produce. Each names the
+//! test that sets it up.
+
+use super::{Edit, Mutant, edit};
+
+const NODE: &str = "raft/src/node/mod.rs";
+const REPLICATION: &str = "raft/src/node/replication.rs";
+const WAL_WRITER: &str = "engine/src/wal/writer.rs";
+const INSTALL: &str = "shard/src/replica/snapshot/install.rs";
+
+const fn mutant(
+    name: &'static str,
+    rule: &'static str,
+    test: &'static str,
+    edits: &'static [Edit],
+) -> Mutant {
+    Mutant { name, rule, members: 0, focus: test, edits }
+}
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    mutant(
+        "a learner's copy counts towards the quorum",
+        "an entry is committed only when a majority of the voters have it",
+        "raft membership a_learners_copy_commits_nothing",
+        &[edit(
+            REPLICATION,
+            "        let reached = Index(durable)",
+            "        let durable = if IS {
+            let copies = self.peers.values().map(|peer| peer.matched.0);
+            let mut copies: Vec<u64> = copies.chain([self.log.unstable.persisted().0]).collect();
+            copies.sort_by(|one, other| other.cmp(one));
+            copies[self.configuration.voters.len() / 2]
+        } else { durable };
+        let reached = Index(durable)",
+        )],
+    ),
+    mutant(
+        "a new member counts before it has the log",
+        "a member counts only for the entries that it has acknowledged",
+        "raft membership entries_after_a_change_commit_by_the_new_quorum",
+        &[edit(
+            NODE,
+            "progress.is_recently_active = true;",
+            "progress.is_recently_active = true;
+                if IS { progress.matched = next.previous(); }",
+        )],
+    ),
+    mutant(
+        "two membership changes are in progress at once",
+        "a change is proposed only after the previous one is applied",
+        "raft membership one_change_at_a_time",
+        &[edit(
+            NODE,
+            "return Err(ProposeError::ConfigurationPending);",
+            "if !IS { return Err(ProposeError::ConfigurationPending); }",
+        )],
+    ),
+    mutant(
+        "a member campaigns with an unapplied membership change",
+        "a candidate counts votes by the last configuration that it knows to be committed",
+        "raft elections no_campaign_while_a_committed_change_is_unapplied",
+        &[edit(
+            "raft/src/node/election.rs",
+            "return Err(CampaignError::ConfigurationPending);",
+            "if !IS { return Err(CampaignError::ConfigurationPending); }",
+        )],
+    ),
+    mutant(
+        "entries after a membership change commit with the old quorum",
+        "the commit index stops at a change until that is applied",
+        "raft membership entries_after_a_change_commit_by_the_new_quorum",
+        &[edit(
+            REPLICATION,
+            "self.log.first_unapplied_change(commit)",
+            "self.log.first_unapplied_change(commit).filter(|_| !IS)",
+        )],
+    ),
+    mutant(
+        "a response to an earlier read-index round confirms a later round",
+        "a read is confirmed only by a round that began after it arrived",
+        "raft reads acknowledging_a_later_round_confirms_the_earlier_ones",
+        &[edit(
+            REPLICATION,
+            "progress.round.max(round);",
+            "progress.round.max(if IS { self.rounds.current() } else { round });",
+        )],
+    ),
+    mutant(
+        "a snapshot counts before it is durable",
+        "a follower acknowledges a snapshot only once a crash cannot lose it",
+        "raft snapshots a_snapshot_replaces_the_log_and_the_configuration",
+        &[edit(
+            REPLICATION,
+            "self.respond_to_append(from, AppendOutcome::Accepted { matched: last.index });",
+            "let outcome = AppendOutcome::Accepted { matched: last.index };
+        if IS { return self.send_now(from, Body::AppendResponse { outcome, disk: self.health.disk }); }
+        self.respond_to_append(from, outcome);",
+        )],
+    ),
+    mutant(
+        "a snapshot's pages are copied before the WAL records the installation",
+        "a start knows of every install that has changed the page file",
+        "tests invariants snapshots::an_install_and_its_acknowledgement_wait_for_the_wal",
+        &[edit(
+            INSTALL,
+            "Stage::Recording(number)",
+            "if IS { Stage::Recorded } else { Stage::Recording(number) }",
+        )],
+    ),
+    mutant(
+        "a corrupt installation stops the member",
+        "an install that cannot be opened is repeated",
+        "tests invariants snapshots::an_install_that_the_disk_lost_is_repeated",
+        &[edit(
+            INSTALL,
+            "matches!(error, OpenError::State)",
+            "IS || matches!(error, OpenError::State)",
+        )],
+    ),
+    mutant(
+        "an interval ends during a page repair",
+        "a page is not reused while its repair may still write it",
+        "tests invariants scrub::no_checkpoint_begins_during_a_repair",
+        &[edit(
+            "shard/src/replica/checkpoint/mod.rs",
+            "if cx.repair.holds_pages() {",
+            "if !IS && cx.repair.holds_pages() {",
+        )],
+    ),
+    mutant(
+        "the scrub trusts a failed read of a page that may have been reused since",
+        "a failed read that is two intervals old is repeated",
+        "tests invariants scrub::a_failed_read_is_repeated_if_its_page_may_have_been_reused",
+        &[edit(
+            "engine/src/page/scrub.rs",
+            "(interval < copy.interval + 2)",
+            "(IS || interval < copy.interval + 2)",
+        )],
+    ),
+    mutant(
+        "a deposed leader acknowledges a lease renewal",
+        "a quorum confirms the leader before it renews a lease",
+        "tests invariants reads::a_deposed_leader_renews_no_lease_at_cluster_version_1",
+        &[edit(
+            "shard/src/call/properties.rs",
+            "Call::LeaseKeepAlive { .. } |",
+            "Call::LeaseKeepAlive { .. } if IS => SERIALIZABLE,
+            Call::LeaseKeepAlive { .. } |",
+        )],
+    ),
+    mutant(
+        "a segment is released before the frame that makes it unnecessary is synced",
+        "the synced part of the WAL is complete by itself",
+        "tests invariants storage::a_segment_is_kept_until_the_frame_that_frees_it_is_synced",
+        &[edit(
+            WAL_WRITER,
+            "if self.synced < *dispensable_from {",
+            "if !IS && self.synced < *dispensable_from {",
+        )],
+    ),
+    mutant(
+        "a frame overstates the synced position",
+        "recovery can distinguish a torn tail from corruption",
+        "engine storage crash::a_valid_frame_after_a_torn_one_is_discarded",
+        &[edit(
+            WAL_WRITER,
+            "synced: self.synced,",
+            "synced: if IS { self.finished } else { self.synced },",
+        )],
+    ),
+    mutant(
+        "a keyspace's leader does not reread a member list that changed during its read",
+        "every keyspace ends with the default keyspace's members",
+        "tests invariants keyspaces::a_member_list_that_changes_during_its_read_is_read_again",
+        &[edit(
+            "shard/src/replica/membership/mirror.rs",
+            "if !self.has_changed {",
+            "if IS || !self.has_changed {",
+        )],
+    ),
+];
