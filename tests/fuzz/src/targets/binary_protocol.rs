@@ -139,7 +139,11 @@ pub fn seeds() -> Vec<Vec<u8>> {
                 exchange.clone_from(&hello);
             } else {
                 exchange.extend(frame(&bytes));
-                seeds.extend([[hello.clone(), frame(&bytes)].concat(), exchange.clone()]);
+                seeds.push(exchange.clone());
+                // These refer to an earlier request, and are invalid alone.
+                if !["Cancel", "WatchCredit", "WatchProgress", "WatchCancel"].contains(&name) {
+                    seeds.push([hello.clone(), frame(&bytes)].concat());
+                }
             }
         }
     }
