@@ -73,6 +73,12 @@ pub fn verify_path<'a>(
             parameters,
             sys::X509_CHECK_FLAG_NEVER_CHECK_SUBJECT as _,
         );
+        // Any policy will do. Without this, AWS-LC refuses every path on which a CA requires a policy.
+        // The object is static, so freeing it with the parameters does nothing.
+        let any_policy = sys::OBJ_nid2obj(sys::NID_any_policy);
+        if sys::X509_VERIFY_PARAM_add0_policy(parameters, any_policy) != 1 {
+            return Err(failed);
+        }
         let is_valid = sys::X509_verify_cert(context) == 1;
         sys::ERR_clear_error();
         if !is_valid {
