@@ -291,7 +291,7 @@ mod tests {
         let value: serde_json::Value = serde_json::from_str(&line).unwrap();
         assert_eq!(value["level"], "warn");
         assert_eq!(value["msg"], "say \"x\"\n");
-        assert_eq!(value["caller"], format!("src/log.rs:{}", caller.line()));
+        assert_eq!(value["caller"], format!("base/log.rs:{}", caller.line()));
         assert_eq!(value["count"], 3);
         assert_eq!(value["name"], "a\"b");
     }
@@ -324,9 +324,9 @@ mod tests {
         logger.warn("loud", &[("why", json!(1))]);
         logger.flush();
         let text = String::from_utf8(sink.text.lock().unwrap().clone()).unwrap();
-        assert!(text.contains("\twarn\tsrc/log.rs:"), "{text}");
+        assert!(text.contains("\twarn\tbase/log.rs:"), "{text}");
         assert!(text.ends_with("\tloud\t{\"why\": 1}\n"), "{text}");
-        assert!(text.contains("\tfatal\tsrc/log.rs:"), "{text}");
+        assert!(text.contains("\tfatal\tbase/log.rs:"), "{text}");
         assert!(!text.contains("quiet"));
     }
 }
