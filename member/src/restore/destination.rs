@@ -40,7 +40,7 @@ pub struct Destination<'a> {
 }
 
 impl Destination<'_> {
-    /// Checks that the directories are empty, apart from [`IGNORED_NAMES`] and the leftovers of an
+    /// Checks that the directories are empty, apart from `IGNORED_NAMES` and the leftovers of an
     /// earlier attempt. Writes nothing.
     pub fn check(settings: &Settings) -> Result<Destination<'_>, SnapshotError> {
         let data = settings.data_directory.as_path();

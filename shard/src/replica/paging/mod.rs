@@ -1,7 +1,7 @@
 //! Moves a replica's pages between the disk and memory, without blocking the event loop.
 //!
 //! Work that needs a page which is not in memory, or which is corrupt, calls
-//! [`Context::await_page`] and is *parked* (`parked.rs`). When the fetch or the repair has ended,
+//! `Context::await_page` and is *parked* (`parked.rs`). When the fetch or the repair has ended,
 //! the replica resumes everything that waits for that page. `budget.rs` decides how many pages may
 //! stay in memory.
 //!
