@@ -82,10 +82,10 @@ unpack_debian() {
     (cd "$tools" && apt-get download -qq "$1" && dpkg-deb -x "$1"_*.deb "$1")
 }
 
-# Installs the package $1 from conda-forge, and puts its program on the path. That is $2, or else $1.
+# Installs the package $1 from conda-forge, and puts its program $2 (by default $1) on the path.
 install_conda() {
     local program=${2:-$1}
-    has micromamba || { echo "cannot install $1 without micromamba; install either" >&2 && return 1; }
+    has micromamba || { echo "$program is missing; install it, or install micromamba" >&2 && return 1; }
     micromamba create -q -y -p "$tools/conda/$program" -c conda-forge "$1" &&
         ln -s "$tools/conda/$program/bin/$program" "$tools/bin"
 }

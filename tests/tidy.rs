@@ -1,5 +1,6 @@
 //! Checks the repository's own text: its vocabulary, its links and citations, its file names, its
-//! imports and where it uses `unsafe`. Each test lists all of its findings, with what to do about them.
+//! imports and where it uses `unsafe`. Each test lists all of its findings, with what to do about
+//! them.
 
 #[path = "tidy/imports.rs"]
 mod imports;

@@ -1,4 +1,4 @@
-//! The table that classifies commands: who may apply each, and in which states of the store.
+//! Classifies each command by the permission that it needs and the store states that forbid it.
 //!
 //! Invariant: the table is part of the log's meaning, so a released command's row never changes.
 
