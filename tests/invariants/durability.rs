@@ -224,6 +224,27 @@ fn committed_entries_are_served_unsynced_but_the_meta_page_waits() {
     assert_eq!(hashes, [hashes[0]; 3]);
 }
 
+#[test]
+fn a_restarted_member_serves_only_with_the_writes_that_it_acknowledged() {
+    for count in [1, 3] {
+        let mut group = Group::serving(count);
+        let writer = group.leader().unwrap();
+        puts(&mut group, writer, 1);
+        let acknowledged = group.member(writer).raft_status().applied;
+        (0..count).for_each(|slot| group.lose_power(slot));
+        (0..count).for_each(|slot| group.start_on_disk(slot, true));
+        assert!(group.member(writer).raft_status().commit < acknowledged);
+        // With one sync at a time, there is a leader before its first entry is committed.
+        group.run_until("the writer serves", |group| {
+            group.member(writer).is_serving || {
+                (0..count).for_each(|slot| _ = group.member(slot).sync_one());
+                false
+            }
+        });
+        assert!(acknowledged <= group.member(writer).raft_status().applied, "{count} members");
+    }
+}
+
 /// A member's revision and its version of one key. A put applied twice would show in both.
 fn hash(group: &mut Group, slot: usize) -> (i64, i64) {
     let mut client = group.connect(slot);

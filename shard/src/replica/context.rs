@@ -32,7 +32,8 @@ use crate::summary::Summary;
 /// Whether the replica serves clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The group has no leader or no first entries yet, or this member has not published its URLs.
+    /// The group has no leader or no first entries yet, or this member has not applied the log that
+    /// it started with or published its URLs.
     Starting,
     Serving,
     /// A shutdown was requested.
@@ -79,6 +80,8 @@ pub(crate) struct Context<M> {
     stage: Stage,
     /// The last term in which this member, as leader, loaded the lease deadlines.
     lease_term: u64,
+    /// The index of the last entry that the log had at the start.
+    recovered_index: u64,
 }
 
 impl<M: PageMap> Context<M> {
@@ -97,6 +100,7 @@ impl<M: PageMap> Context<M> {
             tenant: Tenant::new(SharedBudget::new(config.keyspaces.len()), &config),
             config: ReplicaConfig(config),
             step: Step::new(now_us),
+            recovered_index: raft.status().last.index.0,
             raft,
             engine,
             apply: ApplyQueue::default(),
@@ -149,6 +153,15 @@ impl<M: PageMap> Context<M> {
     /// Whether an entry of the current term is applied, and so everything of earlier terms.
     pub fn has_applied_own_term(&self) -> bool {
         self.engine.applied_term() == self.term() && !self.engine.is_applying()
+    }
+
+    /// Whether entries from before the start are still to be applied. The stored commit index lags,
+    /// so they may include acknowledged writes. A new leader may also replace them with fewer.
+    pub fn has_unapplied_recovered_entries(&self) -> bool {
+        let applied_index = self.engine.applied_index();
+        self.store.is_open()
+            && applied_index < self.recovered_index
+            && applied_index < self.raft.status().last.index.0
     }
 
     /// Whether this member decides when leases expire.

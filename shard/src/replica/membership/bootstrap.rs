@@ -8,6 +8,8 @@
 //! - The entries are proposed one at a time, each after the previous one is applied.
 //! - A keyspace that inherits a root or was given its own gets that user and turns
 //!   authentication on before it lists its members, so it never serves a client without it.
+//! - A member serves only once it has applied the log that it started with. Serializable reads and
+//!   backups would otherwise lack writes and auth changes that it has acknowledged.
 //! - A standby becomes one before it lists its members, so it never takes a write.
 
 use api::policy::{Policy, Root};
@@ -49,6 +51,9 @@ pub(crate) fn advance<M: PageMap>(
     }
     if is_recovering || cx.leader().is_none() || proposals.is_task_pending() || !cx.apply.is_empty()
     {
+        return Progress::Waiting;
+    }
+    if cx.has_unapplied_recovered_entries() {
         return Progress::Waiting;
     }
     if cx.engine.genesis().is_none() || cx.members.list().is_empty() {
