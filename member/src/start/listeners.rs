@@ -236,8 +236,8 @@ fn port_taken_warning(kind: ListenerKind) -> &'static str {
                  --listen-peer-urls to a free port"
         }
         _ => {
-            "the binary protocol is not served: cannot bind its default port; set \
-                 --listen-binary-urls to a free port"
+            "cannot bind the default binary port, so only the client URLs serve the binary protocol; \
+             set --listen-binary-urls to a free port or to an empty value"
         }
     }
 }

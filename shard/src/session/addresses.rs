@@ -1,10 +1,11 @@
-//! Adapts the members' URLs in a response to a connection whose port or TLS server name has chosen
-//! its keyspace. Clients replace their endpoints with these URLs.
+//! Adapts the members' URLs in a response to the port and the TLS server name of its connection.
+//! Clients replace their endpoints with these URLs.
 //!
 //! Invariants:
 //! - A URL chooses the keyspace in the same way as the connection did. A member without such a URL
 //!   is listed with none.
 //! - A client of etcd's API gets an error rather than a list without any URL.
+//! - A client that speaks the binary protocol at a client URL is sent to client URLs only.
 //!
 //! Source: docs/keyspaces.md.
 
@@ -14,25 +15,34 @@ use api::Member;
 use api::keyspace::GroupKey;
 use net::url::{Place, Url};
 
-use super::connection::Client;
+use super::connection::{Client, Codec, Session};
 use super::directory::{Directory, KeyspaceHost};
 use crate::call::{CallResponse, Outcome, Unavailable};
 use crate::input::ListenerKind;
 
 /// Adapts `response`, if it lists members.
 #[inline]
-pub(super) fn adapt(response: &mut CallResponse, client: &Client, directory: &Directory) {
+pub(super) fn adapt(response: &mut CallResponse, session: &Session, directory: &Directory) {
     let is_list = matches!(response.outcome, Outcome::MemberList(_));
-    if let Outcome::MemberList(members) | Outcome::MembersChanged { members, .. } =
+    let (Outcome::MemberList(members) | Outcome::MembersChanged { members, .. }) =
         &mut response.outcome
-        && client.keyspace.name_for(None).is_some()
-        && client.port != ListenerKind::Peer
-    {
+    else {
+        return;
+    };
+    let client = &session.client;
+    let has_chosen = client.keyspace.name_for(None).is_some() && client.port != ListenerKind::Peer;
+    if has_chosen {
         adapt_members(members, response.origin.group, client, directory);
-        let has_no_url = members.iter().all(|member| member.client_urls.is_empty());
-        if is_list && has_no_url && client.port != ListenerKind::Binary {
-            response.outcome = Outcome::Failed(Unavailable::NoKeyspaceUrl);
+    }
+    if client.port == ListenerKind::Binary {
+        return;
+    }
+    if let Codec::Binary(_) = session.codec {
+        for member in members {
+            member.binary_urls.clone_from(&member.client_urls);
         }
+    } else if is_list && has_chosen && members.iter().all(|it| it.client_urls.is_empty()) {
+        response.outcome = Outcome::Failed(Unavailable::NoKeyspaceUrl);
     }
 }
 

@@ -301,7 +301,7 @@ impl Codec {
             (Protocol::Http, ListenerKind::Client | ListenerKind::Metrics | ListenerKind::Peer) => {
                 Codec::Http(Box::new(HttpSession::new(client.clone(), context)))
             }
-            (Protocol::Binary, ListenerKind::Binary) => {
+            (Protocol::Binary, ListenerKind::Client | ListenerKind::Binary) => {
                 Codec::Binary(Box::new(BinarySession::new(client, context)))
             }
             (_, port) => {

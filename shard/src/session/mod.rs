@@ -333,7 +333,7 @@ impl SessionLayer {
         let Some(session) = self.sessions.get_mut(&connection) else { return };
         self.context.raft_term = response.raft_term;
         session.meter.on_outcome(response.origin.group, &response.outcome, &self.context.memory);
-        addresses::adapt(response, &session.client, &self.context.directory);
+        addresses::adapt(response, session, &self.context.directory);
         match &mut session.codec {
             Codec::Unknown(_) | Codec::Refused(_) => {
                 unreachable!("a session without a protocol makes no calls")

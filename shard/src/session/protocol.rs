@@ -2,7 +2,7 @@
 //! that has connected to the wrong port.
 //!
 //! Invariants:
-//! - On the binary port, a valid binary hello is detected as such however its bytes are split.
+//! - On the client and binary ports, a valid binary hello is detected as such however its bytes are split.
 //! - A refusal is in the protocol that the client speaks, so that the client can show its text.
 
 use api::status::{Code, Status};
@@ -41,7 +41,7 @@ pub(super) fn detect(port: ListenerKind, bytes: &[u8]) -> Option<Protocol> {
         return (net::peer::MAGIC.len() <= bytes.len()).then_some(Protocol::Peer);
     }
     let body = bytes.get(size_of::<FrameHeader>()..).unwrap_or_default();
-    if body.starts_with(&wire::MAGIC.to_le_bytes()) {
+    if body.starts_with(&wire::MAGIC.to_le_bytes()) && bytes[SIZE_HIGH_OFFSET] == 0 {
         return Some(Protocol::Binary);
     }
     let protocol = match http1::sniff(bytes) {
@@ -51,11 +51,16 @@ pub(super) fn detect(port: ListenerKind, bytes: &[u8]) -> Option<Protocol> {
         http1::Protocol::Unknown => Protocol::Unknown,
     };
     // A binary frame starts with checksums, which can look like the start of anything.
-    match bytes.get(SIZE_HIGH_OFFSET) {
-        _ if port != ListenerKind::Binary => Some(protocol),
-        None => (protocol == Protocol::Http && bytes.ends_with(b"\r\n\r\n")).then_some(protocol),
-        Some(1..) if protocol == Protocol::Http => Some(protocol),
-        Some(_) => Some(Protocol::Binary),
+    match (bytes.get(SIZE_HIGH_OFFSET), port) {
+        (_, ListenerKind::Metrics | ListenerKind::Peer) => Some(protocol),
+        (None, _) => {
+            let has_head = bytes.ends_with(b"\r\n\r\n") || bytes.ends_with(b"\n\n");
+            (protocol == Protocol::Http && has_head).then_some(protocol)
+        }
+        (Some(1..), _) if protocol == Protocol::Http => Some(protocol),
+        (Some(_), ListenerKind::Binary) => Some(Protocol::Binary),
+        (Some(0), ListenerKind::Client) if body.len() < size_of_val(&wire::MAGIC) => None,
+        (Some(_), ListenerKind::Client) => Some(protocol),
     }
 }
 
@@ -99,11 +104,7 @@ fn reason(port: ListenerKind, protocol: Protocol) -> String {
         Protocol::Grpc => ("gRPC or HTTP/2", "use a URL from --listen-client-urls"),
         Protocol::Http => ("HTTP requests", "use a URL from --listen-client-urls"),
         Protocol::Gateway => ("the JSON gateway", "use a URL from --listen-client-urls"),
-        Protocol::Binary => (
-            "the binary protocol",
-            "use a URL from --listen-binary-urls, or for another keyspace from \
-             --listen-keyspace-binary-urls",
-        ),
+        Protocol::Binary => ("the binary protocol", "use a URL from --listen-client-urls"),
         Protocol::Peer | Protocol::Join => ("other members", "use a URL from --listen-peer-urls"),
         Protocol::EtcdPeer => (
             "etcd's peer protocol",
@@ -134,8 +135,14 @@ mod tests {
         {
             let hello = [start, &hello[start.len()..]].concat();
             assert_eq!(detect_slowly(ListenerKind::Binary, &hello), Some(Protocol::Binary));
-            assert_eq!(detect(ListenerKind::Client, &hello), Some(Protocol::Binary));
+            assert_eq!(detect_slowly(ListenerKind::Client, &hello), Some(Protocol::Binary));
         }
+    }
+
+    #[test]
+    fn an_http_request_may_have_the_magic_number_where_a_hello_has_it() {
+        let request = [format!("{:a<32}", "GET /").as_bytes(), &wire::MAGIC.to_le_bytes()].concat();
+        assert_eq!(detect(ListenerKind::Client, &request), Some(Protocol::Http));
     }
 
     #[test]

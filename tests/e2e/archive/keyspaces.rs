@@ -121,12 +121,12 @@ fn a_single_backup_names_the_keyspaces_that_it_leaves_out() {
 }
 
 #[test]
-fn a_client_port_serves_the_default_keyspace_with_a_warning() {
+fn a_client_url_gives_every_keyspace() {
     let (member, archive) = (start(), Archive::in_directory());
+    ctl(&member, "keyspace create orders");
     let backup = archive.spawn_at(&member.client_url(), &[OFTEN]);
-    backup.wait_for("cannot list the keyspaces");
-    ctl(&member, "put key value");
+    ctl(&member, "--keyspace=orders put key value");
     eventually("the put", || {
-        backup.metric("archived_revision", "default", 0).filter(|it| *it == 2.0)
+        backup.metric("archived_revision", "orders", 0).filter(|it| *it == 2.0)
     });
 }

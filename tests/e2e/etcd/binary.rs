@@ -35,7 +35,7 @@ fn endpoint(member: &Member) -> String {
 pub fn check_passwords() {
     let program = Program::Corestone(IoDriver::Auto);
     let cluster = Cluster::start(&program, 3, &["--bcrypt-cost=4"]);
-    let endpoints: Vec<_> = cluster.members().iter().map(endpoint).collect();
+    let endpoints = [cluster.client_url(0), cluster.client_url(1), endpoint(&cluster.members()[2])];
     let ann = |password: &str| corestone_client::Credentials {
         name: "ann".to_owned(),
         password: password.to_owned(),
@@ -80,6 +80,17 @@ pub fn check_passwords() {
         assert_eq!(ctl(endpoint, &["--user=root:top", "del", "b"]), "1\n");
         assert_eq!(ctl(endpoint, &["--user=root:top", "put", "b", "4"]), "OK\n");
         assert!(ctl(endpoint, &["--user=root:top", "member", "list"]).contains("started"));
+    }
+}
+
+#[test]
+fn a_client_is_sent_to_the_kind_of_port_that_it_uses() {
+    let member = Member::start(&Program::Corestone(IoDriver::Auto), &[]);
+    for url in [member.client_url(), format!("http://{}", endpoint(&member))] {
+        block_on(async {
+            let client = corestone_client::Client::connect([url.clone()]).await.unwrap();
+            assert_eq!(client.member_list().await.unwrap().body[0].binary_urls, [url]);
+        });
     }
 }
 

@@ -23,12 +23,10 @@ pub fn garbage(program: &Program) {
         b"SSH-2.0-x\r\n",
         b"*1\r\n$4\r\nPING\r\n",
     ];
-    for text in texts {
-        // Pad the input, because the server waits for a complete frame header before it checks
-        // anything.
-        let mut frame = text.to_vec();
-        frame.resize(text.len().max(32), b'x');
-        let response = response_to(&binary_endpoint(&member), &frame);
+    // The server waits for a frame header before it checks anything.
+    let texts = texts.map(|text| [text, &[b'x'; 32][text.len().min(32)..]].concat());
+    for text in &texts {
+        let response = response_to(&binary_endpoint(&member), text);
         let reason: &[u8] = if text[0] == 0x16 { b"does not use TLS" } else { b"wire: " };
         assert!(contains(&response, reason), "{:?} to {:?}", shown(&response), shown(text));
     }
@@ -41,10 +39,12 @@ pub fn garbage(program: &Program) {
     assert!(is_go_away(&response), "{:?}", shown(&response));
     // A binary-protocol hello followed by random bytes.
     let wrong = [&hello(&ClientHello::default()), &noise[..1000]].concat();
-    let response = response_to(&binary_endpoint(&member), &wrong);
-    assert!(contains(&response, b"wire: "), "{:?}", shown(&response));
+    for endpoint in [binary_endpoint(&member), client_endpoint(&member)] {
+        let response = response_to(&endpoint, &wrong);
+        assert!(contains(&response, b"wire: "), "{:?}", shown(&response));
+    }
     witness.check(&mut member);
-    for text in texts {
+    for text in &texts {
         let response = response_to(&client_endpoint(&member), text);
         assert!(
             response.starts_with(b"HTTP/1.1 400"),

@@ -33,10 +33,10 @@ fn the_first_bytes_of_another_protocol_are_refused() {
     let (member, ports) = start();
     let hello = ClientSession::new(&ClientHello::default()).output().to_vec();
     for (bytes, what, served_on) in [
-        (&hello[..], "the binary protocol", "binary"),
-        (&net::peer::MAGIC, "other members", "peer"),
+        (&hello[..], "the binary protocol", &["client", "binary"][..]),
+        (&net::peer::MAGIC, "other members", &["peer"]),
     ] {
-        for (port, address) in ports.iter().filter(|(port, _)| *port != served_on) {
+        for (port, address) in ports.iter().filter(|(port, _)| !served_on.contains(port)) {
             let mut socket = Http1::connect(address);
             socket.write(bytes);
             let mut response = Vec::new();

@@ -18,7 +18,7 @@ pub(in crate::archive) struct RunArguments {
     /// The archive: a directory, or s3://BUCKET/PREFIX with credentials in the AWS_* variables
     #[arg(long, value_name = "ARCHIVE")]
     pub(super) to: String,
-    /// Comma-separated addresses of the members' binary ports, or of etcd's client ports
+    /// Comma-separated client URLs or binary ports of the members
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2378")]
     pub(super) endpoints: Vec<Endpoint>,
     #[command(flatten)]

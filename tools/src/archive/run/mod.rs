@@ -173,8 +173,9 @@ impl Jobs {
                     }
                 }
                 Err(error) => {
-                    let message = "cannot list the keyspaces, so some may not be backed up; give \
-                                   --endpoints the binary ports, or --keyspace default";
+                    let message = "cannot list the keyspaces, so some may not be backed up; if \
+                                   the members run an older release, give --endpoints their \
+                                   binary ports";
                     warning.log(&context.logger, message, error);
                 }
             }
