@@ -15,7 +15,7 @@ use shard::config::AutoCompaction;
 use super::advertised::sorted;
 use super::flags::{self, Support, Syntax};
 use super::values::{Values, parse_switch};
-use super::{ClusterState, duration};
+use super::{ClusterState, duration, size};
 use crate::base::config_error::ConfigError;
 use crate::base::secrets;
 use crate::config::WalFaults;
@@ -328,6 +328,7 @@ pub(super) fn capped(
 ) -> Result<u64, ConfigError> {
     let number = integer(values, name, min.into(), u64::MAX.into())? as u64;
     if max < number {
+        let max = shown_bound(name, max.into());
         warnings.push(format!("--{name}={number} is above the supported maximum; using {max}"));
     }
     Ok(number.min(max))
@@ -342,9 +343,18 @@ fn integer(values: &Values, name: &str, min: i128, max: i128) -> Result<i128, Co
     let text = values.text(name);
     let parsed = text.parse().map_err(|_| ConfigError::unparsable(name, text))?;
     if parsed < min || max < parsed {
-        return Err(ConfigError::Invalid(format!("--{name}={text} must be in {min}..={max}")));
+        let (side, bound) = if parsed < min { ("least", min) } else { ("most", max) };
+        let bound = shown_bound(name, bound);
+        return Err(ConfigError::Invalid(format!("--{name}={text} must be at {side} {bound}")));
     }
     Ok(parsed)
+}
+
+fn shown_bound(name: &str, bound: i128) -> String {
+    match flags::syntax_of(name) {
+        Some(Syntax::Size) => size::format(bound),
+        _ => bound.to_string(),
+    }
 }
 
 /// bcrypt's default cost.

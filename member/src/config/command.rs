@@ -20,8 +20,10 @@ Usage:
   corestone inspect COMMAND     Print and verify a member's files
   corestone doctor [FLAGS]      Check whether this host suits a member, and say what to change
   corestone generate COMMAND    Write shell completions and man pages
+  corestone help [COMMAND]      Describe a command and its flags
+  corestone version             Print the version
 
-Add --help after ctl, snapshot, backup, inspect or generate to list its commands.
+A SIZE is a number of bytes, or has a unit, as in 512MiB or 8GB.
 
 Each flag can also be set in the environment: --data-dir is ETCD_DATA_DIR. A flag overrides its
 variable. An ignored flag has no effect. A refused flag stops the member from starting, unless it
@@ -72,6 +74,7 @@ fn argument(name: &'static str, syntax: Syntax) -> Arg {
             .require_equals(true)
             .default_missing_value("true"),
         Syntax::Integer => argument.value_name("NUMBER"),
+        Syntax::Size => argument.value_name("SIZE"),
         Syntax::Duration => argument.value_name("DURATION"),
         Syntax::Urls => argument.value_name("URLS"),
         Syntax::Text => argument.value_name("VALUE"),

@@ -54,7 +54,8 @@ impl MemorySettings {
         if let Some(bytes) = settings.explicit_budget_bytes.filter(|it| *it < BUDGET_BYTES_MIN) {
             return Err(ConfigError::Invalid(format!(
                 "--memory-budget-bytes={bytes} is too small to run a member; give at least \
-                 {BUDGET_BYTES_MIN}, in bytes, or leave the flag out"
+                 {}MiB, or leave the flag out",
+                BUDGET_BYTES_MIN >> 20
             )));
         }
         // The default number of cores needs no more memory than one.
@@ -110,8 +111,8 @@ impl MemorySettings {
                 effect: "the kernel will drop pages that the member counts on, and reading them \
                          stalls all requests",
                 remedy: format!(
-                    "lower --memory-budget-bytes to {}, or raise the memory limit",
-                    self.default_budget_bytes()
+                    "lower --memory-budget-bytes to {}MiB, or raise the memory limit",
+                    self.default_budget_bytes() >> 20
                 ),
             });
         }
@@ -127,8 +128,10 @@ impl MemorySettings {
                      kernel kills a member that exceeds its memory limit",
             remedy: match (self.explicit_budget_bytes, needed <= self.default_budget_bytes()) {
                 (None, _) => raise_limit,
-                (Some(_), true) => format!("raise --memory-budget-bytes to {needed}"),
-                (Some(_), false) => format!("{raise_limit} and --memory-budget-bytes to {needed}"),
+                (Some(_), true) => format!("raise --memory-budget-bytes to {}MiB", mib(needed)),
+                (Some(_), false) => {
+                    format!("{raise_limit} and --memory-budget-bytes to {}MiB", mib(needed))
+                }
             } + if is_for_cores { ", or lower --cores" } else { "" },
         })
     }
@@ -193,9 +196,9 @@ mod tests {
             (&[][..], 16, 1, "raise the memory limit to 512 MiB"),
             (&[], 512, 2, "raise the memory limit to 1024 MiB"),
             (&["--cores=64"], 512, 1, "raise the memory limit to 992 MiB, or lower --cores"),
-            (&["--memory-budget-bytes=67108864"], 1024, 1, "raise --memory-budget-bytes to 4026"),
+            (&["--memory-budget-bytes=67108864"], 1024, 1, "raise --memory-budget-bytes to 384M"),
             (&["--memory-budget-bytes=67108864"], 128, 1, "512 MiB and --memory-budget-bytes"),
-            (&["--memory-budget-bytes=1073741824"], 1024, 1, "lower --memory-budget-bytes to 8053"),
+            (&["--memory-budget-bytes=1073741824"], 1024, 1, "lower --memory-budget-bytes to 768M"),
         ] {
             let (_, warnings) = check(flags, limit_mib, keyspaces);
             assert!(warnings.contains(remedy), "{flags:?}: {warnings}");

@@ -26,7 +26,9 @@ mod log_rotation;
 mod logging;
 pub mod memory;
 mod number;
+mod previous_data;
 mod report;
+mod size;
 mod tls;
 pub mod url;
 pub mod values;
@@ -49,6 +51,7 @@ use memory::MemorySettings;
 use net::http2::Limits;
 pub use report::report;
 use shard::config::AutoCompaction;
+pub use size::parse_size;
 use tls::Side;
 use url::ListenAddress;
 pub use values::{Invocation, read};
@@ -251,6 +254,8 @@ impl Settings {
         let max_request_bytes = max_request_bytes(&values, &mut warnings)?;
         let client_urls = advertised::client_urls(&values)?;
         let data_directory = PathBuf::from(default_directory(values.text("data-dir"), &values));
+        previous_data::check(&values, &data_directory)?;
+        size::check_plausible(&values, &mut warnings);
         let keyspaces = keyspaces::check(&values, &client_urls)?;
         let mut listen_binary = listen("listen-binary-urls")?;
         let clients_require_tls =

@@ -357,3 +357,65 @@ fn the_default_binary_port_beside_only_unix_sockets_causes_a_warning() {
     assert!(!warns("unix://a", &["--listen-binary-urls="]));
     assert!(!warns("unix://a", &["--listen-binary-urls=unix://b"]));
 }
+
+#[test]
+fn every_size_takes_a_unit() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("settings.yaml");
+    for name in flags::all().map(|flag| flag.name).filter(|name| name.contains("-bytes")) {
+        for (text, bytes) in [("1.5GiB", "1610612736"), ("8 MB", "8000000"), ("010", "8")] {
+            std::fs::write(&file, format!("{name}: {text}")).unwrap();
+            let variable = format!("ETCD_{}", name.to_uppercase().replace('-', "_"));
+            for invocation in [
+                read(&[format!("--{name}={text}")], &[]),
+                read(&[], &[(variable, text.to_owned())]),
+                read(&[format!("--config-file={}", file.display())], &[]),
+            ] {
+                let Invocation::Run(values) = invocation.unwrap() else { panic!("{name}") };
+                assert_eq!(values.text(name), bytes, "{name}");
+            }
+        }
+        assert!(refusal(&[&format!("--{name}=8gigs")]).contains("such as 512MiB"), "{name}");
+    }
+    assert!(refusal(&["--response-memory-bytes=512"]).contains("at least 1 MiB"));
+    assert!(refusal(&["--response-memory-bytes=2PiB"]).contains("at most 1 PiB"));
+}
+
+#[test]
+fn a_size_that_seems_to_lack_its_unit_causes_a_warning() {
+    for (name, _) in size::PLAUSIBLE_BYTES_MIN {
+        let warnings = |text| settings(&[&format!("--{name}={text}")]).unwrap().warnings.concat();
+        assert!(warnings("8").contains(&format!("--{name} is only 8 bytes")), "{name}");
+        assert_eq!(warnings("8MiB"), "");
+    }
+    let off = settings(&["--quota-backend-bytes=-1", "--space-reserve-bytes=0"]).unwrap();
+    assert_eq!(off.warnings.concat(), "");
+}
+
+#[test]
+fn only_an_empty_store_is_refused_beside_previous_data() {
+    for mark in ["member/snap/db", "default.etcd/member/snap/db", "data/corestone.json"] {
+        let base = tempfile::tempdir().unwrap();
+        let create = |name: &str| {
+            let path = base.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, "").unwrap();
+        };
+        let previous = format!("--previous-data-dir={}/old", base.path().display());
+        let data = format!("--data-dir={}/new", base.path().display());
+        settings(&[&previous, &data]).unwrap();
+        create("old/notes.txt");
+        settings(&[&previous, &data]).unwrap();
+        create(&format!("old/{mark}"));
+        for flag in ["--name=a", "--import-etcd-data"] {
+            assert!(refusal(&[&previous, &data, flag]).contains("holds no store, but"), "{mark}");
+        }
+        for flag in
+            ["--previous-data-dir=", "--initial-cluster-state=existing", "--follow=http://a:1"]
+        {
+            settings(&[&previous, &data, flag]).unwrap();
+        }
+        create("new/corestone.json");
+        settings(&[&previous, &data]).unwrap();
+    }
+}

@@ -17,7 +17,7 @@ use clap::error::{ContextKind, ContextValue};
 
 use super::command::{command, is_switch};
 use super::flags::{self, ALIASES, GATE_PREFIX, OBSOLETE, Support, Syntax};
-use super::{duration, file, number, url};
+use super::{duration, file, number, size, url};
 use crate::base::config_error::ConfigError;
 
 /// The flags for which an empty value is recorded apart; see [`Values::is_emptied`].
@@ -36,7 +36,7 @@ pub enum Origin {
 
 #[derive(Debug)]
 struct Value {
-    /// An integer is in decimal, and a list has commas between its items.
+    /// An integer or a size is in decimal, and a list has commas between its items.
     text: String,
     /// The items, if the file gave a list. They may contain commas.
     items: Option<Vec<String>>,
@@ -119,6 +119,14 @@ impl Values {
                 Some(number) => number.to_string(),
                 None if is_used => return Err(ConfigError::unparsable(name, text)),
                 None => text.to_owned(),
+            },
+            // A plain number follows Go's syntax, and may exceed a size's range until it is capped.
+            Syntax::Size => match number::parse(text) {
+                Some(bytes) => bytes.to_string(),
+                None if text == flag.default => text.to_owned(),
+                None => size::parse_size(text).map(|it| it.to_string()).map_err(|remedy| {
+                    ConfigError::Usage(format!("{}; {remedy}", ConfigError::unparsable(name, text)))
+                })?,
             },
             Syntax::Duration if is_used && duration::parse_ns(text).is_none() => {
                 return Err(ConfigError::unparsable(name, text));
@@ -214,6 +222,7 @@ fn usage_error(error: &clap::Error, arguments: &[String]) -> ConfigError {
         _ => None,
     };
     ConfigError::Usage(match position {
+        Some(0) => "error: unknown command; `corestone help` lists the commands".to_owned(),
         Some(index) => format!(
             "error: unexpected argument at position {}: it is neither a flag nor the value of one; \
              write a switch as --name=true",

@@ -19,7 +19,7 @@ use yaml::{Mapping, Node};
 
 use super::flags::{self, Syntax};
 use super::values::{MAIN_LISTEN_FLAGS, Origin, Values};
-use super::{duration, number};
+use super::{duration, number, size};
 use crate::base::config_error::ConfigError;
 
 /// The keys inside sections, in lower case, each with the flag that it sets.
@@ -210,6 +210,7 @@ fn read_key(
     let expected = match syntax {
         Syntax::Switch => "true or false",
         Syntax::Integer => "a whole number without a unit",
+        Syntax::Size => size::EXPECTED,
         Syntax::Duration => "a number of nanoseconds or a duration such as 5s",
         Syntax::Text | Syntax::Urls => "a string or a list of strings",
     };
@@ -230,7 +231,7 @@ fn read_key(
     };
     let converted = match syntax {
         Syntax::Switch => parse_boolean(text).map(|is_on| is_on.to_string()),
-        Syntax::Integer => number::parse_yaml(text).map(|number| number.to_string()),
+        Syntax::Integer | Syntax::Size => number::parse_yaml(text).map(|number| number.to_string()),
         Syntax::Duration => number::parse_yaml(text).map(|ns| format!("{ns}ns")),
         Syntax::Text | Syntax::Urls => None,
     };

@@ -43,6 +43,8 @@ pub enum Syntax {
     Urls,
     /// A whole number in Go's syntax, such as `1000`, `1_000` or `0x3e8`.
     Integer,
+    /// A number of bytes, written as an integer or with a unit, such as `8GiB`.
+    Size,
     /// A boolean. `--flag` alone means true, and `--flag=false` turns it off.
     Switch,
     /// A duration such as `100ms`. In a configuration file, an integer means nanoseconds.

@@ -43,6 +43,9 @@ const MEMBER: &[Flag] = &[
     switch("import-etcd-data", "false",
         "If the data directory holds a stopped etcd member, convert it beside the original, which \
          stays as it is. The flag may stay set afterwards."),
+    text("previous-data-dir", "",
+        "Refuse to start a new, empty cluster while this directory, or one in it, holds a store of \
+         etcd or corestone. The systemd unit sets it to `/var/lib/etcd`."),
 ];
 
 #[rustfmt::skip]
@@ -170,18 +173,18 @@ const KEYSPACES: &[Flag] = &[
 
 #[rustfmt::skip]
 const STORAGE: &[Flag] = &[
-    integer("quota-backend-bytes", "0",
+    size("quota-backend-bytes", "0",
         "The store size at which the NOSPACE alarm stops writes. 0 means 2 GiB, and a negative \
          value means no quota."),
-    integer("space-reserve-bytes", "",
+    size("space-reserve-bytes", "",
         "Disk space to set aside, so that the member keeps running when the disk fills. 0 \
          disables the reserve.")
         .defaults_to("1/32 of the disk, between 96 and 320 MiB, but at most 1/8 of the disk"),
-    integer("memory-budget-bytes", "",
+    size("memory-budget-bytes", "",
         "The memory for the store's pages, the log, responses and buffers, shared by all \
          keyspaces. The store may be larger. 0 means the default.")
         .defaults_to("3/4 of the machine's memory or of the cgroup's limit, whichever is lower"),
-    integer("scrub-bytes-per-second", "4194304",
+    size("scrub-bytes-per-second", "4194304",
         "The rate at which the member keeps reading its store from disk, to find and repair \
          corrupt pages before they are needed. 0 turns the continuous scrub off."),
     text("auto-compaction-mode", "periodic",
@@ -197,11 +200,11 @@ const STORAGE: &[Flag] = &[
 
 #[rustfmt::skip]
 const REQUESTS: &[Flag] = &[
-    integer("max-request-bytes", "1572864",
+    size("max-request-bytes", "1572864",
         "The size of the largest write request. Values above 16 MiB are lowered to that."),
     integer("max-txn-ops", "128",
         "The most comparisons, or the most operations of one branch, in a transaction."),
-    integer("response-memory-bytes", "",
+    size("response-memory-bytes", "",
         "The part of the memory budget that responses and watch events may use, at least 1 MiB.")
         .defaults_to("1/6 of `--memory-budget-bytes`, but at most 1/8 of the memory limit"),
     duration("watch-progress-notify-interval", "0",
@@ -432,7 +435,7 @@ const TESTING: &[Flag] = &[
         "Report no WAL write as durable while this file exists, as if the disk hung. The member \
          checks the file every 5 ms while a write is held back. If it is stopped meanwhile, it \
          exits after its 5 s shutdown limit."),
-    integer("test-resident-bytes", "",
+    size("test-resident-bytes", "",
         "Keep this much of each keyspace's store in memory, as if everything else had used up the \
          memory budget."),
     integer("test-scrub-interval-ms", "600000",
@@ -459,6 +462,10 @@ const fn urls(name: &'static str, default: &'static str, help: &'static str) -> 
 
 const fn integer(name: &'static str, default: &'static str, help: &'static str) -> Flag {
     Flag { syntax: Syntax::Integer, ..text(name, default, help) }
+}
+
+const fn size(name: &'static str, default: &'static str, help: &'static str) -> Flag {
+    Flag { syntax: Syntax::Size, ..text(name, default, help) }
 }
 
 const fn switch(name: &'static str, default: &'static str, help: &'static str) -> Flag {

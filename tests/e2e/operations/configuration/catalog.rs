@@ -128,7 +128,7 @@ pub const INVALID: &[(&str, &str)] = &[
     ("max-txn-ops", "-1"),
     ("max-txn-ops", "1.5"),
     ("max-concurrent-streams", "4294967296"),
-    ("quota-backend-bytes", "8GB"),
+    ("quota-backend-bytes", "8gigs"),
     ("quota-backend-bytes", "9223372036854775808"),
     ("pre-vote", "maybe"),
     ("grpc-keepalive-timeout", "1d"),
