@@ -1,23 +1,22 @@
 //! The `corestone` binary: runs a member, or one of the subcommands `backup`, `ctl`, `doctor`,
-//! `generate`, `inspect` and `snapshot`.
+//! `generate`, `inspect` and `snapshot`. Under the name `etcdctl`, it is the client.
 
 #[cfg(target_env = "gnu")]
 mod static_resolver;
+mod words;
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::io::Write;
 use std::process::ExitCode;
 
 use member::Ended;
 use member::base::ETCD_VERSION;
 use member::base::config_error::ConfigError;
-use member::base::error::{DirectoryError, StartError};
+use member::base::error::StartError;
 use member::base::log::{LogLevel, Logger};
 use member::config::{self, Invocation, Settings};
 use serde_json::json;
 use tools::{archive, ctl, doctor, generate, inspect, snapshot};
-
-const CANNOT_START: &str = "the member cannot start";
 
 fn main() -> ExitCode {
     abort_on_panic();
@@ -25,19 +24,21 @@ fn main() -> ExitCode {
     if cfg!(target_feature = "crt-static") {
         static_resolver::restrict_sources();
     }
-    let mut words = words_after_program();
+    let command_line = words::read();
+    let mut words = command_line.iter().cloned();
     match words.next() {
         Some(word) if word == "backup" => return archive::run_from(words),
         Some(word) if word == "ctl" => return ctl::run_from(words),
         Some(word) if word == "doctor" => {
-            return doctor::run(&as_text(without_program(words)), &environment());
+            return doctor::run(&as_text(words::without_program(words)), &environment());
         }
+        Some(word) if word == "etcdctl" => return ctl::run_as_etcdctl(words),
         Some(word) if word == "generate" => return generate::run_from(words),
         Some(word) if word == "inspect" => return inspect::run_from(words),
         Some(word) if word == "snapshot" => return snapshot::run_from(words),
         _ => {}
     }
-    let (arguments, environment) = (as_text(words_after_program()), environment());
+    let (arguments, environment) = (as_text(command_line.into_iter()), environment());
     let settings = config::read(&arguments, &environment).and_then(|invocation| match invocation {
         Invocation::Run(values) => Settings::check(values),
         Invocation::Version => {
@@ -45,13 +46,14 @@ fn main() -> ExitCode {
             std::process::exit(0);
         }
         Invocation::Help(text) => {
-            print!("{text}");
+            // A pager may close the pipe before the end.
+            let _ = std::io::stdout().write_all(text.as_bytes());
             std::process::exit(0);
         }
     });
     match settings {
         Ok(settings) => std::process::exit(run(&settings)),
-        Err(error) => fail(&error),
+        Err(error) => fail(&words::client_hint(&arguments).map_or(error, ConfigError::Usage)),
     }
 }
 
@@ -62,23 +64,6 @@ fn abort_on_panic() {
         report(panic);
         std::process::abort();
     }));
-}
-
-/// The command line without the program's name. Commands that were written for etcd's image begin
-/// with that name, which follows the entry point of corestone's image, so it may appear twice.
-fn words_after_program() -> impl Iterator<Item = OsString> {
-    without_program(std::env::args_os().skip(1))
-}
-
-/// Drops the first word if it names this program or etcd.
-fn without_program(words: impl Iterator<Item = OsString>) -> impl Iterator<Item = OsString> {
-    let mut words = words.peekable();
-    let is_program = |word: &OsString| {
-        let name = Path::new(word).file_name().unwrap_or_default();
-        !word.as_encoded_bytes().starts_with(b"-") && (name == "etcd" || name == "corestone")
-    };
-    words.next_if(is_program);
-    words
 }
 
 fn as_text(words: impl Iterator<Item = OsString>) -> Vec<String> {
@@ -118,18 +103,7 @@ fn run(settings: &Settings) -> i32 {
     };
     match member::run(settings, &logger) {
         Ended::Start(StartError::Config(error)) => fail(&error),
-        // Bitnami's entry script deletes the data directory after a fatal line, and this one holds
-        // etcd's data.
-        Ended::Start(StartError::Directory(
-            error @ (DirectoryError::Etcd { .. }
-            | DirectoryError::EtcdWal(_)
-            | DirectoryError::Import(_)),
-        )) => {
-            logger.log(LogLevel::Error, CANNOT_START, &[("error", json!(error.to_string()))]);
-            logger.flush();
-            1
-        }
-        Ended::Start(error) => log_failure(&logger, CANNOT_START, &error.to_string()),
+        Ended::Start(error) => log_failure(&logger, "the member cannot start", &error.to_string()),
         // As in etcd, removal from the cluster is not a failure.
         Ended::Removed => {
             logger.flush();
@@ -152,7 +126,6 @@ fn run(settings: &Settings) -> i32 {
 
 fn log_failure(logger: &Logger, message: &str, error: &str) -> i32 {
     logger.log(LogLevel::Error, message, &[("error", json!(error))]);
-    logger.fatal("exiting after a failure", &[("error", json!(error))]);
     logger.flush();
     1
 }

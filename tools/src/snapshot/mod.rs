@@ -126,6 +126,11 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
     let words: Vec<OsString> = std::iter::once(name).chain(words).collect();
     let arguments = match SnapshotArguments::try_parse_from(&words) {
         Ok(arguments) => arguments,
+        Err(_) if words.get(1).is_some_and(|word| word == "save") => {
+            let hint = "`save` is a command of the client; run `corestone ctl snapshot save ...`";
+            let _ = writeln!(io::stderr(), "error: {hint}");
+            return ExitCode::FAILURE;
+        }
         Err(error) => {
             // If the message cannot be written, the exit code still reports the failure.
             let _ = error.print();

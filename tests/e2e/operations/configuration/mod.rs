@@ -4,6 +4,7 @@ mod catalog;
 mod differential;
 mod generate;
 mod launch;
+mod words;
 
 use std::process::Command;
 
