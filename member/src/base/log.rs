@@ -20,6 +20,7 @@ use jiff::Timestamp;
 use serde_json::json;
 pub use shard::effect::LogLevel;
 
+use crate::base::launch_script;
 use crate::base::log_file::{LogFile, Rotation};
 use crate::base::secrets::redact;
 
@@ -130,12 +131,6 @@ impl Logger {
         self.write(Entry { caller, level, message, fields });
     }
 
-    /// Logs the last line of a process that exits after a failure, whatever the level is.
-    #[track_caller]
-    pub fn fatal(&self, message: &str, fields: Fields<'_>) {
-        self.write(Entry { caller: Location::caller(), level: "fatal", message, fields });
-    }
-
     fn write(&self, entry: Entry<'_>) {
         let dropped = self.dropped.swap(0, Ordering::Relaxed);
         if 0 < dropped {
@@ -154,7 +149,10 @@ impl Logger {
     }
 
     fn enqueue(&self, entry: &Entry<'_>, lines_count: u64) {
-        let text = redact(&entry.render(SystemTime::now(), self.is_json)).into_owned();
+        let mut text = redact(&entry.render(SystemTime::now(), self.is_json)).into_owned();
+        if entry.message != launch_script::REMOVED {
+            text = launch_script::escape(text);
+        }
         if let Err(TrySendError::Full(_)) = self.lines.try_send(Line::Text(text)) {
             self.dropped.fetch_add(lines_count, Ordering::Relaxed);
         }
@@ -320,13 +318,13 @@ mod tests {
         let sink = Sink::default();
         let logger = Logger::start_with("warn", false, vec![Box::new(sink.clone())]).unwrap();
         logger.info("quiet", &[]);
-        logger.fatal("last", &[]);
+        logger.log(LogLevel::Error, "last", &[]);
         logger.warn("loud", &[("why", json!(1))]);
         logger.flush();
         let text = String::from_utf8(sink.text.lock().unwrap().clone()).unwrap();
         assert!(text.contains("\twarn\tbase/log.rs:"), "{text}");
         assert!(text.ends_with("\tloud\t{\"why\": 1}\n"), "{text}");
-        assert!(text.contains("\tfatal\tbase/log.rs:"), "{text}");
+        assert!(text.contains("\terror\tbase/log.rs:"), "{text}");
         assert!(!text.contains("quiet"));
     }
 }

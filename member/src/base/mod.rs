@@ -4,6 +4,7 @@
 pub mod config_error;
 pub(crate) mod descriptors;
 pub mod error;
+pub(crate) mod launch_script;
 pub mod log;
 pub mod log_file;
 pub mod machine;

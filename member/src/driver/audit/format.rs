@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use serde_json::{Map, Value, json};
 use shard::observer::{AuditKey, AuditLine};
 
+use crate::base::launch_script;
 use crate::base::log::timestamp;
 use crate::base::safe_text::{add_bytes, ascii_json};
 
@@ -26,7 +27,8 @@ pub(super) fn write_line(text: &mut String, at: SystemTime, line: &AuditLine) {
     let details = line.details.iter().map(|(name, value)| (*name, value));
     let _ = write!(text, r#"{{"ts":"{}""#, timestamp(at));
     for (name, value) in fields.chain(details) {
-        let _ = write!(text, r#","{name}":{}"#, ascii_json(value));
+        // The file may be the process's own output.
+        let _ = write!(text, r#","{name}":{}"#, launch_script::escape(ascii_json(value)));
     }
     text.push_str("}\n");
 }

@@ -76,7 +76,7 @@ fn render_fault(line: &mut [u8; 128], page: Option<usize>) -> usize {
     };
     match page {
         Some(mut page) => {
-            put(b"{\"level\":\"fatal\",\"msg\":\"a mapped page cannot be read\",\"page\":");
+            put(b"{\"level\":\"error\",\"msg\":\"a mapped page cannot be read\",\"page\":");
             let mut digits = [0_u8; 20];
             let mut start = digits.len();
             loop {
@@ -90,7 +90,7 @@ fn render_fault(line: &mut [u8; 128], page: Option<usize>) -> usize {
             put(&digits[start..]);
             put(b"}\n");
         }
-        None => put(b"{\"level\":\"fatal\",\"msg\":\"SIGBUS outside the page file\"}\n"),
+        None => put(b"{\"level\":\"error\",\"msg\":\"SIGBUS outside the page file\"}\n"),
     }
     size
 }

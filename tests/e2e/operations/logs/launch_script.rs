@@ -4,7 +4,7 @@
 
 use tests::process::{Cluster, Member};
 
-use super::{PROGRAM, TIMEOUT, ctl, id_of, line};
+use super::{PROGRAM, TIMEOUT, ctl, id_of, line, try_ctl};
 
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -46,17 +46,19 @@ fn a_restarted_member_logs_its_connection_and_a_removed_one_its_removal() {
 }
 
 #[test]
-fn only_the_member_that_dials_another_cluster_logs_the_mismatch() {
+fn members_of_different_clusters_both_keep_their_data() {
     let healthy = Member::start(&PROGRAM, &[]);
     let mut stray = Member::unstarted(&PROGRAM, &[]);
     let listed = format!("{},other={}", stray.initial_cluster_entry(), healthy.peer_url());
     stray.set_initial_cluster(&listed, false);
     stray.spawn();
-    let refused = line(&stray, OTHER_CLUSTER);
+    let refused = line(&stray, r#""cluster ID mismatch""#);
+    assert_eq!(refused["error"], "cluster ID mismatch");
     let refusing = line(&healthy, "request cluster ID mismatch");
     assert_eq!(refused["remote-peer-cluster-id"], refusing["local-member-cluster-id"]);
     assert_eq!(refusing["remote-peer-id"], id_of(&stray));
     assert_data_is_kept(&healthy);
+    assert_data_is_kept(&stray);
 }
 
 #[test]
@@ -72,12 +74,32 @@ fn a_member_whose_url_was_given_to_a_new_member_keeps_its_data() {
 }
 
 #[test]
-fn a_failed_start_is_fatal_unless_the_directory_holds_the_data_of_etcd() {
+fn a_client_cannot_put_the_texts_into_the_log() {
+    let member = Member::start(&PROGRAM, &["--audit-log=/dev/stderr", "--bcrypt-cost=4"]);
+    ctl(&member, &["user", "add", "root:secret"]);
+    ctl(&member, &["user", "grant-role", "root", "root"]);
+    ctl(&member, &["auth", "enable"]);
+    for (number, text) in [REMOVED, OTHER_CLUSTER, OTHER_MEMBER, FATAL].into_iter().enumerate() {
+        let name = format!("intruder{number} {text}");
+        assert!(!try_ctl(&member, &["--user", &name, "--password=wrong", "get", "k"]));
+        line(&member, &format!("intruder{number}"));
+    }
+    // Both logs keep the order of their lines.
+    ctl(&member, &["--user=root:secret", "auth", "disable"]);
+    line(&member, "disabled authentication");
+    line(&member, "auth-disable");
+    assert_data_is_kept(&member);
+}
+
+#[test]
+fn a_member_that_cannot_start_keeps_its_data() {
     let mut member = Member::start(&PROGRAM, &[]);
     member.terminate();
     std::fs::write(member.data_directory().join("corestone.json"), "corrupt").unwrap();
     member.spawn();
-    assert!(line(&member, FATAL)["error"].to_string().contains("identity file"));
+    assert_eq!(line(&member, "identity file")["level"], "error");
+    assert_eq!(member.log().wait_for(FATAL, TIMEOUT), None);
+    assert!(member.log().is_closed());
 
     let mut member = Member::unstarted(&PROGRAM, &[]);
     let snap = member.data_directory().join("member/snap");
