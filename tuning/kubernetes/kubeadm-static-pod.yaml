@@ -26,7 +26,10 @@ spec:
       image: corestone:0.2.0
       args:
         - --name=control-plane-1
-        - --data-dir=/var/lib/corestone/data
+        # If etcd's data is there, the member starts only with --import-etcd-data.
+        - --data-dir=/var/lib/etcd
+        # The manifest of release 0.2 kept the data here.
+        - --previous-data-dir=/var/lib/corestone
         - --listen-client-urls=https://127.0.0.1:2379,https://10.0.0.1:2379
         - --advertise-client-urls=https://10.0.0.1:2379
         - --listen-peer-urls=https://10.0.0.1:2380
@@ -59,10 +62,14 @@ spec:
         timeoutSeconds: 15
         periodSeconds: 1
       volumeMounts:
-        - {name: data, mountPath: /var/lib/corestone}
+        - {name: etcd-data, mountPath: /var/lib/etcd}
+        - {name: previous-data, mountPath: /var/lib/corestone, readOnly: true}
         - {name: certificates, mountPath: /etc/kubernetes/pki/etcd, readOnly: true}
   volumes:
-    - name: data
+    # `kubeadm reset` finds the data by this name.
+    - name: etcd-data
+      hostPath: {path: /var/lib/etcd, type: DirectoryOrCreate}
+    - name: previous-data
       hostPath: {path: /var/lib/corestone, type: DirectoryOrCreate}
     - name: certificates
       hostPath: {path: /etc/kubernetes/pki/etcd, type: Directory}

@@ -1,6 +1,6 @@
 # A cluster of three members, each with its own volume: kubectl apply -f statefulset.yaml
-# Set the image first. Clients connect to corestone:2379, or to corestone:2378 for the binary
-# protocol. This example has neither TLS nor authentication; see docs/security.md.
+# Set the image first. Clients connect to corestone:2379.
+# This example has neither TLS nor authentication; see docs/security.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -83,6 +83,7 @@ spec:
           args:
             - --name=$(POD)
             - --data-dir=/var/lib/corestone/data
+            - --previous-data-dir=/var/lib/corestone
             - --listen-client-urls=http://0.0.0.0:2379
             - --advertise-client-urls=http://$(POD).corestone-peers.$(NAMESPACE).svc:2379
             - --listen-binary-urls=http://0.0.0.0:2378
