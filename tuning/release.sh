@@ -2,20 +2,22 @@
 # Builds a release for this machine's architecture: a tarball and a Debian package, each with the
 # statically linked programs, the systemd unit, man pages, shell completions and the manual.
 #
-#   tuning/release.sh [--profile NAME] [--binary-only] [DIRECTORY]
+#   tuning/release.sh [--profile NAME | --binary FILE] [--binary-only] [DIRECTORY]
 #
 # The files go to DIRECTORY, by default target/dist. --profile selects a cargo profile other than
-# dist. --binary-only writes just the server. Needs Rust, a C compiler and a static glibc 2.34 or
+# dist. --binary builds nothing: it takes that server, and corestone-bench if it is beside it.
+# --binary-only writes just the server. A build needs Rust, a C compiler and a static glibc 2.34 or
 # later. Without dpkg-deb, the Debian package is left out.
 set -euo pipefail
 umask 022
 
-profile=dist binary_only=false out=
+profile=dist binary='' binary_only=false out=
 while [ $# -gt 0 ]; do
     case $1 in
         --profile) profile=${2:?--profile needs a name} && shift ;;
+        --binary) binary=$(realpath -e "${2:?--binary needs a file}"); shift ;;
         --binary-only) binary_only=true ;;
-        -h | --help) sed -n '2,9s/^# \{0,1\}//p' "$0" && exit ;;
+        -h | --help) sed -n '2,10s/^# \{0,1\}//p' "$0" && exit ;;
         -*) echo "unknown option $1; see --help" >&2 && exit 2 ;;
         *) out=$(realpath -m "$1") ;;
     esac
@@ -29,7 +31,7 @@ trap 'rm -rf "$work"' EXIT
 
 # Before 2.34, a static glibc needs the host's shared libraries to resolve names.
 glibc=$(getconf GNU_LIBC_VERSION | cut -d' ' -f2)
-if ! printf '2.34\n%s\n' "$glibc" | sort -VC; then
+if [ -z "$binary" ] && ! printf '2.34\n%s\n' "$glibc" | sort -VC; then
     echo "glibc $glibc cannot be linked statically; build on a system with glibc 2.34 or later" >&2
     exit 1
 fi
@@ -56,7 +58,7 @@ install_program() {
 install_files() {
     local prefix=$1 doc=$1/share/doc/corestone
     install_program "$prefix" corestone
-    install_program "$prefix" corestone-bench
+    [ ! -e "$work/corestone-bench" ] || install_program "$prefix" corestone-bench
     gzip -9n "$prefix"/share/man/man1/*.1
     install -D -m 644 tuning/systemd/corestone.service "$prefix/lib/systemd/system/corestone.service"
     mkdir -p "$doc"
@@ -92,14 +94,22 @@ build_deb() {
     files+=("$name")
 }
 
-build_program corestone
+if [ -n "$binary" ]; then
+    install "$binary" "$work/corestone"
+else
+    build_program corestone
+fi
 mkdir -p "$out"
 if $binary_only; then
     # Unlike cp, this does not write through a hard link into cargo's files.
     install "$work/corestone" "$out/corestone"
     exit
 fi
-build_program corestone-bench
+if [ -z "$binary" ]; then
+    build_program corestone-bench
+elif [ -e "${binary%/*}/corestone-bench" ]; then
+    install "${binary%/*}/corestone-bench" "$work"
+fi
 version=$("$work/corestone" --version | sed -n 's/^corestone Version: //p')
 # File times are the commit's, so that one commit always gives the same archives.
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}

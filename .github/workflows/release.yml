@@ -1,4 +1,4 @@
-# A tag such as v0.2.0 is tested, packaged, and attached to a draft release.
+# A tag such as v0.2.0 is tested, and its packages and images are attached to a draft release.
 name: Release
 on:
   push:
@@ -17,7 +17,7 @@ jobs:
   package:
     needs: test
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 180
     permissions:
       contents: write
     steps:
@@ -30,6 +30,16 @@ jobs:
           rust:1.95-bookworm tuning/release.sh target/packages
       - name: Check that the tag names the packaged version
         run: ls "target/packages/corestone-${GITHUB_REF_NAME#v}"-linux-*.tar.gz
+      - name: Build the images, and save them with their tags
+        shell: bash
+        run: |
+          names=$(tuning/container/build.sh --build-arg RUST_VERSION=1.95)
+          docker run --rm --pull never corestone/etcd:latest etcdctl version
+          docker run --rm --pull never corestone/etcd:latest etcdutl version
+          file="corestone-${GITHUB_REF_NAME#v}-images-$(uname -m).tar.gz"
+          cd target/packages
+          xargs docker save <<<"$names" | gzip -n >"$file"
+          sha256sum "$file" >>SHA256SUMS
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." target/packages/*
         env:
           GH_TOKEN: ${{ github.token }}

@@ -7,8 +7,9 @@ umask 022
 root=$(realpath -m "${1:?name the directory to fill}")
 shift
 "$(dirname "$0")/../release.sh" "$@" --binary-only "$root/usr/local/bin"
-# Manifests that were written for etcd's image run this name.
+# Manifests that were written for etcd's image run these names.
 ln -sfn corestone "$root/usr/local/bin/etcd"
+ln -sfn corestone "$root/usr/local/bin/etcdctl"
 
 # Peers and discovery services are verified against these when no CA file is given.
 install -D -m 644 /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/ca-certificates.crt"
