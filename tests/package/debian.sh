@@ -19,37 +19,83 @@ mounted=layers
 # Minimal systems configure dpkg to leave out man pages.
 install_package() { dpkg --path-include='*' --install "$1" >>dpkg.log; }
 
-start_service() {
-    local unit=/usr/lib/systemd/system/corestone.service
-    local -a environment command
-    mapfile -t environment < <(sed -n 's/^Environment=//p' $unit && grep '^[A-Z]' /etc/default/corestone)
-    read -ra command < <(sed -n 's/^ExecStart=//p' $unit)
-    rm -f member.log
-    setpriv --reuid corestone --regid corestone --clear-groups \
-        env -i PATH=/usr/bin "${environment[@]}" "${command[@]}" 2>member.log &
+setting() {
+    sed -n "s/^$1=//p" /usr/lib/systemd/system/corestone.service
+}
+
+# Starts the unit's command. As under ProtectSystem=strict, it can write only where the unit says.
+spawn_service() {
+    local -a environment command writable
+    local path
+    mapfile -t environment < <(setting Environment && grep '^[A-Z]' /etc/default/corestone)
+    read -ra command < <(setting ExecStart)
+    mapfile -t writable < <(setting StateDirectory | sed 's|^|/var/lib/|' &&
+        setting LogsDirectory | sed 's|^|/var/log/|' && setting RuntimeDirectory | sed 's|^|/run/|')
+    install -d -m 700 -o corestone "${writable[@]}"
+    for path in $(setting ReadWritePaths); do
+        [ ! -e "${path#-}" ] || writable+=("${path#-}")
+    done
+    : >member.log
+    # shellcheck disable=SC2016
+    writable_paths=${writable[*]} unshare --mount --wd / bash -ec '
+        for path in $writable_paths; do mount --bind "$path" "$path"; done
+        for path in /etc /usr /var /run; do mount -o remount,bind,ro "$path"; done
+        exec "$@"' - setpriv --reuid corestone --regid corestone --clear-groups \
+        env -i PATH=/usr/bin "${environment[@]}" "$@" "${command[@]}" 2>>member.log &
     pids+=($!)
-    await_ready member.log $!
+}
+
+start_service() {
+    spawn_service "$@"
+    await_ready member.log "${pids[-1]}"
+}
+
+# Prints the first text in a page of the installed manual that matches a pattern.
+from_manual() {
+    grep -m 1 -oP -e "$2" "/usr/share/doc/corestone/docs/$1"
 }
 
 PATH=/usr/sbin:/usr/bin:/sbin:/bin
 install_package "$1"
 expect "700 corestone" stat -c '%a %U' /var/lib/corestone
 expect 'data\-dir' zcat /usr/share/man/man1/corestone.1.gz
-expect etcd zcat /usr/share/man/man1/corestone-bench-compare.1.gz
 [ -s /usr/share/bash-completion/completions/corestone ] || fail "no bash completion"
 ! command -v systemd-analyze >/dev/null || systemd-analyze verify --man=no corestone.service
 
 printf '%s\n' ETCD_NAME=packaged ETCD_SPACE_RESERVE_BYTES=0 >>/etc/default/corestone
-start_service
-expect OK corestone ctl put greeting hello
+
+# Debian's etcd keeps its data here, where only its own user can look.
+install -D /dev/null /var/lib/etcd/default/member/snap/db
+for mode_and_error in "700:/var/lib/etcd may hold one" "755:/var/lib/etcd/default holds one"; do
+    chmod "${mode_and_error%:*}" /var/lib/etcd
+    spawn_service
+    await_refusal "${mode_and_error#*:}" member.log "${pids[-1]}"
+done
+
+audit_log=$(from_manual audit-log.md '--audit-log \K/\S+')
+socket=$(from_manual networking.md 'unix:///[\w/.]+')
+start_service ETCD_PREVIOUS_DATA_DIR= "ETCD_AUDIT_LOG=$audit_log" \
+    "ETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:2379,$socket" ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379
+expect OK corestone ctl --endpoints "$socket" put greeting hello
+await_line greeting "$audit_log" "${pids[-1]}"
 expect hello corestone ctl get greeting
-expect ops/s corestone-bench load --address 127.0.0.1:2379 --keys 10 --clients 2 --seconds 1
+if [ -e /usr/bin/corestone-bench ]; then
+    expect etcd zcat /usr/share/man/man1/corestone-bench-compare.1.gz
+    expect ops/s corestone-bench load --address 127.0.0.1:2379 --keys 10 --clients 2 --seconds 1
+fi
 stop_all
 
 install_package "$1"
 start_service
 expect packaged corestone ctl member list
 expect hello corestone ctl get greeting
+stop_all
+
+# An import writes beside etcd's files.
+rm -r /var/lib/etcd/default
+chown corestone: /var/lib/etcd
+start_service "ETCD_DATA_DIR=$(from_manual import.md '--data-dir \K/\S+')"
+expect OK corestone ctl put greeting hello
 stop_all
 
 dpkg --purge corestone >>dpkg.log
