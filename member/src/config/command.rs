@@ -20,6 +20,7 @@ Usage:
   corestone inspect COMMAND     Print and verify a member's files
   corestone doctor [FLAGS]      Check whether this host suits a member, and say what to change
   corestone generate COMMAND    Write shell completions and man pages
+  corestone pod COMMAND         Run a step of the Helm chart, inside one of its pods
   corestone help [COMMAND]      Describe a command and its flags
   corestone version             Print the version
 

@@ -185,7 +185,7 @@ fn concurrent_streams_are_unlimited_by_default() {
     };
     assert_eq!(Settings::check(values).unwrap().http2.streams_max, 7);
     assert!(refusal(&["--max-concurrent-streams=many"]).contains("parse error"));
-    assert!(refusal(&["--max-concurrent-streams=4294967296"]).contains("must be in"));
+    assert!(refusal(&["--max-concurrent-streams=4294967296"]).contains("at most 4294967295"));
 }
 
 #[test]
