@@ -92,13 +92,17 @@ fn check_unchanged(
     };
     // The import may have been killed just before it removed this.
     let _ = std::fs::remove_dir_all(data.join(IMPORT_STAGING_NAME));
-    let database = found.map(|location| location.database()).or(receipt.outside.clone());
+    let database = found.as_ref().map(Location::database).or(receipt.outside.clone());
     let Some(database) = database.filter(|database| database.exists()) else { return Ok(()) };
-    if !receipt.matches(&Receipt::of(&database, data)?) {
+    let now = Receipt::of(&database, data)?;
+    // A plain copy, as in kubeadm's rollback, changes the time too.
+    let is_restored = !receipt.has_time_of(&now) && found.is_none_or(|it| it.is_fresh_restore());
+    if is_restored || !receipt.has_contents_of(&now) {
         return changed(&database);
     }
+    // cozystack's operator restores again if the directory itself is gone.
     let message =
-        "etcd's data is unchanged since its import, and is no longer used; it may be deleted";
+        "etcd's data is unchanged since its import, and is no longer used; member/ may be emptied";
     logger.info(message, &[("database", json!(database.display().to_string()))]);
     Ok(())
 }

@@ -48,10 +48,14 @@ impl Receipt {
         describe().map_err(|error| ImportError::unreadable(database, error))
     }
 
-    /// Whether `now` describes the same database. A copy of it may keep only whole seconds.
-    pub fn matches(&self, now: &Receipt) -> bool {
-        let fields = |it: &Receipt| (it.size_bytes, it.modified_s, it.head_crc);
-        fields(self) == fields(now) && [0, self.modified_ns].contains(&now.modified_ns)
+    /// Whether `now` describes the same database, or a copy of it.
+    pub fn has_contents_of(&self, now: &Receipt) -> bool {
+        (self.size_bytes, self.head_crc) == (now.size_bytes, now.head_crc)
+    }
+
+    /// Whether `now` has the same modification time. A copy may keep only whole seconds.
+    pub fn has_time_of(&self, now: &Receipt) -> bool {
+        self.modified_s == now.modified_s && [0, self.modified_ns].contains(&now.modified_ns)
     }
 
     /// Reads the receipt in `data`, if the member there was imported.

@@ -177,6 +177,11 @@ fn a_running_etcd_is_refused_and_so_is_data_that_changed_after_the_import() {
     member.restart();
     put(&member, "corestone's");
     member.terminate();
+    // A copy of the directory is no change.
+    let database = std::fs::File::open(data.join("member/snap/db")).unwrap();
+    database.set_modified(std::time::SystemTime::now()).unwrap();
+    member.restart();
+    member.terminate();
 
     member.set_program(etcd);
     member.restart();
