@@ -264,7 +264,7 @@ fn a_backup_is_logged_when_it_begins_and_when_it_finishes_or_is_abandoned() {
     assert_never(&mut group, 0, FINISHED);
 }
 
-/// Bitnami's entry script deletes the data of a member that logs a cluster ID mismatch.
+/// Operators replace a member that logs a cluster ID mismatch.
 #[test]
 fn only_the_member_that_most_others_refuse_logs_a_cluster_id_mismatch() {
     let mut group = Group::new(3);

@@ -1,8 +1,7 @@
 //! Words and rate-limits the warnings about peer connections that are refused or misbehave.
 //!
-//! Bitnami's entry script deletes a member's data directory when the log has one of these texts of
-//! etcd: `"error":"cluster ID mismatch"`, or `the member has been permanently removed from the
-//! cluster`.
+//! Operators and scripts replace a member whose log has one of these texts of etcd: `cluster ID
+//! mismatch`, or `the member has been permanently removed from the cluster`.
 //!
 //! Invariants:
 //! - Those texts appear only when the cluster has no place for this member's data, so a cluster ID

@@ -170,6 +170,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "start: a member serves as soon as it knows a leader",
+        rule: "a member serves only once it has applied the log that it started with",
+        members: 3,
+        focus: INVARIANTS,
+        edits: &[edit(
+            "shard/src/replica/membership/bootstrap.rs",
+            "if cx.has_unapplied_recovered_entries() {",
+            "if !IS && cx.has_unapplied_recovered_entries() {",
+        )],
+    },
+    Mutant {
         name: "quota: only the member that accepts a write checks its quota",
         rule: "a member's quota also applies to writes made through other members",
         members: 3,
