@@ -9,21 +9,27 @@
 //! - Passwords and tokens appear in no error and no debug output.
 
 mod endpoint;
+mod raw_codec;
+mod srv;
 mod ticket;
 mod transport;
 
 use std::error::Error;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use bytes::Bytes;
 pub use endpoint::{Endpoint, InvalidEndpoint};
 use http::uri::PathAndQuery;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use prost::Message;
+use raw_codec::RawCodec;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+pub use srv::srv_targets;
 pub use ticket::Ticket;
 use tokio_stream::Stream;
 use tonic::client::Grpc;
@@ -59,6 +65,7 @@ pub struct Connection {
     token: Option<AsciiMetadataValue>,
     keyspace: Option<AsciiMetadataValue>,
     requires_leader: bool,
+    request_bytes_max: usize,
     received_bytes: Arc<AtomicUsize>,
 }
 
@@ -72,7 +79,14 @@ impl Connection {
         let channel = transport::connect(endpoint, options, Arc::clone(&received_bytes)).await;
         let channel = channel.map_err(Status::unavailable)?;
         let grpc = Grpc::new(channel).max_decoding_message_size(options.response_bytes_max);
-        Ok(Connection { grpc, token: None, keyspace: None, requires_leader: false, received_bytes })
+        Ok(Connection {
+            grpc,
+            token: None,
+            keyspace: None,
+            requires_leader: false,
+            request_bytes_max: usize::MAX,
+            received_bytes,
+        })
     }
 
     /// Counts the bytes that have arrived for all calls.
@@ -84,6 +98,13 @@ impl Connection {
     #[must_use]
     pub fn requiring_leader(&self) -> Connection {
         Connection { requires_leader: true, ..self.clone() }
+    }
+
+    /// The same connection, with other limits on the size of a unary request and of any response.
+    #[must_use]
+    pub fn with_limits(&self, request_bytes_max: usize, response_bytes_max: usize) -> Connection {
+        let grpc = self.grpc.clone().max_decoding_message_size(response_bytes_max);
+        Connection { grpc, request_bytes_max, ..self.clone() }
     }
 
     /// Names the keyspace of later calls. This ends the login, because each keyspace has its own
@@ -110,8 +131,16 @@ impl Connection {
             Err(status) if status.message() == AUTH_NOT_ENABLED => return Ok(()),
             response => response?,
         };
-        let mut token = AsciiMetadataValue::try_from(response.token)
-            .map_err(|_| Status::internal("the server's token is not valid in a header"))?;
+        self.set_token(&response.token)
+    }
+
+    /// Makes later calls with this token.
+    ///
+    /// # Errors
+    /// The token is not valid in a header.
+    pub fn set_token(&mut self, token: &str) -> Result<(), Status> {
+        let mut token = AsciiMetadataValue::try_from(token)
+            .map_err(|_| Status::internal("the token is not valid in a header"))?;
         token.set_sensitive(true);
         self.token = Some(token);
         Ok(())
@@ -126,9 +155,27 @@ impl Connection {
         Q: Message + 'static,
         R: Message + Default + 'static,
     {
-        let (mut grpc, path) = self.ready(method).await?;
-        let response = grpc.unary(self.request(request), path, ProstCodec::default()).await;
-        response.map(Response::into_inner).map_err(with_cause)
+        let response = self.call_raw(method, request.encode_to_vec()).await?;
+        R::decode(response).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// Like [`Connection::unary`], with encoded messages.
+    pub fn call_raw(
+        &self,
+        method: Method,
+        request: Vec<u8>,
+    ) -> Pin<Box<dyn Future<Output = Result<Bytes, Status>> + Send + '_>> {
+        Box::pin(async move {
+            let (size, limit) = (request.len(), self.request_bytes_max);
+            if limit < size {
+                let message =
+                    format!("trying to send message larger than max ({size} vs. {limit})");
+                return Err(Status::resource_exhausted(message));
+            }
+            let (mut grpc, path) = self.ready(method).await?;
+            let response = grpc.unary(self.request(request), path, RawCodec).await;
+            response.map(Response::into_inner).map_err(with_cause)
+        })
     }
 
     /// Calls a method with a stream of responses. For a method that takes one request, pass

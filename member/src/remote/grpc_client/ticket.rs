@@ -9,7 +9,6 @@ use corestone_client::Credentials;
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::{AccessRequest, AccessResponse};
 use net::etcd::proto::etcdserverpb::{AuthStatusRequest, AuthStatusResponse};
-use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Status};
 
 use super::Connection;
@@ -62,9 +61,6 @@ impl Ticket<'_> {
     /// Makes a connection's later calls go to the keyspace, with this ticket.
     pub fn attach(&self, connection: &mut Connection) -> Result<(), Status> {
         connection.select_keyspace(Some(self.keyspace))?;
-        let mut token = AsciiMetadataValue::try_from(&self.token).expect("a ticket is ASCII");
-        token.set_sensitive(true);
-        connection.token = Some(token);
-        Ok(())
+        connection.set_token(&self.token)
     }
 }
