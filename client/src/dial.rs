@@ -19,6 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio::time::timeout;
 
+use crate::adapter::ADAPTER;
 use crate::destination::{Cluster, Destination, Purpose, Target};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, FAILED_PRECONDITION, NOT_FOUND, UNAVAILABLE, is_temporary};
@@ -255,6 +256,11 @@ async fn open(
     Target { endpoint, address }: &Target,
     options: &Options,
 ) -> Result<(Box<dyn Stream>, ClientSession), DialError> {
+    let greet = |stream| greet(stream, endpoint, options);
+    if let Some(adapter) = ADAPTER.get().filter(|adapter| adapter.is_required()) {
+        let adapted = adapter.open(endpoint.url(), options, false).await;
+        return greet(Box::new(adapted.map_err(|reason| endpoint.unreachable(reason))?)).await;
+    }
     let mut stream: Box<dyn Stream> = match address {
         None => connect_unix(endpoint).await?,
         Some(address) => Box::new(connect(endpoint, address).await?),
@@ -262,9 +268,24 @@ async fn open(
     if endpoint.uses_tls {
         stream = start_tls(stream, endpoint, options).await?;
     }
-    let session =
-        exchange_hellos(&mut stream, endpoint, &options.client_name, FEATURES | FEATURE_FAILOVER)
-            .await?;
+    let (failure, adapter) = match (greet(stream).await, ADAPTER.get()) {
+        (Err(failure), Some(adapter)) => (failure, adapter),
+        (outcome, _) => return outcome,
+    };
+    // etcd closes the connection without a response, but so does a member that is restarting.
+    match adapter.open(endpoint.url(), options, !failure.is_mismatch).await {
+        Ok(adapted) => greet(Box::new(adapted)).await,
+        Err(_) => Err(failure),
+    }
+}
+
+async fn greet(
+    mut stream: Box<dyn Stream>,
+    endpoint: &Endpoint,
+    options: &Options,
+) -> Result<(Box<dyn Stream>, ClientSession), DialError> {
+    let features = FEATURES | FEATURE_FAILOVER;
+    let session = exchange_hellos(&mut stream, endpoint, &options.client_name, features).await?;
     Ok((stream, session))
 }
 
@@ -308,7 +329,12 @@ async fn start_tls(
     let config = options.tls.as_ref().expect("a TLS endpoint needs a TLS configuration");
     let name = ServerName::try_from(endpoint.host().to_owned());
     let name = name.map_err(|error| DialError::mismatch(endpoint, error))?;
-    let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::clone(config));
+    let mut config = std::sync::Arc::clone(config);
+    // A configuration that is shared with a gRPC client would announce HTTP/2.
+    if !config.alpn_protocols.is_empty() {
+        std::sync::Arc::make_mut(&mut config).alpn_protocols.clear();
+    }
+    let connector = tokio_rustls::TlsConnector::from(config);
     match connector.connect(name, socket).await {
         Ok(stream) => Ok(Box::new(stream)),
         Err(error) => Err(match error.get_ref().and_then(|cause| cause.downcast_ref()) {
@@ -335,7 +361,9 @@ async fn exchange_hellos(
     client_name: &str,
     features: u64,
 ) -> Result<ClientSession, DialError> {
-    let hello = ClientHello { client: client_name, features, ..ClientHello::default() };
+    let mut hello = ClientHello { client: client_name, features, ..ClientHello::default() };
+    // etcd and other HTTP servers stay silent until a line ends. With this byte, they refuse at once.
+    hello.frame_size_bytes_max |= u32::from(b'\n');
     let mut session = ClientSession::new(&hello);
     let find_response = |message: &Message<'_>| matches!(message, Message::Hello(_)).then_some(());
     exchange(stream, &mut session, endpoint, find_response).await?;
@@ -424,8 +452,8 @@ fn other_protocol(response: &[u8]) -> Option<&'static str> {
         [21, 3, _, 0, 2, _, _] => Some("this port requires TLS; connect with https://"),
         // An HTTP/1 status line, or the header of an HTTP/2 SETTINGS frame.
         [b'H', b'T', b'T', b'P', b'/', b'1', b'.', ..] | [0, 0, _, 4, 0, 0, 0, 0, 0, ..] => Some(
-            "this port serves HTTP or gRPC, not corestone's binary protocol; use the port in the \
-             member's --listen-binary-urls, which is 2378 by default",
+            "this port serves only HTTP or gRPC, as etcd and proxies do; use a corestone member's own \
+             client URL, or for an older release a URL from its --listen-binary-urls",
         ),
         _ => None,
     }

@@ -32,21 +32,25 @@ impl Endpoint {
             let uses_tls = options.has_tls();
             return Ok(Endpoint { address: path.to_owned(), is_unix: true, uses_tls });
         }
-        let (uses_tls, address) = match endpoint.split_once("://") {
+        let (scheme, rest) = endpoint.split_once("://").unzip();
+        // As in etcd's client, a URL's path is ignored.
+        let authority = rest.and_then(|rest| rest.split('/').next()).unwrap_or_default();
+        let (uses_tls, address) = match scheme.map(str::to_ascii_lowercase).as_deref() {
             None => (options.has_tls(), endpoint),
-            Some(("http" | "tcp", rest)) => (false, rest),
-            Some(("https", rest)) if options.has_tls() => (true, rest),
+            Some("http" | "tcp") => (false, authority),
+            Some("https") if options.has_tls() => (true, authority),
             Some(_) => return Err(invalid()),
         };
         let address = address.strip_suffix('/').unwrap_or(address);
-        if address.is_empty() || address.contains(['/', ' ', '@']) {
+        if address.is_empty() || address.contains(['/', ' ']) || endpoint.contains('@') {
             return Err(invalid());
         }
         let after_bracket = address.rsplit(']').next().unwrap_or(address);
         let address = match after_bracket.rsplit_once(':') {
             None => format!("{address}:{PORT_DEFAULT}"),
-            Some((_, port)) if port.parse::<u16>().is_ok() => address.to_owned(),
-            Some(_) => return Err(invalid()),
+            Some((_, port)) if port.parse::<u16>().is_err() => return Err(invalid()),
+            Some(_) if address.rfind(':') == Some(0) => format!("localhost{address}"),
+            Some(_) => address.to_owned(),
         };
         Ok(Endpoint { address, is_unix: false, uses_tls })
     }
@@ -68,6 +72,11 @@ impl Endpoint {
         host.trim_start_matches('[').trim_end_matches(']')
     }
 
+    pub(crate) fn url(&self) -> String {
+        let scheme = if self.is_unix { "unix" } else { "http" };
+        format!("{scheme}{}://{}", if self.uses_tls { "s" } else { "" }, self.address)
+    }
+
     pub(crate) fn unreachable(&self, reason: impl std::fmt::Display) -> Error {
         Error::Unreachable { reason: format!("{}: {reason}", self.address) }
     }
@@ -86,6 +95,7 @@ mod tests {
         };
         assert_eq!(check("a:1").as_deref(), Some("a:1"));
         assert_eq!(check("http://a:1/").as_deref(), Some("a:1"));
+        assert_eq!(check("HTTP://:1/v3").as_deref(), Some("localhost:1"));
         assert_eq!(check("a").as_deref(), Some("a:2378"));
         assert_eq!(check("[::1]").as_deref(), Some("[::1]:2378"));
         assert_eq!(check("[::1]:9").as_deref(), Some("[::1]:9"));

@@ -4,7 +4,7 @@
 //! use corestone_client::{Client, Compare, Error, Txn, WatchRequest};
 //!
 //! # async fn run() -> Result<(), Error> {
-//! let client = Client::connect(["127.0.0.1:2378"]).await?;
+//! let client = Client::connect(["127.0.0.1:2379"]).await?;
 //! let put = client.put("greeting", "hello").await?;
 //!
 //! let response = client.get("greeting").await?;
@@ -54,6 +54,8 @@
 //! `Options::tls`, which takes a rustls `ClientConfig`.
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod adapter;
 mod backoff;
 mod client;
 mod concurrency;
@@ -65,6 +67,8 @@ mod endpoint;
 mod error;
 mod health;
 mod history;
+#[doc(hidden)]
+pub mod identity;
 mod keeper;
 mod keyspaces;
 mod logins;

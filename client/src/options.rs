@@ -25,7 +25,7 @@ impl fmt::Debug for Credentials {
 /// Start from [`Options::new`] and override fields with struct update syntax.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The members to connect to, tried in turn.
+    /// The members' client URLs or binary URLs, tried in turn.
     ///
     /// Each endpoint is `host:port`, `http://host:port`, `https://host:port`, `unix://path` or
     /// `unixs://path`. The port defaults to 2378. `https` and `unixs` need a TLS configuration; if

@@ -83,7 +83,10 @@ async fn find_best(destination: &Destination, census: &mut Census) -> Result<Dia
     let (mut best, mut failure) = (None::<Box<Dialed>>, None::<DialError>);
     loop {
         running.extend(steps.pop_front().map(|step| step.run(destination)));
-        match timeout(PATIENCE, running.next()).await {
+        // Silent addresses must leave time for the last one, and for a request there.
+        let share = destination.options.request_timeout / 2 / endpoints.len() as u32;
+        let patience = if steps.is_empty() { PATIENCE } else { PATIENCE.min(share) };
+        match timeout(patience, running.next()).await {
             Ok(Some(Finding::Targets(mut targets))) => {
                 let used = targets.iter().position(|target| Some(target) == last);
                 targets.rotate_left(used.map_or(0, |position| position + 1));

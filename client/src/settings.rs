@@ -43,8 +43,8 @@ impl Client {
         self.shared().reconfigure(|destination| destination.options.credentials = credentials);
     }
 
-    /// From now on, replaces the endpoints every 5 s with the members' `--advertise-binary-urls`, provided
-    /// that most members can be reached at them.
+    /// From now on, replaces the endpoints every 5 s with the URLs that the members advertise for the kind
+    /// of port in use, provided that most members can be reached at them.
     ///
     /// # Panics
     /// If called outside a tokio runtime.
